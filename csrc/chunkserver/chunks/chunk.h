@@ -9,9 +9,9 @@
 #include <stdint.h>
 #include <sys/uio.h>
 
+#include "base/blockmap.h"
 #include "base/local_map.h"
 #include "chunkserver/chunks/bad_blocks.h"
-#include "chunkserver/chunks/blockmap.h"
 #include "chunkserver/chunks/format.h"
 #include "chunkserver/chunks/local_share.h"
 #include "chunkserver/copyset/state.h"

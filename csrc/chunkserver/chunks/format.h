@@ -8,8 +8,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "base/blockmap.h"
 #include "base/local_map.h"
-#include "chunkserver/chunks/blockmap.h"
 #include "chunkserver/chunks/versions.h"
 #include "chunkserver/copyset/chunk_table.h"
 #include "chunkserver/copyset/folder.h"

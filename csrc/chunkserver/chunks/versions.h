@@ -28,7 +28,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "chunkserver/chunks/blockmap.h"
+#include "base/blockmap.h"
 
 #define CG_REGIONS_MAX         250U // versions of a block at once
 #define CG_VERSION_RECORD_SIZE 16U

@@ -18,7 +18,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "chunkserver/chunks/blockmap.h"
+#include "base/blockmap.h"
 #include "chunkserver/log/entry.h"
 
 #define CG_ANSWER_BLOCKS_MAX  64U // in one answer: 256 KiB

@@ -8,8 +8,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/blockmap.h"
 #include "base/crc32c.h"
-#include "chunkserver/chunks/blockmap.h"
 #include "chunkserver/service/state.h"
 
 static void release_buffer(void *argument) {

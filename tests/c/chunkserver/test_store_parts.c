@@ -14,9 +14,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/blockmap.h"
 #include "base/crc32c.h"
 #include "chunkserver/checkpoint/schedule.h"
-#include "chunkserver/chunks/blockmap.h"
 #include "chunkserver/chunks/format.h"
 #include "chunkserver/copyset/epoch_table.h"
 #include "chunkserver/ops/chunk_op.h"

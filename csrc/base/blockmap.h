@@ -3,8 +3,8 @@
 // Bits for the blocks of a chunk: which are allocated, which are being written. Bit i % 8 of byte i
 // / 8 stands for block i, in memory as on the disk. Pure functions; `first + count` must not pass
 // CG_BLOCKMAP_BLOCKS.
-#ifndef CG_CHUNKSERVER_CHUNKS_BLOCKMAP_H
-#define CG_CHUNKSERVER_CHUNKS_BLOCKMAP_H
+#ifndef CG_BASE_BLOCKMAP_H
+#define CG_BASE_BLOCKMAP_H
 
 #include <stdbool.h>
 #include <stdint.h>
