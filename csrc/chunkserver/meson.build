@@ -14,10 +14,11 @@ wal_dep = declare_dependency(
   dependencies: base_dep)
 
 log_sources = files(
-  'log/actions.c', 'log/compact.c', 'log/configs.c', 'log/copyset_log.c', 'log/core.c',
-  'log/entry.c', 'log/entry_fetch.c', 'log/index.c', 'log/install.c', 'log/log_set.c',
+  'log/actions.c', 'log/append.c', 'log/bypassed.c', 'log/compact.c', 'log/configs.c',
+  'log/copyset_log.c', 'log/core.c',
+  'log/entry.c', 'log/entry_fetch.c', 'log/footprint.c', 'log/index.c', 'log/install.c', 'log/log_set.c',
   'log/memory.c', 'log/messages.c', 'log/missing.c', 'log/notify.c', 'log/read_index.c', 'log/record.c',
-  'log/relocate.c', 'log/restore.c')
+  'log/recall.c', 'log/relocate.c', 'log/restore.c')
 log_lib = static_library('copygate-log', log_sources,
   pic: true,
   include_directories: csrc_inc,
@@ -44,11 +45,11 @@ store_lib = static_library('copygate-store',
     'copyset/post.c', 'copyset/snapshot_mark.c',
     'chunks/bad_blocks.c', 'chunks/block_read.c', 'chunks/cache.c', 'chunks/descriptors.c',
     'chunks/direct.c', 'chunks/format.c', 'chunks/load.c', 'chunks/local_share.c', 'chunks/new_file.c',
-    'chunks/reserve.c', 'chunks/salvage.c', 'chunks/space.c', 'chunks/versions.c',
+    'chunks/reserve.c', 'chunks/salvage.c', 'chunks/space.c', 'chunks/unborn.c', 'chunks/versions.c',
     'chunks/versions_table.c',
     'checkpoint/behind.c', 'checkpoint/checkpoint.c', 'checkpoint/file.c', 'checkpoint/flush.c',
     'ops/admission.c', 'ops/apply.c', 'ops/apply_free.c', 'ops/apply_notes.c',
-    'ops/apply_steps.c', 'ops/await_repair.c', 'ops/chunk_op.c',
+    'ops/apply_steps.c', 'ops/await_repair.c', 'ops/bypass.c', 'ops/chunk_op.c',
     'ops/commit.c', 'ops/leader_gate.c', 'ops/mutate.c', 'ops/op.c', 'ops/ops.c', 'ops/owner.c',
     'ops/propose.c', 'ops/read.c',
     'scrub/chunk.c', 'scrub/list.c', 'scrub/plan.c', 'scrub/read.c', 'scrub/save.c',
@@ -91,3 +92,6 @@ chunkserver_dep = declare_dependency(
   link_with: chunkserver_lib,
   include_directories: csrc_inc,
   dependencies: [recovery_dep, peers_dep])
+
+# The files that ask log/defect.h: the simulator builds them once more.
+defect_sources = files('log/append.c', 'log/bypassed.c', 'checkpoint/flush.c', 'ops/bypass.c')

@@ -124,6 +124,11 @@ def _removed(folder: Path) -> bool:
     return member.exists() and member.read_bytes()[_MEMBER_LSN:][:8] == b"\xff" * 8
 
 
+def _chunks(folder: Path) -> list[Chunk]:
+    """A file without metadata is none: a write that was never committed may have made it."""
+    return [chunk for chunk in map(find_chunk, folder.glob("chunk_*")) if chunk is not None]
+
+
 def compare(chunkservers: Mapping[str, Path], expected: Mapping[str, set[str]]) -> list[str]:
     """What differs between the replicas; `expected` says by copyset who has one.
 
@@ -133,8 +138,7 @@ def compare(chunkservers: Mapping[str, Path], expected: Mapping[str, set[str]]) 
     replicas: defaultdict[str, dict[str, dict[str, Chunk]]] = defaultdict(dict)
     for name, folder in chunkservers.items():
         for copyset, path in folders(folder).items():
-            files = path.glob("chunk_*")
-            replicas[copyset][name] = {file.name: read_chunk(file) for file in files}
+            replicas[copyset][name] = {chunk.path.name: chunk for chunk in _chunks(path)}
     for copyset, members in expected.items():
         held = replicas.get(copyset, {})
         if missing := members - set(held):
@@ -155,9 +159,9 @@ def compare(chunkservers: Mapping[str, Path], expected: Mapping[str, set[str]]) 
 def count(chunkservers: Mapping[str, Path]) -> tuple[int, int]:
     """How many chunk files there are, and how many blocks they hold: what compare() looked at."""
     chunks = [
-        read_chunk(file)
+        chunk
         for folder in chunkservers.values()
         for path in folders(folder).values()
-        for file in path.glob("chunk_*")
+        for chunk in _chunks(path)
     ]
     return len(chunks), sum(len(chunk.blocks()) for chunk in chunks)

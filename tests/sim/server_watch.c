@@ -203,14 +203,13 @@ static struct sim_record describe(struct sim_server *server, const struct cg_wal
         }
         out.voids = install.voids;
     } else if (record->type == CG_RECORD_COPY) {
-        uint32_t type;
-        const uint8_t *meta;
-        uint32_t length;
+        struct cg_wal_record entry;
         out.kind = SIM_RECORD_COPY;
-        if (cg_record_copy_decode(record, &type, &meta, &length) != 0) {
+        if (cg_record_unwrap(record, &entry) != 0) {
             sim_fail(sim, "node %lu: a copy cannot be read", node->id);
         }
-        out.entry = server_entry_of(sim, type, meta, length, record->index, record->term);
+        out.entry = server_entry_of(sim, entry.type, entry.meta, entry.meta_length, entry.index,
+                                    entry.term);
     } else if (record->type == CG_RECORD_MOVED) {
         out.kind = SIM_RECORD_MOVED;
         if (cg_record_moved_decode(record, &out.vote) != 0) {

@@ -28,6 +28,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from support import vm
 from support.cells import default_layout
+from support.filler import Filler
 from support.process import Daemon, free_port, unix_accepts, wait_until
 from support.tools import COPYGATE, run, which
 from support.writer import Writer
@@ -122,6 +123,7 @@ def campaign(folder: Path, rounds: int, seed: int, replicas: int = 1) -> None:
         reconnect_timeout=300,
         log=folder / "writer.bin",
     )
+    filler = Filler(writer.uri, VOLUME_SIZE // 4, VOLUME_SIZE // 2)  # between the writer's regions
     began = time.monotonic()
     try:
         machine.boot()
@@ -131,16 +133,21 @@ def campaign(folder: Path, rounds: int, seed: int, replicas: int = 1) -> None:
             enough = writer.stats.acknowledged + WRITES_MIN
             wait_until(partial(has_written, writer, enough), 100, "writes", interval=0.1)
             time.sleep(pick.uniform(1, 6))
+            filler.start()
+            wait_until(lambda: len(filler.acknowledged) > 4, 100, "long writes", interval=0.1)
+            time.sleep(pick.uniform(0, 1))
             machine.check()
             writer.check()
             done = writer.stats.acknowledged
             machine.pull_the_plug()
+            filler.stop()
             machine.boot()
             writer.verify(timeout=400)  # it boots first
+            pieces = filler.verify()
             machine.check()
             print(
                 f"[{time.monotonic() - began:6.1f} s] round {number}/{rounds}: "
-                f"{done} acknowledged writes survived",
+                f"{done} acknowledged writes and {pieces} long first ones survived",
                 flush=True,
             )
         writer.stop()

@@ -38,6 +38,9 @@
 // What may be logged while one that nobody waits for writes back.
 #define ROOM_PART_OF_LOG 4U
 
+// What may bypass the log until the next one: who writes it again before has to wait for a recall.
+#define BYPASSED_PART_OF_LOG 8U
+
 static void advance(struct cg_store *store);
 static void flushed(struct cg_flush *flush, bool saved);
 
@@ -203,6 +206,11 @@ static bool log_needs_one(const struct cg_store *store) {
            (applied_again > capacity / 2 || cg_wal_used(store->wal) > capacity / 8 * FULL_EIGHTHS);
 }
 
+static bool much_bypassed(const struct cg_store *store) {
+    return cg_log_set_bypassed(store->log_set) - store->checkpoint->bypassed >
+           cg_wal_capacity(store->wal) / BYPASSED_PART_OF_LOG;
+}
+
 static void begin(struct cg_store *store, bool hurried) {
     struct cg_checkpoint *checkpoint = store->checkpoint;
     if (store->disk_error != 0 || cg_store_checkpointing(store) || !cg_store_unsaved(store)) {
@@ -215,6 +223,7 @@ static void begin(struct cg_store *store, bool hurried) {
     checkpoint->tail = cg_wal_tail(store->wal);
     checkpoint->lsn = checkpoint->tail;
     checkpoint->delivered = store->delivered;
+    checkpoint->bypassed = cg_log_set_bypassed(store->log_set);
     checkpoint->copysets = store->copyset_count;
     checkpoint->applied = 0;
     for (uint32_t i = 0; i < store->copyset_count; i++) {
@@ -230,7 +239,8 @@ void cg_checkpoint_delivered(struct cg_store *store) {
     if (store->disk_error != 0 || store->checkpoint->stage != CG_CHECKPOINT_NONE) {
         return;
     }
-    if (log_needs_one(store) || cg_chunks_dirty(store) > store->options.chunks_max / 2) {
+    if (log_needs_one(store) || much_bypassed(store) ||
+        cg_chunks_dirty(store) > store->options.chunks_max / 2) {
         begin(store, false);
     }
 }
@@ -397,7 +407,7 @@ static void advance(struct cg_store *store) {
             checkpoint->schedule = (struct cg_schedule){
                 .steps =
                     (uint64_t)cg_chunks_dirty(store) * (store->format.chunk_size / CG_BLOCK_SIZE),
-                .tail = cg_wal_tail(store->wal),
+                .tail = cg_checkpoint_progress(store),
                 .room = cg_wal_capacity(store->wal) / ROOM_PART_OF_LOG,
                 .began_ns = cg_reactor_now(store->reactor),
             };

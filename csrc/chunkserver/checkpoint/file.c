@@ -176,7 +176,8 @@ int cg_checkpoint_restore(struct cg_store *store, uint64_t *lsn, char *error, si
         cg_sealed_load(store->disk, "", "checkpoint", MAGIC, FILE_MAX, &data, &length);
     for (uint32_t i = 0; i < store->copyset_count && version != 2; i++) {
         // What it does not have is younger. Earlier versions did not say: the folder does.
-        cg_chunk_table_clear(&store->copysets[i]->table);
+        store->copysets[i]->unborn = store->copysets[i]->table;
+        store->copysets[i]->table = (struct cg_chunk_table){0};
     }
     if (version == -ENOENT) {
         return 0; // there was none yet

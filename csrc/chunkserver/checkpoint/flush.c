@@ -10,6 +10,7 @@
 #include "base/crc32c.h"
 #include "chunkserver/checkpoint/state.h"
 #include "chunkserver/chunks/space.h"
+#include "chunkserver/log/defect.h"
 
 // The disk is given a slice of a chunk when it is through with the one before, or later: what the
 // log writes meanwhile waits for a few blocks, not for thousands. The last one is left to the sync.
@@ -120,7 +121,7 @@ static bool waits(struct cg_flush *flush) {
     uint64_t now_ns = cg_reactor_now(store->reactor);
     return !checkpoint->hurried && store->disk_error == 0 &&
            cg_wal_writing_since(store->wal) != 0 &&
-           cg_schedule_ahead(&checkpoint->schedule, cg_wal_tail(store->wal), now_ns) &&
+           cg_schedule_ahead(&checkpoint->schedule, cg_checkpoint_progress(store), now_ns) &&
            cg_timer_arm(store->reactor, &flush->pause, now_ns + PAUSE_NS) == 0;
 }
 
@@ -208,7 +209,7 @@ static void flush_write(struct cg_flush *flush) {
         flush->op.opcode = CG_FILE_FDATASYNC;
         flush->op.done = flush_sure;
     } else if (flush->table == NULL && flush->written == CG_CHUNK_SLOT_SIZE) {
-        flush->op.opcode = CG_FILE_FDATASYNC;
+        flush->op.opcode = CG_DEFECT(RECYCLED_BEFORE_SYNC) ? CG_FILE_SYNC_RANGE : CG_FILE_FDATASYNC;
         flush->op.done = flush_synced;
         if (flush->chunk->generation == flush->generation) {
             begin_sync(flush->chunk);

@@ -45,6 +45,7 @@ struct cg_checkpoint {
     uint64_t ended_ns;  // the last one
     uint64_t tail;      // of the log when it began
     uint64_t lsn;       // from which a start has to read the log
+    uint64_t bypassed;  // cg_log_set_bypassed then
     uint64_t delivered; // store->delivered then
     uint32_t copysets;  // how many there were then
     uint32_t applied;   // of those, from the first on, are captured and applied
@@ -68,6 +69,11 @@ struct cg_checkpoint {
     uint64_t saved_tail; // of the log, when it began
     uint64_t saved_lsn;  // from which a start has to read the log
 };
+
+// Bytes that were logged, or bypassed the log. Grows only.
+static inline uint64_t cg_checkpoint_progress(const struct cg_store *store) {
+    return cg_wal_tail(store->wal) + cg_log_set_bypassed(store->log_set);
+}
 
 // ---- behind.c
 // A checkpoint with what was captured of it is durable.

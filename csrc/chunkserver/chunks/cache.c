@@ -151,6 +151,7 @@ void cg_chunk_deleted(struct cg_chunk *chunk) {
     chunk->file_id = 0;
     chunk->place = 0;
     slot_assign(chunk, 0);
+    chunk->named = false;
     chunk->exists = false;
     chunk->generation++;
     chunk->sn = 0;
@@ -165,6 +166,13 @@ void cg_chunk_deleted(struct cg_chunk *chunk) {
     cg_chunk_close(chunk);
     cg_chunk_mark_clean(chunk);
     cg_local_slot_end(chunk->slot, &chunk->slot_pending);
+}
+
+void cg_chunk_replaced(struct cg_chunk *chunk) {
+    struct cg_copyset_log_status status;
+    cg_copyset_log_status(chunk->copyset->log, &status);
+    chunk->copyset->homeless_end = status.last_index;
+    chunk->named = false;
 }
 
 void cg_chunk_mark_clean(struct cg_chunk *chunk) {
@@ -267,6 +275,7 @@ static struct cg_chunk *take_chunk(struct cg_store *store) {
         cg_list_init(&chunk->waiting_reads);
         cg_list_init(&chunk->unloadable);
         cg_list_init(&chunk->woken);
+        cg_list_init(&chunk->naming);
         cg_list_init(&chunk->waiting_writes);
         return chunk;
     }
@@ -323,6 +332,8 @@ static void reset(struct cg_chunk *chunk, struct cg_copyset *copyset, uint64_t i
     chunk->state = CG_CHUNK_LOADING;
     chunk->load_status = CG_STATUS(SUCCESS);
     chunk->exists = false;
+    chunk->named = false;
+    chunk->inherited = false;
     chunk->refs = 0;
     chunk->changes = 0;
     chunk->applying_count = 0;

@@ -45,11 +45,13 @@ struct cg_chunk {
     uint64_t id;
     enum cg_chunk_state state;
     cg_status load_status;
-    bool exists;           // the file is there, slot->allocated and slot->crc are valid
-    bool recovering;       // loaded for an entry that may have been applied before the start
-    bool doubtful;         // BROKEN: a deletion in the log may have taken it, see load.c
-    bool flushing;         // a checkpoint is writing its metadata
-    uint32_t refs;         // users: while there are any, the chunk stays
+    bool exists;     // the file is there, slot->allocated and slot->crc are valid
+    bool recovering; // loaded for an entry that may have been applied before the start
+    bool doubtful;   // BROKEN: a deletion in the log may have taken it, see load.c
+    bool flushing;   // a checkpoint is writing its metadata
+    bool named;      // its file's name is known to be durable
+    bool inherited;  // its file was found, and has not been written since: cg_chunk_open_to_write
+    uint32_t refs;   // users: while there are any, the chunk stays
     uint32_t generation;   // counts deletions
     uint32_t slot_pending; // see cg_local_slot_begin
     uint32_t changes; // counts applied entries: a read that fails its CRC looks whether it raced
@@ -100,6 +102,7 @@ struct cg_chunk {
     struct cg_list waiting;       // operations that wait for ranges, first come first served
     struct cg_list waiting_reads; // for the metadata, or for committed writes to be applied
     struct cg_list unloadable;    // its metadata has to be read again
+    struct cg_list naming;        // payloads that bypass the log, and wait until it is `named`
 };
 
 // ---- cache.c
@@ -136,6 +139,8 @@ struct cg_chunk_header cg_chunk_next_header(const struct cg_chunk *chunk);
 // The file is new: empty metadata. The file is gone.
 void cg_chunk_created(struct cg_chunk *chunk);
 void cg_chunk_deleted(struct cg_chunk *chunk);
+// Another file may have been put in its place, without the payloads that bypassed the log.
+void cg_chunk_replaced(struct cg_chunk *chunk);
 
 // A dirty chunk has metadata that a checkpoint has to save.
 void cg_chunk_mark_clean(struct cg_chunk *chunk);
@@ -150,6 +155,14 @@ void cg_chunks_return_dirty(struct cg_store *store, struct cg_list *chunks);
 void cg_chunk_path(const struct cg_copyset *copyset, uint64_t id, char out[CG_CHUNK_PATH_MAX]);
 // Opens the file if need be; 0 or -errno.
 int cg_chunk_open(struct cg_chunk *chunk, bool create);
+// The same for data to be written. A chunk that does not exist gets a file of its length, and is
+// none still.
+int cg_chunk_open_to_write(struct cg_chunk *chunk);
+// Makes the file as long as a new one, unless it is; 0 or -errno.
+int cg_chunk_file_extend(struct cg_store *store, int handle);
+// A predecessor that was killed may have left direct writes of the open file under way, which must
+// not come after ours. Blocking.
+void cg_chunk_await_predecessor(struct cg_chunk *chunk);
 void cg_chunk_close(struct cg_chunk *chunk);
 // Closes those used longest ago until there are no more than allowed.
 void cg_chunks_close_surplus(struct cg_store *store);
@@ -202,6 +215,10 @@ void cg_chunk_reload(struct cg_chunk *chunk);
 void cg_chunk_hold(struct cg_chunk *chunk);
 // It is loaded anew, and the caller's reference dropped.
 void cg_chunk_release(struct cg_chunk *chunk);
+
+// ---- unborn.c
+// Now and then: removes files that were made for entries which came to nothing.
+void cg_chunks_remove_unborn(struct cg_copyset *copyset);
 
 // ---- salvage.c
 // Makes the metadata of a LOADING chunk anew, from what is left of its file. SUCCESS: it is begun,

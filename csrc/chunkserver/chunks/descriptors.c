@@ -75,6 +75,7 @@ static int replace_deleted(struct cg_chunk *chunk, const char *path) {
     chunk->sequence++;
     chunk->newest = 0;
     chunk->generation++; // a checkpoint that saves the old file says nothing of this one
+    cg_chunk_replaced(chunk);
     cg_log(CG_LOG_ERROR,
            "%s was deleted by somebody else: its blocks are repaired from other replicas when they "
            "are read or scrubbed",
@@ -134,6 +135,37 @@ int cg_chunk_open(struct cg_chunk *chunk, bool create) {
     store->cache->opened_count++;
     cg_chunks_close_surplus(store);
     return 0;
+}
+
+int cg_chunk_file_extend(struct cg_store *store, int handle) {
+    uint64_t whole = CG_CHUNK_DATA_OFFSET + (uint64_t)store->format.chunk_size;
+    int64_t length = store->disk->ops->size(store->disk, handle);
+    if (length < 0) {
+        return (int)length;
+    }
+    return (uint64_t)length < whole ? store->disk->ops->truncate(store->disk, handle, whole) : 0;
+}
+
+// The file system lets them end before it allocates something, even if that is there.
+void cg_chunk_await_predecessor(struct cg_chunk *chunk) {
+    struct cg_disk *disk = chunk->copyset->store->disk;
+    if (chunk->inherited) {
+        chunk->inherited = false;
+        (void)disk->ops->allocate(disk, chunk->file->handle, 0, CG_BLOCK_SIZE);
+    }
+}
+
+int cg_chunk_open_to_write(struct cg_chunk *chunk) {
+    int result = cg_chunk_open(chunk, !chunk->exists);
+    if (result != 0) {
+        return result;
+    }
+    cg_chunk_await_predecessor(chunk); // of a payload that bypassed it the log may know nothing
+    result = chunk->exists ? 0 : cg_chunk_file_extend(chunk->copyset->store, chunk->file->handle);
+    if (result != 0) {
+        cg_chunk_close(chunk);
+    }
+    return result;
 }
 
 // ---- Local readers

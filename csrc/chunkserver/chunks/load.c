@@ -34,17 +34,9 @@ void cg_chunk_loaded(struct cg_chunk *chunk, cg_status status) {
 static int restore_length(struct cg_chunk *chunk) {
     struct cg_store *store = chunk->copyset->store;
     int handle = chunk->load_file != NULL ? chunk->load_file->handle : chunk->file->handle;
-    uint64_t whole = CG_CHUNK_DATA_OFFSET + (uint64_t)store->format.chunk_size;
-    int64_t length = store->disk->ops->size(store->disk, handle);
-    if (length < 0) {
-        return (int)length;
-    }
-    if ((uint64_t)length >= whole) {
-        return 0;
-    }
     int result;
     do {
-        result = store->disk->ops->truncate(store->disk, handle, whole);
+        result = cg_chunk_file_extend(store, handle);
     } while (result == -ENOSPC && cg_space_make_room(store));
     return result;
 }
@@ -82,10 +74,13 @@ static cg_status adopt_metadata(struct cg_chunk *chunk, const uint8_t *data, int
     int result = -EBADMSG;
     if (length == CG_CHUNK_SLOTS_SIZE) {
         result = cg_chunk_slots_choose(data, known, chunk->recovering, &chunk->newest, &header);
-    } else if (chunk->recovering && durable == 0) {
+    } else if ((chunk->recovering && durable == 0) || (known == NULL && length <= CG_BLOCK_SIZE)) {
         // Power was lost before the file's length was synced: nothing in it counts yet.
         result = -ENODATA;
         chunk->newest = 1;
+    }
+    if (result == -ENODATA && known == NULL) {
+        return CG_STATUS(SUCCESS); // no chunk, until an entry makes it one: see unborn.c
     }
     if (result == 0 && (header.chunk_id != chunk->id || header.group != chunk->copyset->group ||
                         header.chunk_size != store->format.chunk_size)) {
@@ -307,15 +302,6 @@ static bool file_is_missed(const struct cg_chunk *chunk) {
     return true;
 }
 
-// A predecessor that was killed may have left direct writes under way, which must not come after
-// ours. The file system lets them end before it allocates something, even if that is there.
-static void await_predecessor(const struct cg_chunk *chunk) {
-    if (chunk->recovering) {
-        struct cg_disk *disk = chunk->copyset->store->disk;
-        (void)disk->ops->allocate(disk, chunk->file->handle, 0, CG_BLOCK_SIZE);
-    }
-}
-
 void cg_chunk_load(struct cg_chunk *chunk) {
     assert(chunk->state == CG_CHUNK_LOADING && chunk->refs > 0);
     chunk->doubtful = false;
@@ -326,7 +312,10 @@ void cg_chunk_load(struct cg_chunk *chunk) {
     }
     int result = cg_chunk_open(chunk, false);
     if (result == 0) {
-        await_predecessor(chunk);
+        chunk->inherited = true;
+        if (chunk->recovering) {
+            cg_chunk_await_predecessor(chunk);
+        }
         load(chunk);
     } else if (result == -ENOENT && may_be_deleted(chunk)) {
         chunk->doubtful = true;
@@ -364,6 +353,7 @@ void cg_chunk_hold(struct cg_chunk *chunk) {
 
 void cg_chunk_release(struct cg_chunk *chunk) {
     chunk->recovering = false; // if its file was replaced; otherwise it is damaged still
+    cg_chunk_replaced(chunk);
     cg_chunk_reload(chunk);
     cg_chunk_put(chunk);
 }

@@ -300,6 +300,7 @@ static void adopt(struct salvage *salvage) {
         report(salvage);
     }
     cg_chunk_close(chunk); // it may be another file by now
+    cg_chunk_replaced(chunk);
     chunk->newest = salvage->sound;
     chunk->copyset->folder_dirty = true;
     cg_versions_free(&chunk->versions);

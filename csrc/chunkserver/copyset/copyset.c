@@ -183,6 +183,7 @@ void cg_copyset_destroy(struct cg_copyset *copyset) {
     cg_epoch_table_clear(&copyset->epochs);
     cg_chunk_table_clear(&copyset->table);
     cg_chunk_table_clear(&copyset->deletions);
+    cg_chunk_table_clear(&copyset->unborn);
     cg_chunk_table_clear(&copyset->install.table);
     cg_dedup_clear(&copyset->install.dedup);
     cg_epoch_table_clear(&copyset->install.epochs);

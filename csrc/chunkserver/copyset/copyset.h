@@ -49,6 +49,9 @@ struct cg_copyset {
     // Those of them that a deletion in the log may have taken before the start; until all that may
     // have been applied then has been applied since.
     struct cg_chunk_table deletions;
+    struct cg_chunk_table unborn; // files that may be no chunks: chunks/unborn.c
+    // Entries up to this one may have had their payload in a file that was replaced since.
+    uint64_t homeless_end;
     bool folder_dirty; // files came or went since the folder was last synced
     bool gone;         // removed, durably: nothing is applied any more
     uint64_t term_led; // in which this replica leads and is ready; 0: it is not

@@ -12,7 +12,7 @@
 #include "base/sealed_file.h"
 
 #define FORMAT_MAGIC   UINT64_C(0x544d464f46474743) // "CGGFOFMT"
-#define FORMAT_VERSION 1U
+#define FORMAT_VERSION 2U
 #define FORMAT_SIZE    64U
 
 // "format": a seal (sealed_file.h), 16 bytes uuid, u32 chunk size, u32 block size, 16 bytes uuid of
@@ -104,9 +104,10 @@ int cg_folder_open(struct cg_disk *disk, uint32_t chunk_size, struct cg_folder_f
     if (result == -ENOENT) {
         return make_format(disk, chunk_size, out, error, error_size);
     }
-    if (version == FORMAT_VERSION && length == FORMAT_SIZE) {
+    if (version >= 1 && version <= FORMAT_VERSION && length == FORMAT_SIZE) {
+        out->outdated = version < FORMAT_VERSION;
         result = decode_format(data, out, error, error_size);
-    } else if (version > 0 && version != FORMAT_VERSION) {
+    } else if (version > FORMAT_VERSION) {
         snprintf(error, error_size, "the folder has format version %u; this program knows %u",
                  (unsigned)version, FORMAT_VERSION);
     } else if (result == -EBADMSG) {

@@ -5,6 +5,7 @@
 #ifndef CG_CHUNKSERVER_COPYSET_FOLDER_H
 #define CG_CHUNKSERVER_COPYSET_FOLDER_H
 
+#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -20,6 +21,8 @@ struct cg_folder_format {
     uint32_t block_size; // bytes; 4096
     // Which log is in "wal"; zeros: none yet, or the folder is of a version that did not note it.
     uint8_t log_uuid[16];
+    // Of version 1, which programs open that know no payloads beside the log (log/bypass.h).
+    bool outdated;
 };
 
 // Reads the format. If the folder holds nothing but the lock, writes one with a new uuid and
@@ -28,7 +31,7 @@ struct cg_folder_format {
 int cg_folder_open(struct cg_disk *disk, uint32_t chunk_size, struct cg_folder_format *out,
                    char *error, size_t error_size);
 
-// Replaces the format durably, to say which log the folder has. Returns 0 or the disk's error.
+// Replaces the format durably, by one of this program's version. Returns 0 or the disk's error.
 int cg_folder_save(struct cg_disk *disk, const struct cg_folder_format *format);
 
 // The host keeps a file "identity" of this length, which it overwrites in place.

@@ -39,6 +39,7 @@ struct cg_store_options {
     uint32_t operations_max;  // mutations known at once, those being applied included; 0: 8192
     uint32_t direct_bytes;    // writes of this length go past the page cache, and reads of
                               // snapshots of 16 times that; 0: 64 KiB
+    uint32_t bypass_bytes;    // first writes of this length go past the log; 0: its default
     uint64_t reserve_bytes; // new blocks are refused when less is free; chunks/reserve.h holds most
                             // of it
     uint64_t wal_bytes;     // 0: 1 GiB

@@ -43,6 +43,8 @@ static void entry_logged(struct cg_wal_append *append) {
         log->durable_index = entry->index;
         log_defer(log);
     }
+    log_bypassed_unref(log, entry->bypassed);
+    entry->bypassed = NULL;
     cg_log_entry_unref(entry);
 }
 
@@ -58,24 +60,12 @@ static void append_entry(struct cg_copyset_log *log, uint64_t index, uint64_t ti
         .iov_len = entry->payload_length,
     };
     entry->append = (struct cg_wal_append){
-        .record =
-            {
-                .group = log->options.group,
-                .term = entry->term,
-                .index = index,
-                .type = entry->type,
-                .meta_length = entry->meta_length,
-                .meta = entry->meta,
-                .payload_length = entry->payload_length,
-                .block_crcs = entry->block_crcs,
-            },
+        .record = cg_log_entry_record(entry, log->options.group),
         .payload = &entry->piece,
         .payload_count = entry->payload_length > 0 ? 1 : 0,
         .done = entry_logged,
     };
-    cg_list_init(&entry->append.node);
-    log->appending++;
-    cg_wal_append(log->set->wal, &entry->append);
+    log_append_entry(log, entry);
 }
 
 static void state_logged(struct cg_wal_append *append) {
@@ -114,10 +104,8 @@ static int persist_state(struct cg_copyset_log *log, const struct cg_raft_action
         .meta_length = CG_RECORD_STATE_SIZE,
     };
     record->append.done = state_logged;
-    cg_list_init(&record->append.node);
     log->state_lsn = cg_wal_tail(log->set->wal);
-    log->appending++;
-    cg_wal_append(log->set->wal, &record->append);
+    log_append(log, &record->append);
     return 0;
 }
 

@@ -121,6 +121,7 @@ uint64_t cg_copyset_log_saved(struct cg_copyset_log *log, const struct cg_copyse
         forget(log, forgettable(log, end, keep_from_lsn));
     }
     log_config_forget(log, saved->index);
+    log_bypassed_forget(log, saved->index);
     if (saved->index >= log->install_index) {
         log->install_lsn = 0;
     }

@@ -19,7 +19,10 @@
 // that has yet to be applied here, of which not even the kind is known, comes from another member;
 // where there is none, it ends this copyset's part.
 static void entry_lost(struct cg_copyset_log *log) {
-    const char *why = log->lost_why != 0 ? strerror(-log->lost_why) : "it is not there";
+    bool outlived = log->lost_why == -ESTALE; // see read_at_home
+    const char *why = outlived             ? "its blocks have changed since"
+                      : log->lost_why != 0 ? strerror(-log->lost_why)
+                                           : "it is not there";
     uint64_t index = log->lost;
     const struct log_slot *slot = log_index_at(&log->index, index);
     log->lost = 0;
@@ -29,7 +32,7 @@ static void entry_lost(struct cg_copyset_log *log) {
     uint32_t pool = (uint32_t)(log->options.group >> 32);
     uint32_t copyset = (uint32_t)log->options.group;
     if (index <= log->delivered) {
-        cg_log(CG_LOG_WARNING,
+        cg_log(outlived ? CG_LOG_INFO : CG_LOG_WARNING,
                "copyset %" PRIu32 "-%" PRIu32 ": entry %" PRIu64
                " cannot be read back from the log: %s; who lacks it copies the state",
                pool, copyset, index, why);
@@ -79,6 +82,7 @@ static void work(struct cg_deferred *deferred) {
     }
     log_forget_unreadable(log);
     log_flush(log);
+    log_append_go_on(log);
     if (log->peers_due) {
         log->peers_due = false;
         peers_ready(log);
@@ -118,6 +122,10 @@ static void init_lists(struct cg_copyset_log *log) {
     cg_list_init(&log->reads_ready);
     cg_list_init(&log->reads_failed);
     cg_list_init(&log->wanting);
+    cg_list_init(&log->bypass.unwritten);
+    cg_list_init(&log->bypass.at_home);
+    cg_list_init(&log->bypass.held);
+    cg_list_init(&log->bypass.holding);
 }
 
 static int create_core(struct cg_copyset_log *log, const struct cg_copyset_log_saved *saved) {
@@ -141,6 +149,7 @@ static void destroy(struct cg_copyset_log *log) {
         free(CG_CONTAINER_OF(node, struct log_config, node));
     }
     log_index_destroy(&log->index);
+    log_bypassed_forget(log, UINT64_MAX);
     log_relocated_drop(log);
     if (log->raft != NULL) {
         cg_raft_destroy(log->raft);

@@ -19,6 +19,7 @@
 #include <stdint.h>
 
 #include "base/list.h"
+#include "chunkserver/log/bypass.h"
 #include "chunkserver/log/entry.h"
 #include "chunkserver/log/log_set.h"
 #include "chunkserver/wal/wal.h"
@@ -58,6 +59,7 @@ struct cg_copyset_log_options {
     uint64_t self;  // own member id; not 0
     struct cg_log_set *set;
     struct cg_copyset_log_events events;
+    const struct cg_log_home *home; // NULL: all entries are logged whole
 };
 
 // What a checkpoint saves of a copyset's log, and what a start gives back.

@@ -73,3 +73,25 @@ void cg_log_entry_unref(struct cg_log_entry *entry) {
     cg_buffer_unref(entry->buffer);
     free(entry);
 }
+
+struct cg_wal_record cg_log_entry_record(const struct cg_log_entry *entry, uint64_t group) {
+    return (struct cg_wal_record){
+        .group = group,
+        .term = entry->term,
+        .index = entry->index,
+        .type = entry->type,
+        .meta_length = entry->meta_length,
+        .meta = entry->meta,
+        .payload_length = entry->payload_length,
+        .block_crcs = entry->block_crcs,
+    };
+}
+
+bool cg_log_payload_intact(const uint8_t *payload, uint32_t length, const uint32_t *block_crcs) {
+    for (uint32_t i = 0; i < length / CG_WAL_BLOCK; i++) {
+        if (cg_crc32c(0, payload + (size_t)i * CG_WAL_BLOCK, CG_WAL_BLOCK) != block_crcs[i]) {
+            return false;
+        }
+    }
+    return true;
+}

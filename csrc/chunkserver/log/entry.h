@@ -15,6 +15,7 @@
 #include "chunkserver/wal/wal.h"
 
 struct cg_copyset_log;
+struct log_bypassed;
 
 // Types besides those of ops/chunk_op.h: what a copyset's log says to itself.
 enum {
@@ -34,13 +35,17 @@ struct cg_log_entry {
     const uint8_t *payload;     // aligned to CG_WAL_BLOCK, inside `buffer`
     struct cg_buffer *buffer;   // a reference; NULL without payload
     bool damaged; // read back: some blocks of the payload are not what block_crcs says
+    uint64_t
+        home_offset; // the payload was made durable there, in its chunk's file (bypass.h); or 0
 
     // The copyset log's, from when it took the entry.
     struct cg_copyset_log *log;
-    uint64_t ticket;             // of the core's request to persist it
-    struct iovec piece;          // the payload
-    struct cg_wal_append append; // to the log on disk
-    struct cg_list cached;       // on the disk's list of what may be dropped from memory
+    uint64_t ticket;               // of the core's request to persist it
+    struct iovec piece;            // the payload
+    struct cg_wal_append append;   // to the log on disk
+    struct cg_list cached;         // on the disk's list of what may be dropped from memory
+    struct log_bypassed *bypassed; // a reference, until it is logged; NULL: it is logged whole
+    bool overlaps;                 // an earlier one since the last checkpoint may touch its blocks
 };
 
 // An entry with one reference. `meta` is copied; `block_crcs` too, NULL: they are computed. Takes a
@@ -61,5 +66,11 @@ static inline struct cg_log_entry *cg_log_entry_ref(struct cg_log_entry *entry) 
 }
 
 void cg_log_entry_unref(struct cg_log_entry *entry); // NULL is allowed
+
+// What the log on disk is told of it; that points into the entry.
+struct cg_wal_record cg_log_entry_record(const struct cg_log_entry *entry, uint64_t group);
+
+// Whether each block is what its CRC-32C says.
+bool cg_log_payload_intact(const uint8_t *payload, uint32_t length, const uint32_t *block_crcs);
 
 #endif

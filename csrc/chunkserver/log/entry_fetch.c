@@ -49,27 +49,79 @@ static void wait(struct cg_copyset_log *log) {
     }
 }
 
-// What the record says of an entry, be it the entry's or a copy's; NULL: nothing.
+// Of the batch that has the entry's payload, or says where it is.
+static uint64_t source_lsn(const struct log_slot *slot) {
+    return slot->recalled_lsn != 0 ? slot->recalled_lsn : slot->lsn;
+}
+
+// The slot that lacks this entry of the batch that is read, or NULL. A batch may hold an entry and
+// what replaced it.
+static struct log_slot *slot_for(const struct cg_copyset_log *log, uint64_t index, uint64_t term) {
+    struct log_slot *slot = log_index_at(&log->index, index);
+    bool lacks = index >= log->fetch_for && slot != NULL && slot->entry == NULL &&
+                 source_lsn(slot) == log->fetch.lsn && cg_raft_term_at(log->raft, index) == term;
+    return lacks ? slot : NULL;
+}
+
 static struct cg_log_entry *entry_of(const struct cg_wal_record *record, struct cg_buffer *buffer,
                                      const uint8_t *payload) {
-    uint32_t type = record->type;
-    const uint8_t *meta = record->meta;
-    uint32_t meta_length = record->meta_length;
-    if (type == CG_RECORD_COPY && cg_record_copy_decode(record, &type, &meta, &meta_length) != 0) {
-        return NULL;
+    return cg_log_entry_make(record->type, record->term, record->index, record->meta,
+                             record->meta_length, buffer, payload, record->payload_length,
+                             record->block_crcs);
+}
+
+// Takes the reference.
+static void keep(struct cg_copyset_log *log, struct log_slot *slot, struct cg_log_entry *entry) {
+    entry->log = log;
+    slot->entry = entry;
+    log->fetched_bytes += log_cache_size(slot->bytes);
+    log->fetch_found = log->fetch_found || entry->index == log->fetch_for;
+    log_cache_add(log->set, entry);
+}
+
+static void read_at_home(struct cg_file_op *op);
+
+// The payload is read when the batch is through.
+static void take_bypass(struct cg_copyset_log *log, const struct cg_wal_record *record) {
+    struct cg_record_bypass bypass;
+    struct cg_log_range range;
+    if (log->fetch_bare != NULL || cg_record_bypass_decode(record, &bypass) != 0 ||
+        !log_touches(log, &bypass.entry, &range)) {
+        return;
     }
-    return cg_log_entry_make(type, record->term, record->index, meta, meta_length, buffer, payload,
-                             record->payload_length, record->block_crcs);
+    struct cg_buffer *buffer = cg_buffer_alloc(log->set->options.pool, bypass.entry.payload_length);
+    log->fetch_bare = buffer != NULL ? entry_of(&bypass.entry, buffer, buffer->data) : NULL;
+    if (log->fetch_bare == NULL) {
+        log->fetch_short = true;
+    } else {
+        log->fetch_bare->home_offset = bypass.offset;
+        log->fetch_home = (struct cg_home_read){
+            .chunk_id = range.chunk_id,
+            .offset = bypass.offset,
+            .length = bypass.entry.payload_length,
+            .data = buffer->data,
+            .context = log->options.events.context,
+            .op.done = read_at_home,
+        };
+    }
+    cg_buffer_unref(buffer);
 }
 
 static void take_record(struct cg_wal_fetch *fetch, const struct cg_wal_record *record,
                         struct cg_buffer *buffer, const uint8_t *payload) {
     struct cg_copyset_log *log = CG_CONTAINER_OF(fetch, struct cg_copyset_log, fetch);
-    struct log_slot *slot = log_index_at(&log->index, record->index);
-    // A batch may hold an entry and what replaced it.
-    if ((record->type >= CG_RECORD_STATE && record->type != CG_RECORD_COPY) ||
-        record->index < log->fetch_for || slot == NULL || slot->entry != NULL ||
-        slot->lsn != fetch->lsn || cg_raft_term_at(log->raft, record->index) != record->term) {
+    struct log_slot *slot = slot_for(log, record->index, record->term);
+    if (slot == NULL) {
+        return;
+    }
+    if (record->type == CG_RECORD_BYPASS && record->index == log->fetch_for &&
+        slot->recalled_lsn == 0) {
+        take_bypass(log, record);
+        return;
+    }
+    struct cg_wal_record whole = *record;
+    if ((record->type >= CG_RECORD_STATE && cg_record_unwrap(record, &whole) != 0) ||
+        whole.meta_length > CG_WAL_META_MAX) {
         return;
     }
     // What comes along must not push out what is wanted, which copies may stand behind.
@@ -80,28 +132,23 @@ static void take_record(struct cg_wal_fetch *fetch, const struct cg_wal_record *
     if (fetch->damaged && record->index <= log->delivered) {
         return; // nobody can be given it
     }
-    struct cg_log_entry *entry = entry_of(record, buffer, payload);
+    struct cg_log_entry *entry = entry_of(&whole, buffer, payload);
     if (entry == NULL) {
         log->fetch_short = true;
         return;
     }
-    entry->log = log;
     entry->damaged = fetch->damaged;
-    slot->entry = entry;
-    log->fetched_bytes += log_cache_size(slot->bytes);
-    log->fetch_found = log->fetch_found || record->index == log->fetch_for;
-    log_cache_add(log->set, entry);
+    keep(log, slot, entry);
 }
 
 // Is the entry that the fetch was for still where it was looked for, and not there?
 static bool missing(const struct cg_copyset_log *log) {
     const struct log_slot *slot = log_index_at(&log->index, log->fetch_for);
     return !log->fetch_found && slot != NULL && slot->entry == NULL && slot->durable &&
-           slot->lsn == log->fetch.lsn;
+           source_lsn(slot) == log->fetch.lsn;
 }
 
-static void done(struct cg_wal_fetch *fetch, int status) {
-    struct cg_copyset_log *log = CG_CONTAINER_OF(fetch, struct cg_copyset_log, fetch);
+static void end(struct cg_copyset_log *log, int status) {
     log->fetching = false;
     if (log->want != 0 && missing(log)) {
         if (status == -ENOMEM || log->fetch_short) {
@@ -123,6 +170,34 @@ static void done(struct cg_wal_fetch *fetch, int status) {
     }
 }
 
+// Blocks of an entry that a checkpoint contains may have been written again: -ESTALE. Before it is
+// delivered only damage can have changed them.
+static void read_at_home(struct cg_file_op *op) {
+    struct cg_copyset_log *log = CG_CONTAINER_OF(op, struct cg_copyset_log, fetch_home.op);
+    struct cg_log_entry *entry = log->fetch_bare;
+    struct log_slot *slot = slot_for(log, entry->index, entry->term);
+    log->fetch_bare = NULL;
+    entry->damaged =
+        !cg_log_payload_intact(entry->payload, entry->payload_length, entry->block_crcs);
+    int status = entry->damaged && entry->index <= log->delivered ? -ESTALE : 0;
+    status = op->result != 0 ? -ENOMEM : status;
+    if (slot != NULL && status == 0) {
+        keep(log, slot, entry);
+    } else {
+        cg_log_entry_unref(entry);
+    }
+    end(log, status);
+}
+
+static void done(struct cg_wal_fetch *fetch, int status) {
+    struct cg_copyset_log *log = CG_CONTAINER_OF(fetch, struct cg_copyset_log, fetch);
+    if (log->fetch_bare != NULL) {
+        log->options.home->read(&log->fetch_home);
+    } else {
+        end(log, status);
+    }
+}
+
 static void start(struct cg_copyset_log *log) {
     const struct log_slot *slot = log_index_at(&log->index, log->want);
     if (slot == NULL || slot->entry != NULL || !slot->durable) {
@@ -136,7 +211,7 @@ static void start(struct cg_copyset_log *log) {
     log->fetch_for = log->want;
     log->fetch_found = false;
     log->fetch = (struct cg_wal_fetch){
-        .lsn = slot->lsn,
+        .lsn = source_lsn(slot),
         .group = log->options.group,
         .record = take_record,
         .done = done,

@@ -106,10 +106,8 @@ static int log_install(struct cg_copyset_log *log) {
         .meta_length = (uint32_t)cg_record_install_encode(&install, record->meta),
     };
     record->append.done = install_logged;
-    cg_list_init(&record->append.node);
     log->install.logging = true;
-    log->appending++;
-    cg_wal_append(log->set->wal, &record->append);
+    log_append(log, &record->append);
     return 0;
 }
 

@@ -7,7 +7,8 @@
 #include "base/clock.h"
 #include "chunkserver/log/state.h"
 
-#define CACHE_BYTES_DEFAULT (32U << 20)
+#define CACHE_BYTES_DEFAULT  (32U << 20)
+#define BYPASS_BYTES_DEFAULT (256U << 10)
 
 static uint64_t boottime(void *context) {
     (void)context;
@@ -27,11 +28,13 @@ int cg_log_set_create(const struct cg_log_set_options *options, struct cg_log_se
     struct cg_log_set_options *o = &set->options;
     o->now = o->now != NULL ? o->now : boottime;
     o->cache_bytes = or_default(o->cache_bytes, CACHE_BYTES_DEFAULT);
+    o->bypass_bytes = (uint32_t)or_default(o->bypass_bytes, BYPASS_BYTES_DEFAULT);
     o->election_timeout_ns = or_default(o->election_timeout_ns, 450 * CG_NS_PER_MS);
     o->heartbeat_interval_ns = or_default(o->heartbeat_interval_ns, 100 * CG_NS_PER_MS);
     o->quiesce_after_ns = or_default(o->quiesce_after_ns, 2 * CG_NS_PER_S);
     o->clock_drift_ppm = (uint32_t)or_default(o->clock_drift_ppm, 1000);
     cg_list_init(&set->cached);
+    cg_list_init(&set->holding);
     for (uint32_t i = 0; i < LOG_BUCKETS; i++) {
         cg_list_init(&set->bucket[i]);
     }
@@ -44,6 +47,7 @@ int cg_log_set_create(const struct cg_log_set_options *options, struct cg_log_se
 void cg_log_set_destroy(struct cg_log_set *set) {
     if (set != NULL) {
         log_fetch_destroy(set);
+        cg_timer_disarm(&set->recall_retry);
         log_memory_destroy(set);
         free(set);
     }
@@ -107,11 +111,28 @@ void log_set_broken(struct cg_log_set *set, int error) {
     }
 }
 
+// ---- Figures
+
+uint64_t cg_log_set_writing_since(const struct cg_log_set *set) {
+    uint64_t since = cg_wal_writing_since(set->wal);
+    CG_LIST_FOREACH (node, &set->holding) {
+        uint64_t held = CG_CONTAINER_OF(node, struct log_bypass, holding)->held_ns;
+        since = since == 0 || held < since ? held : since;
+    }
+    return since;
+}
+
+uint64_t cg_log_set_bypassed(const struct cg_log_set *set) {
+    return set->bypassed_bytes;
+}
+
 void cg_log_set_stats(const struct cg_log_set *set, struct cg_log_set_stats *out) {
     *out = (struct cg_log_set_stats){
         .cached_entries = set->cached_entries,
         .cached_bytes = set->cached_bytes,
         .fetches = set->fetches,
         .evictions = set->evictions,
+        .bypassed_bytes = set->bypassed_bytes,
+        .recalled_bytes = set->recalled_bytes,
     };
 }

@@ -37,7 +37,8 @@ struct cg_log_set_options {
     uint64_t (*now)(void *context);
     void *now_context;
 
-    uint64_t cache_bytes; // of durable entries in memory; 0: 32 MiB
+    uint64_t cache_bytes;  // of durable entries in memory; 0: 32 MiB
+    uint32_t bypass_bytes; // payloads of this length may bypass the log (bypass.h); 0: 256 KiB
 
     // Of every group; 0: the default.
     uint64_t election_timeout_ns;   // 450 ms; drawn from [this, twice this)
@@ -61,11 +62,19 @@ void cg_log_set_failed(struct cg_log_set *set, int error);
 // The log of a group; NULL if there is none.
 struct cg_copyset_log *cg_log_set_find(const struct cg_log_set *set, uint64_t group);
 
+// As cg_wal_writing_since; records that wait for a payload at home count, too.
+uint64_t cg_log_set_writing_since(const struct cg_log_set *set);
+
+// Bytes of payloads that have bypassed the log. Grows only.
+uint64_t cg_log_set_bypassed(const struct cg_log_set *set);
+
 struct cg_log_set_stats {
     uint64_t cached_entries; // durable ones in memory
     uint64_t cached_bytes;
-    uint64_t fetches;   // batches read back
-    uint64_t evictions; // entries dropped from memory for want of room
+    uint64_t fetches;        // batches read back
+    uint64_t evictions;      // entries dropped from memory for want of room
+    uint64_t bypassed_bytes; // of payloads that went home instead; those found at the start, too
+    uint64_t recalled_bytes; // of those, logged after all
 };
 void cg_log_set_stats(const struct cg_log_set *set, struct cg_log_set_stats *out);
 

@@ -15,6 +15,7 @@ enum {
     INSTALL_VOIDS = 1U << 0,
     COPY_HEAD = 8, // type, zero
     MOVED_SIZE = 8,
+    BYPASS_HEAD = 16, // type, blocks, offset; then their checksums, and the entry's meta
 };
 
 size_t cg_log_config_encode(const struct cg_raft_config *config,
@@ -94,26 +95,81 @@ int cg_record_install_decode(const struct cg_wal_record *record, struct cg_recor
     return used == (int64_t)length ? 0 : -EBADMSG;
 }
 
-size_t cg_record_copy_encode(const struct cg_log_entry *entry, uint8_t *out) {
+struct cg_wal_record cg_record_wrap(uint32_t type, const struct cg_wal_record *entry,
+                                    uint8_t *meta) {
     assert(entry->meta_length <= CG_WAL_META_MAX - COPY_HEAD);
-    cg_put_u32(out, entry->type);
-    cg_put_u32(out + 4, 0);
-    if (entry->meta_length > 0) {
-        memcpy(out + COPY_HEAD, entry->meta, entry->meta_length);
-    }
-    return COPY_HEAD + entry->meta_length;
+    cg_put_u32(meta, entry->type);
+    cg_put_u32(meta + 4, 0);
+    memcpy(meta + COPY_HEAD, entry->meta, entry->meta_length);
+    struct cg_wal_record record = *entry;
+    record.type = type;
+    record.meta = meta;
+    record.meta_length += COPY_HEAD;
+    return record;
 }
 
-int cg_record_copy_decode(const struct cg_wal_record *record, uint32_t *type, const uint8_t **meta,
-                          uint32_t *meta_length) {
+int cg_record_unwrap(const struct cg_wal_record *record, struct cg_wal_record *entry) {
     const uint8_t *in = record->meta;
-    if (record->type != CG_RECORD_COPY || record->meta_length < COPY_HEAD ||
-        cg_get_u32(in) >= CG_WAL_TYPE_STATE || cg_get_u32(in + 4) != 0) {
+    if ((record->type != CG_RECORD_COPY && record->type != CG_RECORD_RECALL) ||
+        record->meta_length < COPY_HEAD || cg_get_u32(in) >= CG_WAL_TYPE_STATE ||
+        cg_get_u32(in + 4) != 0) {
         return -EBADMSG;
     }
-    *type = cg_get_u32(in);
-    *meta = in + COPY_HEAD;
-    *meta_length = record->meta_length - COPY_HEAD;
+    *entry = *record;
+    entry->type = cg_get_u32(in);
+    entry->meta = in + COPY_HEAD;
+    entry->meta_length -= COPY_HEAD;
+    return 0;
+}
+
+size_t cg_record_bypass_size(const struct cg_wal_record *entry) {
+    return BYPASS_HEAD + entry->payload_length / CG_WAL_BLOCK * 4 + entry->meta_length;
+}
+
+struct cg_wal_record cg_record_bypass_encode(const struct cg_wal_record *entry, uint64_t offset,
+                                             uint8_t *meta) {
+    uint32_t blocks = entry->payload_length / CG_WAL_BLOCK;
+    assert(blocks > 0 && offset != 0 && entry->meta_length <= CG_WAL_META_MAX - BYPASS_HEAD);
+    cg_put_u32(meta, entry->type);
+    cg_put_u32(meta + 4, blocks);
+    cg_put_u64(meta + 8, offset);
+    for (uint32_t i = 0; i < blocks; i++) {
+        cg_put_u32(meta + BYPASS_HEAD + i * 4, entry->block_crcs[i]);
+    }
+    memcpy(meta + BYPASS_HEAD + blocks * 4, entry->meta, entry->meta_length);
+    return (struct cg_wal_record){
+        .group = entry->group,
+        .term = entry->term,
+        .index = entry->index,
+        .type = CG_RECORD_BYPASS,
+        .meta_length = (uint32_t)cg_record_bypass_size(entry),
+        .meta = meta,
+    };
+}
+
+int cg_record_bypass_decode(const struct cg_wal_record *record, struct cg_record_bypass *out) {
+    const uint8_t *in = record->meta;
+    if (record->type != CG_RECORD_BYPASS || record->meta_length < BYPASS_HEAD ||
+        record->payload_length != 0 || cg_get_u32(in) >= CG_WAL_TYPE_STATE) {
+        return -EBADMSG;
+    }
+    uint32_t blocks = cg_get_u32(in + 4);
+    uint32_t rest = record->meta_length - BYPASS_HEAD;
+    out->offset = cg_get_u64(in + 8);
+    if (blocks == 0 || blocks > CG_WAL_PAYLOAD_BLOCKS_MAX || rest < blocks * 4 ||
+        rest - blocks * 4 > CG_WAL_META_MAX - BYPASS_HEAD || out->offset == 0 ||
+        out->offset % CG_WAL_BLOCK != 0) {
+        return -EBADMSG;
+    }
+    for (uint32_t i = 0; i < blocks; i++) {
+        out->block_crcs[i] = cg_get_u32(in + BYPASS_HEAD + i * 4);
+    }
+    out->entry = *record;
+    out->entry.type = cg_get_u32(in);
+    out->entry.meta = in + BYPASS_HEAD + blocks * 4;
+    out->entry.meta_length = rest - blocks * 4;
+    out->entry.payload_length = blocks * CG_WAL_BLOCK;
+    out->entry.block_crcs = out->block_crcs;
     return 0;
 }
 

@@ -18,6 +18,8 @@ enum {
     CG_RECORD_INSTALL = 0x101, // the state as of index and term was copied here and is durable
     CG_RECORD_COPY = 0x102,    // of an entry; changes nothing without
     CG_RECORD_MOVED = 0x103,   // from here on the log from an index to this one's is the copies
+    CG_RECORD_BYPASS = 0x104,  // an entry, and voids as one does; its payload is at home (bypass.h)
+    CG_RECORD_RECALL = 0x105,  // such an entry once more, with its payload
 };
 
 // Members of a group, as in CONFIG entries, INSTALL records, checkpoints and member files.
@@ -46,11 +48,24 @@ size_t cg_record_install_encode(const struct cg_record_install *install,
 int cg_record_install_decode(const struct cg_wal_record *record,
                              struct cg_record_install *out); // 0 or -EBADMSG
 
-// `out`: CG_WAL_META_MAX bytes, of which the length is returned.
-size_t cg_record_copy_encode(const struct cg_log_entry *entry, uint8_t *out);
-// The entry's type and meta, which points into the record; 0 or -EBADMSG.
-int cg_record_copy_decode(const struct cg_wal_record *record, uint32_t *type, const uint8_t **meta,
-                          uint32_t *meta_length);
+// A COPY or RECALL record of an entry. `meta`: CG_WAL_META_MAX bytes, to which it points.
+struct cg_wal_record cg_record_wrap(uint32_t type, const struct cg_wal_record *entry,
+                                    uint8_t *meta);
+// The entry in one, which points into the record; 0 or -EBADMSG.
+int cg_record_unwrap(const struct cg_wal_record *record, struct cg_wal_record *entry);
+
+struct cg_record_bypass {
+    struct cg_wal_record entry; // points into the record, and to block_crcs
+    uint64_t offset;            // of the payload in its chunk's file, bytes; not 0
+    uint32_t block_crcs[CG_WAL_PAYLOAD_BLOCKS_MAX];
+};
+
+size_t cg_record_bypass_size(const struct cg_wal_record *entry);
+// `meta`: cg_record_bypass_size bytes, to which the record points.
+struct cg_wal_record cg_record_bypass_encode(const struct cg_wal_record *entry, uint64_t offset,
+                                             uint8_t *meta);
+// 0 or -EBADMSG.
+int cg_record_bypass_decode(const struct cg_wal_record *record, struct cg_record_bypass *out);
 
 size_t cg_record_moved_encode(uint64_t first, uint8_t *out);
 int cg_record_moved_decode(const struct cg_wal_record *record, uint64_t *first); // 0 or -EBADMSG

@@ -62,6 +62,7 @@ static void switch_over(struct cg_copyset_log *log) {
         struct log_slot *slot = log_index_at(&log->index, at);
         if (slot->moved_lsn != 0) {
             slot->lsn = slot->moved_lsn;
+            slot->recalled_lsn = 0;
             slot->moved_lsn = 0;
         }
     }
@@ -110,14 +111,12 @@ static struct move_append *make(struct cg_copyset_log *log, uint64_t index,
         .index = index,
         .meta = move->meta,
     };
-    cg_list_init(&move->append.node);
     return move;
 }
 
 static void append(struct cg_copyset_log *log, struct move_append *move) {
-    log->appending++;
     log->move.in_flight++;
-    cg_wal_append(log->set->wal, &move->append);
+    log_append(log, &move->append);
 }
 
 static bool copy_entry(struct cg_copyset_log *log, struct cg_log_entry *entry) {
@@ -125,11 +124,8 @@ static bool copy_entry(struct cg_copyset_log *log, struct cg_log_entry *entry) {
     if (move == NULL) {
         return false;
     }
-    struct cg_wal_record *record = &move->append.record;
-    record->type = CG_RECORD_COPY;
-    record->meta_length = (uint32_t)cg_record_copy_encode(entry, move->meta);
-    record->payload_length = entry->payload_length;
-    record->block_crcs = entry->block_crcs;
+    const struct cg_wal_record record = cg_log_entry_record(entry, log->options.group);
+    move->append.record = cg_record_wrap(CG_RECORD_COPY, &record, move->meta);
     // The log on disk reads it only.
     move->piece = (struct iovec){(void *)(uintptr_t)entry->payload, entry->payload_length};
     move->append.payload = &move->piece;

@@ -158,8 +158,13 @@ static int add_entry(struct cg_copyset_log *log, uint64_t lsn, uint64_t index, u
     return 0;
 }
 
+// `home_offset`: as in struct cg_log_entry.
 static int restore_entry(struct cg_copyset_log *log, uint64_t lsn,
-                         const struct cg_wal_record *record) {
+                         const struct cg_wal_record *record, uint64_t home_offset) {
+    int result = log_bypassed_restore(log, record, home_offset);
+    if (result != 0) {
+        return result;
+    }
     struct cg_raft_config config;
     struct cg_raft_entry entry = {.term = record->term};
     if (record->type == CG_ENTRY_CONFIG) {
@@ -171,6 +176,13 @@ static int restore_entry(struct cg_copyset_log *log, uint64_t lsn,
         entry.config = &config;
     }
     return add_entry(log, lsn, record->index, record->meta_length + record->payload_length, &entry);
+}
+
+static int restore_bypass(struct cg_copyset_log *log, uint64_t lsn,
+                          const struct cg_wal_record *record) {
+    struct cg_record_bypass bypass;
+    int result = cg_record_bypass_decode(record, &bypass);
+    return result == 0 ? restore_entry(log, lsn, &bypass.entry, bypass.offset) : result;
 }
 
 // ---- Copies of entries that were written again at the log's end (relocate.c)
@@ -199,13 +211,12 @@ static struct log_relocated *next_copy(struct log_relocated_list *copies, uint64
 
 static int restore_copy(struct cg_copyset_log *log, uint64_t lsn,
                         const struct cg_wal_record *record) {
-    uint32_t type;
-    const uint8_t *meta;
-    uint32_t meta_length;
-    int result = cg_record_copy_decode(record, &type, &meta, &meta_length);
+    struct cg_wal_record entry;
+    int result = cg_record_unwrap(record, &entry);
     if (result != 0) {
         return result;
     }
+    log_bypassed_restore_copy(log, &entry);
     struct log_relocated *copy = next_copy(&log->copies, record->index);
     if (copy == NULL) {
         return -ENOMEM;
@@ -214,11 +225,12 @@ static int restore_copy(struct cg_copyset_log *log, uint64_t lsn,
         .lsn = lsn,
         .index = record->index,
         .term = record->term,
-        .type = type,
-        .bytes = meta_length + record->payload_length,
+        .type = entry.type,
+        .bytes = entry.meta_length + record->payload_length,
     };
-    if (type == CG_ENTRY_CONFIG &&
-        cg_log_config_decode(meta, meta_length, &copy->config) != (int64_t)meta_length) {
+    if (entry.type == CG_ENTRY_CONFIG &&
+        cg_log_config_decode(entry.meta, entry.meta_length, &copy->config) !=
+            (int64_t)entry.meta_length) {
         return -EBADMSG;
     }
     return 0;
@@ -275,7 +287,12 @@ int cg_copyset_log_restore(struct cg_copyset_log *log, uint64_t lsn,
         return restore_copy(log, lsn, record);
     case CG_RECORD_MOVED:
         return restore_moved(log, record);
+    case CG_RECORD_BYPASS:
+        return restore_bypass(log, lsn, record);
+    case CG_RECORD_RECALL:
+        log_bypassed_recalled(log, lsn, record);
+        return 0;
     default:
-        return restore_entry(log, lsn, record);
+        return restore_entry(log, lsn, record, 0);
     }
 }

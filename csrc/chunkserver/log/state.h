@@ -3,7 +3,8 @@
 // A copyset's log as its parts see it: copyset_log.c (life, proposals) - messages.c (what other
 // members say) - compact.c (what checkpoints make dispensable) - install.c (copied state) -
 // notify.c (what the user above is told) - actions.c (what the core asks for
-// is carried out) - read_index.c - relocate.c - restore.c (start) -
+// is carried out) - read_index.c - relocate.c - restore.c (start) - append.c (to the disk) -
+// recall.c - bypassed.c -
 // core.c - index.c (where entries are). Each uses those behind it.
 //
 // Every event goes: log_flush (what was collected comes first) -> a call of the core -> log_step
@@ -13,6 +14,7 @@
 #define CG_CHUNKSERVER_LOG_STATE_H
 
 #include "chunkserver/log/copyset_log.h"
+#include "chunkserver/log/footprint.h"
 #include "chunkserver/log/index.h"
 #include "chunkserver/log/log_set.h"
 #include "chunkserver/log/record.h"
@@ -40,6 +42,14 @@ struct cg_log_set {
     uint64_t fetches;
 
     uint64_t moving_bytes; // relocate.c: of all entries that are being copied
+
+    // See bypass.h.
+    struct cg_list holding;  // logs with records that are held
+    uint64_t at_home_bytes;  // of all struct log_bypassed
+    uint64_t bypassed_bytes; // ever, like the next
+    uint64_t recalled_bytes;
+    unsigned recalls; // under way
+    struct cg_timer recall_retry;
 
     void *piece[LOG_PIECES]; // memory.c
     unsigned piece_count;
@@ -107,6 +117,26 @@ struct log_relocated_list {
     size_t size;
 };
 
+// An entry whose payload is at home, or on its way there.
+struct log_bypassed {
+    struct cg_list node; // on `unwritten`; on `at_home`, which has a reference
+    uint32_t refs;
+    struct cg_log_range range;
+    struct cg_log_entry *entry;  // until it is written
+    struct cg_wal_record record; // BYPASS, from then on
+    uint8_t meta[];
+};
+
+struct log_bypass {
+    struct log_footprint footprint;
+    struct cg_list unwritten; // struct log_bypassed, like the next
+    struct cg_list at_home;
+    struct cg_list held;    // struct cg_wal_append, in order
+    uint64_t held_ns;       // since when the first one is the first, on the reactor's clock
+    struct cg_list holding; // on the disk's list, while there is one
+    bool recalling;         // a payload is being read for it
+};
+
 struct log_install {
     bool under_way; // entries are not taken
     bool discarded; // nor kept
@@ -132,6 +162,7 @@ struct cg_copyset_log {
     struct log_index index;
     struct cg_list configs; // struct log_config, by index; the first is as of the base or before
     unsigned appending;     // records under way in the log on disk
+    struct log_bypass bypass;
 
     // Collected during an iteration of the reactor.
     struct cg_deferred work;
@@ -188,6 +219,8 @@ struct cg_copyset_log {
     uint64_t fetch_for;     // its index
     uint64_t fetched_bytes; // by the fetch under way
     struct cg_wal_fetch fetch;
+    struct cg_log_entry *fetch_bare; // it has found this one, whose payload is at home; or NULL
+    struct cg_home_read fetch_home;
     struct cg_list wanting; // on the disk's list: waits for memory
 
     struct cg_timer timer;
@@ -249,6 +282,44 @@ bool log_has_memory(struct cg_copyset_log *log, uint32_t entries);
 void log_cache_add(struct cg_log_set *set, struct cg_log_entry *entry);
 // What an entry with so many bytes of meta and payload takes.
 uint64_t log_cache_size(uint64_t bytes);
+
+// ---- bypassed.c
+// See cg_log_home.touches.
+bool log_touches(const struct cg_copyset_log *log, const struct cg_wal_record *entry,
+                 struct cg_log_range *out);
+// With one reference, on no list; NULL: out of memory.
+struct log_bypassed *log_bypassed_make(struct cg_copyset_log *log,
+                                       const struct cg_wal_record *entry,
+                                       const struct cg_log_range *range);
+void log_bypassed_unref(struct cg_copyset_log *log, struct log_bypassed *bypassed); // or NULL
+// The log on disk relies on the payload at `offset` from now on; no longer.
+void log_bypassed_add(struct cg_copyset_log *log, struct log_bypassed *bypassed,
+                      const struct cg_wal_record *entry, uint64_t offset);
+void log_bypassed_remove(struct cg_copyset_log *log, struct log_bypassed *bypassed);
+// A checkpoint with the entries up to `index` is durable. UINT64_MAX frees all memory.
+void log_bypassed_forget(struct cg_copyset_log *log, uint64_t index);
+// One that has some of these blocks, or NULL.
+struct log_bypassed *log_bypassed_under(const struct cg_copyset_log *log,
+                                        const struct cg_log_range *range);
+// A RECALL record is durable.
+void log_bypassed_recalled(struct cg_copyset_log *log, uint64_t lsn,
+                           const struct cg_wal_record *record);
+// At a start: every entry, with `offset` 0 if it was logged whole (0, -EBADMSG or -ENOMEM); and
+// every copy of one.
+int log_bypassed_restore(struct cg_copyset_log *log, const struct cg_wal_record *entry,
+                         uint64_t offset);
+void log_bypassed_restore_copy(struct cg_copyset_log *log, const struct cg_wal_record *entry);
+
+// ---- recall.c
+// For the first record that is held. log_defer follows when it is worth looking again.
+void log_recall(struct cg_copyset_log *log, struct log_bypassed *bypassed);
+
+// ---- append.c
+// As cg_wal_append, and counted in log->appending: a record that is no entry; entry->append.
+void log_append(struct cg_copyset_log *log, struct cg_wal_append *append);
+void log_append_entry(struct cg_copyset_log *log, struct cg_log_entry *entry);
+// What is held. Calls who keeps the chunks: the core has to be at rest.
+void log_append_go_on(struct cg_copyset_log *log);
 
 // ---- entry_fetch.c
 void log_fetch_init(struct cg_log_set *set);

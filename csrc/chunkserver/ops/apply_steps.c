@@ -329,21 +329,23 @@ static bool write_inline(struct cg_op *op, const struct piece *piece, const stru
 }
 
 static int create_file(struct cg_chunk *chunk, const struct cg_chunk_op *change) {
-    struct cg_store *store = chunk->copyset->store;
-    int result = cg_chunk_open(chunk, !chunk->exists);
-    if (result != 0 || chunk->exists) {
-        return result;
-    }
-    result = store->disk->ops->truncate(store->disk, chunk->file->handle,
-                                        CG_CHUNK_DATA_OFFSET + (uint64_t)store->format.chunk_size);
-    if (result == 0) {
+    int result = cg_chunk_open_to_write(chunk);
+    if (result == 0 && !chunk->exists) {
         cg_chunk_created(chunk);
         cg_versions_born(&chunk->versions, change->sn, change->snapshot);
-        cg_space_file_made(store);
-    } else {
-        cg_chunk_close(chunk);
+        cg_space_file_made(chunk->copyset->store);
     }
     return result;
+}
+
+// The payload bypassed the log, and is where it belongs.
+static bool is_home(const struct cg_op *op, const struct piece *piece) {
+    if (op->logged_entry->home_offset == 0 || op->index <= op->chunk->copyset->homeless_end) {
+        return false;
+    }
+    struct cg_step_run run = cg_step_run_at(op, piece->offset, piece->length);
+    return (run.place == CG_VERSION_PRESENT || run.place == CG_VERSION_NEXT) &&
+           run.length == piece->length && run.offset == op->logged_entry->home_offset;
 }
 
 // True: the run is on its way, or op was ended.
@@ -419,6 +421,12 @@ void cg_step_write(struct cg_op *op) {
     struct piece piece = piece_of(op);
     if (piece.data != NULL && op->logged_entry->damaged) {
         fill_from_file(op, &piece);
+    }
+    if (is_home(op, &piece)) {
+        note_piece(op, &piece);
+        cg_blockmap_clear(op->chunk->unsynced_blocks, op->first, op->count);
+        op->stepped(op, 0, NULL);
+        return;
     }
     write_pieces(op);
 }

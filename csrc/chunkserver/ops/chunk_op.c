@@ -86,6 +86,20 @@ uint32_t cg_chunk_op_payload_length(const struct cg_chunk_op *op) {
     return 0;
 }
 
+void cg_chunk_op_blocks(const struct cg_chunk_op *op, uint32_t chunk_size, uint32_t *first,
+                        uint32_t *count) {
+    assert(op->type != CG_ENTRY_EPOCH);
+    if (op->type == CG_ENTRY_DELETE || op->type == CG_ENTRY_PRUNE) {
+        *first = 0;
+        *count = chunk_size / CG_BLOCK_SIZE;
+        return;
+    }
+    uint32_t head = (op->flags & CG_ENTRY_HEAD) ? 1 : 0;
+    uint32_t tail = (op->flags & CG_ENTRY_TAIL) ? 1 : 0;
+    *first = op->offset / CG_BLOCK_SIZE - head;
+    *count = head + op->length / CG_BLOCK_SIZE + tail;
+}
+
 static bool range_is_good(const struct cg_chunk_op *op, uint32_t chunk_size) {
     uint64_t end = (uint64_t)op->offset + op->length;
     if (op->offset % CG_BLOCK_SIZE != 0 || op->length % CG_BLOCK_SIZE != 0 || end > chunk_size) {

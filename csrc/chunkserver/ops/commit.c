@@ -125,23 +125,6 @@ static void own(struct cg_op *op) {
 
 // ---- Proposed elsewhere, or before the start
 
-// The blocks that an entry writes; all of them for a deletion.
-static void set_range(struct cg_op *op) {
-    const struct cg_chunk_op *change = &op->change;
-    if (change->type == CG_ENTRY_DELETE || change->type == CG_ENTRY_PRUNE) {
-        op->first = 0;
-        op->count = op->store->format.chunk_size / CG_BLOCK_SIZE;
-        return;
-    }
-    op->first = change->offset / CG_BLOCK_SIZE;
-    op->count = change->length / CG_BLOCK_SIZE;
-    if (change->flags & CG_ENTRY_HEAD) {
-        op->first--;
-        op->count++;
-    }
-    op->count += (change->flags & CG_ENTRY_TAIL) ? 1 : 0;
-}
-
 static void queue(struct cg_op *op) {
     assert(op->effect && op->answered && !op->locked);
     if (cg_op_must_wait(op)) {
@@ -181,7 +164,7 @@ static bool take(struct cg_copyset *copyset, struct cg_log_entry *entry,
     enlist(op);
     (void)decide(op);
     if (op->effect) {
-        set_range(op);
+        cg_chunk_op_blocks(decoded, op->store->format.chunk_size, &op->first, &op->count);
         cg_chunk_announce(op->chunk, op->first, op->count);
         queue(op);
     } else {

@@ -197,7 +197,8 @@ bool cg_ops_stalled(const struct cg_store *store);
 // The copyset's oldest entry that is not applied is such a one.
 bool cg_copyset_stalled(const struct cg_copyset *copyset);
 
-// See cg_copyset_log_events.
+// See cg_copyset_log_options and cg_copyset_log_events.
+extern const struct cg_log_home cg_ops_home;
 bool cg_commit(void *context, struct cg_log_entry *entry, struct cg_log_proposal *proposal);
 void cg_ops_leader_changed(struct cg_copyset *copyset);
 

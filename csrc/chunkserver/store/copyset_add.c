@@ -102,6 +102,7 @@ int cg_copyset_make_log(struct cg_copyset *copyset) {
                    .send_snapshot = send_snapshot,
                    .lease = lease,
                    .context = copyset},
+        .home = &cg_ops_home,
     };
     // No checkpoint knows of it yet.
     if (copyset->base.config.count == 0) {

@@ -38,15 +38,14 @@ static int refuse(struct replay *replay, int result, const struct cg_wal_record 
 // know. It may as well come to nothing, if it is refused or not committed: then a file that is gone
 // is lost. Which of the two it is turns out when the deletion's turn comes.
 static int note_deletion(struct cg_copyset *copyset, const struct cg_wal_record *record) {
-    uint32_t type = record->type;
-    const uint8_t *meta = record->meta;
-    uint32_t length = record->meta_length;
+    struct cg_wal_record whole = *record;
     struct cg_chunk_op entry;
-    if (type == CG_RECORD_COPY && cg_record_copy_decode(record, &type, &meta, &length) != 0) {
+    if (record->type == CG_RECORD_COPY && cg_record_unwrap(record, &whole) != 0) {
         return 0; // the log refuses it
     }
-    if (type != CG_ENTRY_DELETE || record->index <= copyset->base.index ||
-        cg_chunk_op_decode(type, meta, length, 0, copyset->store->format.chunk_size, &entry) != 0 ||
+    if (whole.type != CG_ENTRY_DELETE || record->index <= copyset->base.index ||
+        cg_chunk_op_decode(whole.type, whole.meta, whole.meta_length, 0,
+                           copyset->store->format.chunk_size, &entry) != 0 ||
         cg_chunk_table_find(&copyset->table, entry.chunk_id) == NULL) {
         return 0;
     }
@@ -179,15 +178,17 @@ static bool knows_log(const struct cg_store *store) {
     return memcmp(store->format.log_uuid, none, sizeof(none)) != 0;
 }
 
-// Once: from then on a log that is deleted, or another one in its place, is noticed at the start.
-static void note_log(struct cg_store *store) {
+// Once: from then on a log that is deleted, or another one in its place, is noticed at the start,
+// and earlier programs refuse the folder.
+static void update_format(struct cg_store *store) {
     memcpy(store->format.log_uuid, cg_wal_uuid(store->wal), CG_WAL_UUID_SIZE);
     int result;
     do {
         result = cg_folder_save(store->disk, &store->format);
     } while ((result == -ENOSPC || result == -EDQUOT) && cg_space_make_room(store));
+    store->format.outdated = store->format.outdated && result != 0;
     if (result != 0) {
-        cg_log(CG_LOG_WARNING, "cannot note which log the folder has: %s; the next start does",
+        cg_log(CG_LOG_WARNING, "cannot update the folder's format: %s; the next start does",
                strerror(-result));
     }
 }
@@ -235,8 +236,8 @@ int cg_store_replay(struct cg_store *store, uint64_t from_lsn, char *error, size
         return result;
     }
     cg_log_set_attach(store->log_set, store->wal);
-    if (!knows_log(store)) {
-        note_log(store);
+    if (!knows_log(store) || store->format.outdated) {
+        update_format(store);
     }
     make_identity(store);
     return 0;

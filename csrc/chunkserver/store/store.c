@@ -36,6 +36,9 @@ static void tick(struct cg_timer *timer) {
     cg_store_unblock(store);
     cg_ops_tick(store);
     cg_checkpoint_tick(store);
+    for (uint32_t i = 0; i < store->copyset_count; i++) {
+        cg_chunks_remove_unborn(store->copysets[i]);
+    }
 }
 
 // The disk was retired in this turn of the loop: what waits for it fails.
@@ -62,6 +65,7 @@ static int make_log_disk(struct cg_store *store) {
         .now = store->options.now,
         .now_context = store->options.now_context,
         .cache_bytes = store->options.log_cache_bytes,
+        .bypass_bytes = store->options.bypass_bytes,
     };
     return cg_log_set_create(&options, &store->log_set);
 }
@@ -250,7 +254,7 @@ uint32_t cg_store_chunk_size(const struct cg_store *store) {
 }
 
 uint64_t cg_store_logging_since(const struct cg_store *store) {
-    return cg_wal_writing_since(store->wal);
+    return cg_log_set_writing_since(store->log_set);
 }
 
 int cg_store_disk_error(const struct cg_store *store) {

@@ -138,7 +138,8 @@ static uint32_t pad8(uint32_t length) {
 }
 
 bool wal_record_legal(const struct cg_wal_record *record) {
-    return record->meta_length <= CG_WAL_META_MAX && record->payload_length <= CG_WAL_PAYLOAD_MAX &&
+    uint32_t meta_max = record->payload_length > 0 ? CG_WAL_META_MAX : CG_WAL_BARE_META_MAX;
+    return record->meta_length <= meta_max && record->payload_length <= CG_WAL_PAYLOAD_MAX &&
            record->payload_length % CG_WAL_BLOCK == 0;
 }
 

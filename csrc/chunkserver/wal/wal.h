@@ -24,19 +24,21 @@
 #include "base/reactor.h"
 
 #define CG_WAL_BLOCK     4096U
-#define CG_WAL_META_MAX  1024U // bytes of a record's own header
+#define CG_WAL_META_MAX  1024U // bytes of an entry's own header
 #define CG_WAL_UUID_SIZE 16U
 // Bytes; a multiple of CG_WAL_BLOCK. One MiB, and a block more because a MiB that begins inside a
 // block touches 257 of them.
 #define CG_WAL_PAYLOAD_MAX        ((1U << 20) + CG_WAL_BLOCK)
 #define CG_WAL_PAYLOAD_BLOCKS_MAX (CG_WAL_PAYLOAD_MAX / CG_WAL_BLOCK)
+// A record without payload may use the room of the checksums, too.
+#define CG_WAL_BARE_META_MAX (CG_WAL_META_MAX + 4 * CG_WAL_PAYLOAD_BLOCKS_MAX)
 
 struct cg_wal;
 
-// Record types from here on void nothing: a group's term and vote, the start of a state that was
-// copied. Below it are log entries: an entry of a group with index i makes all earlier entries of
-// the group with an index >= i void (raft's truncation). The log itself looks at no type; whoever
-// replays it follows the rule.
+// Record types from here on are the owner's (log/record.h): a group's term and vote, the start of a
+// state that was copied. Below it are log entries: an entry of a group with index i makes all
+// earlier entries of the group with an index >= i void (raft's truncation). The log itself looks at
+// no type; whoever replays it follows the rule.
 #define CG_WAL_TYPE_STATE 0x100U
 
 // What a record says. `group` is the copyset ((uint64_t)pool << 32 | copyset).
@@ -45,14 +47,14 @@ struct cg_wal_record {
     uint64_t term;
     uint64_t index;
     uint32_t type;        // the copyset's; see CG_WAL_TYPE_STATE
-    uint32_t meta_length; // bytes, at most CG_WAL_META_MAX
+    uint32_t meta_length; // bytes, at most CG_WAL_META_MAX or CG_WAL_BARE_META_MAX
     const void *meta;
     uint32_t payload_length;    // bytes, a multiple of CG_WAL_BLOCK
     const uint32_t *block_crcs; // payload_length / CG_WAL_BLOCK values: CRC-32C of each block
 };
 
 struct cg_wal_append {
-    // The caller's, valid until `done`; meta and block_crcs are copied inside cg_wal_append.
+    // The caller's, valid until `done`.
     struct cg_wal_record record;
     const struct iovec *payload; // each piece aligned to and a multiple of CG_WAL_BLOCK
     int payload_count;

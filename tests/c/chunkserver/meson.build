@@ -75,6 +75,10 @@ test('store-apply', executable('test_store_apply', 'test_store_apply.c', 'simsto
   'dropped_stores.c', 'simreactor.c', simdisk_sources,
   dependencies: [store_dep, cmocka_dep]), suite: 'limits', timeout: 60)
 
+test('store-bypass', executable('test_store_bypass', 'test_store_bypass.c', 'simstore.c',
+  'dropped_stores.c', 'simreactor.c', simdisk_sources,
+  dependencies: [store_dep, cmocka_dep]), timeout: 60)
+
 test('store-members', executable('test_store_members', 'test_store_members.c',
   'dropped_stores.c', 'simreactor.c',
   simdisk_sources,
@@ -106,9 +110,11 @@ test('store-follower', executable('test_store_follower', 'test_store_follower.c'
 # Three of them, with a network in between.
 test_store_trio = executable('test_store_trio', 'test_store_trio.c', 'triomodel.c',
   'trioclient.c', 'triocompare.c', 'triocopy.c', 'trionetwork.c', 'mutated.c', 'dropped_stores.c',
-  'simreactor.c', simdisk_sources,
+  'simreactor.c', simdisk_sources, 'defects.c', defect_sources,
+  c_args: '-DCG_STORE_DEFECTS',
   dependencies: store_dep)
 test('store-trio', test_store_trio, timeout: 180)
+test('store-trio-defects', test_store_trio, args: ['--defects'], timeout: 300)
 
 # The chunkserver over real sockets, on both reactors.
 test_chunkserver = executable('test_chunkserver', 'test_chunkserver.c', 'wireclient.c',

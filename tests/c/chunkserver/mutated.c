@@ -32,3 +32,10 @@ bool mutated_bytes(uint8_t *chunk, size_t chunk_size, const struct cg_mutation *
     }
     return true;
 }
+
+void mutation_vacate(struct cg_mutation *mutation, uint32_t chunk_size, bool may_delete) {
+    mutation->kind = may_delete ? CG_MUTATE_DELETE : CG_MUTATE_TRIM;
+    mutation->no_hole = false;
+    mutation->offset = 0;
+    mutation->size = chunk_size;
+}

@@ -11,4 +11,7 @@
 bool mutated_bytes(uint8_t *chunk, size_t chunk_size, const struct cg_mutation *mutation,
                    const uint8_t *data);
 
+// Makes it one that leaves nothing in the chunk, as far as its volume allows.
+void mutation_vacate(struct cg_mutation *mutation, uint32_t chunk_size, bool may_delete);
+
 #endif

@@ -586,6 +586,7 @@ void model_create(struct replicamodel *model, uint64_t seed) {
     model->options = (struct cg_store_options){
         .chunk_size = CHUNK_SIZE,
         .direct_bytes = 2 * CG_BLOCK_SIZE,
+        .bypass_bytes = seed % 2 == 0 ? 2 * CG_BLOCK_SIZE : 0,
         .wal_bytes = 8U << 20,
         .wal_segment_bytes = 1U << 20,
         .log_cache_bytes = 1U << 20,

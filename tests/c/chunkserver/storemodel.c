@@ -306,6 +306,8 @@ void storemodel_mutate(struct storemodel *model) {
     op->model = model;
     op->copyset = (uint32_t)storemodel_pick(model, MODEL_COPYSETS);
     op->chunk = (uint32_t)storemodel_pick(model, MODEL_CHUNKS);
+    bool fallows = model->options.bypass_bytes != 0;
+    op->chunk = (op->chunk + (fallows && op->chunk == model->fallow[op->copyset])) % MODEL_CHUNKS;
     struct cg_mutation *m = &op->mutation;
     m->kind = kinds[storemodel_pick(model, sizeof(kinds) / sizeof(kinds[0]))];
     m->chunk_id = op->chunk + 1;
@@ -330,6 +332,10 @@ void storemodel_mutate(struct storemodel *model) {
         m->epoch--;
     }
     choose_range(model, m);
+    if (fallows && storemodel_pick(model, 16) == 0) {
+        mutation_vacate(m, MODEL_CHUNK_SIZE, m->snapshot == 0 && storemodel_pick(model, 2) == 0);
+        model->fallow[op->copyset] = op->chunk;
+    }
     if (model->clone) {
         choose_for_clone(model, m);
     }

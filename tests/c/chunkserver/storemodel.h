@@ -56,6 +56,9 @@ struct storemodel {
     struct model_op pending[MODEL_PENDING];
     struct model_op history[MODEL_HISTORY]; // answered ones, to be sent again
     unsigned history_count;
+    // With options.bypass_bytes: the chunk that was emptied last is left alone, so that writes find
+    // blocks which nothing has touched since a checkpoint.
+    uint32_t fallow[MODEL_COPYSETS];
     uint64_t sequence;
     uint64_t sn;                                       // the volume's
     struct model_snapshot *snapshots[MODEL_SNAPSHOTS]; // ascending

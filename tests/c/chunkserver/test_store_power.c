@@ -25,6 +25,7 @@ struct counts {
     uint64_t acknowledged, refused, reads, uncertain, checkpoints, deaths;
     uint64_t scrubs, scrubbed, scrub_skipped;
     uint64_t spoiled, unreadable;
+    uint64_t bypassed_bytes;
 };
 
 static struct counts *counts; // shared with the children
@@ -123,6 +124,7 @@ static void end_life(struct storemodel *model, bool failures) {
     struct cg_store_stats stats;
     cg_store_stats(model->store, &stats);
     counts->checkpoints += stats.checkpoints;
+    counts->bypassed_bytes += stats.log.bypassed_bytes;
     check_scrub(model, &stats.scrub);
     if (stats.disk_error != 0 && !failures) {
         storemodel_fail(model, "the disk is retired for what passes");
@@ -183,6 +185,7 @@ static void run_seed(uint64_t seed) {
         .wal_bytes = 8U << 20,
         .wal_segment_bytes = 2U << 20,
         .checkpoint_interval_ns = 2 * CG_NS_PER_S,
+        .bypass_bytes = seed % 7 >= 3 ? CG_BLOCK_SIZE : 0,
         .scrub_rate = seed % 2 == 0 ? 0 : 1U << 30,
     };
     bool failures = seed % 4 == 1;
@@ -319,9 +322,10 @@ int main(int argc, char **argv) {
     printf("%" PRIu64 " seeds, %" PRIu64 " deaths: %" PRIu64 " mutations acknowledged, %" PRIu64
            " refused, %" PRIu64 " without an answer found applied, %" PRIu64
            " reads checked, %" PRIu64 " checkpoints, %" PRIu64 " blocks scrubbed, %" PRIu64
-           " passed over, %" PRIu64 " chunks spoiled, %" PRIu64 " of their blocks unreadable\n",
+           " passed over, %" PRIu64 " chunks spoiled, %" PRIu64
+           " of their blocks unreadable, %" PRIu64 " KiB bypassed the log\n",
            seeds, counts->deaths, counts->acknowledged, counts->refused, counts->uncertain,
            counts->reads, counts->checkpoints, counts->scrubbed, counts->scrub_skipped,
-           counts->spoiled, counts->unreadable);
+           counts->spoiled, counts->unreadable, counts->bypassed_bytes >> 10);
     return 0;
 }

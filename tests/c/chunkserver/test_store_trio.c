@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // Three replicas under load while nodes die, disks forget, and the network does what it likes, from
-// seeds: `test_store_trio [first seed] [seeds]`.
+// seeds: `test_store_trio [first seed] [seeds]`. `--defects`: each of log/defect.h has to be found.
 #include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -14,6 +15,7 @@
 #include "base/log.h"
 #include "chunkserver/store/state.h"
 #include "chunkserver/wal/state.h"
+#include "defects.h"
 #include "triomodel.h"
 
 #define SEEDS_DEFAULT 40U
@@ -197,6 +199,10 @@ static void run_seed(uint64_t seed) {
         .log_cache_bytes = seed % 2 == 0 ? 256U << 10 : 0,
         .checkpoint_interval_ns = 2 * CG_NS_PER_S,
     };
+    if (seed % 7 >= 3) {
+        options.bypass_bytes = CG_BLOCK_SIZE;
+        options.checkpoint_interval_ns = 1; // with each tick
+    }
     trio_init(trio, seed, &options);
     restart_due(trio, true);
     for (unsigned turn = 0; turn < TURNS; turn++) {
@@ -244,6 +250,8 @@ static void run_seed(uint64_t seed) {
     counts->leaders += trio->counts.leaders;
     counts->checkpoints += trio->counts.checkpoints;
     counts->copies += trio->counts.copies;
+    counts->bypassed_bytes += trio->counts.bypassed_bytes;
+    counts->recalled_bytes += trio->counts.recalled_bytes;
     trio_destroy(trio);
     free(trio);
 }
@@ -412,6 +420,9 @@ int main(int argc, char **argv) {
     if (counts == MAP_FAILED) {
         abort();
     }
+    if (argc > 1 && strcmp(argv[1], "--defects") == 0) {
+        return defects_are_found(run_seed) ? 0 : 1;
+    }
     for (uint64_t seed = first; seed < first + seeds; seed += BATCH) {
         uint64_t end = seed + BATCH < first + seeds ? seed + BATCH : first + seeds;
         if (!run_batch(seed, end)) {
@@ -421,8 +432,9 @@ int main(int argc, char **argv) {
     printf("%" PRIu64 " seeds, %" PRIu64 " deaths, %" PRIu64 " leaders: %" PRIu64
            " mutations acknowledged, %" PRIu64 " refused, %" PRIu64 " sent, %" PRIu64
            " redirected; %" PRIu64 " reads checked, %" PRIu64 " checkpoints, %" PRIu64
-           " states copied\n",
+           " states copied; %" PRIu64 " KiB bypassed the log, %" PRIu64 " recalled\n",
            seeds, counts->deaths, counts->leaders, counts->acknowledged, counts->refused,
-           counts->retried, counts->redirected, counts->reads, counts->checkpoints, counts->copies);
+           counts->retried, counts->redirected, counts->reads, counts->checkpoints, counts->copies,
+           counts->bypassed_bytes >> 10, counts->recalled_bytes >> 10);
     return 0;
 }

@@ -338,6 +338,9 @@ void trio_mutate(struct trio *trio) {
         .serial = ++trio->serial,
         .target = (unsigned)trio_pick(trio, TRIO_NODES),
     };
+    bool fallows = trio->options.bypass_bytes != 0;
+    fresh.chunk =
+        (fresh.chunk + (fallows && fresh.chunk == trio->fallow[fresh.copyset])) % TRIO_CHUNKS;
     struct cg_mutation *m = &fresh.mutation;
     m->kind = kinds[trio_pick(trio, sizeof(kinds) / sizeof(kinds[0]))];
     m->chunk_id = fresh.chunk + 1;
@@ -348,6 +351,10 @@ void trio_mutate(struct trio *trio) {
         m->kind = CG_MUTATE_PRUNE; // chunks stay while there are snapshots
     }
     choose_range(trio, m);
+    bool vacates = fallows && trio_pick(trio, 8) == 0;
+    if (vacates) {
+        mutation_vacate(m, TRIO_CHUNK_SIZE, !trio->with_snapshots && trio_pick(trio, 2) == 0);
+    }
     if (m->kind == CG_MUTATE_EPOCH) {
         m->epoch += trio_pick(trio, 2);
     } else {
@@ -372,6 +379,9 @@ void trio_mutate(struct trio *trio) {
         if (m->has_epoch && m->epoch > 0 && trio_pick(trio, 8) == 0) {
             m->epoch--;
         }
+    }
+    if (vacates) {
+        trio->fallow[fresh.copyset] = fresh.chunk;
     }
     fresh.low_epoch = trio->epoch[fresh.copyset];
     choose_data(trio, &fresh);

@@ -57,6 +57,13 @@ static void send_snapshot(void *context, struct cg_copyset *copyset, uint64_t me
     trio_copy_wanted(node->trio, node, cg_copyset_id(copyset) - 1, member);
 }
 
+static void damaged(void *context, struct cg_copyset *copyset, uint64_t chunk_id, uint32_t block) {
+    const struct trio_node *node = context;
+    fprintf(stderr, "node %u, copyset %u, chunk %" PRIu64 ", cell %u\n", node->at + 1,
+            cg_copyset_id(copyset), chunk_id, block);
+    trio_fail(node->trio, "a bad block on a disk that keeps what was synced");
+}
+
 void trio_start(struct trio *trio, unsigned at) {
     struct trio_node *node = &trio->node[at];
     char error[256] = "";
@@ -69,8 +76,10 @@ void trio_start(struct trio *trio, unsigned at) {
     options.send_context = node;
     options.now = now_of;
     options.now_context = node;
-    options.events = (struct cg_store_events){
-        .role_changed = role_changed, .send_snapshot = send_snapshot, .context = node};
+    options.events = (struct cg_store_events){.role_changed = role_changed,
+                                              .send_snapshot = send_snapshot,
+                                              .damaged = damaged,
+                                              .context = node};
     if (cg_store_open(simdisk_disk(node->sim), node->reactor, node->pool, &options, &node->store,
                       error, sizeof(error)) != 0) {
         trio_fail(trio, error);
@@ -99,6 +108,8 @@ static void forget(struct trio *trio, unsigned at) {
     struct cg_store_stats stats;
     cg_store_stats(node->store, &stats);
     trio->counts.checkpoints += stats.checkpoints;
+    trio->counts.bypassed_bytes += stats.log.bypassed_bytes;
+    trio->counts.recalled_bytes += stats.log.recalled_bytes;
     trio->counts.deaths++;
     node->up = false;
     node->store = NULL;

@@ -83,6 +83,9 @@ struct trio {
     struct trio_op op[TRIO_OPS];
     struct trio_op history[TRIO_HISTORY]; // answered ones, to be sent again
     unsigned history_count;
+    // With options.bypass_bytes: the chunk that was emptied last is left alone, so that writes find
+    // blocks which nothing has touched since a checkpoint.
+    uint32_t fallow[TRIO_COPYSETS];
     uint64_t sequence;
     uint64_t serial;
     bool with_snapshots;
@@ -96,7 +99,7 @@ struct trio {
     struct trio_copy *copy[TRIO_NODES][TRIO_COPYSETS]; // to a node
     struct trio_counts {
         uint64_t acknowledged, refused, redirected, retried, reads, deaths, leaders, checkpoints,
-            copies;
+            copies, bypassed_bytes, recalled_bytes;
     } counts;
 };
 

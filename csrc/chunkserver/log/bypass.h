@@ -1,0 +1,53 @@
+// SPDX-License-Identifier: BSD-3-Clause
+//
+// A long payload for blocks that hold nothing bypasses the log on disk: it is written home, to its
+// chunk file, and the log gets a record that says where it is (decision 46). Each member decides
+// that for itself; the entry is the same for all. Three rules keep it as good as one that is logged
+// whole, committed or not, until a checkpoint contains it:
+//
+// 1. No entry since the last checkpoint touches its blocks: a start would apply that one again.
+// 2. The payload is durable before the record is written. The group's later records wait.
+// 3. Before an entry is logged that touches its blocks the payload is recalled: read back and
+//    logged after all.
+//
+// This is what the log needs for it of who keeps the chunks. One reactor thread.
+#ifndef CG_CHUNKSERVER_LOG_BYPASS_H
+#define CG_CHUNKSERVER_LOG_BYPASS_H
+
+#include "chunkserver/log/entry.h"
+
+struct cg_log_range {
+    uint64_t chunk_id;
+    uint32_t first; // blocks
+    uint32_t count;
+};
+
+struct cg_home_read {
+    uint64_t chunk_id;
+    uint64_t offset; // in the chunk's file; bytes, like the next
+    uint32_t length;
+    uint8_t *data; // aligned to CG_WAL_BLOCK
+    void *context; // as in struct cg_copyset_log_events
+    // `op.done` is the log's. `op.result`: 0, and what the disk does not give back is a pattern; or
+    // -errno of a shortage that passes.
+    struct cg_file_op op;
+};
+
+// `context` as in struct cg_copyset_log_events.
+struct cg_log_home {
+    // The blocks that the entry in this record may change. False: none. Pure.
+    bool (*touches)(void *context, const struct cg_wal_record *entry, struct cg_log_range *out);
+    // Makes the payload durable where nothing is lost if the entry comes to nothing. True:
+    // cg_bypass_written follows, never inside. False: there is no such place.
+    bool (*write)(void *context, struct cg_log_entry *entry);
+    // Never ends inside.
+    void (*read)(struct cg_home_read *read);
+};
+
+// `offset`: of the payload in its chunk's file. 0: it could not be written, and is logged.
+void cg_bypass_written(struct cg_log_entry *entry, uint64_t offset);
+
+// Whether an entry since the last checkpoint may be about the chunk, be it void by now.
+bool cg_bypass_knows_chunk(const struct cg_copyset_log *log, uint64_t chunk_id);
+
+#endif

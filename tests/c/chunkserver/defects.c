@@ -1,0 +1,56 @@
+// SPDX-License-Identifier: BSD-3-Clause
+#include "defects.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/resource.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "chunkserver/log/defect.h"
+
+#define SEEDS_MAX 1000U
+
+enum cg_store_defect cg_store_defect;
+
+static const char *const descriptions[CG_DEFECTS_END] = {
+    [CG_DEFECT_BYPASS_OVER_DATA] = "data is written over before the entry is committed",
+    [CG_DEFECT_BYPASS_OVER_ENTRIES] = "a payload goes where earlier entries will be applied",
+    [CG_DEFECT_PAYLOAD_NOT_DURABLE] = "a record is durable before its payload",
+    [CG_DEFECT_NAME_NOT_DURABLE] = "a payload is in a file whose name is not durable",
+    [CG_DEFECT_NO_RECALL] = "a payload is written over while the log needs it",
+    [CG_DEFECT_RECALL_NOT_FOUND] = "a read misses that the log has the payload by now",
+    [CG_DEFECT_RECYCLED_BEFORE_SYNC] = "the log is recycled before home is synced",
+};
+
+static bool passes(void (*run_seed)(uint64_t seed), uint64_t seed, enum cg_store_defect defect) {
+    fflush(stdout);
+    pid_t child = fork();
+    if (child == 0) {
+        setrlimit(RLIMIT_CORE, &(struct rlimit){0});
+        cg_store_defect = defect;
+        run_seed(seed);
+        _exit(0);
+    }
+    int status;
+    if (child < 0 || waitpid(child, &status, 0) != child) {
+        abort();
+    }
+    return status == 0;
+}
+
+bool defects_are_found(void (*run_seed)(uint64_t seed)) {
+    bool all = true;
+    for (enum cg_store_defect defect = CG_DEFECT_NONE + 1; defect < CG_DEFECTS_END; defect++) {
+        uint64_t seed = 1;
+        while (seed <= SEEDS_MAX && passes(run_seed, seed, defect)) {
+            seed++;
+        }
+        bool found = seed <= SEEDS_MAX && passes(run_seed, seed, CG_DEFECT_NONE);
+        printf("%s at seed %" PRIu64 ": %s\n", found ? "found" : "NOT FOUND", seed,
+               descriptions[defect]);
+        all = all && found;
+    }
+    return all;
+}

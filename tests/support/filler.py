@@ -1,0 +1,73 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Long writes into space that holds nothing, as an import makes them: they bypass the log. Into
+some a short one follows, which has them recalled."""
+
+import random
+import threading
+
+from support.libnbd import close, connect, nbd
+from support.tools import same
+
+PIECE = 512 << 10
+_BLOCK = 4096
+
+
+class Filler:
+    """Writes `length` bytes from `offset` on, piece by piece, around and around."""
+
+    def __init__(self, uri: str, offset: int, length: int) -> None:
+        self._uri = uri
+        self._offsets = range(offset, offset + length, PIECE)
+        self._next = 0
+        self._stopping = threading.Event()
+        self._thread: threading.Thread | None = None
+        self.acknowledged: list[int] = []
+        """The numbers of the pieces since the last `verify`."""
+        self.error: Exception | None = None
+        """Why it ended before `stop`."""
+
+    def start(self) -> None:
+        """Writes until `stop`, an error, or until all of its space waits for `verify`."""
+        self._stopping.clear()
+        self._thread = threading.Thread(target=self._run, args=(connect(self._uri),), daemon=True)
+        self._thread.start()
+
+    def stop(self) -> None:
+        """Waits for the write under way."""
+        assert self._thread is not None
+        self._stopping.set()
+        self._thread.join()
+
+    def verify(self) -> int:
+        """Compares what was acknowledged, and trims it; returns how many pieces that were."""
+        numbers, self.acknowledged = self.acknowledged, []
+        handle = connect(self._uri)
+        for number in numbers:
+            whole, patch = _content(number)
+            found = handle.pread(PIECE, self._offset(number))
+            assert same(found, patch + whole[len(patch) :]), f"long write {number} is lost"
+            handle.trim(PIECE, self._offset(number))
+        close(handle)
+        return len(numbers)
+
+    def _offset(self, number: int) -> int:
+        return self._offsets[number % len(self._offsets)]
+
+    def _run(self, handle: "nbd.NBD") -> None:
+        end = min(self.acknowledged, default=self._next) + len(self._offsets)
+        try:
+            while self._next < end and not self._stopping.is_set():
+                number = self._next
+                self._next += 1
+                for data in filter(None, _content(number)):
+                    handle.pwrite(data, self._offset(number))
+                self.acknowledged.append(number)
+            close(handle)
+        except nbd.Error as error:
+            self.error = error
+
+
+def _content(number: int) -> tuple[bytes, bytes]:
+    """A piece, and what is written over its beginning."""
+    source = random.Random(number)
+    return source.randbytes(PIECE), source.randbytes(_BLOCK if number % 4 == 3 else 0)
