@@ -328,9 +328,26 @@ static bool write_inline(struct cg_op *op, const struct piece *piece, const stru
     return whole;
 }
 
-static int create_file(struct cg_chunk *chunk, const struct cg_chunk_op *change) {
+// The first entry in the log's order that writes into the operation's chunk. It may wait for a
+// descriptor, or for its blocks, while a later one makes the file.
+static const struct cg_chunk_op *first_writer(const struct cg_op *op) {
+    CG_LIST_FOREACH (node, &op->chunk->copyset->unapplied) {
+        const struct cg_op *other = CG_CONTAINER_OF(node, struct cg_op, unapplied);
+        const struct cg_chunk_op *change = &other->change;
+        if (other->chunk == op->chunk &&
+            (other->payload_length > 0 ||
+             ((change->flags & CG_ENTRY_KEEP) && change->length > 0))) {
+            return change;
+        }
+    }
+    return &op->change;
+}
+
+static int create_file(const struct cg_op *op) {
+    struct cg_chunk *chunk = op->chunk;
     int result = cg_chunk_open_to_write(chunk);
     if (result == 0 && !chunk->exists) {
+        const struct cg_chunk_op *change = first_writer(op);
         cg_chunk_created(chunk);
         cg_versions_born(&chunk->versions, change->sn, change->snapshot);
         cg_space_file_made(chunk->copyset->store);
@@ -406,7 +423,7 @@ static void write_pieces(struct cg_op *op) {
 
 void cg_step_write(struct cg_op *op) {
     if (op->file == NULL) {
-        int result = create_file(op->chunk, &op->change);
+        int result = create_file(op);
         if (result != 0) {
             op->stepped(op, -result, "creating a chunk");
             return;

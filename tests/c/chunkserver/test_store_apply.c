@@ -274,6 +274,21 @@ static void a_late_copy_overwrites_nothing_however_many_clients_wrote_since(void
     simstore_expect(s, 2, 0, 0x22);
 }
 
+static void a_snapshot_has_a_chunks_first_write_though_a_later_one_is_applied_first(void **state) {
+    struct simstore *s = *state;
+    simdisk_refuse(s->sim, "chunks/1-1/chunk_2");
+    assert_int_equal(CG_STATUS(SUCCESS), simstore_write(s, 2, 0, 1, 1));
+    simstore_run(s, 5);
+    assert_true(cg_ops_stalled(s->store));
+    simdisk_refuse(s->sim, NULL);
+    s->sn++;
+    assert_int_equal(CG_STATUS(SUCCESS), simstore_write(s, 2, 1, 1, 2));
+    simstore_run(s, 500);
+    s->shown = 1;
+    simstore_expect(s, 2, 0, 1);
+    simstore_expect(s, 2, 1, 0);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(a_file_that_somebody_deletes_costs_its_chunk_alone, setup,
@@ -295,6 +310,9 @@ int main(void) {
             simstore_teardown),
         cmocka_unit_test_setup_teardown(zeroes_that_keep_their_space_are_not_written, setup,
                                         simstore_teardown),
+        cmocka_unit_test_setup_teardown(
+            a_snapshot_has_a_chunks_first_write_though_a_later_one_is_applied_first, setup,
+            simstore_teardown),
         cmocka_unit_test(where_the_file_system_cannot_zero_they_are_written),
         cmocka_unit_test_setup_teardown(what_is_acknowledged_and_not_yet_written_is_bounded, setup,
                                         simstore_teardown),
