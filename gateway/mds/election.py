@@ -18,7 +18,7 @@ from gateway.mds.copysets import identity
 from gateway.mds.copysets.table import CopysetTable
 from gateway.mds.store import u32
 from gateway.mds.store.etcd_journal import EtcdJournal, finish
-from gateway.mds.store.file import SCHEMA
+from gateway.mds.store.file import SCHEMA, set_aside_if_damaged
 from gateway.mds.store.follower import Follower
 from gateway.mds.store.journal import JournalError
 from gateway.mds.store.leadership import Keys, Leadership, put, renew_always
@@ -117,6 +117,7 @@ class EtcdElection:
         self._leadership: Leadership | None = None
         self._renewal: asyncio.Task[None] | None = None
         self._store: SqliteStore
+        self._has_tried = False
         self.leader = ""
         self.problem = ""
         self.table: CopysetTable | None = None
@@ -132,6 +133,9 @@ class EtcdElection:
     async def lead(self) -> SqliteStore:
         """See Election.lead."""
         await self.resign()
+        if self._has_tried:  # that may be why it ended
+            await asyncio.to_thread(set_aside_if_damaged, self._config.store)
+        self._has_tried = True
         follower = await asyncio.to_thread(Follower, self._config.store, self._client, self._keys)
         try:
             follower.start()

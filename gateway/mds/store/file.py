@@ -23,6 +23,7 @@ log = logging.getLogger(__name__)
 APPLICATION_ID = 0x43475431
 """Marks the file as ours ("CGT1")."""
 SCHEMA = 4
+DAMAGE = ("SQLITE_CORRUPT", "SQLITE_NOTADB", "SQLITE_IOERR_READ", "SQLITE_IOERR_CORRUPTFS")
 
 Upgrades = Mapping[int, Callable[[Callable[[], Transaction]], None]]
 """What brings the records of a schema to the next one's form. It is given what makes transactions,
@@ -139,6 +140,25 @@ def _transaction(db: sqlite3.Connection, schema: int) -> Transaction:
 def _seal(db: sqlite3.Connection) -> None:
     db.create_function("seal", 3, lambda space, key, value: seal.seal(Space(space), key, value))
     db.execute("UPDATE kv SET value = seal(space, key, value)")
+
+
+def set_aside_if_damaged(path: Path) -> None:
+    """For a copy of what etcd has, which nobody has open: if SQLite finds its pages damaged it gets
+    another name, and the next one begins empty. Reads all of it. Raises OSError."""
+    if not path.exists():
+        return
+    try:
+        with contextlib.closing(sqlite3.connect(path)) as db:
+            [verdict] = db.execute("PRAGMA quick_check(1)").fetchone()
+    except sqlite3.Error as error:
+        if not getattr(error, "sqlite_errorname", "").startswith(DAMAGE):
+            return  # who opens it next meets that, too, and tells
+        verdict = str(error)
+    if verdict != "ok":
+        for beside in ("-wal", "-shm"):
+            path.with_name(path.name + beside).unlink(missing_ok=True)
+        aside = path.replace(path.with_name(path.name + ".damaged"))
+        log.error("the copy of the metadata is damaged (%r): it is kept as %s", verdict, aside)
 
 
 def sync_folder(folder: Path) -> None:

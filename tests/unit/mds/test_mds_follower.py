@@ -89,6 +89,25 @@ async def test_a_copy_that_is_damaged_is_read_anew_before_the_server_takes_over(
     await election.close()
 
 
+@pytest.mark.parametrize("page", [0, 1])
+async def test_a_copy_that_sqlite_cannot_read_is_replaced(shared, page):
+    config = shared("a")
+    server = MdsServer(config)
+    await server.start()
+    await until(lambda: server.term)
+    await register(server, 1)
+    await server.stop()
+    with config.store.open("r+b") as file:
+        file.seek(page * 4096)
+        file.write(b"\xdb" * 4096)
+    server = MdsServer(config)
+    await server.start()
+    await until(lambda: server.term)
+    assert len(await server.store.run(lambda txn: list(txn.scan(Space.COPYSETS)))) == 8
+    assert config.store.with_name("copy.damaged").exists()
+    await server.stop()
+
+
 async def test_records_that_take_long_to_read_are_waited_for(shared):
     config = shared("a")
     server = MdsServer(config)
