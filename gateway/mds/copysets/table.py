@@ -231,9 +231,9 @@ class CopysetTable:
             if held and i in self.servers and pool_of(self.servers[i]) == pool_id
         }
 
-    def spread(self) -> list[tuple[Collection[int], int]]:
-        """Of each pool: the chunkservers that hold its copysets, and how many hold one."""
-        return [(self.holders(i), record.replicas) for i, record in self.pools.items()]
+    def spread(self, pools: Iterable[int]) -> list[tuple[Collection[int], int]]:
+        """Of each of these: the chunkservers that hold its copysets, and how many hold one."""
+        return [(self.holders(i), self.pools[i].replicas) for i in pools if i in self.pools]
 
     def news(self, reports: Iterable[cl.CopysetReport]) -> list[cl.CopysetReport]:
         """Those of leaders whose copysets may have other members than is known."""

@@ -35,7 +35,7 @@ class Shared:
             context.caller,
             context.clock,
             lambda: context.liveness.without_snapshots(context.now_ms()),
-            lambda: context.liveness.epochs_told(context.table.spread()),
+            lambda pools: context.liveness.epochs_told(context.table.spread(pools)),
         )
         self.groups = Groups(context.store.run, context.caller, self.snapshots)
         context.store.listen(Space.SHARED_STATES, self._states.changed)

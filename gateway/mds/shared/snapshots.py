@@ -55,7 +55,7 @@ class Snapshots:
         caller_of: Callable[[Any], Caller],
         clock: Callable[[], leases.Clock],
         unable: Callable[[], list[int]],
-        epochs_told: Callable[[], int],
+        epochs_told: Callable[[set[int]], int],
     ) -> None:
         self._run = run
         self._unable = unable

@@ -47,8 +47,13 @@ class Sessions:
     clock: leases.Clock
     groups: frozenset[int] = frozenset()
     """Snapshots of several volumes that are being taken at the same moment (groups.py)."""
-    epochs_told: Callable[[], int] = lambda: 0
-    """Up to which revision all copysets have what epochs.py tells. In transactions only."""
+    epochs_told: Callable[[set[int]], int] = lambda _: 0
+    """Up to which revision all copysets of these pools have what epochs.py tells. In transactions
+    only."""
+
+    def told_for(self, txn: Transaction, info: ns.FileInfo) -> int:
+        """The same of the pools in which a volume has data, or will."""
+        return self.epochs_told({tree.pool_of(txn, info), *tree.allocated(txn, info.id)})
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +83,7 @@ def writers(txn: Transaction, info: ns.FileInfo, sessions: Sessions) -> list[st.
     word = said.get(owner.session_id) if owner is not None else None
     # Clients of earlier versions do not say their epoch.
     known = word is not None and (not word.HasField("epoch") or word.epoch == info.epoch)
-    if info.epoch and (known or epochs.is_told(txn, info.id, sessions.epochs_told())):
+    if info.epoch and (known or epochs.is_told(txn, info.id, sessions.told_for(txn, info))):
         found = [record for record in found if record is owner or leases.shares(record)]
     return found
 
@@ -236,13 +241,13 @@ def split(txn: Transaction, path: str, caller: Caller | None) -> tuple[str, str,
 
 
 def _is_refused(
-    txn: Transaction, writers: Writers, file_id: int, number: int, sessions: Sessions
+    txn: Transaction, writers: Writers, info: ns.FileInfo, number: int, sessions: Sessions
 ) -> bool:
     """Whether the chunkservers refuse changes with a number below ``number``. They begin to when
     all whom a snapshot waits for are silent: those may write on without us."""
     if writers.wait_us is not None:
         return False
-    return epochs.refuse_below(txn, file_id, number) <= sessions.epochs_told()
+    return epochs.refuse_below(txn, info.id, number) <= sessions.told_for(txn, info)
 
 
 def begin(
@@ -302,7 +307,7 @@ def settle(txn: Transaction, file_id: int, sessions: Sessions) -> Writers:
             # One that is silent may leave something that the next deletion finds.
             if writers.wait_us is None:
                 deleted.append(record.number)
-        elif writers.none or _is_refused(txn, writers, file_id, number, sessions):
+        elif writers.none or _is_refused(txn, writers, info, number, sessions):
             writers = Writers()
             record.ClearField("pending")
             _put(txn, info, record)

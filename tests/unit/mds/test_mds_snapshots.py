@@ -181,9 +181,12 @@ async def test_a_snapshot_stays_pending_while_the_writer_is_cut_off_and_until_an
 async def test_a_snapshot_is_done_without_a_silent_writer_when_chunkservers_refuse_its_number(
     mds, beat
 ):
-    """Also one that does not answer us: the writer may reach it."""
+    """Also one that does not answer us: the writer may reach it. Those of another pool, which is
+    off, have nothing of the volume."""
+    await mds.client.apply_topology(cl.Topology(pools=[cl.Topology.Pool(name="off", replicas=1)]))
     await mds.add_chunkserver()
     await mds.add_chunkserver(2)
+    await mds.add_chunkserver(3, pool="off", zone="off")
     await mds.client.create_volume("/disk", GIB)
     await opened(mds)
     mds.clock.move(60)
