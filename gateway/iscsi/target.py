@@ -335,9 +335,9 @@ class Target:
             self._changed.clear()
             if not self._set_up.is_set():
                 continue
-            if any(lun.number == 0 for lun in self._going()):
-                # tgtd takes every unit away but the first.
-                log.info("[%s] unit 0 goes with its tgtd, which begins anew", self._wanted.iqn)
+            if lun := next(filter(self._needs_restart, self._going()), None):
+                iqn = self._wanted.iqn
+                log.info("[%s] unit %d goes with its tgtd, which begins anew", iqn, lun.number)
                 self._set_up.clear()
                 await self._supervisor.stop()
                 self._supervisor.keep_trying()
@@ -360,6 +360,14 @@ class Target:
             for lun in self._present.luns
             if lun not in self._wanted.luns or lun.volume in self._taking
         ]
+
+    def _needs_restart(self, going: plan.Lun) -> bool:
+        """tgtd takes every unit away but the first. And one that only gets other options must not
+        be missed meanwhile: initiators wait for a lost connection, but give a lost unit up."""
+        return going.number == 0 or any(
+            (lun.number, lun.volume) == (going.number, going.volume) and lun != going
+            for lun in self._wanted.luns
+        )
 
     async def _apply(self, wanted: Wanted) -> None:
         for lun in [lun for lun in self._present.luns if lun.volume in self._taking]:

@@ -135,6 +135,19 @@ def test_unit_0_comes_and_goes(iscsi: Iscsi) -> None:
     assert not reaches(portal, lun=0)
 
 
+def test_a_unit_whose_options_change_is_never_missed_by_a_session(iscsi: Iscsi) -> None:
+    (portal,) = iscsi.export("a")["portals"]
+    words = ["qemu-img", "bench", "-f", "raw", "-d", "1", "-c", "1000000000"]
+    with subprocess.Popen([*words, f"iscsi://{portal}/{PREFIX}:a/1"]) as reader:
+        try:
+            for seconds in ("20", "21", "22"):
+                wait_until(lambda: "linux-kvm" in iscsi.command("sessions").stdout, 30, "a session")
+                assert iscsi.export_as_is("a", "--timeout", seconds)["state"] == "serving"
+                assert reader.poll() is None
+        finally:
+            reader.kill()
+
+
 def forget_what_is_exported(stack: Stack) -> None:
     """Then a volume can be deleted below its export, as in a store that was mended by hand."""
     stack.mds.stop()
