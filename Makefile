@@ -22,6 +22,8 @@ KERNELS ?= 6.1 6.12
 BOOT_ARGS ?=
 # Options of the simulator, e.g. make sim SIM_ARGS="--seed 229 --seeds 1 --trace"
 SIM_ARGS ?= --seeds 10000
+# Seeds of whole stores on simulated disks, which make sim runs after that.
+STORE_SEEDS ?= 2000
 
 export PATH := $(abspath $(BIN)):$(PATH)
 export MESON_NUM_PROCESSES := $(JOBS)
@@ -133,7 +135,7 @@ format: $(VENV)/.ready ## Format Python and C
 	$(BIN)/clang-format -i $(C_FILES)
 
 bench: $(VENV)/.built $(VENV)/.deps-test $(VENV)/.deps-bench $(BUILD)/c/build.ninja ## Measure, and print ratios to the same machine's own limits
-	$(BIN)/python bench/run.py
+	$(BIN)/python bench/run.py $(BENCH_ARGS)
 
 bench-mds: $(VENV)/.built $(VENV)/.deps-test ## Measure the metadata server of a large cluster, and how soon another one follows it
 	$(BIN)/python bench/metadata.py
@@ -147,13 +149,16 @@ fuzz: $(BUILD)/fuzz/build.ninja ## Fuzz the parsers for FUZZ_SECONDS (60) each
 	packaging/fuzz.sh $(BUILD)/fuzz $(FUZZ_SECONDS)
 
 sim: $(BUILD)/c/build.ninja ## Raft clusters in virtual time, SIM_ARGS (--seeds 10000); then every defect has to be found
-	meson compile -C $(BUILD)/c tests/sim/simulate
+	meson compile -C $(BUILD)/c tests/sim/simulate test_store_trio test_store_power
 	$(BUILD)/c/tests/sim/simulate $(SIM_ARGS)
 	$(BUILD)/c/tests/sim/simulate --wild-clocks $(SIM_ARGS)
 	$(BUILD)/c/tests/sim/simulate --log $(SIM_ARGS)
 	$(BUILD)/c/tests/sim/simulate --log --wild-clocks $(SIM_ARGS)
 	$(BUILD)/c/tests/sim/simulate --defects --seeds 20000
 	$(BUILD)/c/tests/sim/simulate --log --defects --seeds 20000
+	$(BUILD)/c/tests/c/chunkserver/test_store_power 1 $(STORE_SEEDS)
+	$(BUILD)/c/tests/c/chunkserver/test_store_trio 1 $(STORE_SEEDS)
+	$(BUILD)/c/tests/c/chunkserver/test_store_trio --defects
 
 crash: $(VENV)/.built $(VENV)/.deps-test ## kill -9 at random moments under load, ROUNDS (200) times
 	$(BIN)/python tests/cluster/crash_campaign.py --rounds $(ROUNDS)

@@ -114,11 +114,13 @@ class Job:
     span: str
     seconds: float | None = None
     io_size: str | None = None
+    offset: str = "0"
 
     def options(self) -> list[str]:
         """The options of fio for it."""
         words = [f"--rw={self.rw}", f"--bs={self.block}", f"--iodepth={self.depth}"]
         words += [f"--size={self.span}", "--norandommap=1", "--random_generator=tausworthe64"]
+        words.append(f"--offset={self.offset}")
         if self.seconds is not None:
             words += ["--time_based=1", f"--runtime={self.seconds}"]
         if self.io_size is not None:

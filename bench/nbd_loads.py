@@ -95,7 +95,7 @@ class NbdLoads:
         """All of it, in turns."""
         for name in self._servers:
             say(f"  filling: {name}")
-            self._one(name, Job("write", "1m", 8, SPAN))
+            self._one(name, Job("write", "1m", 8, SPAN, io_size="4g"))  # the log grows, too
         small, seconds = "4k", self._seconds
         writers = (UP, UP_NBDKIT, QEMU, FILE)
         found = {

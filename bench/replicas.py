@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Three replicas on one machine and its one disk, beside the raw disk and a single replica."""
 
+import itertools
+import os
 import statistics
 from collections.abc import Callable
 from pathlib import Path
@@ -19,8 +21,9 @@ THREE = "3 replicas, core"
 THREE_NBD = "3 replicas, NBD"
 
 _SPAN = "1G"
-_VOLUME = "8G"
-_FILL_S = 12.0
+_VOLUME = "1T"
+_FILL_S = 25.0
+"""The span is written twice at least: the first time bypasses the log, which has yet to grow."""
 
 
 def _middle(windows: list[Window]) -> dict[str, Any]:
@@ -51,6 +54,7 @@ class ReplicaLoads:
         self._three = Stack(folder / "three", replicas=3)
         self._gateway = self._three.gateway_daemon("nbd")
         self._raw = folder / "raw"
+        self._unwritten = (f"{gib}G" for gib in itertools.count(1))
 
     def __enter__(self) -> "ReplicaLoads":
         for stack in (self._one, self._three):
@@ -102,6 +106,8 @@ class ReplicaLoads:
         self, name: str, rw: str, block: str, depth: int, seconds: float | None = None
     ) -> Window:
         seconds = seconds or self._seconds
+        if name == RAW:
+            os.sync()  # what the stores have left to write back would lower the mark
         report = fio_report if name in {RAW, THREE_NBD} else bench_report
         argv = self._argv(name, rw, block, depth, seconds)
         return watch(argv, report, self._folder, seconds, self._pids())
@@ -109,7 +115,13 @@ class ReplicaLoads:
     def _read_once(self, name: str, rw: str, block: str, depth: int) -> Window:
         """From the disk: each byte once, and nothing in the page cache before."""
         drop_cached(self._folder)
-        job = Job(rw, block, depth, _SPAN)
+        return self._once(name, Job(rw, block, depth, _SPAN))
+
+    def _write_first(self, name: str, rw: str, block: str, depth: int) -> Window:
+        """Each byte once, where the volume holds nothing yet."""
+        return self._once(name, Job(rw, block, depth, _SPAN, offset=next(self._unwritten)))
+
+    def _once(self, name: str, job: Job) -> Window:
         if name == RAW:
             result = fio_disk(self._raw, job, self._folder)
         else:
@@ -144,5 +156,6 @@ class ReplicaLoads:
             "write-32": self._compare(self._run, writers, "randwrite", "4K", 32),
             "read-32": self._compare(self._run, [ONE, THREE, THREE_NBD], "randread", "4K", 32),
             "seqwrite-8": self._compare(self._run, writers, "write", "512K", 8),
+            "firstwrite-8": self._compare(self._write_first, [THREE_NBD], "write", "512K", 8),
             "seqread-8": self._compare(self._read_once, [RAW, THREE_NBD], "read", "512K", 8),
         }

@@ -6,7 +6,7 @@ Contenders of one comparison run in turns (a, b, c, a, b, c, ...), at least thre
 medians count. Figures of one machine mean little, the ratios carry over. The store lies on the disk
 of --folder, and so does the file that fio writes directly.
 
-    python bench/run.py            # about 17 minutes
+    python bench/run.py            # more than half an hour
     python bench/run.py --quick    # about 9 minutes: shorter runs
 """
 
@@ -98,7 +98,7 @@ def measure_replicas(
             found |= loads.measure()
     if every or "replica-pauses" in only:
         found["pauses"] = measure_pauses(folder, 5 if quick else 20)
-        found["rejoin"] = measure_rejoin(folder, seconds)
+        found["rejoin"] = measure_rejoin(folder, min(seconds, 5.0))  # its worst moments
     if every or "replica-failover" in only:
         found["failover"] = measure_failover(folder, 3 if quick else 10)
     if every or "replica-idle" in only:
@@ -125,7 +125,7 @@ def options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--quick", action="store_true", help="shorter runs")
     parser.add_argument("--rounds", type=int, default=3, help="turns of each contender (3)")
-    parser.add_argument("--seconds", type=float, default=None, help="of one run (5; quick 2)")
+    parser.add_argument("--seconds", type=float, default=None, help="of one run (5 or 15; quick 2)")
     parser.add_argument("--folder", type=Path, default=None, help="on the disk to measure")
     parser.add_argument("--output", type=Path, default=Path("build/bench.json"), help="JSON report")
     parser.add_argument("--only", default="", help=f"of {','.join(_PARTS)}")
@@ -138,6 +138,8 @@ def main() -> int:
     """Exit status 1 if a target is missed and --strict was given."""
     arguments = options()
     seconds = arguments.seconds or (2.0 if arguments.quick else 5.0)
+    # A shorter turn sees a random part of a checkpoint's cycle.
+    sustained = arguments.seconds or (2.0 if arguments.quick else 15.0)
     only = set(filter(None, arguments.only.split(",")))
     folder = make_folder(arguments.folder or Path.cwd() / "build")
     about = machine()
@@ -146,7 +148,7 @@ def main() -> int:
     details: dict[str, Any] = {}
     try:
         if not only or "nbd" in only:
-            details |= measure_nbd(folder, arguments.rounds, seconds)
+            details |= measure_nbd(folder, arguments.rounds, sustained)
         if not only or only & {"random", "sequential"}:
             with Loads(folder, rounds=arguments.rounds, seconds=seconds) as loads:
                 if not only or "random" in only:
@@ -164,7 +166,7 @@ def main() -> int:
         if not only or "snapshots" in only:
             with SnapshotLoads(folder, rounds=arguments.rounds, seconds=seconds) as snapshots:
                 details["snapshots"] = snapshots.measure()
-        if replicas := measure_replicas(folder, only, arguments.rounds, seconds, arguments.quick):
+        if replicas := measure_replicas(folder, only, arguments.rounds, sustained, arguments.quick):
             details["replicas"] = replicas
         targets = judge(details) + judge_replicas(details.get("replicas", {}))
         targets += judge_snapshots(details.get("snapshots", {}))
