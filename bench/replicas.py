@@ -125,7 +125,8 @@ class ReplicaLoads:
         if name == RAW:
             result = fio_disk(self._raw, job, self._folder)
         else:
-            result = fio_nbd(self._gateway.uri, job, {}, self._folder)
+            servers = {str(pid): pid for pid in self._pids()}  # they are no disturbance
+            result = fio_nbd(self._gateway.uri, job, servers, self._folder)
         return Window(
             result.iops,
             result.bytes_per_second,
