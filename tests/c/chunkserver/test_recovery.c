@@ -149,12 +149,16 @@ static bool all_applied(struct replicamodel *model) {
     return cg_copyset_applied(model_copyset(member)) >= status.commit_index;
 }
 
+// The others keep what is asked for: their logs are not recycled, and have every payload. One that
+// bypassed them is gone when its blocks are written again after a checkpoint (decision 46).
+static void keep_all_entries(struct replicamodel *model) {
+    model->options.wal_bytes = 32U << 20;
+    model->options.bypass_bytes = UINT32_MAX;
+}
+
 // What a start has found in the log, and has yet to be applied, cannot be read any more when it
-// turns out to be committed.
-static void what_the_log_loses_before_it_is_applied_comes_from_others(uint64_t seed) {
-    struct replicamodel *model = &shared;
-    model_create(model, seed);
-    model->options.wal_bytes = 32U << 20; // the others keep what is asked for
+// turns out to be committed. Returns where.
+static unsigned lose_unapplied(struct replicamodel *model) {
     model_found(model);
     model_await_leader(model);
     load(model, 100);
@@ -166,6 +170,14 @@ static void what_the_log_loses_before_it_is_applied_comes_from_others(uint64_t s
     lose_log(model->member[away].sim);
     model_isolate(model, away, false);
     completed_at = away;
+    return away;
+}
+
+static void what_the_log_loses_before_it_is_applied_comes_from_others(uint64_t seed) {
+    struct replicamodel *model = &shared;
+    model_create(model, seed);
+    keep_all_entries(model);
+    unsigned away = lose_unapplied(model);
     model_until(model, all_applied, "what was lost is not applied");
     require(model, model->calls[CG_REPLICA_ENTRY] > 0, "nothing was lost");
     load(model, 50);
@@ -182,12 +194,37 @@ static void what_the_log_loses_before_it_is_applied_comes_from_others(uint64_t s
     model_destroy(model);
 }
 
+static bool applied_or_silent(struct replicamodel *model) {
+    struct cg_copyset_log_status status;
+    cg_copyset_log_status(cg_copyset_raft(model_copyset(&model->member[completed_at])), &status);
+    return status.role == CG_RAFT_RETIRED || all_applied(model);
+}
+
+// Where the others have it no longer the replica falls silent, which the MDS is told, and they go
+// on.
+static void what_the_log_loses_may_have_bypassed_the_others(uint64_t seed) {
+    struct replicamodel *model = &shared;
+    model_create(model, seed);
+    model->options.wal_bytes = 32U << 20;
+    model->options.bypass_bytes = 2 * CG_BLOCK_SIZE;
+    unsigned away = lose_unapplied(model);
+    model_until(model, applied_or_silent, "it waits for what nobody has");
+    require(model, cg_store_disk_error(model->member[away].store) == 0, "a disk is retired");
+    if (!all_applied(model)) {
+        model_crash(model, away, SIMDISK_DROP_ALL);
+    }
+    load(model, 50);
+    model_drain(model);
+    model_check_equal(model);
+    model_destroy(model);
+}
+
 // The leader goes away, and of the other two one lacks the newest entries, and one has lost them
 // all: it may lead, and has nothing to serve, but the first one may not lead without them.
 static void what_the_log_loses_is_not_forgotten_in_elections(uint64_t seed) {
     struct replicamodel *model = &shared;
     model_create(model, seed);
-    model->options.wal_bytes = 32U << 20; // the others keep what is asked for
+    keep_all_entries(model);
     model_found(model);
     model_await_leader(model);
     load(model, 50);
@@ -893,6 +930,8 @@ int main(int argc, char **argv) {
          a_log_that_cannot_be_read_back_is_copied_around, 4},
         {"what the log loses before it is applied comes from others",
          what_the_log_loses_before_it_is_applied_comes_from_others, 2},
+        {"what the log loses may have bypassed the others",
+         what_the_log_loses_may_have_bypassed_the_others, 2},
         {"what the log loses is not forgotten in elections",
          what_the_log_loses_is_not_forgotten_in_elections, 2},
         {"a slow copy is one", a_slow_copy_is_one, 4},
