@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 from support.cells import default_layout
+from support.crc import crc32c_by_bits
 from support.process import wait_until
 from support.stack import Stack
 from support.writer import Writer
@@ -57,15 +58,6 @@ NAMES = "curve.mds.CurveFSService"
 RAFT = "copygate.RaftService"
 
 
-def _crc32c(data: bytes) -> int:
-    crc = 0xFFFFFFFF
-    for byte in data:
-        crc ^= byte
-        for _ in range(8):
-            crc = crc >> 1 ^ (0x82F63B78 if crc & 1 else 0)
-    return crc ^ 0xFFFFFFFF
-
-
 def _raft_message(kind: int, *, count: int = 0, group: int = 1 << 32 | 1, term: int = 1) -> bytes:
     """A message of raft from member 9 to member 1, with the fields of the longest kind."""
     fields = (0, 2, 3, 3, 4, 3, 4, 1)[kind & 7]
@@ -91,7 +83,7 @@ def _raft(
         0,
     )
     rest += messages
-    message = b"CGRS" + struct.pack("<I", _crc32c(rest)) + rest
+    message = b"CGRS" + struct.pack("<I", crc32c_by_bits(rest)) + rest
     return _frame(RAFT, "Step", message, payload)
 
 

@@ -5,9 +5,7 @@ import collections
 import ctypes
 import os
 import random
-import re
 import struct
-import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -113,14 +111,7 @@ def test_random_bytes_against_a_model(make: Make, block: int) -> None:
 
 def chunkserver_reads(stack: Stack) -> int:
     """Requests to read that the chunkserver has had."""
-    with urllib.request.urlopen(f"http://127.0.0.1:{stack.chunkserver_port}/metrics") as answer:
-        found = re.search(
-            rb'^copygate_chunkserver_request_duration_seconds_count{operation="read"} (\d+)',
-            answer.read(),
-            re.MULTILINE,
-        )
-    assert found is not None
-    return int(found[1])
+    return int(stack.chunkserver_metric('request_duration_seconds_count{operation="read"}'))
 
 
 def uring_allowed() -> bool:

@@ -9,20 +9,11 @@ import math
 from hypothesis import given
 from hypothesis import strategies as st
 from support.cbinding import internals
+from support.crc import crc32c_by_bits
 
 crc_ffi, crc = internals(("base/crc32c.h",), ("base/crc32c.c",), ("isal",))
 hist_ffi, hist = internals(("base/histogram.h",), ("base/histogram.c",))
 sign_ffi, sign = internals(("volume/signature.h",), ("volume/signature.c",), ("nettle",))
-
-
-def crc32c_by_bits(data: bytes) -> int:
-    """RFC 3720, appendix B.4, one bit at a time."""
-    value = 0xFFFFFFFF
-    for byte in data:
-        value ^= byte
-        for _ in range(8):
-            value = value >> 1 ^ (0x82F63B78 if value & 1 else 0)
-    return value ^ 0xFFFFFFFF
 
 
 def test_crc32c_of_the_standard_vectors() -> None:
