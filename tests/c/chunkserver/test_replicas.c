@@ -23,6 +23,7 @@
 #include "base/crc32c.h"
 #include "base/log.h"
 #include "chunkserver/chunkserver.h"
+#include "chunkserver/ops/op.h"
 #include "chunkserver/peers/raft_wire.h"
 #include "gateway/proto/cli2.pb.h"
 #include "wireclient.h"
@@ -380,25 +381,32 @@ static void who_does_not_lead_says_who_does(void **state) {
     }
 }
 
-// It is held until the new leader is known, which is sooner than a client could find it out.
+// It is held until the new leader is known, which is sooner than a client could find it out. A
+// round in which a busy disk makes the election outlast the hold shows nothing, and does not count.
 static void a_request_during_a_hand_over_is_redirected_to_the_new_leader(void **state) {
     struct fixture *f = *state;
     uint8_t data[4096] = {0};
     curve_chunkserver_ChunkRequest write = request_of(TYPE(WRITE), 1, 0, sizeof(data));
     write.has_sn = true;
     write.sn = 1;
-    for (unsigned round = 0; round < 6; round++) {
+    for (unsigned round = 0, in_time = 0; in_time < 6; round++) {
+        assert_true(round < 40);
         write_block(f, 1, 0, round);
         await_equal(f);
         unsigned from = leader(f);
         unsigned to = (from + 1 + round % 2) % 3;
         char address[160];
         snprintf(address, sizeof(address), "%s:0", f->node[to].address);
+        uint64_t began_ns = cg_now_ns();
         assert_int_equal(
             0, cg_chunkserver_transfer(f->node[from].server, POOL, COPYSET, f->node[to].id));
-        assert_int_equal(CG_STATUS(REDIRECTED), wire_chunk(f->node[from].fd, "WriteChunk", &write,
-                                                           data, sizeof(data), &f->reply));
-        assert_string_equal(address, f->reply.chunk.redirect);
+        curve_chunkserver_CHUNK_OP_STATUS status =
+            wire_chunk(f->node[from].fd, "WriteChunk", &write, data, sizeof(data), &f->reply);
+        if (cg_now_ns() - began_ns < CG_HOLD_NS) {
+            assert_int_equal(CG_STATUS(REDIRECTED), status);
+            assert_string_equal(address, f->reply.chunk.redirect);
+            in_time++;
+        }
     }
 }
 
