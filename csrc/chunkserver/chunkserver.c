@@ -210,6 +210,7 @@ static int open_store(struct cg_chunkserver *server) {
         .reserve_bytes = options->reserve_bytes != 0 ? options->reserve_bytes : RESERVE_DEFAULT,
         .descriptors_max = server->limits.chunk_files,
         .wal_bytes = options->wal_bytes,
+        .backlog = (enum cg_backlog_use)options->backlog,
         .scrub_rate = options->scrub_rate,
         .scrub_period_s = options->scrub_period_s,
         .silent = true,

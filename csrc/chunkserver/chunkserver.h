@@ -34,6 +34,7 @@ struct cg_chunkserver_options {
     uint64_t scrub_rate;     // bytes per second that the scrub reads at most; 0: no scrub
     uint64_t scrub_period_s; // from the begin of one pass to the next; 0: a week
     uint64_t copy_rate;      // bytes per second that replicas are copied with; 0: 100 MiB
+    int backlog;             // enum cg_backlog_use
     int reactor_backend;     // enum cg_reactor_backend
     bool silent;             // nothing is served, nor said to others, before cg_chunkserver_admit
 };
@@ -173,6 +174,8 @@ struct cg_chunkserver_stats {
     struct cg_scrub_stats scrub;
     struct cg_peers_stats peers;
     struct cg_log_set_stats log;
+    struct cg_backlog_stats backlog;
+    uint32_t dirty_chunks;
     struct cg_recovery_stats copy;
     struct cg_latency wal_latency;
 };

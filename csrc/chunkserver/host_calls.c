@@ -257,6 +257,8 @@ void cg_collect_stats(struct cg_chunkserver *server, struct cg_chunkserver_stats
         .highest_chunk = store.highest_chunk,
         .scrub = store.scrub,
         .log = store.log,
+        .backlog = store.backlog,
+        .dirty_chunks = store.dirty_chunks,
         .wal_latency = store.wal.latency,
     };
     cg_peers_stats(server->peers, &out->peers);

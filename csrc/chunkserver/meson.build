@@ -2,8 +2,8 @@
 # that stand before it, which packaging/check_rooms.py checks.
 
 wal_sources = files(
-  'wal/batch.c', 'wal/fetch.c', 'wal/format.c', 'wal/reader.c', 'wal/recovery.c', 'wal/scan.c',
-  'wal/segments.c', 'wal/wal.c', 'wal/writer.c')
+  'wal/batch.c', 'wal/fetch.c', 'wal/format.c', 'wal/gather.c', 'wal/reader.c', 'wal/recovery.c',
+  'wal/scan.c', 'wal/segments.c', 'wal/wal.c', 'wal/writer.c')
 wal_lib = static_library('copygate-wal', wal_sources,
   pic: true,
   include_directories: csrc_inc,
@@ -17,7 +17,7 @@ log_sources = files(
   'log/actions.c', 'log/append.c', 'log/bypassed.c', 'log/compact.c', 'log/configs.c',
   'log/copyset_log.c', 'log/core.c',
   'log/entry.c', 'log/entry_fetch.c', 'log/footprint.c', 'log/index.c', 'log/install.c', 'log/log_set.c',
-  'log/memory.c', 'log/messages.c', 'log/missing.c', 'log/notify.c', 'log/read_index.c', 'log/record.c',
+  'log/memory.c', 'log/messages.c', 'log/missing.c', 'log/notify.c', 'log/outline.c', 'log/read_index.c', 'log/record.c',
   'log/recall.c', 'log/relocate.c', 'log/restore.c')
 log_lib = static_library('copygate-log', log_sources,
   pic: true,
@@ -43,11 +43,13 @@ store_lib = static_library('copygate-store',
     'copyset/bookkeeping.c', 'copyset/chunk_table.c', 'copyset/copyset.c', 'copyset/dedup.c',
     'copyset/epoch_table.c', 'copyset/evicted_clients.c', 'copyset/folder.c', 'copyset/member.c',
     'copyset/post.c', 'copyset/snapshot_mark.c',
-    'chunks/bad_blocks.c', 'chunks/block_read.c', 'chunks/cache.c', 'chunks/descriptors.c',
+    'chunks/backlog.c', 'chunks/backlog_use.c', 'chunks/bad_blocks.c', 'chunks/block_index.c',
+    'chunks/block_read.c', 'chunks/cache.c', 'chunks/descriptors.c',
     'chunks/direct.c', 'chunks/format.c', 'chunks/load.c', 'chunks/local_share.c', 'chunks/new_file.c',
     'chunks/reserve.c', 'chunks/salvage.c', 'chunks/space.c', 'chunks/unborn.c', 'chunks/versions.c',
     'chunks/versions_table.c',
     'checkpoint/behind.c', 'checkpoint/checkpoint.c', 'checkpoint/file.c', 'checkpoint/flush.c',
+    'checkpoint/home.c',
     'ops/admission.c', 'ops/apply.c', 'ops/apply_free.c', 'ops/apply_notes.c',
     'ops/apply_steps.c', 'ops/await_repair.c', 'ops/bypass.c', 'ops/chunk_op.c',
     'ops/commit.c', 'ops/leader_gate.c', 'ops/mutate.c', 'ops/op.c', 'ops/ops.c', 'ops/owner.c',
@@ -94,4 +96,6 @@ chunkserver_dep = declare_dependency(
   dependencies: [recovery_dep, peers_dep])
 
 # The files that ask log/defect.h: the simulator builds them once more.
-defect_sources = files('log/append.c', 'log/bypassed.c', 'checkpoint/flush.c', 'ops/bypass.c')
+defect_sources = files(
+  'log/append.c', 'log/bypassed.c', 'chunks/backlog.c', 'chunks/block_read.c', 'checkpoint/flush.c',
+  'ops/apply.c', 'ops/apply_notes.c', 'ops/bypass.c')

@@ -2,10 +2,10 @@
 //
 // A checkpoint makes what was applied durable in the chunk files, so that the log before it is not
 // needed any more: (1) capture each copyset's replicated state as of what has been delivered, and
-// wait until that is applied; (2) write the metadata of the dirty chunks and sync them; (3) sync
-// folders with new or deleted files; (4) write the checkpoint file; (5) only then recycle the log,
-// but for what no replica has committed yet and what slow ones may ask for. Every sync is waited
-// for; one that fails retires the disk.
+// wait until that is applied; (2) write the backlog and the metadata of the dirty chunks and sync
+// them; (3) sync folders with new or deleted files; (4) write the checkpoint file; (5) only then
+// recycle the log, but for what no replica has committed yet and what slow ones may ask for. Every
+// sync is waited for; one that fails retires the disk.
 //
 // Chunk metadata may be ahead of the captured state. That does no harm: the entries after it are
 // applied again in order, and each of them writes whole blocks whatever was there before.
@@ -23,10 +23,10 @@
 #include "chunkserver/copyset/bookkeeping.h"
 #include "chunkserver/log/record.h"
 
-// When the next checkpoint begins: the log is so full, or a start would have to apply half of it.
+// When the next checkpoint begins: the log is so full, or a start would have to apply that much.
 // The longer that takes, the more blocks go to the disk once that were written several times, and
 // side by side. What is left of the log is for what comes while the checkpoint works.
-#define FULL_EIGHTHS 5U
+#define FULL_EIGHTHS 4U
 
 // What slow replicas lack may take so much of it.
 #define KEPT_EIGHTHS 3U
@@ -35,8 +35,9 @@
 // away by a checkpoint.
 #define PART_OF_LOG 8U
 
-// What may be logged while one that nobody waits for writes back.
-#define ROOM_PART_OF_LOG 4U
+// How much of what is left of the log may be used while one that nobody waits for writes back: the
+// longer it takes, the less the log's writes wait behind it.
+#define ROOM_QUARTERS 3U
 
 // What may bypass the log until the next one: who writes it again before has to wait for a recall.
 #define BYPASSED_PART_OF_LOG 8U
@@ -78,7 +79,8 @@ int cg_checkpoint_create(struct cg_store *store) {
         flush->store = store;
         flush->done = flushed;
         flush->data = aligned_alloc(CG_BLOCK_SIZE, CG_CHUNK_SLOT_SIZE);
-        if (flush->data == NULL) {
+        flush->home.data = aligned_alloc(CG_BLOCK_SIZE, (size_t)CG_HOME_BLOCKS * CG_BLOCK_SIZE);
+        if (flush->data == NULL || flush->home.data == NULL) {
             return -ENOMEM;
         }
     }
@@ -93,6 +95,7 @@ void cg_checkpoint_destroy(struct cg_store *store) {
     cg_reactor_undefer(&store->checkpoint_work);
     for (unsigned i = 0; i < CG_FLUSHES; i++) {
         free(checkpoint->flush[i].data);
+        free(checkpoint->flush[i].home.data);
     }
     free(checkpoint->data);
     free(checkpoint->folders);
@@ -200,10 +203,9 @@ static bool capture(struct cg_copyset *copyset) {
 }
 
 static bool log_needs_one(const struct cg_store *store) {
-    uint64_t capacity = cg_wal_capacity(store->wal);
+    uint64_t full = cg_wal_capacity(store->wal) / 8 * FULL_EIGHTHS;
     uint64_t applied_again = cg_wal_tail(store->wal) - store->checkpoint->saved_lsn;
-    return much_logged(store) &&
-           (applied_again > capacity / 2 || cg_wal_used(store->wal) > capacity / 8 * FULL_EIGHTHS);
+    return much_logged(store) && (applied_again > full || cg_wal_used(store->wal) > full);
 }
 
 static bool much_bypassed(const struct cg_store *store) {
@@ -220,6 +222,7 @@ static void begin(struct cg_store *store, bool hurried) {
     checkpoint->stage = CG_CHECKPOINT_CAPTURE;
     checkpoint->began_ns = cg_reactor_now(store->reactor);
     checkpoint->abandoned = false;
+    checkpoint->rereads = 0;
     checkpoint->tail = cg_wal_tail(store->wal);
     checkpoint->lsn = checkpoint->tail;
     checkpoint->delivered = store->delivered;
@@ -377,6 +380,14 @@ static bool all_applied(struct cg_store *store) {
     return true;
 }
 
+static uint64_t room_of(const struct cg_wal *wal) {
+    uint64_t capacity = cg_wal_capacity(wal);
+    uint64_t used = cg_wal_used(wal);
+    uint64_t left = used < capacity ? capacity - used : 0;
+    uint64_t most = capacity / 8 * (8 - FULL_EIGHTHS); // a start has to apply it
+    return (left < most ? left : most) / 4 * ROOM_QUARTERS;
+}
+
 static void flush_next(struct cg_store *store) {
     struct cg_checkpoint *checkpoint = store->checkpoint;
     for (unsigned i = 0; i < CG_FLUSHES; i++) {
@@ -404,11 +415,12 @@ static void advance(struct cg_store *store) {
             abandon(store, "out of memory");
         } else {
             cg_chunks_take_dirty(store, &checkpoint->chunks);
+            cg_backlog_checkpoint(store, checkpoint->lsn, checkpoint->tail);
             checkpoint->schedule = (struct cg_schedule){
                 .steps =
                     (uint64_t)cg_chunks_dirty(store) * (store->format.chunk_size / CG_BLOCK_SIZE),
                 .tail = cg_checkpoint_progress(store),
-                .room = cg_wal_capacity(store->wal) / ROOM_PART_OF_LOG,
+                .room = room_of(store->wal),
                 .began_ns = cg_reactor_now(store->reactor),
             };
             checkpoint->stage = CG_CHECKPOINT_FLUSH;
@@ -455,8 +467,9 @@ void cg_checkpoint_tick(struct cg_store *store) {
     // a disk that others fill up that is not to be had.
     if (cg_space_short(store)) {
         cg_store_checkpoint(store);
-    } else if (cg_reactor_now(store->reactor) - checkpoint->ended_ns >=
-               store->options.checkpoint_interval_ns) {
+    } else if (cg_backlog_wants_checkpoint(store) ||
+               cg_reactor_now(store->reactor) - checkpoint->ended_ns >=
+                   store->options.checkpoint_interval_ns) {
         begin(store, false);
     }
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// A checkpoint's part for one chunk: its data is written back, slice by slice, its metadata goes to
-// the slot that is not the newest, then the file is synced.
+// A checkpoint's part for one chunk: its backlog goes home and its data is written back, slice by
+// slice, its metadata goes to the slot that is not the newest, then the file is synced.
 #include <assert.h>
 #include <errno.h>
 #include <stdlib.h>
@@ -16,15 +16,29 @@
 // log writes meanwhile waits for a few blocks, not for thousands. The last one is left to the sync.
 #define SLICE_MAX  64U // blocks
 #define SLICES_MIN 16U // of a small chunk
-#define PAUSE_NS   (4 * CG_NS_PER_MS)
+#define PAUSE_NS   (1 * CG_NS_PER_MS)
+
+// Of the backlog a step takes so many blocks, and all that it can when it lags by so much.
+#define STEP_MIN     16U
+#define STEP_LAG_MAX 0.125
+
+// A read may fail for a moment, and what the log has may be the only copy. Of a whole checkpoint.
+#define REREADS_MAX 20U
+#define REREAD_NS   (100 * CG_NS_PER_MS)
 
 static void flush_end(struct cg_flush *flush, bool saved) {
     struct cg_store *store = flush->store;
     struct cg_chunk *chunk = flush->chunk;
     chunk->flushing = false;
     saved = saved || store->disk_error != 0; // then nothing is saved any more
-    if (!saved && chunk->exists) {
+    if ((!saved && chunk->exists) || chunk->backlog.count > 0) {
         cg_chunk_mark_dirty(chunk);
+    }
+    struct cg_backlog_block due;
+    if (chunk->generation != flush->generation && cg_backlog_next_due(chunk, 0, &due)) {
+        // It has another file by now, to which this checkpoint has to bring the backlog.
+        cg_list_remove(&chunk->dirty);
+        cg_list_push_back(&store->checkpoint->chunks, &chunk->dirty);
     }
     cg_chunk_file_unref(store, flush->file);
     flush->chunk = NULL;
@@ -102,8 +116,35 @@ static void flush_written_back(struct cg_file_op *op) {
     }
 }
 
+static void write_failed(struct cg_flush *flush, int64_t error, const char *what) {
+    if (cg_store_fault(flush->store, CG_CALL_WRITE, error, what) == CG_FAULT_FULL &&
+        cg_space_make_room(flush->store)) {
+        flush_write(flush);
+    } else {
+        flush_end(flush, false);
+    }
+}
+
+static void went_home(struct cg_home_step *step, int result) {
+    struct cg_flush *flush = CG_CONTAINER_OF(step, struct cg_flush, home);
+    struct cg_reactor *reactor = flush->store->reactor;
+    if (result == 0) {
+        flush_write(flush);
+    } else if (!step->doubts) {
+        write_failed(flush, result, "writing a chunk");
+    } else if (cg_timer_arm(reactor, &flush->reread, cg_reactor_now(reactor) + REREAD_NS) == 0) {
+        flush->store->checkpoint->rereads++;
+    } else {
+        flush_end(flush, false);
+    }
+}
+
 static void pause_over(struct cg_timer *timer) {
     flush_write(CG_CONTAINER_OF(timer, struct cg_flush, pause));
+}
+
+static void reread(struct cg_timer *timer) {
+    flush_write(CG_CONTAINER_OF(timer, struct cg_flush, reread));
 }
 
 void cg_flush_go_on(struct cg_flush *flush) {
@@ -113,16 +154,47 @@ void cg_flush_go_on(struct cg_flush *flush) {
     }
 }
 
-// Whether the next slice waits: the log writes, and there is time. Without memory for a timer there
-// is no pause.
-static bool waits(struct cg_flush *flush) {
+// See cg_schedule_lag. There is no time if somebody waits for the end, and no reason to take any if
+// the log has written nothing since the last look.
+static double look_at_lag(struct cg_flush *flush) {
     const struct cg_store *store = flush->store;
-    const struct cg_checkpoint *checkpoint = store->checkpoint;
-    uint64_t now_ns = cg_reactor_now(store->reactor);
-    return !checkpoint->hurried && store->disk_error == 0 &&
-           cg_wal_writing_since(store->wal) != 0 &&
-           cg_schedule_ahead(&checkpoint->schedule, cg_checkpoint_progress(store), now_ns) &&
-           cg_timer_arm(store->reactor, &flush->pause, now_ns + PAUSE_NS) == 0;
+    uint64_t progress = cg_checkpoint_progress(store);
+    bool writes = progress != flush->progress || cg_wal_writing_since(store->wal) != 0;
+    flush->progress = progress;
+    if (!writes || store->checkpoint->hurried || store->disk_error != 0) {
+        return 1;
+    }
+    return cg_schedule_lag(&store->checkpoint->schedule, progress, cg_reactor_now(store->reactor));
+}
+
+// Whether the next slice waits. Without memory for a timer there is no pause.
+static bool waits(struct cg_flush *flush, double lag) {
+    struct cg_reactor *reactor = flush->store->reactor;
+    return lag < 0 && cg_timer_arm(reactor, &flush->pause, cg_reactor_now(reactor) + PAUSE_NS) == 0;
+}
+
+// No more than it takes to keep up: the log's next write waits behind them.
+static uint32_t step_blocks(double lag) {
+    double part = lag <= 0 ? 0 : lag < STEP_LAG_MAX ? lag / STEP_LAG_MAX : 1;
+    return STEP_MIN + (uint32_t)(part * (CG_HOME_BLOCKS - STEP_MIN));
+}
+
+// The next step of the backlog that begins below `end`, as soon as it is due. False: there is none.
+static bool write_home(struct cg_flush *flush, uint32_t end) {
+    struct cg_backlog_block next;
+    if (flush->chunk->generation != flush->generation || flush->store->disk_error != 0 ||
+        !cg_backlog_next_due(flush->chunk, flush->home.block, &next) ||
+        cg_cell_block(next.cell) >= end) {
+        flush->home.block = flush->home.block > end ? flush->home.block : end;
+        return false;
+    }
+    double lag = look_at_lag(flush);
+    flush->home.patient = flush->store->checkpoint->rereads < REREADS_MAX;
+    flush->home.blocks_max = step_blocks(lag);
+    if (!waits(flush, lag) && cg_home_step_start(&flush->home) != 0) {
+        flush_end(flush, false);
+    }
+    return true;
 }
 
 // The next slice with data that may not be on the disk, as soon as it is due. False: there is none.
@@ -131,8 +203,11 @@ static bool write_back(struct cg_flush *flush) {
     uint32_t slice = count / SLICES_MIN < SLICE_MAX ? count / SLICES_MIN : SLICE_MAX;
     while (flush->block + slice < count) {
         uint32_t first = flush->block;
+        if (write_home(flush, first + slice)) {
+            return true;
+        }
         bool dirty = cg_blockmap_any(flush->chunk->unsynced_blocks, first, slice);
-        if (dirty && waits(flush)) {
+        if (dirty && waits(flush, look_at_lag(flush))) {
             return true;
         }
         flush->block += slice;
@@ -149,7 +224,7 @@ static bool write_back(struct cg_flush *flush) {
             return true;
         }
     }
-    return false;
+    return !CG_DEFECT(RECYCLED_BEFORE_HOME) && write_home(flush, count);
 }
 
 // The newest slot that we found may be in the page cache alone: a predecessor that was killed wrote
@@ -169,13 +244,7 @@ static void flush_written(struct cg_file_op *op) {
     struct cg_flush *flush = CG_CONTAINER_OF(op, struct cg_flush, op);
     cg_cached_write_end(flush->chunk);
     if (op->result < 0) {
-        enum cg_disk_fault fault =
-            cg_store_fault(flush->store, CG_CALL_WRITE, op->result, "writing a chunk's metadata");
-        if (fault == CG_FAULT_FULL && cg_space_make_room(flush->store)) {
-            flush_write(flush);
-        } else {
-            flush_end(flush, false);
-        }
+        write_failed(flush, op->result, "writing a chunk's metadata");
         return;
     }
     flush->written += (uint32_t)op->result;
@@ -277,6 +346,7 @@ bool cg_flush_start(struct cg_flush *flush, struct cg_chunk *chunk) {
     if (!take_header(flush, chunk)) {
         return false;
     }
+    cg_chunk_await_predecessor(chunk);
     cg_chunk_mark_clean(chunk);
     chunk->refs++;
     chunk->flushing = true;
@@ -286,7 +356,12 @@ bool cg_flush_start(struct cg_flush *flush, struct cg_chunk *chunk) {
     flush->slot = 1 - chunk->newest;
     flush->sure = !chunk->unsure;
     flush->block = 0;
+    flush->home.chunk = chunk;
+    flush->home.file = flush->file;
+    flush->home.block = 0;
+    flush->home.done = went_home;
     flush->pause.fire = pause_over;
+    flush->reread.fire = reread;
     flush->written = 0;
     flush->write = (struct cg_cached_write){.go_on = flush_admitted};
     cg_chunk_slot_encode(&flush->header, chunk->slot->allocated, chunk->slot->crc, flush->data);

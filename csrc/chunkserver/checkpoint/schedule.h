@@ -21,16 +21,17 @@ struct cg_schedule {
     uint64_t began_ns;
 };
 
-static inline bool cg_schedule_is_before(uint64_t some, uint64_t all, double part) {
-    return all > 0 && (double)some / (double)all < part;
+static inline double cg_schedule_part(uint64_t some, uint64_t all) {
+    return all > 0 ? (double)some / (double)all : 1;
 }
 
-// Whether more is done than has to be by now.
-static inline bool cg_schedule_ahead(const struct cg_schedule *schedule, uint64_t tail,
+// Which part of all should be done by now, and is not. Negative: more is done than has to be.
+static inline double cg_schedule_lag(const struct cg_schedule *schedule, uint64_t tail,
                                      uint64_t now_ns) {
-    double done = schedule->steps > 0 ? (double)schedule->done / (double)schedule->steps : 0;
-    return cg_schedule_is_before(tail - schedule->tail, schedule->room, done) &&
-           cg_schedule_is_before(now_ns - schedule->began_ns, CG_SCHEDULE_LONGEST_NS, done);
+    double by_log = cg_schedule_part(tail - schedule->tail, schedule->room);
+    double by_time = cg_schedule_part(now_ns - schedule->began_ns, CG_SCHEDULE_LONGEST_NS);
+    double done = schedule->steps > 0 ? cg_schedule_part(schedule->done, schedule->steps) : 0;
+    return (by_log > by_time ? by_log : by_time) - done;
 }
 
 #endif

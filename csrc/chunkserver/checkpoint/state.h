@@ -5,6 +5,7 @@
 #define CG_CHUNKSERVER_CHECKPOINT_STATE_H
 
 #include "chunkserver/checkpoint/checkpoint.h"
+#include "chunkserver/checkpoint/home.h"
 #include "chunkserver/checkpoint/schedule.h"
 #include "chunkserver/chunks/chunk.h"
 
@@ -21,7 +22,10 @@ struct cg_flush {
     unsigned slot;
     bool sure;      // the slot that stays is durable
     uint32_t block; // the next one that may have to be written back
+    struct cg_home_step home;
+    uint64_t progress; // cg_checkpoint_progress at its last look
     struct cg_timer pause;
+    struct cg_timer reread; // a pause that nobody can end
     uint32_t written;
     uint8_t *data;  // a metadata slot
     uint8_t *table; // of versions, written before it; NULL: what is on the disk is right
@@ -53,6 +57,7 @@ struct cg_checkpoint {
     bool abandoned;        // something is short for the moment: nothing will be recycled
     struct cg_list chunks; // to be flushed
     unsigned flushing;
+    unsigned rereads; // of blocks that the log did not give back as they were
     struct cg_flush flush[CG_FLUSHES];
     struct cg_schedule schedule; // its steps are blocks
     bool hurried;                // somebody waits for its end

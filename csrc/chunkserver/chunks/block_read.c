@@ -1,12 +1,15 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// Reads whole blocks of a chunk and never returns a byte that its CRC does not vouch for.
+// Reads whole blocks of a chunk and never returns a byte that its CRC does not vouch for. The
+// file is read first, and then, over that, what was in the backlog when the read began.
 #include <assert.h>
 #include <errno.h>
 #include <string.h>
 
 #include "base/crc32c.h"
 #include "chunkserver/chunks/state.h"
+#include "chunkserver/log/defect.h"
+#include "chunkserver/wal/gather.h"
 
 #define ATTEMPTS_MAX 16U
 #define LONG_READ    16U // times a write that goes past the page cache
@@ -107,7 +110,13 @@ static uint64_t next_piece(const struct cg_block_read *read, uint32_t *length) {
            read->filled;
 }
 
+static void drop_gather(struct cg_block_read *read) {
+    cg_wal_gather_destroy(read->gather);
+    read->gather = NULL;
+}
+
 static void finish(struct cg_block_read *read, cg_status status) {
+    drop_gather(read);
     if (read->file != NULL) {
         struct cg_chunk_file *file = read->file;
         read->file = NULL;
@@ -138,6 +147,57 @@ static void filled(struct cg_block_read *read) {
     } // else it may be torn, and about to be written again
     finish(read, CG_STATUS(CRC_FAIL));
 }
+
+// ---- From the log
+
+static uint64_t lsn_of(const struct cg_block_read *read, uint32_t at) {
+    uint32_t block = read->first + at;
+    return cg_backlog_find(read->chunk, cg_cell(find(read, block).region, block));
+}
+
+// Returns how many of the blocks are in the backlog, or -ENOMEM.
+static int prepare_gather(struct cg_block_read *read) {
+    uint32_t count = 0;
+    for (uint32_t at = 0; read->chunk->backlog.count > 0 && at < read->count; at++) {
+        count += lsn_of(read, at) != 0;
+    }
+    if (count == 0 || CG_DEFECT(READ_MISSES_BACKLOG)) {
+        return 0;
+    }
+    read->gather = cg_wal_gather_create(read->chunk->copyset->store->wal, count);
+    if (read->gather == NULL) {
+        return -ENOMEM;
+    }
+    for (uint32_t at = 0; at < read->count; at++) {
+        uint64_t lsn = lsn_of(read, at);
+        if (lsn != 0) {
+            cg_wal_gather_add(read->gather, lsn, read->data + (size_t)at * CG_BLOCK_SIZE);
+        }
+    }
+    cg_backlog_note_read(read->chunk, count);
+    return (int)count;
+}
+
+static void gathered(void *user, int result) {
+    struct cg_block_read *read = user;
+    drop_gather(read);
+    if (result < 0) {
+        finish(read, CG_STATUS(OVERLOAD));
+        return;
+    }
+    read->unreadable += (uint32_t)result;
+    filled(read);
+}
+
+static void read_backlog(struct cg_block_read *read) {
+    if (read->gather != NULL) {
+        cg_wal_gather_start(read->gather, gathered, read);
+    } else {
+        filled(read);
+    }
+}
+
+// ---- From the file
 
 static void submit(struct cg_block_read *read);
 
@@ -184,7 +244,7 @@ static void read_done(struct cg_file_op *op) {
     struct cg_chunk_file *file = read->file;
     read->file = NULL;
     cg_chunk_file_unref(store, file);
-    filled(read);
+    read_backlog(read);
 }
 
 // Long reads of snapshots are those of backups and copies, which nobody repeats soon: they leave
@@ -231,18 +291,9 @@ static void open_failed(struct cg_block_read *read, int error) {
     }
 }
 
-static void attempt(struct cg_block_read *read) {
+static void read_file(struct cg_block_read *read) {
     struct cg_chunk *chunk = read->chunk;
     struct cg_store *store = chunk->copyset->store;
-    read->changes = chunk->changes;
-    read->filled = 0;
-    read->unreadable = 0;
-    bool present =
-        read->snapshot == 0 && !cg_blockmap_any(chunk->slot->allocated, read->first, read->count);
-    if (!chunk->exists || present) {
-        filled(read);
-        return;
-    }
     int result = cg_chunk_open(chunk, false);
     if (result != 0) {
         open_failed(read, result);
@@ -260,11 +311,34 @@ static void attempt(struct cg_block_read *read) {
         read->filled += piece;
     }
     if (read->filled == read->count * CG_BLOCK_SIZE) {
-        filled(read);
+        read_backlog(read);
         return;
     }
     read->file = cg_chunk_file_ref(chunk->file);
     submit(read);
+}
+
+// ---- The beginning
+
+static void attempt(struct cg_block_read *read) {
+    struct cg_chunk *chunk = read->chunk;
+    read->changes = chunk->changes;
+    read->filled = 0;
+    read->unreadable = 0;
+    bool holes =
+        read->snapshot == 0 && !cg_blockmap_any(chunk->slot->allocated, read->first, read->count);
+    if (!chunk->exists || holes) {
+        filled(read);
+        return;
+    }
+    int logged = prepare_gather(read);
+    if (logged < 0) {
+        finish(read, CG_STATUS(OVERLOAD));
+    } else if ((uint32_t)logged == read->count) {
+        read_backlog(read);
+    } else {
+        read_file(read);
+    }
 }
 
 void cg_block_read_start(struct cg_block_read *read) {
@@ -272,5 +346,6 @@ void cg_block_read_start(struct cg_block_read *read) {
     read->attempts = 0;
     read->raced = false;
     read->file = NULL;
+    read->gather = NULL;
     attempt(read);
 }

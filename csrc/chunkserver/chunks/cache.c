@@ -68,6 +68,7 @@ void cg_chunk_cache_destroy(struct cg_store *store) {
         cg_reactor_undefer(&cache->admitted_work);
         for (uint32_t i = 0; i < cache->used; i++) {
             cg_chunk_close(&cache->chunks[i]);
+            cg_backlog_clear(&cache->chunks[i]);
             cg_versions_free(&cache->chunks[i].versions);
         }
         if (store->share != NULL) {
@@ -147,6 +148,7 @@ static void forget_versions(struct cg_chunk *chunk) {
 }
 
 void cg_chunk_deleted(struct cg_chunk *chunk) {
+    assert(chunk->backlog.count == 0);
     forget_versions(chunk);
     chunk->file_id = 0;
     chunk->place = 0;
@@ -218,6 +220,7 @@ static void forget(struct cg_chunk *chunk) {
         cg_local_slot_end(chunk->slot, &chunk->slot_pending);
     }
     cg_chunk_close(chunk);
+    cg_backlog_clear(chunk); // of a replica that is removed, or a retired disk
     forget_versions(chunk);
     cg_list_remove(&chunk->bucket);
     cg_list_remove(&chunk->lru);
@@ -273,6 +276,7 @@ static struct cg_chunk *take_chunk(struct cg_store *store) {
         cg_list_init(&chunk->inflight);
         cg_list_init(&chunk->waiting);
         cg_list_init(&chunk->waiting_reads);
+        cg_list_init(&chunk->waiting_home);
         cg_list_init(&chunk->unloadable);
         cg_list_init(&chunk->woken);
         cg_list_init(&chunk->naming);
@@ -336,6 +340,7 @@ static void reset(struct cg_chunk *chunk, struct cg_copyset *copyset, uint64_t i
     chunk->inherited = false;
     chunk->refs = 0;
     chunk->changes = 0;
+    chunk->readers_until_ns = 0;
     chunk->applying_count = 0;
     chunk->decided = 0;
     chunk->sn = 0;

@@ -12,6 +12,7 @@
 #include "base/blockmap.h"
 #include "base/local_map.h"
 #include "chunkserver/chunks/bad_blocks.h"
+#include "chunkserver/chunks/block_index.h"
 #include "chunkserver/chunks/format.h"
 #include "chunkserver/chunks/local_share.h"
 #include "chunkserver/copyset/state.h"
@@ -79,9 +80,16 @@ struct cg_chunk {
     uint8_t busy[CG_BLOCKMAP_BYTES];     // locked by operations in flight
     uint8_t applying[CG_BLOCKMAP_BYTES]; // committed, not yet in the file
     uint32_t applying_count;
-    // Applied, and not known to be on the medium: until the next sync begins, and while it runs.
+    // In the file, and not known to be on the medium: until the next sync begins, and while it
+    // runs.
     uint8_t unsynced_blocks[CG_BLOCKMAP_BYTES];
     uint8_t syncing_blocks[CG_BLOCKMAP_BYTES];
+
+    // ---- What of it is in the log alone (backlog.h)
+    struct cg_block_index backlog;
+    uint32_t moving_first; // blocks: some of these are on their way home
+    uint32_t moving_end;   // 0: none
+    uint64_t readers_until_ns;
 
     // ---- Its metadata on its way into memory (load.c)
     struct cg_file_op load;
@@ -101,6 +109,7 @@ struct cg_chunk {
     struct cg_list inflight;      // operations that hold ranges
     struct cg_list waiting;       // operations that wait for ranges, first come first served
     struct cg_list waiting_reads; // for the metadata, or for committed writes to be applied
+    struct cg_list waiting_home;  // operations whose blocks are `moving`
     struct cg_list unloadable;    // its metadata has to be read again
     struct cg_list naming;        // payloads that bypass the log, and wait until it is `named`
 };
@@ -243,7 +252,7 @@ struct cg_block_read {
     uint32_t first; // blocks
     uint32_t count;
     uint64_t snapshot;                                          // as it shows them; 0: as they are
-    uint8_t *data;                                              // count blocks
+    uint8_t *data;                                              // count blocks, aligned
     void (*done)(struct cg_block_read *read, cg_status status); // maybe inside cg_block_read_start
     // The result, with status OVERLOAD: an entry that is being applied was in the way; read again
     // when it is through.
@@ -252,7 +261,8 @@ struct cg_block_read {
     struct cg_chunk_file *file;
     struct cg_file_op op;
     struct iovec iov;
-    uint32_t filled; // bytes
+    struct cg_wal_gather *gather; // of those in the backlog; NULL: there are none
+    uint32_t filled;              // bytes
     uint32_t changes;
     unsigned attempts;
     uint32_t unreadable; // blocks that the disk did not give back

@@ -6,11 +6,27 @@
 
 #include <stdatomic.h>
 
+#include "chunkserver/chunks/backlog.h"
 #include "chunkserver/chunks/chunk.h"
 #include "chunkserver/chunks/reserve.h"
 #include "chunkserver/chunks/space.h"
 
 #define CG_CHUNK_BUCKETS 8192U
+
+// Of all chunks.
+struct cg_backlog {
+    struct cg_backlog_stats stats;
+    uint64_t from_lsn; // nothing below is added
+    uint64_t due_lsn;  // what is below has to go home
+    // backlog_use.c
+    uint64_t read_before; // stats.read_blocks at the last checkpoint
+    uint64_t offered;     // blocks that were written over since the last tick
+    bool busy;
+    bool no_seeks;  // as the last probe says
+    unsigned quick; // probes that may fail until the disk is slow; 0: it is, or untried
+    struct cg_wal_gather *probe; // under way, or NULL
+    uint64_t probed_ns;          // when the last one began
+};
 
 struct cg_chunk_cache {
     struct cg_chunk *chunks;
@@ -27,9 +43,14 @@ struct cg_chunk_cache {
     bool refuses_direct;     // the file system takes no O_DIRECT
     struct cg_list admitted; // struct cg_cached_write
     struct cg_deferred admitted_work;
+    struct cg_backlog backlog;
     uint64_t highest; // id that was ever met
     atomic_bool had_snapshots;
 };
+
+static inline struct cg_backlog *cg_backlog_of(const struct cg_chunk *chunk) {
+    return &chunk->copyset->store->cache->backlog;
+}
 
 // Writes through the page cache that waited go on.
 void cg_cached_writes_admit(struct cg_deferred *deferred);

@@ -32,6 +32,13 @@ struct cg_store_events {
     void *context;
 };
 
+// Whether short overwrites stay in the log until a checkpoint (chunks/backlog.h).
+enum cg_backlog_use {
+    CG_BACKLOG_AUTO, // where that is quicker
+    CG_BACKLOG_NEVER,
+    CG_BACKLOG_ALWAYS, // where it is possible
+};
+
 struct cg_store_options {
     uint32_t chunk_size;      // of a new folder, bytes; 0: 16 MiB
     uint32_t chunks_max;      // chunks whose metadata is in memory; 0: 4096
@@ -40,6 +47,8 @@ struct cg_store_options {
     uint32_t direct_bytes;    // writes of this length go past the page cache, and reads of
                               // snapshots of 16 times that; 0: 64 KiB
     uint32_t bypass_bytes;    // first writes of this length go past the log; 0: its default
+    enum cg_backlog_use backlog;
+    uint32_t backlog_blocks; // the longest write that CG_BACKLOG_AUTO leaves in the log; 0: 1
     uint64_t reserve_bytes; // new blocks are refused when less is free; chunks/reserve.h holds most
                             // of it
     uint64_t wal_bytes;     // 0: 1 GiB

@@ -33,6 +33,7 @@ static void entry_logged(struct cg_wal_append *append) {
         if (slot != NULL && slot->entry == entry) {
             slot->lsn = append->lsn;
             slot->durable = true;
+            entry->payload_lsn = append->payload_lsn;
             log_cache_add(log->set, entry);
         }
         if (log->durable_due && entry->index <= log->durable_index) {

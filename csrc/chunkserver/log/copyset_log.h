@@ -52,6 +52,9 @@ struct cg_copyset_log_events {
     // nobody else. May be called inside any call; must not call back.
     void (*lease)(void *context, uint64_t end_ns);
     void *context;
+    // In place of `committed`, for an entry from before the start: it has no payload, but says
+    // where that is (outline.c). False: `committed` is to get it whole. NULL: that is always so.
+    bool (*outlined)(void *context, struct cg_log_entry *entry);
 };
 
 struct cg_copyset_log_options {

@@ -12,7 +12,9 @@ struct cg_log_entry *cg_log_entry_make(uint32_t type, uint64_t term, uint64_t in
                                        struct cg_buffer *buffer, const uint8_t *payload,
                                        uint32_t payload_length, const uint32_t *block_crcs) {
     assert(meta_length <= CG_WAL_META_MAX && payload_length <= CG_WAL_PAYLOAD_MAX &&
-           payload_length % CG_WAL_BLOCK == 0 && (payload_length == 0 || buffer != NULL));
+           payload_length % CG_WAL_BLOCK == 0 &&
+           (payload == NULL || payload_length == 0 || buffer != NULL));
+    assert(payload_length == 0 || payload != NULL || block_crcs != NULL);
     uint32_t blocks = payload_length / CG_WAL_BLOCK;
     struct cg_log_entry *entry = malloc(sizeof(*entry) + blocks * sizeof(uint32_t) + meta_length);
     if (entry == NULL) {

@@ -32,11 +32,12 @@ struct cg_log_entry {
     uint32_t payload_length;    // bytes, a multiple of CG_WAL_BLOCK, at most CG_WAL_PAYLOAD_MAX
     const uint8_t *meta;        // in this allocation
     const uint32_t *block_crcs; // in this allocation: CRC-32C of each block of the payload
-    const uint8_t *payload;     // aligned to CG_WAL_BLOCK, inside `buffer`
+    const uint8_t *payload;     // aligned to CG_WAL_BLOCK, inside `buffer`; NULL: an outline
     struct cg_buffer *buffer;   // a reference; NULL without payload
     bool damaged; // read back: some blocks of the payload are not what block_crcs says
     uint64_t
         home_offset; // the payload was made durable there, in its chunk's file (bypass.h); or 0
+    uint64_t payload_lsn; // or there, in the log on disk, which may be recycled by now; or 0
 
     // The copyset log's, from when it took the entry.
     struct cg_copyset_log *log;
@@ -49,7 +50,8 @@ struct cg_log_entry {
 };
 
 // An entry with one reference. `meta` is copied; `block_crcs` too, NULL: they are computed. Takes a
-// reference to `buffer`, which may be NULL if payload_length is 0. NULL: out of memory.
+// reference to `buffer`, which is NULL, like `payload`, for an entry without one and for an
+// outline. NULL: out of memory.
 struct cg_log_entry *cg_log_entry_make(uint32_t type, uint64_t term, uint64_t index,
                                        const void *meta, uint32_t meta_length,
                                        struct cg_buffer *buffer, const uint8_t *payload,

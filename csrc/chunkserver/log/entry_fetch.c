@@ -138,6 +138,7 @@ static void take_record(struct cg_wal_fetch *fetch, const struct cg_wal_record *
         return;
     }
     entry->damaged = fetch->damaged;
+    entry->payload_lsn = record->payload_lsn;
     keep(log, slot, entry);
 }
 

@@ -75,6 +75,8 @@ static void leave_cache(struct cg_log_entry *entry) {
 }
 
 void log_index_drop(struct log_slot *slot) {
+    free(slot->outline);
+    slot->outline = NULL;
     if (slot->entry != NULL) {
         leave_cache(slot->entry);
         cg_log_entry_unref(slot->entry);

@@ -12,9 +12,10 @@
 #include "chunkserver/log/entry.h"
 
 struct log_slot {
-    struct cg_log_entry *entry; // a reference; NULL: on disk only
-    uint64_t lsn;               // of its batch; until it is durable, a lower bound
-    uint64_t moved_lsn;         // of its copy, while a move is under way; 0: none
+    struct cg_log_entry *entry;  // a reference; NULL: on disk only
+    struct log_outline *outline; // from a start until it is delivered; or NULL
+    uint64_t lsn;                // of its batch; until it is durable, a lower bound
+    uint64_t moved_lsn;          // of its copy, while a move is under way; 0: none
     uint64_t recalled_lsn; // of the batch with its payload, if that came later (recall.c); or 0
     uint32_t bytes;        // meta and payload
     bool durable;

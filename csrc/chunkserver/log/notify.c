@@ -8,6 +8,9 @@
 // Extensions of the lease that are worth telling.
 #define LEASE_STEP_NS (10 * CG_NS_PER_MS)
 
+// Nothing else holds outlines up: after so many the reactor's other work has its turn.
+#define OUTLINES_AT_ONCE 128U
+
 static void notify_failed(struct cg_copyset_log *log) {
     struct cg_list *node;
     while ((node = cg_list_pop_front(&log->failed)) != NULL) {
@@ -58,11 +61,31 @@ static bool offer(struct cg_copyset_log *log, struct cg_log_entry *entry) {
     return false;
 }
 
+static bool offer_outline(struct cg_copyset_log *log, uint64_t index) {
+    struct cg_log_entry *entry = log_outline_take(log, index);
+    if (entry == NULL) {
+        return false;
+    }
+    log->delivered++;
+    bool taken = log->options.events.outlined(log->options.events.context, entry);
+    log->delivered -= !taken;
+    cg_log_entry_unref(entry);
+    return taken;
+}
+
 static void deliver(struct cg_copyset_log *log) {
+    unsigned outlines = 0;
     while (deliverable(log)) {
         uint64_t index = log->delivered + 1;
         struct log_slot *slot = log_index_at(&log->index, index);
         if (slot->entry == NULL) {
+            if (outlines++ == OUTLINES_AT_ONCE) {
+                log_defer(log);
+                return;
+            }
+            if (offer_outline(log, index)) {
+                continue;
+            }
             log_fetch_want(log, index);
             return;
         }

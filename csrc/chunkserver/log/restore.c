@@ -175,7 +175,12 @@ static int restore_entry(struct cg_copyset_log *log, uint64_t lsn,
         entry.type = CG_RAFT_ENTRY_CONFIG;
         entry.config = &config;
     }
-    return add_entry(log, lsn, record->index, record->meta_length + record->payload_length, &entry);
+    uint32_t bytes = record->meta_length + record->payload_length;
+    result = add_entry(log, lsn, record->index, bytes, &entry);
+    if (result == 0) {
+        log_outline_keep(log, record);
+    }
+    return result;
 }
 
 static int restore_bypass(struct cg_copyset_log *log, uint64_t lsn,

@@ -4,7 +4,7 @@
 // members say) - compact.c (what checkpoints make dispensable) - install.c (copied state) -
 // notify.c (what the user above is told) - actions.c (what the core asks for
 // is carried out) - read_index.c - relocate.c - restore.c (start) - append.c (to the disk) -
-// recall.c - bypassed.c -
+// recall.c - bypassed.c - outline.c -
 // core.c - index.c (where entries are). Each uses those behind it.
 //
 // Every event goes: log_flush (what was collected comes first) -> a call of the core -> log_step
@@ -40,6 +40,8 @@ struct cg_log_set {
     struct cg_list wanting;
     struct cg_timer fetch_retry;
     uint64_t fetches;
+
+    uint64_t outline_bytes; // outline.c: of all that the start has kept
 
     uint64_t moving_bytes; // relocate.c: of all entries that are being copied
 
@@ -282,6 +284,12 @@ bool log_has_memory(struct cg_copyset_log *log, uint32_t entries);
 void log_cache_add(struct cg_log_set *set, struct cg_log_entry *entry);
 // What an entry with so many bytes of meta and payload takes.
 uint64_t log_cache_size(uint64_t bytes);
+
+// ---- outline.c
+// At a start, when the record's entry was added to the index.
+void log_outline_keep(struct cg_copyset_log *log, const struct cg_wal_record *record);
+// The entry without its payload, once. NULL: there is no outline of it, or no memory.
+struct cg_log_entry *log_outline_take(struct cg_copyset_log *log, uint64_t index);
 
 // ---- bypassed.c
 // See cg_log_home.touches.

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// The way of committed entries into the chunk files. What is applied is not synced here: the log
-// keeps it until a checkpoint has.
+// The way of committed entries into the chunk files, or their backlog. What is applied is not
+// synced here: the log keeps it until a checkpoint has.
 #include <assert.h>
 #include <errno.h>
 #include <stdlib.h>
@@ -10,6 +10,7 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "chunkserver/checkpoint/checkpoint.h"
+#include "chunkserver/log/defect.h"
 #include "chunkserver/ops/state.h"
 
 #define STALL_RETRY_NS (100 * CG_NS_PER_MS)
@@ -186,13 +187,20 @@ static void apply_next(struct cg_op *op) {
         cg_op_applied(op);
         return;
     }
+    if (cg_backlog_moving(op->chunk, op->first, op->count) && !CG_DEFECT(OVERTAKES_BACKLOG)) {
+        cg_list_push_back(&op->chunk->waiting_home, &op->stalled);
+        return;
+    }
     switch (op->change.type) {
     case CG_ENTRY_WRITE:
-        if (op->apply_step == 0) {
+        if (op->apply_step > 0) {
+            cg_step_note(op);
+        } else if (cg_step_may_stay_in_log(op)) {
+            cg_step_leave_in_log(op);
+        } else {
             cg_step_write(op);
             return;
         }
-        cg_step_note(op);
         break;
     case CG_ENTRY_ZERO:
         zero_next(op);
@@ -240,6 +248,16 @@ void cg_op_apply(struct cg_op *op) {
         cg_reactor_defer_last(op->store->reactor, &ops->apply_work);
     }
     cg_list_push_back(&ops->to_apply, &op->stalled);
+}
+
+void cg_apply_pump(struct cg_chunk *chunk) {
+    struct cg_list again;
+    cg_list_init(&again);
+    cg_list_splice_back(&again, &chunk->waiting_home);
+    struct cg_list *node;
+    while ((node = cg_list_pop_front(&again)) != NULL) {
+        apply_next(CG_CONTAINER_OF(node, struct cg_op, stalled));
+    }
 }
 
 void cg_apply_work(struct cg_deferred *deferred) {

@@ -80,6 +80,7 @@ void cg_step_punch(struct cg_op *op) {
     } else if (!cg_step_can_note(op)) {
         op->stepped(op, ENOMEM, "remembering what a snapshot needs");
     } else if (open_file(op)) {
+        cg_step_drop_backlog(op, op->change.offset, op->change.length);
         punch_next(op);
     }
 }
@@ -98,6 +99,7 @@ struct cg_op_holes {
 static void freed(void *user, uint32_t block, uint8_t region) {
     struct cg_op_holes *holes = user;
     uint64_t offset = cg_region_offset(holes->op->store->format.chunk_size, region, block);
+    cg_backlog_drop(holes->op->chunk, cg_cell(region, block), 1);
     cg_damage_cells_repaired(holes->op->chunk, cg_cell(region, block), 1);
     if (holes->count > 0 &&
         holes->hole[holes->count - 1].offset + holes->hole[holes->count - 1].length == offset) {
@@ -193,6 +195,7 @@ void cg_step_delete(struct cg_op *op) {
     }
     // A checkpoint of what came before has nothing to save here, and would find no file to open.
     cg_chunk_mark_clean(op->chunk);
+    cg_backlog_clear(op->chunk);
     // Checkpoints and reads hold references of their own; nobody takes a new one while we apply.
     if (op->file == NULL) {
         op->file = cg_chunk_detach(op->chunk);

@@ -6,6 +6,8 @@
 
 #include <string.h>
 
+#include "chunkserver/log/defect.h"
+
 bool cg_step_has_versions(const struct cg_op *op) {
     return op->change.snapshot != 0 || op->chunk->versions.used > 0 ||
            op->chunk->versions.born != 0;
@@ -18,7 +20,7 @@ static bool note_version(struct cg_op *op, uint32_t block, bool hole, uint32_t c
     bool before = cg_blockmap_test(slot->allocated, block);
     bool present = cg_versions_write(&op->chunk->versions, block, op->change.sn,
                                      op->change.snapshot, !before, slot->crc[block], hole, crc);
-    cg_local_set_region(slot, block, cg_versions_region(&op->chunk->versions, block));
+    cg_backlog_publish(op->chunk, block);
     return present;
 }
 
@@ -26,7 +28,6 @@ static void note_allocated(struct cg_op *op, uint32_t first, uint32_t count) {
     uint32_t had = cg_blockmap_count(op->chunk->slot->allocated, first, count);
     cg_space_taken(op->store, (uint64_t)(count - had) * CG_BLOCK_SIZE);
     cg_blockmap_set(op->chunk->slot->allocated, first, count);
-    cg_blockmap_set(op->chunk->unsynced_blocks, first, count);
     cg_damage_repaired(op->chunk, first, count);
 }
 
@@ -41,7 +42,6 @@ bool cg_step_cell(const struct cg_op *op, uint32_t block, uint32_t *cell) {
 static void note_old(struct cg_op *op, uint32_t block) {
     uint32_t cell;
     if (cg_step_cell(op, block, &cell)) {
-        cg_blockmap_set(op->chunk->unsynced_blocks, block, 1);
         cg_damage_cells_repaired(op->chunk, cell, 1);
     }
 }
@@ -109,7 +109,8 @@ struct cg_step_run cg_step_run_at(const struct cg_op *op, uint32_t offset, uint3
     }
     uint32_t size = op->store->format.chunk_size;
     return (struct cg_step_run){target.place, length,
-                                cg_region_offset(size, target.region, block) + inside};
+                                cg_region_offset(size, target.region, block) + inside,
+                                cg_cell(target.region, block)};
 }
 
 bool cg_step_can_note(struct cg_op *op) {
@@ -118,4 +119,40 @@ bool cg_step_can_note(struct cg_op *op) {
         op->reserved = op->count;
     }
     return op->reserved != 0 || !cg_step_has_versions(op);
+}
+
+// ---- The backlog
+
+// A long write goes home at once, from the memory in which it came.
+bool cg_step_may_stay_in_log(struct cg_op *op) {
+    struct cg_chunk *chunk = op->chunk;
+    uint64_t lsn = op->logged_entry->payload_lsn;
+    uint32_t count = op->change.length / CG_BLOCK_SIZE; // a leader may have locked more
+    if (!chunk->exists || lsn == 0 || op->change.length >= op->store->options.direct_bytes ||
+        !cg_backlog_pays(chunk, count, op->index <= chunk->copyset->recovery_end)) {
+        return false;
+    }
+    struct cg_step_run run = cg_step_run_at(op, op->change.offset, op->change.length);
+    return run.place == CG_VERSION_PRESENT && run.length == op->change.length &&
+           cg_backlog_takes(chunk, run.cell, count, lsn) && cg_step_can_note(op);
+}
+
+void cg_step_leave_in_log(struct cg_op *op) {
+    const struct cg_log_entry *logged = op->logged_entry;
+    uint32_t cell = cg_step_run_at(op, op->change.offset, op->change.length).cell;
+    uint32_t count = op->change.length / CG_BLOCK_SIZE;
+    cg_backlog_add(op->chunk, cell, count, logged->payload_lsn);
+    cg_step_note_written(op, cg_cell_block(cell), count, logged->block_crcs);
+    cg_step_note(op);
+}
+
+void cg_step_drop_backlog(struct cg_op *op, uint32_t offset, uint32_t length) {
+    while (length > 0 && op->chunk->backlog.count > 0 && !CG_DEFECT(BACKLOG_NOT_DROPPED)) {
+        struct cg_step_run run = cg_step_run_at(op, offset, length);
+        if (run.place != CG_VERSION_GONE && run.place != CG_VERSION_FULL) {
+            cg_backlog_drop(op->chunk, run.cell, run.length / CG_BLOCK_SIZE);
+        }
+        offset += run.length;
+        length -= run.length;
+    }
 }

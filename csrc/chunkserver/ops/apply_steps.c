@@ -415,6 +415,8 @@ static void write_pieces(struct cg_op *op) {
         }
     }
     note_piece(op, &piece);
+    cg_blockmap_set(op->chunk->unsynced_blocks, piece.offset / CG_BLOCK_SIZE,
+                    piece.length / CG_BLOCK_SIZE);
     if (written && !op->direct) {
         start_writeback(op, piece.length);
     }
@@ -436,12 +438,12 @@ void cg_step_write(struct cg_op *op) {
     }
     op->write = (struct cg_cached_write){.go_on = admitted};
     struct piece piece = piece_of(op);
+    cg_step_drop_backlog(op, piece.offset, piece.length);
     if (piece.data != NULL && op->logged_entry->damaged) {
         fill_from_file(op, &piece);
     }
     if (is_home(op, &piece)) {
         note_piece(op, &piece);
-        cg_blockmap_clear(op->chunk->unsynced_blocks, op->first, op->count);
         op->stepped(op, 0, NULL);
         return;
     }

@@ -141,6 +141,13 @@ static void queue(struct cg_op *op) {
     cg_op_apply(op);
 }
 
+// An outline is applied at once, or not taken: whatever it would wait for might outlast its place
+// in the log.
+static bool fits_backlog(struct cg_op *op) {
+    return op->change.type == CG_ENTRY_WRITE && !cg_op_must_wait(op) &&
+           !cg_backlog_moving(op->chunk, op->first, op->count) && cg_step_may_stay_in_log(op);
+}
+
 // Takes an entry that has been decoded; `chunk` is NULL if it is about none.
 static bool take(struct cg_copyset *copyset, struct cg_log_entry *entry,
                  const struct cg_chunk_op *decoded, struct cg_chunk *chunk) {
@@ -156,19 +163,31 @@ static bool take(struct cg_copyset *copyset, struct cg_log_entry *entry,
     op->index = entry->index;
     op->logged_entry = cg_log_entry_ref(entry);
     op->payload_length = entry->payload_length;
+    op->chunk = chunk;
+    op->answered = true; // nobody waits for it here
+    if (chunk != NULL) {
+        cg_chunk_op_blocks(decoded, op->store->format.chunk_size, &op->first, &op->count);
+    }
+    bool outline = entry->payload_length > 0 && entry->payload == NULL;
+    if (outline && !fits_backlog(op)) {
+        cg_op_free(op);
+        return false;
+    }
     op->work = cg_op_work(op);
     op->work_count = &copyset->unwritten_bytes;
     copyset->unwritten_bytes += op->work;
-    op->chunk = chunk;
-    op->answered = true; // nobody waits for it here
     enlist(op);
     (void)decide(op);
-    if (op->effect) {
-        cg_chunk_op_blocks(decoded, op->store->format.chunk_size, &op->first, &op->count);
-        cg_chunk_announce(op->chunk, op->first, op->count);
-        queue(op);
-    } else {
+    if (!op->effect) {
         cg_op_applied(op);
+        return true;
+    }
+    cg_chunk_announce(op->chunk, op->first, op->count);
+    if (outline) {
+        cg_step_leave_in_log(op);
+        cg_op_applied(op);
+    } else {
+        queue(op);
     }
     return true;
 }
@@ -254,6 +273,19 @@ static bool block(struct cg_copyset *copyset) {
     return false;
 }
 
+static bool take_foreign(struct cg_copyset *copyset, struct cg_log_entry *entry) {
+    copyset->store->delivering = true;
+    bool taken = foreign(copyset, entry);
+    copyset->store->delivering = false;
+    return taken;
+}
+
+static bool delivered(struct cg_copyset *copyset) {
+    cg_copyset_note(copyset);
+    cg_checkpoint_delivered(copyset->store);
+    return true;
+}
+
 bool cg_commit(void *context, struct cg_log_entry *entry, struct cg_log_proposal *proposal) {
     struct cg_copyset *copyset = context;
     struct cg_store *store = copyset->store;
@@ -265,17 +297,16 @@ bool cg_commit(void *context, struct cg_log_entry *entry, struct cg_log_proposal
         own(op);
     } else if (copyset->paused) {
         return false; // until cg_copyset_resume
-    } else if (store->disk_error == 0) {
-        store->delivering = true;
-        bool taken = foreign(copyset, entry);
-        store->delivering = false;
-        if (!taken) {
-            return block(copyset);
-        }
+    } else if (store->disk_error == 0 && !take_foreign(copyset, entry)) {
+        return block(copyset);
     }
-    cg_copyset_note(copyset);
-    cg_checkpoint_delivered(store);
-    return true;
+    return delivered(copyset);
+}
+
+bool cg_commit_outline(void *context, struct cg_log_entry *entry) {
+    struct cg_copyset *copyset = context;
+    return !copyset->paused && copyset->store->disk_error == 0 && take_foreign(copyset, entry) &&
+           delivered(copyset);
 }
 
 // ---- Waiting

@@ -200,6 +200,7 @@ bool cg_copyset_stalled(const struct cg_copyset *copyset);
 // See cg_copyset_log_options and cg_copyset_log_events.
 extern const struct cg_log_home cg_ops_home;
 bool cg_commit(void *context, struct cg_log_entry *entry, struct cg_log_proposal *proposal);
+bool cg_commit_outline(void *context, struct cg_log_entry *entry);
 void cg_ops_leader_changed(struct cg_copyset *copyset);
 
 // Ends what waits for a leader, or is to be logged, or waits for its range: the disk is retired.

@@ -26,6 +26,7 @@ static void look_at(struct cg_chunk *chunk) {
             fail_waiting(chunk, cg_stall_status(store), CG_STATUS(OVERLOAD));
         }
         chunk->stalled = false;
+        cg_apply_pump(chunk);
         cg_ops_pump(chunk);
         cg_reads_pump(chunk);
     } // else it is being loaded, and comes by here again

@@ -7,6 +7,7 @@
 #ifndef CG_CHUNKSERVER_OPS_STATE_H
 #define CG_CHUNKSERVER_OPS_STATE_H
 
+#include "chunkserver/chunks/backlog.h"
 #include "chunkserver/chunks/space.h"
 #include "chunkserver/ops/op.h"
 
@@ -71,7 +72,7 @@ struct cg_op {
     struct cg_list node;      // free, on the chunk's inflight or waiting, another's attached
     struct cg_list unapplied; // on the copyset's list
     struct cg_list attached;  // retries of the same request that came meanwhile, by `node`
-    struct cg_list stalled;   // on ops->stalled while there is no space to apply
+    struct cg_list stalled;   // on ops->to_apply, ops->stalled, or the chunk's waiting_home
     struct cg_store *store;
     struct cg_mutation request;
     struct cg_chunk *chunk; // NULL for epochs
@@ -217,6 +218,8 @@ void cg_commit_give_up(struct cg_chunk *chunk);
 void cg_op_apply(struct cg_op *op);
 // It is applied, or has no effect.
 void cg_op_applied(struct cg_op *op);
+// Those that waited for blocks on their way home look again.
+void cg_apply_pump(struct cg_chunk *chunk);
 void cg_apply_work(struct cg_deferred *deferred);
 void cg_stall_timer(struct cg_timer *timer);
 void cg_stall_arm(struct cg_store *store);
@@ -240,9 +243,17 @@ struct cg_step_run {
     enum cg_version_place place;
     uint32_t length;
     uint64_t offset; // in the file
+    uint32_t cell;   // of its first block
 };
 // `offset`: in the chunk, like the next. The run has `length` bytes at most.
 struct cg_step_run cg_step_run_at(const struct cg_op *op, uint32_t offset, uint32_t length);
+
+// Whether a write can be applied without its chunk's file and its payload, by the next function,
+// which has to follow at once: it is in the backlog then, and noted.
+bool cg_step_may_stay_in_log(struct cg_op *op);
+void cg_step_leave_in_log(struct cg_op *op);
+// The file is about to be changed there, where cg_step_run_at says: the backlog's is older.
+void cg_step_drop_backlog(struct cg_op *op, uint32_t offset, uint32_t length);
 
 // Blocks were written, or made holes, where cg_step_run_at says.
 void cg_step_note_written(struct cg_op *op, uint32_t first, uint32_t count, const uint32_t *crcs);

@@ -9,6 +9,7 @@
 
 #include "base/crc32c.h"
 #include "base/log.h"
+#include "chunkserver/chunks/backlog.h"
 #include "chunkserver/recovery/state.h"
 
 static void ask(struct cg_repair *repair);
@@ -35,6 +36,7 @@ static void write_done(struct cg_file_op *op) {
         // A checkpoint syncs it. Until then the medium may have the bad one.
         cg_blockmap_set(chunk->unsynced_blocks, block, 1);
         cg_chunk_mark_dirty(chunk);
+        cg_backlog_drop(chunk, repair->cell, 1);
         cg_damage_cells_repaired(chunk, repair->cell, 1);
         repair->recovery->stats.repaired_blocks++;
         cg_log(CG_LOG_INFO,
@@ -71,6 +73,10 @@ static void write_admitted(struct cg_cached_write *write) {
 
 static void write_block(struct cg_repair *repair) {
     struct cg_chunk *chunk = repair->chunk;
+    if (cg_backlog_moving(chunk, cg_cell_block(repair->cell), 1)) {
+        repair->fetched(repair, -EINPROGRESS);
+        return;
+    }
     if (cg_chunk_open(chunk, false) != 0) {
         repair->fetched(repair, -EAGAIN); // whoever reads it next finds out more
         return;

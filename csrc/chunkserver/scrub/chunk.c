@@ -8,6 +8,7 @@
 
 #include "base/clock.h"
 #include "base/log.h"
+#include "chunkserver/chunks/backlog.h"
 #include "chunkserver/ops/op.h"
 #include "chunkserver/scrub/state.h"
 
@@ -214,12 +215,18 @@ static void probe(struct cg_store *store) {
 
 // ---- The blocks
 
+// The cell was written, and no checkpoint has synced it at home.
+static bool is_unsaved(const struct cg_chunk *chunk, uint32_t cell) {
+    uint32_t block = cg_cell_block(cell);
+    return cg_blockmap_test(chunk->unsynced_blocks, block) ||
+           cg_blockmap_test(chunk->syncing_blocks, block) || cg_backlog_find(chunk, cell) != 0;
+}
+
 // What is in the cell is on the medium as it is: it can be compared.
 static bool is_synced(const struct cg_chunk *chunk, uint32_t cell) {
     uint32_t block = cg_cell_block(cell);
     return !cg_blockmap_test(chunk->busy, block) && !cg_blockmap_test(chunk->applying, block) &&
-           !cg_blockmap_test(chunk->unsynced_blocks, block) &&
-           !cg_blockmap_test(chunk->syncing_blocks, block);
+           !is_unsaved(chunk, cell);
 }
 
 // The target's chunk if it is in memory; otherwise it is loaded, or there is none any more.
@@ -370,9 +377,7 @@ static void read_suspect(struct cg_store *store) {
     uint32_t cell = target->suspects_first + (uint32_t)__builtin_ctzll(target->suspects);
     uint32_t block = cg_cell_block(cell);
     struct cg_cell_content content;
-    bool written = !cg_chunk_cell(chunk, cell, &content) ||
-                   cg_blockmap_test(chunk->unsynced_blocks, block) ||
-                   cg_blockmap_test(chunk->syncing_blocks, block);
+    bool written = !cg_chunk_cell(chunk, cell, &content) || is_unsaved(chunk, cell);
     bool locked = cg_blockmap_test(chunk->busy, block) || cg_blockmap_test(chunk->applying, block);
     if (locked && !written && ++target->patience < LOCK_PATIENCE) {
         cg_scrub_look_in(store, LOCK_POLL_NS);

@@ -98,6 +98,7 @@ int cg_copyset_make_log(struct cg_copyset *copyset) {
         .self = copyset->member.self,
         .set = copyset->store->log_set,
         .events = {.committed = cg_commit,
+                   .outlined = cg_commit_outline,
                    .role_changed = role_changed,
                    .send_snapshot = send_snapshot,
                    .lease = lease,

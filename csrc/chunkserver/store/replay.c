@@ -240,6 +240,7 @@ int cg_store_replay(struct cg_store *store, uint64_t from_lsn, char *error, size
         update_format(store);
     }
     make_identity(store);
+    cg_backlog_begin(store, cg_wal_durable(store->wal) - from_lsn);
     return 0;
 }
 

@@ -20,6 +20,7 @@ static void complete_options(struct cg_store_options *options) {
     options->chunks_max = cg_limit(options->chunks_max, 4096, 8);
     options->descriptors_max = cg_limit(options->descriptors_max, 512, 1);
     options->direct_bytes = options->direct_bytes ? options->direct_bytes : 64U << 10;
+    options->backlog_blocks = options->backlog_blocks ? options->backlog_blocks : 1;
     options->operations_max = cg_limit(options->operations_max, 8192, 16);
     options->wal_bytes = options->wal_bytes ? options->wal_bytes : UINT64_C(1) << 30;
     if (options->checkpoint_interval_ns == 0) {
@@ -35,6 +36,7 @@ static void tick(struct cg_timer *timer) {
     cg_space_tend(store);
     cg_store_unblock(store);
     cg_ops_tick(store);
+    cg_backlog_tick(store);
     cg_checkpoint_tick(store);
     for (uint32_t i = 0; i < store->copyset_count; i++) {
         cg_chunks_remove_unborn(store->copysets[i]);
@@ -277,6 +279,7 @@ void cg_store_stats(const struct cg_store *store, struct cg_store_stats *out) {
     cg_scrub_stats(store, &out->scrub);
     cg_wal_stats(store->wal, &out->wal);
     cg_log_set_stats(store->log_set, &out->log);
+    out->backlog = cg_backlog_stats(store);
     out->wal_used = cg_wal_used(store->wal);
     out->wal_capacity = cg_wal_capacity(store->wal);
     out->log_position = cg_wal_durable(store->wal);

@@ -10,6 +10,7 @@
 #include <stdint.h>
 
 #include "chunkserver/checkpoint/checkpoint.h"
+#include "chunkserver/chunks/backlog.h"
 #include "chunkserver/chunks/bad_blocks.h"
 #include "chunkserver/ops/op.h"
 #include "chunkserver/scrub/scrub.h"
@@ -89,6 +90,7 @@ struct cg_store_stats {
     struct cg_scrub_stats scrub;
     struct cg_wal_stats wal;
     struct cg_log_set_stats log;
+    struct cg_backlog_stats backlog;
     uint64_t wal_used, wal_capacity;
     uint64_t log_position; // cg_wal_durable
     uint64_t checkpoints;

@@ -67,10 +67,7 @@ static void finish(struct wal_reading *reading, int status) {
     }
     cg_list_remove(&reading->node);
     cg_list_push_front(&wal->readings, &reading->node);
-    reading->segment->readers--;
-    if (reading->segment->readers == 0 && fetch->lsn < wal->segments.needed_lsn) {
-        cg_wal_recycle(wal, wal->segments.needed_lsn); // may have waited for this read
-    }
+    wal_unpin(wal, reading->segment);
     if (!cg_list_empty(&wal->fetches)) {
         defer(wal);
     }
@@ -84,8 +81,7 @@ static void submit(struct wal_reading *reading, uint64_t offset, int iovcnt,
     reading->op.fd = reading->segment->handle;
     reading->op.iov = reading->iov;
     reading->op.iovcnt = iovcnt;
-    reading->op.offset =
-        CG_WAL_BLOCK + (reading->fetch->lsn - reading->segment->header.start_lsn) + offset;
+    reading->op.offset = wal_segment_offset(reading->segment, reading->fetch->lsn) + offset;
     reading->op.done = done;
     disk->ops->submit(disk, &reading->op);
 }
@@ -100,10 +96,13 @@ static int read_status(int64_t error) {
 // Reports the records of a run whose payload has come, and goes on behind it.
 static void report_run(struct wal_reading *reading) {
     struct cg_wal_fetch *fetch = reading->fetch;
+    uint64_t lsn = fetch->lsn + reading->run_offset;
     for (int i = 0; i < reading->count; i++) {
         struct cg_buffer *buffer = reading->buffers[i];
         fetch->damaged =
             buffer != NULL && wal_payload_verify(&reading->records[i], buffer->data) < 0;
+        reading->records[i].payload_lsn = buffer != NULL && !fetch->damaged ? lsn : 0;
+        lsn += reading->records[i].payload_length;
         fetch->record(fetch, &reading->records[i], buffer, buffer != NULL ? buffer->data : NULL);
     }
     drop_run(reading);

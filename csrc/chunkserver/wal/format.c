@@ -193,6 +193,7 @@ int wal_record_decode(const uint8_t *region, uint32_t used, uint32_t *position,
     // Aligned: regions are, and everything before is padded to 8 bytes.
     const void *crcs = meta + pad8(out->meta_length);
     out->block_crcs = crcs;
+    out->payload_lsn = 0;
     *position = at + wal_record_encoded_size(out);
     return 0;
 }

@@ -22,6 +22,9 @@ static int report(struct wal_recovery *r, const struct wal_batch_view *view) {
             return wal_recovery_fail(r, -EBADMSG, "the batch at log position %llu makes no sense",
                                      (unsigned long long)view->header.lsn); // its checksum is right
         }
+        if (view->payload != NULL && record.payload_length > 0) {
+            record.payload_lsn = view->header.lsn + view->header.region + offset;
+        }
         status = r->replay->record(r->replay->context, view->header.lsn, &record,
                                    view->payload != NULL ? view->payload + offset : NULL);
         if (status < 0 && r->error_size > 0 && r->error[0] != '\0') {

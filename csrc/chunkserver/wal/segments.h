@@ -27,8 +27,13 @@ struct wal_segment {
     struct wal_segment_header header;
     bool unprepared;  // its making was cut short
     uint64_t end_lsn; // sealed segments: where the log went on in the next one
-    unsigned readers; // fetches under way: not to be released meanwhile
+    unsigned readers; // fetches and gathers: not to be released meanwhile
 };
+
+// Where in its file a position of the log is.
+static inline uint64_t wal_segment_offset(const struct wal_segment *segment, uint64_t lsn) {
+    return CG_WAL_BLOCK + (lsn - segment->header.start_lsn);
+}
 
 struct wal_segments;
 

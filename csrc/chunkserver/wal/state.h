@@ -128,6 +128,9 @@ void wal_batch_done(struct cg_file_op *op);
 int wal_writer_init(struct cg_wal *wal);
 void wal_writer_destroy(struct cg_wal *wal);
 
+// One of the segment's readers is through.
+void wal_unpin(struct cg_wal *wal, struct wal_segment *segment);
+
 void wal_fetch_init(struct cg_wal *wal);
 void wal_fetch_destroy(struct cg_wal *wal);
 

@@ -208,6 +208,13 @@ void cg_wal_recycle(struct cg_wal *wal, uint64_t lsn) {
     wal_resume(wal);
 }
 
+void wal_unpin(struct cg_wal *wal, struct wal_segment *segment) {
+    assert(segment->readers > 0);
+    if (--segment->readers == 0 && segment->header.start_lsn < wal->segments.needed_lsn) {
+        cg_wal_recycle(wal, wal->segments.needed_lsn); // may have waited for it
+    }
+}
+
 void cg_wal_tend(struct cg_wal *wal, uint64_t keep_free_bytes, bool give_back) {
     struct wal_segments *set = &wal->segments;
     set->keep_free_bytes = keep_free_bytes;

@@ -51,6 +51,8 @@ struct cg_wal_record {
     const void *meta;
     uint32_t payload_length;    // bytes, a multiple of CG_WAL_BLOCK
     const uint32_t *block_crcs; // payload_length / CG_WAL_BLOCK values: CRC-32C of each block
+    // Of one that is read back: where its payload is (gather.h); 0: it has none, or may be damaged.
+    uint64_t payload_lsn;
 };
 
 struct cg_wal_append {
@@ -61,8 +63,9 @@ struct cg_wal_append {
     void (*done)(struct cg_wal_append *append);
     // From `done` on: 0 or -errno. After the first failure every append fails: the disk is retired.
     int status;
-    uint64_t lsn;        // where the record's batch begins, set before done
-    struct cg_list node; // the log's
+    uint64_t lsn;         // where the record's batch begins, set before done
+    uint64_t payload_lsn; // likewise, its payload (gather.h); 0: it has none
+    struct cg_list node;  // the log's
 };
 
 struct cg_wal_options {

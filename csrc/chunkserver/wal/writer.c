@@ -88,12 +88,15 @@ static void finish_appends(struct wal_batch *batch, int status) {
     cg_list_init(&done);
     cg_list_splice_back(&done, &batch->appends);
     uint64_t lsn = batch->lsn;
+    uint64_t payload_lsn = lsn + wal_region_size(batch->used);
     wal_batch_release(batch->wal, batch);
     struct cg_list *node;
     while ((node = cg_list_pop_front(&done)) != NULL) {
         struct cg_wal_append *append = CG_CONTAINER_OF(node, struct cg_wal_append, node);
         append->status = status;
         append->lsn = lsn;
+        append->payload_lsn = append->record.payload_length > 0 ? payload_lsn : 0;
+        payload_lsn += append->record.payload_length;
         append->done(append);
     }
 }
@@ -195,7 +198,7 @@ static void switch_segment(struct cg_wal *wal) {
 // ---- Submitting
 
 static uint64_t write_offset(struct cg_wal *wal, const struct wal_segment *current) {
-    return CG_WAL_BLOCK + (wal->next_lsn - current->header.start_lsn);
+    return wal_segment_offset(current, wal->next_lsn);
 }
 
 // Takes the first batch off the queue and hands it to the disk.

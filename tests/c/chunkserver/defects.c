@@ -22,6 +22,12 @@ static const char *const descriptions[CG_DEFECTS_END] = {
     [CG_DEFECT_NO_RECALL] = "a payload is written over while the log needs it",
     [CG_DEFECT_RECALL_NOT_FOUND] = "a read misses that the log has the payload by now",
     [CG_DEFECT_RECYCLED_BEFORE_SYNC] = "the log is recycled before home is synced",
+    [CG_DEFECT_READ_MISSES_BACKLOG] = "a read misses the index",
+    [CG_DEFECT_RECYCLED_BEFORE_HOME] = "the log is recycled before all blocks are home",
+    [CG_DEFECT_BACKLOG_NOT_DROPPED] = "the index keeps a block that was written over at home",
+    [CG_DEFECT_OVERTAKES_BACKLOG] = "a write overtakes an older one on its way home",
+    [CG_DEFECT_SNAPSHOT_DISPLACED] = "the index loses a version that a snapshot needs",
+    [CG_DEFECT_BACKLOG_HIDDEN] = "local readers are not told that a block is in the log alone",
 };
 
 static bool passes(void (*run_seed)(uint64_t seed), uint64_t seed, enum cg_store_defect defect) {

@@ -585,7 +585,8 @@ void model_create(struct replicamodel *model, uint64_t seed) {
     model->with_snapshots = model_pick(model, 2) == 0;
     model->options = (struct cg_store_options){
         .chunk_size = CHUNK_SIZE,
-        .direct_bytes = 2 * CG_BLOCK_SIZE,
+        .direct_bytes = (seed % 3 == 2 ? 12 : 2) * CG_BLOCK_SIZE,
+        .backlog = seed % 3 != 0 ? CG_BACKLOG_ALWAYS : CG_BACKLOG_AUTO,
         .bypass_bytes = seed % 2 == 0 ? 2 * CG_BLOCK_SIZE : 0,
         .wal_bytes = 8U << 20,
         .wal_segment_bytes = 1U << 20,

@@ -7,7 +7,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/bytes.h"
 #include "base/clock.h"
+#include "base/crc32c.h"
 
 #define TURNS_MAX 1000000U
 #define PATIENCE  (10 * CG_NS_PER_S)
@@ -125,6 +127,10 @@ cg_status simstore_mutate(struct simstore *s, enum cg_op_kind kind, uint64_t chu
             return CG_STATUS(OVERLOAD);
         }
         memset(buffer->data, fill, (size_t)count * CG_BLOCK_SIZE);
+        for (size_t i = 0; s->own_checksums && i < count; i++) {
+            uint8_t *data = buffer->data + i * CG_BLOCK_SIZE;
+            cg_put_u32(data + CG_BLOCK_SIZE - 4, cg_crc32c(0, data, CG_BLOCK_SIZE - 4));
+        }
     }
     s->sequence++;
     struct cg_mutation mutation = {

@@ -17,9 +17,10 @@ struct simstore {
     struct cg_buffer_pool *pool;
     struct cg_store *store; // NULL: closed
     struct cg_store_options options;
-    uint64_t sequence; // of the client's next request
-    uint64_t sn;       // the volume's, less 1: so many snapshots were taken, and all are there
-    uint64_t shown;    // the snapshot that is read; 0: the volume as it is
+    uint64_t sequence;  // of the client's next request
+    uint64_t sn;        // the volume's, less 1: so many snapshots were taken, and all are there
+    uint64_t shown;     // the snapshot that is read; 0: the volume as it is
+    bool own_checksums; // blocks that are written end in their CRC-32C, so that all have the same
     int pending;
     cg_status status; // of the last answer
     int byte;         // what was read last; -1: nothing

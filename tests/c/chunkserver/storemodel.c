@@ -40,7 +40,7 @@ void storemodel_init(struct storemodel *model, const struct simdisk_options *dis
     model->sim = simdisk_create(disk);
     model->options = *options;
     model->options.chunk_size = MODEL_CHUNK_SIZE;
-    model->options.direct_bytes = 2 * CG_BLOCK_SIZE;
+    model->options.direct_bytes = (disk->seed % 13 < 5 ? 2 : 12) * CG_BLOCK_SIZE;
     model->sn = 1;
     storemodel_seed = disk->seed;
 }

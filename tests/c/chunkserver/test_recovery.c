@@ -11,6 +11,7 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "chunkserver/recovery/state.h"
+#include "logplace.h"
 #include "replicamodel.h"
 
 static void load(struct replicamodel *model, unsigned operations) {
@@ -68,6 +69,17 @@ static unsigned follower(struct replicamodel *model) {
     }
 }
 
+static bool nothing_dirty(struct replicamodel *model) {
+    for (unsigned at = 0; at < MEMBERS; at++) {
+        struct cg_store *store = model->member[at].store;
+        if (store != NULL && (cg_chunks_dirty(store) > 0 || cg_store_checkpointing(store))) {
+            cg_store_checkpoint(store);
+            return false;
+        }
+    }
+    return true;
+}
+
 // ---- A member that was away for long copies the state, under load
 
 static void a_member_that_was_away_copies(uint64_t seed) {
@@ -100,8 +112,10 @@ static bool is_copied(struct replicamodel *model) {
     return model_stats(&model->member[completed_at]).completed > 0;
 }
 
-// No batch that is in the log now can be read any more.
-static void lose_log(struct simdisk *sim) {
+// No batch that is in the log now can be read any more; nor the backlog, until it is repaired.
+static void lose_log(struct replicamodel *model, unsigned at) {
+    struct simdisk *sim = model->member[at].sim;
+    model->spoiled = model->options.backlog == CG_BACKLOG_ALWAYS;
     for (unsigned slot = 0; slot < 8; slot++) {
         char path[32];
         snprintf(path, sizeof(path), "wal/segment-%06u", slot);
@@ -125,7 +139,7 @@ static void a_log_that_cannot_be_read_back_is_copied_around(uint64_t seed) {
     load(model, 50);
     model_drain(model);
     model_await_leader(model);
-    lose_log(model->member[model_leader(model)].sim);
+    lose_log(model, model_leader(model));
     model_start(model, away);
     completed_at = away;
     model_until(model, is_copied, "the state is not copied");
@@ -167,7 +181,7 @@ static unsigned lose_unapplied(struct replicamodel *model) {
     model_crash(model, away, SIMDISK_KEEP_ALL);
     model->options.log_cache_bytes = 1;
     model_start(model, away);
-    lose_log(model->member[away].sim);
+    lose_log(model, away);
     model_isolate(model, away, false);
     completed_at = away;
     return away;
@@ -185,7 +199,7 @@ static void what_the_log_loses_before_it_is_applied_comes_from_others(uint64_t s
     model_check_equal(model);
     require(model, cg_store_disk_error(model->member[away].store) == 0, "a disk is retired");
     // Once there was a checkpoint no start needs what is lost.
-    model_run(model, 20000);
+    model_until(model, nothing_dirty, "checkpoints do not end");
     model_crash(model, away, SIMDISK_DROP_ALL);
     model_start(model, away);
     load(model, 50);
@@ -238,7 +252,7 @@ static void what_the_log_loses_is_not_forgotten_in_elections(uint64_t seed) {
     model_isolate(model, leader, true);
     model_crash(model, away, SIMDISK_DROP_ALL);
     model_start(model, away);
-    lose_log(model->member[away].sim);
+    lose_log(model, away);
     model_isolate(model, behind, false);
     model_isolate(model, away, false);
     load(model, 30);
@@ -519,17 +533,6 @@ static void two_that_need_each_other_go_on(uint64_t seed) {
 
 // ---- Damage
 
-static bool nothing_dirty(struct replicamodel *model) {
-    for (unsigned at = 0; at < MEMBERS; at++) {
-        struct cg_store *store = model->member[at].store;
-        if (store != NULL && (cg_chunks_dirty(store) > 0 || cg_store_checkpointing(store))) {
-            cg_store_checkpoint(store);
-            return false;
-        }
-    }
-    return true;
-}
-
 // Some load, then a block that surely holds data; all of it on the disks.
 static void settle_with_block(struct replicamodel *model) {
     model_found(model);
@@ -548,14 +551,18 @@ static uint64_t offset_of(struct replicamodel *model, unsigned at, unsigned chun
 }
 
 // A bit flips, or the sector cannot be read any more until it is written.
-static void spoil(struct replicamodel *model, unsigned at, unsigned chunk, uint64_t offset) {
-    char path[CG_CHUNK_PATH_MAX];
+static void spoil_file(struct replicamodel *model, unsigned at, const char *path, uint64_t offset) {
     struct simdisk *sim = model->member[at].sim;
-    cg_chunk_path(model_copyset(&model->member[at]), chunk, path);
     int result = model_pick(model, 2) == 0
                      ? simdisk_lose(sim, path, offset, 0)
                      : simdisk_flip(sim, path, offset, (unsigned)model_pick(model, 8));
     require(model, result == 0, "nothing to spoil");
+}
+
+static void spoil(struct replicamodel *model, unsigned at, unsigned chunk, uint64_t offset) {
+    char path[CG_CHUNK_PATH_MAX];
+    cg_chunk_path(model_copyset(&model->member[at]), chunk, path);
+    spoil_file(model, at, path, offset);
 }
 
 static bool nothing_bad(struct replicamodel *model) {
@@ -683,6 +690,42 @@ static void a_read_of_a_bad_block_gets_good_data(uint64_t seed) {
     model_read(model, 1, 3);
     require(model, model_leader(model) == leader, "another one leads");
     require(model, repaired_blocks(model) == 1, "it was not repaired");
+    model_check_equal(model);
+    model_destroy(model);
+}
+
+static bool repaired_one(struct replicamodel *model) {
+    return repaired_blocks(model) > 0;
+}
+
+// Whoever finds it first: a reader, the checkpoint, or a start.
+static void what_the_log_loses_of_the_backlog_is_repaired(uint64_t seed) {
+    struct replicamodel *model = &shared;
+    model_create(model, seed);
+    model->options.backlog = CG_BACKLOG_ALWAYS;
+    settle_with_block(model);
+    model_write(model, 1, 3);
+    model_drain(model);
+    model_check_equal(model);
+    model_write(model, 2, 0); // to a start the log's last batch would look torn
+    model_drain(model);
+    model_check_equal(model);
+    unsigned at = (unsigned)model_pick(model, 3);
+    const struct cg_chunk *chunk = cg_chunk_find(model_copyset(&model->member[at]), 1);
+    struct logplace place = logplace_of(chunk, cg_cell(cg_versions_region(&chunk->versions, 3), 3));
+    spoil_file(model, at, place.path, place.offset + 9);
+    if (seed % 3 == 0) {
+        model_crash(model, at, SIMDISK_DROP_ALL);
+        model_start(model, at);
+    } else if (seed % 3 == 1) {
+        cg_store_checkpoint(model->member[at].store);
+        model_run(model, (unsigned)model_pick(model, 5000));
+    }
+    model_await_leader(model);
+    model_read(model, 1, 3);
+    model_until(model, repaired_one, "it is not repaired");
+    model_until(model, nothing_dirty, "checkpoints do not end");
+    model_until(model, nothing_bad, "the damage stays");
     model_check_equal(model);
     model_destroy(model);
 }
@@ -947,6 +990,8 @@ int main(int argc, char **argv) {
          2},
         {"a disk that loses too much is retired", a_disk_that_loses_too_much_is_retired, 10},
         {"a read of a bad block gets good data", a_read_of_a_bad_block_gets_good_data, 2},
+        {"what the log loses of the backlog is repaired",
+         what_the_log_loses_of_the_backlog_is_repaired, 1},
         {"a repair does not wait for copies", a_repair_does_not_wait_for_copies, 4},
         {"bad metadata is repaired", bad_metadata_is_repaired, 2},
         {"what a start finds spoiled is repaired", what_a_start_finds_spoiled_is_repaired, 1},

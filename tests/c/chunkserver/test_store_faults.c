@@ -170,10 +170,12 @@ static void use(struct simstore *s) {
     for (uint64_t chunk = 1; chunk <= 4; chunk++) {
         assert_int_equal(CG_STATUS(SUCCESS),
                          change(s, CG_MUTATE_WRITE, chunk, 1, 1, (uint8_t)(0x10 + chunk)));
+        simstore_expect(s, chunk, 1, 0x10 + (int)chunk);
         simstore_expect(s, chunk, 0, (int)chunk);
     }
     assert_int_equal(CG_STATUS(SUCCESS), change(s, CG_MUTATE_TRIM, 1, 0, 1, 0));
     assert_int_equal(CG_STATUS(SUCCESS), change(s, CG_MUTATE_DELETE, 2, 0, 0, 0));
+    assert_int_equal(CG_STATUS(SUCCESS), change(s, CG_MUTATE_WRITE, 3, 30, 1, 3)); // to the file
     for (unsigned tries = 0; !simstore_checkpoint(s); tries++) {
         assert_true(tries < 50); // in life the timer tries again
         simstore_run(s, 300);
@@ -196,6 +198,7 @@ static void each_file_that_cannot_be_opened_is_opened_later(void **state) {
         struct simstore s;
         simstore_create(&s, nth);
         s.options.descriptors_max = 1;
+        s.options.backlog = CG_BACKLOG_ALWAYS;
         assert_int_equal(0, simstore_open(&s));
         simdisk_fail_open(s.sim, nth, 1 + nth % 3, errors[nth % 3]);
         use(&s);
@@ -272,6 +275,7 @@ static void each_allocation_that_fails_costs_a_moment(void **state) {
         struct simstore s;
         simstore_create(&s, nth);
         s.options.descriptors_max = 1;
+        s.options.backlog = CG_BACKLOG_ALWAYS;
         assert_int_equal(0, simstore_open(&s));
         allocations = 0;
         fail_from = nth;

@@ -638,6 +638,9 @@ static uint64_t fill(struct fixture *f) {
         until_applied(f);
         turns(f, answer.status == CG_STATUS(OVERLOAD) ? 100 : 0); // until chunks may leave memory
     }
+    while (cg_store_checkpointing(f->store)) {
+        turn(f); // the log may be full, too
+    }
     return chunk;
 }
 

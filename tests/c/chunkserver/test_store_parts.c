@@ -463,17 +463,17 @@ static void a_checkpoint_keeps_step_with_the_log_and_ends_in_time(void **state) 
     uint64_t now = 7;
     for (uint64_t logged = 0; logged < 1000; logged += 10) {
         schedule.done = logged / 10;
-        assert_false(cg_schedule_ahead(&schedule, 5000 + logged, now));
+        assert_float_equal(0, cg_schedule_lag(&schedule, 5000 + logged, now), 1e-6);
         schedule.done++;
-        assert_true(cg_schedule_ahead(&schedule, 5000 + logged, now));
+        assert_float_equal(-0.01, cg_schedule_lag(&schedule, 5000 + logged, now), 1e-6);
     }
     // Little is logged: its time counts.
     schedule.done = 50;
-    assert_true(cg_schedule_ahead(&schedule, 5000, now + CG_SCHEDULE_LONGEST_NS / 2 - 1));
-    assert_false(cg_schedule_ahead(&schedule, 5000, now + CG_SCHEDULE_LONGEST_NS / 2));
+    assert_true(cg_schedule_lag(&schedule, 5000, now + CG_SCHEDULE_LONGEST_NS / 2 - 1) < 0);
+    assert_float_equal(0.5, cg_schedule_lag(&schedule, 5000, now + CG_SCHEDULE_LONGEST_NS), 1e-6);
     // Nothing to be done, or no log to keep step with.
     schedule = (struct cg_schedule){0};
-    assert_false(cg_schedule_ahead(&schedule, 0, 0));
+    assert_true(cg_schedule_lag(&schedule, 0, 0) >= 0);
 }
 
 int main(void) {

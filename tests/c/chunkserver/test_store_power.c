@@ -186,6 +186,7 @@ static void run_seed(uint64_t seed) {
         .wal_segment_bytes = 2U << 20,
         .checkpoint_interval_ns = 2 * CG_NS_PER_S,
         .bypass_bytes = seed % 7 >= 3 ? CG_BLOCK_SIZE : 0,
+        .backlog = seed % 11 < 8 ? CG_BACKLOG_ALWAYS : CG_BACKLOG_AUTO,
         .scrub_rate = seed % 2 == 0 ? 0 : 1U << 30,
     };
     bool failures = seed % 4 == 1;

@@ -197,6 +197,7 @@ static void run_seed(uint64_t seed) {
         .wal_bytes = small_log ? 2U << 20 : 8U << 20,
         .wal_segment_bytes = small_log ? 512U << 10 : 2U << 20,
         .log_cache_bytes = seed % 2 == 0 ? 256U << 10 : 0,
+        .backlog = seed % 11 != 2 && seed % 11 < 9 ? CG_BACKLOG_ALWAYS : CG_BACKLOG_AUTO,
         .checkpoint_interval_ns = 2 * CG_NS_PER_S,
     };
     if (seed % 7 >= 3) {
@@ -227,9 +228,13 @@ static void run_seed(uint64_t seed) {
             }
             break;
         }
+        // One after the other reads slowly for some turns: blocks are long on their way home.
+        struct simdisk *slow = trio->node[turn / 4 % TRIO_NODES].sim;
+        simdisk_hold_reads(slow, options.backlog == CG_BACKLOG_ALWAYS && seed % 5 < 2);
         for (uint64_t n = trio_pick(trio, 200); n > 0; n--) {
             trio_step(trio);
         }
+        simdisk_hold_reads(slow, false);
         restart_due(trio, false);
     }
     heal(trio);
@@ -252,6 +257,8 @@ static void run_seed(uint64_t seed) {
     counts->copies += trio->counts.copies;
     counts->bypassed_bytes += trio->counts.bypassed_bytes;
     counts->recalled_bytes += trio->counts.recalled_bytes;
+    counts->backlog_blocks += trio->counts.backlog_blocks;
+    counts->backlog_reads += trio->counts.backlog_reads;
     trio_destroy(trio);
     free(trio);
 }
@@ -432,9 +439,11 @@ int main(int argc, char **argv) {
     printf("%" PRIu64 " seeds, %" PRIu64 " deaths, %" PRIu64 " leaders: %" PRIu64
            " mutations acknowledged, %" PRIu64 " refused, %" PRIu64 " sent, %" PRIu64
            " redirected; %" PRIu64 " reads checked, %" PRIu64 " checkpoints, %" PRIu64
-           " states copied; %" PRIu64 " KiB bypassed the log, %" PRIu64 " recalled\n",
+           " states copied; %" PRIu64 " KiB bypassed the log, %" PRIu64 " recalled; %" PRIu64
+           " blocks stayed in it, %" PRIu64 " were read there\n",
            seeds, counts->deaths, counts->leaders, counts->acknowledged, counts->refused,
            counts->retried, counts->redirected, counts->reads, counts->checkpoints, counts->copies,
-           counts->bypassed_bytes >> 10, counts->recalled_bytes >> 10);
+           counts->bypassed_bytes >> 10, counts->recalled_bytes >> 10, counts->backlog_blocks,
+           counts->backlog_reads);
     return 0;
 }

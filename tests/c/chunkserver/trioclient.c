@@ -7,6 +7,7 @@
 
 #include "base/bytes.h"
 #include "base/clock.h"
+#include "base/crc32c.h"
 #include "chunkserver/store/state.h"
 #include "mutated.h"
 #include "triomodel.h"
@@ -235,6 +236,10 @@ static void choose_range(struct trio *trio, struct cg_mutation *m) {
     uint32_t longest = trio_pick(trio, 4) == 0 ? TRIO_CHUNK_SIZE : 20000;
     m->size = 1 + (uint32_t)trio_pick(trio, longest);
     m->offset = (uint32_t)trio_pick(trio, TRIO_CHUNK_SIZE);
+    if (trio->options.backlog == CG_BACKLOG_ALWAYS && trio_pick(trio, 3) == 0) {
+        m->size = 1 + m->size % 4096; // the same few blocks, again and again
+        m->offset %= 8192;
+    }
     if (trio_pick(trio, 2) == 0) {
         m->offset = m->offset / 4096 * 4096;
         m->size = (m->size + 4095) / 4096 * 4096;
@@ -470,12 +475,36 @@ void trio_read(struct trio *trio) {
     trio_read_at(trio, node->at, copyset);
 }
 
+// What a client on the node's machine would find (base/local_map.h) has to be what it should: its
+// look at the checksums is no guard against older content.
+static void read_locally(struct trio_node *node, uint32_t copyset, uint32_t chunk_id) {
+    const struct cg_chunk *chunk = cg_chunk_find(trio_copyset(node, copyset), chunk_id);
+    if (chunk == NULL || chunk->state != CG_CHUNK_READY || !chunk->exists ||
+        chunk->slot->version % 2 != 0 || !cg_copyset_leads(chunk->copyset) ||
+        !cg_copyset_recovered(chunk->copyset) || cg_store_disk_error(node->store) != 0) {
+        return;
+    }
+    char path[CG_CHUNK_PATH_MAX];
+    cg_chunk_path(chunk->copyset, chunk_id, path);
+    uint64_t length;
+    const uint8_t *file = simdisk_bytes(node->sim, path, &length);
+    for (uint32_t block = 0; block < TRIO_CHUNK_SIZE / CG_BLOCK_SIZE; block++) {
+        uint8_t region = (uint8_t)cg_local_region(chunk->slot, block);
+        if (region != CG_LOCAL_REGION_FAR && cg_blockmap_test(chunk->slot->allocated, block) &&
+            cg_crc32c(0, file + cg_region_offset(TRIO_CHUNK_SIZE, region, block), CG_BLOCK_SIZE) !=
+                chunk->slot->crc[block]) {
+            trio_fail(node->trio, "a local reader finds other data than was written");
+        }
+    }
+}
+
 void trio_read_at(struct trio *trio, unsigned at, uint32_t copyset) {
     struct trio_node *node = &trio->node[at];
     if (!node->up || node->stands_until_ns != 0) {
         return;
     }
     uint32_t chunk = (uint32_t)trio_pick(trio, TRIO_CHUNKS);
+    read_locally(node, copyset, chunk + 1);
     struct cg_mutation range = {0};
     choose_range(trio, &range);
     struct reading *reading = malloc(sizeof(*reading));

@@ -14,6 +14,7 @@
 #include "chunkserver/copyset/bookkeeping.h"
 #include "chunkserver/store/copyset_install.h"
 #include "chunkserver/store/state.h"
+#include "logplace.h"
 #include "triomodel.h"
 
 enum stage {
@@ -131,8 +132,21 @@ static bool put_file(const struct trio_copy *copy, const char *path, const uint8
     return good;
 }
 
+static void add_backlog(const struct simdisk *sim, const struct cg_chunk *chunk, uint8_t *file) {
+    for (uint32_t block = 0; block < TRIO_CHUNK_SIZE / CG_BLOCK_SIZE; block++) {
+        for (uint8_t region = 0; region < CG_REGIONS_MAX; region++) {
+            if (cg_backlog_find(chunk, cg_cell(region, block)) != 0) {
+                struct logplace place = logplace_of(chunk, cg_cell(region, block));
+                uint64_t length;
+                memcpy(file + cg_region_offset(TRIO_CHUNK_SIZE, region, block),
+                       simdisk_bytes(sim, place.path, &length) + place.offset, CG_BLOCK_SIZE);
+            }
+        }
+    }
+}
+
 // The chunk as it stands in the leader's memory while it answers: what was read and what is known
-// of it belong together. What its older versions hold is in the file, and stays.
+// of it belong together. What its older versions hold is in the file or its backlog.
 static bool write_chunk(const struct trio_copy *copy, const uint8_t *data) {
     const struct cg_chunk *chunk = cg_chunk_find(source(copy), copy->chunk + 1);
     char path[CG_CHUNK_PATH_MAX];
@@ -149,6 +163,7 @@ static bool write_chunk(const struct trio_copy *copy, const uint8_t *data) {
     if (there > 0) {
         memcpy(file, bytes, there);
     }
+    add_backlog(copy->trio->node[copy->from].sim, chunk, file);
     for (uint32_t block = 0; block < TRIO_CHUNK_SIZE / CG_BLOCK_SIZE; block++) {
         uint8_t region = cg_versions_region(&chunk->versions, block);
         memcpy(file + cg_region_offset(TRIO_CHUNK_SIZE, region, block),

@@ -110,6 +110,8 @@ static void forget(struct trio *trio, unsigned at) {
     trio->counts.checkpoints += stats.checkpoints;
     trio->counts.bypassed_bytes += stats.log.bypassed_bytes;
     trio->counts.recalled_bytes += stats.log.recalled_bytes;
+    trio->counts.backlog_blocks += stats.backlog.added_blocks;
+    trio->counts.backlog_reads += stats.backlog.read_blocks;
     trio->counts.deaths++;
     node->up = false;
     node->store = NULL;
@@ -138,7 +140,8 @@ void trio_init(struct trio *trio, uint64_t seed, const struct cg_store_options *
     trio->delay_ns = 2 * CG_NS_PER_MS;
     trio->options = *options;
     trio->options.chunk_size = TRIO_CHUNK_SIZE;
-    trio->options.direct_bytes = 2 * CG_BLOCK_SIZE;
+    bool longer = options->backlog == CG_BACKLOG_ALWAYS && seed % 3 != 1; // writes stay in the log
+    trio->options.direct_bytes = (longer ? 12 : 2) * CG_BLOCK_SIZE;
     cg_list_init(&trio->network);
     for (unsigned i = 0; i < TRIO_NODES; i++) {
         struct simdisk_options disk = {.seed = seed * 3 + i, .refuse_zero_range = i == 1};

@@ -99,7 +99,7 @@ struct trio {
     struct trio_copy *copy[TRIO_NODES][TRIO_COPYSETS]; // to a node
     struct trio_counts {
         uint64_t acknowledged, refused, redirected, retried, reads, deaths, leaders, checkpoints,
-            copies, bypassed_bytes, recalled_bytes;
+            copies, bypassed_bytes, recalled_bytes, backlog_blocks, backlog_reads;
     } counts;
 };
 

@@ -1,0 +1,29 @@
+// SPDX-License-Identifier: BSD-3-Clause
+//
+// Where in the log's files a block of the backlog is: for tests that damage it.
+#ifndef CG_TESTS_LOGPLACE_H
+#define CG_TESTS_LOGPLACE_H
+
+#include <assert.h>
+#include <stdio.h>
+
+#include "chunkserver/chunks/backlog.h"
+#include "chunkserver/wal/state.h"
+
+struct logplace {
+    char path[32];
+    uint64_t offset;
+};
+
+// Of a cell that is there.
+static inline struct logplace logplace_of(const struct cg_chunk *chunk, uint32_t cell) {
+    uint64_t lsn = cg_backlog_find(chunk, cell);
+    assert(lsn != 0);
+    const struct wal_segment *segment =
+        wal_segments_find(&chunk->copyset->store->wal->segments, lsn);
+    struct logplace place = {.offset = wal_segment_offset(segment, lsn)};
+    snprintf(place.path, sizeof(place.path), WAL_FOLDER "/segment-%06u", segment->slot);
+    return place;
+}
+
+#endif
