@@ -14,6 +14,7 @@ def Chunkserver(  # noqa: N802 - a class, whose methods are written down once
     scrub_rate: int = 0,
     scrub_period_s: int = 0,
     copy_rate: int = 0,
+    backlog: str = "auto",
     backend: str = "auto",
     silent: bool = False,
 ) -> Engine: ...

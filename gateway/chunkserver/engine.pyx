@@ -185,6 +185,7 @@ cdef extern from "chunkserver/chunkserver.h" nogil:
         uint64_t scrub_rate
         uint64_t scrub_period_s
         uint64_t copy_rate
+        int backlog
         int reactor_backend
         bint silent
 
@@ -291,6 +292,7 @@ _CHANGES = {
     "force": CG_RAFT_FORCE,
 }
 _LOG_LEVELS = {"debug": 0, "info": 1, "warning": 2, "error": 3}
+_BACKLOGS = {"auto": 0, "never": 1, "always": 2}
 _BACKENDS = {"auto": 0, "uring": 1, "epoll": 2}
 _UINT32_MAX = 2**32 - 1
 _UINT64_MAX = 2**64 - 1
@@ -329,6 +331,15 @@ def _start_error(int code, str text, str folder):
     if code == _errno.EBADMSG:
         hint = f"if there are other replicas, let it fetch everything anew: copygate rejoin {folder}"
     return errors.CopygateError(text, context=context, hint=hint)
+
+
+def _one_of(str name, object value, dict choices):
+    """The number that C has for ``value``."""
+    if value not in choices:
+        raise errors.ConfigError(
+            f"the {name} is not one of " + ", ".join(choices), context={name: value}
+        )
+    return choices[value]
 
 
 def _in_range(str name, object value, object highest):
@@ -402,15 +413,12 @@ cdef class Chunkserver:
         scrub_rate: int = 0,
         scrub_period_s: int = 0,
         copy_rate: int = 0,
+        backlog: str = "auto",
         backend: str = "auto",
         silent: bool = False,
     ) -> None:
         if self._server != NULL:
             raise RuntimeError("the chunkserver runs already")
-        if backend not in _BACKENDS:
-            raise errors.ConfigError(
-                "the backend is not one of " + ", ".join(_BACKENDS), context={"backend": backend}
-            )
         self._condition = threading.Condition()
         folder_bytes = os.fsencode(folder)
         listen_bytes = os.fsencode(listen)
@@ -428,7 +436,8 @@ cdef class Chunkserver:
         options.scrub_rate = _in_range("scrub_rate", scrub_rate, _UINT64_MAX)
         options.scrub_period_s = _in_range("scrub_period_s", scrub_period_s, _SECONDS_MAX)
         options.copy_rate = _in_range("copy_rate", copy_rate, _UINT64_MAX)
-        options.reactor_backend = _BACKENDS[backend]
+        options.backlog = _one_of("backlog", backlog, _BACKLOGS)
+        options.reactor_backend = _one_of("backend", backend, _BACKENDS)
         options.silent = silent
         cdef char text[1024]
         text[0] = 0

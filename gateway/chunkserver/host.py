@@ -103,6 +103,7 @@ class Settings:
     scrub_rate: int = SCRUB_RATE
     scrub_period_s: int = SCRUB_PERIOD_S
     copy_rate: int = 0
+    backlog: str = "auto"
     backend: str = "auto"
     log_level: str = "info"
     group: str | None = None
@@ -136,6 +137,7 @@ def open_engine(settings: Settings) -> Engine:
         scrub_rate=settings.scrub_rate,
         scrub_period_s=settings.scrub_period_s,
         copy_rate=settings.copy_rate,
+        backlog=settings.backlog,
         backend=settings.backend,
         silent=True,
     )

@@ -43,6 +43,7 @@ class Settings:
     mds: str
     mds_grpc: str
     wal_bytes: int
+    backlog: str
     scrub_rate: int | None
     log_level: str
     allow_remote: bool
@@ -160,6 +161,7 @@ class Chunkservers:
         command += ["--zone", f"zone-{number}"]
         if settings.wal_bytes:
             command += ["--wal-size", str(settings.wal_bytes)]
+        command += ["--backlog", settings.backlog]
         if settings.scrub_rate is not None:
             command += ["--scrub-rate", str(settings.scrub_rate)]
         if settings.allow_remote:

@@ -44,6 +44,12 @@ METRICS = click.option(
     "volumes and machines, and how busy they are.",
 )  # fmt: skip
 
+BACKLOG = click.option(
+    "--backlog", type=click.Choice(["auto", "always", "never"]), default="auto", show_default=True,
+    help="Whether short overwrites stay in the log until a checkpoint, and not in the page cache. "
+    "auto: those of 4 KiB, when there are many, the disk is quick, and nobody reads them.",
+)  # fmt: skip
+
 REPLICAS = click.IntRange(1, 7)
 
 # As people call them -> as the engine does.
@@ -61,6 +67,7 @@ BACKENDS = {"auto": "auto", "io_uring": "uring", "epoll": "epoll"}
 @click.option("--pool", help="Whose copysets it has (default: as the topology says, or default).")
 @click.option("--server", metavar="NAME", help="Its machine (default: the address's host).")
 @click.option("--wal-size", type=SIZE, help="Write-ahead log (default 1G).")
+@BACKLOG
 @click.option("--memory", type=SIZE, help="Buffers of requests in flight (default 64M).")
 @click.option("--reserve", type=SIZE, help="Free space that is kept back (default 64M).")
 @click.option("--inflight-max", type=click.IntRange(1), help="Requests at once (default 5000).")
@@ -99,6 +106,7 @@ def chunkserver(
     pool: str | None,
     server: str | None,
     wal_size: int | None,
+    backlog: str,
     memory: int | None,
     reserve: int | None,
     inflight_max: int | None,
@@ -153,6 +161,7 @@ def chunkserver(
                 server=server,
                 pool=pool,
                 wal_bytes=wal_size or 0,
+                backlog=backlog,
                 memory_bytes=memory or 0,
                 inflight_max=inflight_max or 0,
                 reserve_bytes=reserve or 0,

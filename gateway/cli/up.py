@@ -25,7 +25,7 @@ from gateway.cli.app import (
     timeout_option,
     volume_path,
 )
-from gateway.cli.daemons import GROUP, METRICS, REPLICAS, metrics_endpoint
+from gateway.cli.daemons import BACKLOG, GROUP, METRICS, REPLICAS, metrics_endpoint
 from gateway.cli.nbdkit import Export, listen, parse_nbd, plugin_options, supervise
 from gateway.cli.sizes import format_size, parse_size
 from gateway.cli.up_ready import Disk, describe, tell
@@ -112,6 +112,7 @@ class Plan:
     timeout: str | None
     replicas: int | None
     wal_bytes: int
+    backlog: str
     scrub_rate: int | None
     mds_listen: str | None
     grpc_listen: str | None
@@ -215,6 +216,7 @@ async def _start_disk(
         listen=plan.chunkserver_listen or chunkserver_socket(sockets),
         mds_grpc=mds.grpc_address,
         wal_bytes=plan.wal_bytes,
+        backlog=plan.backlog,
         scrub_rate=SCRUB_RATE if plan.scrub_rate is None else plan.scrub_rate,
         log_level="warning" if app.log_level == "info" else app.log_level,
         group=plan.group,
@@ -245,6 +247,7 @@ async def _start_chunkservers(
         mds=mds.address,
         mds_grpc=mds.grpc_address,
         wal_bytes=plan.wal_bytes,
+        backlog=plan.backlog,
         scrub_rate=plan.scrub_rate,
         log_level=app.log_level,
         allow_remote=plan.allow_remote,
@@ -409,6 +412,7 @@ def _ensure_volume(app: App, name: str, size: int | None) -> None:
     "its own. For a new store (default 1); it cannot be changed.",
 )  # fmt: skip
 @click.option("--wal-size", type=SIZE, help="Write-ahead log of a chunkserver (default 1G).")
+@BACKLOG
 @click.option(
     "--scrub-rate", type=SIZE,
     help="Bytes per second that the scrub reads at most (default 16M); 0: no scrub.",
@@ -445,6 +449,7 @@ def up(
     timeout: str | None,
     replicas: int | None,
     wal_size: int | None,
+    backlog: str,
     scrub_rate: int | None,
     mds_listen: str | None,
     grpc_listen: str | None,
@@ -492,6 +497,7 @@ def up(
         timeout=timeout,
         replicas=replicas,
         wal_bytes=wal_size or 0,
+        backlog=backlog,
         scrub_rate=scrub_rate,
         mds_listen=mds_listen,
         grpc_listen=grpc_listen,

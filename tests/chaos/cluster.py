@@ -231,6 +231,8 @@ class Cluster:
         argv += ["--listen", where, "--allow-remote"]
         argv += ["--zone", self._zone_of(name.partition(".")[0])]
         argv += ["--wal-size", self._wal_size, "--reserve", "32M"]
+        if not name.startswith("cs2"):  # left to themselves none would have one, for the reads
+            argv += ["--backlog", "always"]
         argv = ["prlimit", f"--nofile={FILES}:{FILES}", *argv]
         if breakable is not None:
             # The shim is between the process and libc, where io_uring does not pass.

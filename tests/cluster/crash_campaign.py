@@ -39,8 +39,10 @@ class Campaign:
     ) -> None:
         self.random = random.Random(seed)
         self.folder = folder
-        # A small log, so that it is recycled many times over a campaign.
-        options = ["--wal-size", "64M"] + (["--backend", backend] if backend else [])
+        # A small log, so that it is recycled many times over a campaign. Writers that read
+        # as much as these would have no backlog.
+        options = ["--wal-size", "64M", "--backlog", "always"]
+        options += ["--backend", backend] if backend else []
         self.stack = Stack(folder, chunkserver_options=options)
         self.gateways: list[Gateway] = []
         self.writers: list[Writer] = []

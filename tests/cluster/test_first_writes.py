@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Long first writes go to the disk once (decision 46), and are as safe as logged ones."""
 
-import re
-import urllib.request
 from collections.abc import Callable
 
 import pytest
@@ -11,12 +9,6 @@ from support.process import wait_until
 from support.stack import Stack
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
-
-
-def _metric(port: int, name: str) -> float:
-    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=10) as page:
-        [value] = re.findall(rf"^copygate_chunkserver_{name} (.+)$", page.read().decode(), re.M)
-    return float(value)
 
 
 def _filler(stack: Stack, pieces: int) -> Filler:
@@ -40,7 +32,7 @@ def test_they_bypass_the_log_and_survive_kills(
     _await_more(filler, 20)
     filler.stop()
     logged, bypassed, recalled = (
-        _metric(stack.chunkserver_port, f"{name}_bytes_total")
+        stack.chunkserver_metric(f"{name}_bytes_total")
         for name in ("wal", "log_bypassed", "log_recalled")
     )
     assert 0 < recalled < logged < bypassed / 2
@@ -51,7 +43,7 @@ def test_they_bypass_the_log_and_survive_kills(
         _await_more(filler, 20)
     filler.stop()
     assert filler.verify() >= 100
-    assert _metric(stack.chunkserver_port, "bad_blocks") == 0
+    assert stack.chunkserver_metric("bad_blocks") == 0
 
 
 def test_one_replica_that_has_them_and_one_that_lacks_them_are_a_majority(
@@ -66,7 +58,7 @@ def test_one_replica_that_has_them_and_one_that_lacks_them_are_a_majority(
     filler.start()
     wait_until(lambda: len(filler.acknowledged) == 40, 60, "writes")
     filler.stop()
-    assert _metric(stack.chunkserver_port, "log_bypassed_bytes_total") > 0
+    assert stack.chunkserver_metric("log_bypassed_bytes_total") > 0
     has.kill()
     lost.kill()
     has.start()

@@ -13,9 +13,11 @@ Everything listens on free ports of 127.0.0.1 and on unix sockets. Usable from s
 
 import contextlib
 import os
+import re
 import shutil
 import signal
 import tempfile
+import urllib.request
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
@@ -196,6 +198,14 @@ class Stack:
             return copysets["count"] > 0 and copysets["leaderless"] == 0
 
         wait_until(led, timeout, "leaders of all copysets")
+
+    def chunkserver_metric(self, name: str, number: int = 0) -> float:
+        """`name` without its prefix, with labels if it has some. `number`: in `chunkservers`."""
+        address = f"http://127.0.0.1:{self.chunkserver_ports[number]}/metrics"
+        with urllib.request.urlopen(address, timeout=10) as page:
+            text = page.read().decode()
+        [value] = re.findall(rf"^copygate_chunkserver_{re.escape(name)} (.+)$", text, re.M)
+        return float(value)
 
     def copysets(self) -> list[Any]:
         """What `copygate copyset list` says."""
