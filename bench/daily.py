@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""What `copygate up` costs from day to day: start, idle CPU, memory under load."""
+"""What `copygate up` costs from day to day: starts, idle CPU, memory under load."""
 
+import os
 import shutil
 import statistics
 import subprocess
@@ -10,19 +11,19 @@ from pathlib import Path
 from typing import Any
 
 from loads import say
-from measure import Job, memory_bytes, process_cpu_seconds
+from measure import Job, fio_nbd, memory_bytes, process_cpu_seconds
 from support.libnbd import close, connect, unix_uri
 from support.process import Daemon, free_port, unix_accepts
 from support.stack import processes_of
 from support.tools import CLEAN_ENV, COPYGATE, which
 
 
-def _up(folder: Path, socket: Path) -> Daemon:
+def _up(folder: Path, socket: Path, *options: str) -> Daemon:
     return Daemon(
         "up",
         [
             *(COPYGATE, "up", "--data", str(folder / "up"), "--volume", "disk:4G"),
-            *("--nbd", f"unix:{socket}"),
+            *("--nbd", f"unix:{socket}", *options),
             *("--mds-listen", f"127.0.0.1:{free_port()}"),
             *("--grpc-listen", f"127.0.0.1:{free_port()}"),
             *("--chunkserver-listen", f"127.0.0.1:{free_port()}"),
@@ -44,6 +45,29 @@ def _start(daemon: Daemon, uri: str) -> float:
     return elapsed
 
 
+def _start_after_kill(folder: Path, socket: Path, uri: str) -> dict[str, float]:
+    """Seconds until the first byte is read, with a third of the log to apply; by `--backlog`."""
+    took: dict[str, list[float]] = {"auto": [], "never": []}
+    for turn in range(3):
+        for backlog, seconds in took.items():
+            daemon = _up(folder, socket, "--backlog", backlog)
+            try:
+                if turn == 0:
+                    daemon.start()
+                    fio_nbd(uri, Job("write", "1m", 8, "1g", io_size="2g"), {}, folder)
+                    daemon.stop(timeout=60)
+                daemon.start()
+                fio_nbd(uri, Job("randwrite", "4k", 32, "1g", io_size="300m"), {}, folder)
+                daemon.kill()
+                os.sync()
+                seconds.append(_start(daemon, uri))
+                daemon.stop(timeout=60)
+            finally:
+                daemon.kill()
+    shutil.rmtree(folder / "up")
+    return {backlog: statistics.median(seconds) for backlog, seconds in took.items()}
+
+
 def measure_up(folder: Path, *, quick: bool) -> dict[str, Any]:
     """Starts on a new folder and an old one, idles, and reads memory under a mixed load."""
     sockets = Path(tempfile.mkdtemp(prefix="cgu-"))
@@ -59,6 +83,7 @@ def measure_up(folder: Path, *, quick: bool) -> dict[str, Any]:
             daemon.stop()
             shutil.rmtree(folder / "up")
         say(f"  up: {statistics.median(fresh):.2f} s new, {statistics.median(again):.2f} s again")
+        killed = _start_after_kill(folder, socket, uri)
         _start(daemon, uri)
         pids = processes_of(daemon.pid)
         time.sleep(2)
@@ -75,6 +100,7 @@ def measure_up(folder: Path, *, quick: bool) -> dict[str, Any]:
     return {
         "start_new_s": statistics.median(fresh),
         "start_again_s": statistics.median(again),
+        "start_killed_s": killed,
         "idle_core": idle,
         **memory,
     }

@@ -23,6 +23,7 @@ from measure import (
 from support.process import Daemon, free_port, tcp_accepts
 from support.stack import Stack
 from support.tools import CLEAN_ENV, run, which
+from window import settle
 
 ISCSI = "copygate, iSCSI"
 ISCSI_TWO = "copygate, two targets"
@@ -208,6 +209,8 @@ class IscsiLoads:
         for number in range(self._rounds):
             for name in names:
                 results[name].append(self._one(name, job))
+                if job.rw == "randwrite":
+                    settle(self._folder)
                 rate = results[name][-1].iops
                 say(f"  {what}, turn {number + 1}: {name}: {rate:,.0f}/s")
         return {name: median_result(found).as_dict() for name, found in results.items()}

@@ -25,6 +25,7 @@ from support.libnbd import unix_uri
 from support.process import Daemon, unix_accepts
 from support.stack import Stack
 from support.tools import CLEAN_ENV, which
+from window import settle
 
 SPAN = "1g"
 SPAN_BYTES = 1 << 30
@@ -116,6 +117,8 @@ class Loads:
                 if prepare is not None:
                     prepare(name)
                 results[name].append(self._one(name, job))
+                if job.rw == "randwrite":
+                    settle(self._folder)
                 rate = results[name][-1].iops
                 say(f"  {what}, turn {number + 1}: {name}: {rate:,.0f}/s")
         return {name: median_result(found).as_dict() for name, found in results.items()}

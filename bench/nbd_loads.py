@@ -13,17 +13,20 @@ from support.doors import choice
 from support.libnbd import unix_uri
 from support.process import Daemon, unix_accepts
 from support.tools import CLEAN_ENV, COPYGATE, which
+from window import settle
 
 UP = "copygate up"
 UP_NBDKIT = "copygate up, nbdkit"
+UP_NEVER = "copygate up, no backlog"
 QEMU = "qemu-nbd, directsync"
 FILE = "nbdkit file, FUA forced"
 MEMORY = "nbdkit memory"
 SPAN = "2g"
+_OURS = {UP: choice("core"), UP_NBDKIT: choice("c"), UP_NEVER: ("--backlog", "never")}
 
 
 class NbdLoads:
-    """The store twice, by its own server and by nbdkit, and its rivals; each has 2 GiB of data."""
+    """The store, by its own server and by nbdkit, and its rivals; each has 2 GiB of data."""
 
     def __init__(self, folder: Path, *, rounds: int, seconds: float) -> None:
         self._folder = folder
@@ -46,9 +49,9 @@ class NbdLoads:
         ).start()
 
     def __enter__(self) -> "NbdLoads":
-        for name, door in ((UP, "core"), (UP_NBDKIT, "c")):
-            data = self._folder / f"up-{door}"
-            options = ("--volume", "v:2G", "--nbd", "unix:SOCKET", *choice(door))
+        for number, (name, more) in enumerate(_OURS.items()):
+            data = self._folder / f"up-{number}"
+            options = ("--volume", "v:2G", "--nbd", "unix:SOCKET", *more)
             self._start(name, COPYGATE, "up", "--data", str(data), *options)
         for rival in ("qemu", "nbdkit"):
             with (self._folder / rival).open("wb") as image:
@@ -73,7 +76,7 @@ class NbdLoads:
 
     def _one(self, name: str, job: Job) -> Result:
         socket = self._sockets / str(list(self._servers).index(name))
-        export = "v" if name in {UP, UP_NBDKIT} else ""
+        export = "v" if name in _OURS else ""
         pids = {"server": self._servers[name].pid}
         return fio_nbd(unix_uri(socket, export), job, pids, self._folder)
 
@@ -87,7 +90,11 @@ class NbdLoads:
                     self._one(name, CACHE_IT)
                 elif cached is not None:
                     drop_cached(self._folder)
+                elif name in _OURS:
+                    self._one(name, job)  # an empty log takes some writes without a checkpoint
                 results[name].append(self._one(name, job))
+                if cached is None:
+                    settle(self._folder)
                 say(f"  {what}, turn {turn + 1}: {name}: {results[name][-1].iops:,.0f}/s")
         return {name: median_result(found).as_dict() for name, found in results.items()}
 
@@ -103,6 +110,7 @@ class NbdLoads:
                 f"NBD, 4K write, depth {depth}",
                 Job("randwrite", small, depth, SPAN, seconds=seconds),
                 *writers,
+                UP_NEVER,
             )
             for depth in (1, 32)
         }

@@ -4,7 +4,7 @@
 import statistics
 from typing import Any
 
-from replicas import ONE, RAW, THREE, THREE_NBD
+from replicas import ONE, RAW, THREE, THREE_NBD, THREE_NEVER
 from rich.table import Table
 from targets import Target, console
 
@@ -41,6 +41,7 @@ def judge_replicas(found: dict[str, Any]) -> list[Target]:
             measured = f"disk {found['write-32'][RAW]['latency_us']['p99'] / 1000:.1f} ms"
             targets.append(Target(f"p99 at depth 32: {name}", 4, p99_ms, False, "ms", measured))
             efficiency(f"writes per busy CPU second: {name}", "write-32", name, 10_000)
+        ratio("4K durable write, depth 32: backlog / none", "write-32", THREE, THREE_NEVER, 1.3)
         ratio("4K random read, depth 32: 3 replicas / 1", "read-32", THREE, ONE, 0.9)
         ratio(
             f"512K sequential read, depth 8: {THREE_NBD} / disk", "seqread-8", THREE_NBD, RAW, 0.95

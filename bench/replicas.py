@@ -2,7 +2,6 @@
 """Three replicas on one machine and its one disk, beside the raw disk and a single replica."""
 
 import itertools
-import os
 import statistics
 from collections.abc import Callable
 from pathlib import Path
@@ -13,11 +12,12 @@ from loads import say
 from measure import Job, drop_cached, fio_disk, fio_nbd
 from support.stack import Stack
 from support.tools import COPYGATE, which
-from window import Window, bench_report, fio_report, watch
+from window import Window, bench_report, fio_report, settle, watch
 
 RAW = "disk by fio"
 ONE = "1 replica, core"
 THREE = "3 replicas, core"
+THREE_NEVER = "3 replicas, core, no backlog"
 THREE_NBD = "3 replicas, NBD"
 
 _SPAN = "1G"
@@ -44,7 +44,7 @@ def _middle(windows: list[Window]) -> dict[str, Any]:
 
 
 class ReplicaLoads:
-    """A store with one replica and one with three; both idle while the other works."""
+    """A store with one replica and two with three; all idle while another works."""
 
     def __init__(self, folder: Path, *, rounds: int, seconds: float) -> None:
         self._folder = folder
@@ -52,12 +52,14 @@ class ReplicaLoads:
         self._seconds = max(seconds, 3.5)  # watch() looks at the middle of it
         self._one = Stack(folder / "one")
         self._three = Stack(folder / "three", replicas=3)
+        never = Stack(folder / "never", replicas=3, chunkserver_options=("--backlog", "never"))
+        self._stacks = {ONE: self._one, THREE: self._three, THREE_NEVER: never}
         self._gateway = self._three.gateway_daemon("nbd")
         self._raw = folder / "raw"
         self._unwritten = (f"{gib}G" for gib in itertools.count(1))
 
     def __enter__(self) -> "ReplicaLoads":
-        for stack in (self._one, self._three):
+        for stack in self._stacks.values():
             stack.start()
             stack.create_volume("bench", _VOLUME)
         self._three.create_volume("nbd", _VOLUME)
@@ -70,7 +72,7 @@ class ReplicaLoads:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        for stack in (self._one, self._three):
+        for stack in self._stacks.values():
             stack.stop(clean=error is None)
             if error is not None:
                 say(stack.logs())
@@ -95,10 +97,10 @@ class ReplicaLoads:
             return self._fio([*target, "--sync=dsync"], *load)
         if name == THREE_NBD:
             return self._fio(["--ioengine=nbd", f"--uri={self._gateway.uri}"], *load)
-        return self._core(self._three if name == THREE else self._one, *load)
+        return self._core(self._stacks[name], *load)
 
     def _pids(self) -> list[int]:
-        stacks = (self._one, self._three)
+        stacks = self._stacks.values()
         pids = [daemon.pid for s in stacks for daemon in (s.mds, *s.chunkservers)]
         return [*pids, self._gateway.daemon.pid]
 
@@ -106,11 +108,17 @@ class ReplicaLoads:
         self, name: str, rw: str, block: str, depth: int, seconds: float | None = None
     ) -> Window:
         seconds = seconds or self._seconds
-        if name == RAW:
-            os.sync()  # what the stores have left to write back would lower the mark
         report = fio_report if name in {RAW, THREE_NBD} else bench_report
         argv = self._argv(name, rw, block, depth, seconds)
         return watch(argv, report, self._folder, seconds, self._pids())
+
+    def _sustained(self, name: str, rw: str, block: str, depth: int) -> Window:
+        """Writes, after as many that do not count: an empty log takes some without a checkpoint."""
+        if name != RAW:
+            self._run(name, rw, block, depth)
+        window = self._run(name, rw, block, depth)
+        settle(self._folder)
+        return window
 
     def _read_once(self, name: str, rw: str, block: str, depth: int) -> Window:
         """From the disk: each byte once, and nothing in the page cache before."""
@@ -148,15 +156,17 @@ class ReplicaLoads:
 
     def measure(self) -> dict[str, Any]:
         """All comparisons. Everything is written once before it is timed."""
-        for name in (RAW, ONE, THREE, THREE_NBD):
+        for name in (RAW, *self._stacks, THREE_NBD):
             say(f"  filling: {name}")
             self._run(name, "write", "512K", 8, _FILL_S)
+        settle(self._folder)
         writers = [RAW, ONE, THREE, THREE_NBD]
+        both = [*writers, THREE_NEVER]
         return {
-            "write-1": self._compare(self._run, writers, "randwrite", "4K", 1),
-            "write-32": self._compare(self._run, writers, "randwrite", "4K", 32),
+            "write-1": self._compare(self._sustained, both, "randwrite", "4K", 1),
+            "write-32": self._compare(self._sustained, both, "randwrite", "4K", 32),
             "read-32": self._compare(self._run, [ONE, THREE, THREE_NBD], "randread", "4K", 32),
-            "seqwrite-8": self._compare(self._run, writers, "write", "512K", 8),
+            "seqwrite-8": self._compare(self._sustained, writers, "write", "512K", 8),
             "firstwrite-8": self._compare(self._write_first, [THREE_NBD], "write", "512K", 8),
             "seqread-8": self._compare(self._read_once, [RAW, THREE_NBD], "read", "512K", 8),
         }

@@ -99,9 +99,12 @@ def judge(details: dict[str, Any]) -> list[Target]:
     if "up" in details:
         up = details["up"]
         mib = 1 << 20
+        auto, never = (up["start_killed_s"][backlog] for backlog in ("auto", "never"))
+        killed = f"{auto:.1f} s to {never:.1f}"
         targets += [
             Target("copygate up, new folder", 2.0, up["start_new_s"], False, "s", ""),
             Target("copygate up, old folder", 2.0, up["start_again_s"], False, "s", ""),
+            Target("copygate up after kill -9 / no backlog", 1.0, auto / never, False, "x", killed),
             Target("idle CPU", 1.0, up["idle_core"] * 100, False, "% of a core", ""),
             Target(
                 "resident memory under load, all processes",

@@ -47,6 +47,20 @@ class Counters:
         return cls(time.monotonic(), busy, switches, fields[4], fields[6] * _SECTOR, fields[15])
 
 
+def settle(folder: Path) -> None:
+    """Waits until stores have written what their last turn left: it would spoil the next one's.
+
+    A chunkserver brings its backlog home when it has been quiet for a second or two.
+    """
+    time.sleep(2.5)
+    os.sync()
+    for _ in range(120):
+        before = Counters.now(folder).device_bytes
+        time.sleep(0.5)
+        if Counters.now(folder).device_bytes - before < 1 << 20:
+            return
+
+
 @dataclasses.dataclass
 class Window:
     """One load. All but the rates and the latencies are for each IO; None: not counted."""
