@@ -111,9 +111,13 @@ def test_each_state_is_there_and_only_what_changed_is_copied(sites: tuple[Site, 
     here.run("replicate", "vol1", "--to", there.mds)
     assert same(there.read(there.last()), here.content)
     assert there.ask("volume", "info", "/replicas/vol1")["size"] == 2 << 30
-    assert len(here.ask("snapshot", "list", "vol1")) - _deleting(here, "vol1") == 1
+    assert _kept(here, "vol1") == 1
     refused = here.run("replicate", "vol1", "--to", here.mds, status=2)
     assert "own cluster" in refused.stderr
+
+
+def _kept(site: Site, volume: str) -> int:
+    return sum(not s["deleting"] for s in site.ask("snapshot", "list", volume))
 
 
 def _deleting(site: Site, volume: str) -> int:
@@ -217,7 +221,7 @@ def test_copies_that_never_begin_leave_one_snapshot(sites: tuple[Site, Site]) ->
         ):
             source, target = replica.Site(ours, reader), replica.Site(theirs, writer)
             replica.Replication(source, target, "/vol1").run(stop)
-    assert len(here.ask("snapshot", "list", "vol1")) - _deleting(here, "vol1") == 1
+    assert _kept(here, "vol1") == 1
     refused = here.run("replicate", "vol1", "--to", there.mds, "--keep", "24h,365d", status=2)
     assert "150" in refused.stderr
 
