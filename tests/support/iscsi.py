@@ -7,6 +7,7 @@ options, of two gateways and of restarts need. `copygate iscsi` has tests of its
 
 import importlib.util
 import os
+import re
 import subprocess
 import tempfile
 import time
@@ -93,8 +94,9 @@ class Target:
             # Not in our own environment: another program than tgtd cannot load it.
             preload = ["env", f"LD_PRELOAD={module_path()}"]
         self.log = folder / f"{label}.log"
-        portals = ",".join(f"portal=127.0.0.1:{port}" for port in self.ports)
-        words = [*wrapper, *preload, which("tgtd") or "tgtd", "-f", "-C", "1", "--iscsi", portals]
+        # It takes no less than one portal, and 3260 of every address if it is given none.
+        words = [*wrapper, *preload, which("tgtd") or "tgtd", "-f", "-C", "1"]
+        words += ["--iscsi", "portal=127.0.0.1:0"]
         self.daemon = Daemon("tgtd", words, self.log, self._answers, env=environment)
 
     def _answers(self) -> bool:
@@ -152,8 +154,14 @@ class Target:
         )
 
     def start(self) -> "Target":
-        """Starts tgtd and makes the target; sessions may log in as soon as its units are there."""
+        """Starts tgtd and makes the target. The portals come last, as with `copygate iscsi`: a tgtd
+        without a target hangs up on whoever connects, and open-iscsi 2.1.8 may never get over that.
+        """
         self.daemon.start()
+        for portal in re.findall(
+            r"Portal: (\S+),", self.tgtadm("--op", "show", "--mode", "portal")
+        ):
+            self.tgtadm("--op", "delete", "--mode", "portal", "--param", f"portal={portal}")
         self.tgtadm("--op", "new", "--mode", "target", "--tid", "1", "-T", self.name)
         for key, value in self._parameters.items():
             self.tgtadm(
@@ -175,6 +183,8 @@ class Target:
             self.tgtadm(*bind, "--initiator-name", initiator)
         if not self._acl:
             self.tgtadm(*bind, "-I", "ALL")
+        for port in self.ports:
+            self.tgtadm("--op", "new", "--mode", "portal", "--param", f"portal=127.0.0.1:{port}")
         return self
 
     def stop(self) -> None:

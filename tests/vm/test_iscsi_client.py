@@ -279,7 +279,7 @@ def test_multipath_fails_over_to_the_second_gateway_without_an_io_error(
     second = _gateway(stack, "b", 2, standby=True)
     # It comes back as what a gateway does that finds the volume taken.
     replacement = _gateway(stack, "a", 1, standby=True)
-    replacement.ports, replacement.daemon.argv = first.ports, first.daemon.argv
+    replacement.ports = first.ports
     polling = "polling_interval 1\n    max_polling_interval 2"
     try:
         first.start()
