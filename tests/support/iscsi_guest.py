@@ -23,7 +23,6 @@ sed -i -e '/^iscsid.startup/d' \\
     -e 's/^node.conn\\[0\\].timeo.noop_out_interval.*/node.conn[0].timeo.noop_out_interval = 2/' \\
     -e 's/^node.conn\\[0\\].timeo.noop_out_timeout.*/node.conn[0].timeo.noop_out_timeout = 4/' \\
     /etc/iscsi/iscsid.conf
-/lib/systemd/systemd-udevd --daemon
 iscsid
 # The portal that a target tells is the host's own loopback: nodes are made by hand.
 node() {{

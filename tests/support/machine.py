@@ -4,14 +4,15 @@ folder that is gone afterwards, a script of ours as process 1. It has to start w
 
 import lzma
 import subprocess
-from collections.abc import Callable
 from pathlib import Path
 
 from virtme.cpiowriter import CpioWriter
 
 from support.process import tail
 from support.tools import which
-from support.vm import DONE, HOST, KERNEL_OPTIONS, PRELUDE, Answers
+
+KERNEL_OPTIONS = "console=ttyS0 edd=off panic=-1 loglevel=5 no_timer_check"
+"""On a busy machine a timer's interrupts come so late that a kernel which checks them gives up."""
 
 # In the order in which they need each other; what a kernel has built in is no file.
 MODULES = (
@@ -38,33 +39,6 @@ mount -t devtmpfs dev /dev
 mount --bind {modules} /usr/lib/modules
 """
 
-STORE = """
-ip link set lo up
-echo 1 > /proc/sys/net/ipv4/conf/all/route_localnet
-nft -f - <<END
-table ip store {{
-    chain there {{
-        type nat hook output priority -100
-        ip daddr 127.0.0.1 tcp dport {port} dnat to {host}
-    }}
-    chain back {{ type nat hook postrouting priority 100; ip daddr {host} masquerade; }}
-}}
-END
-"""
-"""Clients are told where the chunkserver is by its address on its own machine's loopback."""
-
-EMULATOR_FAULT = "Oops: int3"
-"""On a busy machine qemu may run an instruction that the kernel has replaced a moment ago. The
-kernel takes that for its own mistake."""
-
-SCRIPT = """
-mount -t sysfs sys /sys
-mount -t tmpfs run /run
-/lib/systemd/systemd-udevd --daemon
-bash {script}
-busybox poweroff -f
-"""
-
 
 def _initramfs(path: Path, modules: Path, start: Path) -> None:
     with path.open("wb") as file:
@@ -86,51 +60,33 @@ def _initramfs(path: Path, modules: Path, start: Path) -> None:
         archive.write_trailer()
 
 
-def boot(
-    folder: Path, kernel: Path, start: str, log: Path, timeout: float, *, disk: Path | None = None
-) -> str:
-    """Runs the bash script `start` as process 1 until the machine is off; returns what its console
-    showed. `disk` is its /dev/vda. Raises TimeoutError."""
+def command(
+    folder: Path, kernel: Path, start: str, log: Path, *, cpus: int, forward: str = ""
+) -> list[str]:
+    """qemu's words for a machine that runs the bash script `start` as process 1, and whose console
+    is `log`. `forward` is a rule of qemu's hostfwd. No KVM is needed."""
     modules = kernel.parents[1] / "lib/modules"
     first, initramfs = folder / "start.sh", folder / "initramfs"
     first.write_text(START.format(modules=modules) + start)
     _initramfs(initramfs, modules / kernel.name.removeprefix("vmlinuz-"), first)
     words = ["qemu-system-x86_64", "-machine", "q35", "-accel", "tcg,thread=multi", "-cpu", "max"]
-    words += ["-m", "1536M", "-smp", "2", "-display", "none", "-monitor", "none", "-no-reboot"]
-    words += ["-serial", f"file:{log}", "-nic", "user,model=virtio-net-pci", "-virtfs"]
+    words += ["-m", "1536M", "-smp", str(cpus), "-display", "none", "-monitor", "none"]
+    words += ["-no-reboot", "-serial", f"file:{log}"]
+    words += ["-nic", "user,model=virtio-net-pci" + (forward and f",hostfwd={forward}"), "-virtfs"]
     words += ["local,path=/,mount_tag=root,security_model=none,readonly=on,multidevs=remap"]
+    return [*words, "-kernel", str(kernel), "-initrd", str(initramfs), "-append", KERNEL_OPTIONS]
+
+
+def boot(
+    folder: Path, kernel: Path, start: str, log: Path, timeout: float, *, disk: Path | None = None
+) -> str:
+    """Runs the bash script `start` as process 1 until the machine is off; returns what its console
+    showed. `disk` is its /dev/vda. Raises TimeoutError."""
+    words = command(folder, kernel, start, log, cpus=2)
     if disk is not None:
         words += ["-drive", f"file={disk},format=raw,if=virtio"]
-    words += ["-kernel", str(kernel), "-initrd", str(initramfs)]
-    words += ["-append", f"console=ttyS0 edd=off panic=-1 loglevel=5 {KERNEL_OPTIONS}"]
     try:
         subprocess.run(words, stdin=subprocess.DEVNULL, check=True, timeout=timeout)
     except subprocess.TimeoutExpired:
         raise TimeoutError(f"the machine was on for {timeout:g} s:\n{tail(log, 60)}") from None
     return log.read_text(errors="replace")
-
-
-def run_script(
-    script: str,
-    folder: Path,
-    kernel: Path,
-    *,
-    actions: dict[str, Callable[[], None]],
-    timeout: float,
-) -> str:
-    """As `vm.run_guest`, with udev and nothing else running."""
-    answers = Answers(actions)
-    answers.start()
-    file = folder / "script.sh"
-    prelude = PRELUDE % {"host": HOST, "port": answers.port}
-    file.write_text(f"{prelude}{script}\necho {DONE}\n")
-    try:
-        output = EMULATOR_FAULT
-        for _ in range(3):
-            if EMULATOR_FAULT in output:
-                start = SCRIPT.format(script=file)
-                output = boot(folder, kernel, start, folder / "console", timeout)
-    finally:
-        answers.close()
-    assert DONE in output, f"the script failed:\n{output[-4000:]}"
-    return output

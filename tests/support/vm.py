@@ -1,28 +1,57 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Boots Debian's kernel in qemu over the host's own root folder (virtme-ng); runs a script there.
+"""Runs a script in a virtual machine (machine.py), with udev and nothing else running.
 
-No KVM is needed. The guest reaches the host's loopback as 10.0.2.2. A script asks the test for
+The guest reaches the host's loopback as 10.0.2.2. A script asks the test for
 something on the host (restart the gateway, say) with `host WORD`, which waits for the answer.
 """
 
 import contextlib
 import os
-import signal
 import socket
 import struct
 import subprocess
-import sys
 import threading
 from collections.abc import Callable
 from pathlib import Path
 
+from support import machine
 from support.process import tail
-from support.tools import ROOT, which
+from support.tools import which
 
 HOST = "10.0.2.2"
 
-KERNEL_OPTIONS = "no_timer_check"
-"""On a busy machine a timer's interrupts come so late that a kernel which checks them gives up."""
+STORE = """
+echo 1 > /proc/sys/net/ipv4/conf/all/route_localnet
+nft -f - <<END
+table ip store {{
+    chain there {{
+        type nat hook output priority -100
+        ip daddr 127.0.0.1 tcp dport {port} dnat to {host}
+    }}
+    chain back {{ type nat hook postrouting priority 100; ip daddr {host} masquerade; }}
+}}
+END
+"""
+"""Clients are told where the chunkserver is by its address on its own machine's loopback."""
+
+EMULATOR_FAULT = "Oops: int3"
+"""On a busy machine qemu may run an instruction that the kernel has replaced a moment ago. The
+kernel takes that for its own mistake."""
+
+# The script has a terminal of its own: the kernel's messages would get in between its words.
+START = """
+mount -t sysfs sys /sys
+mount -t tmpfs run /run
+mkdir -p /dev/shm
+ln -sfn /proc/self/fd /dev/fd
+ln -sf /proc/self/fd/0 /dev/stdin
+/lib/systemd/systemd-udevd --daemon
+exec 3<>/dev/ttyS1
+stty -opost <&3
+bash {script} </dev/null >&3 3>&-
+stty drain -opost <&3
+busybox poweroff -f
+"""
 
 PRELUDE = """\
 set -Eeuo pipefail
@@ -35,6 +64,7 @@ for _ in $(seq 100); do
     [ "$card" = 'e*' ] || break
     sleep 0.1
 done
+ip link set lo up
 ip link set "$card" up
 ip address replace 10.0.2.15/24 dev "$card"
 host() {
@@ -52,8 +82,8 @@ def missing() -> str | None:
     """Why no virtual machine can run here, in words for a skip; None if one can."""
     if which("qemu-system-" + os.uname().machine) is None:
         return f"no qemu-system-{os.uname().machine}: packaging/install-deps.sh installs it"
-    if not Path(sys.executable).with_name("vng").exists():
-        return "no virtme-ng: pip install copygate[test]"
+    if which("busybox") is None:
+        return "no busybox: packaging/install-deps.sh installs it"
     if kernel() is None:
         return "no kernel with modules in /boot: packaging/install-deps.sh installs one"
     return None
@@ -75,15 +105,6 @@ def partitioned(path: Path) -> Path:
     entry = struct.pack("<8B2I", 0, 0, 2, 0, 0x83, 0, 0, 0, 2048, 16384)
     path.write_bytes(bytes(446) + entry + bytes(48) + b"\x55\xaa" + bytes(16 << 20))
     return path
-
-
-def _hidden() -> list[Path]:
-    """What the guest would not see of a checkout below these folders: it has its own in their
-    place."""
-    places = [ROOT]
-    if not Path(sys.prefix).is_relative_to(ROOT):
-        places.append(Path(sys.prefix))
-    return [p for p in places if p.is_relative_to("/tmp") or p.is_relative_to("/var/tmp")]
 
 
 class Answers(threading.Thread):
@@ -119,7 +140,8 @@ class Guest:
     """One virtual machine that runs a bash script as root and powers off.
 
     `disk` is what qemu takes as a file and the guest sees as /dev/vda; `forward` is a port of the
-    host's loopback and the guest's port behind it.
+    host's loopback and the guest's port behind it. Two processors wait for each other's locks, for
+    minutes where the host is busy: they are for tests of drivers with several queues.
     """
 
     def __init__(
@@ -128,40 +150,28 @@ class Guest:
         folder: Path,
         *,
         actions: dict[str, Callable[[], None]] | None = None,
-        memory: str = "1G",
+        image: Path | None = None,
+        cpus: int = 1,
         disk: str | None = None,
         forward: tuple[int, int] | None = None,
     ) -> None:
-        image = kernel()
+        image = image or kernel()
         assert image is not None, missing()
         self._answers = Answers(actions or {})
         self._answers.start()
         path = folder / "guest.sh"
         prelude = PRELUDE % {"host": HOST, "port": self._answers.port}
         path.write_text(f"{prelude}{script}\necho {DONE}\n")
-        self.log = folder / "guest.log"
-        vng = Path(sys.executable).with_name("vng")
-        arguments = ["-r", str(image), "--disable-kvm", "--user", "root"]
-        arguments += ["--memory", memory, "--cpus", "2", "--cwd", str(folder)]
-        arguments += ["--append", KERNEL_OPTIONS]
-        arguments += [f"--rodir={place}" for place in _hidden()]
-        qemu = "-nic user,model=virtio-net-pci"
-        if forward is not None:
-            qemu += f",hostfwd=tcp:127.0.0.1:{forward[0]}-:{forward[1]}"
+        self.log, self.console = folder / "guest.log", folder / "console.log"
+        self.log.write_bytes(b"")
+        self.console.write_bytes(b"")
+        rule = f"tcp:127.0.0.1:{forward[0]}-:{forward[1]}" if forward else ""
+        start = START.format(script=path)
+        words = machine.command(folder, image, start, self.console, cpus=cpus, forward=rule)
+        words += ["-serial", f"file:{self.log}"]
         if disk is not None:
-            qemu += f" -drive file={disk},format=raw,if=virtio,cache=none"
-        arguments.append(f"--qemu-opts={qemu}")
-        # vng calls its own parts by name.
-        environment = {**os.environ, "PATH": f"{vng.parent}:{os.environ.get('PATH', '')}"}
-        with self.log.open("wb") as out:
-            self._process = subprocess.Popen(
-                [str(vng), *arguments, "--", f"bash {path}"],
-                stdin=subprocess.DEVNULL,
-                stdout=out,
-                stderr=subprocess.STDOUT,
-                start_new_session=True,
-                env=environment,
-            )
+            words += ["-drive", f"file={disk},format=raw,if=virtio,cache=none"]
+        self._process = subprocess.Popen(words, stdin=subprocess.DEVNULL)
 
     @property
     def running(self) -> bool:
@@ -174,23 +184,22 @@ class Guest:
 
     def power_off(self) -> None:
         """Pulls the plug: nothing in the guest's memory survives."""
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(self._process.pid, signal.SIGKILL)
+        self._process.kill()
         self._process.wait()
         self._answers.close()
 
     def wait(self, timeout: float) -> str:
         """Waits for the script's end; returns its output. Raises if it failed or took too long."""
         try:
-            self._process.wait(timeout)
+            failure = f"the guest's script failed (qemu: {self._process.wait(timeout)})"
         except subprocess.TimeoutExpired:
+            failure = f"the guest took over {timeout:g} s"
+        finally:
             self.power_off()
-            raise AssertionError(f"the guest took over {timeout:g} s:\n{tail(self.log)}") from None
-        self._answers.close()
         output = self.output()
         if DONE not in output:
             raise AssertionError(
-                f"the guest's script failed (vng: {self._process.returncode}):\n{tail(self.log)}"
+                f"{failure}:\n{tail(self.log, 60)}\nits kernel:\n{tail(self.console)}"
             )
         return output
 
@@ -200,7 +209,17 @@ def run_guest(
     folder: Path,
     *,
     actions: dict[str, Callable[[], None]] | None = None,
+    image: Path | None = None,
+    cpus: int = 1,
     timeout: float = 300,
 ) -> str:
     """Boots, runs the bash script as root, powers off; returns its output. Raises if it failed."""
-    return Guest(script, folder, actions=actions).wait(timeout)
+    boots = 3
+    while True:
+        guest = Guest(script, folder, actions=actions, image=image, cpus=cpus)
+        boots -= 1
+        try:
+            return guest.wait(timeout)
+        except AssertionError:
+            if boots == 0 or EMULATOR_FAULT not in guest.console.read_text(errors="replace"):
+                raise

@@ -37,14 +37,15 @@ VOLUME_SIZE = 1 << 30
 WRITES_MIN = 20
 """Before the plug is pulled; the machine may be slow."""
 _SCRIPT = """
-modprobe ext4
+modprobe -a ext4 virtio_blk
+udevadm settle
 blkid /dev/vda >/dev/null || mkfs.ext4 -q /dev/vda
 e2fsck -p /dev/vda || [ $? -le 1 ]
 mkdir -p /tmp/data
 mount /dev/vda /tmp/data
 echo GUEST: mounted
 exec {copygate} up --data /tmp/data/store --volume disk:1G --wal-size 64M \\
-    --replicas {replicas} --nbd tcp:0.0.0.0:10809 --allow-remote
+    --backlog always --replicas {replicas} --nbd tcp:0.0.0.0:10809 --allow-remote
 """
 
 
@@ -78,7 +79,6 @@ class Machine:
         self._guest = vm.Guest(
             _SCRIPT.format(copygate=COPYGATE, replicas=self._replicas),
             self._folder,
-            memory="2G",
             disk=f"nbd:unix:{self._socket}",
             forward=(self.port, 10809),
         )
@@ -105,6 +105,12 @@ class Machine:
         shutil.rmtree(self._sockets, ignore_errors=True)
 
 
+def has_connected(writer: Writer, machine: Machine) -> bool:
+    """Raises if that will never be."""
+    machine.check()
+    return writer.connected.is_set()
+
+
 def has_written(writer: Writer, count: int) -> bool:
     """Whether so many writes were acknowledged."""
     return writer.stats.acknowledged >= count
@@ -128,7 +134,9 @@ def campaign(folder: Path, rounds: int, seed: int, replicas: int = 1) -> None:
     try:
         machine.boot()
         writer.start()
-        wait_until(writer.connected.is_set, 300, "the first connection", interval=0.1)
+        wait_until(
+            partial(has_connected, writer, machine), 300, "the first connection", interval=0.1
+        )
         for number in range(1, rounds + 1):
             enough = writer.stats.acknowledged + WRITES_MIN
             wait_until(partial(has_written, writer, enough), 100, "writes", interval=0.1)

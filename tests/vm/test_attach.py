@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from support import machine, vm
+from support import vm
 from support.libnbd import close, connect
 from support.process import wait_until
 from support.stack import Gateway, Stack, processes_of
@@ -274,10 +274,11 @@ def test_file_systems_live_through_a_crash_and_an_upgrade_of_their_servers(
         gateways["one"].daemon.kill()
         gateways["one"].daemon.start()
 
-    output = machine.run_script(
+    output = vm.run_guest(
         _script(SCRIPT, gateways, grown=2 << 30),
         tmp_path,
-        kernel,
+        image=kernel,
+        cpus=2,
         actions={
             "kill": kill,
             "upgrade": lambda: successors.append(_upgrade(gateways["two"])),
@@ -310,10 +311,11 @@ def test_what_users_do_with_attached_volumes(
         close(handle)
 
     script = USERS + (USERS_AT_LENGTH if os.environ.get("VM_KERNEL") else "")
-    machine.run_script(
+    vm.run_guest(
         _script(script, {"one": gateway, "monday": monday}, image=image),
         tmp_path,
-        kernel,
+        image=kernel,
+        cpus=2,
         actions={"stop": gateway.daemon.kill, "start": gateway.daemon.start, "take": take},
         timeout=1800,
     )
@@ -331,11 +333,11 @@ def test_a_ublk_device_lives_through_the_end_of_its_server(stack: Stack, tmp_pat
 
     take()
     script = _script(
-        machine.STORE + UBLK,
+        vm.STORE + UBLK,
         {},
         port=stack.chunkserver_port,
         mds=stack.mds_port,
         grpc=stack.grpc_port,
         image=image,
     )
-    machine.run_script(script, tmp_path, kernel, actions={"take": take}, timeout=900)
+    vm.run_guest(script, tmp_path, image=kernel, cpus=2, actions={"take": take}, timeout=900)
