@@ -22,10 +22,10 @@ from xml.etree import ElementTree
 
 @dataclass
 class Totals:
-    """Counts of one run; `failed` includes errors."""
+    """Results of one run; `failed` includes errors."""
 
     passed: int = 0
-    failed: int = 0
+    failed: list[str] = field(default_factory=list)
     skipped: list[str] = field(default_factory=list)
 
     def add_report(self, report: Path, kind: str) -> None:
@@ -34,7 +34,7 @@ class Totals:
             name = f"{kind}: {case.get('classname', '')} {case.get('name', '')}"
             skipped = case.find("skipped")
             if case.find("failure") is not None or case.find("error") is not None:
-                self.failed += 1
+                self.failed.append(name)
             elif skipped is not None:
                 self.skipped.append(f"{name}: {skipped.get('message') or 'skipped'}")
             else:
@@ -64,14 +64,15 @@ def run(c_folder: Path, pytest_arguments: list[str]) -> int:
             if path.is_file():
                 totals.add_report(path, kind)
             else:
-                print(f"run_tests: the {kind} tests left no report", file=sys.stderr)
-                totals.failed += 1
+                totals.failed.append(f"{kind}: the tests left no report")
     for line in totals.skipped:
         print(f"skipped: {line}")
     # A run that failed as a whole (a build error, no tests) must not look like a success.
     if (c_status or python_status) and not totals.failed:
-        totals.failed = 1
-    print(f"{totals.passed} passed, {totals.failed} failed, {len(totals.skipped)} skipped")
+        totals.failed.append("the run as a whole")
+    for line in totals.failed:  # what meson has said of them is thousands of lines above
+        print(f"failed: {line}")
+    print(f"{totals.passed} passed, {len(totals.failed)} failed, {len(totals.skipped)} skipped")
     return 1 if totals.failed else 0
 
 
