@@ -612,7 +612,7 @@ async def test_another_member_s_replica_is_left_alone(tmp_path: Path) -> None:
         assert mds.last.assignment_revision != mds.revision
         # Only when it is to be deleted under its own name may the new one come.
         mds.removals = [cluster_pb2.ReplicaRemoval(logical_pool_id=1, copyset_id=2, member_id=77)]
-        await eventually(lambda: engine.replicas[1, 2].member == 1)
+        await eventually(lambda: [r.member for r in engine.copysets()] == [1])
         heard = len(mds.heard)
         await eventually(lambda: len(mds.heard) > heard + 3)
         assert engine.replicas[1, 2].member == 1, "the removal names the old one"
