@@ -36,8 +36,17 @@ static bool may_have_another(const struct cg_turns *turns, uint64_t client_id) {
     return own < CG_TURNS_OF_CLIENT && turns->count < CG_TURNS_MAX;
 }
 
-void cg_turns_refused(struct cg_turns *turns, uint64_t client_id, uint64_t sequence,
-                      uint64_t now_ns) {
+static bool somebody_lacks_room(const struct cg_turns *turns) {
+    for (uint32_t at = 0; at < turns->count; at++) {
+        if (turns->place[at].lacked_room) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static void keep_place(struct cg_turns *turns, uint64_t client_id, uint64_t sequence,
+                       bool lacked_room, uint64_t now_ns) {
     uint32_t at = find(turns, client_id, sequence);
     uint32_t tries = at < turns->count ? turns->place[at].tries + 1 : 0;
     if (tries == CG_TURNS_IN_VAIN) {
@@ -52,9 +61,16 @@ void cg_turns_refused(struct cg_turns *turns, uint64_t client_id, uint64_t seque
         turns->count++;
         turns->place[at].client_id = client_id;
         turns->place[at].sequence = sequence;
+        turns->place[at].lacked_room = false;
     }
+    turns->place[at].lacked_room |= lacked_room;
     turns->place[at].tries = tries;
     turns->place[at].until_ns = now_ns + CG_TURNS_KEPT_NS;
+}
+
+void cg_turns_refused(struct cg_turns *turns, uint64_t client_id, uint64_t sequence,
+                      uint64_t now_ns) {
+    keep_place(turns, client_id, sequence, true, now_ns);
 }
 
 bool cg_turns_may_try(struct cg_turns *turns, uint64_t client_id, uint64_t sequence,
@@ -64,10 +80,10 @@ bool cg_turns_may_try(struct cg_turns *turns, uint64_t client_id, uint64_t seque
     }
     forget_late(turns, now_ns);
     uint32_t at = find(turns, client_id, sequence);
-    if (turns->count == 0 || (at < turns->count && at < CG_TURNS_AT_ONCE)) {
+    if (!somebody_lacks_room(turns) || (at < turns->count && at < CG_TURNS_AT_ONCE)) {
         return true;
     }
-    cg_turns_refused(turns, client_id, sequence, now_ns);
+    keep_place(turns, client_id, sequence, false, now_ns);
     return false;
 }
 

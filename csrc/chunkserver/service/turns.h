@@ -2,7 +2,10 @@
 //
 // Whose turn it is when there is not room for all: changes that were refused come before new ones,
 // which would otherwise take whatever room there is when a client with few requests is not looking.
-// A place is kept for as long as its client comes back in time. Pure.
+// A place is kept for as long as its client comes back in time.
+//
+// Who was refused only for another's sake gets a place, too, but holds nobody back: if he did, each
+// would make the next one wait for a client's pause, long after there is room again. Pure.
 #ifndef CG_CHUNKSERVER_SERVICE_TURNS_H
 #define CG_CHUNKSERVER_SERVICE_TURNS_H
 
@@ -21,12 +24,13 @@ struct cg_turns {
         uint64_t sequence;
         uint64_t until_ns;
         uint32_t tries;
+        bool lacked_room;  // it was tried
     } place[CG_TURNS_MAX]; // the one that was refused first in front
     uint32_t count;
 };
 
-// Whether the request may be tried: nobody was refused before it, or it is among the first. If not
-// it has to be refused, and has a place as after cg_turns_refused.
+// Whether the request may be tried: nobody who found no room is coming back, or it is among the
+// first. If not it has to be refused, and has a place.
 bool cg_turns_may_try(struct cg_turns *turns, uint64_t client_id, uint64_t sequence,
                       uint64_t now_ns);
 

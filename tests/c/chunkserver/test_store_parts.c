@@ -421,13 +421,29 @@ static void who_was_refused_comes_before_who_is_new(void **state) {
     assert_int_equal(1 + CG_TURNS_OF_CLIENT, turns.count);
     assert_true(cg_turns_may_try(&turns, 1, 1, now));
     assert_true(cg_turns_may_try(&turns, 2, 1, now)); // there may be room for both
+    cg_turns_refused(&turns, 2, 1, now);              // there was not
     cg_turns_over(&turns, 1, 1);
     assert_false(cg_turns_may_try(&turns, 1, 2, now));
-    for (uint64_t sequence = 1; sequence <= CG_TURNS_OF_CLIENT; sequence++) {
-        cg_turns_over(&turns, 2, sequence);
-    }
-    cg_turns_over(&turns, 1, 2);
+    cg_turns_over(&turns, 2, 1);
     assert_true(cg_turns_may_try(&turns, 3, 1, now));
+}
+
+// Clients that always have another request: each refusal made the next, at 50 writes a second.
+static void when_there_is_room_again_nobody_waits_for_those_who_only_waited(void **state) {
+    (void)state;
+    struct cg_turns turns = {0};
+    uint64_t now = 1000;
+    cg_turns_refused(&turns, 1, 1, now);
+    for (uint64_t client = 2; client < 50; client++) {
+        assert_false(cg_turns_may_try(&turns, client, 1, now));
+    }
+    cg_turns_over(&turns, 1, 1);
+    assert_true(cg_turns_may_try(&turns, 1, 2, now));
+    assert_true(cg_turns_may_try(&turns, 49, 1, now));
+    // They have kept their places for when it is short again.
+    cg_turns_refused(&turns, 1, 2, now);
+    assert_true(cg_turns_may_try(&turns, 2, 1, now));
+    assert_false(cg_turns_may_try(&turns, 1, 2, now));
 }
 
 static void a_place_is_lost_by_not_coming_or_by_coming_in_vain(void **state) {
@@ -487,6 +503,7 @@ int main(void) {
         cmocka_unit_test(entries_survive_their_encoding_and_garbage_is_refused),
         cmocka_unit_test(epochs_only_rise),
         cmocka_unit_test(who_was_refused_comes_before_who_is_new),
+        cmocka_unit_test(when_there_is_room_again_nobody_waits_for_those_who_only_waited),
         cmocka_unit_test(a_place_is_lost_by_not_coming_or_by_coming_in_vain),
         cmocka_unit_test(a_checkpoint_keeps_step_with_the_log_and_ends_in_time),
         cmocka_unit_test(requests_are_decoded_as_nanopb_decodes_them),
