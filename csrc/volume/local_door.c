@@ -21,10 +21,18 @@
 #define KNOCK_EVERY_NS CG_NS_PER_S
 #define CHUNKS_MAX     4096U
 
+// A file that is retired stays open for two seconds or three. Whoever reads all over a volume that
+// is larger than the table would retire one with each request.
+#define RETIRED_PART_OF_TABLE 16U
+
+// The chunk files of all volumes: the limit is the process's.
+static atomic_uint open_files;
+
 // ---- Retiring
 
 static void chunk_free(struct local_chunk *chunk) {
     close(chunk->fd);
+    atomic_fetch_sub(&open_files, 1);
     free(chunk);
 }
 
@@ -53,6 +61,7 @@ static void retire_chunk(struct cg_local_reader *reader, unsigned place) {
         chunk->retired_phase = atomic_load(&reader->phase);
         chunk->next_retired = reader->retired_chunks;
         reader->retired_chunks = chunk;
+        reader->retired_count++;
         arm_timer(reader);
     }
 }
@@ -72,6 +81,7 @@ static void reap(struct cg_local_reader *reader) {
         struct local_chunk *chunk = *link;
         if (unseen(reader, chunk->retired_phase)) {
             *link = chunk->next_retired;
+            reader->retired_count--;
             chunk_free(chunk);
         } else {
             link = &chunk->next_retired;
@@ -195,6 +205,7 @@ static void install_chunk(struct cg_local_door *door, const struct local_questio
     chunk->map = map;
     chunk->slot = &map->slots[slot];
     chunk->fd = fd;
+    atomic_fetch_add(&open_files, 1);
     unsigned place = place_for(reader, chunk->key);
     retire_chunk(reader, place);
     atomic_store(&reader->table[place], chunk);
@@ -311,8 +322,9 @@ int cg_local_reader_create(struct cg_reactor *reactor, uint32_t chunk_blocks, un
         return -EINVAL;
     }
     struct rlimit limit;
-    if (chunks_max == 0 && getrlimit(RLIMIT_NOFILE, &limit) == 0) {
-        chunks_max = limit.rlim_cur / 4 < CHUNKS_MAX ? (unsigned)(limit.rlim_cur / 4) : CHUNKS_MAX;
+    uint64_t files_max = getrlimit(RLIMIT_NOFILE, &limit) == 0 ? limit.rlim_cur / 4 : 0;
+    if (chunks_max == 0) {
+        chunks_max = files_max < CHUNKS_MAX ? (unsigned)files_max : CHUNKS_MAX;
     }
     unsigned set_bits = 2;
     while (WAYS << (set_bits + 1) <= chunks_max) {
@@ -323,6 +335,7 @@ int cg_local_reader_create(struct cg_reactor *reactor, uint32_t chunk_blocks, un
         return -ENOMEM;
     }
     reader->set_bits = set_bits;
+    reader->files_max = files_max;
     reader->table = calloc(cg_local_table_size(reader), sizeof(*reader->table));
     if (reader->table == NULL) {
         free(reader);
@@ -425,6 +438,18 @@ void cg_local_door_accepted(struct cg_local_door *door, uint64_t generation) {
     }
 }
 
+// Whether another file may be opened. If not, room may be made for one who asks later.
+static bool has_room(struct cg_local_reader *reader, uint64_t key) {
+    if (reader->retired_count > cg_local_table_size(reader) / RETIRED_PART_OF_TABLE) {
+        return false;
+    }
+    if (atomic_load(&open_files) >= reader->files_max) {
+        retire_chunk(reader, cg_local_set(reader, key) + reader->victim++ % WAYS);
+        return false;
+    }
+    return true;
+}
+
 void cg_local_want(struct cg_local_door *door, uint64_t key, uint32_t pool, uint32_t copyset,
                    uint64_t chunk_id) {
     if (atomic_load(&door->map) == NULL) {
@@ -440,6 +465,9 @@ void cg_local_want(struct cg_local_door *door, uint64_t key, uint32_t pool, uint
         if (door->asked[i].ask.chunk_id == chunk_id && !door->asked[i].voided) {
             return;
         }
+    }
+    if (!has_room(door->reader, key)) {
+        return;
     }
     struct cg_local_ask what = {
         .question = CG_LOCAL_ASK_CHUNK, .pool = pool, .copyset = copyset, .chunk_id = chunk_id};

@@ -69,6 +69,7 @@ struct cg_local_reader {
     struct cg_reactor *reactor;
     uint32_t chunk_blocks;
     unsigned set_bits;
+    uint64_t files_max;                 // of the process
     unsigned victim;                    // counts replacements
     struct local_chunk *_Atomic *table; // (1 << set_bits) sets of WAYS
     struct cg_list doors;
@@ -77,6 +78,7 @@ struct cg_local_reader {
     _Atomic uint32_t readers[2];
     _Atomic unsigned phase;
     struct local_chunk *retired_chunks;
+    unsigned retired_count; // of those
     struct local_map *retired_maps;
     atomic_bool closing;
     atomic_bool refuses_holes;

@@ -21,8 +21,9 @@ struct local_chunk;
 
 #define CG_LOCAL_NO_GENERATION UINT64_MAX
 
-// `chunk_blocks`: blocks of 4 KiB in a chunk. `chunks_max`: chunk files open at once; 0: a quarter
-// of RLIMIT_NOFILE, at most 4096. Returns 0, -EINVAL or -ENOMEM.
+// `chunk_blocks`: blocks of 4 KiB in a chunk. `chunks_max`: chunk files in use at once; 0: 4096.
+// All readers of the process together keep to a quarter of RLIMIT_NOFILE. Returns 0, -EINVAL or
+// -ENOMEM.
 int cg_local_reader_create(struct cg_reactor *reactor, uint32_t chunk_blocks, unsigned chunks_max,
                            struct cg_local_reader **out);
 
@@ -48,7 +49,7 @@ uint64_t cg_local_door_generation(const struct cg_local_door *door);
 void cg_local_door_accepted(struct cg_local_door *door, uint64_t generation);
 
 // A request has read from this chunk, which the volume knows as its chunk number `key`: asks for
-// its file, unless it is there or on its way.
+// its file, unless it is there or on its way, or too many are open.
 void cg_local_want(struct cg_local_door *door, uint64_t key, uint32_t pool, uint32_t copyset,
                    uint64_t chunk_id);
 

@@ -220,6 +220,56 @@ static void neighbours_do_not_push_each_other_out(void **state) {
     cg_local_reader_destroy(reader);
 }
 
+static unsigned files_open(void) {
+    unsigned count = 0;
+    for (int fd = 0; fd < 4096; fd++) {
+        count += fcntl(fd, F_GETFD) >= 0;
+    }
+    return count;
+}
+
+// A reader that has wanted so many chunks, one after the other.
+static struct cg_local_reader *read_all_over(struct store *store, unsigned chunks_max,
+                                             unsigned chunks) {
+    struct cg_local_reader *reader;
+    assert_int_equal(cg_local_reader_create(store->reactor, BLOCKS, chunks_max, &reader), 0);
+    struct cg_local_door *door = cg_local_door_get(reader, store->address);
+    assert_non_null(door);
+    spin(store, 5);
+    for (uint64_t key = 0; key < chunks; key++) {
+        cg_local_want(door, key, POOL, COPYSET, CHUNK);
+        for (unsigned turn = 0; turn < 2; turn++) { // the question, and the answer
+            (void)cg_reactor_wait(store->reactor, 0);
+        }
+    }
+    return reader;
+}
+
+static void a_volume_larger_than_the_table_does_not_take_a_file_for_each_read(void **state) {
+    enum { CHUNKS_MAX = 64 };
+    unsigned before = files_open();
+    struct cg_local_reader *reader = read_all_over(*state, CHUNKS_MAX, 1000);
+    assert_in_range(files_open() - before, CHUNKS_MAX / 2, 2 * CHUNKS_MAX);
+    cg_local_reader_destroy(reader);
+}
+
+static void all_volumes_together_keep_to_a_quarter_of_the_files(void **state) {
+    enum { FILES = 512, VOLUMES = 8 };
+    struct rlimit usual;
+    assert_int_equal(getrlimit(RLIMIT_NOFILE, &usual), 0);
+    assert_int_equal(setrlimit(RLIMIT_NOFILE, &(struct rlimit){FILES, usual.rlim_max}), 0);
+    unsigned before = files_open();
+    struct cg_local_reader *readers[VOLUMES];
+    for (unsigned i = 0; i < VOLUMES; i++) {
+        readers[i] = read_all_over(*state, 0, FILES / 8);
+    }
+    assert_int_equal(setrlimit(RLIMIT_NOFILE, &usual), 0);
+    assert_in_range(files_open() - before, FILES / 8, FILES / 2);
+    for (unsigned i = 0; i < VOLUMES; i++) {
+        cg_local_reader_destroy(readers[i]);
+    }
+}
+
 static void the_lease_of_the_leader_ends_reads(void **state) {
     struct store *store = *state;
     uint8_t data[BLOCK];
@@ -430,6 +480,10 @@ int main(void) {
         cmocka_unit_test_setup_teardown(a_raised_epoch_stops_reads_until_a_request_is_accepted,
                                         setup, teardown),
         cmocka_unit_test_setup_teardown(neighbours_do_not_push_each_other_out, setup, teardown),
+        cmocka_unit_test_setup_teardown(
+            a_volume_larger_than_the_table_does_not_take_a_file_for_each_read, setup, teardown),
+        cmocka_unit_test_setup_teardown(all_volumes_together_keep_to_a_quarter_of_the_files, setup,
+                                        teardown),
         cmocka_unit_test_setup_teardown(the_lease_of_the_leader_ends_reads, setup, teardown),
         cmocka_unit_test_setup_teardown(as_many_copysets_as_a_disk_may_have_have_a_lease, setup,
                                         teardown),
