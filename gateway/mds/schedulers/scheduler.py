@@ -70,11 +70,17 @@ class Scheduler:
 
     async def run_always(self, interval_s: float) -> None:
         """Rounds without end."""
+        waits_for = ""
         while True:
             await asyncio.sleep(interval_s)
             try:
                 await self.round()
-            except (NoSpaceError, NotFitError, StorageError) as error:
+                waits_for = ""
+            except NotFitError as error:  # as after a start, until a chunkserver has reported
+                if waits_for != str(error):
+                    log.warning("replicas are not looked after yet: %s", error)
+                waits_for = str(error)
+            except (NoSpaceError, StorageError) as error:
                 log.error("replicas are not looked after: %s", error)
 
     async def round(self) -> None:

@@ -2,6 +2,7 @@
 """What the metadata server does by itself about replicas and leaders."""
 
 import asyncio
+import logging
 from collections import Counter
 from dataclasses import replace
 
@@ -10,6 +11,8 @@ from support.groups import World
 
 from gateway.mds.copysets.changes import FAR_BEHIND
 from gateway.mds.schedulers import watch
+from gateway.mds.schedulers.scheduler import Scheduler
+from gateway.mds.store.refusal import NotFitError
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import store_pb2 as st
 
@@ -203,3 +206,20 @@ async def test_operators_see_why_a_replica_moves_and_how_even_all_is(four):
     assert changing
     assert {c.change.reason for c in changing} == {cl.ChangeStatus.LOST}
     assert {c.change.remove for c in changing} == {2}
+
+
+async def test_why_it_has_to_wait_is_said_once_and_as_no_error(caplog):
+    rounds = iter(["slow", "slow", "slow", "behind", "behind", None, "behind"])
+
+    class Waiting(Scheduler):
+        def __init__(self):
+            pass
+
+        async def round(self):
+            if why := next(rounds, asyncio.CancelledError):
+                raise NotFitError(why) if isinstance(why, str) else why
+
+    with pytest.raises(asyncio.CancelledError):
+        await Waiting().run_always(0)
+    said = [(record.levelno, record.message.split()[-1]) for record in caplog.records]
+    assert said == [(logging.WARNING, why) for why in ("slow", "behind", "behind")]
