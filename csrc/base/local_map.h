@@ -32,7 +32,7 @@
 #define CG_LOCAL_VERSION    2U
 #define CG_LOCAL_BLOCK      4096U
 #define CG_LOCAL_BLOCKS_MAX 4096U // of a chunk: 16 MiB
-#define CG_LOCAL_SLOTS_MAX  65536U
+#define CG_LOCAL_SLOTS_MAX  (1U << 20)
 #define CG_LOCAL_LEASES     8192U // a power of two, twice the copysets that a disk may have
 #define CG_LOCAL_NEVER_ENDS UINT64_MAX
 

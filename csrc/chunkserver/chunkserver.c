@@ -28,10 +28,11 @@
 #define PEERS_MEMORY    (UINT64_C(160) << 20)
 #define RESERVE_DEFAULT (UINT64_C(64) << 20)
 #define WAL_DEFAULT     (UINT64_C(1) << 30)
-#define POOL_THREADS    6U // a checkpoint's two, one for writes, one for the scrub, two for copying
-#define STOP_POLL_NS    (2 * CG_NS_PER_MS)
-#define STOP_LIMIT_NS   (20 * CG_NS_PER_S) // then the log keeps what is left
-#define HAND_OVER_NS    (500 * CG_NS_PER_MS)
+// At most: a checkpoint's, one for writes, one for the scrub, two for copying.
+#define POOL_THREADS  (CG_FLUSHES + 4)
+#define STOP_POLL_NS  (2 * CG_NS_PER_MS)
+#define STOP_LIMIT_NS (20 * CG_NS_PER_S) // then the log keeps what is left
+#define HAND_OVER_NS  (500 * CG_NS_PER_MS)
 
 // ---- What the store tells, and the peers
 
@@ -208,6 +209,7 @@ static int open_store(struct cg_chunkserver *server) {
     }
     struct cg_store_options store_options = {
         .reserve_bytes = options->reserve_bytes != 0 ? options->reserve_bytes : RESERVE_DEFAULT,
+        .chunks_max = cg_store_chunks_in(options->chunk_cache_bytes),
         .descriptors_max = server->limits.chunk_files,
         .wal_bytes = options->wal_bytes,
         .backlog = (enum cg_backlog_use)options->backlog,
@@ -444,6 +446,9 @@ static void stop_step(struct cg_timer *timer) {
         (late || (server->service.inflight == 0 && cg_recovery_idle(server->recovery)))) {
         server->stop_stage = STOP_APPLY;
         cg_store_stop(store);
+        if (cg_store_checkpointing(store)) {
+            cg_store_checkpoint(store); // it takes its time no longer
+        }
     }
     if (server->stop_stage == STOP_APPLY && (late || cg_store_idle(store))) {
         server->stop_stage = STOP_CHECKPOINT;

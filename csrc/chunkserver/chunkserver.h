@@ -28,6 +28,8 @@ struct cg_chunkserver_options {
     // Buffers of requests in flight; 0: 64 MiB. Beyond it: OVERLOAD. Besides, entries of the logs
     // stay in memory for members that lag, up to half as much or 32 MiB.
     uint64_t memory_bytes;
+    // What the metadata of chunks may take, 1.4 GiB for each TiB in use; 0: 90 MiB.
+    uint64_t chunk_cache_bytes;
     uint32_t inflight_max; // requests in flight; 0: 5000. Beyond it: OVERLOAD
     // Free space kept back: new blocks are refused (NOSPACE) below; 0: 64 MiB.
     uint64_t reserve_bytes;
@@ -175,6 +177,7 @@ struct cg_chunkserver_stats {
     struct cg_peers_stats peers;
     struct cg_log_set_stats log;
     struct cg_backlog_stats backlog;
+    uint64_t chunk_cache_bytes, chunk_evictions;
     uint32_t dirty_chunks;
     struct cg_recovery_stats copy;
     struct cg_latency wal_latency;

@@ -9,6 +9,7 @@ def Chunkserver(  # noqa: N802 - a class, whose methods are written down once
     advertise: str | None = None,
     wal_bytes: int = 0,
     memory_bytes: int = 0,
+    chunk_cache_bytes: int = 0,
     inflight_max: int = 0,
     reserve_bytes: int = 0,
     scrub_rate: int = 0,

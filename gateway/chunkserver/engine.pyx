@@ -180,6 +180,7 @@ cdef extern from "chunkserver/chunkserver.h" nogil:
         const char *advertise
         uint64_t wal_bytes
         uint64_t memory_bytes
+        uint64_t chunk_cache_bytes
         uint32_t inflight_max
         uint64_t reserve_bytes
         uint64_t scrub_rate
@@ -408,6 +409,7 @@ cdef class Chunkserver:
         advertise: str | None = None,
         wal_bytes: int = 0,
         memory_bytes: int = 0,
+        chunk_cache_bytes: int = 0,
         inflight_max: int = 0,
         reserve_bytes: int = 0,
         scrub_rate: int = 0,
@@ -431,6 +433,7 @@ cdef class Chunkserver:
             options.advertise = advertise_bytes
         options.wal_bytes = _in_range("wal_bytes", wal_bytes, _UINT64_MAX)
         options.memory_bytes = _in_range("memory_bytes", memory_bytes, _UINT64_MAX)
+        options.chunk_cache_bytes = _in_range("chunk_cache_bytes", chunk_cache_bytes, _UINT64_MAX)
         options.inflight_max = _in_range("inflight_max", inflight_max, _UINT32_MAX)
         options.reserve_bytes = _in_range("reserve_bytes", reserve_bytes, _UINT64_MAX)
         options.scrub_rate = _in_range("scrub_rate", scrub_rate, _UINT64_MAX)

@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 from uuid import UUID
 
-from gateway.chunkserver import replicas, reports
+from gateway.chunkserver import memory, replicas, reports
 from gateway.chunkserver.identity import Identity, place_of
 from gateway.chunkserver.mds_mark import MdsMark
 from gateway.chunkserver.rejoin import check_whole
@@ -98,6 +98,7 @@ class Settings:
     pool: str | None = None
     wal_bytes: int = 0
     memory_bytes: int = 0
+    chunk_cache_bytes: int = 0
     inflight_max: int = 0
     reserve_bytes: int = 0
     scrub_rate: int = SCRUB_RATE
@@ -132,6 +133,7 @@ def open_engine(settings: Settings) -> Engine:
         advertise=settings.advertise,
         wal_bytes=settings.wal_bytes,
         memory_bytes=settings.memory_bytes,
+        chunk_cache_bytes=settings.chunk_cache_bytes or memory.chunk_cache_bytes(memory.usable()),
         inflight_max=settings.inflight_max,
         reserve_bytes=settings.reserve_bytes,
         scrub_rate=settings.scrub_rate,

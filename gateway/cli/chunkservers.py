@@ -44,6 +44,7 @@ class Settings:
     mds_grpc: str
     wal_bytes: int
     backlog: str
+    chunk_cache_bytes: int
     scrub_rate: int | None
     log_level: str
     allow_remote: bool
@@ -162,6 +163,8 @@ class Chunkservers:
         if settings.wal_bytes:
             command += ["--wal-size", str(settings.wal_bytes)]
         command += ["--backlog", settings.backlog]
+        if settings.chunk_cache_bytes:
+            command += ["--chunk-cache", str(settings.chunk_cache_bytes)]
         if settings.scrub_rate is not None:
             command += ["--scrub-rate", str(settings.scrub_rate)]
         if settings.allow_remote:

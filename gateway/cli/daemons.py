@@ -50,6 +50,12 @@ BACKLOG = click.option(
     "auto: those of 4 KiB, when there are many, the disk is quick, and nobody reads them.",
 )  # fmt: skip
 
+CHUNK_CACHE = click.option(
+    "--chunk-cache", type=SIZE,
+    help="Memory that a chunkserver may take for the metadata of chunks in use: 1.4G for each T "
+    "that clients read and write at random (default: a 32nd of the machine's, 96M to 4G).",
+)  # fmt: skip
+
 REPLICAS = click.IntRange(1, 7)
 
 # As people call them -> as the engine does.
@@ -68,6 +74,7 @@ BACKENDS = {"auto": "auto", "io_uring": "uring", "epoll": "epoll"}
 @click.option("--server", metavar="NAME", help="Its machine (default: the address's host).")
 @click.option("--wal-size", type=SIZE, help="Write-ahead log (default 1G).")
 @BACKLOG
+@CHUNK_CACHE
 @click.option("--memory", type=SIZE, help="Buffers of requests in flight (default 64M).")
 @click.option("--reserve", type=SIZE, help="Free space that is kept back (default 64M).")
 @click.option("--inflight-max", type=click.IntRange(1), help="Requests at once (default 5000).")
@@ -107,6 +114,7 @@ def chunkserver(
     server: str | None,
     wal_size: int | None,
     backlog: str,
+    chunk_cache: int | None,
     memory: int | None,
     reserve: int | None,
     inflight_max: int | None,
@@ -162,6 +170,7 @@ def chunkserver(
                 pool=pool,
                 wal_bytes=wal_size or 0,
                 backlog=backlog,
+                chunk_cache_bytes=chunk_cache or 0,
                 memory_bytes=memory or 0,
                 inflight_max=inflight_max or 0,
                 reserve_bytes=reserve or 0,

@@ -25,7 +25,7 @@ from gateway.cli.app import (
     timeout_option,
     volume_path,
 )
-from gateway.cli.daemons import BACKLOG, GROUP, METRICS, REPLICAS, metrics_endpoint
+from gateway.cli.daemons import BACKLOG, CHUNK_CACHE, GROUP, METRICS, REPLICAS, metrics_endpoint
 from gateway.cli.nbdkit import Export, listen, parse_nbd, plugin_options, supervise
 from gateway.cli.sizes import format_size, parse_size
 from gateway.cli.up_ready import Disk, describe, tell
@@ -113,6 +113,7 @@ class Plan:
     replicas: int | None
     wal_bytes: int
     backlog: str
+    chunk_cache_bytes: int
     scrub_rate: int | None
     mds_listen: str | None
     grpc_listen: str | None
@@ -217,6 +218,7 @@ async def _start_disk(
         mds_grpc=mds.grpc_address,
         wal_bytes=plan.wal_bytes,
         backlog=plan.backlog,
+        chunk_cache_bytes=plan.chunk_cache_bytes,
         scrub_rate=SCRUB_RATE if plan.scrub_rate is None else plan.scrub_rate,
         log_level="warning" if app.log_level == "info" else app.log_level,
         group=plan.group,
@@ -248,6 +250,7 @@ async def _start_chunkservers(
         mds_grpc=mds.grpc_address,
         wal_bytes=plan.wal_bytes,
         backlog=plan.backlog,
+        chunk_cache_bytes=plan.chunk_cache_bytes,
         scrub_rate=plan.scrub_rate,
         log_level=app.log_level,
         allow_remote=plan.allow_remote,
@@ -413,6 +416,7 @@ def _ensure_volume(app: App, name: str, size: int | None) -> None:
 )  # fmt: skip
 @click.option("--wal-size", type=SIZE, help="Write-ahead log of a chunkserver (default 1G).")
 @BACKLOG
+@CHUNK_CACHE
 @click.option(
     "--scrub-rate", type=SIZE,
     help="Bytes per second that the scrub reads at most (default 16M); 0: no scrub.",
@@ -450,6 +454,7 @@ def up(
     replicas: int | None,
     wal_size: int | None,
     backlog: str,
+    chunk_cache: int | None,
     scrub_rate: int | None,
     mds_listen: str | None,
     grpc_listen: str | None,
@@ -498,6 +503,7 @@ def up(
         replicas=replicas,
         wal_bytes=wal_size or 0,
         backlog=backlog,
+        chunk_cache_bytes=chunk_cache or 0,
         scrub_rate=scrub_rate,
         mds_listen=mds_listen,
         grpc_listen=grpc_listen,

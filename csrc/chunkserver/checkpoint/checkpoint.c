@@ -42,6 +42,10 @@
 // What may bypass the log until the next one: who writes it again before has to wait for a recall.
 #define BYPASSED_PART_OF_LOG 8U
 
+// Dirty chunks cannot leave the cache. With so many of them one begins, and takes its time no more.
+#define DIRTY_QUARTERS 2U
+#define HURRY_QUARTERS 3U
+
 static void advance(struct cg_store *store);
 static void flushed(struct cg_flush *flush, bool saved);
 
@@ -238,12 +242,20 @@ static void begin(struct cg_store *store, bool hurried) {
     advance(store);
 }
 
+static bool cache_is_dirty(const struct cg_store *store, uint32_t quarters) {
+    return cg_chunks_dirty(store) > store->options.chunks_max * quarters / 4;
+}
+
 void cg_checkpoint_delivered(struct cg_store *store) {
-    if (store->disk_error != 0 || store->checkpoint->stage != CG_CHECKPOINT_NONE) {
+    if (store->disk_error != 0) {
         return;
     }
-    if (log_needs_one(store) || much_bypassed(store) ||
-        cg_chunks_dirty(store) > store->options.chunks_max / 2) {
+    if (cg_store_checkpointing(store)) {
+        if (!store->checkpoint->hurried && cache_is_dirty(store, HURRY_QUARTERS)) {
+            cg_store_want_checkpoint(store);
+        }
+    } else if (log_needs_one(store) || much_bypassed(store) ||
+               cache_is_dirty(store, DIRTY_QUARTERS)) {
         begin(store, false);
     }
 }
@@ -390,7 +402,7 @@ static uint64_t room_of(const struct cg_wal *wal) {
 
 static void flush_next(struct cg_store *store) {
     struct cg_checkpoint *checkpoint = store->checkpoint;
-    for (unsigned i = 0; i < CG_FLUSHES; i++) {
+    for (unsigned i = 0; i < CG_FLUSHES && cg_flush_has_room(checkpoint); i++) {
         if (checkpoint->flush[i].chunk != NULL) {
             continue;
         }
@@ -447,6 +459,7 @@ static void flushed(struct cg_flush *flush, bool saved) {
     assert(checkpoint->flushing > 0);
     checkpoint->abandoned = checkpoint->abandoned || !saved;
     checkpoint->flushing--;
+    checkpoint->weight -= flush->weight;
     advance(flush->store);
 }
 

@@ -11,6 +11,8 @@
 
 #include "chunkserver/copyset/state.h"
 
+#define CG_FLUSHES 16U // chunks that a checkpoint syncs at once, at most
+
 int cg_checkpoint_create(struct cg_store *store); // 0 or -ENOMEM
 void cg_checkpoint_destroy(struct cg_store *store);
 

@@ -18,6 +18,10 @@
 #define SLICES_MIN 16U // of a small chunk
 #define PAUSE_NS   (1 * CG_NS_PER_MS)
 
+// Chunks that are saved side by side. Where each has only a few blocks, as after random writes all
+// over a large volume, they are more: their syncs are what takes the time, and the disk joins them.
+#define FLUSHES_MIN 2U
+
 // Of the backlog a step takes so many blocks, and all that it can when it lags by so much.
 #define STEP_MIN     16U
 #define STEP_LAG_MAX 0.125
@@ -197,10 +201,21 @@ static bool write_home(struct cg_flush *flush, uint32_t end) {
     return true;
 }
 
+static uint32_t slice_of(uint32_t blocks) {
+    return blocks / SLICES_MIN < SLICE_MAX ? blocks / SLICES_MIN : SLICE_MAX;
+}
+
 // The next slice with data that may not be on the disk, as soon as it is due. False: there is none.
 static bool write_back(struct cg_flush *flush) {
     uint32_t count = flush->header.chunk_size / CG_BLOCK_SIZE;
-    uint32_t slice = count / SLICES_MIN < SLICE_MAX ? count / SLICES_MIN : SLICE_MAX;
+    uint32_t slice = slice_of(count);
+    if (flush->sparse && flush->block == 0) {
+        if (waits(flush, look_at_lag(flush))) {
+            return true;
+        }
+        flush->block = count;
+        flush->store->checkpoint->schedule.done += count;
+    }
     while (flush->block + slice < count) {
         uint32_t first = flush->block;
         if (write_home(flush, first + slice)) {
@@ -335,6 +350,24 @@ static bool take_header(struct cg_flush *flush, const struct cg_chunk *chunk) {
     return true;
 }
 
+static void weigh(struct cg_flush *flush, const struct cg_chunk *chunk) {
+    uint32_t count = flush->header.chunk_size / CG_BLOCK_SIZE;
+    uint32_t blocks = chunk->backlog.count + cg_blockmap_count(chunk->unsynced_blocks, 0, count);
+    flush->sparse = blocks <= slice_of(count);
+    flush->weight = flush->sparse ? blocks + CG_CHUNK_SLOT_SIZE / CG_BLOCK_SIZE : SLICE_MAX;
+}
+
+bool cg_flush_has_room(const struct cg_checkpoint *checkpoint) {
+    const struct cg_store *store = checkpoint->store;
+    if (checkpoint->flushing < FLUSHES_MIN) {
+        return true;
+    }
+    return checkpoint->weight < FLUSHES_MIN * SLICE_MAX &&
+           (checkpoint->hurried ||
+            cg_schedule_lag(&checkpoint->schedule, cg_checkpoint_progress(store),
+                            cg_reactor_now(store->reactor)) >= 0);
+}
+
 bool cg_flush_start(struct cg_flush *flush, struct cg_chunk *chunk) {
     assert(flush->chunk == NULL && chunk->exists && !chunk->flushing);
     struct cg_store *store = flush->store;
@@ -368,6 +401,8 @@ bool cg_flush_start(struct cg_flush *flush, struct cg_chunk *chunk) {
     if (flush->header.table_length != 0 && flush->header.table_place == CG_TABLE_IN_SLOT) {
         cg_chunk_slot_put_table(flush->data, &chunk->versions, flush->header.sequence);
     }
+    weigh(flush, chunk);
+    store->checkpoint->weight += flush->weight;
     store->checkpoint->flushing++;
     flush_write(flush);
     return true;

@@ -9,8 +9,6 @@
 #include "chunkserver/checkpoint/schedule.h"
 #include "chunkserver/chunks/chunk.h"
 
-#define CG_FLUSHES 2U // chunks that a checkpoint syncs at once
-
 struct cg_flush {
     struct cg_store *store;
     struct cg_chunk *chunk; // NULL: free
@@ -20,8 +18,10 @@ struct cg_flush {
     struct iovec iov;
     uint32_t generation; // of the chunk when this began
     unsigned slot;
-    bool sure;      // the slot that stays is durable
-    uint32_t block; // the next one that may have to be written back
+    bool sure;       // the slot that stays is durable
+    uint32_t weight; // the blocks that it gives the disk at once
+    bool sparse;     // few are written: its sync may have them all
+    uint32_t block;  // the next one that may have to be written back
     struct cg_home_step home;
     uint64_t progress; // cg_checkpoint_progress at its last look
     struct cg_timer pause;
@@ -57,6 +57,7 @@ struct cg_checkpoint {
     bool abandoned;        // something is short for the moment: nothing will be recycled
     struct cg_list chunks; // to be flushed
     unsigned flushing;
+    uint32_t weight;  // of these
     unsigned rereads; // of blocks that the log did not give back as they were
     struct cg_flush flush[CG_FLUSHES];
     struct cg_schedule schedule; // its steps are blocks
@@ -89,6 +90,8 @@ bool cg_copyset_leave_behind(struct cg_copyset *copyset);
 void cg_copyset_caught_up(struct cg_copyset *copyset);
 
 // ---- flush.c
+// Whether another one is to begin beside those under way.
+bool cg_flush_has_room(const struct cg_checkpoint *checkpoint);
 // Takes `chunk` off the dirty list; flush->done follows. False if it cannot be opened now.
 bool cg_flush_start(struct cg_flush *flush, struct cg_chunk *chunk);
 // It pauses no longer.

@@ -1,19 +1,26 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// The chunks in memory: metadata, locks, descriptors. A fixed number of them; the ones used longest
-// ago leave when others are needed. A chunk that is dirty stays: its metadata may be written only
-// by a checkpoint, which keeps the other slot intact until it has synced.
+// The chunks in memory: metadata, locks, descriptors. The one used longest ago leaves when another
+// is needed; if that was a moment ago the cache grows instead, up to its limit. So it is as large
+// as what clients work on, not as what they have passed over. A chunk that is dirty stays: its
+// metadata may be written only by a checkpoint, which keeps the other slot intact until it has
+// synced.
 #include <assert.h>
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
 
+#include "base/clock.h"
 #include "base/log.h"
 #include "chunkserver/chunks/state.h"
 
 // Above that an id says how its segment is spread (gateway/mds/volumes/layout.py).
 #define NUMBER_MASK ((UINT64_C(1) << 40) - 1)
+
+// A chunk that was used within this time is likely to be used again. A copy at 1 GiB a second
+// passes over fewer than are kept anyway.
+#define IN_USE_NS (60 * CG_NS_PER_S)
 
 static size_t slots_length(const struct cg_store *store) {
     return (size_t)store->options.chunks_max * sizeof(struct cg_local_slot);
@@ -55,11 +62,17 @@ int cg_chunk_cache_create(struct cg_store *store) {
     cg_list_init(&cache->admitted);
     cg_list_init(&cache->admitted_work.node);
     cache->admitted_work.run = cg_cached_writes_admit;
-    for (unsigned i = 0; i < CG_CHUNK_BUCKETS; i++) {
+    cache->bucket_count = store->options.chunks_max / 2 + 1;
+    cache->bucket = calloc(cache->bucket_count, sizeof(*cache->bucket));
+    cache->chunks = calloc(store->options.chunks_max, sizeof(*cache->chunks));
+    cache->owners = calloc(store->options.chunks_max, sizeof(*cache->owners));
+    if (cache->bucket == NULL || cache->chunks == NULL || cache->owners == NULL) {
+        return -ENOMEM;
+    }
+    for (uint32_t i = 0; i < cache->bucket_count; i++) {
         cg_list_init(&cache->bucket[i]);
     }
-    cache->chunks = calloc(store->options.chunks_max, sizeof(*cache->chunks));
-    return cache->chunks != NULL ? make_slots(store) : -ENOMEM;
+    return make_slots(store);
 }
 
 void cg_chunk_cache_destroy(struct cg_store *store) {
@@ -76,7 +89,9 @@ void cg_chunk_cache_destroy(struct cg_store *store) {
         } else if (cache->slots != NULL) {
             munmap(cache->slots, slots_length(store));
         }
+        free(cache->bucket);
         free(cache->chunks);
+        free(cache->owners);
     }
     free(store->bad);
     free(cache);
@@ -84,13 +99,13 @@ void cg_chunk_cache_destroy(struct cg_store *store) {
 
 static struct cg_list *bucket_of(struct cg_store *store, uint64_t group, uint64_t id) {
     uint64_t hash = (id ^ (group * UINT64_C(0x9e3779b97f4a7c15))) * UINT64_C(0xff51afd7ed558ccd);
-    return &store->cache->bucket[(hash >> 40) % CG_CHUNK_BUCKETS];
+    return &store->cache->bucket[(hash >> 32) * store->cache->bucket_count >> 32];
 }
 
-struct cg_chunk *cg_chunk_next(const struct cg_store *store, struct cg_chunk *chunk) {
-    const struct cg_chunk_cache *cache = store->cache;
-    size_t at = chunk != NULL ? (size_t)(chunk - cache->chunks) + 1 : 0;
-    while (at < cache->used && cache->chunks[at].state == CG_CHUNK_FREE) {
+struct cg_chunk *cg_chunk_next(const struct cg_copyset *copyset, struct cg_chunk *chunk) {
+    const struct cg_chunk_cache *cache = copyset->store->cache;
+    size_t at = chunk != NULL ? (size_t)chunk->slot_index + 1 : 0;
+    while (at < cache->used && cache->owners[at] != copyset) {
         at++;
     }
     return at < cache->used ? &cache->chunks[at] : NULL;
@@ -177,10 +192,22 @@ void cg_chunk_replaced(struct cg_chunk *chunk) {
     chunk->named = false;
 }
 
+static bool may_leave(const struct cg_chunk *chunk) {
+    return chunk->refs == 0 && !chunk->flushing && !cg_list_linked(&chunk->dirty);
+}
+
+// If `oldest` has passed over the chunk, it is the next to leave as soon as it may.
+static void line_up(struct cg_chunk *chunk) {
+    if (!cg_list_linked(&chunk->lru) && may_leave(chunk)) {
+        cg_list_push_back(&chunk->copyset->store->cache->lru, &chunk->lru);
+    }
+}
+
 void cg_chunk_mark_clean(struct cg_chunk *chunk) {
     if (cg_list_linked(&chunk->dirty)) {
         cg_list_remove(&chunk->dirty);
         chunk->copyset->store->cache->dirty_count--;
+        line_up(chunk);
     }
 }
 
@@ -227,66 +254,84 @@ static void forget(struct cg_chunk *chunk) {
     cg_list_remove(&chunk->unloadable); // whoever waited for it may have given up
     chunk->state = CG_CHUNK_FREE;
     chunk->exists = false;
+    store->cache->owners[chunk->slot_index] = NULL;
     cg_list_push_front(&store->cache->free, &chunk->lru);
 }
 
 bool cg_chunks_forget(struct cg_copyset *copyset) {
-    struct cg_store *store = copyset->store;
     struct cg_chunk *chunk = NULL;
-    while ((chunk = cg_chunk_next(store, chunk)) != NULL) {
-        if (chunk->copyset == copyset && (chunk->refs > 0 || chunk->flushing)) {
+    while ((chunk = cg_chunk_next(copyset, chunk)) != NULL) {
+        if (chunk->refs > 0 || chunk->flushing) {
             return false;
         }
     }
-    while ((chunk = cg_chunk_next(store, chunk)) != NULL) {
-        if (chunk->copyset == copyset) {
-            cg_chunk_mark_clean(chunk);
-            forget(chunk);
-        }
+    while ((chunk = cg_chunk_next(copyset, chunk)) != NULL) {
+        cg_chunk_mark_clean(chunk);
+        forget(chunk);
     }
-    cg_store_unblock(store);
+    cg_store_unblock(copyset->store);
     return true;
 }
 
-static bool evict_one(struct cg_store *store) {
-    for (struct cg_list *node = store->cache->lru.prev; node != &store->cache->lru;
-         node = node->prev) {
-        struct cg_chunk *chunk = CG_CONTAINER_OF(node, struct cg_chunk, lru);
-        if (chunk->refs == 0 && !chunk->flushing && !cg_list_linked(&chunk->dirty)) {
-            forget(chunk);
-            return true;
+// The one that was used longest ago of those that may leave; NULL: none may. Those that may not are
+// taken off the list, so that nobody looks at them twice.
+static struct cg_chunk *oldest(struct cg_chunk_cache *cache) {
+    while (!cg_list_empty(&cache->lru)) {
+        struct cg_chunk *chunk = CG_CONTAINER_OF(cache->lru.prev, struct cg_chunk, lru);
+        if (may_leave(chunk)) {
+            return chunk;
         }
+        cg_list_remove(&chunk->lru);
     }
-    return false;
+    return NULL;
+}
+
+static void grow(struct cg_chunk_cache *cache) {
+    struct cg_chunk *chunk = &cache->chunks[cache->used];
+    chunk->slot_index = cache->used++;
+    chunk->slot = &cache->slots[chunk->slot_index];
+    cg_list_init(&chunk->bucket);
+    cg_list_init(&chunk->dirty);
+    cg_list_init(&chunk->opened);
+    cg_list_init(&chunk->inflight);
+    cg_list_init(&chunk->waiting);
+    cg_list_init(&chunk->waiting_reads);
+    cg_list_init(&chunk->waiting_home);
+    cg_list_init(&chunk->unloadable);
+    cg_list_init(&chunk->woken);
+    cg_list_init(&chunk->naming);
+    cg_list_init(&chunk->waiting_writes);
+    cg_list_push_front(&cache->free, &chunk->lru);
+}
+
+// Of a chunk without a file there is nothing to load again.
+static bool in_use(const struct cg_chunk *chunk) {
+    return chunk->exists && cg_reactor_now(chunk->copyset->store->reactor) < chunk->kept_until_ns;
 }
 
 static struct cg_chunk *take_chunk(struct cg_store *store) {
-    struct cg_list *node = cg_list_pop_front(&store->cache->free);
-    if (node != NULL) {
-        return CG_CONTAINER_OF(node, struct cg_chunk, lru);
+    struct cg_chunk_cache *cache = store->cache;
+    if (cg_list_empty(&cache->free)) {
+        struct cg_chunk *old = oldest(cache);
+        bool too_small = cache->used < store->options.chunks_kept || old == NULL || in_use(old);
+        if (too_small && cache->used < store->options.chunks_max) {
+            grow(cache);
+        } else if (old != NULL) {
+            cache->evicted += in_use(old);
+            forget(old);
+        } else {
+            return NULL;
+        }
     }
-    if (store->cache->used < store->options.chunks_max) {
-        struct cg_chunk *chunk = &store->cache->chunks[store->cache->used];
-        chunk->slot_index = store->cache->used++;
-        chunk->slot = &store->cache->slots[chunk->slot_index];
-        cg_list_init(&chunk->lru);
-        cg_list_init(&chunk->bucket);
-        cg_list_init(&chunk->dirty);
-        cg_list_init(&chunk->opened);
-        cg_list_init(&chunk->inflight);
-        cg_list_init(&chunk->waiting);
-        cg_list_init(&chunk->waiting_reads);
-        cg_list_init(&chunk->waiting_home);
-        cg_list_init(&chunk->unloadable);
-        cg_list_init(&chunk->woken);
-        cg_list_init(&chunk->naming);
-        cg_list_init(&chunk->waiting_writes);
-        return chunk;
-    }
-    if (!evict_one(store)) {
-        return NULL;
-    }
-    return CG_CONTAINER_OF(cg_list_pop_front(&store->cache->free), struct cg_chunk, lru);
+    return CG_CONTAINER_OF(cg_list_pop_front(&cache->free), struct cg_chunk, lru);
+}
+
+uint32_t cg_chunks_cached(const struct cg_store *store) {
+    return store->cache->used;
+}
+
+uint64_t cg_chunks_evicted(const struct cg_store *store) {
+    return store->cache->evicted;
 }
 
 void cg_chunk_adopt(struct cg_chunk *chunk, const struct cg_chunk_header *header,
@@ -331,6 +376,7 @@ struct cg_chunk_header cg_chunk_next_header(const struct cg_chunk *chunk) {
 static void reset(struct cg_chunk *chunk, struct cg_copyset *copyset, uint64_t id,
                   bool recovering) {
     chunk->copyset = copyset;
+    copyset->store->cache->owners[chunk->slot_index] = copyset;
     chunk->id = id;
     chunk->recovering = recovering;
     chunk->state = CG_CHUNK_LOADING;
@@ -359,6 +405,16 @@ static void reset(struct cg_chunk *chunk, struct cg_copyset *copyset, uint64_t i
     memset(chunk->syncing_blocks, 0, sizeof(chunk->syncing_blocks));
 }
 
+static void use(struct cg_chunk *chunk) {
+    struct cg_store *store = chunk->copyset->store;
+    if (store->cache->lru.next != &chunk->lru) {
+        cg_list_remove(&chunk->lru);
+        cg_list_push_front(&store->cache->lru, &chunk->lru);
+    }
+    chunk->kept_until_ns = cg_reactor_now(store->reactor) + IN_USE_NS;
+    chunk->refs++;
+}
+
 struct cg_chunk *cg_chunk_get(struct cg_copyset *copyset, uint64_t id, bool recovering) {
     struct cg_store *store = copyset->store;
     struct cg_chunk *chunk = cg_chunk_find(copyset, id);
@@ -370,20 +426,15 @@ struct cg_chunk *cg_chunk_get(struct cg_copyset *copyset, uint64_t id, bool reco
         }
         reset(chunk, copyset, id, recovering);
         cg_list_push_front(bucket_of(store, copyset->group, id), &chunk->bucket);
-        cg_list_push_front(&store->cache->lru, &chunk->lru);
-        chunk->refs++;
+        use(chunk);
         cg_chunk_load(chunk);
         return chunk;
-    }
-    if (store->cache->lru.next != &chunk->lru) {
-        cg_list_remove(&chunk->lru);
-        cg_list_push_front(&store->cache->lru, &chunk->lru);
     }
     if (chunk->file != NULL && store->cache->opened.next != &chunk->opened) {
         cg_list_remove(&chunk->opened);
         cg_list_push_front(&store->cache->opened, &chunk->opened);
     }
-    chunk->refs++;
+    use(chunk);
     return chunk;
 }
 
@@ -395,6 +446,8 @@ void cg_chunk_put(struct cg_chunk *chunk) {
     struct cg_store *store = chunk->copyset->store;
     if (chunk->state == CG_CHUNK_BROKEN) {
         forget(chunk); // the next request looks again
+    } else {
+        line_up(chunk);
     }
     cg_store_unblock(store); // it may leave now
 }
@@ -403,5 +456,6 @@ void cg_chunk_cool(struct cg_chunk *chunk) {
     struct cg_store *store = chunk->copyset->store;
     cg_list_remove(&chunk->lru);
     cg_list_push_back(&store->cache->lru, &chunk->lru);
+    chunk->kept_until_ns = 0;
     cg_chunk_close(chunk);
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// A chunk in memory: its metadata, the locks on its blocks, its descriptor. A fixed number of them;
-// the ones used longest ago leave when others are needed (cache.c).
+// A chunk in memory: its metadata, the locks on its blocks, its descriptor. A bounded number of
+// them; the ones used longest ago leave when others are needed (cache.c).
 #ifndef CG_CHUNKSERVER_CHUNKS_CHUNK_H
 #define CG_CHUNKSERVER_CHUNKS_CHUNK_H
 
@@ -39,7 +39,7 @@ enum cg_chunk_state {
 
 struct cg_chunk {
     struct cg_list bucket;
-    struct cg_list lru;    // all cached chunks, the one used last in front
+    struct cg_list lru;    // on the cache's list, at least while it may leave
     struct cg_list dirty;  // on the cache's list or the checkpoint's
     struct cg_list opened; // on the cache's list while `file` is there
     struct cg_copyset *copyset;
@@ -53,8 +53,9 @@ struct cg_chunk {
     bool named;      // its file's name is known to be durable
     bool inherited;  // its file was found, and has not been written since: cg_chunk_open_to_write
     uint32_t refs;   // users: while there are any, the chunk stays
-    uint32_t generation;   // counts deletions
-    uint32_t slot_pending; // see cg_local_slot_begin
+    uint64_t kept_until_ns; // the cache rather grows than that it leaves
+    uint32_t generation;    // counts deletions
+    uint32_t slot_pending;  // see cg_local_slot_begin
     uint32_t changes; // counts applied entries: a read that fails its CRC looks whether it raced
     uint64_t sn;      // applied
     uint64_t file_id; // applied, like `place`
@@ -115,8 +116,14 @@ struct cg_chunk {
 };
 
 // ---- cache.c
+// The memory of a chunk in the cache, without its snapshots' table and its backlog.
+#define CG_CACHED_CHUNK_BYTES (sizeof(struct cg_chunk) + sizeof(struct cg_local_slot))
+
 int cg_chunk_cache_create(struct cg_store *store);
 void cg_chunk_cache_destroy(struct cg_store *store);
+// How many the cache has grown to, and how many had to leave it though they were in use.
+uint32_t cg_chunks_cached(const struct cg_store *store);
+uint64_t cg_chunks_evicted(const struct cg_store *store);
 // The chunk, with a reference; NULL if there is no room. It may be LOADING. `recovering`: for an
 // entry that may have been applied before the start, in part. So it may be in the file already, and
 // a metadata slot may have been torn.
@@ -124,9 +131,9 @@ struct cg_chunk *cg_chunk_get(struct cg_copyset *copyset, uint64_t id, bool reco
 void cg_chunk_put(struct cg_chunk *chunk);
 // The chunk if it is in memory, without a reference.
 struct cg_chunk *cg_chunk_find(const struct cg_copyset *copyset, uint64_t id);
-// All that are in memory, one after the other: the one behind `chunk`, NULL: the first. NULL at the
-// end.
-struct cg_chunk *cg_chunk_next(const struct cg_store *store, struct cg_chunk *chunk);
+// All of a copyset that are in memory, one after the other: the one behind `chunk`, NULL: the
+// first. NULL at the end. Chunks may come and go between the calls.
+struct cg_chunk *cg_chunk_next(const struct cg_copyset *copyset, struct cg_chunk *chunk);
 // Drops all chunks of a copyset from memory, as they are. False if some are in use.
 bool cg_chunks_forget(struct cg_copyset *copyset);
 // Whether a chunk here has had versions, ever: programs that know none must not open the folder.

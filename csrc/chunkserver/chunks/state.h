@@ -11,8 +11,6 @@
 #include "chunkserver/chunks/reserve.h"
 #include "chunkserver/chunks/space.h"
 
-#define CG_CHUNK_BUCKETS 8192U
-
 // Of all chunks.
 struct cg_backlog {
     struct cg_backlog_stats stats;
@@ -32,8 +30,12 @@ struct cg_chunk_cache {
     struct cg_chunk *chunks;
     uint32_t used; // of `chunks`, taken at least once
     struct cg_local_slot *slots;
-    struct cg_list bucket[CG_CHUNK_BUCKETS];
-    struct cg_list lru;
+    const struct cg_copyset *
+        *owners; // of `chunks`, side by side for who searches; NULL: it is free
+    struct cg_list *bucket;
+    uint32_t bucket_count;
+    struct cg_list lru; // the one used last in front; some that may not leave are missing
+    uint64_t evicted;   // though they were in use
     struct cg_list free;
     struct cg_list dirty;
     uint32_t dirty_count;

@@ -41,7 +41,8 @@ enum cg_backlog_use {
 
 struct cg_store_options {
     uint32_t chunk_size;      // of a new folder, bytes; 0: 16 MiB
-    uint32_t chunks_max;      // chunks whose metadata is in memory; 0: 4096
+    uint32_t chunks_max;      // chunks whose metadata is in memory at most; 0: 4096
+    uint32_t chunks_kept;     // so many stay there though nobody uses them; 0: 4096, in 90 MiB
     uint32_t descriptors_max; // chunk files open at once; 0: 512
     uint32_t operations_max;  // mutations known at once, those being applied included; 0: 8192
     uint32_t direct_bytes;    // writes of this length go past the page cache, and reads of

@@ -161,8 +161,8 @@ static void turn_away(const struct cg_copyset *copyset) {
     const struct cg_store *store = copyset->store;
     cg_status status = store->disk_error != 0 ? CG_STATUS(DISK_FAIL) : CG_STATUS(REDIRECTED);
     struct cg_chunk *chunk = NULL;
-    while ((chunk = cg_chunk_next(store, chunk)) != NULL) {
-        if (chunk->copyset == copyset && !cg_list_empty(&chunk->waiting)) {
+    while ((chunk = cg_chunk_next(copyset, chunk)) != NULL) {
+        if (!cg_list_empty(&chunk->waiting)) {
             chunk->refs++;
             cg_ops_fail_waiting(chunk, status);
             cg_chunk_wake(chunk); // committed entries may have waited behind them
@@ -185,9 +185,9 @@ void cg_ops_leader_changed(struct cg_copyset *copyset) {
 
 // ---- The end of what waits
 
-void cg_ops_fail(struct cg_store *store) {
+static void fail_chunks(const struct cg_copyset *copyset) {
     struct cg_chunk *chunk = NULL;
-    while ((chunk = cg_chunk_next(store, chunk)) != NULL) {
+    while ((chunk = cg_chunk_next(copyset, chunk)) != NULL) {
         if (!cg_list_empty(&chunk->waiting) || !cg_list_empty(&chunk->waiting_reads)) {
             chunk->refs++;
             fail_waiting(chunk, CG_STATUS(DISK_FAIL), CG_STATUS(DISK_FAIL));
@@ -195,7 +195,11 @@ void cg_ops_fail(struct cg_store *store) {
             cg_chunk_put(chunk);
         }
     }
+}
+
+void cg_ops_fail(struct cg_store *store) {
     for (uint32_t i = 0; i < store->copyset_count; i++) {
+        fail_chunks(store->copysets[i]);
         cg_leader_gate_fail(store->copysets[i], CG_STATUS(DISK_FAIL));
     }
 }
@@ -204,9 +208,7 @@ void cg_ops_fail(struct cg_store *store) {
 void cg_copyset_give_up(struct cg_copyset *copyset) {
     assert(copyset->gone);
     struct cg_chunk *chunk = NULL;
-    while ((chunk = cg_chunk_next(copyset->store, chunk)) != NULL) {
-        if (chunk->copyset == copyset) {
-            cg_commit_give_up(chunk);
-        }
+    while ((chunk = cg_chunk_next(copyset, chunk)) != NULL) {
+        cg_commit_give_up(chunk);
     }
 }

@@ -47,11 +47,9 @@ static bool chunks_at_rest(const struct cg_copyset *copyset) {
     bool dirty = false;
     bool used = false;
     struct cg_chunk *chunk = NULL;
-    while ((chunk = cg_chunk_next(store, chunk)) != NULL) {
-        if (chunk->copyset == copyset) {
-            used = used || chunk->refs > 0 || chunk->flushing;
-            dirty = dirty || cg_list_linked(&chunk->dirty);
-        }
+    while ((chunk = cg_chunk_next(copyset, chunk)) != NULL) {
+        used = used || chunk->refs > 0 || chunk->flushing;
+        dirty = dirty || cg_list_linked(&chunk->dirty);
     }
     if (dirty && !used) {
         cg_store_checkpoint(store);

@@ -13,11 +13,13 @@
 #include "chunkserver/chunks/space.h"
 #include "chunkserver/store/state.h"
 
-#define TICK_NS (1 * CG_NS_PER_S)
+#define TICK_NS    (1 * CG_NS_PER_S)
+#define CHUNKS_MIN 8U
 
 static void complete_options(struct cg_store_options *options) {
     options->chunk_size = options->chunk_size ? options->chunk_size : CG_CHUNK_SIZE_DEFAULT;
-    options->chunks_max = cg_limit(options->chunks_max, 4096, 8);
+    options->chunks_max = cg_limit(options->chunks_max, 4096, CHUNKS_MIN);
+    options->chunks_kept = cg_limit(options->chunks_kept, 4096, 1);
     options->descriptors_max = cg_limit(options->descriptors_max, 512, 1);
     options->direct_bytes = options->direct_bytes ? options->direct_bytes : 64U << 10;
     options->backlog_blocks = options->backlog_blocks ? options->backlog_blocks : 1;
@@ -27,6 +29,12 @@ static void complete_options(struct cg_store_options *options) {
         options->checkpoint_interval_ns = 30 * CG_NS_PER_S;
     }
     options->scrub_period_s = options->scrub_period_s ? options->scrub_period_s : 7 * 86400;
+}
+
+uint32_t cg_store_chunks_in(uint64_t bytes) {
+    uint64_t chunks = bytes / CG_CACHED_CHUNK_BYTES;
+    chunks = bytes != 0 && chunks < CHUNKS_MIN ? CHUNKS_MIN : chunks;
+    return chunks < CG_LOCAL_SLOTS_MAX ? (uint32_t)chunks : CG_LOCAL_SLOTS_MAX;
 }
 
 static void tick(struct cg_timer *timer) {
@@ -280,6 +288,8 @@ void cg_store_stats(const struct cg_store *store, struct cg_store_stats *out) {
     cg_wal_stats(store->wal, &out->wal);
     cg_log_set_stats(store->log_set, &out->log);
     out->backlog = cg_backlog_stats(store);
+    out->chunk_cache_bytes = cg_chunks_cached(store) * CG_CACHED_CHUNK_BYTES;
+    out->chunk_evictions = cg_chunks_evicted(store);
     out->wal_used = cg_wal_used(store->wal);
     out->wal_capacity = cg_wal_capacity(store->wal);
     out->log_position = cg_wal_durable(store->wal);

@@ -82,6 +82,10 @@ void cg_store_peer(struct cg_store *store, uint32_t chunkserver, bool up);
 
 // ---- Looking at it
 
+// The `chunks_max` with which the chunks' metadata take that much memory, or as near to it as
+// works; 0 for 0. Any thread.
+uint32_t cg_store_chunks_in(uint64_t bytes);
+
 // The known bad blocks from position `from` on, at most `max`; returns how many were copied.
 uint32_t cg_store_bad_blocks(const struct cg_store *store, uint32_t from, struct cg_bad_block *out,
                              uint32_t max);
@@ -91,6 +95,7 @@ struct cg_store_stats {
     struct cg_wal_stats wal;
     struct cg_log_set_stats log;
     struct cg_backlog_stats backlog;
+    uint64_t chunk_cache_bytes, chunk_evictions;
     uint64_t wal_used, wal_capacity;
     uint64_t log_position; // cg_wal_durable
     uint64_t checkpoints;

@@ -83,6 +83,10 @@ test('store-backlog', executable('test_store_backlog', 'test_store_backlog.c', '
   'dropped_stores.c', 'simreactor.c', simdisk_sources,
   dependencies: [store_dep, cmocka_dep]), timeout: 60)
 
+test('store-cache', executable('test_store_cache', 'test_store_cache.c', 'simstore.c',
+  'dropped_stores.c', 'simreactor.c', simdisk_sources,
+  dependencies: [store_dep, cmocka_dep]), timeout: 60)
+
 test('store-members', executable('test_store_members', 'test_store_members.c',
   'dropped_stores.c', 'simreactor.c',
   simdisk_sources,

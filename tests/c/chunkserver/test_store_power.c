@@ -180,6 +180,7 @@ static void run_seed(uint64_t seed) {
     struct simdisk_options disk = {.seed = seed, .refuse_zero_range = seed % 3 == 0};
     struct cg_store_options options = {
         .chunks_max = 1 + seed % 4, // fewer than there are: they come and go
+        .chunks_kept = 1 + seed / 4 % 4,
         .descriptors_max = 1 + seed % 2,
         .operations_max = seed % 5 == 0 ? 2 : 0,
         .wal_bytes = 8U << 20,
