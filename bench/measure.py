@@ -115,6 +115,7 @@ class Job:
     seconds: float | None = None
     io_size: str | None = None
     offset: str = "0"
+    align: str | None = None
 
     def options(self) -> list[str]:
         """The options of fio for it."""
@@ -123,6 +124,8 @@ class Job:
         words.append(f"--offset={self.offset}")
         if self.seconds is not None:
             words += ["--time_based=1", f"--runtime={self.seconds}"]
+        if self.align is not None:
+            words.append(f"--blockalign={self.align}")
         if self.io_size is not None:
             words.append(f"--io_size={self.io_size}")
         return words

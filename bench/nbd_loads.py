@@ -22,14 +22,17 @@ QEMU = "qemu-nbd, directsync"
 FILE = "nbdkit file, FUA forced"
 MEMORY = "nbdkit memory"
 SPAN = "2g"
+LARGE_GIB = 256
 _OURS = {UP: choice("core"), UP_NBDKIT: choice("c"), UP_NEVER: ("--backlog", "never")}
 
 
 class NbdLoads:
-    """The store, by its own server and by nbdkit, and its rivals; each has 2 GiB of data."""
+    """The store, by its own server and by nbdkit, and its rivals; each has `gib` GiB."""
 
-    def __init__(self, folder: Path, *, rounds: int, seconds: float) -> None:
-        self._folder = folder
+    def __init__(self, folder: Path, *, rounds: int, seconds: float, gib: int = 2) -> None:
+        self._folder = folder / f"nbd-{gib}g"
+        self._folder.mkdir()
+        self._gib = gib
         self._rounds = rounds
         self._seconds = seconds
         self._sockets = Path(tempfile.mkdtemp(prefix="cgb-"))
@@ -51,11 +54,11 @@ class NbdLoads:
     def __enter__(self) -> "NbdLoads":
         for number, (name, more) in enumerate(_OURS.items()):
             data = self._folder / f"up-{number}"
-            options = ("--volume", "v:2G", "--nbd", "unix:SOCKET", *more)
+            options = ("--volume", f"v:{self._gib}G", "--nbd", "unix:SOCKET", *more)
             self._start(name, COPYGATE, "up", "--data", str(data), *options)
         for rival in ("qemu", "nbdkit"):
             with (self._folder / rival).open("wb") as image:
-                image.truncate(2 << 30)
+                image.truncate(self._gib << 30)
         qemu = ("--persistent", "--shared=8", "--format=raw", "--cache=directsync", "--aio=native")
         self._start(QEMU, "qemu-nbd", *qemu, "--socket=SOCKET", str(self._folder / "qemu"))
         nbdkit = ("--foreground", "--unix", "SOCKET")
@@ -72,7 +75,8 @@ class NbdLoads:
     ) -> None:
         for daemon in self._servers.values():
             daemon.stop(timeout=20)
-        shutil.rmtree(self._sockets, ignore_errors=True)
+        for folder in (self._sockets, self._folder):
+            shutil.rmtree(folder, ignore_errors=True)
 
     def _one(self, name: str, job: Job) -> Result:
         socket = self._sockets / str(list(self._servers).index(name))
@@ -125,3 +129,21 @@ class NbdLoads:
             "NBD, 4K cached read", read, UP, UP_NBDKIT, FILE, MEMORY, cached=True
         )
         return found
+
+    def measure_scattered(self) -> dict[str, Any]:
+        """A block in every second MiB: all chunks are in use, and the disk need not hold them."""
+        span, names = f"{self._gib}g", (UP, QEMU, FILE)
+        for name in names:
+            say(f"  filling: {name}")
+            self._one(name, Job("write:2044k", "4k", 32, span, io_size=f"{self._gib * 2}m"))
+        write, read = (
+            Job(rw, "4k", 32, span, seconds=self._seconds, align="2m")
+            for rw in ("randwrite", "randread")
+        )
+        where = f"all over {self._gib} GiB"
+        return {
+            "nbd-large-randwrite-32": self._compare(f"NBD, 4K write {where}", write, *names),
+            "nbd-large-uncached-32": self._compare(
+                f"NBD, 4K uncached read {where}", read, UP, QEMU, cached=False
+            ),
+        }

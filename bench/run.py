@@ -27,14 +27,14 @@ from daily import measure_up
 from iscsi import IscsiLoads
 from loads import Loads
 from measure import split_nanoseconds
-from nbd_loads import NbdLoads
+from nbd_loads import LARGE_GIB, NbdLoads
 from pauses import measure_failover, measure_idle, measure_pauses, measure_rejoin, measure_start
 from replica_report import EVENTS, judge_replicas, print_replicas
 from replicas import ReplicaLoads
 from snapshots import SnapshotLoads, judge_snapshots
 from targets import Target, judge, print_details, print_targets
 
-_PARTS = ("nbd", "random", "sequential", "iscsi", "up", "split", "snapshots", "replicas")
+_PARTS = ("nbd", "large", "random", "sequential", "iscsi", "up", "split", "snapshots", "replicas")
 _PARTS += (
     "replica-loads",
     "replica-pauses",
@@ -81,10 +81,16 @@ def make_folder(base: Path) -> Path:
     return Path(tempfile.mkdtemp(prefix="bench-", dir=base))
 
 
-def measure_nbd(folder: Path, rounds: int, seconds: float) -> dict[str, Any]:
-    """`copygate up` beside other NBD servers."""
-    with NbdLoads(folder, rounds=rounds, seconds=seconds) as loads:
-        return loads.measure()
+def measure_nbd(folder: Path, only: set[str], rounds: int, seconds: float) -> dict[str, Any]:
+    """`copygate up` beside other NBD servers: with a small volume, and with a large one."""
+    found: dict[str, Any] = {}
+    if not only or "nbd" in only:
+        with NbdLoads(folder, rounds=rounds, seconds=seconds) as loads:
+            found |= loads.measure()
+    if not only or "large" in only:
+        with NbdLoads(folder, rounds=rounds, seconds=seconds, gib=LARGE_GIB) as loads:
+            found |= loads.measure_scattered()
+    return found
 
 
 def measure_replicas(
@@ -147,8 +153,7 @@ def main() -> int:
     targets: list[Target] = []
     details: dict[str, Any] = {}
     try:
-        if not only or "nbd" in only:
-            details |= measure_nbd(folder, arguments.rounds, sustained)
+        details |= measure_nbd(folder, only, arguments.rounds, sustained)
         if not only or only & {"random", "sequential"}:
             with Loads(folder, rounds=arguments.rounds, seconds=seconds) as loads:
                 if not only or "random" in only:

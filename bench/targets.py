@@ -41,6 +41,8 @@ _RATIOS = (
     ("NBD, 4K uncached read, depth 32", "nbd-uncached-32", UP, QEMU, 1.1),
     ("NBD, 4K cached read, depth 32", "nbd-randread-32", UP, FILE, 1.2),
     ("NBD, 4K cached read, depth 32", "nbd-randread-32", UP, NBD_MEMORY, 1.2),
+    ("NBD, 4K durable write, large volume", "nbd-large-randwrite-32", UP, FILE, 1.5),
+    ("NBD, 4K uncached read, large volume", "nbd-large-uncached-32", UP, QEMU, 1.1),
     ("4K random read, depth 32, C plugin", "randread-32", OURS_C, MEMORY, 0.8),
     ("4K durable write, depth 32, C plugin", "randwrite-32", OURS_C, DISK, 0.8),
     ("4K durable write, depth 1, C plugin", "randwrite-1", OURS_C, DISK, 0.6),
