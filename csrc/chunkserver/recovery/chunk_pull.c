@@ -289,6 +289,7 @@ static void piece_answered(struct cg_replica_call *call) {
     int status = call->status;
     bool damaged = false;
     if (status == 0) {
+        cg_recovery_charge(pull->recovery, cg_pace_rest(call->received), pull->urgency);
         switch (call->reply.status) {
         case CG_REPLY(OK):
             break;
@@ -347,7 +348,7 @@ static void ask(struct cg_pull_piece *piece) {
         wait_and_ask(piece, NO_MEMORY_NS);
         return;
     }
-    cg_pace_charge(&recovery->pace, length, pull->urgency, cg_recovery_busy(recovery), now);
+    cg_recovery_charge(recovery, CG_PACE_PIECE_BYTES, pull->urgency);
     piece->call.request = (copygate_CopyRequest){
         .has_copying = pull->copying != 0,
         .copying = pull->copying,

@@ -49,6 +49,10 @@ uint32_t cg_pull_next_window(const uint8_t *allocated, uint32_t from, uint32_t b
 
 #define CG_PACE_BUSY_SLOWDOWN 4U
 
+// What a piece costs at least, and before it is known how much of it holds data: the rest is
+// charged when it has been read.
+#define CG_PACE_PIECE_BYTES (16U << 10)
+
 struct cg_pace {
     uint64_t rate;   // bytes per second
     uint64_t due_ns; // when the next piece may be copied
@@ -69,5 +73,10 @@ uint64_t cg_pace_pause(const struct cg_pace *pace, enum cg_urgency urgency, uint
 // A piece of `bytes` is copied now. `busy`: clients want the disk, too.
 void cg_pace_charge(struct cg_pace *pace, uint64_t bytes, enum cg_urgency urgency, bool busy,
                     uint64_t now_ns);
+
+// What is left to charge for a piece that has turned out to have `bytes`.
+static inline uint64_t cg_pace_rest(uint64_t bytes) {
+    return bytes > CG_PACE_PIECE_BYTES ? bytes - CG_PACE_PIECE_BYTES : 0;
+}
 
 #endif

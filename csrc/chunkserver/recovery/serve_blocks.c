@@ -140,8 +140,9 @@ static void answer_blocks(struct cg_server_request *request, const struct cg_chu
         .has_versioned = chunk->versions.used > 0,
         .versioned = chunk->versions.used > 0,
     };
-    cg_recovery_of(request)->stats.sent_bytes +=
-        (uint64_t)__builtin_popcountll(head.mask) * CG_BLOCK_SIZE;
+    uint64_t bytes = (uint64_t)__builtin_popcountll(head.mask) * CG_BLOCK_SIZE;
+    cg_recovery_of(request)->stats.sent_bytes += bytes;
+    cg_recovery_charge(cg_recovery_of(request), cg_pace_rest(bytes), blocks->urgency);
     cg_serve_answer_bytes(request, &reply, iov, count, parcel);
 }
 
@@ -149,7 +150,6 @@ static void blocks_read(void *user, const struct cg_read_result *result) {
     struct cg_server_request *request = user;
     struct cg_recovery *recovery = cg_recovery_of(request);
     const struct blocks *blocks = blocks_of(request);
-    recovery->reads--;
     struct cg_copyset *copyset = cg_copyset_of_group(recovery->store, blocks->group);
     const struct cg_chunk *chunk =
         copyset != NULL ? cg_chunk_find(copyset, blocks->chunk_id) : NULL;
@@ -180,6 +180,7 @@ static void blocks_read(void *user, const struct cg_read_result *result) {
         cg_replica_answer(request, CG_REPLY(LATER));
         break;
     }
+    recovery->reads--; // not before it is charged: it would pass for a client's
     cg_recovery_ended(recovery);
 }
 
@@ -231,8 +232,7 @@ void cg_serve_pump(struct cg_recovery *recovery) {
             cg_replica_answer(request, CG_REPLY(LATER));
             continue;
         }
-        cg_pace_charge(&recovery->pace, (uint64_t)blocks_of(request)->count * CG_BLOCK_SIZE,
-                       urgency, cg_recovery_busy(recovery), now);
+        cg_recovery_charge(recovery, CG_PACE_PIECE_BYTES, urgency);
         read_blocks(request);
     }
 }

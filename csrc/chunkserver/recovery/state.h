@@ -405,9 +405,12 @@ static inline bool cg_repair_late(const struct cg_repair *repair) {
            cg_reactor_now(store->reactor) - repair->began_ns > CG_REPAIR_LIMIT_NS;
 }
 
-// Clients want the disk, too.
-static inline bool cg_recovery_busy(const struct cg_recovery *recovery) {
-    return cg_ops_busy(recovery->store, recovery->reads);
+// So many bytes are copied now; they count more while clients want the disk, too.
+static inline void cg_recovery_charge(struct cg_recovery *recovery, uint64_t bytes,
+                                      enum cg_urgency urgency) {
+    const struct cg_store *store = recovery->store;
+    cg_pace_charge(&recovery->pace, bytes, urgency, cg_ops_busy(store, recovery->reads),
+                   cg_reactor_now(store->reactor));
 }
 
 // Something has ended: who waits for the end of all that goes on with a copyset may be told, later.

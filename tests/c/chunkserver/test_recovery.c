@@ -270,7 +270,7 @@ static void what_the_log_loses_is_not_forgotten_in_elections(uint64_t seed) {
 static void a_slow_copy_is_one(uint64_t seed) {
     struct replicamodel *model = &shared;
     model_create(model, seed);
-    model->rate = 72U << 10; // 3.5 s for a window of blocks
+    model->rate = 32U << 10; // 8 s for a window that is full
     model_found(model);
     load(model, 50);
     unsigned away = follower(model);
@@ -288,6 +288,32 @@ static void a_slow_copy_is_one(uint64_t seed) {
     model_until(model, is_copied, "the state is not copied");
     require(model, model->now - began_ns > 35 * CG_NS_PER_S, "it was not slow");
     require(model, model->calls[1] == begun + 1, "it began anew");
+    model_check_equal(model);
+    model_destroy(model);
+}
+
+// Of its twelve windows ten have one block. Whole, they would take 12 s.
+static void a_copy_takes_the_time_of_the_data_and_not_of_the_holes(uint64_t seed) {
+    struct replicamodel *model = &shared;
+    model_create(model, seed);
+    model->rate = 256U << 10;
+    model_found(model);
+    model->focus = 1;
+    unsigned away = follower(model);
+    model_crash(model, away, SIMDISK_DROP_ALL);
+    load_until_recycled(model);
+    for (unsigned chunk = 0; chunk < CHUNKS; chunk++) {
+        model_write(model, chunk, 0);
+        model_write(model, chunk, CHUNK_BLOCKS - 1);
+    }
+    model_drain(model);
+    uint64_t began_ns = model->now;
+    model_start(model, away);
+    completed_at = away;
+    model_until(model, is_copied, "the state is not copied");
+    uint64_t due_ns = model_stats(&model->member[away]).received_bytes * CG_NS_PER_S / model->rate;
+    require(model, model->now - began_ns < due_ns + 5 * CG_NS_PER_S, "it was slow");
+    require(model, model->now - began_ns + 2 * CG_NS_PER_S > due_ns, "it did not keep the rate");
     model_check_equal(model);
     model_destroy(model);
 }
@@ -978,6 +1004,8 @@ int main(int argc, char **argv) {
         {"what the log loses is not forgotten in elections",
          what_the_log_loses_is_not_forgotten_in_elections, 2},
         {"a slow copy is one", a_slow_copy_is_one, 4},
+        {"a copy takes the time of the data",
+         a_copy_takes_the_time_of_the_data_and_not_of_the_holes, 4},
         {"a member that restarts before it copies is told again",
          a_member_that_restarts_before_it_copies_is_told_again, 4},
         {"a member that finds no place copies later", a_member_that_finds_no_place_copies_later, 4},
