@@ -239,6 +239,7 @@ class Campaign:
         latest = deadline + CATCH_UP_S
         waiting = [c for c in self._clients.values() if c.role.host not in without]
         slowest = 0.0
+        lacked = False
         while waiting:
             for client in list(waiting):
                 client.check()
@@ -248,7 +249,10 @@ class Campaign:
                     slowest = max(slowest, took)
                     waiting.remove(client)
             if waiting and time.monotonic() > deadline:
-                if time.monotonic() < latest and self.cluster.lacks_majority(without):
+                # It may have caught up a moment ago: the whole limit is due from then on.
+                lacks = time.monotonic() < latest and self.cluster.lacks_majority(without)
+                if lacks or lacked:
+                    lacked = lacks
                     deadline = time.monotonic() + limit_s
                     continue
                 stuck = "; ".join(f"{client.role.name}: {client.stuck()}" for client in waiting)
