@@ -127,6 +127,13 @@ bool cg_checkpoint_writing(const struct cg_store *store) {
     return checkpoint->flushing > 0 || checkpoint->stage > CG_CHECKPOINT_CAPTURE;
 }
 
+bool cg_checkpoint_falls_behind(const struct cg_store *store) {
+    const struct cg_checkpoint *checkpoint = store->checkpoint;
+    return checkpoint->stage == CG_CHECKPOINT_FLUSH && checkpoint->long_one &&
+           cg_schedule_overrun(&checkpoint->schedule,
+                               cg_wal_tail(store->wal) - checkpoint->flush_tail);
+}
+
 uint64_t cg_checkpoint_count(const struct cg_store *store) {
     return store->checkpoint->count;
 }
@@ -435,6 +442,8 @@ static void advance(struct cg_store *store) {
                 .room = room_of(store->wal),
                 .began_ns = cg_reactor_now(store->reactor),
             };
+            checkpoint->flush_tail = cg_wal_tail(store->wal);
+            checkpoint->long_one = cg_chunks_dirty(store) > store->options.chunks_kept;
             checkpoint->stage = CG_CHECKPOINT_FLUSH;
         }
     }

@@ -35,6 +35,9 @@ void cg_checkpoint_delivered(struct cg_store *store);
 void cg_checkpoint_applied(struct cg_copyset *copyset);
 // Ends one that has written nothing yet.
 void cg_checkpoint_cancel(struct cg_store *store);
+// The log is filled much faster than one with many chunks gets on: new writes are to wait for a
+// moment now, and not until its end when the log is full.
+bool cg_checkpoint_falls_behind(const struct cg_store *store);
 // One is writing; one that waits for entries to be applied is not.
 bool cg_checkpoint_writing(const struct cg_store *store);
 

@@ -34,4 +34,13 @@ static inline double cg_schedule_lag(const struct cg_schedule *schedule, uint64_
     return (by_log > by_time ? by_log : by_time) - done;
 }
 
+// How far the log may be ahead. The room is three quarters of what is free: this fits beside it.
+#define CG_SCHEDULE_AHEAD_MAX 0.25
+
+// Whether, with `logged` bytes since it began, the log would be full before its end.
+static inline bool cg_schedule_overrun(const struct cg_schedule *schedule, uint64_t logged) {
+    return cg_schedule_part(logged, schedule->room) >
+           cg_schedule_part(schedule->done, schedule->steps) + CG_SCHEDULE_AHEAD_MAX;
+}
+
 #endif

@@ -61,6 +61,8 @@ struct cg_checkpoint {
     unsigned rereads; // of blocks that the log did not give back as they were
     struct cg_flush flush[CG_FLUSHES];
     struct cg_schedule schedule; // its steps are blocks
+    bool long_one;               // it has so many chunks that writes cannot wait for its end
+    uint64_t flush_tail;         // of the log, when it began with them
     bool hurried;                // somebody waits for its end
     struct cg_file_op op;
     uint8_t *data;

@@ -85,8 +85,9 @@ static cg_status admit(struct cg_op *op) {
         op->claimed = 0;
         return cg_stall_status(store);
     }
-    if (cg_wal_used(store->wal) + store->ops->logging_bytes + op->logged >
-        cg_wal_capacity(store->wal)) {
+    uint64_t used = cg_wal_used(store->wal) + store->ops->logging_bytes + op->logged;
+    if (used > cg_wal_capacity(store->wal) ||
+        (op->chunk != NULL && cg_checkpoint_falls_behind(store))) {
         op->logged = 0;
         op->claimed = 0;
         cg_store_checkpoint(store);

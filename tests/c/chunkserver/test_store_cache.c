@@ -147,6 +147,24 @@ static void a_checkpoint_hurries_before_the_cache_is_full(void **state) {
     simdisk_hold_reads(s->sim, false);
 }
 
+// If they took all of the log first they would have to wait for its end.
+static void writes_keep_step_with_a_long_checkpoint(void **state) {
+    struct simstore *s = begin(state, 4 * MANY);
+    write_all(s, 1, 2);
+    simdisk_hold_reads(s->sim, true);
+    cg_store_checkpoint(s->store);
+    while (simstore_write(s, MANY, 16, 8, 3) == CG_STATUS(SUCCESS)) {
+        assert_true(cg_wal_used(s->store->wal) < cg_wal_capacity(s->store->wal) / 2);
+    }
+    assert_int_equal(CG_STATUS(OVERLOAD), s->status);
+    simdisk_hold_reads(s->sim, false);
+    while (cg_checkpoint_falls_behind(s->store)) {
+        simstore_turn(s);
+    }
+    assert_true(cg_chunks_dirty(s->store) > MANY / 4);
+    assert_int_equal(CG_STATUS(SUCCESS), simstore_write(s, MANY, 16, 8, 4));
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, simstore_setup, simstore_teardown)
 
 int main(void) {
@@ -159,6 +177,7 @@ int main(void) {
         TEST(chunks_with_few_new_blocks_are_saved_side_by_side),
         TEST(those_with_many_leave_the_disk_to_the_log),
         TEST(a_checkpoint_hurries_before_the_cache_is_full),
+        TEST(writes_keep_step_with_a_long_checkpoint),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
