@@ -99,6 +99,11 @@ void cg_hand_over_all(struct cg_chunkserver *server);
 // True while somebody is about to take over.
 bool cg_handing_over(struct cg_chunkserver *server);
 
+// ---- stop.c
+
+// For cg_host_call. The reactor stops when all is saved, or that takes too long.
+void cg_begin_stop(struct cg_host_call *call);
+
 // ---- slow_disk.c
 
 // From now on others take the lead when their disks are better. 0 or -ENOMEM.

@@ -20,8 +20,6 @@ void cg_checkpoint_destroy(struct cg_store *store);
 // running, which takes its time no longer. cg_checkpoint_count counts.
 void cg_store_checkpoint(struct cg_store *store);
 bool cg_store_checkpointing(const struct cg_store *store);
-// True if a checkpoint would have something to save.
-bool cg_store_unsaved(const struct cg_store *store);
 // Those that were completed.
 uint64_t cg_checkpoint_count(const struct cg_store *store);
 
@@ -35,9 +33,6 @@ void cg_checkpoint_delivered(struct cg_store *store);
 void cg_checkpoint_applied(struct cg_copyset *copyset);
 // Ends one that has written nothing yet.
 void cg_checkpoint_cancel(struct cg_store *store);
-// The log is filled much faster than one with many chunks gets on: new writes are to wait for a
-// moment now, and not until its end when the log is full.
-bool cg_checkpoint_falls_behind(const struct cg_store *store);
 // One is writing; one that waits for entries to be applied is not.
 bool cg_checkpoint_writing(const struct cg_store *store);
 
@@ -50,6 +45,14 @@ void cg_copyset_note(struct cg_copyset *copyset);
 // Of a copyset with an entry that cannot be applied: what it logs would stay for long in the log,
 // which others need, too.
 bool cg_copyset_fills_log(const struct cg_copyset *copyset, uint64_t more_bytes);
+
+// ---- due.c
+
+// True if a checkpoint would have something to save.
+bool cg_store_unsaved(const struct cg_store *store);
+// The log is filled much faster than one with many chunks gets on: new writes are to wait for a
+// moment now, and not until its end when the log is full.
+bool cg_checkpoint_falls_behind(const struct cg_store *store);
 
 // ---- file.c
 

@@ -91,6 +91,13 @@ bool cg_copyset_leave_behind(struct cg_copyset *copyset);
 // Entries were applied.
 void cg_copyset_caught_up(struct cg_copyset *copyset);
 
+// ---- due.c
+// The log or the cache wants one; and cannot wait for one that takes its time.
+bool cg_checkpoint_is_due(const struct cg_store *store);
+bool cg_checkpoint_is_urgent(const struct cg_store *store);
+// Bytes that may be logged while one that begins now writes back.
+uint64_t cg_checkpoint_room(const struct cg_wal *wal);
+
 // ---- flush.c
 // Whether another one is to begin beside those under way.
 bool cg_flush_has_room(const struct cg_checkpoint *checkpoint);
