@@ -362,7 +362,9 @@ bool cg_flush_has_room(const struct cg_checkpoint *checkpoint) {
     if (checkpoint->flushing < FLUSHES_MIN) {
         return true;
     }
-    return checkpoint->weight < FLUSHES_MIN * SLICE_MAX &&
+    // Each keeps up to two descriptors open: half of the chunks' are left to requests.
+    return checkpoint->flushing < store->options.descriptors_max / 4 &&
+           checkpoint->weight < FLUSHES_MIN * SLICE_MAX &&
            (checkpoint->hurried ||
             cg_schedule_lag(&checkpoint->schedule, cg_checkpoint_progress(store),
                             cg_reactor_now(store->reactor)) >= 0);

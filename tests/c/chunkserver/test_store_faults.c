@@ -224,7 +224,8 @@ static void fewer_descriptors_than_the_store_may_use_are_enough(void **state) {
         assert_int_equal(CG_STATUS(SUCCESS), simstore_mutate_patiently(&s, CG_MUTATE_WRITE, chunk,
                                                                        0, 1, (uint8_t)chunk));
     }
-    assert_true(simstore_checkpoint(&s));
+    (void)simstore_checkpoint(&s); // the last one may have had them all
+    assert_false(cg_store_unsaved(s.store));
     for (uint64_t chunk = 1; chunk <= 64; chunk++) {
         simstore_expect(&s, chunk, 0, (uint8_t)chunk);
     }
