@@ -266,8 +266,8 @@ def test_a_killed_backup_to_s3_goes_on_and_pruning_leaves_nothing(
         killed = subprocess.Popen(
             [COPYGATE, *store.where, "backup", "create", "disk", target], env=environment
         )
-        noted = "copygate/unfinished"
-        wait_until(lambda: len(swift.objects("backups", noted)) > 1, 60, "something is noted", 0.1)
+        noted = "copygate/unfinished"  # the plan and an empty note are there from the beginning
+        wait_until(lambda: len(swift.objects("backups", noted)) > 2, 60, "something is noted", 0.1)
         store.run("backup", "create", "disk", target, env=environment, status=5)
         killed.kill()
         killed.wait()
