@@ -17,7 +17,7 @@ case "$kind" in
     *) echo "sanitized-io: '$kind' is neither address nor thread" >&2; exit 2 ;;
 esac
 
-meson install -C "$build" --quiet --no-rebuild
+meson install -C "$build" --quiet
 site=$(dirname "$(find "$build/root" -type d -name gateway -path '*-packages/gateway' | head -1)")
 folder=$(mktemp -d /tmp/copygate-sanitized-XXXXXX)
 socket=$folder/nbd.sock
