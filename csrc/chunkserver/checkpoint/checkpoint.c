@@ -381,6 +381,7 @@ static void advance(struct cg_store *store) {
                 .room = cg_checkpoint_room(store->wal),
                 .began_ns = cg_reactor_now(store->reactor),
             };
+            checkpoint->moved_ns = cg_reactor_now(store->reactor);
             checkpoint->flush_tail = cg_wal_tail(store->wal);
             checkpoint->long_one = cg_chunks_dirty(store) > store->options.chunks_kept;
             checkpoint->stage = CG_CHECKPOINT_FLUSH;
@@ -406,6 +407,7 @@ static void flushed(struct cg_flush *flush, bool saved) {
     struct cg_checkpoint *checkpoint = flush->store->checkpoint;
     assert(checkpoint->flushing > 0);
     checkpoint->abandoned = checkpoint->abandoned || !saved;
+    checkpoint->moved_ns = cg_reactor_now(flush->store->reactor);
     checkpoint->flushing--;
     checkpoint->weight -= flush->weight;
     advance(flush->store);

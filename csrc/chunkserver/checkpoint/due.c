@@ -23,6 +23,10 @@
 #define DIRTY_QUARTERS 2U
 #define HURRY_QUARTERS 3U
 
+// Writes do not wait for one that stands still: if the disk hangs, it takes a write of the log that
+// hangs, too, for others to take the lead (slow_disk.c).
+#define STANDS_STILL_NS CG_NS_PER_S
+
 static bool much_logged(const struct cg_store *store) {
     return cg_wal_tail(store->wal) - store->checkpoint->saved_tail >
            cg_wal_capacity(store->wal) / PART_OF_LOG;
@@ -67,6 +71,7 @@ uint64_t cg_checkpoint_room(const struct cg_wal *wal) {
 bool cg_checkpoint_falls_behind(const struct cg_store *store) {
     const struct cg_checkpoint *checkpoint = store->checkpoint;
     return checkpoint->stage == CG_CHECKPOINT_FLUSH && checkpoint->long_one &&
+           cg_reactor_now(store->reactor) - checkpoint->moved_ns < STANDS_STILL_NS &&
            cg_schedule_overrun(&checkpoint->schedule,
                                cg_wal_tail(store->wal) - checkpoint->flush_tail);
 }

@@ -63,6 +63,7 @@ struct cg_checkpoint {
     struct cg_schedule schedule; // its steps are blocks
     bool long_one;               // it has so many chunks that writes cannot wait for its end
     uint64_t flush_tail;         // of the log, when it began with them
+    uint64_t moved_ns;           // when it began with them, or was last through with one
     bool hurried;                // somebody waits for its end
     struct cg_file_op op;
     uint8_t *data;

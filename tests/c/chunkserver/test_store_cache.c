@@ -147,8 +147,8 @@ static void a_checkpoint_hurries_before_the_cache_is_full(void **state) {
     simdisk_hold_reads(s->sim, false);
 }
 
-// If they took all of the log first they would have to wait for its end.
-static void writes_keep_step_with_a_long_checkpoint(void **state) {
+// A long checkpoint does not get on, and a write was refused with half of the log free.
+static struct simstore *overrun_a_checkpoint(void **state) {
     struct simstore *s = begin(state, 4 * MANY);
     write_all(s, 1, 2);
     simdisk_hold_reads(s->sim, true);
@@ -157,6 +157,20 @@ static void writes_keep_step_with_a_long_checkpoint(void **state) {
         assert_true(cg_wal_used(s->store->wal) < cg_wal_capacity(s->store->wal) / 2);
     }
     assert_int_equal(CG_STATUS(OVERLOAD), s->status);
+    return s;
+}
+
+static void writes_do_not_wait_for_a_checkpoint_that_stands_still(void **state) {
+    struct simstore *s = overrun_a_checkpoint(state);
+    simreactor_advance(s->reactor, CG_NS_PER_S);
+    cg_status status = simstore_write(s, MANY, 16, 8, 4);
+    simdisk_hold_reads(s->sim, false);
+    assert_int_equal(CG_STATUS(SUCCESS), status);
+}
+
+// If they took all of the log first they would have to wait for its end.
+static void writes_keep_step_with_a_long_checkpoint(void **state) {
+    struct simstore *s = overrun_a_checkpoint(state);
     simdisk_hold_reads(s->sim, false);
     while (cg_checkpoint_falls_behind(s->store)) {
         simstore_turn(s);
@@ -177,6 +191,7 @@ int main(void) {
         TEST(chunks_with_few_new_blocks_are_saved_side_by_side),
         TEST(those_with_many_leave_the_disk_to_the_log),
         TEST(a_checkpoint_hurries_before_the_cache_is_full),
+        TEST(writes_do_not_wait_for_a_checkpoint_that_stands_still),
         TEST(writes_keep_step_with_a_long_checkpoint),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
