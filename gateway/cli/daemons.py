@@ -50,8 +50,15 @@ BACKLOG = click.option(
     "auto: those of 4 KiB, when there are many, the disk is quick, and nobody reads them.",
 )  # fmt: skip
 
+
+def _enough_for_chunks(_: click.Context, _option: click.Parameter, size: int | None) -> int | None:
+    if size is not None and size < 1 << 20:
+        raise click.BadParameter(f"{size} bytes are too few: give 1M or more, such as 2G")
+    return size
+
+
 CHUNK_CACHE = click.option(
-    "--chunk-cache", type=SIZE,
+    "--chunk-cache", type=SIZE, callback=_enough_for_chunks,
     help="Memory that a chunkserver may take for the metadata of chunks in use: 1.4G for each T "
     "that clients read and write at random (default: a 32nd of the machine's, 96M to 4G).",
 )  # fmt: skip

@@ -1,12 +1,15 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Clients that write a little to each of thousands of chunks (decision 47)."""
 
+import subprocess
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
 from support import libnbd
 from support.stack import Stack
+from support.tools import COPYGATE
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -44,3 +47,12 @@ def test_more_dirty_chunks_than_a_smaller_cache_holds_survive_a_kill(
     assert stack.chunkserver_metric("chunk_cache_evictions_total") > 0
     assert stack.chunkserver_metric("chunk_cache_bytes") <= 16 << 20
     libnbd.close(client)
+
+
+@pytest.mark.parametrize("command", ["up", "chunkserver"])
+def test_a_cache_whose_unit_was_forgotten_is_refused(tmp_path: Path, command: str) -> None:
+    argv = [COPYGATE, command, "--data", str(tmp_path / "data"), "--chunk-cache", "512"]
+    done = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=60)
+    assert done.returncode == 2
+    assert "512 bytes are too few" in done.stderr
+    assert not (tmp_path / "data").exists()
