@@ -30,8 +30,8 @@ struct cg_chunk_cache {
     struct cg_chunk *chunks;
     uint32_t used; // of `chunks`, taken at least once
     struct cg_local_slot *slots;
-    const struct cg_copyset *
-        *owners; // of `chunks`, side by side for who searches; NULL: it is free
+    // Of `chunks`, side by side for who searches; NULL: it is free.
+    const struct cg_copyset **owners;
     struct cg_list *bucket;
     uint32_t bucket_count;
     struct cg_list lru; // the one used last in front; some that may not leave are missing

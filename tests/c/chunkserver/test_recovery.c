@@ -265,14 +265,8 @@ static void what_the_log_loses_is_not_forgotten_in_elections(uint64_t seed) {
     model_destroy(model);
 }
 
-// It says nothing to the leader for longer than the leader waits for one that is silent, but to ask
-// for the next blocks.
-static void a_slow_copy_is_one(uint64_t seed) {
-    struct replicamodel *model = &shared;
-    model_create(model, seed);
-    model->rate = 32U << 10; // 8 s for a window that is full
-    model_found(model);
-    load(model, 50);
+// A follower is down while something is written to each window of each chunk; returns which.
+static unsigned miss_every_window(struct replicamodel *model) {
     unsigned away = follower(model);
     model_crash(model, away, SIMDISK_DROP_ALL);
     load_until_recycled(model);
@@ -281,6 +275,18 @@ static void a_slow_copy_is_one(uint64_t seed) {
         model_write(model, chunk, CHUNK_BLOCKS - 1);
     }
     model_drain(model);
+    return away;
+}
+
+// It says nothing to the leader for longer than the leader waits for one that is silent, but to ask
+// for the next blocks.
+static void a_slow_copy_is_one(uint64_t seed) {
+    struct replicamodel *model = &shared;
+    model_create(model, seed);
+    model->rate = 32U << 10; // 8 s for a window that is full
+    model_found(model);
+    load(model, 50);
+    unsigned away = miss_every_window(model);
     uint64_t began_ns = model->now;
     unsigned begun = model->calls[1];
     model_start(model, away);
@@ -299,14 +305,7 @@ static void a_copy_takes_the_time_of_the_data_and_not_of_the_holes(uint64_t seed
     model->rate = 256U << 10;
     model_found(model);
     model->focus = 1;
-    unsigned away = follower(model);
-    model_crash(model, away, SIMDISK_DROP_ALL);
-    load_until_recycled(model);
-    for (unsigned chunk = 0; chunk < CHUNKS; chunk++) {
-        model_write(model, chunk, 0);
-        model_write(model, chunk, CHUNK_BLOCKS - 1);
-    }
-    model_drain(model);
+    unsigned away = miss_every_window(model);
     uint64_t began_ns = model->now;
     model_start(model, away);
     completed_at = away;
