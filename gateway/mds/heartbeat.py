@@ -157,6 +157,7 @@ class Heartbeats:
             )
         presence = self._presence(request, peer)
         context.liveness.heard(request.chunkserver_id, presence)
+        context.note_served()
         position = max(request.log_position, self._positions.get(request.chunkserver_id, 0))
         self._positions[request.chunkserver_id] = position
         if replaces := context.table.servers[request.chunkserver_id].replaces:

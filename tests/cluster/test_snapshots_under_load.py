@@ -5,19 +5,23 @@ that had been acknowledged before it began."""
 import asyncio
 import itertools
 import random
+import signal
 import struct
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from threading import Event, Thread
 
 import pytest
+from support.process import wait_until
 from support.relay import Relay
+from support.stack import Stack
 from support.tools import copygate_json
 from support.up import Up
 
+from gateway.client.mds import MdsClient
 from gateway.core import Client, Volume
 
 MIB = 1 << 20
@@ -180,16 +184,22 @@ def test_volumes_that_get_a_snapshot_together_show_one_moment(tmp_path: Path) ->
 
 
 @contextmanager
-def far_away(mds: str) -> Iterator[str]:
-    """An address of the metadata server from which everything comes later."""
+def far_away(mds: str | int) -> Iterator[tuple[str, Callable[[float], None]]]:
+    """An address of the metadata server from which everything comes later, and a function that
+    lets nothing through for so many seconds."""
     loop = asyncio.new_event_loop()
-    relay = Relay(mds.removeprefix("unix:"))
+    relay = Relay(mds)
     relay.delay_s = 0.03
     thread = Thread(target=loop.run_forever)
     thread.start()
+
+    def cut(seconds: float) -> None:
+        loop.call_soon_threadsafe(relay.cut)
+        loop.call_soon_threadsafe(loop.call_later, seconds, relay.mend)
+
     try:
         asyncio.run_coroutine_threadsafe(relay.start(), loop).result()
-        yield f"127.0.0.1:{relay.port}"
+        yield f"127.0.0.1:{relay.port}", cut
         asyncio.run_coroutine_threadsafe(relay.close(), loop).result()
     finally:
         loop.call_soon_threadsafe(loop.stop)
@@ -202,8 +212,8 @@ def test_a_snapshot_of_a_volume_that_several_write_shows_one_moment(tmp_path: Pa
     pick = random.Random(5)
     with Up(tmp_path / "up") as up, ExitStack() as stack:
         where = ("--mds", up.ready["mds"], "--mds-grpc", up.ready["mds_grpc"])
-        addresses = [up.ready["mds"], stack.enter_context(far_away(up.ready["mds"]))]
-        clients = [stack.enter_context(Client(address)) for address in addresses]
+        far, _ = stack.enter_context(far_away(up.ready["mds"].removeprefix("unix:")))
+        clients = [stack.enter_context(Client(address)) for address in (up.ready["mds"], far)]
         sharing = [stack.enter_context(c.open_volume("disk", shared=True)) for c in clients]
         journal, taken = Journal(Alternating(sharing)), {}
         with writing(journal):
@@ -217,3 +227,39 @@ def test_a_snapshot_of_a_volume_that_several_write_shows_one_moment(tmp_path: Pa
         for name, (asked, answered) in taken.items():
             with clients[0].open_volume(name) as snapshot:
                 journal.check(journal.content(snapshot), asked, answered)
+
+
+def test_who_shares_a_volume_is_waited_for_when_the_server_has_let_its_lease_run_out(
+    tmp_path: Path,
+) -> None:
+    """The metadata server stands still, and one of the two gets through to it a second later."""
+    lease_s = 20
+
+    async def snapshot(address: str) -> None:
+        async with MdsClient(address) as metadata:
+            await metadata.create_snapshot("disk@s")
+
+    with ExitStack() as opened:
+        stack = opened.enter_context(Stack(tmp_path))
+        stack.create_volume("disk", "1G")
+        far, cut = opened.enter_context(far_away(stack.mds_port))
+        clients = [opened.enter_context(Client(address)) for address in (stack.mds_address, far)]
+        sharing = [opened.enter_context(c.open_volume("disk", shared=True)) for c in clients]
+        journal = Journal(Alternating(sharing))
+        with writing(journal):
+            wait_until(lambda: min(map(len, journal.lanes)) > SLOTS, 30, "load")
+            cut(1.4 * lease_s + 1)
+            time.sleep(0.3 * lease_s)  # the call that waits there renews the lease once more
+            stack.mds.send_signal(signal.SIGSTOP)
+            time.sleep(1.1 * lease_s)
+            stack.mds.send_signal(signal.SIGCONT)
+            asked = next(journal.clock)
+            asyncio.run(snapshot(f"127.0.0.1:{stack.grpc_port}"))
+            wait_until(
+                lambda: not stack.copygate_json("snapshot", "list", "disk")[-1]["pending"],
+                30,
+                "the snapshot",
+            )
+            answered = next(journal.clock)
+        with clients[0].open_volume("disk@s") as shown:
+            journal.check(journal.content(shown), asked, answered)

@@ -87,6 +87,7 @@ class Context:
         """Deleted volumes may be purged."""
         self._run = 1 + secrets.randbits(63)
         self._started_us = now_ms() * 1000
+        self._heard_ms = self._hears_ms = now_ms()
         self._renewals: leases.Renewals = {}
         self._confirmed = asyncio.Event()
         self._online: frozenset[int] = frozenset()
@@ -152,13 +153,27 @@ class Context:
 
         return await self.store.run(transaction)
 
+    def note_served(self) -> None:
+        """A chunkserver's heartbeat was served: so clients can renew their leases."""
+        now_ms = self.now_ms()
+        self._hears_ms, self._heard_ms = self._hears_since(now_ms), now_ms
+
+    def _hears_since(self, now_ms: int) -> int:
+        """If no chunkserver is served for long the server was stopped, cut off, or not fit. Clients
+        renew after a quarter of their lease: a shorter break costs none of them his."""
+        longest_ms = max(self.config.lease_s * 500, self.liveness.leader_timeout_ms)
+        deaf = self.table.servers and now_ms - self._heard_ms > longest_ms
+        return now_ms if deaf else self._hears_ms
+
     def clock(self) -> leases.Clock:
+        now_ms = self.now_ms()
         return leases.Clock(
-            now_us=self.now_ms() * 1000,
+            now_us=now_ms * 1000,
             date_us=self.now_us(),
             lease_us=int(self.config.lease_s * 1e6),
             run=self._run,
             started_us=self._started_us,
+            hears_us=self._hears_since(now_ms) * 1000,
             renewals=self._renewals,
         )
 

@@ -438,7 +438,7 @@ def _handler(context: Context, name: str) -> Handler:
 
     async def handle(request: Message, _: bytes, peer: Peer) -> Reply:
         if isinstance(request, ns.ReFreshSessionRequest) and not context.age.fit:
-            context.recovery.note_in_use(request.fileName)
+            context.recovery.note_in_use(request.fileName, request.sessionID)
         if name not in ALWAYS_ANSWERED:
             await context.fit()
         clock = context.clock()

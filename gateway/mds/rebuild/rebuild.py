@@ -36,6 +36,7 @@ from gateway.mds.volumes import (
     exported,
     files,
     layout,
+    leases,
     parents,
     reclaim,
     recycle,
@@ -299,6 +300,8 @@ class _Volume:
         if found and not new:
             self.result.done.append(f"{self.path}: {len(found)} segments are found again")
         self._give_up(places)
+        if epoch > self.info.epoch:
+            leases.note_owner(self.txn, self.info.id, epoch)
         epoch += self.info.id in self.result.fenced
         if new or (epoch, end) != (self.info.epoch, self.info.length):
             if epoch != self.info.epoch:

@@ -23,7 +23,7 @@ from gateway.mds.rebuild.age import Age
 from gateway.mds.rebuild.inventory import Inventory, Knowledge
 from gateway.mds.store import Space, Store, Transaction, get_u64, put_record
 from gateway.mds.store.refusal import ClusterRefusalError
-from gateway.mds.volumes import epochs
+from gateway.mds.volumes import epochs, leases, tree
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import store_pb2 as st
 
@@ -43,6 +43,14 @@ class _Undone(Exception):  # noqa: N818 - nothing is wrong
     """Ends the transaction of a dry run."""
 
 
+def _with_lost_sessions(txn: Transaction, in_use: Iterable[tuple[str, str]]) -> Iterator[int]:
+    """The volumes that somebody has open of whom the store does not know."""
+    ids = {path: file_id for file_id, (path, _) in tree.volumes(txn).items()}
+    for path, session_id in in_use:
+        if path in ids and leases.lookup(txn, ids[path], session_id) is None:
+            yield ids[path]
+
+
 @dataclass(slots=True)
 class Recovery:
     """The state of it, in memory."""
@@ -53,8 +61,11 @@ class Recovery:
     lease_ms: int
     now_ms: Callable[[], int]
     now_us: Callable[[], int]
+    awaited: dict[int, int] = field(default_factory=dict)
+    """By volume: until when (monotonic, us) clients may open it again whose sessions were lost."""
     _inventory: Inventory | None = None
-    _in_use: set[str] = field(default_factory=set)
+    _in_use: set[tuple[str, str]] = field(default_factory=set)
+    """Paths and sessions."""
     _fence: int = 0
     """Revision of the epochs that all chunkservers have to know before they are asked again."""
     _fenced_ms: int = 0
@@ -69,10 +80,10 @@ class Recovery:
         """Whether chunkservers are to be let in for the sake of this."""
         return self._inventory is not None and self.age.behind is not None
 
-    def note_in_use(self, path: str) -> None:
+    def note_in_use(self, path: str, session_id: str) -> None:
         """A client has the volume open."""
         if len(self._in_use) < IN_USE_MAX:
-            self._in_use.add(path)
+            self._in_use.add((path, session_id))
 
     # ---- Chunkservers
 
@@ -261,6 +272,7 @@ class Recovery:
         self, request: cl.RecoverRequest, wanted: frozenset[CopysetKey]
     ) -> rebuild.Result:
         assert self._inventory is not None  # noqa: S101 - the caller's
+        in_use = frozenset(self._in_use)
         known = Knowledge(
             inventory=self._inventory,
             leaders=self.liveness.leaders(self.now_ms()),
@@ -269,7 +281,7 @@ class Recovery:
             revision=max(self.age.highest_seen, self.store.history.last.revision),
             configuration_epoch=max(map(copysets.epoch_of, self._members()), default=0),
             epochs=self._inventory.epochs(),
-            in_use=frozenset(self._in_use),
+            in_use=frozenset(path for path, _ in in_use),
             purged=self._inventory.purged(),
             replicas=self._replicas(),
             parents=self._inventory.parents(),
@@ -288,12 +300,15 @@ class Recovery:
                 self.age.stop(txn, self.now_ms(), sound=False)
             else:
                 self.age.finish(txn, known.revision + rebuild.SLACK)
+                until_us = 1000 * (self.now_ms() + self.lease_ms)
+                self.awaited = dict.fromkeys(_with_lost_sessions(txn, in_use), until_us)
 
         try:
             await self.store.run(transaction)
         except _Undone:
             return results[-1]
         if not results[-1].fenced:
+            self._in_use.clear()
             self.age.resume(confirmed=True)
             log.warning("the store is up to date with its chunkservers again")
         return results[-1]

@@ -15,7 +15,7 @@ import asyncio
 import contextlib
 import logging
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from typing import Any
 
@@ -34,6 +34,8 @@ log = logging.getLogger(__name__)
 
 HOLD_S = 0.5
 """So long writers wait for each other; clients do not for more than a second."""
+HELD_S = 10.0
+"""So long the snapshot of a schedule waits for writes from before it."""
 PAUSE_S = 0.3
 """From one try to the next: writes go on."""
 
@@ -92,38 +94,40 @@ class Groups:
                 try:
                     self._snapshots.refuse_unable()
                     await self._take_due(key)
-                except (RefusalError, DamagedRecordError) as error:
+                except (RefusalError, TryAgainError, DamagedRecordError) as error:
                     missed[file_id] = str(error)
                     if self.missed.get(file_id) != str(error):
                         log.error("volume %d has no snapshot by its schedule: %s", file_id, error)
         self.missed = missed
 
     async def _take_due(self, key: bytes) -> None:
-        """Those who share the volume hold their changes, if all answer; nobody is there to try it
-        again."""
-        snapshots, hold = self._snapshots, 1 + secrets.randbits(63)
+        """Nothing is prepared before all hold still: it is tried for as long as one does not, and
+        each try would leave a snapshot to delete."""
+        snapshots = self._snapshots
         step = partial(groups.scheduled, key=key, sessions=snapshots.sessions())
         members: list[Member] = await self._run(step)
-        files = [member.file_id for member in members]
-        try:
-            snapshots.hold(files, hold)
-            with contextlib.suppress(TryAgainError):
-                await self._until_all(members, partial(_holds, hold), now_s() + HOLD_S)
-            await self._run(partial(schedule.take, key=key, sessions=snapshots.sessions()))
-        finally:
-            snapshots.hold(files, 0)
+        async with self._group(members) as hold:
+            await self._hold_still(members, hold)
+            take = partial(groups.take_scheduled, key=key, members=members, group=hold)
+            await self._run(partial(take, sessions=snapshots.sessions()))
+            if members:
+                await self._until_all(members, partial(_has_held, hold), now_s() + HELD_S)
+                clock = snapshots.sessions().clock
+
+                def end(txn: Transaction) -> None:
+                    groups.end(txn, members, hold)
+                    schedule.note_taken(txn, key, clock)
+
+                await self._run(end)
 
     async def _take(self, wanted: Wanted, token: int, deadline: float) -> list[ns.FileInfo]:
-        snapshots, hold = self._snapshots, 1 + secrets.randbits(63)
-        files: list[int] = []
-        snapshots.groups.add(hold)
-        try:
+        snapshots = self._snapshots
+        members: list[Member] = []
+        async with self._group(members) as hold:
             record = st.SnapshotRecord(token=token, group=hold)
             prepare = partial(groups.prepare, wanted=wanted, record=record)
-            members: list[Member] = await self._run(partial(prepare, sessions=snapshots.sessions()))
-            files = [member.file_id for member in members]
-            snapshots.hold(files, hold)
-            await self._until_all(members, partial(_holds, hold), now_s() + HOLD_S)
+            members += await self._run(partial(prepare, sessions=snapshots.sessions()))
+            await self._hold_still(members, hold)
             # This is the moment. The writers go on while the store notes it. Who opens a volume now
             # does so behind that, as the store does one thing after the other.
             snapshots.release(member.info for member in members)
@@ -131,15 +135,28 @@ class Groups:
             taken: list[ns.FileInfo] = await self._run(partial(take, sessions=snapshots.sessions()))
             await self._until_all(members, partial(_has_held, hold), deadline)
             await self._run(partial(groups.end, members=members, group=hold))
+        return taken
+
+    @contextlib.asynccontextmanager
+    async def _group(self, members: list[Member]) -> AsyncIterator[int]:
+        """One try, which the number that it gives names. Afterwards the writers of those that are
+        ``members`` by then go on, and snapshots that are not done go."""
+        snapshots, hold = self._snapshots, 1 + secrets.randbits(63)
+        snapshots.groups.add(hold)
+        try:
+            yield hold
         except (TryAgainError, RefusalError):
             snapshots.groups.discard(hold)
-            for file_id in files:
-                await snapshots.settle(file_id)
+            for member in members:
+                await snapshots.settle(member.file_id)
             raise
         finally:
             snapshots.groups.discard(hold)
-            snapshots.hold(files, 0)
-        return taken
+            snapshots.hold((member.file_id for member in members), 0)
+
+    async def _hold_still(self, members: list[Member], hold: int) -> None:
+        self._snapshots.hold((member.file_id for member in members), hold)
+        await self._until_all(members, partial(_holds, hold), now_s() + HOLD_S)
 
     async def _until_all(
         self, members: list[Member], so: Callable[[Member, ns.WatchFileRequest], bool], until: float

@@ -12,9 +12,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from gateway.mds.store import Space, Transaction, get_record
+from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import leases, snapshots, tree
+from gateway.mds.volumes import leases, schedule, snapshots, tree
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
@@ -57,7 +57,7 @@ def sharers(txn: Transaction, info: ns.FileInfo, sessions: snapshots.Sessions) -
     """The clients who write the volume, by session, if they are several and all can hold their
     changes; else none."""
     found = snapshots.writers(txn, info, sessions)
-    live = [record for record in found if leases.is_live(record, sessions.clock)]
+    live = [record for record in found if leases.may_be_live(record, sessions.clock)]
     if len(live) < 2 or not all(record.watches for record in live):
         return {}
     return {record.session_id: record.client for record in live}
@@ -71,12 +71,22 @@ def is_needed(txn: Transaction, wanted: Wanted, sessions: snapshots.Sessions) ->
 
 def scheduled(txn: Transaction, key: bytes, sessions: snapshots.Sessions) -> list[Member]:
     """The volume that has a schedule at this key, if it is shared."""
-    where = txn.get(Space.SCHEDULED, key)
-    info = get_record(txn, Space.FILES, where, ns.FileInfo) if where is not None else None
+    info = schedule.volume(txn, key)
     writers = sharers(txn, info, sessions) if info is not None else {}
     if info is None or not writers:
         return []
     return [Member(info, f"/{info.fileName}", writers)]
+
+
+def take_scheduled(
+    txn: Transaction, key: bytes, members: list[Member], group: int, sessions: snapshots.Sessions
+) -> None:
+    """Takes the snapshot that is due, while ``members``, as `scheduled` gave them, hold their
+    changes. TryAgainError: they have become others."""
+    now = scheduled(txn, key, sessions)
+    if [(m.number, m.writers) for m in now] != [(m.number, m.writers) for m in members]:
+        raise TryAgainError("the volume's snapshots, or its writers, have just become others")
+    schedule.take(txn, key, sessions, group if members else 0)
 
 
 def look(txn: Transaction, wanted: Wanted, sessions: snapshots.Sessions) -> list[Member]:
@@ -95,7 +105,7 @@ def _writers(txn: Transaction, found: tree.Found, sessions: snapshots.Sessions) 
     """Of those who share the volume one that is silent may be dead: nobody waits for it."""
     writers = {}
     for record in snapshots.writers(txn, found.info, sessions):
-        if leases.is_live(record, sessions.clock):
+        if leases.may_be_live(record, sessions.clock):
             if not record.watches:
                 raise RefusalError(
                     ns.kNotSupported,

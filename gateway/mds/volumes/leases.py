@@ -38,13 +38,15 @@ believes, which harms nobody."""
 @dataclass(frozen=True, slots=True)
 class Clock:
     """``now_us`` is monotonic; leases run by it. ``date_us`` is wall-clock time, which may jump: to
-    show, and for nothing else. ``run`` is this run of the server, which began at ``started_us``."""
+    show, and for nothing else. ``run`` is this run of the server, which began at ``started_us``.
+    Since ``hears_us`` it has been able to renew leases without a break."""
 
     now_us: int
     date_us: int
     lease_us: int
     run: int = 0
     started_us: int = 0
+    hears_us: int = 0
     renewals: Renewals = field(default_factory=dict)
 
 
@@ -62,6 +64,11 @@ def expires_us(record: st.SessionRecord, clock: Clock) -> int:
 
 def is_live(record: st.SessionRecord, clock: Clock) -> bool:
     return not record.stale and clock.now_us < expires_us(record, clock)
+
+
+def may_be_live(record: st.SessionRecord, clock: Clock) -> bool:
+    """Also one that ran out, as long as that may be the server's fault."""
+    return is_live(record, clock) or clock.now_us < clock.hears_us + clock.lease_us
 
 
 def is_forgotten(record: st.SessionRecord, clock: Clock) -> bool:
@@ -306,6 +313,15 @@ def take_over(txn: Transaction, info: ns.FileInfo, request: ns.IncreaseFileEpoch
     if record is not None:
         record.epoch = info.epoch
         _put(txn, record)
+
+
+def note_owner(txn: Transaction, file_id: int, epoch: int) -> None:
+    """The chunkservers know of an epoch that the store does not: the session that has this number
+    has taken the volume over."""
+    for record in of_file(txn, file_id):
+        if record.number == epoch:
+            record.epoch = epoch
+            _put(txn, record)
 
 
 def refuse_readers(txn: Transaction, info: ns.FileInfo) -> None:

@@ -85,20 +85,34 @@ def _is_due(info: ns.FileInfo, clock: leases.Clock) -> bool:
     return not schedule.takenUs <= clock.date_us < schedule.takenUs + schedule.everyS * 1_000_000
 
 
-def take(txn: Transaction, key: bytes, sessions: snapshots.Sessions) -> None:
-    """Takes a snapshot of a volume that is due, and begins to delete old ones. Refuses more than a
-    volume can have."""
-    place = txn.get(Space.SCHEDULED, key)
-    info = get_record(txn, Space.FILES, place, ns.FileInfo) if place is not None else None
-    if info is None or not _is_due(info, sessions.clock):
+def take(txn: Transaction, key: bytes, sessions: snapshots.Sessions, group: int = 0) -> None:
+    """Takes a snapshot of a volume that is due. That of a ``group`` (groups.py) counts only when
+    `note_taken` follows. Refuses what snapshots.add does."""
+    info, clock = volume(txn, key), sessions.clock
+    if info is None or not _is_due(info, clock):
         return
-    clock = sessions.clock
-    info.snapshotSchedule.takenUs = clock.date_us
     name = f"auto-{datetime.fromtimestamp(clock.date_us / 1e6, UTC):%Y%m%dT%H%M%SZ}"
     if name in {record.name for record in tree.snapshots(txn, info.id)}:
         name += f".{info.seqNum}"  # the clock was set back
-    made = st.SnapshotRecord(name=name, token=0, scheduled=True)
+    made = st.SnapshotRecord(name=name, token=0, scheduled=True, group=group or None)
     snapshots.add(txn, info, made, sessions)
+    if not group:
+        note_taken(txn, key, clock)
+
+
+def volume(txn: Transaction, key: bytes) -> ns.FileInfo | None:
+    """The one that has a schedule at this key."""
+    place = txn.get(Space.SCHEDULED, key)
+    return get_record(txn, Space.FILES, place, ns.FileInfo) if place is not None else None
+
+
+def note_taken(txn: Transaction, key: bytes, clock: leases.Clock) -> None:
+    """The volume has the snapshot that was due: begins to delete old ones."""
+    info = volume(txn, key)
+    if info is None:
+        return
+    info.snapshotSchedule.takenUs = clock.date_us
+    tree.put(txn, info)
     ours = [
         record
         for record in tree.snapshots(txn, info.id)

@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 from collections import defaultdict
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from gateway.mds.store import Space, Transaction, get_record, parse, put_record, u64
 from gateway.mds.store.refusal import RefusalError
@@ -50,6 +50,8 @@ class Sessions:
     epochs_told: Callable[[set[int]], int] = lambda _: 0
     """Up to which revision all copysets of these pools have what epochs.py tells. In transactions
     only."""
+    awaited: Mapping[int, int] = field(default_factory=dict)
+    """As Recovery.awaited."""
 
     def told_for(self, txn: Transaction, info: ns.FileInfo) -> int:
         """The same of the pools in which a volume has data, or will."""
@@ -169,7 +171,8 @@ def add(
     txn: Transaction, info: ns.FileInfo, made: st.SnapshotRecord, sessions: Sessions
 ) -> st.SnapshotRecord:
     """Adds a snapshot of now, of which ``made`` says the name (none: its number is it) and where it
-    comes from. Refuses more than a volume can have."""
+    comes from. Refuses more than a volume can have, and (kFileOccupied) while it may have writers
+    that the store does not know."""
     prepare(txn, info, made, sessions)
     raise_number(txn, info)
     return made
@@ -185,6 +188,13 @@ def prepare(
             ns.kNotSupported,
             f"/{info.fileName} has {count} snapshots, and can have {SNAPSHOTS_MAX}: delete some "
             "(those that are being deleted count until they are gone)",
+        )
+    left_us = sessions.awaited.get(info.id, 0) - sessions.clock.now_us
+    if left_us > 0:
+        raise RefusalError(
+            ns.kFileOccupied,
+            f"the metadata server has just been recovered, and may not know all who write "
+            f"/{info.fileName}: try again in {-(-left_us // 1_000_000)} s",
         )
     txn.require_space()
     if txn.get(Space.SNAPSHOTS, _key(info.id, info.seqNum)) is not None:

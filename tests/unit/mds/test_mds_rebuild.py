@@ -11,7 +11,17 @@ from gateway.mds.copysets.liveness import Leader
 from gateway.mds.rebuild import rebuild
 from gateway.mds.rebuild.inventory import Chunk, Inventory, Knowledge
 from gateway.mds.store import Space, get_record, get_u64, put_record, u64
-from gateway.mds.volumes import exported, files, layout, parents, recycle, rules, segments, tree
+from gateway.mds.volumes import (
+    exported,
+    files,
+    layout,
+    leases,
+    parents,
+    recycle,
+    rules,
+    segments,
+    tree,
+)
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import store_pb2 as st
 
@@ -133,6 +143,21 @@ def test_where_it_does_not_follow_the_client_has_to_open_again(store):
     assert store.run(tree.volumes)[3][1].epoch == 9
     assert not run(store, known).fenced, "once is enough"
     assert stored(store, 3, 0) == found
+
+
+def test_who_began_to_write_after_the_backup_is_known_as_the_writer(store):
+    """Else snapshots would not wait for him."""
+    volume(store, 3)
+    clock = leases.Clock(now_us=1, date_us=1, lease_us=20_000_000)
+
+    def begin(txn):
+        found = tree.find_volume(txn, "/disk", None)
+        return leases.begin(txn, found, "host:1", clock, numbered=True, watches=True)
+
+    writer, reader = store.run(begin), store.run(begin)
+    run(store, known_of([], epochs={3: writer.number}))
+    writes = {s.number: leases.may_write(s) for s in store.run(leases.everything)}
+    assert writes == {writer.number: True, reader.number: False}
 
 
 def test_of_two_chunks_at_one_place_the_later_one_counts(store):

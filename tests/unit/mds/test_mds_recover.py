@@ -12,6 +12,7 @@ from gateway.mds.volumes import layout, segments
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import iscsi_pb2
 from gateway.proto import nameserver2_pb2 as ns
+from gateway.rpc.client import CallError
 
 GIB = 1 << 30
 CLUSTER = "11111111-2222-3333-4444-555555555555"
@@ -50,6 +51,28 @@ async def listed(mds, wanted, chunk_id=CHUNK[0]):
             page.chunks.add(chunk_id=chunk_id, file_id=9, volume_offset=3 * GIB + 5 * (16 << 20))
             page.epochs.add(file_id=9, epoch=6)
         assert not await mds.client.report_inventory(page)
+
+
+async def finish_alone(mds, beat, chunk=None, offset=0):
+    """The rest of the command, with one chunkserver; it has this chunk of volume 3, or none."""
+    leads = [
+        cl.CopysetReport(
+            logical_pool_id=1, copyset_id=n, leader=True, applied_index=1, last_index=1, term=1,
+            member_id=1, members_index=0, members_committed=True,
+            members=[cl.MemberReport(member_id=1, learner=False)],
+        )
+        for n in range(1, 9)
+    ]  # fmt: skip
+    mds.clock.move(21)
+    wanted = (await mds.client.heartbeat(beat(copysets=leads))).inventory
+    for copyset in wanted.copysets:
+        page = cl.InventoryPage(
+            run=wanted.run, logical_pool_id=1, copyset_id=copyset.copyset_id, start=0, next=0
+        )
+        if chunk is not None and copyset.copyset_id == chunk.copysetID:
+            page.chunks.add(chunk_id=chunk.chunkID, file_id=3, volume_offset=offset)
+        await mds.client.report_inventory(page)
+    assert (await mds.client.recover_metadata()).finished
 
 
 async def test_an_empty_server_takes_over_a_cluster_when_told_to(mds, beat):
@@ -206,25 +229,7 @@ async def test_a_damaged_segment_comes_back_and_a_damaged_export_lets_go(mds, be
     assert (await mds.call(request, ns.GetOrAllocateSegmentResponse)).statusCode != ns.kOK
     assert [e.damaged for e in (await mds.client.list_exports())[1]] == [True]
     await mds.client.recover_metadata()
-    leads = [
-        cl.CopysetReport(
-            logical_pool_id=1, copyset_id=n, leader=True, applied_index=1, last_index=1, term=1,
-            member_id=1, members_index=0, members_committed=True,
-            members=[cl.MemberReport(member_id=1, learner=False)],
-        )
-        for n in range(1, 9)
-    ]  # fmt: skip
-    mds.clock.move(21)
-    wanted = (await mds.client.heartbeat(beat(copysets=leads))).inventory
-    for copyset in wanted.copysets:
-        page = cl.InventoryPage(
-            run=wanted.run, logical_pool_id=1, copyset_id=copyset.copyset_id, start=0, next=0
-        )
-        if copyset.copyset_id == before.chunks[9].copysetID:
-            chunk = before.chunks[9].chunkID
-            page.chunks.add(chunk_id=chunk, file_id=3, volume_offset=9 * (16 << 20))
-        await mds.client.report_inventory(page)
-    assert (await mds.client.recover_metadata()).finished
+    await finish_alone(mds, beat, before.chunks[9], 9 * (16 << 20))
     after = (await mds.call(request, ns.GetOrAllocateSegmentResponse)).pageFileSegment
     assert after == before
     await mds.client.delete("exported")
@@ -243,3 +248,22 @@ async def test_a_command_that_ends_in_the_middle_stops_nobody_for_good(mds, beat
             await asyncio.sleep(0.3)  # some sweeps
         await mds.client.heartbeat(beat())
         await mds.client.create_volume(f"new{restart}", GIB)
+
+
+async def test_no_snapshot_is_taken_before_clients_whose_sessions_were_lost_are_back(mds, beat):
+    await mds.add_chunkserver()
+    for name in ("lost", "known", "idle"):
+        await mds.client.create_volume(name, GIB)
+    opened = await mds.call(ns.OpenFileRequest(fileName="/known"), ns.OpenFileResponse)
+    await mds.client.recover_metadata()
+    for path, session in (("/lost", "0123"), ("/known", opened.protoSession.sessionID)):
+        with pytest.raises(CallError, match="being brought up to date"):
+            request = ns.ReFreshSessionRequest(fileName=path, sessionID=session)
+            await mds.call(request, ns.ReFreshSessionResponse)
+    await finish_alone(mds, beat)
+    with pytest.raises(BusyError, match=r"may not know all who write /lost: try again in \d+ s"):
+        await mds.client.create_snapshot("lost@x")
+    for name in ("known", "idle"):
+        await mds.client.create_snapshot(f"{name}@x", wait_s=0)
+    mds.clock.move(21)
+    await mds.client.create_snapshot("lost@x")

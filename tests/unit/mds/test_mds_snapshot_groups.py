@@ -186,6 +186,47 @@ async def test_one_of_those_who_share_a_volume_may_be_dead(mds):
         assert all(w.was_held for w in made)
 
 
+async def test_leases_that_ran_out_while_the_server_heard_nobody_are_not_taken_for_death(mds, beat):
+    await mds.add_chunkserver()
+    await mds.client.create_volume("/disk", GIB)
+    made = [await Writer(mds, "/disk").open(shares=True) for _ in range(2)]
+    mds.clock.move(60)
+    async with watching(made[:1]):
+        for _ in range(3):
+            with pytest.raises(BusyError, match="writes /disk, does not answer"):
+                await mds.client.create_snapshot("/disk@x", wait_s=1)
+            await mds.client.heartbeat(beat())
+            mds.clock.move(5)
+        await mds.client.heartbeat(beat())
+        mds.clock.move(6)
+        assert (await mds.client.create_snapshot("/disk@x", wait_s=0)).is_pending
+
+
+@pytest.mark.parametrize("trouble", ["is silent", "goes on too early"])
+async def test_a_schedule_waits_for_a_moment_at_which_all_hold_still(mds, trouble):
+    await mds.client.create_volume("/disk", GIB)
+    made = [await Writer(mds, "/disk").open(shares=True) for _ in range(2)]
+    keep = [ns.SnapshotSchedule.Keep(count=1, periodS=60)]
+
+    async def missed():
+        return bool((await mds.client.status()).missed_schedules)
+
+    async def done():
+        listed = await mds.client.list_snapshots("/disk")
+        return [s for s in listed if not s.is_being_deleted and not s.is_pending]
+
+    made[1].breaks = 1000
+    async with watching(made[:1] if trouble == "is silent" else made):
+        await mds.client.schedule_snapshots("/disk", ns.SnapshotSchedule(everyS=3600, keep=keep))
+        await until(missed)
+        assert not await done()
+        made[1].breaks = 0
+        async with watching(made[1:] if trouble == "is silent" else []):
+            await until(done)
+            await asyncio.sleep(0.3)  # some looks at the schedule
+            assert len(await names(mds, "/disk")) == 1
+
+
 async def test_numbers_that_writers_have_learned_are_not_used_again(mds, writers, monkeypatch):
     """Else the next snapshot would lack what was written with them before it."""
 
