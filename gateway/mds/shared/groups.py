@@ -59,12 +59,14 @@ class Groups:
     async def create(self, request: ns.CreateSnapShotRequest) -> ns.CreateSnapShotResponse:
         """Takes a snapshot, or several, and waits for the writers as long as it was asked to."""
         wanted = Wanted(self._caller_of(request), [request.fileName, *request.others])
-        sessions = self._snapshots.sessions()
-        if not request.others and not await self._run(
-            partial(groups.is_needed, wanted=wanted, sessions=sessions)
-        ):
-            return await self._snapshots.create(request)
-        deadline = max(self._snapshots.deadline(request), now_s() + 2 * HOLD_S)
+        deadline = self._snapshots.deadline(request)
+        if not request.others:
+            alone = partial(groups.take_unshared, wanted=wanted, token=request.token)
+            info = await self._run(partial(alone, sessions=self._snapshots.sessions()))
+            if info is not None:
+                await self._snapshots.finish(info, deadline)
+                return ns.CreateSnapShotResponse(statusCode=ns.kOK, snapShotFileInfo=info)
+        deadline = max(deadline, now_s() + 2 * HOLD_S)
         find = partial(groups.find, wanted=wanted, token=request.token)
         while True:
             try:

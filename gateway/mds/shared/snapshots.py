@@ -161,18 +161,6 @@ class Snapshots:
             answer.leaseTime, answer.waitedMs = clock.lease_us, waited_ms
         return answer
 
-    async def create(self, request: ns.CreateSnapShotRequest) -> ns.CreateSnapShotResponse:
-        """Takes a snapshot, and waits for those who write the volume as long as it was asked to."""
-        caller, sessions = self._caller_of(request), self.sessions()
-        deadline = self.deadline(request)
-
-        def transaction(txn: Transaction) -> ns.FileInfo:
-            return snapshots.take(txn, caller, request.fileName, request.token, sessions)
-
-        info: ns.FileInfo = await self._run(transaction)
-        await self.finish(info, deadline)
-        return ns.CreateSnapShotResponse(statusCode=ns.kOK, snapShotFileInfo=info)
-
     async def finish(self, info: ns.FileInfo, deadline: float) -> None:
         """Waits for those who write the volume; ``info`` tells then whether the snapshot is still
         pending."""

@@ -63,10 +63,15 @@ def sharers(txn: Transaction, info: ns.FileInfo, sessions: snapshots.Sessions) -
     return {record.session_id: record.client for record in live}
 
 
-def is_needed(txn: Transaction, wanted: Wanted, sessions: snapshots.Sessions) -> bool:
-    """Whether the volume is shared: a snapshot of it is taken as those of several volumes are."""
+def take_unshared(
+    txn: Transaction, wanted: Wanted, token: int, sessions: snapshots.Sessions
+) -> ns.FileInfo | None:
+    """As snapshots.take, of the first volume. None: it is shared, and a snapshot of it is taken as
+    those of several volumes are."""
     path = snapshots.split(txn, wanted.paths[0], wanted.caller)[0]
-    return bool(sharers(txn, tree.find_open_to_io(txn, path, wanted.caller).info, sessions))
+    if sharers(txn, tree.find_open_to_io(txn, path, wanted.caller).info, sessions):
+        return None
+    return snapshots.take(txn, wanted.caller, wanted.paths[0], token, sessions)
 
 
 def scheduled(txn: Transaction, key: bytes, sessions: snapshots.Sessions) -> list[Member]:
