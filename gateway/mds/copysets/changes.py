@@ -292,7 +292,7 @@ def follow(
     for report in news:
         record = copysets.get(txn, report.logical_pool_id, report.copyset_id)
         if record is not None and copysets.observe(txn, record, report):
-            _remove_strays(txn, record, now_us)
+            remove_strays(txn, record, now_us)
     copying: dict[int, int] = {}
     steps = []
     for report in reports if pending.changes else ():
@@ -316,6 +316,7 @@ def follow(
         )
         if stage is None:
             _finish(txn, record, change)
+            remove_strays(txn, record, now_us)
         if step is not None:
             steps.append(step)
             if step.kind == Step.ADD_LEARNER:
@@ -367,8 +368,9 @@ def _finish(txn: Transaction, record: st.CopysetRecord, change: st.ChangeRecord)
         copysets.drop_member(txn, record, change.remove)  # it had not become one yet
 
 
-def _remove_strays(txn: Transaction, record: st.CopysetRecord, now_us: int) -> None:
-    """A learner that no change asks for (it was cancelled while the step was on its way) goes."""
+def remove_strays(txn: Transaction, record: st.CopysetRecord, now_us: int) -> None:
+    """A learner that no change asks for goes: that was cancelled while the step was on its way, or
+    lost with a metadata server."""
     if get(txn, record) is not None:
         return
     for member in record.members:

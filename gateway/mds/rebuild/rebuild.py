@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from statistics import multimode
 
-from gateway.mds.copysets import copysets, pool
-from gateway.mds.copysets.changes import NO_PORT
+from gateway.mds.copysets import changes, copysets, pool
 from gateway.mds.copysets.liveness import place_of
 from gateway.mds.rebuild import lineage
 from gateway.mds.rebuild.inventory import Chunk, Knowledge
@@ -72,7 +72,7 @@ def rebuild(
         txn.delete(space, key)
         result.unknown.append(f"the damaged record of {describe(space, key)} is removed")
     exports.drop_orphans(txn)
-    _copysets(txn, known, result)
+    _copysets(txn, known, result, now_us)
     _counters(txn, known)
     _revisions(txn)
     given_up = set(reclaim.chunk_ids(txn))
@@ -123,13 +123,13 @@ def _snapshots(txn: Transaction, result: Result) -> None:
 def chunkserver_placeholder(txn: Transaction, chunkserver_id: int) -> None:
     """One that is known by its id alone, until it registers."""
     record = st.ChunkserverRecord(
-        id=chunkserver_id, uuid="", ip="", port=NO_PORT, data_directory="", capacity_bytes=0,
-        used_bytes=0, registered_us=0, assigned_revision=copysets.revision(txn),
+        id=chunkserver_id, uuid="", ip="", port=changes.NO_PORT, data_directory="",
+        capacity_bytes=0, used_bytes=0, registered_us=0, assigned_revision=copysets.revision(txn),
     )  # fmt: skip
     put_record(txn, Space.CHUNKSERVERS, u32(chunkserver_id), record)
 
 
-def _copysets(txn: Transaction, known: Knowledge, result: Result) -> None:
+def _copysets(txn: Transaction, known: Knowledge, result: Result, now_us: int) -> None:
     """The members are those that each copyset's leader tells."""
     before = txn.count(Space.COPYSETS)
     # Another one than before, and above any that was given out. Members' ids are made of it, so it
@@ -140,7 +140,7 @@ def _copysets(txn: Transaction, known: Knowledge, result: Result) -> None:
         max(copysets.revision(txn) + 1, known.configuration_epoch + SLACK),
     )
     txn.put(Space.COUNTERS, copysets.EVERYBODY, u64(revision))
-    voters: defaultdict[int, int] = defaultdict(lambda: 1)
+    voters: defaultdict[int, list[int]] = defaultdict(list)
     members: dict[int, int] = {}
     for pool_id, copyset_id in sorted(known.copysets):
         record = copysets.get(txn, pool_id, copyset_id)
@@ -154,13 +154,14 @@ def _copysets(txn: Transaction, known: Knowledge, result: Result) -> None:
             # A change that is under way may come to nothing: then the report after it counts.
             committed = leader.report.members_committed
             record.members_index = leader.report.members_index if committed else 0
-            if committed:
-                _remove_strays(txn, record, leader.report, known)
             txn.delete(Space.CHANGES, copysets.key(pool_id, copyset_id))
+            if committed:
+                changes.remove_strays(txn, record, now_us)
+                _remove_unused(txn, record, leader.report, known)
         record.configuration_epoch = revision
         copysets.put(txn, record)
         members |= dict.fromkeys(copysets.chunkservers_of(record), pool_id)
-        voters[pool_id] = max(voters[pool_id], len(copysets.voters_of(record)))
+        voters[pool_id].append(len(copysets.voters_of(record)))
     for chunkserver_id in sorted(members):
         if txn.get(Space.CHUNKSERVERS, u32(chunkserver_id)) is None:
             chunkserver_placeholder(txn, chunkserver_id)
@@ -175,13 +176,15 @@ def _copysets(txn: Transaction, known: Knowledge, result: Result) -> None:
     if found:
         result.done.append(f"{found} copysets are new")
     known_pools = {p.logical_pool_id for p in pool.scan(txn)}
-    for pool_id, replicas in voters.items():
+    for pool_id, counts in voters.items():
         if pool_id not in known_pools or (not before and found):
             name = None if pool_id == pool.POOL_ID else f"recovered-{pool_id}"
+            # Not the most that any has: one of which a replica is being moved has one more.
+            replicas = max(multimode(filter(None, counts)), default=1)
             pool.put(txn, st.PoolRecord(logical_pool_id=pool_id, replicas=replicas, name=name))
 
 
-def _remove_strays(
+def _remove_unused(
     txn: Transaction, record: st.CopysetRecord, report: cl.CopysetReport, known: Knowledge
 ) -> None:
     """Replicas that were made for a change which came to nothing. One that knows a later term than

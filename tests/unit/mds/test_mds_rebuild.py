@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 from support.memory_store import MemoryStore
 
-from gateway.mds.copysets import copysets, pool
+from gateway.mds.copysets import changes, copysets, pool
 from gateway.mds.copysets.liveness import Leader
 from gateway.mds.rebuild import rebuild
 from gateway.mds.rebuild.inventory import Chunk, Inventory, Knowledge
@@ -221,6 +221,33 @@ def test_members_that_are_not_committed_may_turn_out_to_be_others(store):
         return copysets.voters_of(record)
 
     assert store.run(observe) == [1, 2]
+
+
+def test_learners_whose_moves_were_lost_with_the_server_go_one_after_the_other(store):
+    known, strays = known_of([]), [77 << 32 | 4, 78 << 32 | 5]
+    report = known.leaders[1, 2].report
+    report.members.extend(cl.MemberReport(member_id=m, learner=True) for m in strays)
+    run(store, known)
+
+    def follow(txn):
+        pending = changes.Pending()
+        pending.changed(dict(txn.scan(Space.CHANGES)))
+        return changes.follow(txn, [report], [report], pending=pending, now_us=8)
+
+    for stray in strays:
+        [step] = store.run(follow)
+        assert (step.kind, step.member_id) == (cl.ConfigurationStep.REMOVE, stray)
+        del report.members[3]
+        report.members_index += 1
+        assert not store.run(follow)
+    assert not store.run(changes.scan)
+
+
+def test_a_move_that_is_under_way_does_not_make_the_pool_one_of_four_replicas(store):
+    known = known_of([])
+    known.leaders[1, 2].report.members.add(member_id=77 << 32 | 4, learner=False)
+    run(store, known)
+    assert store.run(lambda txn: pool.get(txn, 1)).replicas == 3
 
 
 def test_members_can_be_added_however_much_the_lost_server_has_done(store):
