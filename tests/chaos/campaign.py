@@ -123,6 +123,7 @@ class Campaign:
                 megabytes=options.megabytes,
                 wal_size=options.wal_size,
                 breakable=self._breakable,
+                operator=_APPS[1] if len(self._metadata) > 1 else self._metadata[0],
                 metadata_hosts=self._metadata,
                 zones=self._zones,
             )

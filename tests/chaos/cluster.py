@@ -195,6 +195,7 @@ class Cluster:
         megabytes: int,
         wal_size: str,
         breakable: Sequence[str],
+        operator: str,
         metadata_hosts: Sequence[str] = (FIRST,),
         zones: Mapping[str, Sequence[str]] = MappingProxyType({}),
     ) -> None:
@@ -202,6 +203,8 @@ class Cluster:
         self.zones = zones
         """Their hosts, with that of a metadata server each. Without any, a chunkserver is one."""
         self.network = network
+        self._operator = operator
+        """Where commands run: a host that is never cut off from the metadata servers."""
         self.shims = Shims(folder)
         self._wal_size = wal_size
         self.disks = {host: Disk(folder, host, megabytes) for host in hosts}
@@ -325,8 +328,9 @@ class Cluster:
             )
 
     def copygate(self, *arguments: str) -> str:
-        """Runs `copygate` on the MDS's host; returns what it printed."""
-        return run(*self.network.argv("mds", [COPYGATE, *self._mds_options, *arguments])).stdout
+        """Runs `copygate` on the operator's host; returns what it printed."""
+        argv = [COPYGATE, *self._mds_options, *arguments]
+        return run(*self.network.argv(self._operator, argv)).stdout
 
     def copygate_json(self, *arguments: str) -> Any:
         """The same with --json; returns the parsed answer."""
@@ -346,7 +350,7 @@ class Cluster:
         def answers() -> bool:
             nonlocal since
             argv = [COPYGATE, *self._mds_options, "volume", "list"]
-            if run(*self.network.argv("mds", argv), status=None).returncode != 0:
+            if run(*self.network.argv(self._operator, argv), status=None).returncode != 0:
                 since = time.monotonic()
                 return False
             return time.monotonic() - since >= steady_s
@@ -439,7 +443,7 @@ class Cluster:
             # The MDS may not know yet that all copysets have a leader again.
             wait_until(
                 lambda a=argv: (  # type: ignore[misc]
-                    run(*self.network.argv("mds", a), status=None).returncode == 0
+                    run(*self.network.argv(self._operator, a), status=None).returncode == 0
                 ),
                 40,
                 told,
@@ -466,7 +470,7 @@ class Cluster:
 
         def clean() -> bool:
             argv = [COPYGATE, *self._mds_options, "scrub", "--wait"]
-            return run(*self.network.argv("mds", argv), status=None).returncode == 0
+            return run(*self.network.argv(self._operator, argv), status=None).returncode == 0
 
         try:
             wait_until(clean, timeout_s, "scrub", interval=0.2)
