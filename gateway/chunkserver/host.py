@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import enum
 import errno
 import logging
 import os
@@ -28,6 +27,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from uuid import UUID
 
 from gateway.chunkserver import memory, replicas, reports
+from gateway.chunkserver.epochs import Epochs, Raised
 from gateway.chunkserver.identity import Identity, place_of
 from gateway.chunkserver.mds_mark import MdsMark
 from gateway.chunkserver.rejoin import check_whole
@@ -58,8 +58,6 @@ RETRY_MAX_S = 5.0
 # Deleting a chunk is a durable write: a few at once keep the log's group commit busy.
 RECLAIM_PARALLEL = 4
 RECLAIM_BATCH = 256
-EPOCHS_AT_ONCE = 512
-"""Volumes whose epochs the engine raises in one call."""
 # An election concerns many copysets: what changes within this time goes into one report.
 REPORT_GAP_S = 0.05
 # An address or a disk is free for us some heartbeats after another one was silent: for so long a
@@ -69,18 +67,6 @@ SCRUB_RATE = 16 << 20
 SCRUB_PERIOD_S = 7 * 86400
 
 _T = TypeVar("_T")
-
-
-class Raised(enum.Enum):
-    """Where epochs are that were to be raised."""
-
-    EVERYWHERE = enum.auto()
-    HERE = enum.auto()
-    """In the copysets that are led here; another one has no leader, or that one is behind."""
-    NOT_HERE = enum.auto()
-
-
-_NOT_RAISED = {errno.EAGAIN: Raised.HERE, errno.EBUSY: Raised.NOT_HERE}
 
 
 @dataclass(frozen=True)
@@ -165,7 +151,7 @@ class Host:
         self._start_id = 0
         self._replicas = replicas.Replicas(engine)
         self._mds_mark = MdsMark(settings.folder)
-        self._epoch_revision: int | None = None
+        self._epochs = Epochs(engine)
         self._assignment_revision: int | None = None
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
@@ -376,7 +362,7 @@ class Host:
             incarnation=self._identity.record.incarnation,
             start_id=self._start_id,
             log_position=stats.log_position,
-            epoch_revision=self._epoch_revision,
+            epoch_revision=self._epochs.revision,
             assignment_revision=self._assignment_revision,
             mds_mark=self._mds_mark.mark,
             highest_chunk=self._mds_mark.highest_chunk(stats.highest_chunk),
@@ -438,34 +424,14 @@ class Host:
     async def _do_chores(self, response: cluster_pb2.HeartbeatResponse) -> None:
         """What may take its time while heartbeats go on. What fails is asked for again."""
         try:
-            await self._raise_epochs(response)
+            epochs = [(item.file_id, item.epoch) for item in response.epochs]
+            await self._epochs.hear(epochs, response.epoch_revision)
             await self._reclaim(list(response.reclaim)[:RECLAIM_BATCH])
             await self._prune(response.prunes)
             for wanted in response.inventory.copysets:
                 await self._list_copyset(response.inventory.run, wanted)
         except (OSError, CopygateError) as error:
             log.error("what the MDS asked for failed: %s", error)
-
-    async def _raise_epochs(self, response: cluster_pb2.HeartbeatResponse) -> None:
-        epochs = [(item.file_id, item.epoch) for item in response.epochs]
-        # One copyset without a leader holds them all up; the others are to have them nevertheless.
-        raised = [
-            await self._raise(epochs[at : at + EPOCHS_AT_ONCE])
-            for at in range(0, len(epochs), EPOCHS_AT_ONCE)
-        ]
-        if all(state is Raised.EVERYWHERE for state in raised):
-            # Only now: the MDS does not send again what it was told is durable here.
-            self._epoch_revision = response.epoch_revision
-
-    async def _raise(self, epochs: Sequence[tuple[int, int]]) -> Raised:
-        try:
-            await asyncio.to_thread(self._engine.raise_epochs, epochs)
-        except OSError as error:
-            if error.errno not in _NOT_RAISED:
-                raise
-            log.debug("%d volumes' epochs are not everywhere yet: %s", len(epochs), error)
-            return _NOT_RAISED[error.errno]
-        return Raised.EVERYWHERE
 
     async def _list_copyset(self, run: int, wanted: cluster_pb2.InventoryRequest.Copyset) -> None:
         """Tells an MDS that has lost track what a copyset has."""
@@ -496,7 +462,7 @@ class Host:
         epochs = sorted({(c.file_id, c.epoch) for c in chunks if c.epoch})
         # In the logs of the copysets that are led here they have to be before the deletions, or a
         # client that is cut off makes a chunk anew; the others' leaders see to theirs.
-        if epochs and await self._raise(epochs) is Raised.NOT_HERE:
+        if epochs and await self._epochs.raise_now(epochs) is Raised.NOT_HERE:
             return  # the MDS names the chunks again
 
         def delete(chunk: cluster_pb2.ChunkId) -> None:
