@@ -108,7 +108,8 @@ class Operators:
                         expires_in_ms=leases.remaining_us(record, clock) // 1000,
                         process=record.process if record.HasField("process") else None,
                         opened_s=record.created_us // 1_000_000,
-                        writes=writers.get(record.file_id) == record.session_id,
+                        writes=writers.get(record.file_id) == record.session_id
+                        or leases.shares(record),
                         allocated_bytes=sum(tree.allocated(txn, record.file_id).values()),
                     )
             return response

@@ -215,6 +215,9 @@ def test_a_snapshot_of_a_volume_that_several_write_shows_one_moment(tmp_path: Pa
         far, _ = stack.enter_context(far_away(up.ready["mds"].removeprefix("unix:")))
         clients = [stack.enter_context(Client(address)) for address in (up.ready["mds"], far)]
         sharing = [stack.enter_context(c.open_volume("disk", shared=True)) for c in clients]
+        stack.enter_context(clients[0].open_volume("disk", read_only=True))
+        sessions = copygate_json(*where, "status")["sessions"]
+        assert sum(session["writes"] for session in sessions) == len(sharing) < len(sessions)
         journal, taken = Journal(Alternating(sharing)), {}
         with writing(journal):
             for number in range(SNAPSHOTS):
