@@ -12,6 +12,7 @@ from measure import CACHE_IT, CACHED, Job, Result, drop_cached, fio_nbd, median_
 from support.doors import choice
 from support.libnbd import unix_uri
 from support.process import Daemon, unix_accepts
+from support.stack import processes_of
 from support.tools import CLEAN_ENV, COPYGATE, which
 from window import settle
 
@@ -81,7 +82,8 @@ class NbdLoads:
     def _one(self, name: str, job: Job) -> Result:
         socket = self._sockets / str(list(self._servers).index(name))
         export = "v" if name in _OURS else ""
-        pids = {"server": self._servers[name].pid}
+        server, *children = processes_of(self._servers[name].pid)
+        pids = {"server": server} | {f"child {n}": pid for n, pid in enumerate(children, 1)}
         return fio_nbd(unix_uri(socket, export), job, pids, self._folder)
 
     def _compare(
