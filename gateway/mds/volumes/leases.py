@@ -67,8 +67,10 @@ def is_live(record: st.SessionRecord, clock: Clock) -> bool:
 
 
 def may_be_live(record: st.SessionRecord, clock: Clock) -> bool:
-    """Also one that ran out, as long as that may be the server's fault."""
-    return is_live(record, clock) or clock.now_us < clock.hears_us + clock.lease_us
+    """Also one that ran out, as long as that may be the server's fault, if it watches: of others no
+    word is to be waited for."""
+    in_doubt = record.watches and clock.now_us < clock.hears_us + clock.lease_us
+    return in_doubt or is_live(record, clock)
 
 
 def is_forgotten(record: st.SessionRecord, clock: Clock) -> bool:

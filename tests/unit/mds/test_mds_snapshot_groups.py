@@ -202,6 +202,17 @@ async def test_leases_that_ran_out_while_the_server_heard_nobody_are_not_taken_f
         assert (await mds.client.create_snapshot("/disk@x", wait_s=0)).is_pending
 
 
+async def test_a_silent_client_that_cannot_hold_still_is_named_also_after_a_start(mds):
+    await mds.client.create_volume("/disk", GIB)
+    await mds.call(ns.OpenFileRequest(fileName="/disk"), ns.OpenFileResponse)  # as CurveBS's does
+    mds.clock.move(60)
+    await asyncio.sleep(0.3)  # some sweeps
+    await mds.restart()
+    async with watching([await Writer(mds, "/disk").open(shares=True) for _ in range(2)]):
+        with pytest.raises(BusyError, match="it may be dead"):
+            await mds.client.create_snapshot("/disk@x", wait_s=1)
+
+
 @pytest.mark.parametrize("trouble", ["is silent", "goes on too early"])
 async def test_a_schedule_waits_for_a_moment_at_which_all_hold_still(mds, trouble):
     await mds.client.create_volume("/disk", GIB)
