@@ -22,7 +22,7 @@ from gateway.mds.rebuild import rebuild
 from gateway.mds.rebuild.age import Age
 from gateway.mds.rebuild.inventory import Inventory, Knowledge
 from gateway.mds.store import Space, Store, Transaction, get_u64, put_record
-from gateway.mds.store.refusal import ClusterRefusalError
+from gateway.mds.store.refusal import ClusterRefusalError, RefusalError
 from gateway.mds.volumes import epochs, leases, tree
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import store_pb2 as st
@@ -45,10 +45,13 @@ class _Undone(Exception):  # noqa: N818 - nothing is wrong
 
 def _with_lost_sessions(txn: Transaction, in_use: Iterable[tuple[str, str]]) -> Iterator[int]:
     """The volumes that somebody has open of whom the store does not know."""
-    ids = {path: file_id for file_id, (path, _) in tree.volumes(txn).items()}
     for path, session_id in in_use:
-        if path in ids and leases.lookup(txn, ids[path], session_id) is None:
-            yield ids[path]
+        try:
+            file_id = tree.find_volume(txn, path, None).info.id
+        except RefusalError:
+            continue  # a snapshot, or a name that the store does not have
+        if leases.lookup(txn, file_id, session_id) is None:
+            yield file_id
 
 
 @dataclass(slots=True)

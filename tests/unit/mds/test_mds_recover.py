@@ -256,7 +256,8 @@ async def test_no_snapshot_is_taken_before_clients_whose_sessions_were_lost_are_
         await mds.client.create_volume(name, GIB)
     opened = await mds.call(ns.OpenFileRequest(fileName="/known"), ns.OpenFileResponse)
     await mds.client.recover_metadata()
-    for path, session in (("/lost", "0123"), ("/known", opened.protoSession.sessionID)):
+    known = opened.protoSession.sessionID
+    for path, session in (("/lost", "01"), ("/known", known), ("/no/such", "02"), ("", "")):
         with pytest.raises(CallError, match="being brought up to date"):
             request = ns.ReFreshSessionRequest(fileName=path, sessionID=session)
             await mds.call(request, ns.ReFreshSessionResponse)
