@@ -23,6 +23,7 @@ from support.up import Up
 
 from gateway.client.mds import MdsClient
 from gateway.core import Client, Volume
+from gateway.mds.config import MdsConfig
 
 MIB = 1 << 20
 BLOCK = 4096
@@ -236,7 +237,7 @@ def test_who_shares_a_volume_is_waited_for_when_the_server_has_let_its_lease_run
     tmp_path: Path,
 ) -> None:
     """The metadata server stands still, and one of the two gets through to it a second later."""
-    lease_s = 20
+    lease_s = MdsConfig(store=tmp_path).lease_s
 
     async def snapshot(address: str) -> None:
         async with MdsClient(address) as metadata:
