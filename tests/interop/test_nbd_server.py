@@ -153,6 +153,31 @@ def test_requests_may_come_in_any_pieces(served: Gateway) -> None:
     raw.close()
 
 
+def test_who_is_behind_with_its_replies_gets_them_all_and_may_leave(served: Gateway) -> None:
+    """One request for each reply that it takes, as fio does: the server takes pauses for it."""
+    data = random.Random(5).randbytes(MIB)
+    blocks, depth = len(data) // 4096, 32
+
+    def ask(raw: Raw, number: int) -> None:
+        at = number % blocks * 4096
+        raw.send(rawnbd.request(rawnbd.READ, at, 4096, cookie=at))
+
+    for turn in range(20):
+        raw = Raw(str(served.socket))
+        raw.go("disk")
+        if turn == 0:
+            raw.send(rawnbd.request(rawnbd.WRITE, 0, len(data), data=data))
+            raw.receive(16)
+        for number in range(depth):
+            ask(raw, number)
+        for number in range(depth, 500):
+            _magic, error, at = struct.unpack(">IIQ", raw.receive(16))
+            assert error == 0
+            assert same(raw.receive(4096), data[at : at + 4096])
+            ask(raw, number)
+        raw.close()
+
+
 def test_who_does_not_read_harms_nobody(served: Gateway, bystander: RandomIO) -> None:
     """Ten clients ask for 100 GiB each and take none of it."""
     deaf = []

@@ -44,6 +44,15 @@ static void send_queued(struct nbd_connection *connection) {
     }
 }
 
+// Requests that wait for the disk are not coalesced: the next ones should be on their way soon.
+static void coalesce(struct nbd_connection *connection) {
+    struct cg_list *replies = &connection->sender.queue;
+    if (connection->inflight == 0 && !cg_list_empty(replies)) {
+        const struct cg_send_item *last = CG_CONTAINER_OF(replies->prev, struct cg_send_item, node);
+        nbd_coalescer_sending(&connection->coalescer, last->length);
+    }
+}
+
 static bool may_receive(const struct nbd_connection *connection) {
     bool has_volume = connection->handshake != NULL || !connection->asked;
     return has_volume && connection->read_more && connection->error == 0 && !connection->finished &&
@@ -65,6 +74,7 @@ static void run_work(struct cg_deferred *deferred) {
     struct nbd_connection *connection = CG_CONTAINER_OF(deferred, struct nbd_connection, work);
     connection->busy++;
     if (connection->error == 0 && !connection->sender.blocked) {
+        coalesce(connection);
         send_queued(connection);
     }
     if (connection->server->passing && was_let_in(connection)) {
@@ -115,6 +125,13 @@ static void on_ready(struct cg_watch *watch, uint32_t events) {
     nbd_connection_put(connection);
 }
 
+static void on_watch_lost(struct nbd_coalescer *coalescer, int error) {
+    struct nbd_connection *connection =
+        CG_CONTAINER_OF(coalescer, struct nbd_connection, coalescer);
+    connection->error = error;
+    nbd_connection_work_later(connection);
+}
+
 static void init(struct nbd_connection *connection, struct nbd_server *server, int fd) {
     connection->server = server;
     connection->fd = fd;
@@ -129,6 +146,7 @@ static void init(struct nbd_connection *connection, struct nbd_server *server, i
 static int start_watching(struct nbd_connection *connection) {
     connection->watch =
         (struct cg_watch){.fd = connection->fd, .events = EPOLLIN | EPOLLRDHUP, .ready = on_ready};
+    nbd_coalescer_init(&connection->coalescer, &connection->watch, on_watch_lost);
     return cg_reactor_watch(connection->server->reactor, &connection->watch);
 }
 
@@ -202,6 +220,7 @@ void nbd_connection_close(struct nbd_connection *connection) {
         return;
     }
     connection->busy++;
+    nbd_coalescer_stop(&connection->coalescer);
     cg_reactor_unwatch(&connection->watch);
     cg_reactor_undefer(&connection->work);
     close(connection->fd);

@@ -9,6 +9,7 @@
 //   receive.c     the bytes of a client, into the memory that the store takes
 //   request.c     one request, from its head to its reply
 //   connection.c  a client's socket
+//   coalesce.c    not being woken for each request of a client that is behind
 //   server.c      listening, bounds, stopping
 //   legacy.c      what is passed on to a successor
 //   host.c        the thread around it

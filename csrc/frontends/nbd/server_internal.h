@@ -8,6 +8,7 @@
 
 #include "base/buffer.h"
 #include "base/reactor.h"
+#include "frontends/nbd/coalesce.h"
 #include "frontends/nbd/handshake.h"
 #include "frontends/nbd/server.h"
 #include "frontends/nbd/volumes.h"
@@ -38,6 +39,7 @@ struct nbd_connection {
     struct cg_list starving; // the server's, while it waits for memory
     int fd;                  // -1: closed
     struct cg_watch watch;
+    struct nbd_coalescer coalescer;
     struct cg_deferred work; // send, go on reading, close
     uint64_t progress_ns;    // when bytes last came or went
 

@@ -1,4 +1,4 @@
-foreach name : ['handshake', 'message']
+foreach name : ['coalesce', 'handshake', 'message']
   test('nbd-' + name,
     executable('test_nbd_' + name, 'test_' + name + '.c', dependencies: [nbd_dep, cmocka_dep]),
     timeout: 60)
