@@ -27,11 +27,19 @@ def process_cpu_seconds(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / _TICK
 
 
+def _machine_ticks() -> list[int]:
+    return [int(word) for word in Path("/proc/stat").read_text().splitlines()[0].split()[1:9]]
+
+
 def machine_busy_seconds() -> float:
     """Time that the machine's cores spent on anything but idling, since boot."""
-    fields = [int(word) for word in Path("/proc/stat").read_text().splitlines()[0].split()[1:9]]
-    user, nice, system, _idle, _iowait, irq, softirq, steal = fields
+    user, nice, system, _idle, _iowait, irq, softirq, steal = _machine_ticks()
     return (user + nice + system + irq + softirq + steal) / _TICK
+
+
+def machine_stolen_seconds() -> float:
+    """Time in which the cores of a virtual machine had work and its host did not run them."""
+    return _machine_ticks()[-1] / _TICK
 
 
 def other_programs_seconds(ours: Collection[int]) -> float:

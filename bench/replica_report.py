@@ -103,6 +103,7 @@ def print_replicas(found: dict[str, Any]) -> None:
         table = Table(title=f"replicas: {comparison} (medians)", title_justify="left")
         names = ("contender", "IO/s", "MiB/s", "p50 us", "p99 us", "busy us an IO")
         names += ("system calls", "switches", "device writes", "device KiB", "flushes")
+        names += ("% stolen by the host",)
         for name in names:
             table.add_column(name, justify="left" if name == "contender" else "right")
         for name, row in rows.items():
@@ -116,6 +117,7 @@ def print_replicas(found: dict[str, Any]) -> None:
                 *(_each(row, key) for key in ("system_calls", "switches", "device_writes")),
                 _each(row, "device_bytes", 1024),
                 _each(row, "device_flushes"),
+                _each(row, "stolen", 0.01),
             )
         console().print(table)
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from measure import machine_busy_seconds, other_programs_seconds
+from measure import machine_busy_seconds, machine_stolen_seconds, other_programs_seconds
 from support.tools import run, which
 
 _SECTOR = 512
@@ -26,6 +26,7 @@ class Counters:
 
     at: float
     busy_s: float
+    stolen_s: float
     switches: int
     device_writes: int
     device_bytes: int
@@ -43,8 +44,8 @@ class Counters:
         block = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
         # Documentation/block/stat.rst of the kernel. A file system over several disks has none.
         fields = [int(word) for word in block.read_text().split()] if block.exists() else [0] * 17
-        busy = machine_busy_seconds()
-        return cls(time.monotonic(), busy, switches, fields[4], fields[6] * _SECTOR, fields[15])
+        times = time.monotonic(), machine_busy_seconds(), machine_stolen_seconds()
+        return cls(*times, switches, fields[4], fields[6] * _SECTOR, fields[15])
 
 
 def settle(folder: Path) -> None:
@@ -75,6 +76,8 @@ class Window:
     device_flushes: float | None = None
     system_calls: float | None = None
     disturbance: float = 0.0  # cores that other programs took
+    # The part of the time for which the host stopped the cores. From a hundredth on it is in p99.
+    stolen: float | None = None
 
     def as_dict(self) -> dict[str, Any]:
         """For JSON."""
@@ -142,6 +145,7 @@ def watch(
         (after.device_flushes - before.device_flushes) / ios,
         None if calls is None else calls / max(found["iops"], 1e-9),
         max(0.0, others / elapsed),
+        (after.stolen_s - before.stolen_s) / elapsed / (os.cpu_count() or 1),
     )
 
 
