@@ -574,14 +574,14 @@ static void the_millionth_file_is_one_of_the_log(void **state) {
     struct walmodel model;
     setup(&model, 2);
     model.wal->segments.next_slot = 999999;
-    for (int i = 0; i < 40; i++) {
-        walmodel_append_blocks(&model, 8);
+    for (int i = 0; i < 60; i++) {
+        walmodel_append_blocks(&model, 6);
         walmodel_drain(&model);
     }
     assert_true(model.wal->segments.next_slot > 1000001);
     walmodel_close(&model);
     assert_int_equal(walmodel_open(&model), 0);
-    assert_int_equal(model.replayed, 40);
+    assert_int_equal(model.replayed, 60);
     walmodel_destroy(&model);
 }
 

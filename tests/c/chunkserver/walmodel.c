@@ -78,6 +78,7 @@ static void appended(struct cg_wal_append *append) {
 }
 
 static struct model_record *record_create(struct walmodel *model, unsigned blocks) {
+    check(model, blocks <= PAYLOAD_BLOCKS_MAX, "the test's payload is too long for the model");
     struct model_record *record = calloc(1, sizeof(*record));
     uint64_t serial = ++model->serial;
     uint32_t meta_length = model->uniform ? 16 : (uint32_t)(8 + simdisk_random(model->sim) % 120);

@@ -48,7 +48,7 @@ void walmodel_destroy(struct walmodel *model);
 // Opens and replays, checking against the history. Returns what cg_wal_open returned.
 int walmodel_open(struct walmodel *model);
 
-// Appends one record of random shape, or with `blocks` of payload.
+// Appends one record of random shape, or with `blocks` of payload: six at most.
 void walmodel_append(struct walmodel *model);
 void walmodel_append_blocks(struct walmodel *model, unsigned blocks);
 
