@@ -13,9 +13,9 @@ from typing import Any
 from loads import say
 from measure import process_cpu_seconds
 from support.etcd import Etcd
-from support.process import wait_until
 from support.stack import Stack
 from support.tools import COPYGATE
+from support.waiting import wait_until
 
 _VOLUME = "8G"
 _SPAN = "1G"
@@ -77,7 +77,7 @@ def _kill(stack: Stack, number: int) -> float:
     victim = stack.chunkservers[_ids(stack).index(most)]
     pause = _longest_write(stack, victim.kill)
     victim.start()
-    wait_until(lambda: _healthy(stack), 60, "the killed server's replicas", interval=0.2)
+    wait_until(lambda: _healthy(stack), "the killed server's replicas", interval=0.2)
     say(f"  kill {number + 1}: led {leads} copysets, longest write {pause * 1000:.0f} ms")
     return pause
 
@@ -150,7 +150,7 @@ def measure_rejoin(folder: Path, seconds: float) -> dict[str, Any]:
         victim.kill()
         shutil.rmtree(stack.data_folders[2])
         victim.launch()  # it waits until its old self counts as gone
-        wait_until(lambda: _ids(stack)[2] != old, 40, "registration of the new disk")
+        wait_until(lambda: _ids(stack)[2] != old, "registration of the new disk")
         stack.copygate("retire", str(old), "--to", str(_ids(stack)[2]))
         began = time.monotonic()
         rates = []
@@ -166,7 +166,7 @@ def measure_idle(folder: Path, seconds: float) -> dict[str, Any]:
     """CPU of three chunkservers with 100 copysets each that nobody uses, in cores."""
     options = ["--copysets", str(_COPYSETS_IDLE)]
     with Stack(folder / "idle", replicas=3, mds_options=options) as stack:
-        wait_until(lambda: _led(stack, _COPYSETS_IDLE), 60, "leaders", interval=0.2)
+        wait_until(lambda: _led(stack, _COPYSETS_IDLE), "leaders", interval=0.2)
         time.sleep(4)  # groups are quiet two seconds after their last entry
         pids = [daemon.pid for daemon in stack.chunkservers]
         before = [process_cpu_seconds(pid) for pid in pids]
@@ -181,7 +181,7 @@ def measure_start(folder: Path) -> dict[str, Any]:
     """Seconds from the command until 1000 copysets, three replicas each, have their leaders."""
     options = ["--copysets", str(_COPYSETS_START)]
     with Stack(folder / "start", replicas=3, mds_options=options) as stack:
-        wait_until(lambda: _led(stack, _COPYSETS_START), 120, "leaders", interval=0.5)
+        wait_until(lambda: _led(stack, _COPYSETS_START), "leaders", interval=0.5)
         terms = {copyset["copyset"]: copyset["term"] for copyset in copysets(stack)}
 
         def led_anew() -> bool:
@@ -196,7 +196,7 @@ def measure_start(folder: Path) -> dict[str, Any]:
         for daemon in stack.chunkservers:
             daemon.wait_ready()
         serving = time.monotonic() - began
-        wait_until(led_anew, 120, "leaders", interval=0.1)
+        wait_until(led_anew, "leaders", interval=0.1)
         led = time.monotonic() - began
     shutil.rmtree(folder / "start")
     say(f"  start of {_COPYSETS_START} copysets: ports {serving:.2f} s, leaders {led:.2f} s")

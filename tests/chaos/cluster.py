@@ -16,8 +16,9 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
-from support.process import Daemon, says, wait_until
+from support.process import Daemon, says
 from support.tools import COPYGATE, ROOT, ToolError, run
+from support.waiting import wait_until
 
 from chaos import replicas
 from chaos.client import FENCED, parse_layout
@@ -304,7 +305,6 @@ class Cluster:
             daemon.wait_ready()
             wait_until(
                 lambda d=daemon: says(d.log, _REGISTERED),  # type: ignore[misc]
-                40,
                 f"registration of {daemon.name}",
             )
 
@@ -355,7 +355,7 @@ class Cluster:
                 return False
             return time.monotonic() - since >= steady_s
 
-        wait_until(answers, timeout_s, "a metadata server that leads", interval=0.1)
+        wait_until(answers, "a metadata server that leads", interval=0.1)
 
     def ids(self) -> dict[str, int]:
         """The chunkservers' ids, by host. Of one that was wiped, the one that it has now."""
@@ -410,9 +410,7 @@ class Cluster:
         """The host's disk is replaced by an empty one: another chunkserver, which takes over what
         the old one had."""
         # As operators do: is there another copy of all that goes?
-        wait_until(
-            lambda: not any(map(_lags, self.copysets())), 60, "replicas that have everything"
-        )
+        wait_until(lambda: not any(map(_lags, self.copysets())), "replicas that have everything")
         old = self.ids()[host]
         self.chunkservers[host].kill()
         shutil.rmtree(self.disks[host].data)
@@ -432,7 +430,6 @@ class Cluster:
                 lambda d=daemon, r=replaced: (  # type: ignore[misc]
                     not d.running or (not r and says(d.log, _REGISTERED))
                 ),
-                40,
                 f"word about the folder of {host}",
             )
             if daemon.running:
@@ -445,7 +442,6 @@ class Cluster:
                 lambda a=argv: (  # type: ignore[misc]
                     run(*self.network.argv(self._operator, a), status=None).returncode == 0
                 ),
-                40,
                 told,
             )
             daemon.launch()
@@ -473,7 +469,7 @@ class Cluster:
             return run(*self.network.argv(self._operator, argv), status=None).returncode == 0
 
         try:
-            wait_until(clean, timeout_s, "scrub", interval=0.2)
+            wait_until(clean, "scrub", interval=0.2)
         except TimeoutError:
             raise AssertionError(
                 f"bad blocks after {timeout_s:g} s:\n{self.copygate('status')}"
@@ -501,7 +497,7 @@ class Cluster:
             servers = self.copygate_json("status")["chunkservers"]
             return not any(server["space"] and server["space"]["shortage"] for server in servers)
 
-        wait_until(have_room, timeout_s, "room on all disks", interval=0.2)
+        wait_until(have_room, "room on all disks", interval=0.2)
 
     def settle(self, timeout_s: float, *, idle: bool) -> dict[str, set[str]]:
         """Waits until each copyset has all its members, no change under way, and no folder of a
@@ -525,7 +521,7 @@ class Cluster:
             )
 
         try:
-            wait_until(settled, timeout_s, "settling", interval=0.2)
+            wait_until(settled, "settling", interval=0.2)
         except TimeoutError:
             raise AssertionError(
                 f"not settled within {timeout_s:g} s:\n"

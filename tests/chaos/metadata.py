@@ -10,8 +10,9 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from pathlib import Path
 
-from support.process import Daemon, wait_until
+from support.process import Daemon
 from support.tools import COPYGATE, run
+from support.waiting import wait_until
 
 from chaos.disks import Disk
 from chaos.network import Network
@@ -134,7 +135,7 @@ class MetadataServers:
             found[:] = [len(records)]
             return all(_view(self._data(host, host)) == records for host in self._hosts)
 
-        wait_until(agree, timeout_s, "views that agree with etcd", interval=0.5)
+        wait_until(agree, "views that agree with etcd", interval=0.5)
         return found[0]
 
     def _journal(self) -> dict[bytes, bytes]:

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from support import libnbd
 from support.crc import crc32c_by_bits
-from support.process import wait_until
 from support.stack import Stack
 from support.tools import same
+from support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
 
@@ -67,7 +67,7 @@ def test_local_readers_get_the_newest_data_though_the_page_cache_has_older(
         client.pwrite(_block(9) * BLOCKS, 1 << 29)  # until the log wants room
         return stack.chunkserver_metric("backlog_blocks") == 0
 
-    wait_until(went_home, 60, "a checkpoint")
+    wait_until(went_home, "a checkpoint")
     _expect(client, 3)
     libnbd.close(client)
 

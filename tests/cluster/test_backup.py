@@ -16,11 +16,11 @@ import obstore
 import pytest
 from gateway.proto.snapshotclone_pb2 import ChunkMap
 from support import restore_backup
-from support.process import wait_until
 from support.stack import Stack
 from support.swift import Swift, is_installed
 from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json, run, same
 from support.up import Up
+from support.waiting import wait_until
 
 from gateway.backup.repository import Repository
 from gateway.backup.target import Target
@@ -199,12 +199,12 @@ def test_what_is_terminated_ends_and_leaves_no_volume(tmp_path: Path) -> None:
         # A backup does not wait for a store that does not answer: it can go on later.
         command = [COPYGATE, *mds, "backup", "create", "disk", tmp_path / "others"]
         with subprocess.Popen(command, env=CLEAN_ENV) as writing:
-            wait_until((tmp_path / "others" / "unfinished").exists, 60, "it has begun")
+            wait_until((tmp_path / "others" / "unfinished").exists, "it has begun")
             writing.terminate()
             assert writing.wait(60) == -signal.SIGTERM
         command = [COPYGATE, *mds, "backup", "restore", tmp_path / "backups", "disk", "again"]
         with subprocess.Popen(command, env=CLEAN_ENV) as restoring:
-            wait_until(lambda: len(volumes()) == 2, 60, "it has begun")
+            wait_until(lambda: len(volumes()) == 2, "it has begun")
             restoring.terminate()
             stack.chunkserver.send_signal(signal.SIGCONT)
         assert restoring.returncode == -signal.SIGTERM
@@ -267,7 +267,9 @@ def test_a_killed_backup_to_s3_goes_on_and_pruning_leaves_nothing(
             [COPYGATE, *store.where, "backup", "create", "disk", target], env=environment
         )
         noted = "copygate/unfinished"  # the plan and an empty note are there from the beginning
-        wait_until(lambda: len(swift.objects("backups", noted)) > 2, 60, "something is noted", 0.1)
+        wait_until(
+            lambda: len(swift.objects("backups", noted)) > 2, "something is noted", interval=0.1
+        )
         store.run("backup", "create", "disk", target, env=environment, status=5)
         killed.kill()
         killed.wait()
@@ -309,7 +311,7 @@ def test_s3_may_be_full_or_cut_off_and_what_it_has_damaged_is_found(
         command = [COPYGATE, *store.where, "backup", "create", "disk", target]
         door = swift.daemons[-1]
         with subprocess.Popen(command, env=environment) as going:
-            wait_until(lambda: len(swift.objects("backups", "pieces")) > before, 60, "it goes on")
+            wait_until(lambda: len(swift.objects("backups", "pieces")) > before, "it goes on")
             door.send_signal(signal.SIGSTOP)  # silence
             time.sleep(2)
             door.kill()

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 import pytest
 from support.cells import default_layout
 from support.crc import crc32c_by_bits
-from support.process import wait_until
 from support.stack import Stack
+from support.waiting import wait_until
 from support.writer import Writer
 
 pytestmark = pytest.mark.timeout(120)
@@ -195,7 +195,7 @@ def test_bad_frames_on_every_port_harm_nobody(stack: Stack) -> None:
     # The lying frames name chunk 1 of copyset 1, where the writer's first region is: it would see
     # the change.
     writer = Writer(gateway.uri, default_layout(3 << 30), seed=4).start()
-    wait_until(lambda: writer.stats.acknowledged > 200, 30, "load")
+    wait_until(lambda: writer.stats.acknowledged > 200, "load")
     pick = random.Random(99)
     frames = [*_bad_frames(pick), *_bad_raft_frames(pick)]
     for number, (what, data) in enumerate(frames):
@@ -225,7 +225,7 @@ def test_connections_that_say_nothing_do_not_lock_others_out(stack: Stack) -> No
         writer = Writer(
             stack.gateway("disk").uri, default_layout(1 << 30), seed=6, reconnect_timeout=20
         ).start()
-        wait_until(lambda: writer.stats.acknowledged > 200, 30, "IO beside idle connections")
+        wait_until(lambda: writer.stats.acknowledged > 200, "IO beside idle connections")
         writer.stop()
     finally:
         for peer in idle:
@@ -237,7 +237,7 @@ def test_garbage_on_the_nbd_socket_ends_only_that_connection(stack: Stack, door:
     stack.create_volume("disk", "1G")
     gateway = stack.gateway("disk", door=door, tcp=True)
     writer = Writer(gateway.uri, default_layout(1 << 30), seed=5).start()
-    wait_until(lambda: writer.stats.acknowledged > 200, 30, "load")
+    wait_until(lambda: writer.stats.acknowledged > 200, "load")
     pick = random.Random(5)
     assert gateway.port is not None
     for size in (0, 1, 100, 5000, 70000):

@@ -11,8 +11,8 @@ import pytest
 from chaos import replicas
 from support.cells import default_layout
 from support.libnbd import close, connect
-from support.process import wait_until
 from support.stack import Stack
+from support.waiting import wait_until
 from support.writer import Writer
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
@@ -43,7 +43,7 @@ def filled(trio: Stack) -> tuple[Stack, Writer]:
         handle.pwrite(os.urandom(2 * MIB), offset)
     close(handle)
     writer = Writer(gateway.uri, default_layout(SIZE // 2), seed=8).start()
-    wait_until(lambda: writer.stats.acknowledged > 300, 30, "load")
+    wait_until(lambda: writer.stats.acknowledged > 300, "load")
     return trio, writer
 
 
@@ -68,7 +68,7 @@ def _settled(stack: Stack) -> bool:
 
 def _compare(stack: Stack) -> None:
     """Stops the chunkservers in order, and compares their files."""
-    wait_until(lambda: _settled(stack), 60, "settling", interval=0.2)
+    wait_until(lambda: _settled(stack), "settling", interval=0.2)
     expected = {
         found["copyset"]: {f"chunkserver-{m['chunkserver']}" for m in found["members"]}
         for found in stack.copysets()
@@ -88,19 +88,18 @@ def test_a_copy_that_is_killed_again_and_again_is_completed(
     stack.copygate("copyset", "move", "1-1", "--from", "1", "--to", "4")
     copy = stack.data_folders[3] / "chunks" / "1-1" / "copy"
     for _ in range(4):
-        wait_until(copy.exists, 60, "copying", interval=0.02)
+        wait_until(copy.exists, "copying", interval=0.02)
         before = len(_chunks(stack.data_folders[3]))
         wait_until(
             lambda before=before: (
                 len(_chunks(stack.data_folders[3])) > before + 1 or not copy.exists()
             ),
-            60,
             "some chunks",
             interval=0.02,
         )
         target.kill()
         target.start()
-    wait_until(lambda: _members(stack, "1-1") == {2, 3, 4}, 90, "the move", interval=0.2)
+    wait_until(lambda: _members(stack, "1-1") == {2, 3, 4}, "the move", interval=0.2)
     writer.check()
     assert not writer.stats.errors
     writer.verify()
@@ -144,8 +143,8 @@ def test_flipped_bits_are_found_by_the_scrub_and_repaired_from_the_majority(
                 break
     assert flipped == 3, "each of them has a bad block now"
     stack.copygate("scrub")
-    wait_until(lambda: _repaired(stack) >= 3, 60, "repairing", interval=0.2)
-    wait_until(lambda: _bad_blocks(stack) == 0, 20, "a heartbeat", interval=0.2)
+    wait_until(lambda: _repaired(stack) >= 3, "repairing", interval=0.2)
+    wait_until(lambda: _bad_blocks(stack) == 0, "a heartbeat", interval=0.2)
     writer.check()
     assert not writer.stats.errors
     writer.verify()

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 from support.libnbd import close, connect, nbd
-from support.process import wait_until
 from support.stack import Stack
 from support.tools import copygate, copygate_json, run, same
 from support.up import Up
+from support.waiting import wait_until
 
 from gateway.core import Client
 
@@ -197,7 +197,7 @@ def test_restarts_on_a_disk_without_a_free_block(
         for number, data in content.items():
             assert same(handle.pread(BLOCK, number * BLOCK), data)
     handle.trim(60 * BLOCK, 0)
-    wait_until(lambda: _writes(handle, 100), 20, "a write to what was trimmed")
+    wait_until(lambda: _writes(handle, 100), "a write to what was trimmed")
     hog.take_all()
     stack.chunkserver.kill()
     hog.take_all()
@@ -205,7 +205,7 @@ def test_restarts_on_a_disk_without_a_free_block(
     assert same(handle.pread(BLOCK, 0), bytes(BLOCK))
     assert same(handle.pread(BLOCK, 100 * BLOCK), _block(100))
     hog.give_back()
-    wait_until(lambda: _writes(handle, 101), 20, "a write when the others gave back")
+    wait_until(lambda: _writes(handle, 101), "a write when the others gave back")
     for number in range(60, 99):
         assert same(handle.pread(BLOCK, number * BLOCK), content[number])
     close(handle)
@@ -268,7 +268,7 @@ def test_a_rollback_for_which_there_is_no_room_changes_nothing_or_says_what_it_d
         def told() -> bool:
             return bool(up.status()["chunkservers"][0]["space"]["room"] < size)
 
-        wait_until(told, 30, "the metadata server knows how much room there is")
+        wait_until(told, "the metadata server knows how much room there is")
         refused = copygate(*where, "snapshot", "rollback", "disk@first", status=9)
         assert "the store has room for" in refused.stderr
         assert same(read(), second)

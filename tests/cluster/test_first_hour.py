@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 from support.libnbd import close, connect
-from support.process import wait_until
 from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json, run
 from support.up import Up
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -86,7 +86,7 @@ def test_what_is_offline_is_red(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_one_format_of_log_lines(tmp_path: Path) -> None:
     """Of Python and of what is compiled."""
     with Up(tmp_path, "--log-level", "debug") as up:
-        wait_until(lambda: "scrub: a pass begins" in up.answer.read_text(), 20, "the engine's log")
+        wait_until(lambda: "scrub: a pass begins" in up.answer.read_text(), "the engine's log")
         logged = up.answer.read_text().partition("\n{\n")[0].splitlines()
         lines = [line for line in logged if "files may be open" in line or "registered" in line]
     assert lines
@@ -115,7 +115,7 @@ def test_purging_twice_destroys_no_older_volume_of_that_name(up: Up) -> None:
         command = f"volume delete /gone --permanent --id {volume_id}"
         assert command in refused.stderr
         copygate(*command.split())
-        wait_until(lambda gone=volume_id: not _purgeable(gone), 20, "it is purged")
+        wait_until(lambda gone=volume_id: not _purgeable(gone), "it is purged")
     copygate("volume", "delete", "/never", "--permanent", status=3)
 
 

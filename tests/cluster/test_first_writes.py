@@ -5,8 +5,8 @@ from collections.abc import Callable
 
 import pytest
 from support.filler import PIECE, Filler
-from support.process import wait_until
 from support.stack import Stack
+from support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
 
@@ -18,7 +18,7 @@ def _filler(stack: Stack, pieces: int) -> Filler:
 
 def _await_more(filler: Filler, pieces: int) -> None:
     enough = len(filler.acknowledged) + pieces
-    wait_until(lambda: bool(filler.error) or len(filler.acknowledged) >= enough, 60, "writes")
+    wait_until(lambda: bool(filler.error) or len(filler.acknowledged) >= enough, "writes")
     assert filler.error is None
 
 
@@ -56,7 +56,7 @@ def test_one_replica_that_has_them_and_one_that_lacks_them_are_a_majority(
     filler = _filler(stack, 40)
     lacks.kill()
     filler.start()
-    wait_until(lambda: len(filler.acknowledged) == 40, 60, "writes")
+    wait_until(lambda: len(filler.acknowledged) == 40, "writes")
     filler.stop()
     assert stack.chunkserver_metric("log_bypassed_bytes_total") > 0
     has.kill()

@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 from chaos import replicas
 from support.cells import default_layout
-from support.process import Daemon, wait_until
+from support.process import Daemon
 from support.stack import Stack
+from support.waiting import wait_until
 from support.writer import Writer
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
@@ -31,7 +32,7 @@ def four(stack_factory: Any) -> Iterator[tuple[Stack, Writer]]:
     stack.add_chunkserver()
     stack.create_volume("disk", str(SIZE))
     writer = Writer(stack.gateway("disk").uri, default_layout(SIZE), seed=5).start()
-    wait_until(lambda: writer.stats.acknowledged > 300, 60, "load")
+    wait_until(lambda: writer.stats.acknowledged > 300, "load")
     yield stack, writer
     with contextlib.suppress(AssertionError):
         writer.stop(verify=False)
@@ -53,7 +54,7 @@ def _well(stack: Stack) -> bool:
 
 
 def _heals(stack: Stack, what: str) -> None:
-    wait_until(lambda: _well(stack), PATIENCE_S, what, interval=1)
+    wait_until(lambda: _well(stack), what, interval=1)
 
 
 def _compare(stack: Stack, writer: Writer) -> None:
@@ -66,7 +67,7 @@ def _compare(stack: Stack, writer: Writer) -> None:
     }
     for gateway in stack.gateways:
         gateway.daemon.stop()
-    wait_until(lambda: not any(_behind(c) for c in stack.copysets()), 60, "all to be applied")
+    wait_until(lambda: not any(_behind(c) for c in stack.copysets()), "all to be applied")
     for daemon in stack.chunkservers:
         daemon.stop()
     folders = {str(folder): Path(folder) for folder in stack.data_folders}
@@ -96,7 +97,7 @@ def test_a_disk_is_retired_replaced_and_rejoins_and_a_server_is_added(
     _heals(stack, "an even load at first")
     stack.copygate("retire", "1", "--wait", timeout=PATIENCE_S)
     _wipe(stack.chunkservers[0], stack.data_folders[0])
-    wait_until(lambda: _forgets(stack, 1), 30, "its last heartbeat to be old")
+    wait_until(lambda: _forgets(stack, 1), "its last heartbeat to be old")
     stack.chunkservers[0].start()
     _heals(stack, "the new disk gets its part")
     assert min(_loads(stack)) > 0
@@ -130,7 +131,7 @@ def test_a_zone_that_is_lost_for_long_is_made_anew_and_gets_its_part_when_it_is_
             m["chunkserver"] == 4 for c in found for m in c["members"]
         )
 
-    wait_until(healed, PATIENCE_S, "three replicas without the zone", interval=1)
+    wait_until(healed, "three replicas without the zone", interval=1)
     checked = stack.copygate_json("cluster", "check", status=None)
     assert "chunkserver 4" in checked["problems"][0]["what"]
     lost.start()

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 from support.iscsi import missing
 from support.iscsi_service import PREFIX, Iscsi, reaches, secret_file
-from support.process import wait_until
 from support.tools import run
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(missing() is not None, reason=str(missing()))
 
@@ -58,7 +58,7 @@ def test_each_gateway_is_a_portal_group(iscsi: Iscsi, gateways: Callable[..., Is
         shown = run("iscsi-ls", f"iscsi://{portal}").stdout
         return dict(re.findall(r"Portal:(\S+),(\d+)$", shown, re.MULTILINE))
 
-    wait_until(lambda: told() == expected, 10, "the other gateway's portal")
+    wait_until(lambda: told() == expected, "the other gateway's portal")
     with socket.create_connection(portal.split(":"), timeout=10) as connection:
         keys = f"TargetName={PREFIX}:a\0SessionType=Normal\0"
         assert "TargetPortalGroupTag=5" in login(connection, keys)
@@ -116,7 +116,7 @@ def test_a_refused_login_is_seen(iscsi: Iscsi, tmp_path: Path) -> None:
         "a", "--chap", "alice", "--chap-secret-file", secret_file(tmp_path, "secret-of-alice")
     )["portals"]
     assert not reaches(portal, login="alice%wrong-of-alice@", who="guesser")
-    wait_until(lambda: "test:guesser" in iscsi.log.read_text(), 10, "the line")
+    wait_until(lambda: "test:guesser" in iscsi.log.read_text(), "the line")
     (refused,) = json.loads(iscsi.command("sessions", "--json").stdout)["refused"]
     assert refused["initiator"] == "iqn.2026-11.test:guesser"
     assert refused["address"] == "127.0.0.1"

@@ -19,9 +19,10 @@ import pytest
 from support.iscsi import missing
 from support.iscsi_service import PREFIX, Iscsi, reaches, secret_file
 from support.libnbd import close, connect
-from support.process import Daemon, free_port, runs, wait_until
+from support.process import Daemon, free_port, runs
 from support.stack import Stack
 from support.tools import CLEAN_ENV, COPYGATE, run
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(missing() is not None, reason=str(missing()))
 
@@ -54,7 +55,7 @@ def test_data_survive_a_kill_of_tgtd(iscsi: Iscsi, tmp_path: Path) -> None:
     run("qemu-img", "convert", "-n", "-f", "raw", "-O", "raw", data, url)
     (first,) = iscsi.tgtds()
     os.kill(first, signal.SIGKILL)
-    wait_until(lambda: reaches(portal), 15, "tgtd's return", 0.1)
+    wait_until(lambda: reaches(portal), "tgtd's return", interval=0.1)
     (second,) = iscsi.tgtds()
     assert second != first
     back = tmp_path / "back"
@@ -106,7 +107,7 @@ def test_secrets_stand_nowhere_that_others_see(iscsi: Iscsi, tmp_path: Path) -> 
     assert MUTUAL not in shown
     # It is asked for again after a restart of tgtd.
     os.kill(iscsi.tgtds()[0], signal.SIGKILL)
-    wait_until(lambda: reaches(portal, login=f"alice%{SECRET}@"), 15, "tgtd's return", 0.1)
+    wait_until(lambda: reaches(portal, login=f"alice%{SECRET}@"), "tgtd's return", interval=0.1)
     assert not reaches(portal)
 
 
@@ -141,7 +142,7 @@ def test_a_unit_whose_options_change_is_never_missed_by_a_session(iscsi: Iscsi) 
     with subprocess.Popen([*words, f"iscsi://{portal}/{PREFIX}:a/1"]) as reader:
         try:
             for seconds in ("20", "21", "22"):
-                wait_until(lambda: "linux-kvm" in iscsi.command("sessions").stdout, 30, "a session")
+                wait_until(lambda: "linux-kvm" in iscsi.command("sessions").stdout, "a session")
                 assert iscsi.export_as_is("a", "--timeout", seconds)["state"] == "serving"
                 assert reader.poll() is None
         finally:
@@ -169,7 +170,7 @@ def test_a_volume_that_is_gone_is_said_and_the_others_go_on(stack: Stack, iscsi:
     forget_what_is_exported(stack)
     stack.copygate("volume", "delete", "b")
     iscsi.daemon.start()
-    wait_until(lambda: reaches(portal), 15, "the other target", 0.1)
+    wait_until(lambda: reaches(portal), "the other target", interval=0.1)
     assert iscsi.state("b") == "not served: the volume /b does not exist"
     assert iscsi.state("a") == "serving: None"
     assert not reaches(other, "b")
@@ -178,7 +179,7 @@ def test_a_volume_that_is_gone_is_said_and_the_others_go_on(stack: Stack, iscsi:
     assert done["state"] == "serving"
     # It comes back, and is served again.
     stack.copygate("volume", "recover", "b")
-    wait_until(lambda: reaches(other, "b"), 20, "its return", 0.2)
+    wait_until(lambda: reaches(other, "b"), "its return", interval=0.2)
     assert len(iscsi.tgtds()) == 2
 
 
@@ -188,13 +189,13 @@ def test_an_mds_that_is_down_at_the_start_is_waited_for(stack: Stack, iscsi: Isc
     assert not reaches(portal)
     stack.mds.stop()
     iscsi.daemon.start()
-    wait_until(lambda: "waiting for it" in iscsi.log.read_text(), 15, "the message", 0.1)
+    wait_until(lambda: "waiting for it" in iscsi.log.read_text(), "the message", interval=0.1)
     answer = json.loads(
         run(COPYGATE, "iscsi", "sessions", "--run-dir", iscsi.folder, "--json").stdout
     )
     assert answer["sessions"] == []
     stack.mds.start()
-    wait_until(lambda: reaches(portal), 20, "the target", 0.2)
+    wait_until(lambda: reaches(portal), "the target", interval=0.2)
 
 
 def test_an_mds_that_goes_away_disturbs_nobody(stack: Stack, iscsi: Iscsi) -> None:
@@ -216,7 +217,7 @@ def test_a_port_in_use_is_said_and_taken_when_it_is_free(iscsi: Iscsi) -> None:
         assert "address already in use" in answer["reason"]
         assert portal in answer["reason"]
         assert iscsi.tgtds() == []
-    wait_until(lambda: reaches(portal), 15, "the target", 0.2)
+    wait_until(lambda: reaches(portal), "the target", interval=0.2)
 
 
 def test_sessions_are_listed(iscsi: Iscsi) -> None:
@@ -228,7 +229,9 @@ def test_sessions_are_listed(iscsi: Iscsi) -> None:
         stderr=subprocess.DEVNULL,
     )
     try:
-        wait_until(lambda: "test:x" in iscsi.command("sessions").stdout, 10, "the session", 0.1)
+        wait_until(
+            lambda: "test:x" in iscsi.command("sessions").stdout, "the session", interval=0.1
+        )
         (gateway,) = iscsi.exports()["a"]["gateways"]
         assert gateway["sessions"] == 1
     finally:
@@ -245,7 +248,7 @@ def test_resize(iscsi: Iscsi) -> None:
         url = f"iscsi://{portal}/{PREFIX}:a/1"
         return "2147483648" in run("iscsi-readcapacity16", url, status=None).stdout
 
-    wait_until(has_two, 15, "the new size", 0.2)
+    wait_until(has_two, "the new size", interval=0.2)
 
 
 def test_4kn_and_read_only(iscsi: Iscsi) -> None:
@@ -261,10 +264,10 @@ def test_kill_of_the_gateway_leaves_no_tgtd_and_the_next_one_serves(iscsi: Iscsi
     (pid,) = iscsi.tgtds()
     os.kill(iscsi.daemon.pid, signal.SIGKILL)
     iscsi.daemon.wait(10)
-    wait_until(lambda: not runs(pid), 10, "the end of tgtd")
+    wait_until(lambda: not runs(pid), "the end of tgtd")
     iscsi.daemon.kill()
     iscsi.daemon.start()
-    wait_until(lambda: reaches(portal), 15, "the target", 0.1)
+    wait_until(lambda: reaches(portal), "the target", interval=0.1)
 
 
 def test_a_second_gateway_in_the_folder_is_refused(iscsi: Iscsi) -> None:
@@ -282,7 +285,7 @@ def test_without_a_gateway_it_is_recorded_and_said(stack: Stack, gateways: Any) 
     assert "no iSCSI gateway runs here" in done.stderr
     gateway.daemon.start()
     (entry,) = gateway.exports()["a"]["gateways"]
-    wait_until(lambda: reaches(entry["portals"][0]), 15, "the target", 0.1)
+    wait_until(lambda: reaches(entry["portals"][0]), "the target", interval=0.1)
 
 
 @pytest.mark.parametrize(
@@ -385,19 +388,21 @@ def test_two_gateways_one_has_the_volume(stack: Stack, gateways: Callable[..., I
     found = first.exports()["a"]
     assert [g["group"] for g in found["gateways"]] == [1, 2]
     assert found["luns"][0]["active_gateway"] == "g1"
-    wait_until(lambda: _states(first) == ["serving"] * 2, 15, "the state at the other one", 0.1)
+    wait_until(
+        lambda: _states(first) == ["serving"] * 2, "the state at the other one", interval=0.1
+    )
     refused = first.stack.copygate("iscsi", "export", "a", "--gateway", "g3", status=3)
     assert "known are" in refused.stderr
     assert "g1, g2" in refused.stderr
     # A standby that is started again does not take the volume.
     second.daemon.stop()
     second.daemon.start()
-    wait_until(lambda: second.state_of("a") == "serving", 15, "the second gateway", 0.1)
+    wait_until(lambda: second.state_of("a") == "serving", "the second gateway", interval=0.1)
     assert reaches(portal)
     assert not reaches(other)
     # The one that has it has it again after a restart.
     os.kill(pid, signal.SIGKILL)
-    wait_until(lambda: reaches(portal), 15, "the first gateway", 0.1)
+    wait_until(lambda: reaches(portal), "the first gateway", interval=0.1)
     first.command("unexport", "a", "--gateway", "g1")
     assert not reaches(portal)
     assert [g["gateway"] for g in second.exports()["a"]["gateways"]] == ["g2"]
@@ -410,7 +415,7 @@ def test_a_volume_is_taken_back_from_an_nbd_client(stack: Stack, iscsi: Iscsi) -
     handle = connect(nbd.uri)
     handle.pwrite(bytes(512), 0)  # the first write takes it
     close(handle)
-    wait_until(lambda: not reaches(portal), 10, "the loss of the volume", 0.1)
+    wait_until(lambda: not reaches(portal), "the loss of the volume", interval=0.1)
     (lun,) = iscsi.exports()["a"]["luns"]
     assert lun["taken_over"]
     assert "TAKEN OVER" in iscsi.command("list").stdout

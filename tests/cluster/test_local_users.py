@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 from support.libnbd import close, connect
-from support.process import wait_until
 from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json, run
 from support.up import Up
+from support.waiting import wait_until
 
 from gateway.cli.nbdkit import find_plugin, plugin_environment
 
@@ -120,7 +120,7 @@ def test_who_opens_a_port_is_told_what_that_means(tmp_path: Path) -> None:
         argv = [word for word in up.daemon.argv if word != "--json"]
         up.daemon.argv = argv
         up.daemon.launch()
-        wait_until(lambda: "Ctrl-C" in up.answer.read_text(), 30, "the start")
+        wait_until(lambda: "Ctrl-C" in up.answer.read_text(), "the start")
         assert "may read, change and delete every volume" in up.answer.read_text()
 
 

@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 from support.cells import default_layout
 from support.etcd import Etcd
-from support.process import Daemon, wait_until
+from support.process import Daemon
 from support.stack import Stack
+from support.waiting import wait_until
 from support.writer import Writer
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
@@ -30,7 +31,7 @@ class Cluster:
         stack.create_volume("disk", str(SIZE))
         gateway = stack.gateway("disk")
         self.writer = Writer(gateway.uri, default_layout(SIZE), seed=5).start()
-        wait_until(lambda: self.writer.stats.acknowledged > 2000, 30, "load")
+        wait_until(lambda: self.writer.stats.acknowledged > 2000, "load")
         self.writer.stats.longest = 0.0
 
     def leader(self) -> Daemon:
@@ -75,11 +76,11 @@ def test_a_metadata_server_and_a_member_of_etcd_that_are_away_are_named(cluster:
         members = [m for m in status["etcd"] if m["problem"]]
         return len(servers), len(members)
 
-    wait_until(lambda: away() == (1, 1), 60, "both to be named")
+    wait_until(lambda: away() == (1, 1), "both to be named")
     cluster.stack.copygate("cluster", "check", status=1)
     idle.start()
     cluster.etcd.members[0].start()
-    wait_until(lambda: away() == (0, 0), 60, "both to be back")
+    wait_until(lambda: away() == (0, 0), "both to be back")
     cluster.check()
 
 
@@ -89,7 +90,7 @@ def test_a_leader_that_was_paused_does_not_come_back_as_one(cluster: Cluster) ->
     cluster.stack.create_volume("meanwhile", "1G")
     assert cluster.leader() is not paused
     paused.send_signal(signal.SIGCONT)
-    wait_until(lambda: "leads no more" in paused.log.read_text(), 20, "the old one to notice")
+    wait_until(lambda: "leads no more" in paused.log.read_text(), "the old one to notice")
     cluster.stack.create_volume("afterwards", "1G")
     cluster.check()
 

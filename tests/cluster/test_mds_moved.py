@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from support.cells import default_layout
 from support.etcd import Etcd
-from support.process import wait_until
 from support.stack import Stack
+from support.waiting import wait_until
 from support.writer import Writer
 
 from gateway.core import Client
@@ -36,7 +36,7 @@ def test_a_store_moves_to_etcd_and_back_under_load(
         stack.mds.start()
         stack.create_volume(f"made-after{direction}", "1G")
         before = writer.stats.acknowledged
-        wait_until(lambda: writer.stats.acknowledged > before + 500, 60, "load")
+        wait_until(lambda: writer.stats.acknowledged > before + 500, "load")
 
     move("--to-etcd", *shared)
     stack.copygate(*data, "backup", tmp_path / "backup")

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.process import wait_until
 from support.stack import Stack
 from support.tools import run
+from support.waiting import wait_until
 
 from gateway.core import Client
 
@@ -112,8 +112,8 @@ def test_a_restored_backup_is_brought_up_to_date_under_load(stack: Stack, tmp_pa
         volume.trim(GIB, GIB)
         volume.close()
         stack.copygate("volume", "delete", "gone", "--permanent")
-        wait_until(lambda: "deleted 128 chunks" in stack.chunkserver.log.read_text(), 20, "purge")
-        wait_until(lambda: len(load.written) > 10, 20, "load")
+        wait_until(lambda: "deleted 128 chunks" in stack.chunkserver.log.read_text(), "purge")
+        wait_until(lambda: len(load.written) > 10, "load")
 
         stack.mds.kill()
         stack.copygate(*data, "restore", tmp_path / "backup", "--set-aside")
@@ -123,7 +123,7 @@ def test_a_restored_backup_is_brought_up_to_date_under_load(stack: Stack, tmp_pa
         stack.copygate("status", "--check", status=1)
         before = len(load.written)
         told = stack.copygate_json("mds", "recover", timeout=90)
-        wait_until(lambda: len(load.written) > before, 30, "the load goes on")
+        wait_until(lambda: len(load.written) > before, "the load goes on")
         load.stop()
 
         assert read(client, "grown", 0, GIB, 5 * GIB + 3 * CHUNK, 3 * GIB) == [2, 1, 2, 0]

@@ -17,9 +17,10 @@ from typing import Any
 import pytest
 from support.etcd import Etcd
 from support.libnbd import close, connect
-from support.process import Daemon, free_port, tcp_accepts, unix_accepts, wait_until
+from support.process import Daemon, free_port, tcp_accepts, unix_accepts
 from support.tools import CLEAN_ENV, COPYGATE
 from support.up import Up
+from support.waiting import wait_until
 
 FOLDER = Path(__file__).parents[2] / "packaging/monitoring"
 METRIC = re.compile(r"\b(?:copygate|process|etcd)_[a-z_]+\b")
@@ -102,7 +103,7 @@ def prometheus(tmp_path_factory: pytest.TempPathFactory, etcd: Etcd) -> Iterator
         worker.start()
         try:
             busy = 'rate(copygate_volume_written_bytes_total{volume="/disk"}[5s]) > 0'
-            wait_until(lambda: bool(server.values(busy)), 30, "the volume's rate", 0.5)
+            wait_until(lambda: bool(server.values(busy)), "the volume's rate", interval=0.5)
             time.sleep(3)  # so that there is a rate of everything
             yield server
         finally:
@@ -199,6 +200,8 @@ def test_a_chunkserver_that_waits_for_the_metadata_server_tells_metrics(tmp_path
     server.start()
     try:
         waits = "\ncopygate_chunkserver_admitted 0\n"
-        wait_until(lambda: waits in ask(metrics, "/metrics"), 30, "the chunkserver's metrics", 0.1)
+        wait_until(
+            lambda: waits in ask(metrics, "/metrics"), "the chunkserver's metrics", interval=0.1
+        )
     finally:
         server.kill()

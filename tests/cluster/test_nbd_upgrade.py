@@ -19,10 +19,11 @@ import pytest
 from support import rawnbd
 from support.cells import default_layout
 from support.libnbd import close, connect, nbd
-from support.process import Daemon, says, wait_until
+from support.process import Daemon, says
 from support.rawnbd import Raw
 from support.stack import Gateway, Stack, processes_of
 from support.tools import copygate, same
+from support.waiting import wait_until
 from support.writer import Writer
 
 from gateway.errors import CopygateError
@@ -68,7 +69,7 @@ def successor_of(pid: int) -> int:
         found.extend(processes_of(pid)[1:])
         return bool(found)
 
-    wait_until(started, 30, "the successor's start")
+    wait_until(started, "the successor's start")
     return found[0]
 
 
@@ -113,7 +114,7 @@ def server(stack: Stack) -> Iterator[Upgraded]:
     yield upgraded
     if upgraded.runs(upgraded.pid):
         os.kill(upgraded.pid, signal.SIGTERM)
-    wait_until(lambda: not upgraded.runs(upgraded.pid), 20, "the end of the last server")
+    wait_until(lambda: not upgraded.runs(upgraded.pid), "the end of the last server")
 
 
 def test_clients_see_a_pause_and_no_error(server: Upgraded) -> None:
@@ -121,12 +122,12 @@ def test_clients_see_a_pause_and_no_error(server: Upgraded) -> None:
     writer = Writer(server.gateway.uri, default_layout(1 << 30), seed=1, depth=32).start()
     idle = connect(server.gateway.uri)
     pauses = Pauses(server.gateway.uri)
-    wait_until(lambda: writer.stats.acknowledged > 200, 30, "load")
+    wait_until(lambda: writer.stats.acknowledged > 200, "load")
     for _ in range(ROUNDS):
         before = writer.stats.acknowledged
         pauses.note()
         server.upgrade()
-        wait_until(lambda n=before: writer.stats.acknowledged > n + 50, 30, "IO goes on")
+        wait_until(lambda n=before: writer.stats.acknowledged > n + 50, "IO goes on")
         writer.check()
     pauses.note()
     assert idle.pread(4096, (1 << 30) - 4096) is not None
@@ -163,7 +164,7 @@ def test_a_store_that_is_slow_costs_no_connection(server: Upgraded, stack: Stack
         for _ in range(ROUNDS):
             before = writer.stats.acknowledged
             server.upgrade()
-            wait_until(lambda n=before: writer.stats.acknowledged > n + 50, 30, "IO goes on")
+            wait_until(lambda n=before: writer.stats.acknowledged > n + 50, "IO goes on")
     writer.stop()
     assert writer.stats.reconnects == 0
 
@@ -173,7 +174,7 @@ def test_a_killed_successor_or_predecessor_costs_a_connection_at_most(server: Up
     writer = Writer(
         server.gateway.uri, default_layout(1 << 30), seed=2, depth=32, reconnect_timeout=60
     ).start()
-    wait_until(lambda: writer.stats.acknowledged > 200, 30, "load")
+    wait_until(lambda: writer.stats.acknowledged > 200, "load")
     pick = random.Random(5)
     for number in range(ROUNDS):
         old = server.pid
@@ -183,7 +184,7 @@ def test_a_killed_successor_or_predecessor_costs_a_connection_at_most(server: Up
         victim, other = (new, old) if number % 2 else (old, new)
         with contextlib.suppress(ProcessLookupError):
             os.kill(victim, signal.SIGKILL)
-        wait_until(lambda pid=victim: not server.runs(pid), 10, "its end")
+        wait_until(lambda pid=victim: not server.runs(pid), "its end")
         time.sleep(1)
         server.pid = other
         if not server.runs(other):
@@ -191,7 +192,7 @@ def test_a_killed_successor_or_predecessor_costs_a_connection_at_most(server: Up
             server.gateway.daemon.start()
             server.pid = server.gateway.daemon.pid
         before = writer.stats.acknowledged
-        wait_until(lambda n=before: writer.stats.acknowledged > n + 50, 60, "IO goes on")
+        wait_until(lambda n=before: writer.stats.acknowledged > n + 50, "IO goes on")
         writer.check()
     writer.stop()
 
@@ -357,7 +358,7 @@ def test_many_clients_are_passed_on(server: Upgraded) -> None:
     for raw in raws:
         raw.receive(16 + 512)
         raw.close()
-    wait_until(lambda: len(list(descriptors.iterdir())) < 100, 20, "their descriptors' end")
+    wait_until(lambda: len(list(descriptors.iterdir())) < 100, "their descriptors' end")
 
 
 def test_told_to_end_during_an_upgrade_both_end(server: Upgraded) -> None:
@@ -366,7 +367,7 @@ def test_told_to_end_during_an_upgrade_both_end(server: Upgraded) -> None:
     os.kill(old, signal.SIGUSR2)
     new = successor_of(old)
     os.kill(old, signal.SIGTERM)
-    wait_until(lambda: not server.runs(old) and not server.runs(new), 60, "the end of both")
+    wait_until(lambda: not server.runs(old) and not server.runs(new), "the end of both")
 
 
 def test_asked_before_it_is_ready_it_upgrades_when_it_is(stack: Stack) -> None:
@@ -379,10 +380,10 @@ def test_asked_before_it_is_ready_it_upgrades_when_it_is(stack: Stack) -> None:
         time.sleep(0.001)
     os.kill(server.pid, signal.SIGUSR2)
     new = successor_of(server.pid)
-    wait_until(lambda: not server.runs(server.pid), 60, "the end of the old server")
+    wait_until(lambda: not server.runs(server.pid), "the end of the old server")
     assert server.runs(new)
     os.kill(new, signal.SIGTERM)
-    wait_until(lambda: not server.runs(new), 20, "the end of the new server")
+    wait_until(lambda: not server.runs(new), "the end of the new server")
 
 
 def test_a_successor_that_does_not_start_changes_nothing(server: Upgraded) -> None:

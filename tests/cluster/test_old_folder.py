@@ -7,8 +7,9 @@ from collections.abc import Callable
 
 import pytest
 from support.cells import default_layout
-from support.process import says, wait_until
+from support.process import says
 from support.stack import Stack
+from support.waiting import wait_until
 from support.writer import Writer
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
@@ -32,14 +33,14 @@ def _healthy(stack: Stack) -> bool:
 def test_a_restored_folder_does_not_vote_and_rejoins_by_one_command(trio: Stack) -> None:
     trio.create_volume("disk", str(SIZE))
     writer = Writer(trio.gateway("disk").uri, default_layout(SIZE), seed=3).start()
-    wait_until(lambda: writer.stats.acknowledged > 500, 30, "load")
+    wait_until(lambda: writer.stats.acknowledged > 500, "load")
     restored, folder = trio.chunkservers[0], trio.data_folders[0]
     restored.stop()
     backup = folder.with_name("backup")
     subprocess.run(["cp", "-a", "--sparse=always", folder, backup], check=True)
     restored.start()
     before = writer.stats.acknowledged
-    wait_until(lambda: writer.stats.acknowledged > before + 500, 30, "load")
+    wait_until(lambda: writer.stats.acknowledged > before + 500, "load")
 
     restored.kill()
     shutil.rmtree(folder)
@@ -51,11 +52,11 @@ def test_a_restored_folder_does_not_vote_and_rejoins_by_one_command(trio: Stack)
 
     trio.copygate("rejoin", str(folder), "--yes")
     restored.start()
-    wait_until(lambda: _healthy(trio), 120, "replicas fetched anew", interval=0.3)
+    wait_until(lambda: _healthy(trio), "replicas fetched anew", interval=0.3)
     assert sorted(c["copysets"] for c in trio.copygate_json("status")["chunkservers"])[0] == 0
     trio.chunkservers[1].kill()
     before = writer.stats.acknowledged
-    wait_until(lambda: writer.stats.acknowledged > before + 300, 30, "IO with the new replicas")
+    wait_until(lambda: writer.stats.acknowledged > before + 300, "IO with the new replicas")
     trio.chunkservers[1].start()
 
     lost = trio.chunkservers[2]

@@ -7,8 +7,8 @@ import time
 import pytest
 from support.cells import default_layout
 from support.libnbd import close, connect, nbd
-from support.process import wait_until
 from support.stack import Stack
+from support.waiting import wait_until
 from support.writer import Writer
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
@@ -20,7 +20,7 @@ def _loaded(stack: Stack, door: str, **kwargs: object) -> Writer:
     stack.create_volume("disk", str(SIZE))
     gateway = stack.gateway("disk", door=door)
     writer = Writer(gateway.uri, default_layout(SIZE), seed=9, **kwargs).start()  # type: ignore[arg-type]
-    wait_until(lambda: writer.stats.acknowledged > 2000, 30, "load")
+    wait_until(lambda: writer.stats.acknowledged > 2000, "load")
     return writer
 
 
@@ -36,7 +36,7 @@ def test_short_mds_outage_does_not_stop_io(stack: Stack, door: str) -> None:
     stack.mds.start()
     time.sleep(2)
     before = writer.stats.acknowledged
-    wait_until(lambda: writer.stats.acknowledged > before + 500, 10, "IO after the MDS is back")
+    wait_until(lambda: writer.stats.acknowledged > before + 500, "IO after the MDS is back")
     writer.stop()
 
 
@@ -50,10 +50,10 @@ def test_mds_outage_longer_than_a_lease_is_no_error(stack: Stack) -> None:
     time.sleep(16)
     first = handle.aio_pwrite(b"first", 0)  # a segment has to be allocated
     before = writer.stats.acknowledged
-    wait_until(lambda: writer.stats.acknowledged > before + 500, 20, "IO without a lease")
+    wait_until(lambda: writer.stats.acknowledged > before + 500, "IO without a lease")
     assert not handle.aio_command_completed(first)
     stack.mds.start()
-    wait_until(lambda: handle.poll(100) >= 0 and handle.aio_command_completed(first), 40, "IO")
+    wait_until(lambda: handle.poll(100) >= 0 and handle.aio_command_completed(first), "IO")
     assert handle.pread(5, 0) == b"first"
     close(handle)
     writer.stop()
@@ -67,7 +67,7 @@ def test_stopped_chunkserver_delays_io_without_errors(stack: Stack, door: str) -
         time.sleep(4)
         stack.chunkserver.send_signal(signal.SIGCONT)
         before = writer.stats.acknowledged
-        wait_until(lambda b=before: writer.stats.acknowledged > b + 500, 20, "IO after SIGCONT")  # type: ignore[misc]
+        wait_until(lambda b=before: writer.stats.acknowledged > b + 500, "IO after SIGCONT")  # type: ignore[misc]
     writer.stop()
 
 
@@ -92,7 +92,7 @@ def test_chunkserver_outage_of_seconds_is_invisible_but_for_the_delay(
     stack.chunkserver.start()
     back = time.monotonic()
     before = writer.stats.acknowledged
-    wait_until(lambda: writer.stats.acknowledged > before + 100, 20, "IO after the restart")
+    wait_until(lambda: writer.stats.acknowledged > before + 100, "IO after the restart")
     assert time.monotonic() - back < 3, "IO resumes late"
     writer.stop()
 
@@ -124,7 +124,7 @@ def test_volume_grows_while_it_is_in_use(stack: Stack, door: str) -> None:
         close(handle)
         return bool(size == 5 << 30)
 
-    wait_until(grown, 15, "the new size", interval=0.2)
+    wait_until(grown, "the new size", interval=0.2)
     handle = connect(writer.uri)
     handle.pwrite(b"beyond", 4 << 30)
     assert handle.pread(6, 4 << 30) == b"beyond"

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 from support.libnbd import close, connect
-from support.process import wait_until
 from support.stack import Stack
+from support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
 
@@ -32,7 +32,7 @@ def test_a_volume_is_kept_on_the_disks_of_its_pool(stack: Stack, tmp_path: Path)
     assert stack.copygate_json("topology", "apply", file)["changes"]
     assert stack.copygate("topology", "diff", file).stdout == "nothing differs\n"
     stack.add_chunkserver("--server", "node2")
-    wait_until(lambda: len(stack.copygate_json("cluster", "balance")["pools"]) == 2, 20, "pools")
+    wait_until(lambda: len(stack.copygate_json("cluster", "balance")["pools"]) == 2, "pools")
     stack.wait_for_leaders()
     for name, options, own, other in (("slow", (), 0, 1), ("quick", ("--pool", "fast"), 1, 0)):
         before = _chunks(stack.data_folders[other])

@@ -11,9 +11,10 @@ from pathlib import Path
 import pytest
 from support.doors import choice
 from support.libnbd import close, connect
-from support.process import Daemon, free_port, says, wait_until
+from support.process import Daemon, free_port, says
 from support.stack import Stack
 from support.tools import COPYGATE, copygate, run
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(90)
 
@@ -254,9 +255,9 @@ def _nbdkit_command(daemon: Daemon) -> list[str]:
     process = Path(f"/proc/{daemon.pid}")
     try:
         # The command binds the socket before it becomes nbdkit.
-        wait_until(lambda: (process / "comm").read_text() == "nbdkit\n", 10, "nbdkit")
+        wait_until(lambda: (process / "comm").read_text() == "nbdkit\n", "nbdkit")
         # exec changes the name first and the arguments a moment later.
-        wait_until(lambda: bool((process / "cmdline").read_bytes()), 10, "nbdkit's arguments")
+        wait_until(lambda: bool((process / "cmdline").read_bytes()), "nbdkit's arguments")
         raw = (process / "cmdline").read_bytes()
     finally:
         daemon.stop()

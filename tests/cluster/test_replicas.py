@@ -15,10 +15,11 @@ from typing import Any
 import pytest
 from support.cells import default_layout
 from support.libnbd import close, connect
-from support.process import Daemon, says, tcp_accepts, wait_until
+from support.process import Daemon, says, tcp_accepts
 from support.stack import Stack, processes_of
 from support.tools import run
 from support.up import Up
+from support.waiting import wait_until
 from support.writer import Writer
 
 from gateway.client.mds import MdsClient
@@ -42,13 +43,13 @@ def up(data_folder: Path) -> Iterator[Up]:
 
 def _load(uri: str, seed: int = 4) -> Writer:
     writer = Writer(uri, default_layout(SIZE), seed=seed).start()
-    wait_until(lambda: writer.stats.acknowledged > 500, 30, "load")
+    wait_until(lambda: writer.stats.acknowledged > 500, "load")
     return writer
 
 
 def _goes_on(writer: Writer, timeout: float = 20) -> None:
     before = writer.stats.acknowledged
-    wait_until(lambda: writer.stats.acknowledged > before + 300, timeout, "IO")
+    wait_until(lambda: writer.stats.acknowledged > before + 300, "IO")
     writer.check()
 
 
@@ -83,7 +84,7 @@ def test_up_with_three_replicas_serves_and_survives_the_death_of_any_chunkserver
     _goes_on(writer)
     assert writer.stats.longest < 5
     assert not writer.stats.errors
-    wait_until(lambda: up.status()["healthy"], 30, "the chunkserver is started again")
+    wait_until(lambda: up.status()["healthy"], "the chunkserver is started again")
     writer.verify()
     writer.stop()
 
@@ -111,22 +112,22 @@ def test_children_end_with_an_up_that_is_killed_and_the_next_one_starts(up: Up) 
     os.kill(children[0], signal.SIGSTOP)  # it cannot see that its parent is gone
     os.kill(up.daemon.pid, signal.SIGKILL)
     up.daemon.wait(10)
-    wait_until(lambda: not any(_lives(p) for p in children[1:]), 20, "children ended")
+    wait_until(lambda: not any(_lives(p) for p in children[1:]), "children ended")
     up.daemon.start()
     assert not _lives(children[0])
-    wait_until(lambda: up.status()["healthy"], 20, "health")
+    wait_until(lambda: up.status()["healthy"], "health")
 
 
 def test_who_waits_for_leaders_is_told(up: Up) -> None:
     """Chunkservers that stand still while they start."""
     up.daemon.stop()
     up.daemon.launch()
-    wait_until(lambda: len(processes_of(up.daemon.pid)) == 4, 20, "children")
+    wait_until(lambda: len(processes_of(up.daemon.pid)) == 4, "children")
     children = [pid for pid in processes_of(up.daemon.pid) if pid != up.daemon.pid]
     for pid in children:
         os.kill(pid, signal.SIGSTOP)
     try:
-        wait_until(lambda: says(up.answer, "copysets have no leader yet"), 30, "the reason")
+        wait_until(lambda: says(up.answer, "copysets have no leader yet"), "the reason")
     finally:
         for pid in children:
             os.kill(pid, signal.SIGCONT)
@@ -143,7 +144,7 @@ def test_a_child_that_cannot_start_is_told_and_two_are_enough(up: Up) -> None:
     _destroy_format(up.folder / "data" / "chunkserver-2")
     up.daemon.start()
     assert len(up.ready["chunkservers"]) == 2
-    wait_until(lambda: "chunkserver 2 ended at once" in up.answer.read_text(), 20, "the reason")
+    wait_until(lambda: "chunkserver 2 ended at once" in up.answer.read_text(), "the reason")
     handle = connect(up.uri)
     handle.pwrite(b"two of three", 0)
     close(handle)
@@ -230,7 +231,7 @@ def _begin_move(stack: Stack, target: Daemon) -> None:
             return False
         return True
 
-    wait_until(begun, 30, "the move to begin", interval=1)
+    wait_until(begun, "the move to begin", interval=1)
 
 
 def _moved(stack: Stack, copyset: str, members: set[int]) -> bool:
@@ -254,12 +255,12 @@ def test_a_replica_moves_under_load_through_restarts_of_mds_and_chunkservers(
     stack.chunkservers[1].kill()
     stack.chunkservers[1].start()
     target.send_signal(signal.SIGCONT)
-    wait_until(lambda: _moved(stack, "1-1", {2, 3, 4}), 60, "the move", interval=0.2)
+    wait_until(lambda: _moved(stack, "1-1", {2, 3, 4}), "the move", interval=0.2)
     assert "is on chunkserver 4" in stack.copygate(*move).stdout
     _goes_on(writer)
     # The chunks of the replica that went are deleted; the new one has some.
     gone, new = (stack.data_folders[n] / "chunks" / "1-1" for n in (0, 3))
-    wait_until(lambda: not list(gone.glob("chunk_*")), 20, "the old replica is deleted")
+    wait_until(lambda: not list(gone.glob("chunk_*")), "the old replica is deleted")
     assert list(new.glob("chunk_*"))
     writer.verify()
     writer.stop()
@@ -279,11 +280,11 @@ def test_a_wiped_chunkserver_comes_back_as_another_and_takes_its_old_place(
     def registered() -> bool:
         return len(stack.copygate_json("status")["chunkservers"]) == 4
 
-    wait_until(registered, 30, "another registration")
+    wait_until(registered, "another registration")
     stack.copygate("retire", "1", "--to", "4", "--wait", timeout=120)
     status = stack.copygate_json("status")
     assert [s["copysets"] for s in status["chunkservers"]] == [0, 2, 2, 2]
-    wait_until(lambda: stack.copygate_json("status")["healthy"], 20, "health")
+    wait_until(lambda: stack.copygate_json("status")["healthy"], "health")
     stack.chunkservers[1].kill()
     _goes_on(writer)
     assert not writer.stats.errors
@@ -299,7 +300,7 @@ def test_the_last_replica_of_three_goes_on_when_told_to(
     writer.pause()  # what was acknowledged is everywhere, but for a moment's lag
     for copyset in stack.copysets():
         wait_until(
-            lambda c=copyset["copyset"]: not _behind(stack, c), 20, "all replicas have everything"
+            lambda c=copyset["copyset"]: not _behind(stack, c), "all replicas have everything"
         )
     for number in (1, 2):
         stack.chunkservers[number].kill()
@@ -308,7 +309,7 @@ def test_the_last_replica_of_three_goes_on_when_told_to(
     def stuck() -> bool:
         return bool(stack.copygate_json("status")["copysets"]["without_majority"] == 2)
 
-    wait_until(stuck, 30, "the loss of the majority")
+    wait_until(stuck, "the loss of the majority")
     refused = stack.copygate("copyset", "force", "--all", status=2)
     assert "--yes" in refused.stderr
     [first, second] = stack.copygate_json("copyset", "force", "--all", "--yes")
@@ -317,10 +318,10 @@ def test_the_last_replica_of_three_goes_on_when_told_to(
     for number in (1, 2):
         stack.chunkservers[number].start()
     for copyset in ("1-1", "1-2"):
-        wait_until(lambda c=copyset: _members(stack, c) == {1, 4, 5}, 60, "new replicas")
+        wait_until(lambda c=copyset: _members(stack, c) == {1, 4, 5}, "new replicas")
     for old in ("2", "3"):
         stack.copygate("retire", old)
-    wait_until(lambda: stack.copygate_json("status")["healthy"], 20, "health")
+    wait_until(lambda: stack.copygate_json("status")["healthy"], "health")
     writer.resume()
     _goes_on(writer)
     writer.verify()
@@ -347,7 +348,7 @@ def test_a_restart_without_the_mds_waits_for_it_and_the_others_go_on(
     returning = stack.chunkservers[0]
     returning.kill()
     returning.launch()
-    wait_until(lambda: says(returning.log, "trying again"), 20, "waiting for the MDS")
+    wait_until(lambda: says(returning.log, "trying again"), "waiting for the MDS")
     _goes_on(writer)
     assert not tcp_accepts(stack.chunkserver_ports[0])
     stack.mds.start()
@@ -370,6 +371,6 @@ def test_deleted_volumes_are_deleted_on_every_replica(trio: Stack) -> None:
     def chunks() -> list[int]:
         return [len(list((f / "chunks").glob("1-*/chunk_*"))) for f in trio.data_folders]
 
-    wait_until(lambda: min(chunks()) >= 64, 20, "chunks on all three")
+    wait_until(lambda: min(chunks()) >= 64, "chunks on all three")
     trio.copygate("volume", "delete", "disk", "--permanent")
-    wait_until(lambda: max(chunks()) == 0, 60, "chunks deleted on all three", interval=0.2)
+    wait_until(lambda: max(chunks()) == 0, "chunks deleted on all three", interval=0.2)

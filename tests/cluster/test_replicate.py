@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.process import wait_until
 from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json, same
 from support.up import Up
+from support.waiting import wait_until
 
 from gateway.cli import replica
 from gateway.cli.app import App
@@ -89,7 +89,7 @@ def test_the_last_state_is_the_last_that_came(tmp_path: Path) -> None:
             """On a busy machine the store may not have heard that a client has closed it."""
             return not any(s["pending"] for s in site.ask("snapshot", "list", "replicas/vol1"))
 
-        wait_until(settled, 90, "no snapshot is pending")
+        wait_until(settled, "no snapshot is pending")
         site.run("promote", "vol1")
         assert same(site.read("vol1"), last)
 
@@ -169,11 +169,11 @@ def test_a_site_with_restored_metadata_sends_everything(
     here.run(*mds, "backup", tmp_path / "metadata")
     here.change(2, 60)
     here.run("replicate", "vol1", "--to", there.mds)
-    wait_until(lambda: _deleting(here, "vol1") == 0, 30, "the chunks have forgotten it")
+    wait_until(lambda: _deleting(here, "vol1") == 0, "the chunks have forgotten it")
     here.up.daemon.stop()
     here.run(*mds, "restore", tmp_path / "metadata", "--set-aside")
     here.up.daemon.launch()
-    wait_until(lambda: here.run("status", status=None).returncode == 0, 30, "it can be asked")
+    wait_until(lambda: here.run("status", status=None).returncode == 0, "it can be asked")
     here.run("mds", "recover", timeout=120)
     here.up.daemon.wait_ready()
     here.run("replicate", "vol1", "--to", there.mds)
@@ -268,17 +268,17 @@ def test_whatever_is_killed_it_goes_on(sites: tuple[Site, Site]) -> None:
     command = [COPYGATE, *here.where, "replicate", "vol1", "--to", there.mds]
     process = subprocess.Popen([*command, "--every", "1s", "--rate", "20M"], env=CLEAN_ENV)
     try:
-        wait_until(lambda: bool(there.ask("replicas")), 60, "a replica")
+        wait_until(lambda: bool(there.ask("replicas")), "a replica")
         process.kill()
         process.wait()
         process = subprocess.Popen([*command, "--every", "1s"], env=CLEAN_ENV)
-        wait_until(lambda: there.last() != "None", 60, "a state")
+        wait_until(lambda: there.last() != "None", "a state")
         for site, seed in ((there, 2), (here, 3)):
             here.change(seed, 100)
             changed = time.time()
             site.up.daemon.kill()
             site.up.daemon.start()
-            wait_until(lambda at=changed: _taken(there) > at, 90, "a later state")  # type: ignore[misc]
+            wait_until(lambda at=changed: _taken(there) > at, "a later state")  # type: ignore[misc]
             assert same(there.read(there.last()), here.content)
     finally:
         process.kill()

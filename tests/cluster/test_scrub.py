@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 from support.cells import default_layout
 from support.libnbd import close, connect, nbd
-from support.process import wait_until
 from support.stack import Stack
 from support.tools import run, same
+from support.waiting import wait_until
 from support.writer import Writer
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
@@ -120,7 +120,7 @@ def test_damage_behind_the_page_cache_is_found_shown_and_cleared_by_a_write(
     assert f"offset {bad['offset']} of the chunk" in lines[0]
 
     handle.pwrite(blocks[300], (1 << 30) + 300 * BLOCK)
-    wait_until(lambda: _status(stack)["bad_blocks"] == 0, 20, "a heartbeat")
+    wait_until(lambda: _status(stack)["bad_blocks"] == 0, "a heartbeat")
     stack.copygate("status", "--check")
     assert _scrub(stack)["checked"] == 512 * BLOCK
     close(handle)
@@ -143,14 +143,14 @@ def test_what_is_known_outlives_the_chunkserver_until_it_is_trimmed(
     completed = _status(stack)["completed"]
     stack.chunkserver.kill()
     stack.chunkserver.start()
-    wait_until(lambda: _status(stack)["bad_blocks"] == 1, 20, "what was known before")
+    wait_until(lambda: _status(stack)["bad_blocks"] == 1, "what was known before")
     assert _status(stack)["completed"] == completed
     with pytest.raises(nbd.Error) as refused:
         handle.pread(BLOCK, 9 * BLOCK)
     assert refused.value.errnum == errno.EIO
     assert same(handle.pread(BLOCK, 10 * BLOCK), blocks[10])
     handle.trim(BLOCK, 9 * BLOCK)
-    wait_until(lambda: _status(stack)["bad_blocks"] == 0, 20, "a heartbeat")
+    wait_until(lambda: _status(stack)["bad_blocks"] == 0, "a heartbeat")
     assert _scrub(stack)["bad_blocks"] == 0
     close(handle)
 
@@ -167,7 +167,7 @@ def test_io_during_scrubs_is_right_and_no_scrub_calls_good_data_bad(
     for round_ in range(3):
         before = writer.stats.acknowledged
         checked += _scrub(stack)["checked"]
-        wait_until(lambda n=before: writer.stats.acknowledged > n + 1000, 30, "load")
+        wait_until(lambda n=before: writer.stats.acknowledged > n + 1000, "load")
         if round_ == 0:
             stack.chunkserver.kill()
             stack.chunkserver.start()

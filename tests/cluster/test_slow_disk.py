@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from chaos.shims import Shims
 from support.cells import default_layout
-from support.process import wait_until
 from support.stack import Stack
+from support.waiting import wait_until
 from support.writer import Writer
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
@@ -38,7 +38,7 @@ def loaded(stack_factory: Callable[..., Stack], slow: Path) -> tuple[Stack, Writ
     writer = Writer(stack.gateway("disk").uri, default_layout(SIZE), seed=3, depth=8).start()
     for copyset in stack.copysets()[::2]:
         stack.copygate("copyset", "transfer", copyset["copyset"], "--to", "1")
-    wait_until(lambda: _leads(stack) > 0, 30, "the first chunkserver leads")
+    wait_until(lambda: _leads(stack) > 0, "the first chunkserver leads")
     return stack, writer
 
 
@@ -50,9 +50,9 @@ def test_others_lead_while_a_disk_hangs(loaded: tuple[Stack, Writer], slow: Path
     """And IO goes on: the disk hangs until it does."""
     stack, writer = loaded
     slow.touch()
-    wait_until(lambda: _leads(stack) == 0, 30, "others lead")
+    wait_until(lambda: _leads(stack) == 0, "others lead")
     before = writer.stats.acknowledged
-    wait_until(lambda: writer.stats.acknowledged > before + 200, 30, "IO goes on")
+    wait_until(lambda: writer.stats.acknowledged > before + 200, "IO goes on")
     slow.unlink()
     writer.stop()
 
@@ -61,6 +61,6 @@ def test_others_lead_when_a_disk_is_slower(loaded: tuple[Stack, Writer], slow: P
     """What it is to make durable takes 200 ms."""
     stack, writer = loaded
     slow.write_text("200\n", encoding="ascii")
-    wait_until(lambda: _leads(stack) == 0, 90, "others lead")
+    wait_until(lambda: _leads(stack) == 0, "others lead")
     slow.unlink()
     writer.stop()

@@ -10,9 +10,9 @@ from threading import Event, Thread
 
 import pytest
 from support.mounts import device, missing, mounted
-from support.process import wait_until
 from support.tools import copygate, copygate_json, run
 from support.up import Up
+from support.waiting import wait_until
 
 DISKS = {"disk": "ext4", "logs": "xfs"}
 SNAPSHOTS = 5
@@ -84,7 +84,7 @@ def test_databases_recover_from_each_snapshot_with_all_that_was_committed(tmp_pa
         with Commits(folders) as commits:
             for number in range(SNAPSHOTS):
                 known = commits.done
-                wait_until(lambda n=known: commits.done > n + 5 or commits.error, 60, "commits")
+                wait_until(lambda n=known: commits.done > n + 5 or commits.error, "commits")
                 before.append(commits.done)
                 copygate_json(*where, "snapshot", "create", f"disk@s{number}", "--group", "logs")
         print(f"{commits.done} commits, snapshots after {before}")

@@ -14,9 +14,9 @@ from threading import Event, Thread
 
 import pytest
 from support.mounts import device, missing, mounted
-from support.process import wait_until
 from support.tools import copygate, copygate_json, run
 from support.up import Up
+from support.waiting import wait_until
 
 PROGRAMS = max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
 LACKS = missing() or (PROGRAMS is None and "there is no PostgreSQL") or ""
@@ -61,7 +61,7 @@ def running(folder: Path) -> Iterator[None]:
             return run(*ready, status=None).returncode == 0
 
         try:
-            wait_until(answers, 60, "PostgreSQL", interval=0.1)
+            wait_until(answers, "PostgreSQL", interval=0.1)
             yield
         finally:
             server.send_signal(signal.SIGINT)
@@ -132,7 +132,7 @@ def test_postgresql_recovers_from_each_snapshot_with_all_that_was_committed(
                 with Commits(first) as commits:
                     for number in range(SNAPSHOTS):
                         least = commits.done + 20
-                        wait_until(lambda n=least: commits.done >= n, 60, "commits")
+                        wait_until(lambda n=least: commits.done >= n, "commits")
                         before.append(commits.done)
                         copygate_json(
                             *where, "snapshot", "create", f"disk@s{number}", "--group", "log"

@@ -7,9 +7,9 @@ import random
 from pathlib import Path
 
 import pytest
-from support.process import wait_until
 from support.tools import copygate, copygate_json
 from support.up import Up
+from support.waiting import wait_until
 
 from gateway.core import Client
 
@@ -31,7 +31,7 @@ def used(folder: Path) -> int:
 
 def await_none(*command: str) -> None:
     """Waits until the command lists nothing."""
-    wait_until(lambda: not copygate_json(*command), 100, "an empty list")
+    wait_until(lambda: not copygate_json(*command), "an empty list")
 
 
 @pytest.mark.parametrize("replicas", [1, 3])
@@ -63,7 +63,7 @@ def test_what_snapshots_and_clones_take_comes_back_with_the_last_one(
         copygate(*where, "snapshot", "create", "copy@b")
         write("copy", 8 * MIB)
         most = before + replicas * 5 * 4 * MIB
-        wait_until(lambda: used(data) >= most, 100, "the chunk files")
+        wait_until(lambda: used(data) >= most, "the chunk files")
         copygate(*where, "flatten", "copy")
         kept = copygate_json(*where, "snapshot", "rollback", "disk@a", "--take-over")["kept"]
         copygate(*where, "volume", "delete", "copy", "--permanent", "--with-snapshots")
@@ -71,7 +71,7 @@ def test_what_snapshots_and_clones_take_comes_back_with_the_last_one(
         copygate(*where, "snapshot", "delete", "disk@a", kept)
         await_none(*where, "snapshot", "list", "disk")
         # A replica hears some seconds late that the last entry of an idle copyset counts.
-        wait_until(lambda: used(data) < before + MIB, 100, "the replicas' space")
+        wait_until(lambda: used(data) < before + MIB, "the replicas' space")
         up.daemon.stop()
     # Where a file is in more pieces the file system may need a block to say so.
     assert used(data) <= before + replicas * 4096 * SIZE // (16 * MIB)

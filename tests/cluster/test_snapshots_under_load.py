@@ -15,11 +15,11 @@ from pathlib import Path
 from threading import Event, Thread
 
 import pytest
-from support.process import wait_until
 from support.relay import Relay
 from support.stack import Stack
 from support.tools import copygate_json
 from support.up import Up
+from support.waiting import wait_until
 
 from gateway.client.mds import MdsClient
 from gateway.core import Client, Volume
@@ -251,7 +251,7 @@ def test_who_shares_a_volume_is_waited_for_when_the_server_has_let_its_lease_run
         sharing = [opened.enter_context(c.open_volume("disk", shared=True)) for c in clients]
         journal = Journal(Alternating(sharing))
         with writing(journal):
-            wait_until(lambda: min(map(len, journal.lanes)) > SLOTS, 30, "load")
+            wait_until(lambda: min(map(len, journal.lanes)) > SLOTS, "load")
             cut(1.4 * lease_s + 1)
             time.sleep(0.3 * lease_s)  # the call that waits there renews the lease once more
             stack.mds.send_signal(signal.SIGSTOP)
@@ -261,7 +261,6 @@ def test_who_shares_a_volume_is_waited_for_when_the_server_has_let_its_lease_run
             asyncio.run(snapshot(f"127.0.0.1:{stack.grpc_port}"))
             wait_until(
                 lambda: not stack.copygate_json("snapshot", "list", "disk")[-1]["pending"],
-                30,
                 "the snapshot",
             )
             answered = next(journal.clock)

@@ -6,9 +6,9 @@ import errno
 import pytest
 from support.cells import default_layout
 from support.libnbd import close, connect, nbd
-from support.process import wait_until
 from support.stack import Stack
 from support.tools import run, same
+from support.waiting import wait_until
 from support.writer import Mix, Writer
 
 REFUSED = (errno.EIO, errno.ESHUTDOWN, errno.EPERM)
@@ -76,22 +76,22 @@ def test_takeover_under_load_keeps_every_acknowledged_write(stack: Stack, door: 
     layout = default_layout(size)
     gateway = stack.gateway("disk", door=door)
     writer = Writer(gateway.uri, layout, seed=3, mix=Mix(read=0), stop_on_error=False).start()
-    wait_until(lambda: writer.stats.acknowledged > 500, 30, "load")
+    wait_until(lambda: writer.stats.acknowledged > 500, "load")
     successor = stack.gateway("disk", door=door)
     reader = connect(successor.uri)
     before_looking = writer.stats.acknowledged
     for first, n in layout.runs(256):
         reader.pread(n * 4096, layout.offset(first))
-    wait_until(lambda: writer.stats.acknowledged > before_looking + 100, 30, "more load")
+    wait_until(lambda: writer.stats.acknowledged > before_looking + 100, "more load")
     assert not writer.stats.errors
     reader.pwrite(b"mine", 200 << 20)
-    wait_until(lambda: bool(writer.stats.errors), 30, "the first writer's refusal")
+    wait_until(lambda: bool(writer.stats.errors), "the first writer's refusal")
     writer.check()
     assert {error for _, error, _ in writer.stats.errors} <= set(REFUSED)
     # A little longer: now that everything is refused, nothing may change under the successor.
     before = [reader.pread(n * 4096, layout.offset(first)) for first, n in layout.runs(256)]
     acknowledged = writer.stats.acknowledged
-    wait_until(lambda: len(writer.stats.errors) > 200, 30, "more refusals")
+    wait_until(lambda: len(writer.stats.errors) > 200, "more refusals")
     assert writer.stats.acknowledged == acknowledged
     after = [reader.pread(n * 4096, layout.offset(first)) for first, n in layout.runs(256)]
     assert all(map(same, before, after))

@@ -11,9 +11,10 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from support.process import free_port, wait_until
+from support.process import free_port
 from support.stack import Stack
 from support.tools import CLEAN_ENV, COPYGATE, ROOT, run
+from support.waiting import wait_until
 
 from gateway.cli.nbdkit import find_plugin
 
@@ -137,7 +138,7 @@ def test_commands_of_the_nbd_manual(stack: Stack, tmp_path: Path) -> None:
             os.kill(pid, signal.SIGTERM)
     assert len(here) >= 8
     assert len(servers) == 2
-    wait_until(lambda: not any(runs(pid) for pid in servers), 20, "the end of the servers")
+    wait_until(lambda: not any(runs(pid) for pid in servers), "the end of the servers")
 
 
 def runs(pid: int) -> bool:

@@ -8,8 +8,9 @@ from support import isolation, scsi
 from support.iscsi import Lun, Target
 from support.iscsi_targets import Targets
 from support.libiscsi import ABORT_TASK, TASK_DOES_NOT_EXIST, Session
-from support.process import free_port, wait_until
+from support.process import free_port
 from support.stack import hanging
+from support.waiting import wait_until
 
 OLD, NEW = b"o" * 4096, b"n" * 4096
 OTHER = "iqn.2026-11.net.copygate:other"
@@ -25,7 +26,7 @@ def _target(targets: Targets, **options: str) -> Target:
     with target.session() as session:
         first = scsi.write16(8 * PLACES, 8)
         # BUSY: allocating takes longer than a second on a busy machine.
-        wait_until(lambda: session.execute(first, OLD).status != scsi.BUSY, 30, "the first write")
+        wait_until(lambda: session.execute(first, OLD).status != scsi.BUSY, "the first write")
     return target
 
 
@@ -70,7 +71,7 @@ def test_registration_that_ended_with_busy_can_be_repeated(targets: Targets) -> 
     with target.session() as session:
         with hanging(targets.stack.mds):
             assert session.execute(register, parameters).status == scsi.BUSY
-        wait_until(lambda: _keys(session) == [0xA], 20, "the registration")
+        wait_until(lambda: _keys(session) == [0xA], "the registration")
         session.good(register, parameters)
         assert _keys(session) == [0xA]
         # A new command is no repetition.
@@ -123,13 +124,13 @@ def test_gateway_that_lost_its_store_is_no_path(targets: Targets) -> None:
         with hanging(targets.stack.chunkserver):
             write = session.submit(scsi.write16(0, 8), NEW)
             lost = (UNAVAILABLE, UNAVAILABLE_STATE)
-            wait_until(lambda: path(session) == lost, 20, "the gateway to say so", 0.2)
+            wait_until(lambda: path(session) == lost, "the gateway to say so", interval=0.2)
             # It is the only one: the write waits.
             assert write.answer is None
         session.wait([write], 20)
         assert write.answer is not None
         assert write.answer.status == scsi.GOOD
-        wait_until(lambda: path(session) == (0, scsi.ACTIVE_OPTIMIZED), 10, "the path", 0.1)
+        wait_until(lambda: path(session) == (0, scsi.ACTIVE_OPTIMIZED), "the path", interval=0.1)
 
 
 def test_unit_that_cannot_be_opened_does_not_hold_up_the_others(targets: Targets) -> None:
@@ -143,7 +144,7 @@ def test_unit_that_cannot_be_opened_does_not_hold_up_the_others(targets: Targets
             assert time.monotonic() - began < 3
             assert "still being opened" in refused
             session.good(scsi.write16(0, 8), NEW)
-        wait_until(lambda: target.try_lun(Lun("second", 2)) == "", 20, "the second unit", 0.2)
+        wait_until(lambda: target.try_lun(Lun("second", 2)) == "", "the second unit", interval=0.2)
         session.clear_attentions()
         session.good(scsi.write16(0, 8), NEW, lun=2)
 
@@ -161,9 +162,7 @@ def test_commands_leave_a_gateway_that_lost_its_store_for_another(targets: Targe
         second = targets.gateway("b", 2, standby=True)
         with first.session() as lost, second.session() as other:
             lost.good(scsi.write16(0, 8), OLD)
-            wait_until(
-                lambda: _groups(lost) == {1: scsi.ACTIVE_OPTIMIZED, 2: scsi.STANDBY}, 10, "b"
-            )
+            wait_until(lambda: _groups(lost) == {1: scsi.ACTIVE_OPTIMIZED, 2: scsi.STANDBY}, "b")
             host.cut()
             late = lost.submit(scsi.write16(0, 8), OLD)
             lost.wait([late], 15)
@@ -174,7 +173,7 @@ def test_commands_leave_a_gateway_that_lost_its_store_for_another(targets: Targe
             other.good(scsi.write16(0, 8), NEW)
             host.rejoin()
             wait_until(
-                lambda: _groups(lost).get(1) == scsi.STANDBY, 20, "the first to stand by", 0.2
+                lambda: _groups(lost).get(1) == scsi.STANDBY, "the first to stand by", interval=0.2
             )
             assert _read(other, 0) == NEW
     finally:

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import pytest
 from support import scsi
 from support.iscsi import Target
-from support.process import wait_until
+from support.waiting import wait_until
 
 LOGIN, SCSI_COMMAND, NOP_OUT, TEXT, DATA_OUT = 0x03, 0x01, 0x00, 0x04, 0x05
 KEYS = b"InitiatorName=iqn.2026-11.net.copygate:hostile\0SessionType=Normal\0"
@@ -100,7 +100,7 @@ def test_garbage_and_truncated_pdus_hurt_nobody_else(target: Target) -> None:
 
     worker = threading.Thread(target=work)
     worker.start()
-    wait_until(lambda: rounds > 0 or not worker.is_alive(), 60, "the session")
+    wait_until(lambda: rounds > 0 or not worker.is_alive(), "the session")
     # Connections that stay open and say nothing, or half of something.
     silent = [socket.create_connection(("127.0.0.1", target.ports[0])) for _ in range(10)]
     for connection in silent[5:]:

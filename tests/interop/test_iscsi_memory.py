@@ -11,8 +11,8 @@ import pytest
 from support import scsi
 from support.iscsi import Lun, Target
 from support.iscsi_targets import Targets
-from support.process import wait_until
 from support.stack import hanging
+from support.waiting import wait_until
 
 SCSI_COMMAND, DATA_OUT, LOGIN, PING = 0x01, 0x05, 0x43, 0x40
 PING_ANSWER, SCSI_ANSWER, LOGIN_ANSWER, R2T = 0x20, 0x21, 0x23, 0x31
@@ -160,6 +160,6 @@ def test_writes_that_ended_with_busy_hold_little_memory(targets: Targets) -> Non
                 assert {c.answer.status for c in sent if c.answer} == {scsi.BUSY}
             status = Path(f"/proc/{target.daemon.pid}/status").read_text()
         again = scsi.write16(0, 8)
-        wait_until(lambda: session.execute(again, bytes(4096)).status == scsi.GOOD, 60, "the store")
+        wait_until(lambda: session.execute(again, bytes(4096)).status == scsi.GOOD, "the store")
     (peak,) = re.findall(r"VmHWM:\s+(\d+) kB", status)
     assert int(peak) << 10 < 4 * at_once * length

@@ -10,7 +10,7 @@ from support import scsi
 from support.iscsi import Target, login_again
 from support.iscsi_targets import Targets
 from support.libiscsi import INITIATOR, Session
-from support.process import wait_until
+from support.waiting import wait_until
 
 OTHER = f"{INITIATOR}-other"
 KEY, OTHER_KEY = 0x1111222233334444, 0xAAAABBBBCCCCDDDD
@@ -84,14 +84,12 @@ def test_other_gateway_knows_registrations_and_enforces_the_reservation(targets:
     ):
         _register(holder, KEY)
         _reserve(holder, KEY, scsi.WRITE_EXCLUSIVE_RO)
-        wait_until(lambda: _keys(other) == [KEY], 20, "the registration at the other gateway")
+        wait_until(lambda: _keys(other) == [KEY], "the registration at the other gateway")
         assert _reservation(other) == (KEY, scsi.WRITE_EXCLUSIVE_RO)
         # The same port through the other gateway is another nexus, and registers for itself.
         _register(again, KEY)
         _register(other, OTHER_KEY)
-        wait_until(
-            lambda: _keys(holder) == sorted((KEY, KEY, OTHER_KEY)), 20, "three registrations"
-        )
+        wait_until(lambda: _keys(holder) == sorted((KEY, KEY, OTHER_KEY)), "three registrations")
         # The volume moves; the reservation does not.
         data = scsi.set_groups_list([(scsi.ACTIVE_OPTIMIZED, 2)])
         other.good(scsi.set_target_port_groups(len(data)), data)
@@ -107,7 +105,7 @@ def test_other_gateway_knows_registrations_and_enforces_the_reservation(targets:
         assert _reservation(other) == (OTHER_KEY, scsi.WRITE_EXCLUSIVE_RO)
         assert 0x2A05 in again.clear_attentions()
         assert _writes(again) == scsi.RESERVATION_CONFLICT
-        wait_until(lambda: 0x2A05 in holder.clear_attentions(), 20, "the loser is told")
+        wait_until(lambda: 0x2A05 in holder.clear_attentions(), "the loser is told")
         assert _keys(holder) == [OTHER_KEY]
 
 

@@ -19,7 +19,7 @@ from support.libiscsi import (
     Command,
     Session,
 )
-from support.process import wait_until
+from support.waiting import wait_until
 
 CAPACITY_CHANGED = 0x2A09
 OUT_OF_RANGE = 0x2100
@@ -115,7 +115,7 @@ def _tcp_timer(port: int) -> tuple[int, float]:
 def test_dead_host_is_looked_for_after_seconds(target: Target) -> None:
     """The kernel asks an initiator that says nothing; tgtd would have it wait half an hour."""
     with target.session():
-        wait_until(lambda: _tcp_timer(target.ports[0])[0] == KEEPALIVE, 10, "an idle connection")
+        wait_until(lambda: _tcp_timer(target.ports[0])[0] == KEEPALIVE, "an idle connection")
         assert _tcp_timer(target.ports[0])[1] <= 10
 
 

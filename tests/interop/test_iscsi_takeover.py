@@ -10,7 +10,7 @@ from support import scsi
 from support.iscsi import Target, login_again
 from support.iscsi_targets import Targets
 from support.libiscsi import Command, Session
-from support.process import wait_until
+from support.waiting import wait_until
 
 STANDBY = 0x040B
 STATE_CHANGED = 0x2A06
@@ -79,7 +79,7 @@ def test_both_gateways_report_the_same_groups_and_the_same_unit(
     """One owner, one standby; names are equal, ports are not; a standby path moves no data."""
     first, second = pair
     with first.session() as active, second.session() as standby:
-        wait_until(lambda: _settled(active, 1) and _settled(standby, 1), 20, "the same groups")
+        wait_until(lambda: _settled(active, 1) and _settled(standby, 1), "the same groups")
         assert _names(active) == _names(standby)
         naa = [name for name in _names(active) if len(name) == 16 and name[0] >> 4 == 6]
         assert len(naa) == 1
@@ -170,7 +170,7 @@ def test_gateway_that_slept_through_the_takeover_changes_nothing(
     assert all(map(_no_longer_mine, late)), late
     for place in range(32):
         assert _read(successor, place * 8) == b"new....." * 512
-    wait_until(lambda: _settled(sleeper, 2), 20, "the sleeper knows")
+    wait_until(lambda: _settled(sleeper, 2), "the sleeper knows")
     sleeper.logout()
     successor.logout()
 

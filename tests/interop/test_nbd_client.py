@@ -6,11 +6,12 @@ from pathlib import Path
 import pytest
 from support.doors import DOORS
 from support.libnbd import close, connect
-from support.process import free_port, wait_until
+from support.process import free_port
 from support.rawnbd import WRITE, request
 from support.stack import Gateway, Stack
 from support.tools import RUN_FOLDER, copygate
 from support.up import Up
+from support.waiting import wait_until
 
 from gateway.cli.attach import find_server
 from gateway.errors import FencedError, NotFoundError, UnavailableError
@@ -36,7 +37,7 @@ def test_a_connection_that_stays_is_told_when_the_volume_has_grown(stack: Stack)
     with Connection(Endpoint(path=str(gateway.socket))) as connection:
         assert connection.info("grows").size == GIB
         stack.copygate("volume", "resize", "grows", "2G")
-        wait_until(lambda: connection.info("grows").size == 2 * GIB, 20, "the new size")
+        wait_until(lambda: connection.info("grows").size == 2 * GIB, "the new size")
 
 
 def test_what_is_wrong_is_said(stack: Stack, tmp_path: Path) -> None:

@@ -14,9 +14,10 @@ import pytest
 from support.doors import Server
 from support.libnbd import close, connect, nbd
 from support.nbdkit import command
-from support.process import runs, wait_until
+from support.process import runs
 from support.stack import Stack
 from support.tools import CLEAN_ENV, run
+from support.waiting import wait_until
 
 SIZE = 1 << 30
 
@@ -227,7 +228,7 @@ def test_it_serves_from_the_background(store: Stack, plugin: str) -> None:
                 nbdkit=("-U", str(socket), "-P", str(pidfile)),
             )
         )
-        wait_until(lambda: pidfile.exists() and pidfile.read_text() != "", 10, "the pid file")
+        wait_until(lambda: pidfile.exists() and pidfile.read_text() != "", "the pid file")
         pid = int(pidfile.read_text())
         try:
             handle = connect(f"nbd+unix:///?socket={socket}")
@@ -236,7 +237,7 @@ def test_it_serves_from_the_background(store: Stack, plugin: str) -> None:
             close(handle)
         finally:
             os.kill(pid, signal.SIGTERM)
-        wait_until(lambda: not runs(pid), 10, "the end of nbdkit")
+        wait_until(lambda: not runs(pid), "the end of nbdkit")
 
 
 def test_connections_come_and_go_while_others_work(store: Stack, door: str) -> None:

@@ -14,11 +14,11 @@ from support import rawnbd
 from support.blockmodel import RandomIO, work_in_threads
 from support.doors import Server
 from support.libnbd import close, connect
-from support.process import wait_until
 from support.rawnbd import Raw
 from support.stack import Gateway, Stack, hanging
 from support.tools import same
 from support.up import Up
+from support.waiting import wait_until
 
 from gateway.client.mds import MdsClient
 
@@ -258,7 +258,7 @@ def test_a_resize_holds_for_connections_that_are_open(stack: Stack, served: Gate
         close(later)
         return bool(size == 2 << 30)
 
-    wait_until(grown, 20, "the new size")
+    wait_until(grown, "the new size")
     raw = Raw(str(served.socket))
     raw.go("disk")
     raw.send(rawnbd.request(rawnbd.WRITE, (2 << 30) - 4, 4, data=b"last"))

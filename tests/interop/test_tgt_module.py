@@ -14,9 +14,10 @@ import pytest
 from support import iscsi, libiscsi, scsi
 from support.iscsi import Lun, Target
 from support.libiscsi import Session
-from support.process import tail, wait_until
+from support.process import tail
 from support.stack import Stack, hanging
 from support.tools import ToolError, run, same, which
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(
     (iscsi.missing() or libiscsi.missing()) is not None,
@@ -161,7 +162,7 @@ def test_resize_is_a_unit_attention_on_a_live_session(make: Make, stack: Stack) 
             answers.append(session.execute(scsi.test_unit_ready()).code)
             return answers[-1] == 0x2A09
 
-        wait_until(told, 10, "the unit attention", interval=0.1)
+        wait_until(told, "the unit attention", interval=0.1)
         assert set(answers[:-1]) <= {0}
         last, block = struct.unpack_from(">QI", session.good(scsi.read_capacity16(), in_length=32))
         assert (last + 1) * block == 2 << 30

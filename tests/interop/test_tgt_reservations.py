@@ -14,8 +14,8 @@ import pytest
 from support import conformance, iscsi, libiscsi, scsi
 from support.iscsi import Lun, Target, login_again
 from support.libiscsi import Session
-from support.process import wait_until
 from support.stack import Stack
+from support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.skipif(iscsi.missing() is not None, reason=str(iscsi.missing())),
@@ -115,7 +115,7 @@ def expect_attention(session: Session, code: int) -> None:
         found.extend(session.clear_attentions())
         return code in found
 
-    wait_until(came, 10, f"unit attention {code:#x}, not {found}")
+    wait_until(came, f"unit attention {code:#x}, not {found}")
 
 
 # tgtd's iSCSI layer answers these task management functions with "not supported".
@@ -252,7 +252,7 @@ def test_reserve_6_ends_with_the_session_and_with_a_reset(gateway: Gateways) -> 
 def test_both_gateways_report_the_same_groups(gateway: Gateways) -> None:
     first, second = gateway(1), gateway(2, standby="yes")
     with first.session() as one, second.session() as two:
-        wait_until(lambda: len(groups(one)) == 2, 10, "the second gateway's group")
+        wait_until(lambda: len(groups(one)) == 2, "the second gateway's group")
         assert groups(one) == groups(two)
         assert [(group.group, group.state, group.ports) for group in groups(one)] == [
             (1, scsi.ACTIVE_OPTIMIZED, (1,)),
@@ -335,7 +335,6 @@ def test_a_gateway_that_was_stopped_does_not_write_by_the_old_reservation(
         assert late.answer is not None and late.answer.status != scsi.GOOD, late
         wait_until(
             lambda: write(holder, 0, b"\xee" * 512).code == 0x040B,
-            30,
             "the first gateway to stand by",
         )
         elsewhere.clear_attentions()
@@ -345,7 +344,7 @@ def test_a_gateway_that_was_stopped_does_not_write_by_the_old_reservation(
 def test_all_target_ports_are_registered_at_once(gateway: Gateways) -> None:
     first, second = gateway(1), gateway(2, standby="yes")
     with first.session(isid=1) as one, second.session(isid=1) as two:
-        wait_until(lambda: len(groups(one)) == 2, 10, "the second gateway's group")
+        wait_until(lambda: len(groups(one)) == 2, "the second gateway's group")
         assert register(one, KEY, all_ports=True).status == scsi.GOOD
         assert keys(two) == [KEY, KEY]
         assert change(two, scsi.RESERVE, scsi.WRITE_EXCLUSIVE_RO, KEY) == scsi.GOOD
@@ -430,11 +429,11 @@ def test_a_restarted_active_gateway_serves_again_and_a_fenced_one_waits(
 ) -> None:
     first, second = gateway(1, standby="yes"), gateway(2, standby="yes")
     with first.session() as session:
-        wait_until(lambda: session.execute(bytes(6)).status == scsi.GOOD, 10, "gateway 1 to serve")
+        wait_until(lambda: session.execute(bytes(6)).status == scsi.GOOD, "gateway 1 to serve")
     first.kill()
     first.start()
     with login_again(first) as session:
-        wait_until(lambda: session.execute(bytes(6)).status == scsi.GOOD, 10, "gateway 1 to serve")
+        wait_until(lambda: session.execute(bytes(6)).status == scsi.GOOD, "gateway 1 to serve")
     with second.session() as session:
         take_over(session, 2)
         first.kill()
@@ -452,7 +451,7 @@ def test_a_reservation_goes_with_the_volume(gateway: Gateways) -> None:
         second.session(isid=1) as two,
         second.session(isid=2) as other,
     ):
-        wait_until(lambda: len(groups(one)) == 2, 10, "the second gateway's group")
+        wait_until(lambda: len(groups(one)) == 2, "the second gateway's group")
         assert register(one, KEY, all_ports=True).status == scsi.GOOD
         assert change(one, scsi.RESERVE, scsi.EXCLUSIVE_ACCESS_RO, KEY) == scsi.GOOD
         take_over(two, 2)
@@ -464,7 +463,7 @@ def test_a_reservation_goes_with_the_volume(gateway: Gateways) -> None:
 def test_a_group_of_another_gateway_cannot_be_made_active_here(gateway: Gateways) -> None:
     first, second = gateway(1), gateway(2, standby="yes")
     with first.session() as one, second.session():
-        wait_until(lambda: len(groups(one)) == 2, 10, "the second gateway's group")
+        wait_until(lambda: len(groups(one)) == 2, "the second gateway's group")
         parameters = scsi.set_groups_list([(scsi.ACTIVE_OPTIMIZED, 2)])
         answer = one.execute(scsi.set_target_port_groups(len(parameters)), parameters)
         assert (answer.key, answer.code) == (scsi.HARDWARE_ERROR, 0x670A)

@@ -7,8 +7,9 @@ import subprocess
 from functools import partial
 from pathlib import Path
 
-from support.process import Daemon, free_port, tcp_accepts, wait_until
+from support.process import Daemon, free_port, tcp_accepts
 from support.tools import run
+from support.waiting import wait_until
 
 
 def make_certificates(folder: Path) -> None:
@@ -53,7 +54,7 @@ class Etcd:
             member.launch()
         for member in self.members:
             member.wait_ready()
-        wait_until(self.is_healthy, 60, "etcd answers")
+        wait_until(self.is_healthy, "etcd answers")
         return self
 
     def stop(self) -> None:

@@ -18,8 +18,9 @@ from types import TracebackType
 from typing import Any
 
 from support.libiscsi import Session
-from support.process import Daemon, ProcessError, free_port, tail, wait_until
+from support.process import Daemon, ProcessError, free_port, tail
 from support.tools import CLEAN_ENV, ToolError, which
+from support.waiting import wait_until
 
 TARGET = "iqn.2026-11.net.copygate:disk"
 
@@ -194,7 +195,7 @@ class Target:
             self._run("--op", "delete", "--mode", "target", "--tid", "1", "--force")
             self._run("--op", "delete", "--mode", "system")
             try:
-                wait_until(lambda: not self.daemon.running, 10, "tgtd's end")
+                wait_until(lambda: not self.daemon.running, "tgtd's end")
             except TimeoutError as error:
                 self.daemon.kill()
                 raise ProcessError(f"{error}\n{tail(self.log)}") from None

@@ -8,8 +8,8 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-from support.process import wait_until
 from support.tools import run
+from support.waiting import wait_until
 
 
 def missing() -> str | None:
@@ -30,7 +30,7 @@ def device(uri: str, folder: Path) -> Iterator[str]:
     file = folder / "nbd"
     with subprocess.Popen(["nbdfuse", str(folder), uri]) as nbdfuse:
         try:
-            wait_until(file.exists, 30, "the volume as a file")
+            wait_until(file.exists, "the volume as a file")
             loop = run("losetup", "--find", "--show", file).stdout.strip()
             try:
                 yield loop

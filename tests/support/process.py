@@ -55,17 +55,6 @@ def free_port() -> int:
     raise AssertionError("unreachable: the ports repeat for ever")
 
 
-def wait_until(
-    condition: Callable[[], bool], timeout: float, what: str, interval: float = 0.01
-) -> None:
-    """Polls `condition` until it holds; TimeoutError naming `what` after `timeout` seconds."""
-    deadline = time.monotonic() + timeout
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"{what}: not within {timeout:g} s")
-        time.sleep(interval)
-
-
 def tcp_accepts(port: int) -> bool:
     """Whether somebody accepts connections on 127.0.0.1:port."""
     with socket.socket() as probe:

@@ -26,17 +26,9 @@ from typing import Any
 from support.doors import choice
 from support.etcd import Etcd
 from support.libnbd import unix_uri
-from support.process import (
-    Daemon,
-    ProcessError,
-    free_port,
-    says,
-    tail,
-    tcp_accepts,
-    unix_accepts,
-    wait_until,
-)
+from support.process import Daemon, ProcessError, free_port, says, tail, tcp_accepts, unix_accepts
 from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json
+from support.waiting import wait_until
 
 REGISTERED = "registered as chunkserver"
 
@@ -112,7 +104,7 @@ class Stack:
     def leading_metadata_server(self, etcd: Etcd) -> Daemon:
         """The one that etcd names."""
         key = ("get", "copygate/leader", "--print-value-only")
-        wait_until(lambda: bool(etcd.ctl(*key).stdout.strip()), 20, "a leader")
+        wait_until(lambda: bool(etcd.ctl(*key).stdout.strip()), "a leader")
         port = int(etcd.ctl(*key).stdout.strip().rpartition(":")[2])
         return self.metadata_servers[self.grpc_ports.index(port)]
 
@@ -150,7 +142,7 @@ class Stack:
         name = f"chunkserver-{len(self.chunkservers) + 1}"
         daemon = self._new_chunkserver(name, self.folder / name, options)
         daemon.start()
-        wait_until(lambda: says(daemon.log, REGISTERED), 20, "registration")
+        wait_until(lambda: says(daemon.log, REGISTERED), "registration")
         return daemon
 
     @property
@@ -186,7 +178,7 @@ class Stack:
         # the MDS knows it; volumes can be placed only afterwards.
         for daemon in self.chunkservers:
             daemon.start()
-            wait_until(lambda log=daemon.log: says(log, REGISTERED), 20, "registration")
+            wait_until(lambda log=daemon.log: says(log, REGISTERED), "registration")
         self.wait_for_leaders()
         return self
 
@@ -197,7 +189,7 @@ class Stack:
             copysets = self.copygate_json("status")["copysets"]
             return copysets["count"] > 0 and copysets["leaderless"] == 0
 
-        wait_until(led, timeout, "leaders of all copysets")
+        wait_until(led, "leaders of all copysets")
 
     def chunkserver_metric(self, name: str, number: int = 0) -> float:
         """`name` without its prefix, with labels if it has some. `number`: in `chunkservers`."""
@@ -333,7 +325,7 @@ def hanging(*daemons: Daemon) -> Iterator[None]:
         os.kill(pid, signal.SIGSTOP)
     try:
         tasks = [Path(f"/proc/{pid}/task") for pid in pids]
-        wait_until(lambda: all(map(_all_stopped, tasks)), 10, "all threads to stop")
+        wait_until(lambda: all(map(_all_stopped, tasks)), "all threads to stop")
         yield
     finally:
         for pid in pids:

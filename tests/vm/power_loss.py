@@ -29,8 +29,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from support import vm
 from support.cells import default_layout
 from support.filler import Filler
-from support.process import Daemon, free_port, unix_accepts, wait_until
+from support.process import Daemon, free_port, unix_accepts
 from support.tools import COPYGATE, run, which
+from support.waiting import wait_until
 from support.writer import Writer
 
 VOLUME_SIZE = 1 << 30
@@ -134,15 +135,13 @@ def campaign(folder: Path, rounds: int, seed: int, replicas: int = 1) -> None:
     try:
         machine.boot()
         writer.start()
-        wait_until(
-            partial(has_connected, writer, machine), 300, "the first connection", interval=0.1
-        )
+        wait_until(partial(has_connected, writer, machine), "the first connection", interval=0.1)
         for number in range(1, rounds + 1):
             enough = writer.stats.acknowledged + WRITES_MIN
-            wait_until(partial(has_written, writer, enough), 100, "writes", interval=0.1)
+            wait_until(partial(has_written, writer, enough), "writes", interval=0.1)
             time.sleep(pick.uniform(1, 6))
             filler.start()
-            wait_until(lambda: len(filler.acknowledged) > 4, 100, "long writes", interval=0.1)
+            wait_until(lambda: len(filler.acknowledged) > 4, "long writes", interval=0.1)
             time.sleep(pick.uniform(0, 1))
             machine.check()
             writer.check()

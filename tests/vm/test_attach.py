@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from support import vm
 from support.libnbd import close, connect
-from support.process import wait_until
 from support.stack import Gateway, Stack, processes_of
 from support.tools import COPYGATE, ROOT, run
+from support.waiting import wait_until
 
 from gateway.core import Client
 
@@ -252,9 +252,9 @@ def _upgrade(gateway: Gateway) -> int:
     """Returns the successor's pid."""
     old = gateway.daemon.pid
     os.kill(old, signal.SIGUSR2)
-    wait_until(lambda: len(processes_of(old)) > 1, 60, "the successor's start")
+    wait_until(lambda: len(processes_of(old)) > 1, "the successor's start")
     successor = processes_of(old)[1]
-    wait_until(lambda: not gateway.daemon.running, 60, "the old server's end")
+    wait_until(lambda: not gateway.daemon.running, "the old server's end")
     return successor
 
 

@@ -11,8 +11,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.process import Daemon, unix_accepts, wait_until
+from support.process import Daemon, unix_accepts
 from support.stack import Gateway, Stack
+from support.waiting import wait_until
 
 pytestmark = [pytest.mark.vm, pytest.mark.timeout(180)]
 
@@ -70,7 +71,7 @@ class Machine:
     def works(self) -> None:
         """Waits until the guest has done something more, and all that it has read was right."""
         before = len(self.told.read_bytes())
-        wait_until(lambda: len(self.told.read_bytes()) >= before + 3, 60, "the guest's load")
+        wait_until(lambda: len(self.told.read_bytes()) >= before + 3, "the guest's load")
         assert set(self.told.read_bytes()) == {ord(".")}
 
     def move_to(self, other: "Machine", by: Path) -> None:
@@ -78,7 +79,7 @@ class Machine:
         other.ask("migrate-incoming", uri=f"unix:{by}")
         self.ask("migrate", uri=f"unix:{by}")
         wait_until(
-            lambda: self.ask("query-migrate")["status"] in {"completed", "failed"}, 60, "migration"
+            lambda: self.ask("query-migrate")["status"] in {"completed", "failed"}, "migration"
         )
         assert self.ask("query-migrate")["status"] == "completed"
 
@@ -103,7 +104,7 @@ def test_a_machine_moves_to_another_gateway_and_back(stack_factory: Callable[...
     second.works()
 
     first.ask("cont")  # by mistake: now it runs twice
-    wait_until(lambda: first.told.read_bytes().endswith(b"E"), 60, "the refusal of its writes")
+    wait_until(lambda: first.told.read_bytes().endswith(b"E"), "the refusal of its writes")
     second.works()
     first.end()
 

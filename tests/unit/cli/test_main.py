@@ -8,8 +8,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from support.process import wait_until
 from support.tools import COPYGATE
+from support.waiting import wait_until
 
 ENVIRONMENT = {k: v for k, v in os.environ.items() if not k.startswith("COPYGATE_")}
 
@@ -108,7 +108,7 @@ def test_streams_that_are_closed_do_not_become_files_of_ours(tmp_path: Path) -> 
     closed = f"exec {command} mds --data {tmp_path} <&- >&- 2>&-"
     with subprocess.Popen(closed, shell=True, env=ENVIRONMENT) as server:  # noqa: S602
         try:
-            wait_until(lambda: any(tmp_path.glob("*.sqlite")), 60, "the server")
+            wait_until(lambda: any(tmp_path.glob("*.sqlite")), "the server")
             found = [Path(f"/proc/{server.pid}/fd/{number}").readlink() for number in range(3)]
         finally:
             server.kill()
