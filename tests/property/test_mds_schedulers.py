@@ -4,12 +4,18 @@
 from collections import Counter
 from dataclasses import replace
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from support.rebalance import Pool
 
 from gateway.mds.schedulers.balance import TOLERANCE, balance
-from gateway.mds.schedulers.cluster_map import Chunkserver, Reason, fair_loads, scatter_width
+from gateway.mds.schedulers.cluster_map import (
+    Chunkserver,
+    Reason,
+    fair_loads,
+    scatter_width,
+    whole_loads,
+)
 from gateway.mds.schedulers.leaders import balance_leaders
 from gateway.mds.schedulers.recover import recover
 
@@ -73,21 +79,34 @@ def test_whatever_is_lost_or_retired_is_made_anew_where_the_zones_allow(sizes, s
             assert zones <= pool.map().zones_without(key, gone), "it could have gone elsewhere"
 
 
-@settings(max_examples=60, deadline=None)
-@given(SIZES, st.integers(0, 9), st.data())
-def test_balance_ends_evenly_and_no_replica_comes_back(sizes, seed, data):
+LARGER = {"capacity": 3}
+CHANGES = st.sampled_from((LARGER, {"capacity": 8}, {"online": False}, {"lost": True}))
+
+
+@settings(max_examples=300, deadline=None)
+@given(SIZES, st.integers(0, 9), st.dictionaries(st.integers(0, 44), CHANGES, max_size=3))
+@example(sizes=(5, 1, 4), seed=0, changes={0: LARGER, 1: LARGER})  # needs a relay by another zone
+@example(sizes=(5, 2, 8), seed=5, changes={9: LARGER})  # a relay gets back a replica that it had
+def test_balance_ends_evenly_and_no_replica_comes_back(sizes, seed, changes):
+    """The one exception: a chunkserver that relayed a replica may be refilled with any copyset."""
     pool = Pool(*sizes, seed=seed)
-    for i in data.draw(st.sets(st.sampled_from(sorted(pool.chunkservers)), max_size=3)):
-        changed = data.draw(st.sampled_from(({"capacity": 3}, {"online": False}, {"lost": True})))
+    for index, changed in changes.items():
+        i = 1 + index % len(pool.chunkservers)
         pool.chunkservers[i] = replace(pool.chunkservers[i], **changed)
+    staying = {i: c for i, c in pool.chunkservers.items() if c.stays}
+    goal = whole_loads(staying, fair_loads(staying, len(pool.members), pool.replicas))
+    load = pool.map().load
     finish(pool, balance)
     pool.check()
     if all(c.online and not c.lost for c in pool.chunkservers.values()):
         assert pool.imbalance() <= TOLERANCE
-    left = set()
+    left, refills = set(), Counter()
     for move in pool.moves:
         assert pool.chunkservers[move.target].takes
-        assert (move.copyset, move.target) not in left
+        assert (move.copyset, move.target) not in left or refills[move.target]
+        refills[move.target] -= refills[move.target] > 0
+        refills[move.source] += load[move.source] <= goal[move.source]
+        load.update({move.source: -1, move.target: 1})
         left.add((move.copyset, move.source))
 
 

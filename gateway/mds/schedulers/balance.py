@@ -2,8 +2,9 @@
 """Spreads replicas evenly over the chunkservers, by capacity. Pure.
 
 Each chunkserver has a goal, its fair load in whole replicas. A replica leaves only who is above its
-goal, for one that is below: so nobody both gives and gets, and no move is undone later. Of the
-replicas that could go, the one goes that leaves the scatter widest.
+goal, for one that is below, so no move is undone later. The exception is a relay, used only when
+zones forbid every such move. Of the replicas that could go, the one goes that leaves the scatter
+widest.
 """
 
 from __future__ import annotations
@@ -66,20 +67,23 @@ def _relay(
     takers: Sequence[int],
     neighbours: _Neighbours,
 ) -> Iterator[Move]:
-    """One move, when zones forbid all that go straight: from another chunkserver in the zone of one
-    that has too many, which then fills the gap."""
-    zones = cluster.chunkservers
+    """One move, when zones forbid every direct move from a giver to a taker.
+
+    A third chunkserver gives the taker a replica, and a giver can replace that replica in a later
+    round. The third chunkserver may be in any zone: if the taker's zone has every copyset of the
+    giver's zone, only another zone can supply one that it lacks.
+    """
+    chunkservers = cluster.chunkservers
+    sources = sorted((i for i in above if chunkservers[i].takes), key=lambda i: -above[i])
     for target in takers:
-        for giver in givers:
-            if above[giver] - above[target] <= 1:
-                break
-            for source in above:
-                if zones[source].zone != zones[giver].zone or not zones[source].takes:
-                    continue
-                key = _choose(cluster, source, target, neighbours)
-                if key is not None:
-                    yield cluster.begin(Move(key, source, target, Reason.BALANCE))
-                    return
+        fuller = [giver for giver in givers if above[giver] - above[target] > 1]
+        for source in sources if fuller else ():
+            key = _choose(cluster, source, target, neighbours) if source != target else None
+            if key is not None and any(
+                _choose(cluster, giver, source, neighbours) is not None for giver in fuller
+            ):
+                yield cluster.begin(Move(key, source, target, Reason.BALANCE))
+                return
 
 
 class _Neighbours(dict[int, Counter[int]]):
