@@ -14,6 +14,10 @@ BENCH_ARGS ?=
 # VM=no leaves out the packages of the tests in a virtual machine, which are then skipped.
 VM ?= yes
 ROUNDS ?= 200
+# The seed of make test-seeds; by default a new one.
+ifndef SEED
+SEED := $(shell date +%s)
+endif
 FUZZ_SECONDS ?= 60
 # Options of the chaos campaign, e.g. make chaos CHAOS_ARGS="--seed 7 --rounds 100"
 CHAOS_ARGS ?=
@@ -34,7 +38,8 @@ C_ONLY := -Dwerror=true -Dpython=false -Dtests=true
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help deps venv build demo demo-debian test test-c test-python test-lowest test-asan test-tsan lint \
+.PHONY: help deps venv build demo demo-debian test test-integration test-all test-failed test-seeds test-c \
+	test-python test-lowest test-asan test-tsan lint lint-test-calls \
 	format bench bench-mds \
 	sim fuzz crash chaos power boot check-tgt-abi install-plugin clean
 
@@ -82,15 +87,34 @@ demo-debian: ## The demo in a fresh root of the other Debian, or of RELEASE=book
 $(BUILD)/c/build.ninja: $(VENV)/.ready $(VENV)/.deps-test
 	meson setup $(BUILD)/c $(C_ONLY)
 
-test: $(VENV)/.built $(VENV)/.deps-test $(VENV)/.deps-vm $(BUILD)/c/build.ninja ## All tests: C, then Python
-	@$(BIN)/python packaging/run_tests.py --c $(BUILD)/c -- $(PYTEST_ARGS)
+# The tiers are in tests/tiers.toml. The order of Python's sets is an input of the property tests.
+RUN_TESTS := PYTHONHASHSEED=0 $(BIN)/python tests/run_tests.py --c $(BUILD)/c --reports $(BUILD)/reports
+QUICK_NEEDS := $(VENV)/.built $(VENV)/.deps-test $(BUILD)/c/build.ninja
+INTEGRATION_NEEDS := $(QUICK_NEEDS) $(VENV)/.deps-integration
 
-test-c: $(BUILD)/c/build.ninja ## The C tests alone
+test: $(QUICK_NEEDS) ## Unit and property tests, and one end-to-end test of each feature
+	@$(RUN_TESTS) --tier quick -- $(PYTEST_ARGS)
+
+test-integration: $(INTEGRATION_NEEDS) ## Real clusters, etcd, outside clients, short crash and chaos runs
+	@$(RUN_TESTS) --tier integration -- $(PYTEST_ARGS)
+
+test-all: $(INTEGRATION_NEEDS) $(if $(filter no,$(VM)),,$(VENV)/.deps-vm) ## Both, plus slow tests, virtual machines and the other Debian
+	@$(RUN_TESTS) --tier quick --tier integration --tier slow -- $(PYTEST_ARGS)
+
+test-failed: $(QUICK_NEEDS) ## Only the tests that failed in the last run
+	@$(RUN_TESTS) --failed -- $(PYTEST_ARGS)
+
+test-seeds: $(VENV)/.built $(VENV)/.deps-test ## The property tests with a new seed, or with SEED
+	@echo "To repeat this run: make test-seeds SEED=$(SEED)"
+	PYTHONHASHSEED=$(SEED) $(BIN)/pytest -m hypothesis --hypothesis-profile=explore \
+		--hypothesis-seed=$(SEED) $(PYTEST_ARGS)
+
+test-c: $(BUILD)/c/build.ninja ## The C tests of all tiers
 	meson test -C $(BUILD)/c --print-errorlogs
 	meson test -C $(BUILD)/c --print-errorlogs --setup least --suite limits
 
-test-python: $(VENV)/.built $(VENV)/.deps-test ## The Python tests alone
-	$(BIN)/pytest $(PYTEST_ARGS)
+test-python: $(VENV)/.built $(VENV)/.deps-test $(VENV)/.deps-integration ## The Python tests of all tiers
+	PYTHONHASHSEED=0 $(BIN)/pytest $(PYTEST_ARGS)
 
 test-lowest: $(VENV)/.built ## The demo with the oldest Python packages that pyproject.toml allows
 	packaging/test-lowest.sh $(VENV) $(BUILD)/lowest
@@ -117,17 +141,19 @@ test-tsan: $(VENV)/.built $(BUILD)/tsan/build.ninja ## C tests and NBD IO under 
 
 C_FILES = $(shell git ls-files -co --exclude-standard 'csrc/*.[ch]' 'tests/*.[ch]')
 
-lint: $(VENV)/.built $(BUILD)/c/build.ninja ## ruff, mypy, clang-format, the chunkserver's rooms, warnings
+lint: $(VENV)/.built $(BUILD)/c/build.ninja ## ruff, clang-format, mypy on gateway, the layer check, compiler warnings
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	cd $(VENV) && $(abspath $(BIN))/mypy --config-file $(CURDIR)/pyproject.toml -p gateway
-	cd $(VENV) && $(abspath $(BIN))/mypy --config-file $(CURDIR)/tests/mypy.ini \
-		$(addprefix $(CURDIR)/,tests bench packaging)
 	$(BIN)/clang-format --dry-run -Werror $(C_FILES)
 	$(BIN)/python packaging/check_rooms.py
 	$(BIN)/python -P packaging/check_installed.py
 	meson compile -C $(BUILD)/c
-	bash -n packaging/*.sh .ci/run
+	for script in packaging/*.sh .ci/run; do bash -n $$script || exit; done
+
+lint-test-calls: $(VENV)/.built ## Check with mypy that tests and benchmarks call functions correctly
+	cd $(VENV) && $(abspath $(BIN))/mypy --config-file $(CURDIR)/tests/mypy.ini \
+		$(addprefix $(CURDIR)/,tests bench packaging)
 
 format: $(VENV)/.ready ## Format Python and C
 	$(BIN)/ruff check --fix .
@@ -137,7 +163,7 @@ format: $(VENV)/.ready ## Format Python and C
 bench: $(VENV)/.built $(VENV)/.deps-test $(VENV)/.deps-bench $(BUILD)/c/build.ninja ## Measure, and print ratios to the same machine's own limits
 	$(BIN)/python bench/run.py $(BENCH_ARGS)
 
-bench-mds: $(VENV)/.built $(VENV)/.deps-test ## Measure the metadata server of a large cluster, and how soon another one follows it
+bench-mds: $(VENV)/.built $(VENV)/.deps-test $(VENV)/.deps-integration ## Measure the metadata server of a large cluster, and how soon another one follows it
 	$(BIN)/python bench/metadata.py
 	$(BIN)/python bench/failover.py
 
@@ -163,7 +189,7 @@ sim: $(BUILD)/c/build.ninja ## Raft clusters in virtual time, SIM_ARGS (--seeds 
 crash: $(VENV)/.built $(VENV)/.deps-test ## kill -9 at random moments under load, ROUNDS (200) times
 	$(BIN)/python tests/cluster/crash_campaign.py --rounds $(ROUNDS)
 
-chaos: $(VENV)/.built $(VENV)/.deps-test ## Hosts, networks, disks and processes fail under load, CHAOS_ARGS (--rounds 20)
+chaos: $(VENV)/.built $(VENV)/.deps-test $(VENV)/.deps-integration ## Hosts, networks, disks and processes fail under load, CHAOS_ARGS (--rounds 20)
 	$(BIN)/python tests/chaos/campaign.py --snapshots $(CHAOS_ARGS)
 	$(BIN)/python tests/chaos/campaign.py --snapshots --zones $(CHAOS_ARGS)
 

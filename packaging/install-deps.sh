@@ -6,7 +6,8 @@
 #
 #   packaging/install-deps.sh [--dry-run] [GROUP...]
 #
-# Groups: build (compile), run (nbdkit, tgtd, image tools, the demo), test (C and interop tests), fuzz,
+# Groups: build (compile), run (nbdkit, tgtd, image tools, the demo), test (make test),
+# integration (make test-integration), fuzz,
 # vm (the tests in a virtual machine), bench. Default: build run.
 set -euo pipefail
 
@@ -14,8 +15,9 @@ declare -A packages=(
     [build]="gcc libc6-dev make pkg-config protobuf-compiler protobuf-compiler-grpc nanopb libnanopb-dev liburing-dev
              libisal-dev nettle-dev python3 python3-dev python3-venv nbdkit-plugin-dev"
     [run]="nbdkit nbdkit-plugin-python libnbd-bin qemu-utils fio e2fsprogs tgt"
-    [test]="libcmocka-dev python3-libnbd xfsprogs libiscsi-dev libiscsi-bin qemu-block-extra
-            nftables etcd-server etcd-client prometheus postgresql python3-swift"
+    [test]="libcmocka-dev python3-libnbd libiscsi-dev libiscsi-bin qemu-block-extra iproute2 g++"
+    [integration]="xfsprogs nftables etcd-server etcd-client openssl prometheus postgresql
+                   python3-swift systemd git"
     [fuzz]="clang libclang-rt-dev libcmocka-dev"
     [vm]="qemu-system-x86 qemu-block-extra linux-image-amd64 busybox-static file nbd-client iproute2 kmod
           e2fsprogs mmdebstrap

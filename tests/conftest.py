@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 from support.doors import DOORS, PLUGINS
 from support.etcd import Etcd
 from support.stack import Gateway, Stack
@@ -17,9 +17,23 @@ from support.stack import Gateway, Stack
 # Before any test imports grpc, and for the reason that gateway/__init__.py gives.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "false")
 
-# On a machine that does other things, too, time says nothing about an example.
-settings.register_profile("untimed", deadline=None)
-settings.load_profile("untimed")
+pytest_plugins = ["support.tier_plugin"]
+
+# Neither the machine's speed nor the examples that earlier runs saved may change a result.
+# `make test-seeds` selects the profile "explore" and gives it a seed.
+settings.register_profile(
+    "explore",
+    derandomize=False,
+    database=None,
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow],
+)
+settings.register_profile("seeded", settings.get_profile("explore"), derandomize=True)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Applies --hypothesis-profile, also where this file is loaded after Hypothesis has."""
+    settings.load_profile(config.getoption("--hypothesis-profile") or "seeded")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

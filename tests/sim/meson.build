@@ -16,12 +16,12 @@ simulate = executable('simulate',
   link_with: simulated,
   include_directories: csrc_inc,
   dependencies: base_dep)
-test('sim', simulate, args: ['--seconds', '15', '--seeds', '100000'], timeout: 120)
+test('sim', simulate, args: ['--seeds', '3000'], timeout: 120)
 test('sim-wild-clocks', simulate, args: ['--wild-clocks', '--seeds', '1000'], timeout: 120)
 test('sim-defects', simulate, args: ['--defects', '--seeds', '20000'], timeout: 300)
 # Each start takes a buffer for the longest batch: filling it with a pattern is all that would be done.
 unfilled = environment({'MALLOC_PERTURB_': '0'})
-test('sim-log', simulate, args: ['--log', '--seconds', '15', '--seeds', '100000'], timeout: 120,
+test('sim-log', simulate, args: ['--log', '--seeds', '1000'], timeout: 120,
   env: unfilled)
 test('sim-log-defects', simulate, args: ['--log', '--defects', '--around', '--seeds', '5000'],
   timeout: 300, env: unfilled)

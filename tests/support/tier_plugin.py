@@ -1,0 +1,46 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The pytest plugin behind --tier. It also refuses tests that have no tier."""
+
+import pytest
+
+from support import tiers
+from support.waiting import LIMIT_S, PATIENCE
+
+
+def pytest_addoption(parser):
+    parser.addoption(
+        "--tier",
+        action="append",
+        choices=tiers.TIERS,
+        help="run only the tests of this tier (see tests/tiers.toml); can be repeated",
+    )
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config, items):
+    table, wanted = tiers.load(), config.getoption("--tier") or tiers.TIERS
+    kept, dropped = [], []
+    for item in items:
+        item.user_properties.append(("id", item.nodeid))  # JUnit's own names are not pytest's ids
+        _extend_timeout(item)
+        tier = table.tier_of(item.nodeid)
+        # A test without a tier is kept in every run, where it fails.
+        (kept if tier is None or tier in wanted else dropped).append(item)
+    config.hook.pytest_deselected(items=dropped)
+    items[:] = kept
+
+
+def _extend_timeout(item):
+    """Scales the test's timeout, and lets a wait that hangs report what it waited for first."""
+    marker = item.get_closest_marker("timeout")
+    seconds = float(marker.args[0] if marker else item.config.getini("timeout"))
+    item.add_marker(pytest.mark.timeout(seconds * PATIENCE + 2 * LIMIT_S), append=False)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    tier = tiers.load().tier_of(item.nodeid)
+    if tier is None:
+        pytest.fail("This test has no tier. Add it to tests/tiers.toml.", pytrace=False)
+    if tier == "quick" and "etcd" in item.fixturenames:
+        pytest.fail("`make test` does not install etcd. Use another tier.", pytrace=False)
