@@ -38,10 +38,12 @@
 #define SIMCLOCK_SPEEDUP 1
 #endif
 
-#define SIMCLOCK_TICK_NS CG_NS_PER_MS
-#define SIMCLOCK_READ_NS 100U // added by each reading, so that no duration is zero
-#define SIMCLOCK_FDS_MAX 1024
-#define SIMCLOCK_NEVER   UINT64_MAX
+#define SIMCLOCK_TICK_NS     CG_NS_PER_MS // the smallest step
+#define SIMCLOCK_STEP_MAX_NS (20 * CG_NS_PER_MS)
+#define SIMCLOCK_PAUSE_NS    (250 * CG_NS_PER_US) // the least real time between two steps
+#define SIMCLOCK_READ_NS     100U // added by each reading, so that no duration is zero
+#define SIMCLOCK_FDS_MAX     1024
+#define SIMCLOCK_NEVER       UINT64_MAX
 
 struct simclock_waiter {
     struct simclock_waiter *next;
@@ -151,17 +153,45 @@ static void simclock_wake_due(void) {
     pthread_mutex_unlock(&simclock.lock);
 }
 
+// Advances to the next deadline, by at most `limit_ns` and at least one tick. Does nothing while a
+// deadline is due, because its thread has not run yet.
+static void simclock_step(uint64_t limit_ns) {
+    uint64_t now_ns = atomic_load(&simclock.now_ns);
+    uint64_t next_ns = now_ns + (limit_ns < SIMCLOCK_STEP_MAX_NS ? limit_ns : SIMCLOCK_STEP_MAX_NS);
+    pthread_mutex_lock(&simclock.lock);
+    for (const struct simclock_waiter *at = simclock.waiters; at != NULL; at = at->next) {
+        next_ns = at->deadline_ns < next_ns ? at->deadline_ns : next_ns;
+    }
+    for (int fd = 0; fd < SIMCLOCK_FDS_MAX; fd++) {
+        if (simclock.timer_ns[fd] != 0 && simclock.timer_ns[fd] < next_ns) {
+            next_ns = simclock.timer_ns[fd];
+        }
+    }
+    pthread_mutex_unlock(&simclock.lock);
+    if (next_ns > now_ns) {
+        uint64_t step_ns = next_ns - now_ns;
+        atomic_fetch_add(&simclock.now_ns, step_ns > SIMCLOCK_TICK_NS ? step_ns : SIMCLOCK_TICK_NS);
+    }
+}
+
+static uint64_t simclock_real_ns(void) {
+    struct timespec real;
+    syscall(SYS_clock_gettime, CLOCK_MONOTONIC, &real);
+    return simclock_ns(&real);
+}
+
 static void *simclock_run(void *threads) {
-    long self = syscall(SYS_gettid);
+    const long self = syscall(SYS_gettid);
+    const uint64_t tick_ns = SIMCLOCK_TICK_NS / SIMCLOCK_SPEEDUP;
+    const struct timespec pause =
+        simclock_timespec(tick_ns > SIMCLOCK_PAUSE_NS ? tick_ns : SIMCLOCK_PAUSE_NS);
     for (;;) {
-        struct timespec real;
-        syscall(SYS_clock_gettime, CLOCK_MONOTONIC, &real);
+        uint64_t start_ns = simclock_real_ns();
+        nanosleep(&pause, NULL);
         if (simclock_is_idle(threads, self)) {
-            atomic_fetch_add(&simclock.now_ns, SIMCLOCK_TICK_NS);
+            simclock_step((simclock_real_ns() - start_ns) * SIMCLOCK_SPEEDUP);
         }
         simclock_wake_due();
-        real = simclock_timespec(simclock_ns(&real) + SIMCLOCK_TICK_NS / SIMCLOCK_SPEEDUP);
-        clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &real, NULL);
     }
     return NULL;
 }
