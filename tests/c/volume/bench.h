@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// A client and a volume on a fake cluster, for the tests of the IO core.
+// A client and a volume on a fake cluster, for the tests of the IO core. All times in these
+// tests are simulated (simclock.h).
 #ifndef TESTS_VOLUME_BENCH_H
 #define TESTS_VOLUME_BENCH_H
 
@@ -18,6 +19,11 @@
 
 #include <cmocka.h>
 
+// The fake cluster has no disk. A delayed TCP acknowledgement (40 ms) stays below VOL_DOUBT_NS.
+#define SIMCLOCK_SPEEDUP 8
+
+#include "../patience.h"
+#include "../simclock.h"
 #include "base/clock.h"
 #include "copygate.h"
 #include "fake.h"

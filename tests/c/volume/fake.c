@@ -23,11 +23,17 @@ static void die(const char *what) {
     abort();
 }
 
+// All threads check their flags at the same instants, so a simulated clock can take long steps.
+static int until_next_check_ms(void) {
+    enum { PERIOD_MS = 20 };
+    return PERIOD_MS - (int)(cg_now_ns() / CG_NS_PER_MS % PERIOD_MS);
+}
+
 static bool read_all(struct fake_connection *connection, void *data, size_t length) {
     uint8_t *at = data;
     while (length > 0) {
         struct pollfd ready = {.fd = connection->fd, .events = POLLIN};
-        poll(&ready, 1, 20);
+        poll(&ready, 1, until_next_check_ms());
         if (atomic_load(&connection->server->down) ||
             atomic_load(&connection->server->fake->stop)) {
             return false;
@@ -209,7 +215,7 @@ static void *serve(void *argument) {
     struct fake_server *server = argument;
     while (!atomic_load(&server->fake->stop)) {
         struct pollfd ready = {.fd = server->listener, .events = POLLIN};
-        if (poll(&ready, 1, 20) <= 0) {
+        if (poll(&ready, 1, until_next_check_ms()) <= 0) {
             continue;
         }
         if (atomic_load(&server->stopped)) {

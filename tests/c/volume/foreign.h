@@ -42,14 +42,7 @@ static inline void turn(struct bench *bench) {
     }
 }
 
-#define TURN_UNTIL(bench, condition)                                                               \
-    do {                                                                                           \
-        uint64_t give_up = cg_now_ns() + 10 * CG_NS_PER_S;                                         \
-        while (!(condition)) {                                                                     \
-            assert_true(cg_now_ns() < give_up);                                                    \
-            turn(bench);                                                                           \
-        }                                                                                          \
-    } while (0)
+#define TURN_UNTIL(bench, condition) AWAIT_WITH(condition, turn(bench))
 
 static inline int start_open(struct bench *bench, const char *path, struct opened *opened) {
     struct cg_volume_options options = {

@@ -141,9 +141,7 @@ static void many_reads_at_once_share_what_there_is(void **state) {
                                .user = &done};
         cg_submit(bench->volume, &io[i]);
     }
-    while (atomic_load(&done) < 40) {
-        usleep(1000);
-    }
+    AWAIT(atomic_load(&done) >= 40);
     for (unsigned i = 0; i < 40; i++) {
         assert_int_equal(io[i].result, 0);
         assert_memory_equal(iov[i][0].iov_base, model + io[i].offset, 5000);
@@ -181,9 +179,7 @@ static void a_trimmed_segment_with_a_source_is_kept(void **state) {
     assert_int_equal(cg_pwrite(bench->volume, data, sizeof(data), 0), 0);
     assert_int_equal(cg_pwrite(bench->volume, data, sizeof(data), SEGMENT), 0);
     assert_int_equal(cg_trim(bench->volume, 2 * SEGMENT, 0), 0);
-    for (int i = 0; i < 200 && fake_count(&bench->fake, "DeAllocateSegment") == 0; i++) {
-        usleep(10000);
-    }
+    AWAIT(fake_count(&bench->fake, "DeAllocateSegment") != 0);
     usleep(100000);
     assert_int_equal(fake_count(&bench->fake, "DeAllocateSegment"), 1); // the one without
     assert_int_not_equal(bench->fake.segments[0], 0);
@@ -243,9 +239,7 @@ static void a_clone_that_is_complete_leaves_its_source_alone(void **state) {
     bench->fake.file_status = curve_mds_FileStatus_kFileCloned;
     pthread_mutex_unlock(&bench->fake.lock);
     unsigned refreshes = fake_count(&bench->fake, "RefreshSession");
-    while (fake_count(&bench->fake, "RefreshSession") < refreshes + 2) {
-        usleep(10000);
-    }
+    AWAIT(fake_count(&bench->fake, "RefreshSession") >= refreshes + 2);
     assert_int_equal(cg_pread(bench->volume, &byte, 1, 0), 0);
     assert_int_equal(byte, 0x10);
     assert_int_equal(cg_pwrite(bench->volume, &byte, 1, 3 * SEGMENT), 0);

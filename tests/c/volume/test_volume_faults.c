@@ -70,14 +70,10 @@ static void who_is_refused_first_is_served_first(void **state) {
     atomic_int done = 0;
     uint64_t start = cg_now_ns();
     start_writes(bench, ios, &iov, HALF, &done);
-    while (STAT(bench, overloads) < HALF) {
-        usleep(1000);
-    }
+    AWAIT(STAT(bench, overloads) >= HALF);
     start_writes(bench, ios + HALF, &iov, HALF, &done); // not even sent before their turn
-    while (atomic_load(&done) < 2 * HALF) {
-        assert_true(cg_now_ns() - start < 10 * CG_NS_PER_S);
-        usleep(1000);
-    }
+    AWAIT(atomic_load(&done) >= 2 * HALF);
+    assert_true(cg_now_ns() - start < 10 * CG_NS_PER_S);
     uint64_t last = 0;
     unsigned seen = 0;
     pthread_mutex_lock(&bench->fake.lock);
@@ -114,9 +110,7 @@ static void the_line_ends_with_the_time_of_who_stands_in_it(void **state) {
     struct iovec iov = {data, sizeof(data)};
     atomic_int done = 0;
     start_writes(bench, ios, &iov, 10, &done);
-    while (atomic_load(&done) < 10) {
-        usleep(1000);
-    }
+    AWAIT(atomic_load(&done) >= 10);
     for (int i = 0; i < 10; i++) {
         assert_int_equal(ios[i].result, -ETIMEDOUT);
     }
@@ -269,9 +263,7 @@ static void a_connection_on_which_nothing_comes_is_given_up(void **state) {
     for (unsigned i = 0; i < 2; i++) {
         fake_stop_server(&bench->fake, servers[i], false);
     }
-    while (atomic_load(&done) == 0) {
-        usleep(1000);
-    }
+    AWAIT(atomic_load(&done) != 0);
     assert_int_equal(io.result, 0);
     assert_int_equal(cg_pwrite(bench->volume, data, sizeof(data), 8 * MIB), 0);
     for (unsigned i = 0; i < 2; i++) {
@@ -453,9 +445,7 @@ static void curvebs_io_pauses_when_the_lease_runs_out_and_goes_on_with_it(void *
     io.done = count_done;
     unsigned before = fake_count(&bench->fake, "ReadChunk");
     cg_submit(bench->volume, &io);
-    while (atomic_load(&done) == 0) {
-        usleep(1000);
-    }
+    AWAIT(atomic_load(&done) != 0);
     assert_int_equal(io.result, -ETIMEDOUT);
     assert_int_equal(fake_count(&bench->fake, "ReadChunk"), before);
     // It waits, and goes on when the server is back.
@@ -465,9 +455,7 @@ static void curvebs_io_pauses_when_the_lease_runs_out_and_goes_on_with_it(void *
     usleep(100000);
     assert_int_equal(atomic_load(&done), 0);
     fake_down(&bench->fake, 0, false);
-    while (atomic_load(&done) == 0) {
-        usleep(1000);
-    }
+    AWAIT(atomic_load(&done) != 0);
     assert_int_equal(io.result, 0);
     bench_end(bench);
 }
@@ -534,9 +522,7 @@ static void what_is_not_there_waits_for_the_lease(void **state) {
     assert_int_equal(cg_pread(bench->volume, data, sizeof(data), 8 * MIB), 0); // not behind it
     assert_int_equal(atomic_load(&done), 0);
     fake_down(&bench->fake, 0, false);
-    while (atomic_load(&done) == 0) {
-        usleep(1000);
-    }
+    AWAIT(atomic_load(&done) != 0);
     assert_int_equal(io.result, 0);
     bench_end(bench);
 }
@@ -582,11 +568,8 @@ static void set_cluster(struct bench *bench, unsigned long cluster, uint64_t epo
     bench->fake.epoch = epoch;
     pthread_mutex_unlock(&bench->fake.lock);
     unsigned refreshes = fake_count(&bench->fake, "RefreshSession");
-    uint64_t start = cg_now_ns();
-    while (fake_count(&bench->fake, "RefreshSession") < refreshes + 2) {
-        assert_true(cg_now_ns() - start < 10 * CG_NS_PER_S); // fenced: it asks no more
-        usleep(1000);
-    }
+    // A fenced client would send no more refreshes.
+    AWAIT(fake_count(&bench->fake, "RefreshSession") >= refreshes + 2);
 }
 
 static void another_clusters_metadata_server_is_not_listened_to(void **state) {

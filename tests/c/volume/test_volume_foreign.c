@@ -30,7 +30,8 @@ static void many_openings_at_once_end_each_on_their_own(void **state) {
         assert_int_equal(start_open(bench, "/vol1", &opened[i]), 0);
     }
     int ended = 0;
-    while (ended < 8) {
+    for (uint64_t deadline = patience_deadline(); ended < 8;) {
+        assert_true(patience_left(deadline));
         turn(bench);
         ended = 0;
         for (int i = 0; i < 8; i++) {

@@ -191,9 +191,7 @@ static void scattered_memory_is_read_and_written(bool native) {
     io.done = count_done;
     io.user = &done;
     cg_submit(bench->volume, &io);
-    while (atomic_load(&done) == 0) {
-        usleep(100);
-    }
+    AWAIT(atomic_load(&done) != 0);
     assert_int_equal(io.result, 0);
     uint8_t *flat = malloc(total);
     assert_int_equal(cg_pread(bench->volume, flat, total, MIB - 3000), 0);

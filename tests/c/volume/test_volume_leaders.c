@@ -5,18 +5,6 @@
 #include "rpc/chunk_status.h"
 
 #define DEPTH 32U
-#define TRIES 5
-
-// A busy machine makes things late, never early: what is in time once was so by the core's doing,
-// and a core that waits for a time-out is late each time.
-static void in_time(bool (*scenario)(void)) {
-    for (int i = 0; i < TRIES; i++) {
-        if (scenario()) {
-            return;
-        }
-    }
-    fail_msg("late %d times", TRIES);
-}
 
 static uint64_t ms_since(uint64_t start_ns) {
     return (cg_now_ns() - start_ns) / CG_NS_PER_MS;
@@ -90,9 +78,7 @@ static void load_begin(struct load *load, struct bench *bench) {
 // Waits until `count` more are done.
 static void load_wait(struct load *load, unsigned count) {
     unsigned until = atomic_load(&load->done) + count;
-    while (atomic_load(&load->error) == 0 && (int)(until - atomic_load(&load->done)) > 0) {
-        usleep(1000);
-    }
+    AWAIT(atomic_load(&load->error) != 0 || (int)(until - atomic_load(&load->done)) <= 0);
 }
 
 // What they waited for is there: the time that they take counts from now on.
@@ -101,13 +87,11 @@ static void load_may_go_on(struct load *load) {
     atomic_store(&load->longest_ns, 0);
 }
 
-// Ends it, and its store. Whether no write took longer than this.
-static bool load_end(struct load *load, unsigned limit_ms) {
+// Ends it, and its store. No write may have taken longer than `limit_ms`.
+static void load_end(struct load *load, unsigned limit_ms) {
     load_wait(load, 2 * DEPTH);
     atomic_store(&load->ending, true);
-    while (atomic_load(&load->running) > 0) {
-        usleep(1000);
-    }
+    AWAIT(atomic_load(&load->running) <= 0);
     assert_int_equal(atomic_load(&load->error), 0);
     for (unsigned i = 0; i < DEPTH; i++) {
         assert_int_equal(fake_byte(&load->bench->fake, load->ios[i].io.offset), i + 1);
@@ -115,7 +99,7 @@ static bool load_end(struct load *load, unsigned limit_ms) {
     uint64_t longest_ms = atomic_load(&load->longest_ns) / CG_NS_PER_MS;
     bench_end(load->bench);
     free(load);
-    return longest_ms <= limit_ms;
+    assert_in_range(longest_ms, 0, limit_ms);
 }
 
 static struct bench *three(void) {
@@ -162,14 +146,13 @@ static unsigned count_at(struct bench *bench, const char *method, int peer) {
 }
 
 static void wait_for_questions(struct bench *bench, int peer, unsigned count) {
-    while (count_at(bench, "GetLeader", peer) < count) {
-        usleep(1000);
-    }
+    AWAIT(count_at(bench, "GetLeader", peer) >= count);
 }
 
 // ---- Redirects
 
-static bool a_redirect_with_a_name(void) {
+static void a_redirect_that_names_the_leader_needs_no_question(void **state) {
+    (void)state;
     struct bench *bench = three();
     bench_start(bench, 0, 0);
     uint8_t data[4096] = {7};
@@ -185,12 +168,7 @@ static bool a_redirect_with_a_name(void) {
     assert_int_equal(STAT(bench, redirects), 1);
     assert_int_equal(fake_count(&bench->fake, "GetLeader"), asked);
     bench_end(bench);
-    return took_ms <= 60;
-}
-
-static void a_redirect_that_names_the_leader_needs_no_question(void **state) {
-    (void)state;
-    in_time(a_redirect_with_a_name);
+    assert_in_range(took_ms, 0, 60);
 }
 
 static void a_redirect_to_a_stranger_is_checked(void **state) {
@@ -204,9 +182,7 @@ static void a_redirect_to_a_stranger_is_checked(void **state) {
     unsigned peers = fake_count(&bench->fake, "GetChunkServerListInCopySets");
     assert_int_equal(cg_pread(bench->volume, data, sizeof(data), 0), 0);
     // It may have moved: the metadata server is asked, and the other peers are.
-    while (fake_count(&bench->fake, "GetChunkServerListInCopySets") == peers) {
-        usleep(1000);
-    }
+    AWAIT(fake_count(&bench->fake, "GetChunkServerListInCopySets") != peers);
     assert_int_equal(fake_count(&bench->fake, "GetChunkServerListInCopySets"), peers + 1);
     bench_end(bench);
 }
@@ -227,22 +203,19 @@ static void peers_that_send_each_others_requests_away_are_asked_with_pauses(void
     io.done = count_done;
     uint64_t start = cg_now_ns();
     cg_submit(bench->volume, &io);
-    while (fake_count(&bench->fake, "ReadChunk") < 10) {
-        usleep(1000);
-    }
+    AWAIT(fake_count(&bench->fake, "ReadChunk") >= 10);
     assert_int_equal(atomic_load(&done), 0);
     assert_in_range(fake_count(&bench->fake, "ReadChunk"), 10, 12 + ms_since(start) / 20);
     assert_in_range(ms_since(start), 100, UINT32_MAX);
     name(bench, 3, 3, 3);
-    while (atomic_load(&done) == 0) {
-        usleep(1000);
-    }
+    AWAIT(atomic_load(&done) != 0);
     assert_int_equal(io.result, 0);
     assert_int_equal(data[0], 7);
     bench_end(bench);
 }
 
-static bool a_leader_without_a_successor(void) {
+static void a_leader_that_does_not_know_its_successor_is_not_believed_by_hearsay(void **state) {
+    (void)state;
     struct bench *bench = three();
     bench_start(bench, 0, 0);
     uint8_t data[4096] = {7};
@@ -256,17 +229,13 @@ static bool a_leader_without_a_successor(void) {
     assert_in_range(STAT(bench, redirects), 1, DEPTH + 2);
     load_may_go_on(load);
     name(bench, 0, 0, 0);
-    return load_end(load, 200);
-}
-
-static void a_leader_that_does_not_know_its_successor_is_not_believed_by_hearsay(void **state) {
-    (void)state;
-    in_time(a_leader_without_a_successor);
+    load_end(load, 200);
 }
 
 // ---- A leader that is gone
 
-static bool a_dead_leader(void) {
+static void the_death_of_a_leader_under_load_is_one_pause(void **state) {
+    (void)state;
     struct load *load = under_load();
     struct bench *bench = load->bench;
     struct fake_server *dead = &bench->fake.servers[fake_peer(&bench->fake, 0)];
@@ -276,9 +245,7 @@ static bool a_dead_leader(void) {
     uint64_t died_ns = cg_now_ns();
     fake_down(&bench->fake, fake_peer(&bench->fake, 0), true);
     wait_for_questions(bench, 1, asked + 10);
-    while (atomic_load(&dead->accepted) < accepted + 2) {
-        usleep(1000);
-    }
+    AWAIT(atomic_load(&dead->accepted) >= accepted + 2);
     // Neither is the dead one asked again and again, nor are the others.
     unsigned again = atomic_load(&dead->accepted) - accepted;
     asked = count_at(bench, "GetLeader", 1) - asked;
@@ -289,15 +256,11 @@ static bool a_dead_leader(void) {
     name(bench, 0, 0, 0);
     load_wait(load, 2 * DEPTH);
     assert_int_equal(count_at(bench, "WriteChunk", 2), 0);
-    return load_end(load, 200);
+    load_end(load, 200);
 }
 
-static void the_death_of_a_leader_under_load_is_one_pause(void **state) {
+static void a_stopped_leader_is_one_pause(void **state) {
     (void)state;
-    in_time(a_dead_leader);
-}
-
-static bool a_stopped_leader(void) {
     struct load *load = under_load();
     struct bench *bench = load->bench;
     name(bench, 1, 1, 1);
@@ -311,16 +274,12 @@ static bool a_stopped_leader(void) {
     // It goes on, and does what it was sent: nobody waits for that, and a leader would refuse it.
     fake_stop_server(&bench->fake, fake_peer(&bench->fake, 0), false);
     load_wait(load, 2 * DEPTH);
-    bool waited = STAT(bench, timeouts) > 0;
-    return load_end(load, 300) && !waited;
+    assert_int_equal(STAT(bench, timeouts), 0);
+    load_end(load, 300);
 }
 
-static void a_stopped_leader_is_one_pause(void **state) {
+static void the_other_copysets_of_a_stopped_leader_do_not_wait_for_it(void **state) {
     (void)state;
-    in_time(a_stopped_leader);
-}
-
-static bool another_copyset_of_a_stopped_leader(void) {
     struct bench *bench = three();
     bench_start(bench, 0, 0);
     uint8_t data[4096] = {7};
@@ -331,17 +290,12 @@ static bool another_copyset_of_a_stopped_leader(void) {
     uint64_t start = cg_now_ns();
     assert_int_equal(cg_pwrite(bench->volume, data, sizeof(data), 0), 0);
     uint64_t first_ms = ms_since(start);
-    assert_in_range(first_ms, 390, UINT32_MAX);
+    assert_in_range(first_ms, 390, 700);
     start = cg_now_ns();
     assert_int_equal(cg_pwrite(bench->volume, data, sizeof(data), MIB), 0);
     uint64_t second_ms = ms_since(start);
     bench_end(bench);
-    return first_ms <= 700 && second_ms <= 100;
-}
-
-static void the_other_copysets_of_a_stopped_leader_do_not_wait_for_it(void **state) {
-    (void)state;
-    in_time(another_copyset_of_a_stopped_leader);
+    assert_in_range(second_ms, 0, 100);
 }
 
 static atomic_int slow_writes;
@@ -353,7 +307,8 @@ static enum fake_verdict slow_write(struct fake_seen *seen) {
     return FAKE_SERVE;
 }
 
-static bool a_slow_leader(void) {
+static void a_slow_leader_is_asked_once(void **state) {
+    (void)state;
     struct bench *bench = three();
     bench_start(bench, 0, 0);
     uint8_t data[4096] = {7};
@@ -366,14 +321,8 @@ static bool a_slow_leader(void) {
     uint64_t took_ms = ms_since(start);
     writes = fake_count(&bench->fake, "WriteChunk") - writes;
     bench_end(bench);
-    assert_in_range(took_ms, 600, UINT32_MAX);
-    assert_true(writes == 1 || took_ms > 800);
-    return took_ms <= 800;
-}
-
-static void a_slow_leader_is_asked_once(void **state) {
-    (void)state;
-    in_time(a_slow_leader);
+    assert_in_range(took_ms, 600, 800);
+    assert_int_equal(writes, 1);
 }
 
 static enum fake_verdict broken_disk(struct fake_seen *seen) {
@@ -384,7 +333,8 @@ static enum fake_verdict broken_disk(struct fake_seen *seen) {
     return FAKE_SERVE;
 }
 
-static bool a_leader_with_a_broken_disk(void) {
+static void a_leader_whose_disk_fails_is_one_pause(void **state) {
+    (void)state;
     struct load *load = under_load();
     struct bench *bench = load->bench;
     name(bench, -1, 1, 1); // it knows, the others do not yet
@@ -394,15 +344,11 @@ static bool a_leader_with_a_broken_disk(void) {
     lead(bench, 2);
     load_may_go_on(load);
     name(bench, -1, 0, 0);
-    return load_end(load, 200);
+    load_end(load, 200);
 }
 
-static void a_leader_whose_disk_fails_is_one_pause(void **state) {
+static void leaders_that_change_all_the_time_cost_no_error(void **state) {
     (void)state;
-    in_time(a_leader_with_a_broken_disk);
-}
-
-static bool changing_leaders(void) {
     struct bench *bench = three();
     bench_start(bench, 0, 0);
     struct load *load = malloc(sizeof(*load));
@@ -418,15 +364,11 @@ static bool changing_leaders(void) {
         }
         load_wait(load, DEPTH / 2);
     }
-    return load_end(load, 1000);
+    load_end(load, 1000);
 }
 
-static void leaders_that_change_all_the_time_cost_no_error(void **state) {
+static void without_any_peer_io_ends_at_its_deadline_and_goes_on_later(void **state) {
     (void)state;
-    in_time(changing_leaders);
-}
-
-static bool no_peer_at_all(void) {
     struct bench *bench = three();
     bench_start(bench, 0, 1500);
     uint8_t data[4096] = {7};
@@ -437,7 +379,7 @@ static bool no_peer_at_all(void) {
     uint64_t start = cg_now_ns();
     assert_int_equal(cg_pwrite(bench->volume, data, sizeof(data), 0), -ETIMEDOUT);
     uint64_t ended_ms = ms_since(start);
-    assert_in_range(ended_ms, 1490, UINT32_MAX);
+    assert_in_range(ended_ms, 1490, 1800);
     for (int i = 0; i < 3; i++) {
         unsigned accepted = atomic_load(&bench->fake.servers[fake_peer(&bench->fake, i)].accepted);
         assert_in_range(accepted, 2, 12 + (ended_ms - 1490) / 100);
@@ -449,12 +391,7 @@ static bool no_peer_at_all(void) {
     assert_int_equal(cg_pwrite(bench->volume, data, sizeof(data), 0), 0);
     uint64_t again_ms = ms_since(start);
     bench_end(bench);
-    return ended_ms <= 1800 && again_ms <= 1000;
-}
-
-static void without_any_peer_io_ends_at_its_deadline_and_goes_on_later(void **state) {
-    (void)state;
-    in_time(no_peer_at_all);
+    assert_in_range(again_ms, 0, 1000);
 }
 
 int main(int argc, char **argv) {

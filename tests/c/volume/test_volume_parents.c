@@ -83,16 +83,12 @@ static void a_parent_that_may_be_gone_is_not_believed(void **state) {
                        .done = count_done,
                        .user = &done};
     cg_submit(bench->volume, &io);
-    while (fake_count(&bench->fake, "ReadChunkSnapshot") < 2) {
-        usleep(1000);
-    }
+    AWAIT(fake_count(&bench->fake, "ReadChunkSnapshot") >= 2);
     complete(bench);
     usleep(2000000);
     assert_int_equal(atomic_load(&done), 0);
     atomic_store(&held, false);
-    while (atomic_load(&done) == 0) {
-        usleep(1000);
-    }
+    AWAIT(atomic_load(&done) != 0);
     assert_int_equal(io.result, 0);
     assert_bytes(data, sizeof(data), 5);
     bench_end(bench);
@@ -143,16 +139,12 @@ static void a_question_that_times_out_is_asked_again_for_who_has_time(void **sta
         cg_submit(bench->volume, &ios[i]);
         usleep(100000);
     }
-    while (atomic_load(&done) == 0) {
-        usleep(1000);
-    }
+    AWAIT(atomic_load(&done) != 0);
     usleep(100000);
     assert_int_equal(atomic_load(&done), 1);
     assert_int_equal(ios[0].result, -ETIMEDOUT);
     atomic_store(&silent, false);
-    while (atomic_load(&done) == 1) {
-        usleep(1000);
-    }
+    AWAIT(atomic_load(&done) != 1);
     assert_int_equal(ios[1].result, 0);
     assert_bytes(data[1], 4096, 9);
     bench_end(bench);

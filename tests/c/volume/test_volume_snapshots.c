@@ -12,10 +12,7 @@ static uint64_t watched(struct bench *bench) {
 }
 
 static void await_watched(struct bench *bench, uint64_t number) {
-    for (unsigned i = 0; watched(bench) != number; i++) {
-        assert_true(i < 20000);
-        usleep(1000);
-    }
+    AWAIT(watched(bench) == number);
 }
 
 static void take_snapshot(struct bench *bench) {
@@ -72,22 +69,18 @@ static void a_snapshot_waits_for_the_writes_that_belong_to_it(void **state) {
     atomic_int done = 0;
     struct cg_io io;
     submit_write(bench, &io, &iov, 4096, &done);
-    while (fake_count(&bench->fake, "WriteChunk") == 0) {
-        usleep(1000);
-    }
+    AWAIT(fake_count(&bench->fake, "WriteChunk") != 0);
     take_snapshot(bench);
     // Others go on, with the new number as soon as it is known; if there may be any.
     bool alone = getenv("COPYGATE_LEAST_LIMITS") != NULL;
-    for (unsigned i = 0; !alone && !written_with(bench, 0, 2, 1); i++) {
-        assert_true(i < 4000);
+    for (uint64_t deadline = patience_deadline(); !alone && !written_with(bench, 0, 2, 1);) {
+        assert_true(patience_left(deadline));
         assert_int_equal(cg_pwrite(bench->volume, data, sizeof(data), 0), 0);
         usleep(1000);
     }
     assert_int_equal(watched(bench), 1);
     atomic_store(&held, false);
-    while (atomic_load(&done) == 0) {
-        usleep(1000);
-    }
+    AWAIT(atomic_load(&done) != 0);
     assert_int_equal(io.result, 0);
     assert_true(written_with(bench, 1, 1, 0)); // as it began
     await_watched(bench, 2);
@@ -105,8 +98,8 @@ static void ask_for_hold(struct bench *bench, uint64_t hold) {
 }
 
 static void await_hold(struct bench *bench, uint64_t hold, bool holding) {
-    for (unsigned i = 0;; i++) {
-        assert_true(i < 20000);
+    for (uint64_t deadline = patience_deadline();;) {
+        assert_true(patience_left(deadline));
         pthread_mutex_lock(&bench->fake.lock);
         bool so = bench->fake.held == hold && bench->fake.holding == holding;
         pthread_mutex_unlock(&bench->fake.lock);
@@ -142,9 +135,7 @@ static void changes_wait_while_other_volumes_get_a_snapshot_but_not_for_ever(voi
     ask_for_hold(bench, 0);
     take_snapshot(bench);
     await_hold(bench, 77, false); // kept until it knew the number
-    while (atomic_load(&done) == 0) {
-        usleep(1000);
-    }
+    AWAIT(atomic_load(&done) != 0);
     assert_int_equal(io.result, 0);
     assert_true(written_with(bench, 0, 2, 1));
     ask_for_hold(bench, 88);
@@ -152,17 +143,15 @@ static void changes_wait_while_other_volumes_get_a_snapshot_but_not_for_ever(voi
     set_hook(bench, no_news);
     atomic_store(&done, 0);
     write_held(bench, &io, &iov, &done);
-    while (atomic_load(&done) == 0) {
-        usleep(1000);
-    }
+    AWAIT(atomic_load(&done) != 0);
     assert_int_equal(io.result, 0);
     assert_true(written_with(bench, 0, 2, 1));
     bench_end(bench);
 }
 
 static void await_epoch_said(struct bench *bench, uint64_t epoch) {
-    for (unsigned i = 0;; i++) {
-        assert_true(i < 20000);
+    for (uint64_t deadline = patience_deadline();;) {
+        assert_true(patience_left(deadline));
         pthread_mutex_lock(&bench->fake.lock);
         bool so = bench->fake.watched != 0 && bench->fake.said_epoch == epoch;
         pthread_mutex_unlock(&bench->fake.lock);
@@ -190,17 +179,13 @@ static void who_writes_says_so_when_all_chunkservers_know_it(void **state) {
     atomic_int done = 0;
     struct cg_io io;
     submit_write(bench, &io, &iov, 0, &done);
-    while (fake_count(&bench->fake, "UpdateEpoch") == 0) {
-        usleep(1000);
-    }
+    AWAIT(fake_count(&bench->fake, "UpdateEpoch") != 0);
     take_snapshot(bench);
     await_watched(bench, 2);
     await_epoch_said(bench, 0);
     atomic_store(&held, false);
     await_epoch_said(bench, bench->fake.epoch);
-    while (atomic_load(&done) == 0) {
-        usleep(1000);
-    }
+    AWAIT(atomic_load(&done) != 0);
     assert_int_equal(io.result, 0);
     bench_end(bench);
 }
@@ -259,8 +244,8 @@ static void another_snapshot_of_the_same_name_is_not_read(void **state) {
     assert_int_equal(cg_pread(bench->volume, data, sizeof(data), 0), 0);
     show_snapshot(bench, 9);
     int result = 0;
-    for (unsigned i = 0; result == 0; i++) {
-        assert_true(i < 20000);
+    for (uint64_t deadline = patience_deadline(); result == 0;) {
+        assert_true(patience_left(deadline));
         usleep(1000);
         result = cg_pread(bench->volume, data, sizeof(data), 0);
     }
@@ -283,15 +268,16 @@ static void a_snapshot_is_not_read_without_a_lease(void **state) {
     bench->fake.segments[0] = 1;
     uint8_t data[4096];
     int result = 0;
-    for (unsigned i = 0; result == 0; i++) {
-        assert_true(i < 20000);
+    for (uint64_t deadline = patience_deadline(); result == 0;) {
+        assert_true(patience_left(deadline));
         usleep(1000);
         result = cg_pread(bench->volume, data, sizeof(data), 0);
     }
     assert_int_equal(result, -ETIMEDOUT);
     atomic_store(&held, false);
-    for (unsigned i = 0; cg_pread(bench->volume, data, sizeof(data), 0) != 0; i++) {
-        assert_true(i < 100);
+    for (uint64_t deadline = patience_deadline();
+         cg_pread(bench->volume, data, sizeof(data), 0) != 0;) {
+        assert_true(patience_left(deadline));
     }
     bench_end(bench);
 }

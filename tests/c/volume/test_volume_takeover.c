@@ -49,9 +49,7 @@ static void the_first_writes_take_the_volume_over_once(void **state) {
                                 .user = &done};
         cg_submit(bench->volume, &ios[i]);
     }
-    while (atomic_load(&done) < 8) {
-        usleep(1000);
-    }
+    AWAIT(atomic_load(&done) >= 8);
     for (unsigned i = 0; i < 8; i++) {
         assert_int_equal(ios[i].result, 0);
     }

@@ -35,9 +35,7 @@ static void a_burst_is_queued_and_never_more_than_allowed_in_flight(void **state
             pointers[i] = &ios[i];
         }
         cg_submit_batch(bench->volume, pointers, MANY);
-        while (atomic_load(&done) < MANY) {
-            usleep(500);
-        }
+        AWAIT(atomic_load(&done) >= MANY);
         for (int i = 0; i < MANY; i++) {
             uint8_t expected[4096];
             fill(expected, 4096, (unsigned)i);
@@ -92,9 +90,7 @@ static void threads_that_share_blocks_lose_nothing(bool native) {
                             .done = count_done,
                             .user = &done};
         cg_submit(bench->volume, &io);
-        while (atomic_load(&done) <= i) {
-            usleep(100);
-        }
+        AWAIT(atomic_load(&done) > i);
         assert_int_equal(io.result, 0);
     }
     for (unsigned i = 0; i < 8; i++) {
@@ -178,7 +174,7 @@ static void a_foreign_loop_drives_everything(void **state) {
         }
         while (atomic_load(&done) < DEPTH) {
             struct pollfd ready = {.fd = fd, .events = POLLIN};
-            assert_int_equal(poll(&ready, 1, 5000), 1);
+            assert_int_equal(poll(&ready, 1, patience_ms()), 1);
             assert_true(cg_client_progress(bench->client) >= 0);
         }
         for (int i = 0; i < DEPTH; i++) {
@@ -199,7 +195,7 @@ static void a_foreign_loop_drives_everything(void **state) {
     }
     while (atomic_load(&done) < 200) {
         struct pollfd ready = {.fd = fd, .events = POLLIN};
-        assert_int_equal(poll(&ready, 1, 5000), 1);
+        assert_int_equal(poll(&ready, 1, patience_ms()), 1);
         cg_client_progress(bench->client);
     }
     int busy = 0;
