@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // Two chunkservers' peers on one reactor, over loopback with real servers. Where one of them has to
-// misbehave, a plain socket or a channel with other bytes plays it.
+// misbehave, a plain socket or a channel with other bytes plays it. Times are simulated
+// (simclock.h).
 #include <errno.h>
 #include <netinet/in.h>
 #include <setjmp.h>
@@ -16,6 +17,8 @@
 
 #include <cmocka.h>
 
+#include "../patience.h"
+#include "../simclock.h"
 #include "base/bytes.h"
 #include "base/clock.h"
 #include "base/crc32c.h"
@@ -191,9 +194,9 @@ static int tear_down(void **state) {
 }
 
 static void run_until(struct fixture *f, const unsigned *counter, unsigned wanted) {
-    uint64_t end = cg_now_ns() + 20 * CG_NS_PER_S;
+    uint64_t end = patience_deadline();
     while (*counter < wanted) {
-        assert_true(cg_now_ns() < end);
+        assert_true(patience_left(end));
         assert_true(cg_reactor_wait(f->reactor, 10 * CG_NS_PER_MS) >= 0);
     }
 }
@@ -378,9 +381,9 @@ static void what_cannot_be_delivered_is_dropped(void **state) {
     struct fixture *f = *state;
     cg_server_destroy(f->b.server);
     send_append(f, &f->a, 0, 4, 4);
-    uint64_t end = cg_now_ns() + 20 * CG_NS_PER_S;
+    uint64_t end = patience_deadline();
     while (stats_of(&f->a).peers_down == 0) {
-        assert_true(cg_now_ns() < end);
+        assert_true(patience_left(end));
         assert_true(cg_reactor_wait(f->reactor, 10 * CG_NS_PER_MS) >= 0);
     }
     assert_int_equal(cg_buffer_pool_in_use(f->pool), 0);
@@ -471,9 +474,10 @@ static void a_connection_on_which_something_comes_is_not_given_up(void **state) 
     cg_endpoint_format(&endpoint, address, sizeof(address));
     assert_int_equal(cg_peers_set(f->a.peers, 2, 0, address, &endpoint), 0);
     pings = bulks = 0;
-    while (pings < 7) {
+    for (uint64_t end = patience_deadline(); pings < 7;) {
+        assert_true(patience_left(end));
         struct cg_rpc_call call = {
-            .method = &bulk, .request = "", .timeout_ns = 10 * CG_NS_PER_S, .done = bulk_done};
+            .method = &bulk, .request = "", .timeout_ns = patience_ns(), .done = bulk_done};
         unsigned before = bulks;
         cg_channel_call(cg_peers_channel(f->a.peers, 2), &call);
         run_until(f, &bulks, before + 1);
@@ -534,7 +538,7 @@ static void send_rubbish(struct fixture *f, const void *bytes, uint32_t length, 
     out->call.send_iov = &iov;
     out->call.send_iovcnt = payload_length > 0;
     out->call.send_length = payload_length;
-    out->call.timeout_ns = 10 * CG_NS_PER_S;
+    out->call.timeout_ns = patience_ns();
     out->call.done = rubbish_done;
     cg_channel_call(channel, &out->call);
     run_until(f, &out->done, 1);
@@ -705,7 +709,7 @@ static void send_nameless(struct fixture *f, struct cg_channel *channel, struct 
                                      .send_iov = &iov,
                                      .send_iovcnt = 1,
                                      .send_length = sizeof(payload),
-                                     .timeout_ns = 10 * CG_NS_PER_S,
+                                     .timeout_ns = patience_ns(),
                                      .one_way = true,
                                      .done = rubbish_done}};
     cg_channel_call(channel, &out->call);
@@ -722,7 +726,7 @@ static void greet(struct fixture *f, struct cg_channel *channel, uint32_t flags)
     struct rubbish r = {.call = {.method = &ping,
                                  .request = hello,
                                  .request_length = sizeof(hello),
-                                 .timeout_ns = 10 * CG_NS_PER_S,
+                                 .timeout_ns = patience_ns(),
                                  .done = rubbish_done}};
     cg_channel_call(channel, &r.call);
     run_until(f, &r.done, 1);
@@ -753,13 +757,9 @@ static void one_without_room_says_so(void **state) {
     identify(&f->b, 7, 1);
     assert_working(f);
     f->b.full = true;
-    while (!f->a.other_full) {
-        assert_true(cg_reactor_wait(f->reactor, CG_NS_PER_S) >= 0);
-    }
+    AWAIT_WITH(f->a.other_full, assert_true(cg_reactor_wait(f->reactor, CG_NS_PER_S) >= 0));
     f->b.full = false;
-    while (f->a.other_full) {
-        assert_true(cg_reactor_wait(f->reactor, CG_NS_PER_S) >= 0);
-    }
+    AWAIT_WITH(!f->a.other_full, assert_true(cg_reactor_wait(f->reactor, CG_NS_PER_S) >= 0));
 }
 
 #define WITH(test) cmocka_unit_test_setup_teardown(test, set_up, tear_down)

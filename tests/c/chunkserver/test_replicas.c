@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // Several whole chunkservers in one process, over real sockets and folders, with a copyset that
-// they share.
+// they share. Times are simulated (simclock.h).
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -19,10 +19,13 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "../patience.h"
+#include "../simclock.h"
 #include "base/clock.h"
 #include "base/crc32c.h"
 #include "base/log.h"
 #include "chunkserver/chunkserver.h"
+#include "chunkserver/copyset/dedup.h"
 #include "chunkserver/ops/op.h"
 #include "chunkserver/peers/raft_wire.h"
 #include "gateway/proto/cli2.pb.h"
@@ -33,7 +36,6 @@
 #define POOL       1U
 #define COPYSET    11U
 #define GROUP      ((uint64_t)POOL << 32 | COPYSET)
-#define LIMIT_NS   (20 * CG_NS_PER_S)
 
 struct node {
     uint32_t id;
@@ -170,7 +172,7 @@ static void await_change(struct fixture *f) {
 
 // The position of the server that leads and serves.
 static unsigned leader(struct fixture *f) {
-    for (uint64_t end = cg_now_ns() + LIMIT_NS; cg_now_ns() < end; await_change(f)) {
+    for (uint64_t end = patience_deadline(); patience_left(end); await_change(f)) {
         for (unsigned i = 0; i < SERVERS; i++) {
             struct cg_copyset_log_status status;
             if (look(f, i, &status) && status.ready) {
@@ -184,7 +186,7 @@ static unsigned leader(struct fixture *f) {
 
 // All running replicas have applied as much as the leader has in its log.
 static void await_equal(struct fixture *f) {
-    for (uint64_t end = cg_now_ns() + LIMIT_NS; cg_now_ns() < end; await_change(f)) {
+    for (uint64_t end = patience_deadline(); patience_left(end); await_change(f)) {
         struct cg_copyset_log_status lead;
         bool equal = look(f, leader(f), &lead);
         for (unsigned i = 0; i < SERVERS; i++) {
@@ -233,7 +235,10 @@ static void write_block(struct fixture *f, uint64_t chunk, uint32_t block, uint3
     request.fileId = 5;
     request.clientId = 9;
     request.sequence = ++f->sequence;
-    for (uint64_t end = cg_now_ns() + LIMIT_NS; cg_now_ns() < end; await_change(f)) {
+    // A server refuses writes once it remembers CG_DEDUP_SEQUENCES_MAX unsettled numbers.
+    request.has_settledBelow = f->sequence > CG_DEDUP_SEQUENCES_MAX / 2;
+    request.settledBelow = f->sequence;
+    for (uint64_t end = patience_deadline(); patience_left(end); await_change(f)) {
         curve_chunkserver_CHUNK_OP_STATUS status = wire_chunk(
             f->node[leader(f)].fd, "WriteChunk", &request, data, sizeof(data), &f->reply);
         if (status == CG_STATUS(SUCCESS)) {
@@ -248,7 +253,7 @@ static void assert_block(struct fixture *f, uint64_t chunk, uint32_t block, uint
     uint8_t expected[4096];
     fill(expected, sizeof(expected), seed);
     curve_chunkserver_ChunkRequest request = request_of(TYPE(READ), chunk, block * 4096, 4096);
-    for (uint64_t end = cg_now_ns() + LIMIT_NS; cg_now_ns() < end; await_change(f)) {
+    for (uint64_t end = patience_deadline(); patience_left(end); await_change(f)) {
         curve_chunkserver_CHUNK_OP_STATUS status =
             wire_chunk(f->node[leader(f)].fd, "ReadChunk", &request, NULL, 0, &f->reply);
         if (status == CG_STATUS(SUCCESS)) {
@@ -276,9 +281,7 @@ static void what_is_written_is_on_all_three(void **state) {
             assert_int_equal(0, cg_chunkserver_transfer(f->node[from].server, POOL, COPYSET,
                                                         f->node[target].id));
         }
-        while (leader(f) != target) {
-            await_change(f);
-        }
+        AWAIT_WITH(leader(f) == target, await_change(f));
         for (uint32_t i = 0; i < 100; i++) {
             assert_block(f, 1 + i % 3, i, i);
         }
@@ -389,8 +392,9 @@ static void a_request_during_a_hand_over_is_redirected_to_the_new_leader(void **
     curve_chunkserver_ChunkRequest write = request_of(TYPE(WRITE), 1, 0, sizeof(data));
     write.has_sn = true;
     write.sn = 1;
+    uint64_t end = patience_deadline();
     for (unsigned round = 0, in_time = 0; in_time < 6; round++) {
-        assert_true(round < 40);
+        assert_true(patience_left(end));
         write_block(f, 1, 0, round);
         await_equal(f);
         unsigned from = leader(f);
@@ -440,8 +444,8 @@ static void without_a_majority_requests_are_sent_away(void **state) {
     curve_chunkserver_ChunkRequest read = request_of(TYPE(READ), 1, 0, 4096);
     // The lease holds for a while.
     curve_chunkserver_CHUNK_OP_STATUS status = CG_STATUS(SUCCESS);
-    for (uint64_t end = cg_now_ns() + LIMIT_NS;
-         cg_now_ns() < end && status == CG_STATUS(SUCCESS);) {
+    for (uint64_t end = patience_deadline(); patience_left(end) && status == CG_STATUS(SUCCESS);
+         await_change(f)) {
         status = wire_chunk(f->node[last].fd, "ReadChunk", &read, NULL, 0, &f->reply);
     }
     assert_int_equal(CG_STATUS(REDIRECTED), status);
@@ -537,7 +541,7 @@ static void members_change(void **state) {
                                                    CG_RAFT_ADD_LEARNER, 4));
     assert_int_equal(0, cg_chunkserver_change(server, POOL, COPYSET, CG_RAFT_ADD_LEARNER, 4));
     int result = -EAGAIN;
-    while (result == -EAGAIN) {
+    for (uint64_t end = patience_deadline(); result == -EAGAIN && patience_left(end);) {
         await_change(f);
         result = cg_chunkserver_change(server, POOL, COPYSET, CG_RAFT_PROMOTE, 4);
     }
@@ -545,12 +549,14 @@ static void members_change(void **state) {
     // One of the old ones leaves.
     unsigned gone = (lead + 1) % 3;
     result = -EAGAIN;
-    while (result == -EAGAIN) {
+    for (uint64_t end = patience_deadline(); result == -EAGAIN && patience_left(end);) {
         await_change(f);
         result = cg_chunkserver_change(server, POOL, COPYSET, CG_RAFT_REMOVE, f->node[gone].id);
     }
     assert_int_equal(0, result);
+    uint64_t deadline = patience_deadline();
     do {
+        assert_true(patience_left(deadline));
         await_change(f);
         assert_true(look(f, lead, &status));
     } while (status.config_index > status.commit_index);
@@ -585,7 +591,7 @@ static void write_many(struct fixture *f, uint64_t chunk, uint32_t offset, uint3
     request.fileId = 5;
     request.clientId = 9;
     request.sequence = ++f->sequence;
-    for (uint64_t end = cg_now_ns() + LIMIT_NS; cg_now_ns() < end; await_change(f)) {
+    for (uint64_t end = patience_deadline(); patience_left(end); await_change(f)) {
         curve_chunkserver_CHUNK_OP_STATUS status =
             wire_chunk(f->node[leader(f)].fd, "WriteChunk", &request, data, LARGE, &f->reply);
         if (status == CG_STATUS(SUCCESS)) {
@@ -611,13 +617,18 @@ static void write_until_recycled(struct fixture *f, uint64_t index) {
 
 static void join(struct fixture *f, unsigned i) {
     int result;
+    uint64_t end = patience_deadline();
     do {
+        assert_true(patience_left(end));
         await_change(f);
         result = cg_chunkserver_change(f->node[leader(f)].server, POOL, COPYSET,
                                        CG_RAFT_ADD_LEARNER, f->node[i].id);
     } while (result == -EAGAIN);
     assert_int_equal(0, result);
     do {
+        assert_true(patience_left(end));
+        // The pause bounds the write rate, so the log is not recycled again during the copy.
+        await_change(f);
         write_block(f, 9, 0, 9); // there is always something going on
         result = cg_chunkserver_change(f->node[leader(f)].server, POOL, COPYSET, CG_RAFT_PROMOTE,
                                        f->node[i].id);
@@ -626,9 +637,9 @@ static void join(struct fixture *f, unsigned i) {
 }
 
 static void lead_with(struct fixture *f, unsigned target) {
-    while (leader(f) != target) {
+    for (uint64_t end = patience_deadline(); leader(f) != target; await_change(f)) {
+        assert_true(patience_left(end));
         cg_chunkserver_transfer(f->node[leader(f)].server, POOL, COPYSET, f->node[target].id);
-        await_change(f);
     }
 }
 
@@ -782,7 +793,10 @@ static void strangers_messages_do_no_harm(void **state) {
 
 #define WITH(test) cmocka_unit_test_setup_teardown(test, set_up, tear_down)
 
-int main(void) {
+int main(int argc, char **argv) {
+    if (argc > 1) {
+        cmocka_set_test_filter(argv[1]);
+    }
     const struct CMUnitTest tests[] = {
         WITH(what_is_written_is_on_all_three),
         WITH(one_of_three_may_be_away_and_comes_back),

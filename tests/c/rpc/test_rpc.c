@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // Channel and server together, over unix sockets and TCP, on both backends of the reactor; where a
-// peer has to misbehave, a plain socket plays it. Everything runs on one thread.
+// peer has to misbehave, a plain socket plays it. Everything runs on one thread. Times are
+// simulated (simclock.h).
 #include <errno.h>
 #include <fcntl.h>
 #include <netinet/in.h>
@@ -20,6 +21,8 @@
 #include <cmocka.h>
 #include <pb_decode.h>
 
+#include "../patience.h"
+#include "../simclock.h"
 #include "base/clock.h"
 #include "base/limit.h"
 #include "base/reactor.h"
@@ -268,7 +271,7 @@ static struct test_call *make_call(const struct cg_rpc_method *method, uint32_t 
     c->call.receive_iov = c->receive;
     c->call.receive_iovcnt = 2;
     c->call.receive_capacity = length;
-    c->call.timeout_ns = 10 * CG_NS_PER_S;
+    c->call.timeout_ns = patience_ns();
     c->call.done = note_done;
     return c;
 }
@@ -284,9 +287,9 @@ static void step(struct fixture *f) {
 }
 
 static void run_until(struct fixture *f, const unsigned *counter, unsigned wanted) {
-    uint64_t end = cg_now_ns() + 20 * CG_NS_PER_S;
+    uint64_t end = patience_deadline();
     while (*counter < wanted) {
-        assert_true(cg_now_ns() < end);
+        assert_true(patience_left(end));
         step(f);
     }
 }
@@ -790,7 +793,7 @@ static void a_peer_that_does_not_read_its_replies_is_not_read_from(void **state)
     // Once it reads, everything comes, and reading goes on.
     uint8_t *sink = malloc(MIB);
     size_t received = 0, whole = (sent / length) * MIB;
-    for (int i = 0; i < 20000 && received < whole; i++) {
+    for (uint64_t end = patience_deadline(); received < whole && patience_left(end);) {
         ssize_t n = recv(fd, sink, MIB, MSG_DONTWAIT);
         if (n > 0) {
             received += (size_t)n;
@@ -859,8 +862,8 @@ static void who_never_asks_is_closed_after_a_while(void **state) {
 
 static void receive_exactly(struct fixture *f, int fd, uint8_t *out, size_t length) {
     size_t have = 0;
-    for (uint64_t end = cg_now_ns() + 10 * CG_NS_PER_S; have < length;) {
-        assert_true(cg_now_ns() < end);
+    for (uint64_t end = patience_deadline(); have < length;) {
+        assert_true(patience_left(end));
         ssize_t n = recv(fd, out + have, length - have, MSG_DONTWAIT);
         if (n > 0) {
             have += (size_t)n;
@@ -901,8 +904,8 @@ static void a_request_may_be_split_at_every_byte(void **state) {
 
 static void assert_closed_by_server(struct fixture *f, int fd) {
     char data[256];
-    for (uint64_t end = cg_now_ns() + 5 * CG_NS_PER_S;;) {
-        assert_true(cg_now_ns() < end);
+    for (uint64_t end = patience_deadline();;) {
+        assert_true(patience_left(end));
         ssize_t n = recv(fd, data, sizeof(data), MSG_DONTWAIT);
         if (n == 0 || (n < 0 && errno == ECONNRESET)) {
             break;
@@ -980,8 +983,8 @@ static void ask_http(struct fixture *f, const char *request, const char *status,
     assert_int_equal(send(fd, request + 2, length, 0), length);
     static char reply[9 * MIB];
     size_t have = 0;
-    for (uint64_t end = cg_now_ns() + 5 * CG_NS_PER_S;;) {
-        assert_true(cg_now_ns() < end);
+    for (uint64_t end = patience_deadline();;) {
+        assert_true(patience_left(end));
         ssize_t n = recv(fd, reply + have, sizeof(reply) - 1 - have, MSG_DONTWAIT);
         if (n == 0) {
             break;
@@ -1054,8 +1057,8 @@ static int listen_plainly(struct fixture *f) {
 }
 
 static int accept_plainly(struct fixture *f, int listener) {
-    for (uint64_t end = cg_now_ns() + 5 * CG_NS_PER_S;;) {
-        assert_true(cg_now_ns() < end);
+    for (uint64_t end = patience_deadline();;) {
+        assert_true(patience_left(end));
         int fd = accept4(listener, NULL, NULL, SOCK_NONBLOCK);
         if (fd >= 0) {
             return fd;
