@@ -23,6 +23,7 @@
 
 #include <cmocka.h>
 
+#include "../patience.h"
 #include "base/clock.h"
 #include "base/reactor_internal.h"
 
@@ -45,11 +46,11 @@ static int tear_down(void **state) {
     return 0;
 }
 
-// Runs iterations until *flag, at most 10 s.
+// Runs iterations until *flag reaches `wanted`.
 static void run_until(struct cg_reactor *reactor, const int *flag, int wanted) {
-    uint64_t end = cg_now_ns() + 10 * CG_NS_PER_S;
+    uint64_t end = patience_deadline();
     while (__atomic_load_n(flag, __ATOMIC_ACQUIRE) < wanted) {
-        assert_true(cg_now_ns() < end);
+        assert_true(patience_left(end));
         assert_true(cg_reactor_wait(reactor, 100 * CG_NS_PER_MS) >= 0);
     }
 }
@@ -129,11 +130,15 @@ static void a_timer_that_rearms_for_the_past_does_not_hold_the_loop(void **state
 
 static void waiting_ends_at_the_timeout(void **state) {
     struct cg_reactor *reactor = *state;
+    int order[1], fired = 0;
+    struct test_timer guard = {{.fire = note_timer}, 1, order, &fired};
     uint64_t begin = cg_now_ns();
+    assert_int_equal(cg_timer_arm(reactor, &guard.timer, begin + patience_ns()), 0);
     while (cg_now_ns() - begin < 20 * CG_NS_PER_MS) {
         assert_true(cg_reactor_wait(reactor, 20 * CG_NS_PER_MS) >= 0);
     }
-    assert_true(cg_now_ns() - begin < 2 * CG_NS_PER_S);
+    cg_timer_disarm(&guard.timer);
+    assert_int_equal(fired, 0); // only the timeout could end the wait before this timer
 }
 
 // ---- Tasks from other threads
@@ -211,9 +216,9 @@ static void no_wakeup_is_lost_when_posting_one_by_one(void **state) {
     for (int i = 0; i < 20000; i++) {
         struct ping ping = {.task.run = note_ping};
         cg_reactor_post(reactor, &ping.task);
-        uint64_t end = cg_now_ns() + 10 * CG_NS_PER_S;
+        uint64_t end = patience_deadline();
         while (!__atomic_load_n(&ping.done, __ATOMIC_ACQUIRE)) {
-            if (cg_now_ns() > end) {
+            if (!patience_left(end)) {
                 fail_msg("post %d was not run", i);
             }
         }
@@ -338,10 +343,13 @@ static void idle_work_runs_soon_if_nothing_happens(void **state) {
     struct test_last idle = {{.run = note_last}, &other, -1};
     cg_list_init(&idle.deferred.node);
     cg_reactor_defer_idle(reactor, &idle.deferred);
-    uint64_t began = cg_now_ns();
-    assert_true(cg_reactor_wait(reactor, 30 * CG_NS_PER_S) >= 0);
+    int order[1], fired = 0;
+    struct test_timer guard = {{.fire = note_timer}, 1, order, &fired};
+    assert_int_equal(cg_timer_arm(reactor, &guard.timer, cg_now_ns() + patience_ns()), 0);
+    assert_true(cg_reactor_wait(reactor, UINT64_MAX) >= 0);
+    cg_timer_disarm(&guard.timer);
     assert_int_equal(idle.seen, 0);
-    assert_true(cg_now_ns() - began < 20 * CG_NS_PER_S);
+    assert_int_equal(fired, 0); // the idle work itself ended the wait
 }
 
 // ---- Descriptors
@@ -378,8 +386,8 @@ static void a_watch_reports_what_holds_already_and_every_change(void **state) {
     }
     w.seen = 0;
     close(pair[1]);
-    uint64_t end = cg_now_ns() + 5 * CG_NS_PER_S;
-    while ((w.seen & EPOLLHUP) == 0 && cg_now_ns() < end) {
+    uint64_t end = patience_deadline();
+    while ((w.seen & EPOLLHUP) == 0 && patience_left(end)) {
         cg_reactor_wait(reactor, CG_NS_PER_MS);
     }
     assert_true(w.seen & EPOLLHUP);
@@ -629,7 +637,7 @@ static bool readable(int fd, int timeout_ms) {
 
 static void poll_until(struct cg_reactor *reactor, int fd, const int *flag, int wanted) {
     while (__atomic_load_n(flag, __ATOMIC_ACQUIRE) < wanted) {
-        assert_true(readable(fd, 5000));
+        assert_true(readable(fd, patience_ms()));
         assert_true(cg_reactor_progress(reactor) >= 0);
     }
 }
@@ -662,9 +670,11 @@ static void a_foreign_loop_is_woken_by_everything(void **state) {
     for (int i = 1; i <= 3; i++) { // armed outside of an iteration, sooner each time
         uint64_t begin = cg_now_ns();
         uint64_t delay = (uint64_t)(40 - i * 10) * CG_NS_PER_MS;
+        // A descriptor that keeps this first deadline is not readable within the limit.
+        assert_int_equal(cg_timer_arm(reactor, &t.timer, begin + 10 * patience_ns()), 0);
+        settle(reactor, fd);
         assert_int_equal(cg_timer_arm(reactor, &t.timer, begin + delay), 0);
         poll_until(reactor, fd, &fired, i);
-        assert_true(cg_now_ns() - begin < delay + CG_NS_PER_S);
     }
     settle(reactor, fd);
 

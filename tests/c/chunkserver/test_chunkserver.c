@@ -22,6 +22,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "../patience.h"
 #include "base/crc32c.h"
 #include "base/reactor.h"
 #include "chunkserver/chunkserver.h"
@@ -123,10 +124,8 @@ static int patiently(struct fixture *f, const char *method,
                      const curve_chunkserver_ChunkRequest *request, const void *data,
                      uint32_t length) {
     int status;
-    while ((status = (int)wire_chunk(f->fd, method, request, data, length, &f->reply)) ==
-           CG_STATUS(OVERLOAD)) {
-        usleep(1000);
-    }
+    AWAIT((status = (int)wire_chunk(f->fd, method, request, data, length, &f->reply)) !=
+          CG_STATUS(OVERLOAD));
     return status;
 }
 
@@ -896,7 +895,8 @@ static void the_host_reclaims_chunks_and_reads_counters(void **state) {
     struct cg_chunkserver_copyset copyset;
     assert_int_equal(1, cg_chunkserver_copysets(f->server, &copyset, 1));
     assert_int_equal(11, copyset.copyset);
-    for (int i = 0; i < 2000 && copyset.log.applied_index < 2; i++) { // after the answer
+    // The entry is applied after the answer.
+    for (uint64_t end = patience_deadline(); copyset.log.applied_index < 2 && patience_left(end);) {
         usleep(1000);
         assert_int_equal(1, cg_chunkserver_copysets(f->server, &copyset, 1));
     }

@@ -13,6 +13,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "../patience.h"
 #include "base/crc32c.h"
 #include "base/disk.h"
 #include "chunkserver/wal/wal.h"
@@ -175,7 +176,8 @@ static void one_round(const char *folder, enum cg_reactor_backend backend, int r
     }
     // Every other time not before it has come to reading back, however slow the machine is.
     uint64_t fetched = progress->fetched;
-    for (int ms = 0; round % 2 == 1 && ms < 10000 && progress->fetched == fetched; ms++) {
+    for (uint64_t end = patience_deadline();
+         round % 2 == 1 && progress->fetched == fetched && patience_left(end);) {
         usleep(1000);
     }
     usleep((useconds_t)(5000 + round * 7919 % 60000));

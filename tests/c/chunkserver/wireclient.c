@@ -13,6 +13,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "../patience.h"
 #include "rpc/endpoint.h"
 #include "rpc/frame.h"
 
@@ -50,7 +51,7 @@ size_t wire_receive(int fd, void *data, size_t length) {
     size_t got = 0;
     while (got < length) {
         struct pollfd poller = {.fd = fd, .events = POLLIN};
-        if (poll(&poller, 1, 300) <= 0) {
+        if (poll(&poller, 1, patience_ms()) <= 0) {
             break;
         }
         ssize_t n = recv(fd, (uint8_t *)data + got, length - got, 0);

@@ -15,6 +15,7 @@
 #include <cmocka.h>
 #include <liburing.h>
 
+#include "../patience.h"
 #include "base/clock.h"
 #include "volume/local_disk.h"
 
@@ -45,11 +46,11 @@ static void a_file_is_read_past_the_page_cache(void **state) {
     assert_int_equal(fsync(fd), 0);
     for (unsigned i = 0; i < 4; i++) {
         posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED);
-        const uint8_t *read = cg_local_disk_read(fd, BLOCK, (uint64_t)i * BLOCK, 10 * CG_NS_PER_S);
+        const uint8_t *read = cg_local_disk_read(fd, BLOCK, (uint64_t)i * BLOCK, patience_ns());
         assert_non_null(read);
         assert_memory_equal(read, data + (size_t)i * BLOCK, BLOCK);
     }
-    assert_null(cg_local_disk_read(fd, BLOCK, sizeof(data), CG_NS_PER_S)); // behind its end
+    assert_null(cg_local_disk_read(fd, BLOCK, sizeof(data), patience_ns())); // behind its end
     close(fd);
 }
 
@@ -59,21 +60,18 @@ static void a_disk_that_hangs_is_left_alone_until_it_answers(void **state) {
     assert_int_equal(pipe(ends), 0);
     uint64_t start = cg_now_ns();
     assert_null(cg_local_disk_read(ends[0], BLOCK, 0, 50 * CG_NS_PER_MS));
-    assert_in_range(cg_now_ns() - start, 50 * CG_NS_PER_MS, 30 * CG_NS_PER_S);
-    start = cg_now_ns();
-    assert_null(cg_local_disk_read(ends[0], BLOCK, 0, 60 * CG_NS_PER_S)); // at once
-    assert_in_range(cg_now_ns() - start, 0, 30 * CG_NS_PER_S);
+    assert_true(cg_now_ns() - start >= 50 * CG_NS_PER_MS);
+    // The next read is refused immediately: it does not wait for its timeout.
+    uint64_t end = patience_deadline();
+    assert_null(cg_local_disk_read(ends[0], BLOCK, 0, 2 * patience_ns()));
+    assert_true(patience_left(end));
     uint8_t data[2 * BLOCK];
     memset(data, 1, BLOCK);
     memset(data + BLOCK, 2, BLOCK);
     assert_int_equal(write(ends[1], data, BLOCK), BLOCK); // what was not waited for
     const uint8_t *read = NULL;
     assert_int_equal(write(ends[1], data + BLOCK, BLOCK), BLOCK);
-    for (unsigned i = 0; i < 1000 && read == NULL; i++) {
-        read = cg_local_disk_read(ends[0], BLOCK, 0, CG_NS_PER_S);
-        usleep(1000);
-    }
-    assert_non_null(read);
+    AWAIT((read = cg_local_disk_read(ends[0], BLOCK, 0, patience_ns())) != NULL);
     assert_int_equal(read[0], 2);
     close(ends[0]);
     close(ends[1]);

@@ -17,6 +17,7 @@
 
 #include <cmocka.h>
 
+#include "../patience.h"
 #include "base/clock.h"
 #include "base/crc32c.h"
 #include "base/local_wire.h"
@@ -82,9 +83,10 @@ static void start_share(struct store *store) {
     cg_local_share_lease(store->share, GROUP, CG_LOCAL_NEVER_ENDS);
 }
 
+// Runs the loop for at least this long, and for at least one iteration per millisecond.
 static void spin(struct store *store, unsigned milliseconds) {
     uint64_t end = cg_now_ns() + milliseconds * CG_NS_PER_MS;
-    while (cg_now_ns() < end) {
+    for (unsigned i = 0; i < milliseconds || cg_now_ns() < end; i++) {
         assert_true(cg_reactor_wait(store->reactor, CG_NS_PER_MS) >= 0);
     }
 }
@@ -273,13 +275,14 @@ static void all_volumes_together_keep_to_a_quarter_of_the_files(void **state) {
 static void the_lease_of_the_leader_ends_reads(void **state) {
     struct store *store = *state;
     uint8_t data[BLOCK];
-    cg_local_share_lease(store->share, GROUP, cg_boottime_ns() + 20 * CG_NS_PER_MS);
+    cg_local_share_lease(store->share, GROUP, cg_boottime_ns() + patience_ns());
     assert_int_equal(try_read(store, data, 0, 1), 0);
+    cg_local_share_lease(store->share, GROUP, cg_boottime_ns() + 20 * CG_NS_PER_MS);
     // The others' leases are theirs.
     cg_local_share_lease(store->share, GROUP + 1, CG_LOCAL_NEVER_ENDS);
     spin(store, 25);
     assert_int_equal(try_read(store, data, 0, 1), -EAGAIN);
-    cg_local_share_lease(store->share, GROUP, cg_boottime_ns() + CG_NS_PER_S);
+    cg_local_share_lease(store->share, GROUP, cg_boottime_ns() + patience_ns());
     cg_local_share_lease(store->share, GROUP + 1, 0);
     assert_int_equal(try_read(store, data, 0, 1), 0);
     cg_local_share_lease(store->share, GROUP, 0); // it leads no more
@@ -386,10 +389,10 @@ static void who_came_while_descriptors_were_short_is_let_in_later(void **state) 
     const struct cg_local_ask ask = {.question = CG_LOCAL_ASK_MAP, .tag = 7};
     assert_int_equal(send(client, &ask, sizeof(ask), 0), sizeof(ask));
     struct cg_local_answer answer;
-    uint64_t end = cg_now_ns() + 20 * CG_NS_PER_S;
+    uint64_t end = patience_deadline();
     while (recv(client, &answer, sizeof(answer), 0) < 0) {
         assert_int_equal(errno, EAGAIN);
-        assert_true(cg_now_ns() < end);
+        assert_true(patience_left(end));
         spin(store, 5);
     }
     assert_int_equal(answer.tag, 7);
@@ -445,21 +448,19 @@ static void readers_racing_a_writer_see_no_torn_and_no_old_data(void **state) {
     for (unsigned i = 0; i < 2; i++) {
         assert_int_equal(pthread_create(&threads[i], NULL, race_reader, &racer), 0);
     }
-    uint64_t end = cg_now_ns() + 700 * CG_NS_PER_MS;
-    for (uint64_t value = 1; cg_now_ns() < end; value++) {
+    enum { RESET_EVERY = 4096, WRITES = 3 * RESET_EVERY };
+    uint64_t end = patience_deadline();
+    for (uint64_t value = 1; value <= WRITES || (racer.served <= 100 && patience_left(end));
+         value++) {
         put(store, 0, (uint8_t)value);
         atomic_store(&racer.acknowledged, value);
         if (value % 64 == 0) {
             usleep(200);
         }
-        if (value % 4096 == 0) {
+        if (value % RESET_EVERY == 0) {
             cg_local_door_reset(store->door); // while readers are inside
             spin(store, 1100);
             after_request(store);
-            end += 1100 * CG_NS_PER_MS;
-            if (value > 8192) {
-                break;
-            }
         }
     }
     atomic_store(&racer.stop, true);

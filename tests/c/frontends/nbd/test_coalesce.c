@@ -14,6 +14,7 @@
 
 #include <cmocka.h>
 
+#include "../../patience.h"
 #include "base/clock.h"
 #include "frontends/nbd/coalesce.h"
 
@@ -99,10 +100,7 @@ static bool is_watched(const struct bed *bed) {
 }
 
 static void end_pause(struct bed *bed) {
-    for (int i = 0; i < 100 && !is_watched(bed); i++) {
-        assert_true(cg_reactor_wait(bed->reactor, 10 * CG_NS_PER_MS) >= 0);
-    }
-    assert_true(is_watched(bed));
+    AWAIT_WITH(is_watched(bed), assert_true(cg_reactor_wait(bed->reactor, 10 * CG_NS_PER_MS) >= 0));
 }
 
 // How many sends pass before one begins a pause; -1: none of many does.
