@@ -1,0 +1,122 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Builds the released commits from git history, once each, into build/releases/COMMIT.
+
+A release gets a virtual environment that holds only its own package. The dependencies are those of
+the environment that runs the tests, so a build needs no network.
+"""
+
+import fcntl
+import os
+import shutil
+import sys
+import sysconfig
+from dataclasses import dataclass
+from pathlib import Path
+
+from support.tools import ROOT, run, which
+
+# Oldest first. Add each new release here.
+RELEASES = ("46a71d0", "ae6f73d")
+
+CACHE = ROOT / "build" / "releases"
+BUILD_TIMEOUT_S = 3600
+
+# 46a71d0 generates its protobuf modules with grpcio-tools, which is no dependency of the current
+# tree. The system's generators take the same arguments.
+_GRPC_TOOLS_PROTOC = """\
+import os, shutil, sys
+plugin = "--plugin=protoc-gen-grpc_python=" + shutil.which("grpc_python_plugin")
+os.execvp("protoc", ["protoc", plugin, *sys.argv[1:]])
+"""
+
+
+@dataclass(frozen=True)
+class Build:
+    """An installed Copygate and the source tree that it was built from."""
+
+    source: Path
+    venv: Path
+
+    @property
+    def python(self) -> Path:
+        """The interpreter that imports this build's `gateway` package."""
+        return self.venv / "bin" / "python"
+
+    @property
+    def copygate(self) -> Path:
+        """This build's command."""
+        return self.venv / "bin" / "copygate"
+
+    @property
+    def site_packages(self) -> Path:
+        """The directory that holds the installed `gateway` package."""
+        return Path(sysconfig.get_path("platlib", "venv", {"platbase": str(self.venv)}))
+
+
+CURRENT = Build(ROOT, Path(sys.prefix))
+
+
+class HistoryMissingError(Exception):
+    """The checkout does not contain a released commit."""
+
+
+def build_release(commit: str) -> Build:
+    """Returns the build of `commit`, from the cache if possible. Safe to call concurrently."""
+    directory = CACHE / commit
+    build = Build(directory / "source", directory / "venv")
+    stamp = directory / "built-for"
+    environment = f"{sys.version}\n{CURRENT.site_packages}\n{directory}\n"
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with (CACHE / f"{commit}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not stamp.exists() or stamp.read_text() != environment:
+            _require_commit(commit)
+            shutil.rmtree(directory, ignore_errors=True)
+            _export_source(commit, build)
+            _create_environment(build)
+            _install(build)
+            stamp.write_text(environment)
+    return build
+
+
+def _require_commit(commit: str) -> None:
+    query = ("git", "-C", ROOT, "cat-file", "-e", f"{commit}^{{commit}}")
+    if which("git") is None or run(*query, status=None).returncode != 0:
+        raise HistoryMissingError(
+            f"release {commit} is not in the git history of {ROOT}; "
+            "use a full clone, or run `git fetch --unshallow`"
+        )
+
+
+def _export_source(commit: str, build: Build) -> None:
+    build.source.mkdir(parents=True)
+    archive = build.source.with_suffix(".tar")
+    run("git", "-C", ROOT, "archive", "--output", archive, commit)
+    run("tar", "-xf", archive, "-C", build.source)
+    archive.unlink()
+
+
+def _create_environment(build: Build) -> None:
+    run(sys.executable, "-m", "venv", "--without-pip", build.venv)
+    # Entries of a .pth file come after the environment's own packages, so the release's `gateway`
+    # hides the current one.
+    (build.site_packages / "dependencies.pth").write_text(f"{CURRENT.site_packages}\n")
+    generator = build.site_packages / "grpc_tools"
+    generator.mkdir()
+    (generator / "__init__.py").touch()
+    (generator / "protoc.py").write_text(_GRPC_TOOLS_PROTOC)
+
+
+def _install(build: Build) -> None:
+    # Optimization changes neither interfaces nor formats, and takes most of the compile time. An
+    # old release cannot be corrected for the warnings of a new compiler.
+    options = ("-Doptimization=0", "-Ddebug=false", "-Dwerror=false")
+    run(
+        *(build.python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"),
+        *("--no-index", "--no-build-isolation", "--no-deps", "--ignore-installed"),
+        *(f"--config-settings=setup-args={option}" for option in options),
+        f"--config-settings=compile-args=-j{len(os.sched_getaffinity(0))}",
+        build.source,
+        env={"PATH": f"{CURRENT.venv / 'bin'}:{os.environ['PATH']}"},
+        timeout=BUILD_TIMEOUT_S,
+    )
