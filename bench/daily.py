@@ -55,13 +55,13 @@ def _start_after_kill(folder: Path, socket: Path, uri: str) -> dict[str, float]:
                 if turn == 0:
                     daemon.start()
                     fio_nbd(uri, Job("write", "1m", 8, "1g", io_size="2g"), {}, folder)
-                    daemon.stop(timeout=60)
+                    daemon.stop()
                 daemon.start()
                 fio_nbd(uri, Job("randwrite", "4k", 32, "1g", io_size="300m"), {}, folder)
                 daemon.kill()
                 os.sync()
                 seconds.append(_start(daemon, uri))
-                daemon.stop(timeout=60)
+                daemon.stop()
             finally:
                 daemon.kill()
     shutil.rmtree(folder / "up")

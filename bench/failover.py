@@ -33,6 +33,7 @@ from support.etcd import Etcd
 from support.process import Daemon, free_port, tcp_accepts
 from support.stack import Stack
 from support.tools import CLEAN_ENV, COPYGATE, run
+from support.waiting import wait_until
 from support.writer import Mix, Writer
 
 from gateway.client.mds import MdsClient
@@ -67,7 +68,6 @@ class Servers:
             folder.with_suffix(".log"),
             lambda: tcp_accepts(port),
             env=CLEAN_ENV,
-            ready_timeout=60,
         )
 
     def start(self) -> None:
@@ -86,9 +86,11 @@ class Servers:
 
     def leader(self) -> Daemon:
         """The one that etcd names."""
-        said = ""
-        while not said:
-            said = self.etcd.ctl("get", "copygate/leader", "--print-value-only").stdout.strip()
+
+        def named() -> str:
+            return self.etcd.ctl("get", "copygate/leader", "--print-value-only").stdout.strip()
+
+        said = wait_until(named, "a leader", interval=0)
         return self.daemons[self.ports.index(int(said.rpartition(":")[2]))]
 
 

@@ -93,7 +93,6 @@ class Loads:
             self._folder / f"rival{len(self._rivals)}.log",
             lambda: unix_accepts(socket),
             env=CLEAN_ENV,
-            ready_timeout=60,
         )
         self._rivals[name] = daemon.start()
         self._uris[name] = unix_uri(str(socket))

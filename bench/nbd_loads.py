@@ -49,7 +49,6 @@ class NbdLoads:
             self._folder / f"nbd{number}.log",
             lambda: unix_accepts(socket),
             env=CLEAN_ENV,
-            ready_timeout=60,
         ).start()
 
     def __enter__(self) -> "NbdLoads":
@@ -75,7 +74,7 @@ class NbdLoads:
         trace: TracebackType | None,
     ) -> None:
         for daemon in self._servers.values():
-            daemon.stop(timeout=20)
+            daemon.stop()
         for folder in (self._sockets, self._folder):
             shutil.rmtree(folder, ignore_errors=True)
 

@@ -100,7 +100,7 @@ class Campaign:
             victim.start()
         self.check_alive()
         for writer in self.writers:
-            writer.verify(timeout=60)
+            writer.verify()
         longest = max(writer.stats.longest for writer in self.writers)
         return f"{'+'.join(victim.name for victim in victims)}, longest IO {longest:.2f} s"
 

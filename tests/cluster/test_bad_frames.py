@@ -10,7 +10,7 @@ import pytest
 from support.cells import default_layout
 from support.crc import crc32c_by_bits
 from support.stack import Stack
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 from support.writer import Writer
 
 pytestmark = pytest.mark.timeout(120)
@@ -176,7 +176,7 @@ def _bad_frames(pick: random.Random) -> Iterator[tuple[str, bytes]]:
 
 def _send(port: int, data: bytes, *, close_hard: bool) -> None:
     """Sends, takes whatever answer comes in a moment, and goes, politely or with a reset."""
-    with socket.create_connection(("127.0.0.1", port), timeout=5) as peer:
+    with socket.create_connection(("127.0.0.1", port), timeout=LIMIT_S) as peer:
         if close_hard:
             peer.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         try:
@@ -218,13 +218,11 @@ def test_connections_that_say_nothing_do_not_lock_others_out(stack: Stack) -> No
     try:
         for number in range(300):
             for port in (stack.mds_port, stack.chunkserver_port):
-                peer = socket.create_connection(("127.0.0.1", port), timeout=5)
+                peer = socket.create_connection(("127.0.0.1", port), timeout=LIMIT_S)
                 if number % 2:
                     peer.sendall(half)
                 idle.append(peer)
-        writer = Writer(
-            stack.gateway("disk").uri, default_layout(1 << 30), seed=6, reconnect_timeout=20
-        ).start()
+        writer = Writer(stack.gateway("disk").uri, default_layout(1 << 30), seed=6).start()
         wait_until(lambda: writer.stats.acknowledged > 200, "IO beside idle connections")
         writer.stop()
     finally:

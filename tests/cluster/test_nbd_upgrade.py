@@ -23,7 +23,7 @@ from support.process import Daemon, says
 from support.rawnbd import Raw
 from support.stack import Gateway, Stack, processes_of
 from support.tools import copygate, same
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 from support.writer import Writer
 
 from gateway.errors import CopygateError
@@ -50,9 +50,18 @@ class Upgraded:
     def upgrade(self) -> None:
         """`copygate nbd upgrade`, which has to succeed."""
         where = ("--listen", f"unix:{self.gateway.socket}")
-        done = self.stack.copygate_json("nbd", "upgrade", *where, timeout=90)
+        done = self.stack.copygate_json("nbd", "upgrade", *where)
         assert done["old_pid"] == self.pid
         self.pid = done["pid"]
+
+    def supervise(self) -> bool:
+        """Starts a server if none runs, as a service manager does. Returns whether the server has
+        no successor, alive or dead."""
+        if not self.runs(self.pid):
+            self.gateway.daemon.kill()
+            self.gateway.daemon.start()
+            self.pid = self.gateway.daemon.pid
+        return processes_of(self.pid) == [self.pid]
 
     def runs(self, pid: int) -> bool:
         """A zombie does not."""
@@ -100,7 +109,7 @@ class Pauses:
     def end(self) -> str:
         """Stops, and tells."""
         self._stop.set()
-        self._thread.join(30)
+        self._thread.join(LIMIT_S)
         assert not self._thread.is_alive()
         middle, worst = statistics.median(self.seconds), max(self.seconds)
         return f"pauses: median {middle * 1000:.0f} ms, longest {worst * 1000:.0f} ms"
@@ -171,9 +180,7 @@ def test_a_store_that_is_slow_costs_no_connection(server: Upgraded, stack: Stack
 
 def test_a_killed_successor_or_predecessor_costs_a_connection_at_most(server: Upgraded) -> None:
     """At any moment of it. Who reconnects finds a server, or the service manager starts one."""
-    writer = Writer(
-        server.gateway.uri, default_layout(1 << 30), seed=2, depth=32, reconnect_timeout=60
-    ).start()
+    writer = Writer(server.gateway.uri, default_layout(1 << 30), seed=2, depth=32).start()
     wait_until(lambda: writer.stats.acknowledged > 200, "load")
     pick = random.Random(5)
     for number in range(ROUNDS):
@@ -185,14 +192,10 @@ def test_a_killed_successor_or_predecessor_costs_a_connection_at_most(server: Up
         with contextlib.suppress(ProcessLookupError):
             os.kill(victim, signal.SIGKILL)
         wait_until(lambda pid=victim: not server.runs(pid), "its end")
-        time.sleep(1)
         server.pid = other
-        if not server.runs(other):
-            server.gateway.daemon.kill()
-            server.gateway.daemon.start()
-            server.pid = server.gateway.daemon.pid
-        before = writer.stats.acknowledged
-        wait_until(lambda n=before: writer.stats.acknowledged > n + 50, "IO goes on")
+        # More writes than can have been in flight: the surviving process has served some.
+        enough = writer.stats.acknowledged + 50
+        wait_until(lambda n=enough: server.supervise() and writer.stats.acknowledged > n, "IO")
         writer.check()
     writer.stop()
 
@@ -215,7 +218,7 @@ def test_who_has_come_back_takes_the_volume_from_nobody_afterwards(
         connection.go("disk", seen)
         server.upgrade()
         early.pwrite(b"newer", 0)
-        connection.socket.settimeout(20)
+        connection.socket.settimeout(LIMIT_S)
         connection.socket.sendall(rawnbd.request(rawnbd.WRITE, 0, 512, data=bytes(512)))
         assert connection.socket.recv(8)[4:] != bytes(4)
     assert same(early.pread(5, 0), b"newer")
@@ -376,8 +379,7 @@ def test_asked_before_it_is_ready_it_upgrades_when_it_is(stack: Stack) -> None:
     gateway = stack.gateway_daemon("disk")
     gateway.daemon.launch()
     server = Upgraded(stack, gateway)
-    while not Path(str(gateway.socket)).exists():
-        time.sleep(0.001)
+    wait_until(Path(str(gateway.socket)).exists, "the socket", interval=0.001)
     os.kill(server.pid, signal.SIGUSR2)
     new = successor_of(server.pid)
     wait_until(lambda: not server.runs(server.pid), "the end of the old server")
@@ -391,7 +393,7 @@ def test_a_successor_that_does_not_start_changes_nothing(server: Upgraded) -> No
     handle = connect(server.gateway.uri)
     command = ("nbd", "upgrade", "--listen", f"unix:{server.gateway.socket}")
     with ThreadPoolExecutor() as pool:
-        asked = pool.submit(copygate, *command, status=5, timeout=90)
+        asked = pool.submit(copygate, *command, status=5)
         os.kill(successor_of(server.pid), signal.SIGKILL)
         assert "the other process has ended" in asked.result().stderr
     assert says(server.gateway.daemon.log, "this version goes on")
@@ -441,7 +443,7 @@ def test_a_reply_that_was_half_sent_is_finished_if_the_successor_fails(
         while True:
             left -= len(client.socket.recv(MIB))
     assert left > 0
-    client.socket.settimeout(20)
+    client.socket.settimeout(LIMIT_S)
     server.resume()
     client.receive(left)
     client.close()
@@ -459,7 +461,7 @@ def test_who_is_being_let_in_is_passed_on(inside: tuple[Server, Path], stack: St
             passing = pool.submit(server.pass_on)
             time.sleep(0.2)
             os.kill(stack.mds.pid, signal.SIGCONT)
-            assert len(passing.result(20)[1]) == 1
+            assert len(passing.result(LIMIT_S)[1]) == 1
     finally:
         os.kill(stack.mds.pid, signal.SIGCONT)
     server.resume()

@@ -6,6 +6,7 @@ import threading
 from typing import Any
 
 from support.libnbd import close, connect, nbd
+from support.waiting import LIMIT_S
 
 
 class RandomIO:
@@ -125,7 +126,7 @@ def work_in_threads(uri: str, steps: int) -> None:
         workers.append(threading.Thread(target=work, args=(number,)))
         workers[-1].start()
     for worker in workers:
-        worker.join(100)
+        worker.join(LIMIT_S)
         assert not worker.is_alive(), "a worker hangs"
     if failures:
         raise failures[0]

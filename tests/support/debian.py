@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from support.tools import ROOT, run, which
+from support.waiting import LIMIT_S
 
 IMAGE_SIZE = 1536 << 20
 ENDED_WELL = "SESSION: boot {} ended well"
@@ -124,7 +125,7 @@ def system() -> System:
 def _make(folder: Path) -> None:
     root, made = folder / "root", folder / "made"
     made.mkdir()
-    run("mmdebstrap", "--quiet", "--mode=root", *_OPTIONS, _suite(), root, timeout=600)
+    run("mmdebstrap", "--quiet", "--mode=root", *_OPTIONS, _suite(), root, timeout=5 * LIMIT_S)
     session = root / "root/session.sh"
     session.write_text(_SESSION)
     session.chmod(0o755)
@@ -136,5 +137,5 @@ def _make(folder: Path) -> None:
     for part in ("vmlinuz", "initrd"):
         (found,) = (root / "boot").glob(f"{part}*")
         shutil.copyfile(found, made / part)
-    run("mkfs.ext4", "-q", "-d", root, made / "disk", f"{IMAGE_SIZE >> 10}k", timeout=120)
+    run("mkfs.ext4", "-q", "-d", root, made / "disk", f"{IMAGE_SIZE >> 10}k")
     shutil.rmtree(root)

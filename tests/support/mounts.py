@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from support.tools import run
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
 
 def missing() -> str | None:
@@ -38,7 +38,7 @@ def device(uri: str, folder: Path) -> Iterator[str]:
                 run("losetup", "--detach", loop)
         finally:
             run("umount", "--lazy", folder)
-            nbdfuse.wait(60)
+            nbdfuse.wait(LIMIT_S)
 
 
 @contextlib.contextmanager

@@ -9,9 +9,10 @@ import random
 import signal
 import socket
 import subprocess
-import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
+
+from support.waiting import LIMIT_S, wait_until
 
 _PR_SET_PDEATHSIG = 1
 _LIBC = ctypes.CDLL(None, use_errno=True)
@@ -89,21 +90,19 @@ class Daemon:
     Its output is appended to `log`. It gets SIGKILL when the test's process dies.
     """
 
-    def __init__(  # noqa: PLR0917
+    def __init__(
         self,
         name: str,
         argv: Sequence[str],
         log: Path,
         ready: Callable[[], bool],
         env: Mapping[str, str] | None = None,
-        ready_timeout: float = 20.0,
     ) -> None:
         self.name = name
         self.argv = list(argv)
         self.log = log
         self._ready = ready
         self.environment = dict(os.environ if env is None else env)
-        self._ready_timeout = ready_timeout
         self._process: subprocess.Popen[bytes] | None = None
 
     @property
@@ -141,18 +140,21 @@ class Daemon:
 
     def wait_ready(self) -> None:
         """Waits until it serves; raises ProcessError with the log's tail if it does not."""
-        deadline = time.monotonic() + self._ready_timeout
-        while not self._ready():
+
+        def ready() -> bool:
+            if self._ready():
+                return True
             process = self._process
             if process is None or process.poll() is not None:
                 code = None if process is None else process.returncode
                 raise ProcessError(f"{self.name} ended with {code}:\n{tail(self.log)}")
-            if time.monotonic() > deadline:
-                self.kill()
-                raise ProcessError(
-                    f"{self.name} not ready within {self._ready_timeout:g} s:\n{tail(self.log)}"
-                )
-            time.sleep(0.005)
+            return False
+
+        try:
+            wait_until(ready, f"{self.name} to be ready", interval=0.005)
+        except TimeoutError as error:
+            self.kill()
+            raise ProcessError(f"{error}:\n{tail(self.log)}") from None
 
     def send_signal(self, number: signal.Signals) -> None:
         """Sends a signal to the process itself."""
@@ -160,21 +162,21 @@ class Daemon:
 
     def kill(self) -> None:
         """kill -9, and waits for the end. The whole session goes, as a service manager would do."""
-        self._end(signal.SIGKILL, 10)
+        self._end(signal.SIGKILL, LIMIT_S)
 
-    def stop(self, timeout: float = 20.0) -> int:
+    def stop(self, timeout: float = LIMIT_S) -> int:
         """Asks it to end (SIGTERM); returns its exit status. Kills it after `timeout`, raises."""
         if self._process is None:
             return 0
         try:
             return self._end(signal.SIGTERM, timeout)
         except subprocess.TimeoutExpired:
-            self._end(signal.SIGKILL, 10)
+            self._end(signal.SIGKILL, LIMIT_S)
             raise ProcessError(
                 f"{self.name} did not end within {timeout:g} s of SIGTERM:\n{tail(self.log)}"
             ) from None
 
-    def wait(self, timeout: float) -> int:
+    def wait(self, timeout: float = LIMIT_S) -> int:
         """Waits for it to end by itself; returns the exit status."""
         assert self._process is not None
         return self._process.wait(timeout)

@@ -11,6 +11,7 @@ With the addresses of etcd there are three metadata servers.
 Everything listens on free ports of 127.0.0.1 and on unix sockets. Usable from scripts.
 """
 
+import asyncio
 import contextlib
 import os
 import re
@@ -19,16 +20,18 @@ import signal
 import tempfile
 import urllib.request
 from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import TracebackType
 from typing import Any
 
+from gateway.client.mds import MdsClient
 from support.doors import choice
 from support.etcd import Etcd
 from support.libnbd import unix_uri
 from support.process import Daemon, ProcessError, free_port, says, tail, tcp_accepts, unix_accepts
 from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, eventually, wait_until
 
 REGISTERED = "registered as chunkserver"
 
@@ -166,9 +169,12 @@ class Stack:
         return ",".join(f"127.0.0.1:{port}" for port in self.mds_ports)
 
     @property
+    def _grpc_address(self) -> str:
+        return ",".join(f"127.0.0.1:{port}" for port in self.grpc_ports)
+
+    @property
     def _mds_options(self) -> list[str]:
-        grpc = ",".join(f"127.0.0.1:{port}" for port in self.grpc_ports)
-        return ["--mds", self.mds_address, "--mds-grpc", grpc]
+        return ["--mds", self.mds_address, "--mds-grpc", self._grpc_address]
 
     def start(self) -> "Stack":
         """Starts MDS and chunkservers; every copyset has a leader afterwards."""
@@ -182,19 +188,27 @@ class Stack:
         self.wait_for_leaders()
         return self
 
-    def wait_for_leaders(self, timeout: float = 30) -> None:
+    def wait_for_leaders(self) -> None:
         """Waits until every copyset has a leader."""
 
-        def led() -> bool:
-            copysets = self.copygate_json("status")["copysets"]
-            return copysets["count"] > 0 and copysets["leaderless"] == 0
+        async def wait() -> None:
+            async with MdsClient(self._grpc_address, timeout_s=LIMIT_S) as client:
 
-        wait_until(led, "leaders of all copysets")
+                async def led() -> bool:
+                    copysets = (await client.status()).copysets
+                    return copysets.copysets > 0 and copysets.leaderless == 0
+
+                await eventually(led, "leaders of all copysets", interval=0.02)
+
+        # `copygate status` would start an interpreter for each poll. The caller's thread may
+        # already run an event loop.
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(asyncio.run, wait()).result()
 
     def chunkserver_metric(self, name: str, number: int = 0) -> float:
         """`name` without its prefix, with labels if it has some. `number`: in `chunkservers`."""
         address = f"http://127.0.0.1:{self.chunkserver_ports[number]}/metrics"
-        with urllib.request.urlopen(address, timeout=10) as page:
+        with urllib.request.urlopen(address, timeout=LIMIT_S) as page:
             text = page.read().decode()
         [value] = re.findall(rf"^copygate_chunkserver_{re.escape(name)} (.+)$", text, re.M)
         return float(value)

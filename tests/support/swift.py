@@ -113,7 +113,7 @@ class Swift:
             argv = [PYTHON, "-c", _SERVE, str(folder), kind]
             ready = partial(tcp_accepts, port)
             log = folder / f"{kind}.log"
-            self.daemons.append(Daemon(f"swift {kind}", argv, log, ready, environment, 60))
+            self.daemons.append(Daemon(f"swift {kind}", argv, log, ready, environment))
         self.environment = {
             "AWS_ENDPOINT_URL": f"http://127.0.0.1:{ports['proxy']}",
             "AWS_REGION": "us-east-1",
@@ -125,6 +125,10 @@ class Swift:
         """From now on some requests are refused as too many, and all whose paths have ``refused``
         in them."""
         (self._folder / "throttle").write_text(refused)
+
+    def stop_throttling(self) -> None:
+        """From now on no request is refused as too many."""
+        (self._folder / "throttle").unlink()
 
     def bucket(self, name: str) -> S3Store:
         """A bucket as a client has it."""

@@ -8,6 +8,7 @@ import subprocess
 from pathlib import Path
 
 from support.process import tail
+from support.waiting import LIMIT_S
 
 _DONE = "SCRIPT-ENDED-WELL"
 
@@ -85,7 +86,9 @@ def missing() -> str | None:
     return None
 
 
-def run_booted(script: str, folder: Path, venv: Path, checkout: Path, timeout: float = 100) -> str:
+def run_booted(
+    script: str, folder: Path, venv: Path, checkout: Path, timeout: float = LIMIT_S
+) -> str:
     """Boots, runs the bash script as root, ends; returns its output. The virtual environment `venv`
     is /opt/copygate there, and `checkout` /checkout. Raises if the script failed."""
     root, log, file, boot = (folder / name for name in ("root", "boot.log", "script", "boot"))

@@ -13,6 +13,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from support.waiting import LIMIT_S
+
 ROOT = Path(__file__).resolve().parents[2]
 
 # The command of the environment that the tests run in, not one of the same name elsewhere.
@@ -42,7 +44,7 @@ def which(program: str) -> str | None:
 
 def run(
     *argv: str | Path,
-    timeout: float = 60,
+    timeout: float = LIMIT_S,
     status: int | None = 0,
     stdin: bytes | None = None,
     env: Mapping[str, str] | None = None,
@@ -71,13 +73,23 @@ def copygate(*arguments: str | Path, **kwargs: Any) -> subprocess.CompletedProce
     return run(COPYGATE, *arguments, **kwargs)
 
 
+def copygate_after(code: str) -> list[str]:
+    """A command that runs Python `code` and then `copygate`, in one process.
+
+    It lets a test lengthen a time limit of the product that has no option.
+    """
+    script = f"{code}\nimport runpy, sys\ndel sys.argv[0]\n"
+    script += "runpy.run_path(sys.argv[0], run_name='__main__')"
+    return [sys.executable, "-P", "-c", script, COPYGATE]
+
+
 def copygate_json(*arguments: str | Path, **kwargs: Any) -> Any:
     """Runs `copygate ... --json` and returns what it printed."""
     return json.loads(copygate(*arguments, "--json", **kwargs).stdout)
 
 
 def fio(
-    uri: str, *options: str, workdir: Path, timeout: float = 120, name: str = "job"
+    uri: str, *options: str, workdir: Path, timeout: float = 2 * LIMIT_S, name: str = "job"
 ) -> dict[str, Any]:
     """Runs one fio job through its nbd engine; returns the job's part of the JSON report."""
     return fio_raw(
@@ -90,7 +102,7 @@ def fio(
     )
 
 
-def fio_raw(*options: str, workdir: Path, timeout: float = 120) -> dict[str, Any]:
+def fio_raw(*options: str, workdir: Path, timeout: float = 2 * LIMIT_S) -> dict[str, Any]:
     """Runs fio with one job; returns the job's part of its JSON report. Raises on any IO error."""
     report = workdir / f"fio-{time.monotonic_ns()}.json"
     # No status files in the caller's folder: fio writes verify state next to where it runs.

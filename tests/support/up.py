@@ -25,7 +25,6 @@ class Up:
             self.answer,
             lambda: bool(self._ready()),
             env=CLEAN_ENV,
-            ready_timeout=60,
         )
 
     def _ready(self) -> dict[str, Any]:

@@ -17,6 +17,7 @@ from pathlib import Path
 from support import machine
 from support.process import tail
 from support.tools import which
+from support.waiting import LIMIT_S
 
 HOST = "10.0.2.2"
 
@@ -58,12 +59,17 @@ set -Eeuo pipefail
 exec 2>&1
 trap 'echo "guest: line $LINENO failed: $BASH_COMMAND"; dmesg | tail -20' ERR
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin
+# Runs a command until it succeeds; fails after the limit of support/waiting.py.
+wait_until() {
+    local end=$((SECONDS + %(limit_s)d))
+    until "$@"; do
+        [ $SECONDS -lt $end ] || return 1
+        sleep 0.2
+    done
+}
 modprobe virtio_net
-for _ in $(seq 100); do
-    card=$(basename -a /sys/class/net/e* | head -n 1)
-    [ "$card" = 'e*' ] || break
-    sleep 0.1
-done
+wait_until compgen -G '/sys/class/net/e*' >/dev/null
+card=$(basename -a /sys/class/net/e* | head -n 1)
 ip link set lo up
 ip link set "$card" up
 ip address replace 10.0.2.15/24 dev "$card"
@@ -160,7 +166,7 @@ class Guest:
         self._answers = Answers(actions or {})
         self._answers.start()
         path = folder / "guest.sh"
-        prelude = PRELUDE % {"host": HOST, "port": self._answers.port}
+        prelude = PRELUDE % {"host": HOST, "port": self._answers.port, "limit_s": LIMIT_S}
         path.write_text(f"{prelude}{script}\necho {DONE}\n")
         self.log, self.console = folder / "guest.log", folder / "console.log"
         self.log.write_bytes(b"")
@@ -211,7 +217,7 @@ def run_guest(
     actions: dict[str, Callable[[], None]] | None = None,
     image: Path | None = None,
     cpus: int = 1,
-    timeout: float = 300,
+    timeout: float = 3 * LIMIT_S,
 ) -> str:
     """Boots, runs the bash script as root, powers off; returns its output. Raises if it failed."""
     boots = 3

@@ -12,11 +12,13 @@ import random
 import struct
 import threading
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, BinaryIO
 
 from support.cells import Layout, Model, cell_content
 from support.libnbd import nbd
+from support.waiting import LIMIT_S, wait_until
 
 _LOG_RECORD = struct.Struct("<cQQIIi")  # event, time in ns, operation, first cell, cells, errno
 _READ_RUN = 1 << 20  # bytes of one read of a verification
@@ -50,7 +52,10 @@ class Mix:
 
 
 class Writer:
-    """Drives one NBD server from a thread of its own, with `depth` operations in flight."""
+    """Drives one NBD server from a thread of its own, with `depth` operations in flight.
+
+    `limits` multiplies the limit of its waits, for a server that takes minutes to come back.
+    """
 
     def __init__(
         self,
@@ -61,7 +66,7 @@ class Writer:
         depth: int = 16,
         mix: Mix | None = None,
         log: Path | None = None,
-        reconnect_timeout: float = 40.0,
+        limits: float = 1,
         stop_on_error: bool = True,
     ) -> None:
         self.uri = uri
@@ -72,7 +77,7 @@ class Writer:
         self._depth = depth
         self._mix = mix or Mix()
         self._log: BinaryIO | None = log.open("wb") if log else None
-        self._reconnect_timeout = reconnect_timeout
+        self._limits = limits
         self._stop_on_error = stop_on_error
         self._handle: Any = None
         self._inflight: dict[int, tuple[str, Any, int, int, float, Any]] = {}
@@ -102,17 +107,17 @@ class Writer:
         if self._failure is not None:
             raise self._failure
 
-    def verify(self, timeout: float = 60.0) -> None:
+    def verify(self) -> None:
         """Lets what is in flight end, then reads and checks every cell; then the load goes on."""
         self._verified.clear()
         self._verify.set()
-        self._wait(self._verified, timeout, "verification")
+        self._wait(self._verified.is_set, "verification")
 
-    def pause(self, timeout: float = 60.0) -> None:
+    def pause(self) -> None:
         """Lets what is in flight end and stays idle until resume()."""
         self._idle.clear()
         self._pause.set()
-        self._wait(self._idle, timeout, "pause")
+        self._wait(self._idle.is_set, "pause")
 
     def resume(self) -> None:
         """Goes on after pause()."""
@@ -125,11 +130,11 @@ class Writer:
             self._handle.shutdown()
         self._connect()
 
-    def stop(self, timeout: float = 60.0, *, verify: bool = True) -> WriterStats:
+    def stop(self, timeout: float = LIMIT_S, *, verify: bool = True) -> WriterStats:
         """Verifies everything, disconnects, ends the thread; raises what was wrong."""
         try:
             if verify:
-                self.verify(timeout)
+                self.verify()
         finally:
             self._stop.set()
             if self._thread is not None:
@@ -139,16 +144,29 @@ class Writer:
         self.check()
         return self.stats
 
-    def _wait(self, event: threading.Event, timeout: float, what: str) -> None:
-        deadline = time.monotonic() + timeout
-        while not event.wait(0.05):
-            self.check()
-            if time.monotonic() > deadline:
-                ages = [time.monotonic() - entry[4] for entry in self._inflight.values()]
-                raise WriterError(
-                    f"{what} not within {timeout:g} s; {len(ages)} operations in flight, "
-                    f"the oldest for {max(ages, default=0):.1f} s"
-                )
+    def advance(self, writes: int) -> None:
+        """Waits until so many more writes are acknowledged; raises what was wrong meanwhile."""
+        enough = self.stats.acknowledged + writes
+        self._wait(lambda: self.stats.acknowledged >= enough, f"{writes} more writes")
+
+    def prove_unblocked(self, writes: int = 300) -> None:
+        """Waits for so many more writes, and then for every operation that is in flight.
+
+        While a server is kept down, this shows that no operation waits for that server.
+        """
+        self.advance(writes)
+        self.pause()
+        self.resume()
+
+    def _wait(self, condition: Callable[[], bool], what: str) -> None:
+        try:
+            wait_until(lambda: self._failure or condition(), what, limits=self._limits)
+        except TimeoutError as error:
+            ages = [time.monotonic() - entry[4] for entry in list(self._inflight.values())]
+            raise WriterError(
+                f"{error}; {len(ages)} operations in flight, "
+                f"the oldest for {max(ages, default=0):.1f} s"
+            ) from None
         self.check()
 
     # The writer's thread.
@@ -186,19 +204,26 @@ class Writer:
         self._poll()
 
     def _connect(self) -> None:
-        deadline = time.monotonic() + self._reconnect_timeout
-        while True:
+        refusal = ""
+
+        def connected() -> Any:
+            nonlocal refusal
             handle = nbd.NBD()
             handle.set_uri_allow_local_file(True)
             try:
                 handle.connect_uri(self.uri)
-                break
             except nbd.Error as error:
-                if self._stop.is_set() or time.monotonic() > deadline:
-                    raise WriterError(
-                        f"no connection to {self.uri} within {self._reconnect_timeout:g} s: {error}"
-                    ) from None
-                time.sleep(0.02)
+                refusal = str(error)
+                if self._stop.is_set():
+                    raise WriterError(f"no connection to {self.uri}: {error}") from None
+                return None
+            return handle
+
+        what = f"a connection to {self.uri}"
+        try:
+            handle = wait_until(connected, what, interval=0.02, limits=self._limits)
+        except TimeoutError as error:
+            raise WriterError(f"{error}: {refusal}") from None
         handle.set_strict_mode(0)
         self._handle = handle
         self.connected.set()

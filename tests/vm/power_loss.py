@@ -35,6 +35,7 @@ from support.waiting import wait_until
 from support.writer import Writer
 
 VOLUME_SIZE = 1 << 30
+BOOT_LIMITS = 4  # an emulated machine takes minutes to boot
 WRITES_MIN = 20
 """Before the plug is pulled; the machine may be slow."""
 _SCRIPT = """
@@ -127,7 +128,7 @@ def campaign(folder: Path, rounds: int, seed: int, replicas: int = 1) -> None:
         layout,
         seed=seed,
         depth=8,
-        reconnect_timeout=300,
+        limits=BOOT_LIMITS,
         log=folder / "writer.bin",
     )
     filler = Filler(writer.uri, VOLUME_SIZE // 4, VOLUME_SIZE // 2)  # between the writer's regions
@@ -135,7 +136,12 @@ def campaign(folder: Path, rounds: int, seed: int, replicas: int = 1) -> None:
     try:
         machine.boot()
         writer.start()
-        wait_until(partial(has_connected, writer, machine), "the first connection", interval=0.1)
+        wait_until(
+            partial(has_connected, writer, machine),
+            "the first connection",
+            interval=0.1,
+            limits=BOOT_LIMITS,
+        )
         for number in range(1, rounds + 1):
             enough = writer.stats.acknowledged + WRITES_MIN
             wait_until(partial(has_written, writer, enough), "writes", interval=0.1)
@@ -149,7 +155,7 @@ def campaign(folder: Path, rounds: int, seed: int, replicas: int = 1) -> None:
             machine.pull_the_plug()
             filler.stop()
             machine.boot()
-            writer.verify(timeout=400)  # it boots first
+            writer.verify()  # it boots first
             pieces = filler.verify()
             machine.check()
             print(
