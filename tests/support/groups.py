@@ -2,13 +2,13 @@
 """Chunkservers as the metadata server sees them, with copysets that follow raft's rules but have no
 data: a test says who is there and who leads, and lets them report and do what they are told."""
 
-import asyncio
 import uuid
 from dataclasses import dataclass, field
 from typing import Any
 
 from gateway.client.mds import MdsClient
 from gateway.proto import cluster_pb2 as cl
+from support.waiting import eventually
 
 Key = tuple[int, int]
 Step = cl.ConfigurationStep
@@ -188,10 +188,10 @@ class World:
 
     async def until(self, condition, what):
         """Heartbeats, with everything copied at once, until it is so."""
-        for _ in range(500):
+
+        async def reached():
             await self.beat()
             self.caught_up()
-            if condition():
-                return
-            await asyncio.sleep(0.01)
-        raise AssertionError(what)
+            return condition()
+
+        await eventually(reached, what)

@@ -12,10 +12,16 @@ from typing import Any
 import pytest
 import pytest_asyncio
 from support.groups import World
+from support.waiting import LIMIT_S, eventually
 
 from gateway.client.mds import MdsClient
 from gateway.mds.config import MdsConfig
+from gateway.mds.housekeeping import Housekeeping
+from gateway.mds.schedulers.scheduler import Scheduler
 from gateway.mds.server import MdsServer
+from gateway.mds.shared.groups import Groups
+from gateway.mds.shared.snapshots import Snapshots
+from gateway.mds.volumes import holes
 from gateway.proto import cluster_pb2 as cl
 from gateway.rpc.client import BaiduClient
 
@@ -24,17 +30,19 @@ ROOT_PASSWORD = "correct horse"  # noqa: S105
 
 
 class Clock:
-    """Real time, moved by what the test says."""
+    """The monotonic clock advances only in move(), so no lease or heartbeat expires on a slow
+    machine. The wall clock is the real one plus the same offset."""
 
     def __init__(self) -> None:
         self.ahead_us = 0
         self.set_back_us = 0
+        self._started_ms = time.monotonic_ns() // 1_000_000
 
     def now_us(self) -> int:
         return time.time_ns() // 1000 + self.ahead_us - self.set_back_us
 
     def now_ms(self) -> int:
-        return time.monotonic_ns() // 1_000_000 + self.ahead_us // 1000
+        return self._started_ms + self.ahead_us // 1000
 
     def set_back(self, seconds: float) -> None:
         """The wall clock alone."""
@@ -45,9 +53,20 @@ class Clock:
 
 
 @pytest.fixture
-def clock() -> Clock:
-    """The server's clocks."""
-    return Clock()
+def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
+    """The server's clocks. They also advance by the time for which the server delays an
+    allocation, which would otherwise wait forever for a promise to readers to expire."""
+    made, hold = Clock(), holes.Promises.hold
+
+    def hold_and_advance(promises: holes.Promises, file_id: int, session_id: str) -> None:
+        try:
+            hold(promises, file_id, session_id)
+        except holes.HeldError as held:
+            made.ahead_us += 1000 * held.ms
+            raise
+
+    monkeypatch.setattr(holes.Promises, "hold", hold_and_advance)
+    return made
 
 
 @pytest.fixture
@@ -63,6 +82,18 @@ def config(tmp_path: Path) -> MdsConfig:
     )
 
 
+async def _next_call(owner: type, name: str) -> None:
+    """Waits until a call of the method that starts from now on has returned."""
+    method, returned = getattr(owner, name), []
+
+    async def recorded(self: Any) -> None:
+        returned.append(await method(self))
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(owner, name, recorded)
+        await eventually(lambda: returned, f"a call of {method.__qualname__}")
+
+
 class Mds(SimpleNamespace):
     """A server, a gRPC client of owner "alice", and one for baidu_std."""
 
@@ -75,7 +106,7 @@ class Mds(SimpleNamespace):
         await self.server.start()
         self.client = self.client_of("alice")
         self.baidu = BaiduClient(self.server.addresses[0])
-        await self.baidu.connect()
+        await self.baidu.connect(LIMIT_S)
 
     async def stop(self) -> None:
         await self.baidu.close()
@@ -85,6 +116,10 @@ class Mds(SimpleNamespace):
     async def restart(self, **changes: Any) -> None:
         await self.stop()
         await self.start(**changes)
+
+    def end_start_wait(self) -> None:
+        """Advances the clock until a restarted server needs only one chunkserver's heartbeat."""
+        self.clock.move(self.server.term.service.context.age.patience_ms / 1000)
 
     async def remake(self, **changes: Any) -> None:
         """Another server with an empty store."""
@@ -97,6 +132,7 @@ class Mds(SimpleNamespace):
             self.server.grpc_address,
             owner=owner,
             root_password=password,
+            timeout_s=LIMIT_S,
             now_us=lambda: self.clock.now_us() + int(skew_s * 1e6),
         )
 
@@ -108,8 +144,26 @@ class Mds(SimpleNamespace):
         if "date" in names and not request.HasField("date"):
             request.date = self.clock.now_us()
         method = request.DESCRIPTOR.name.removesuffix("Request").replace("ReFresh", "Refresh")
-        response, _ = await self.baidu.call("curve.mds.CurveFSService", method, request, kind)
+        response, _ = await self.baidu.call(
+            "curve.mds.CurveFSService", method, request, kind, timeout_s=LIMIT_S
+        )
         return response
+
+    async def next_sweep(self) -> None:
+        """Waits for a whole sweep of the leases."""
+        await _next_call(Housekeeping, "_sweep")
+
+    async def next_snapshot_check(self) -> None:
+        """Waits for a whole pass over pending snapshots and detached clones."""
+        await _next_call(Snapshots, "settle_all")
+
+    async def next_schedule_check(self) -> None:
+        """Waits for a whole pass over the snapshot schedules."""
+        await _next_call(Groups, "take_due")
+
+    async def next_scheduler_round(self) -> None:
+        """Waits for a whole round of the replica scheduler."""
+        await _next_call(Scheduler, "round")
 
     async def add_chunkserver(self, number: int = 1, **changes: Any) -> Any:
         return await self.client.register_chunkserver(registration(number, **changes))

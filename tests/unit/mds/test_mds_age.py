@@ -6,6 +6,7 @@ import asyncio
 import sqlite3
 
 import pytest
+from support.waiting import LIMIT_S
 
 from gateway.errors import NotFitError
 from gateway.proto import cluster_pb2 as cl
@@ -68,7 +69,7 @@ async def test_a_restored_backup_serves_nobody_and_the_right_one_does_again(back
     with pytest.raises(NotFitError):
         await heartbeat(mds, beat, heard)
     await assert_serves_nobody(mds, beat, heard)
-    await mds.restart()
+    await mds.restart(heartbeat_interval_s=0.01)  # each request waits for three intervals
     await assert_serves_nobody(mds, beat, heard)
     await mds.restart(store=mds.right)
     assert (await heartbeat(mds, beat, heard)).revision >= heard.revision
@@ -143,7 +144,7 @@ async def test_an_old_store_is_recognised_while_it_is_being_brought_up_to_date(b
     await mds.client.recover_metadata()
     await mds.client.heartbeat(beat(mds_mark=heard))
     mds.clock.move(31)
-    await asyncio.sleep(0.3)  # some sweeps
+    await mds.next_sweep()
     with pytest.raises(NotFitError, match=r"older than its chunkservers"):
         await mds.client.raise_epoch("disk")
 
@@ -166,7 +167,7 @@ async def test_chunks_that_were_never_given_out_tell_it_too(backed_up, beat):
 async def test_after_a_start_requests_wait_for_a_chunkserver(backed_up, beat):
     mds = backed_up
     heard = await heartbeat(mds, beat)
-    await mds.restart()
+    await mds.restart(heartbeat_interval_s=LIMIT_S)  # the server waits for three intervals
     raising = asyncio.create_task(mds.client.raise_epoch("disk"))
     await asyncio.sleep(0.2)
     assert not raising.done()

@@ -2,11 +2,11 @@
 """What the server does with much at once goes in commits of limited size: other journals than the
 local one need that."""
 
-import asyncio
 from functools import partial
 
 import pytest
 from support.groups import Chunkserver, World
+from support.waiting import eventually
 
 from gateway.mds.copysets import copysets
 from gateway.mds.store import Space
@@ -40,14 +40,6 @@ async def many(mds):
         await world.add(number)
     await world.beat(4)
     return world
-
-
-async def eventually(condition):
-    for _ in range(1200):
-        if await condition():
-            return
-        await asyncio.sleep(0.05)
-    raise AssertionError("it did not come to that")
 
 
 def widest(world):

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Clones: their records, where their data are, and what cannot be deleted because of them."""
 
-import asyncio
 from types import SimpleNamespace
 
 import pytest
+from support.waiting import eventually
 
 from gateway.errors import BusyError, ExistsError, InvalidArgumentError, NotFoundError
 from gateway.mds.store import Space
@@ -30,12 +30,6 @@ async def segment(mds, path, index, *, allocate=False):
 async def open_(mds, path, *, clones):
     request = ns.OpenFileRequest(fileName=path, clones=clones)
     return await mds.call(request, ns.OpenFileResponse)
-
-
-async def until(condition):
-    async with asyncio.timeout(30):
-        while not await condition():  # noqa: ASYNC110 - nothing tells when
-            await asyncio.sleep(0.01)
 
 
 async def flat(mds, path):
@@ -96,7 +90,7 @@ async def test_what_a_clone_needs_cannot_be_deleted(mds, family):
             return False
         return True
 
-    await until(is_free)
+    await eventually(is_free)
 
 
 async def test_who_needs_a_snapshot_is_looked_up_and_only_searched_in_old_stores(mds, family):
@@ -117,15 +111,16 @@ async def test_a_clone_waits_for_who_has_it_open(mds, family):
     made = await mds.client.clone("/disk@monday", "/copy")
     session = (await open_(mds, "/copy", clones=True)).protoSession.sessionID
     await mds.client.detach_clone("/copy", made.id)
-    await asyncio.sleep(0.2)
+    await mds.next_snapshot_check()
     assert (await mds.client.info("/copy")).is_clone
+    mds.clock.move(1)
     request = ns.ReFreshSessionRequest(fileName="/copy", sessionID=session)
     assert (await mds.call(request, ns.ReFreshSessionResponse)).fileInfo.complete
 
     async def has_let_go():
         return not (await mds.client.info("/copy")).is_clone
 
-    await until(has_let_go)
+    await eventually(has_let_go)
 
 
 async def test_a_clone_waits_for_the_lease_of_who_is_silent_and_its_snapshots_need_the_parent_still(
@@ -140,14 +135,14 @@ async def test_a_clone_waits_for_the_lease_of_who_is_silent_and_its_snapshots_ne
         await mds.client.delete_snapshot("/disk@monday")
     await mds.restart()
     await mds.client.heartbeat(beat())
-    await asyncio.sleep(0.2)
+    await mds.next_snapshot_check()
     assert (await mds.client.info("/copy")).is_clone
     mds.clock.move(60)
 
     async def has_let_go():
         return not (await mds.client.info("/copy")).is_clone
 
-    await until(has_let_go)
+    await eventually(has_let_go)
     assert len((await segment(mds, "/copy@before", 0))[2]) == 1
     with pytest.raises(BusyError, match="needed by /copy"):
         await mds.client.delete_snapshot("/disk@monday")
@@ -166,10 +161,10 @@ async def test_a_clone_makes_no_holes_while_its_snapshots_inherit(mds, family):
         request = ns.GetFileInfoRequest(fileName="/copy")
         return not (await mds.call(request, ns.GetFileInfoResponse)).fileInfo.clone
 
-    await until(has_let_go)
+    await eventually(has_let_go)
     assert not await makes_holes()
     await mds.client.delete_snapshot("/copy@before")
-    await until(makes_holes)
+    await eventually(makes_holes)
     await mds.client.delete_snapshot("/disk@monday")
 
 
@@ -186,14 +181,14 @@ async def test_the_parent_stays_for_a_silent_writer_until_another_one_writes(mds
     await mds.client.detach_clone("/copy", made.id)
     mds.clock.move(60)
     await mds.client.heartbeat(beat())
-    await asyncio.sleep(0.2)
+    await mds.next_snapshot_check()
     assert (await mds.client.info("/copy")).is_clone
     await write()
 
     async def has_let_go():
         return not (await mds.client.info("/copy")).is_clone
 
-    await until(has_let_go)
+    await eventually(has_let_go)
 
 
 async def test_a_client_that_knows_no_clones_cannot_open_one(mds, family):
@@ -269,5 +264,5 @@ async def test_a_volume_that_is_being_restored_has_its_data_with_whoever_does_th
     assert again.id == made.id
     assert await members() == [("10.0.0.8", 1234)]
     await mds.client.detach_clone("/again", made.id)
-    await until(lambda: flat(mds, "/again"))
+    await eventually(lambda: flat(mds, "/again"))
     assert await members() == []

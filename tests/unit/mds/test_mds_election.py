@@ -1,24 +1,26 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Three metadata servers that share what is in an etcd of three members, and what may fail of it.
 
-Each case ends with all that was answered being there, and says for how long nobody answered at
-most; the bounds leave room for a machine that has other things to do.
+Each case ends with all that was answered being there.
 """
 
 import asyncio
 import itertools
+import time
 import uuid
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 
 import pytest
 from support.etcd import Etcd, make_certificates
 from support.relay import Relay
+from support.waiting import LIMIT_S, PATIENCE, eventually
 
 from gateway.client.mds import MdsClient
 from gateway.errors import (
     CopygateError,
+    DeadlineError,
     ExistsError,
     NoSpaceError,
     NotFoundError,
@@ -34,7 +36,10 @@ from gateway.proto import nameserver2_pb2 as ns
 from gateway.rpc.client import BaiduClient, CallError
 from gateway.rpc.etcd import EtcdConfig
 
-LEASE_S = 2
+LEASE_S = max(2, round(2 * PATIENCE))
+"""For tests that let a lease expire. They tolerate further changes of the leader."""
+LONG_LEASE_S = int(10 * LIMIT_S)
+"""Does not expire during a test."""
 SERVICE = "curve.mds.CurveFSService"
 
 
@@ -56,6 +61,7 @@ class Cluster:
         self.most_leaders = 0
         self.writes = asyncio.Event()
         self.writes.set()
+        self.paused = False
 
     async def start(self):
         for number in range(3):
@@ -82,7 +88,7 @@ class Cluster:
 
     def connect(self):
         """To be called again when servers were, which have other ports then."""
-        self.client = MdsClient(",".join(s.grpc_address for s in self.servers), timeout_s=30)
+        self.client = MdsClient(",".join(s.grpc_address for s in self.servers), timeout_s=LIMIT_S)
 
     async def stop(self):
         self.writing.cancel()
@@ -97,7 +103,9 @@ class Cluster:
         """Names in ever the same order; one whose answer was lost may be there already."""
         number = 0
         while True:
+            self.paused = True
             await self.writes.wait()
+            self.paused = False
             try:
                 await self.client.create_folder(f"/f{number}")
             except ExistsError:
@@ -107,12 +115,24 @@ class Cluster:
             self.made.append(f"f{number}")
             number += 1
 
-    async def until(self, condition, timeout_s=60):
-        async with asyncio.timeout(timeout_s):
-            while not condition():
-                await asyncio.sleep(0.01)
-                certain = [i for i in self.leaders if self.leadership(i).left_s > 0]
-                self.most_leaders = max(self.most_leaders, len(certain))
+    async def until(self, condition):
+        """eventually(), which also records how many servers are certain to lead."""
+
+        def observed():
+            certain = [i for i in self.leaders if self.leadership(i).left_s > 0]
+            self.most_leaders = max(self.most_leaders, len(certain))
+            return condition()
+
+        await eventually(observed, condition.__qualname__)
+
+    async def pause(self):
+        """Stops the writes and waits for the one in flight."""
+        self.writes.clear()
+        await self.until(lambda: self.paused)
+
+    async def revoke(self, leadership):
+        """Ends a lease in etcd without notifying its holder."""
+        await asyncio.to_thread(self.etcd.ctl, "lease", "revoke", f"{leadership._lease:x}")
 
     @property
     def leaders(self):
@@ -161,8 +181,16 @@ async def cluster(tmp_path, members):
         yield cluster
 
 
+@pytest.fixture
+async def steady(tmp_path, members, monkeypatch):
+    """A cluster whose leader keeps its lease and writes only what the test requests."""
+    monkeypatch.setattr(election, "ASSURE_S", LONG_LEASE_S)
+    async with running(tmp_path, members, lease_s=LONG_LEASE_S) as cluster:
+        yield cluster
+
+
 async def test_a_leader_that_stops_is_followed_before_its_lease_runs_out(tmp_path, members):
-    async with running(tmp_path, members, lease_s=600) as cluster:
+    async with running(tmp_path, members, lease_s=LONG_LEASE_S) as cluster:
         leader = await cluster.leader()
         await cluster.servers[leader].stop()
         await cluster.check()
@@ -174,13 +202,13 @@ async def test_who_began_to_follow_while_nothing_was_changed_needs_no_word_of_ch
 ):
     """It knows from the leader that its store is up to date."""
     monkeypatch.setattr(election, "ASSURE_S", 0.1)
-    async with running(tmp_path, members, lease_s=600) as cluster:
+    async with running(tmp_path, members, lease_s=LONG_LEASE_S) as cluster:
         disk = cl.RegisterChunkserverRequest(
             uuid=str(uuid.uuid4()), ip="127.0.0.1", port=9, data_directory="/d", capacity_bytes=1
         )
         await cluster.client.register_chunkserver(disk)
         leader = await cluster.leader()
-        cluster.writes.clear()
+        await cluster.pause()
         for number in {0, 1, 2} - {leader}:
             await cluster.servers[number].stop()
             await cluster.servers[number].start()
@@ -197,7 +225,7 @@ async def test_who_began_to_follow_while_nothing_was_changed_needs_no_word_of_ch
 async def test_a_leader_that_is_cut_off_gives_up_before_another_one_leads(cluster):
     leader = await cluster.leader()
     cluster.cut(leader)
-    await cluster.until(lambda: cluster.leaders == [])
+    await cluster.until(lambda: leader not in cluster.leaders)
     await cluster.check()
     assert await cluster.leader() != leader
     cluster.mend()
@@ -215,31 +243,35 @@ async def test_whoever_led_can_lead_again(cluster):
     await cluster.check()
 
 
-async def test_nobody_asks_again_for_what_may_have_been_done(cluster):
+async def test_nobody_asks_again_for_what_may_have_been_done(steady):
     """A folder is removed, and the leader does not hear of it before it leads no more."""
-    leader = await cluster.leader()
-    cluster.writes.clear()
-    await cluster.client.create_folder("/once")
-    etcd = cluster.servers[leader]._election._client
+    leader = await steady.leader()
+    await steady.pause()
+    await steady.client.create_folder("/once")
+    etcd = steady.servers[leader]._election._client
     try_txn = etcd.try_txn
 
     async def silent(request, try_s):
         await try_txn(request, try_s)
-        cluster.cut(leader)
+        steady.cut(leader)
         etcd.try_txn = try_txn
+        leadership = steady.leadership(leader)
+        leadership._until_s = 0
+        await steady.revoke(leadership)
         raise UnavailableError("nothing")
 
     etcd.try_txn = silent
     with pytest.raises(UnavailableError, match="may have done it"):
-        await cluster.client.delete("/once")
+        await steady.client.delete("/once")
     with pytest.raises(NotFoundError):
-        await cluster.client.delete("/once")
+        await steady.client.delete("/once")
 
 
 async def test_a_leader_that_etcd_has_given_up_writes_nothing_more(cluster):
-    leader = await cluster.leader()
-    cluster.etcd.ctl("lease", "revoke", f"{cluster.leadership(leader)._lease:x}")
-    await cluster.until(lambda: cluster.leaders not in ([leader], []))
+    revoked = cluster.leadership(await cluster.leader())
+    await cluster.revoke(revoked)
+    await cluster.until(lambda: revoked.left_s <= 0)
+    await cluster.until(lambda: any(cluster.leadership(i) is not revoked for i in cluster.leaders))
     cluster.most_leaders = 0  # the old one could not know at once
     await cluster.check()
 
@@ -253,7 +285,7 @@ async def test_all_leases_run_out(cluster):
     await cluster.check()
 
 
-@pytest.mark.parametrize("lease_s", [LEASE_S, 60], ids=["shorter", "longer"])
+@pytest.mark.parametrize("lease_s", [LEASE_S, LONG_LEASE_S], ids=["shorter", "longer"])
 async def test_etcd_elects_a_leader_with_a_lease_shorter_and_longer_than_that_takes(
     tmp_path, members, lease_s
 ):
@@ -267,21 +299,23 @@ async def test_etcd_elects_a_leader_with_a_lease_shorter_and_longer_than_that_ta
         lost.start()
 
 
-async def test_a_follower_of_etcd_is_lost_and_nobody_notices(cluster):
-    leader = await cluster.leader()
-    lost = cluster.etcd.members[(cluster.etcd.leader() + 1) % 3]
+async def test_a_follower_of_etcd_is_lost_and_nobody_notices(steady):
+    leader = await steady.leader()
+    lost = steady.etcd.members[(steady.etcd.leader() + 1) % 3]
     lost.kill()
-    await cluster.check()
-    assert await cluster.leader() == leader
+    await steady.check()
+    assert await steady.leader() == leader
+    await eventually(steady.leadership(leader).renew)
     lost.start()
 
 
-async def test_a_slow_etcd_is_waited_for(cluster):
-    leader = await cluster.leader()
-    for relay in itertools.chain(*cluster.relays):
+async def test_a_slow_etcd_is_waited_for(steady):
+    leader = await steady.leader()
+    for relay in itertools.chain(*steady.relays):
         relay.delay_s = 0.1
-    await cluster.check()
-    assert await cluster.leader() == leader
+    await steady.check()
+    assert await steady.leader() == leader
+    await eventually(steady.leadership(leader).renew)
 
 
 async def test_an_etcd_that_was_full_goes_on_without_its_history(tmp_path):
@@ -300,7 +334,7 @@ async def test_an_etcd_that_was_full_goes_on_without_its_history(tmp_path):
 async def test_an_etcd_that_is_full_says_so_and_loses_nothing(tmp_path):
     etcd = Etcd(tmp_path, 1, "--quota-backend-bytes=20000000").start()
     try:
-        async with running(tmp_path, etcd, lease_s=60) as cluster:
+        async with running(tmp_path, etcd, lease_s=LONG_LEASE_S) as cluster:
             leader, number = await cluster.leader(), 0
             while not cluster.leadership(leader).full:
                 put = partial(etcd.ctl, "put", f"junk{number}", value="x" * 1_000_000)
@@ -338,27 +372,26 @@ async def test_a_wrong_certificate_is_named_and_the_right_one_helps(tmp_path):
             yield client
         await server.stop()
 
+    async def etcd_error(client):
+        with pytest.raises((UnavailableError, DeadlineError)) as caught:
+            await client.list("/")
+        return "etcd does not answer" in str(caught.value) and str(caught.value)
+
+    async def leads(client):
+        with suppress(UnavailableError, DeadlineError):
+            return await client.info("/")
+
     try:
         async with served("other") as client:
-            said = ""
-            while "etcd does not answer" not in said:
-                with pytest.raises(UnavailableError) as caught:
-                    await client.list("/")
-                said = str(caught.value)
-            assert "--etcd-ca" in said
+            assert "--etcd-ca" in await eventually(partial(etcd_error, client))
         async with served("good") as client:
-            while True:
-                try:
-                    await client.info("/")
-                    break
-                except UnavailableError:
-                    continue  # it does not lead yet
+            await eventually(partial(leads, client))
     finally:
         etcd.stop()
 
 
 async def test_clocks_that_differ_by_ten_seconds_change_nothing(tmp_path, members):
-    async with running(tmp_path, members, ahead_s=(0, 10, -10)) as cluster:
+    async with running(tmp_path, members, lease_s=LONG_LEASE_S, ahead_s=(0, 10, -10)) as cluster:
         await cluster.client.create_volume("/disk", 1 << 30)
         session = ""
         for _ in range(2):
@@ -367,39 +400,45 @@ async def test_clocks_that_differ_by_ten_seconds_change_nothing(tmp_path, member
                 ours = {"fileName": "/disk", "owner": "copygate", "date": wall_clock_us()}
                 if not session:
                     request = ns.OpenFileRequest(**ours)
-                    opened, _ = await baidu.call(SERVICE, "OpenFile", request, ns.OpenFileResponse)
+                    opened, _ = await baidu.call(
+                        SERVICE, "OpenFile", request, ns.OpenFileResponse, timeout_s=LIMIT_S
+                    )
                     session = opened.protoSession.sessionID
+                began = time.monotonic()
                 request = ns.ReFreshSessionRequest(**ours, sessionID=session)
                 refreshed, _ = await baidu.call(
-                    SERVICE, "RefreshSession", request, ns.ReFreshSessionResponse
+                    SERVICE, "RefreshSession", request, ns.ReFreshSessionResponse, timeout_s=LIMIT_S
                 )
             assert (refreshed.statusCode, refreshed.sessionID) == (ns.kOK, session)
             assert refreshed.protoSession.leaseTime == 20_000_000
             (shown,) = (await cluster.client.status()).sessions
-            assert 15_000 < shown.expires_in_ms <= 20_000
+            elapsed_ms = 1000 * (time.monotonic() - began)
+            assert 20_000 - elapsed_ms - 1 <= shown.expires_in_ms <= 20_000
             await cluster.servers[leader].stop()
             await cluster.check()
 
 
-async def test_one_that_takes_itself_for_the_leader_for_ever_changes_nothing(cluster):
+async def test_one_that_takes_itself_for_the_leader_for_ever_changes_nothing(steady):
     """As a process that was paused and goes on after its lease, before it looks at a clock."""
-    old = await cluster.leader()
-    cluster.writes.clear()
-    leadership = cluster.leadership(old)
+    old = await steady.leader()
+    await steady.pause()
+    leadership = steady.leadership(old)
     leadership.renew = lambda: asyncio.sleep(0, result=True)
-    leadership._until_s += 1000
-    await cluster.until(lambda: len(cluster.leaders) == 2)
-    cluster.most_leaders = 0
-    async with BaiduClient(cluster.servers[old].addresses[0]) as baidu:
+    await steady.revoke(leadership)
+    await steady.until(lambda: len(steady.leaders) == 2)
+    steady.most_leaders = 0
+    async with BaiduClient(steady.servers[old].addresses[0]) as baidu:
         for number in range(3):
             request = ns.CreateFileRequest(
                 fileName=f"/old{number}", owner="copygate", date=1, fileType=ns.INODE_DIRECTORY,
                 fileLength=0,
             )  # fmt: skip
             with pytest.raises(CallError, match="does not lead"):
-                await baidu.call(SERVICE, "CreateFile", request, ns.CreateFileResponse)
-    await cluster.until(lambda: old not in cluster.leaders)
-    cluster.most_leaders = 0
-    cluster.writes.set()
-    await cluster.check()
-    assert not [v for v in await cluster.client.list("/") if v.name.startswith("old")]
+                await baidu.call(
+                    SERVICE, "CreateFile", request, ns.CreateFileResponse, timeout_s=LIMIT_S
+                )
+    await steady.until(lambda: old not in steady.leaders)
+    steady.most_leaders = 0
+    steady.writes.set()
+    await steady.check()
+    assert not [v for v in await steady.client.list("/") if v.name.startswith("old")]

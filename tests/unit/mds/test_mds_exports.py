@@ -2,10 +2,10 @@
 """Records of exports: compare-and-set, who sees what, waiting for a change, a restart."""
 
 import asyncio
-import time
 
 import pytest
 import pytest_asyncio
+from support.waiting import LIMIT_S, eventually
 
 from gateway.errors import (
     AccessError,
@@ -90,28 +90,44 @@ async def test_others_neither_see_nor_change_it_and_root_does(mds):
     assert (await mds.client.get_export(IQN)).owner == "alice"
 
 
-async def test_who_waits_sees_a_change_at_once(mds):
+@pytest.fixture
+def long_poll(mds, monkeypatch):
+    """Starts a ListExports that outlasts the test unless the server wakes it. Returns its task
+    after the server has read the unchanged exports."""
+    wait_s, listing, reads = 10 * LIMIT_S, exports.listing, []
+
+    def counted(txn, caller):
+        reads.append(caller)
+        return listing(txn, caller)
+
+    async def start(revision):
+        monkeypatch.setattr(exports, "WAIT_MAX_MS", 1000 * wait_s)
+        monkeypatch.setattr(exports, "listing", counted)
+        call = mds.client.list_exports(revision, wait_s=wait_s)
+        waiting = asyncio.create_task(asyncio.wait_for(call, LIMIT_S))
+        await eventually(lambda: reads, "the long poll")
+        await mds.client.info("v")  # the store runs transactions in order
+        return waiting
+
+    return start
+
+
+async def test_who_waits_sees_a_change_at_once(mds, long_poll):
     revision, _ = await mds.client.list_exports()
-    waiting = asyncio.create_task(mds.client.list_exports(revision, wait_s=10))
-    await asyncio.sleep(0.05)
+    waiting = await long_poll(revision)
     assert not waiting.done()
-    began = time.monotonic()
     await mds.client.put_export(record(), 0)
     changed, listed = await waiting
-    assert time.monotonic() - began < 1
     assert changed > revision
     assert [e.record.iqn for e in listed] == [IQN]
 
 
-async def test_a_wait_ends_without_a_change_and_with_the_server(mds):
+async def test_a_wait_ends_without_a_change_and_with_the_server(mds, long_poll):
     revision, _ = await mds.client.list_exports()
     assert await mds.client.list_exports(revision, wait_s=0.05) == (revision, None)
-    waiting = asyncio.create_task(mds.client.list_exports(revision, wait_s=10))
-    await asyncio.sleep(0.05)
-    began = time.monotonic()
+    waiting = await long_poll(revision)
     await mds.server.stop()
     assert await waiting == (revision, None)
-    assert time.monotonic() - began < 2
 
 
 async def test_what_cannot_be_a_record_is_refused(mds, monkeypatch):
@@ -178,14 +194,13 @@ async def test_an_exported_volume_is_neither_deleted_nor_replaced_nor_given_away
         await root.delete("v")
 
 
-async def test_a_record_follows_the_rename_of_its_volume(mds):
+async def test_a_record_follows_the_rename_of_its_volume(mds, long_poll):
     two = record(**SECRET)
     two.luns.add(lun=2, volume="w")
     revision = await mds.client.put_export(two, 0)
-    waiting = asyncio.create_task(mds.client.list_exports(revision, wait_s=10))
-    await asyncio.sleep(0.05)
+    waiting = await long_poll(revision)
     await mds.client.rename("v", "new")
-    changed, listed = await asyncio.wait_for(waiting, 2)
+    changed, listed = await waiting
     assert changed > revision
     assert [lun.volume for lun in listed[0].record.luns] == ["/new", "w"]
     found = await mds.client.get_export(IQN)

@@ -7,6 +7,7 @@ import uuid
 from dataclasses import replace
 
 import pytest
+from support.waiting import LIMIT_S, eventually
 
 from gateway.client.mds import MdsClient
 from gateway.mds.copysets.table import CopysetTable
@@ -20,6 +21,8 @@ from gateway.proto import cluster_pb2 as cl
 from gateway.proto import etcd_pb2 as et
 from gateway.rpc.etcd import EtcdClient, EtcdConfig
 
+LEASE_S = int(10 * LIMIT_S)
+"""No leader loses its lease during a test."""
 CHUNKSERVER = {"ip": "127.0.0.1", "data_directory": "/d", "capacity_bytes": 1 << 40}
 
 
@@ -31,35 +34,31 @@ def shared(config, etcd, tmp_path):
         store = tmp_path / name / "copy"
         store.parent.mkdir(exist_ok=True)
         etcd_config = EtcdConfig(etcd.endpoints)
-        return replace(config, store=store, etcd=etcd_config, etcd_prefix=str(tmp_path))
+        return replace(
+            config, store=store, etcd=etcd_config, etcd_prefix=str(tmp_path), leader_lease_s=LEASE_S
+        )
 
     return make
-
-
-async def until(condition):
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110 - nobody tells
-            await asyncio.sleep(0.01)
 
 
 async def register(server, number):
     request = cl.RegisterChunkserverRequest(
         uuid=str(uuid.UUID(int=number)), port=8200 + number, **CHUNKSERVER
     )
-    async with MdsClient(server.grpc_address) as client:
+    async with MdsClient(server.grpc_address, timeout_s=LIMIT_S) as client:
         await client.register_chunkserver(request)
 
 
 async def test_copysets_that_were_made_meanwhile_are_there_when_it_takes_over(shared):
     leader, follower = MdsServer(shared("a")), MdsServer(shared("b"))
     await leader.start()
-    await until(lambda: leader.term)
+    await eventually(lambda: leader.term)
     await follower.start()
-    await until(lambda: follower._election.table is not None)
+    await eventually(lambda: follower._election.table is not None)
     await register(leader, 1)
     await register(leader, 2)
     await leader.stop()
-    await until(lambda: follower.term)
+    await eventually(lambda: follower.term)
     assert follower.term.service.context.age.confirmed, "it saw what the other one wrote last"
     table, fresh = follower.term.service.context.table, CopysetTable()
     assert table is follower._election.table
@@ -75,7 +74,7 @@ async def test_a_copy_that_is_damaged_is_read_anew_before_the_server_takes_over(
     config = shared("a")
     server = MdsServer(config)
     await server.start()
-    await until(lambda: server.term)
+    await eventually(lambda: server.term)
     await register(server, 1)
     await server.stop()
     with sqlite3.connect(config.store) as db:
@@ -94,7 +93,7 @@ async def test_a_copy_that_sqlite_cannot_read_is_replaced(shared, page):
     config = shared("a")
     server = MdsServer(config)
     await server.start()
-    await until(lambda: server.term)
+    await eventually(lambda: server.term)
     await register(server, 1)
     await server.stop()
     with config.store.open("r+b") as file:
@@ -102,7 +101,7 @@ async def test_a_copy_that_sqlite_cannot_read_is_replaced(shared, page):
         file.write(b"\xdb" * 4096)
     server = MdsServer(config)
     await server.start()
-    await until(lambda: server.term)
+    await eventually(lambda: server.term)
     assert len(await server.store.run(lambda txn: list(txn.scan(Space.COPYSETS)))) == 8
     assert config.store.with_name("copy.damaged").exists()
     await server.stop()
@@ -112,7 +111,7 @@ async def test_records_that_take_long_to_read_are_waited_for(shared):
     config = shared("a")
     server = MdsServer(config)
     await server.start()
-    await until(lambda: server.term)
+    await eventually(lambda: server.term)
     await server.stop()
     config = shared("b")
     election = EtcdElection(config, config.etcd, lambda: "here")
@@ -124,7 +123,7 @@ async def test_records_that_take_long_to_read_are_waited_for(shared):
             yield page
 
     election._client.pages = read_slowly
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(LIMIT_S):
         store = await election.lead()
     await store.close()
     await election.close()

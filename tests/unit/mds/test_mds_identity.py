@@ -6,6 +6,7 @@ from typing import Any
 from uuid import UUID
 
 import pytest
+from support.waiting import LIMIT_S, eventually
 
 from gateway.errors import ExistsError, ForeignError, NotFoundError, OutdatedError
 from gateway.proto import cluster_pb2 as cl
@@ -179,17 +180,25 @@ def replica(last_index: int, **changes: Any) -> cl.ReplicaState:
     return cl.ReplicaState(**(fields | {"last_index": last_index} | changes))
 
 
-async def test_a_log_that_lacks_what_its_leader_was_told_is_refused(mds, beat):
+async def test_a_log_that_lacks_what_its_leader_was_told_is_refused(mds, beat, monkeypatch):
     """A copy of the folder that was made a moment before its chunkserver ended: the MDS has not
     heard of what came since, and the leader's report of it is still to come."""
+    # The registration waits for the leader's report, however late that is.
+    monkeypatch.setattr("gateway.mds.heartbeat.LEADERS_WAIT_MAX_S", LIMIT_S)
+    await mds.restart(heartbeat_interval_s=LIMIT_S)
     folder = Folder(mds)
     await folder.start(11)
     await mds.add_chunkserver(2)
     await mds.client.heartbeat(beat(2, 2, copysets=led(90)))
     start = asyncio.create_task(folder.start(12, replicas=[replica(95)]))
-    while not start.done():
-        await asyncio.sleep(0.05)
-        await mds.client.heartbeat(beat(2, 2, copysets=led(100)))
+
+    async def answered():
+        if not start.done():
+            await mds.client.heartbeat(beat(2, 2, copysets=led(100)))
+        return start.done()
+
+    await asyncio.sleep(0.05)  # the registration comes first
+    await eventually(answered, interval=0.05)
     with pytest.raises(OutdatedError, match="ends at entry 95, and its leader had been told of 10"):
         await start
 

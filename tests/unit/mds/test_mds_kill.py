@@ -6,6 +6,7 @@ import random
 import sys
 
 import pytest
+from support.waiting import LIMIT_S, eventually
 
 from gateway.client.mds import MdsClient
 from gateway.errors import CopygateError
@@ -57,12 +58,17 @@ async def work(client, baidu, known, worker, pick):
         )  # fmt: skip
         response, _ = await baidu.call(
             "curve.mds.CurveFSService", "GetOrAllocateSegment", request,
-            ns.GetOrAllocateSegmentResponse,
+            ns.GetOrAllocateSegmentResponse, timeout_s=LIMIT_S,
         )  # fmt: skip
         if response.statusCode == ns.kOK:
             known.chunks[name] = [c.chunkID for c in response.pageFileSegment.chunks]
         await client.resize(name, 5 * GIB)
         known.volumes[name] = 5 * GIB
+
+
+async def created(known, count, workers):
+    """Waits until `count` volumes are acknowledged or a worker has failed."""
+    await eventually(lambda: len(known.volumes) >= count or any(w.done() for w in workers))
 
 
 async def verify(client, baidu, known):
@@ -81,7 +87,7 @@ async def verify(client, baidu, known):
         )  # fmt: skip
         response, _ = await baidu.call(
             "curve.mds.CurveFSService", "GetOrAllocateSegment", request,
-            ns.GetOrAllocateSegmentResponse,
+            ns.GetOrAllocateSegmentResponse, timeout_s=LIMIT_S,
         )  # fmt: skip
         assert [c.chunkID for c in response.pageFileSegment.chunks] == chunks, name
         assert not seen.intersection(chunks), "a chunk has two owners"
@@ -91,20 +97,21 @@ async def verify(client, baidu, known):
 @pytest.mark.timeout(120)
 async def test_killed_server_keeps_what_it_acknowledged(tmp_path, register):
     pick = random.Random(7)
+    volumes_per_round = [pick.randrange(2, 60) for _ in range(ROUNDS)]
     known = Acknowledged()
-    for _ in range(ROUNDS):
+    for volumes in volumes_per_round:
         process = await asyncio.create_subprocess_exec(
             sys.executable, "-P", "-c", SERVER, str(tmp_path / "db"), stdout=asyncio.subprocess.PIPE
         )
         address, grpc_address = (await process.stdout.readline()).decode().split()
         async with (
-            MdsClient(grpc_address) as client,
+            MdsClient(grpc_address, timeout_s=LIMIT_S) as client,
             BaiduClient(parse_endpoint(address)) as baidu,
         ):
             await client.register_chunkserver(register())
             await verify(client, baidu, known)
             workers = [asyncio.create_task(work(client, baidu, known, n, pick)) for n in range(8)]
-            await asyncio.sleep(pick.uniform(0.05, 0.5))
+            await created(known, len(known.volumes) + volumes, workers)
             process.kill()
             await process.wait()
             results = await asyncio.gather(*workers, return_exceptions=True)

@@ -4,6 +4,7 @@
 import asyncio
 
 import pytest
+from support.waiting import eventually
 
 from gateway.errors import (
     AccessError,
@@ -328,10 +329,11 @@ async def test_folder_and_recycle_bin_take_so_many_entries(mds, monkeypatch):
     with pytest.raises(InvalidArgumentError, match="purge some"):
         await mds.client.delete("a/x")
     await mds.client.purge((await mds.client.list_deleted())[0].name)
-    for _ in range(200):
-        if len(await mds.client.list_deleted()) < 3:
-            break
-        await asyncio.sleep(0.01)
+
+    async def purged():
+        return len(await mds.client.list_deleted()) < 3
+
+    await eventually(purged)
     await mds.client.delete("a/x")
 
 

@@ -2,8 +2,6 @@
 """An empty metadata server takes the place of one that is lost: the steps of the command, with
 chunkservers that the test plays."""
 
-import asyncio
-
 import pytest
 
 from gateway.errors import BusyError, ForeignError, NotFitError
@@ -245,7 +243,7 @@ async def test_a_command_that_ends_in_the_middle_stops_nobody_for_good(mds, beat
             await mds.restart()
         else:
             mds.clock.move(31)
-            await asyncio.sleep(0.3)  # some sweeps
+            await mds.next_sweep()
         await mds.client.heartbeat(beat())
         await mds.client.create_volume(f"new{restart}", GIB)
 

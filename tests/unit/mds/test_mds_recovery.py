@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Copysets that lost their majority for good go on with the replica that is left."""
 
-import asyncio
 from dataclasses import replace
 
 import pytest
+from support.waiting import eventually
 
 from gateway.errors import BusyError, NotFoundError
 from gateway.proto import cluster_pb2 as cl
@@ -36,14 +36,14 @@ async def put_new_disks(world, *numbers):
 
 async def heal(world):
     """Until nothing is to be done any more."""
-    for _ in range(200):
+
+    async def healed():
         await world.beat()
         world.caught_up()
         found = [await world.copyset(key) for key in COPYSETS]
-        if all(c.state == Status.HEALTHY and not c.HasField("change") for c in found):
-            break
-        await asyncio.sleep(0.01)
-    return found
+        return all(c.state == Status.HEALTHY and not c.HasField("change") for c in found) and found
+
+    return await eventually(healed)
 
 
 async def test_right_after_a_start_of_the_mds_no_majority_is_known_to_be_lost(world):
@@ -102,6 +102,7 @@ async def test_nothing_is_forced_where_a_majority_is_there(world):
 async def test_nothing_is_forced_before_all_had_the_time_to_report(world):
     """After a start of the metadata server a copyset in good health looks lost for a moment."""
     await world.mds.restart()
+    world.mds.end_start_wait()
     await world.beat(without=(2, 3))
     with pytest.raises(BusyError, match=r"does not know yet who is lost: try again in \d+ s"):
         await world.mds.client.force_copyset((1, 1))

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Deleting, recovering and purging volumes."""
 
-import asyncio
 from functools import partial
 
 import pytest
+from support.waiting import eventually
 
 from gateway.errors import (
     AccessError,
@@ -30,14 +30,6 @@ async def allocate(mds, path, *offsets):
         )
         response = await mds.call(request, ns.GetOrAllocateSegmentResponse)
         assert response.statusCode == ns.kOK
-
-
-async def eventually(condition, seconds=5):
-    for _ in range(seconds * 100):
-        if await condition():
-            return
-        await asyncio.sleep(0.01)
-    raise AssertionError("it did not come to that")
 
 
 async def test_deleted_volume_waits_in_the_bin_with_its_data_and_comes_back(mds):

@@ -99,6 +99,7 @@ async def test_a_chunkserver_is_told_what_has_changed_for_it(world):
     before = world.servers[4].revision
     await client.move_replica(COPYSET, 1, 4)
     await world.mds.restart()
+    world.mds.end_start_wait()
 
     async def told():
         found = {}
@@ -284,6 +285,7 @@ async def test_a_move_survives_a_restart_of_the_mds_at_every_step(world):
     await world.mds.client.move_replica(COPYSET, 2, 4)
     for _ in range(12):
         await world.mds.restart()
+        world.mds.end_start_wait()
         await world.beat()
         world.caught_up()
     assert await world.members() == {1, 3, 4}

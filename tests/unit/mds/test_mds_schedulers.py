@@ -58,7 +58,7 @@ async def test_what_an_offline_chunkserver_had_is_made_anew(four):
     gone = alone(four, 2)
     four.mds.clock.move(60)
     await four.beat(3)
-    await asyncio.sleep(0.3)
+    await four.mds.next_scheduler_round()
     await four.beat(3)
     assert sum(loads(four)) == 27, "it may come back"
     four.mds.clock.move(HALF_AN_HOUR_S)
@@ -83,7 +83,7 @@ async def test_a_replica_that_takes_no_part_any_more_is_made_anew(four):
     silent = min(group.voters - {group.leader})
     group.silent.add(silent)
     await four.beat(3)
-    await asyncio.sleep(0.3)
+    await four.mds.next_scheduler_round()
     await four.beat(3)
     assert silent in group.voters, "it may be about to stop"
     four.mds.clock.move(REPORTED_S)
@@ -104,7 +104,7 @@ async def test_a_replica_whose_new_place_falls_silent_gets_another(mds):
     alone(world, 1)
     mds.clock.move(HALF_AN_HOUR_S)
     await world.beat(3)
-    await asyncio.sleep(0.3)
+    await mds.next_scheduler_round()
     await world.beat(3)
     assert four.replicas, "it copies"
     world.servers.remove(four)
@@ -178,7 +178,7 @@ async def test_a_pause_lasts_through_a_restart_and_recovery_goes_on_after_it(fou
     await four.beat()
     four.mds.clock.move(HALF_AN_HOUR_S)
     await four.beat()
-    await asyncio.sleep(0.3)
+    await four.mds.next_scheduler_round()
     assert not await four.mds.client.list_copysets(changing=True)
     assert (await four.mds.client.schedule()).paused
     await four.mds.client.schedule(paused=False)
@@ -201,7 +201,7 @@ async def test_operators_see_why_a_replica_moves_and_how_even_all_is(four):
     alone(four, 2)
     four.mds.clock.move(HALF_AN_HOUR_S)
     await four.beat()
-    await asyncio.sleep(0.3)
+    await four.mds.next_scheduler_round()
     changing = await four.mds.client.list_copysets(changing=True)
     assert changing
     assert {c.change.reason for c in changing} == {cl.ChangeStatus.LOST}

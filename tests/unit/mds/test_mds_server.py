@@ -12,6 +12,7 @@ from dataclasses import replace
 import grpc
 import grpc.aio
 import pytest
+from support.waiting import LIMIT_S
 
 from gateway.client.mds import MdsClient
 from gateway.client.servers import LEADER_KEY, Servers
@@ -130,7 +131,7 @@ async def test_garbage_on_the_grpc_port_harms_nobody(mds):
         async def raw(method, data):
             call = channel.unary_unary(method)
             with pytest.raises(grpc.aio.AioRpcError) as caught:
-                await call(data, timeout=5)
+                await call(data, timeout=LIMIT_S)
             return caught.value.code()
 
         name = "/curve.mds.CurveFSService/"
@@ -162,7 +163,7 @@ async def test_store_that_fails_is_reported_on_both_transports(mds):
 
 
 async def test_absent_and_silent_servers_are_told_apart(tmp_path):
-    async with MdsClient("127.0.0.1:1", timeout_s=2) as client:
+    async with MdsClient("127.0.0.1:1", timeout_s=LIMIT_S) as client:
         with pytest.raises(UnavailableError, match="cannot be reached") as caught:
             await client.list()
         assert caught.value.hint
@@ -180,14 +181,14 @@ async def test_client_finds_a_restarted_server_again(config):
     server = MdsServer(config)
     await server.start()
     fixed = replace(config, grpc_listen=(server.grpc_address,))
-    async with MdsClient(server.grpc_address, timeout_s=5) as client:
+    async with MdsClient(server.grpc_address, timeout_s=LIMIT_S) as client:
         await client.create_volume("disk", GIB)
         await server.stop()
         with pytest.raises(CopygateError):
             await client.list()
         server = MdsServer(fixed)
         await server.start()
-        await client.wait_ready(5)
+        await client.wait_ready(LIMIT_S)
         assert [v.name for v in await client.list()] == ["disk"]
     await server.stop()
 
@@ -281,7 +282,7 @@ async def test_servers_that_are_all_slow_are_waited_for(monkeypatch):
     ports = [slow.add_insecure_port("127.0.0.1:0") for _ in range(2)]
     await slow.start()
     try:
-        servers = Servers(",".join(f"127.0.0.1:{port}" for port in ports), timeout_s=60)
+        servers = Servers(",".join(f"127.0.0.1:{port}" for port in ports), timeout_s=LIMIT_S)
         request = ns.GetFileInfoRequest(fileName="/disk", owner="alice", date=1)
         name = "/curve.mds.CurveFSService/GetFileInfo"
         response, _ = await servers.call(name, request, ns.GetFileInfoResponse)
@@ -317,7 +318,7 @@ async def test_a_command_asks_all_servers_before_it_pauses(monkeypatch, interval
     port = follower.add_insecure_port("127.0.0.1:0")
     await follower.start()
     try:
-        servers = Servers(f"127.0.0.1:1,127.0.0.1:{port}", timeout_s=60)
+        servers = Servers(f"127.0.0.1:1,127.0.0.1:{port}", timeout_s=LIMIT_S)
         request = ns.GetFileInfoRequest(fileName="/disk", owner="alice", date=1)
         name = "/curve.mds.CurveFSService/GetFileInfo"
         await servers.call(name, request, ns.GetFileInfoResponse, interval_s=interval_s)

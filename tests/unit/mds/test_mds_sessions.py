@@ -90,7 +90,7 @@ async def test_refreshed_session_lives_on(mds):
         assert (await refresh(mds, session)).statusCode == ns.kOK
     [listed] = await sessions(mds)
     assert (listed.volume, listed.session_id) == ("/disk", session)
-    assert 15_000 < listed.expires_in_ms <= 20_000
+    assert listed.expires_in_ms == 20_000
 
 
 async def test_renewals_are_not_stored_and_yet_outlive_a_restart(mds):
@@ -218,7 +218,7 @@ async def test_clock_that_is_set_changes_no_lease(mds, seconds):
     assert (await refresh(mds, session)).statusCode == ns.kOK
     mds.clock.move(19)
     [listed] = await sessions(mds)
-    assert 0 < listed.expires_in_ms <= 1000
+    assert listed.expires_in_ms == 1000
     mds.clock.move(2)
     await mds.client.delete("disk")
 
@@ -230,7 +230,7 @@ async def test_restart_after_the_clock_was_set_gives_a_whole_lease(mds):
         mds.clock.set_back(seconds)
         await mds.restart()
         [listed] = await sessions(mds)
-        assert 19_000 < listed.expires_in_ms <= 20_000
+        assert listed.expires_in_ms == 20_000
 
 
 async def test_restart_with_a_shorter_lease_keeps_to_the_one_that_was_told(mds):

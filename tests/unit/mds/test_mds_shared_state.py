@@ -9,6 +9,7 @@ import time
 
 import pytest
 import pytest_asyncio
+from support.waiting import LIMIT_S, eventually
 
 from gateway.errors import AccessError, NotFoundError
 from gateway.mds.shared import shared_state
@@ -19,6 +20,8 @@ from gateway.rpc.client import BaiduClient
 
 GIB = 1 << 30
 UNKNOWN = (1 << 64) - 1
+NEVER_MS = int(10_000 * LIMIT_S)
+"""A wait that outlasts the limit of its call: the server must wake it."""
 
 
 class Gateway:
@@ -30,7 +33,7 @@ class Gateway:
 
     async def start(self):
         self.rpc = BaiduClient(self.mds.server.addresses[0])
-        await self.rpc.connect()
+        await self.rpc.connect(LIMIT_S)
         response = await self.mds.call(ns.OpenFileRequest(fileName="/disk"), ns.OpenFileResponse)
         self.session = response.protoSession.sessionID
         return self
@@ -38,7 +41,7 @@ class Gateway:
     async def reconnect(self):
         await self.rpc.close()
         self.rpc = BaiduClient(self.mds.server.addresses[0])
-        await self.rpc.connect()
+        await self.rpc.connect(LIMIT_S)
 
     async def call(self, kind, **fields):
         name = kind.DESCRIPTOR.name.removesuffix("Request")
@@ -52,7 +55,11 @@ class Gateway:
             }
         )
         response, _ = await self.rpc.call(
-            "copygate.SharedStateService", name, request, getattr(ss, name + "Response")
+            "copygate.SharedStateService",
+            name,
+            request,
+            getattr(ss, name + "Response"),
+            timeout_s=LIMIT_S,
         )
         return response
 
@@ -82,6 +89,25 @@ class Gateway:
     async def close_session(self):
         request = ns.CloseFileRequest(fileName="/disk", sessionID=self.session)
         return (await self.mds.call(request, ns.CloseFileResponse)).statusCode
+
+
+@pytest.fixture(autouse=True)
+def long_waits(monkeypatch):
+    """The server does not shorten NEVER_MS."""
+    monkeypatch.setattr(shared_state, "WAIT_MAX_MS", NEVER_MS)
+
+
+@pytest.fixture
+def no_recheck(monkeypatch):
+    """AwaitState checks again only when it is woken, never after a timeout."""
+    wait_among = shared_state.wait_among
+    monkeypatch.setattr(shared_state, "wait_among", lambda waits, _: wait_among(waits, None))
+
+
+async def parked(mds, count=1):
+    """Waits until `count` calls of GetState or AwaitState wait in the server."""
+    volumes = mds.server.term.service.shared._states._volumes.values()
+    await eventually(lambda: sum(len(v.looks) + len(v.waits) for v in volumes) == count)
 
 
 @pytest_asyncio.fixture
@@ -146,12 +172,7 @@ async def test_state_outlives_a_restart_and_goes_with_the_volume(open_gateway, m
     await mds.client.purge(deleted.name)
     with contextlib.closing(sqlite3.connect(mds.config.store)) as db:
         query = "SELECT count(*) FROM kv WHERE space = ?"
-        for _ in range(100):
-            left = db.execute(query, (int(Space.SHARED_STATES),)).fetchone()[0]
-            if left == 0:
-                break
-            await asyncio.sleep(0.02)
-        assert left == 0
+        await eventually(lambda: db.execute(query, (int(Space.SHARED_STATES),)).fetchone() == (0,))
 
 
 async def test_state_of_64_kib_is_taken_and_one_byte_more_refused(open_gateway):
@@ -207,19 +228,19 @@ async def test_only_so_many_sessions_follow(open_gateway, monkeypatch):
 # Waiting for a change
 
 
-async def test_follower_is_told_at_once_what_it_does_not_know_and_later_what_changes(open_gateway):
+async def test_follower_is_told_at_once_what_it_does_not_know_and_later_what_changes(
+    open_gateway, mds
+):
     one, two = await open_gateway(), await open_gateway()
-    assert (await two.follow(UNKNOWN, wait_ms=5000)).revision == 0
+    assert (await two.follow(UNKNOWN, wait_ms=NEVER_MS)).revision == 0
     await one.set(0, b"a")
-    response = await two.follow(0, wait_ms=5000)
+    response = await two.follow(0, wait_ms=NEVER_MS)
     assert (response.revision, response.state) == (1, b"a")
-    look = asyncio.create_task(two.follow(1, wait_ms=5000))
-    await asyncio.sleep(0.1)
+    look = asyncio.create_task(two.follow(1, wait_ms=NEVER_MS))
+    await parked(mds)
     assert not look.done()
-    start = time.monotonic()
     await one.set(1, b"b")
     response = await look
-    assert time.monotonic() - start < 1
     assert (response.revision, response.state) == (2, b"b")
 
 
@@ -227,20 +248,20 @@ async def test_wait_without_a_change_ends_when_it_was_to_end(open_gateway):
     one = await open_gateway()
     start = time.monotonic()
     response = await one.follow(0, wait_ms=300)
-    assert 0.25 < time.monotonic() - start < 2
+    assert time.monotonic() - start > 0.25
     assert (response.statusCode, response.revision) == (ns.kOK, 0)
     assert not response.HasField("state")
 
 
-async def test_second_wait_of_a_session_replaces_the_first(open_gateway):
+async def test_second_wait_of_a_session_replaces_the_first(open_gateway, mds):
     one = await open_gateway()
-    first = asyncio.create_task(one.follow(0, wait_ms=5000))
-    await asyncio.sleep(0.1)
-    second = asyncio.create_task(one.follow(0, wait_ms=5000))
-    response = await asyncio.wait_for(first, 1)
+    first = asyncio.create_task(one.follow(0, wait_ms=NEVER_MS))
+    await parked(mds)
+    second = asyncio.create_task(one.follow(0, wait_ms=NEVER_MS))
+    response = await first
     assert (response.statusCode, response.revision) == (ns.kOK, 0)
     await one.set(0, b"a")
-    assert (await asyncio.wait_for(second, 1)).revision == 1
+    assert (await second).revision == 1
 
 
 async def test_waits_do_not_keep_other_requests_of_a_connection_from_being_read(open_gateway, mds):
@@ -249,23 +270,21 @@ async def test_waits_do_not_keep_other_requests_of_a_connection_from_being_read(
     for _ in range(100):  # a connection has 64 requests that are worked on
         response = await mds.call(ns.OpenFileRequest(fileName="/disk"), ns.OpenFileResponse)
         session = response.protoSession.sessionID
-        look = one.get(known_revision=0, wait_ms=10_000, sessionID=session)
+        look = one.get(known_revision=0, wait_ms=NEVER_MS, sessionID=session)
         looks.append(asyncio.create_task(look))
-    await asyncio.sleep(0.2)
+    await parked(mds, len(looks))
     assert not any(look.done() for look in looks)
-    response = await asyncio.wait_for(one.set(0, b"a"), 2)
+    response = await one.set(0, b"a")
     assert response.statusCode == ns.kOK
-    answers = await asyncio.wait_for(asyncio.gather(*looks), 2)
+    answers = await asyncio.gather(*looks)
     assert {answer.revision for answer in answers} == {1}
 
 
 async def test_stopping_server_does_not_wait_for_those_who_wait(open_gateway, mds):
     one = await open_gateway()
-    look = asyncio.create_task(one.follow(0, wait_ms=10_000))
-    await asyncio.sleep(0.1)
-    start = time.monotonic()
+    look = asyncio.create_task(one.follow(0, wait_ms=NEVER_MS))
+    await parked(mds)
     await mds.server.stop()
-    assert time.monotonic() - start < 0.9
     assert (await look).revision == 0
     await mds.server.start()
 
@@ -281,19 +300,20 @@ async def test_change_is_acknowledged_at_once_if_nobody_else_follows(open_gatewa
     assert await one.wait(1)
 
 
-async def test_change_waits_until_every_other_follower_knows_it(open_gateway):
+@pytest.mark.usefixtures("no_recheck")
+async def test_change_waits_until_every_other_follower_knows_it(open_gateway, mds):
     one, two, three = await open_gateway(), await open_gateway(), await open_gateway()
     for follower in (one, two, three):
         await follower.follow(UNKNOWN)
         await follower.follow(0)
     assert not (await one.set(0, b"a")).acknowledged
-    waiting = asyncio.create_task(one.wait(1, 10_000))
+    waiting = asyncio.create_task(one.wait(1, NEVER_MS))
     assert (await two.follow(0)).revision == 1  # told, but it does not act by it yet
     await two.follow(1)
-    await asyncio.sleep(0.1)
+    await parked(mds)
     assert not waiting.done()
     await three.follow(1)
-    assert await asyncio.wait_for(waiting, 0.8)  # sooner than by looking again
+    assert await waiting
 
 
 async def test_wait_that_is_over_says_that_not_everybody_knows(open_gateway):
@@ -305,28 +325,38 @@ async def test_wait_that_is_over_says_that_not_everybody_knows(open_gateway):
     assert response.statusCode == ns.kParaError
 
 
-async def test_closing_a_session_ends_the_wait_for_it(open_gateway):
+@pytest.mark.usefixtures("no_recheck")
+async def test_closing_a_session_ends_the_wait_for_it(open_gateway, mds):
     one, two = await open_gateway(), await open_gateway()
     await two.follow(UNKNOWN)
     await one.set(0, b"a")
-    waiting = asyncio.create_task(one.wait(1, 10_000))
-    await asyncio.sleep(0.1)
+    waiting = asyncio.create_task(one.wait(1, NEVER_MS))
+    await parked(mds)
     assert not waiting.done()
     await two.close_session()
-    assert await asyncio.wait_for(waiting, 0.8)
+    assert await waiting
 
 
-async def test_session_whose_lease_ran_out_is_ended_and_not_revived(open_gateway, mds):
+async def test_session_whose_lease_ran_out_is_ended_and_not_revived(open_gateway, mds, monkeypatch):
+    wait_among, timeouts = shared_state.wait_among, []
+
+    def recorded(waits, timeout_s):
+        timeouts.append(timeout_s)
+        return wait_among(waits, timeout_s)
+
+    monkeypatch.setattr(shared_state, "wait_among", recorded)
+    monkeypatch.setattr(shared_state, "RECHECK_S", 0.05)
     one, two = await open_gateway(), await open_gateway()
     await two.follow(UNKNOWN)
     await one.set(0, b"a")
-    waiting = asyncio.create_task(one.wait(1, 10_000))
+    waiting = asyncio.create_task(one.wait(1, NEVER_MS))
     mds.clock.move(15)
-    await asyncio.sleep(1.2)
+    await eventually(lambda: len(timeouts) > 1 or waiting.done())
     assert not waiting.done()
     await one.refresh()
     mds.clock.move(6)
-    assert await asyncio.wait_for(waiting, 3)
+    assert await waiting
+    assert max(timeouts) == shared_state.RECHECK_S
     assert await one.refresh() == ns.kOK
     assert await two.refresh() == ns.kSessionNotExist
 
@@ -337,7 +367,7 @@ async def test_writer_that_is_silent_is_told_of_and_keeps_its_session(open_gatew
     await one.set(0, b"a")
     mds.clock.move(25)
     await one.refresh()
-    answer = await one.call(ss.AwaitStateRequest, revision=1, wait_ms=10_000)
+    answer = await one.call(ss.AwaitStateRequest, revision=1, wait_ms=NEVER_MS)
     assert (answer.acknowledged, answer.silent_owner) == (False, True)
     assert await two.refresh() == ns.kOK
     await two.follow(1, epoch=1)

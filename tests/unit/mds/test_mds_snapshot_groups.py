@@ -7,6 +7,7 @@ import contextlib
 import threading
 
 import pytest
+from support.waiting import LIMIT_S, eventually
 
 from gateway.errors import (
     BusyError,
@@ -15,6 +16,7 @@ from gateway.errors import (
     NotFoundError,
     StorageError,
 )
+from gateway.mds.shared.snapshots import Snapshots
 from gateway.mds.volumes import groups
 from gateway.proto import nameserver2_pb2 as ns
 
@@ -88,10 +90,27 @@ async def writers(mds):
         yield made
 
 
-async def until(condition):
-    async with asyncio.timeout(30):
-        while not await condition():  # noqa: ASYNC110 - nothing tells when
-            await asyncio.sleep(0.01)
+@pytest.fixture
+def time_out_only(mds, monkeypatch):
+    """Replaces the clock of group snapshots by one that advances only while the server waits for
+    the writer of `path`. The writers in `others` have all the time they need."""
+
+    async def install(path, others):
+        silent_id, news, now_s = (await mds.client.info(path)).id, Snapshots.news, 0.0
+
+        async def simulated_news(self, file_id, timeout_s):
+            nonlocal now_s
+            if file_id != silent_id:
+                return await news(self, file_id, LIMIT_S)
+            await eventually(lambda: all(writer.holding for writer in others))
+            now_s += timeout_s
+            return False
+
+        monkeypatch.setattr(Snapshots, "news", simulated_news)
+        for module in ("groups", "snapshots"):
+            monkeypatch.setattr(f"gateway.mds.shared.{module}.now_s", lambda: now_s)
+
+    return install
 
 
 async def names(mds, path):
@@ -115,12 +134,15 @@ async def test_what_a_writer_breaks_is_tried_again_and_leaves_nothing(mds, write
     assert writers[0].was_held > 1
 
 
-async def test_a_writer_that_does_not_answer_is_named_and_the_others_go_on(mds, writers):
+async def test_a_writer_that_does_not_answer_is_named_and_the_others_go_on(
+    mds, writers, time_out_only
+):
     await mds.client.create_volume("/dead", GIB)
     await Writer(mds, "/dead").open()
+    await time_out_only("/dead", writers[:1])
     with pytest.raises(BusyError, match=r"writes /dead, does not answer"):
         await mds.client.create_snapshots(["/a@x", "/dead@x"], wait_s=1)
-    await until(lambda: asyncio.sleep(0, not writers[0].holding))
+    await eventually(lambda: not writers[0].holding)
     mds.clock.move(60)
     with pytest.raises(BusyError, match=r"writes /dead, .*it may be dead"):
         await mds.client.create_snapshots(["/dead@x", "/idle@x"], wait_s=1)
@@ -137,11 +159,11 @@ async def test_snapshots_of_a_group_that_nobody_sees_to_any_more_go(mds, writers
     async def both_gone():
         return await names(mds, "/a") == await names(mds, "/idle") == []
 
-    await until(both_taken)
+    await eventually(both_taken)
     assert all(s.is_pending for s in await mds.client.list_snapshots("/idle"))
     making.cancel()
     await mds.restart()
-    await until(both_gone)
+    await eventually(both_gone)
 
 
 async def test_what_makes_no_group_is_refused_at_once(mds, writers):
@@ -172,7 +194,7 @@ async def test_all_who_share_a_volume_hold_still_for_its_snapshot(mds, owned):
         async def taken():
             return len(await names(mds, "/disk")) > 1
 
-        await until(taken)
+        await eventually(taken)
         assert all(w.was_held > held for w, held in zip(made, before, strict=True))
 
 
@@ -186,7 +208,9 @@ async def test_one_of_those_who_share_a_volume_may_be_dead(mds):
         assert all(w.was_held for w in made)
 
 
-async def test_leases_that_ran_out_while_the_server_heard_nobody_are_not_taken_for_death(mds, beat):
+async def test_leases_that_ran_out_while_the_server_heard_nobody_are_not_taken_for_death(
+    mds, beat, monkeypatch
+):
     await mds.add_chunkserver()
     await mds.client.create_volume("/disk", GIB)
     made = [await Writer(mds, "/disk").open(shares=True) for _ in range(2)]
@@ -199,6 +223,7 @@ async def test_leases_that_ran_out_while_the_server_heard_nobody_are_not_taken_f
             mds.clock.move(5)
         await mds.client.heartbeat(beat())
         mds.clock.move(6)
+        monkeypatch.setattr("gateway.mds.shared.groups.HOLD_S", LIMIT_S)
         assert (await mds.client.create_snapshot("/disk@x", wait_s=0)).is_pending
 
 
@@ -206,7 +231,7 @@ async def test_a_silent_client_that_cannot_hold_still_is_named_also_after_a_star
     await mds.client.create_volume("/disk", GIB)
     await mds.call(ns.OpenFileRequest(fileName="/disk"), ns.OpenFileResponse)  # as CurveBS's does
     mds.clock.move(60)
-    await asyncio.sleep(0.3)  # some sweeps
+    await mds.next_sweep()
     await mds.restart()
     async with watching([await Writer(mds, "/disk").open(shares=True) for _ in range(2)]):
         with pytest.raises(BusyError, match="it may be dead"):
@@ -229,12 +254,12 @@ async def test_a_schedule_waits_for_a_moment_at_which_all_hold_still(mds, troubl
     made[1].breaks = 1000
     async with watching(made[:1] if trouble == "is silent" else made):
         await mds.client.schedule_snapshots("/disk", ns.SnapshotSchedule(everyS=3600, keep=keep))
-        await until(missed)
+        await eventually(missed)
         assert not await done()
         made[1].breaks = 0
         async with watching(made[1:] if trouble == "is silent" else []):
-            await until(done)
-            await asyncio.sleep(0.3)  # some looks at the schedule
+            await eventually(done)
+            await mds.next_schedule_check()
             assert len(await names(mds, "/disk")) == 1
 
 
@@ -247,7 +272,7 @@ async def test_numbers_that_writers_have_learned_are_not_used_again(mds, writers
     with monkeypatch.context() as patch, pytest.raises(StorageError):
         patch.setattr(groups, "take", fails)
         await mds.client.create_snapshots(["/a@x", "/b@x"])
-    await until(lambda: asyncio.sleep(0, writers[0].number > 1))
+    await eventually(lambda: writers[0].number > 1)
     made = await mds.client.create_snapshot("/a@y")
     assert made.number >= 2
     assert not made.is_pending
@@ -256,27 +281,28 @@ async def test_numbers_that_writers_have_learned_are_not_used_again(mds, writers
     async def only_the_later_one():
         return (await names(mds, "/a"), await names(mds, "/b")) == (["y"], [])
 
-    await until(only_the_later_one)
+    await eventually(only_the_later_one)
 
 
 async def test_writers_go_on_while_the_store_notes_the_snapshots(mds, writers, monkeypatch):
     take, gone_on = groups.take, threading.Event()
 
     def takes(*args, **more):
-        assert gone_on.wait(30)
+        assert gone_on.wait(LIMIT_S)
         return take(*args, **more)
 
     monkeypatch.setattr(groups, "take", takes)
     making = asyncio.create_task(mds.client.create_snapshots(["/a@x", "/b@x"]))
-    await until(lambda: asyncio.sleep(0, all(writer.number > 1 for writer in writers)))
+    await eventually(lambda: all(writer.number > 1 for writer in writers))
     gone_on.set()
     assert [taken.number for taken in await making] == [1, 1]
 
 
-async def test_a_snapshot_is_not_there_before_all_hold_still(mds, writers):
+async def test_a_snapshot_is_not_there_before_all_hold_still(mds, writers, time_out_only):
     writers[0].when_held = asyncio.Event().wait
+    await time_out_only("/a", writers[1:])
     making = asyncio.create_task(mds.client.create_snapshots(["/a@x", "/b@x"], wait_s=1))
-    await until(lambda: asyncio.sleep(0, writers[1].was_held > 0))
+    await eventually(lambda: writers[1].was_held > 0)
     assert await names(mds, "/b") == []
     with pytest.raises(NotFoundError):
         await mds.client.info("/b@x")
@@ -285,7 +311,9 @@ async def test_a_snapshot_is_not_there_before_all_hold_still(mds, writers):
     assert await names(mds, "/b") == []
 
 
-async def test_who_begins_to_write_while_the_others_hold_still_is_noticed(mds, writers):
+async def test_who_begins_to_write_while_the_others_hold_still_is_noticed(
+    mds, writers, time_out_only
+):
     """He has the old number, and may write with it after that moment."""
 
     async def another_comes():
@@ -293,6 +321,7 @@ async def test_who_begins_to_write_while_the_others_hold_still_is_noticed(mds, w
         await Writer(mds, "/idle").open()
 
     writers[0].when_held = another_comes
+    await time_out_only("/idle", writers[:1])
     with pytest.raises(BusyError, match="writes /idle, does not answer"):
         await mds.client.create_snapshots(["/a@x", "/idle@x"], wait_s=2)
     assert writers[0].was_held > 1

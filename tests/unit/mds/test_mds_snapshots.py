@@ -4,6 +4,7 @@
 import asyncio
 
 import pytest
+from support.waiting import eventually
 
 from gateway.errors import BusyError, ExistsError, InvalidArgumentError, NotFoundError
 from gateway.mds.volumes import schedule
@@ -42,20 +43,16 @@ async def names(mds, path="/disk"):
     return [snapshot.name for snapshot in await mds.client.list_snapshots(path)]
 
 
-async def until(condition):
-    async with asyncio.timeout(30):
-        while not await condition():  # noqa: ASYNC110 - nothing tells when
-            await asyncio.sleep(0.01)
-
-
 async def test_a_watch_is_answered_at_once_when_the_number_is_higher_and_else_after_a_while(mds):
     await mds.restart(lease_s=1)
     await mds.client.create_volume("/disk", GIB)
     session = await opened(mds)
-    assert (await watch(mds, session, 0)).fileInfo.seqNum == 1
-    waiting = watch(mds, session, 1)
-    assert not (await asyncio.wait([waiting], timeout=0.1))[0]
-    assert (await waiting).statusCode == ns.kOK
+    answer = await watch(mds, session, 0)
+    assert answer.fileInfo.seqNum == 1
+    assert not answer.HasField("waitedMs")
+    answer = await watch(mds, session, 1)
+    assert answer.statusCode == ns.kOK
+    assert answer.waitedMs >= 200
 
 
 async def test_a_watch_renews_the_lease(mds):
@@ -63,21 +60,24 @@ async def test_a_watch_renews_the_lease(mds):
     await mds.client.create_volume("/disk", GIB)
     session = await opened(mds)
     mds.clock.move(3)
-    answer = await watch(mds, session, 1)  # takes the fourth second
+    answer = await watch(mds, session, 1)
+    mds.clock.move(2)
     assert answer.leaseTime == 4_000_000
     assert answer.waitedMs > 0
     with pytest.raises(BusyError):
         await mds.client.delete("/disk")
 
 
-async def test_a_watch_tells_what_the_volume_is_when_it_is_answered(mds):
+async def test_a_watch_tells_what_the_volume_is_when_it_is_answered(mds, monkeypatch):
     """The client would take old news for new ones: a volume that has grown would shrink."""
-    await mds.restart(lease_s=2)
     await mds.client.create_volume("/disk", GIB)
-    waiting = watch(mds, await opened(mds), 1)
-    assert not (await asyncio.wait([waiting], timeout=0.1))[0]
-    await mds.client.resize("/disk", 2 * GIB)
-    answer = await waiting
+
+    async def resize_and_time_out(_waits, _timeout_s):
+        await mds.client.resize("/disk", 2 * GIB)
+        return False
+
+    monkeypatch.setattr("gateway.mds.shared.snapshots.wait_among", resize_and_time_out)
+    answer = await watch(mds, await opened(mds), 1)
     assert answer.fileInfo.length == 2 * GIB
 
 
@@ -144,7 +144,7 @@ async def test_who_takes_a_volume_over_speaks_for_the_one_before_when_chunkserve
     assert not (await asyncio.wait(watching, timeout=0.5))[0]
     assert not await settled()
     watching.append(watch(mds, second, 2, epoch=(await info(mds)).epoch))
-    await until(settled)
+    await eventually(settled)
     for task in watching:
         task.cancel()
 
@@ -153,7 +153,7 @@ async def test_a_snapshot_does_not_wait_for_a_writer_that_closes_the_volume(mds)
     await mds.client.create_volume("/disk", GIB)
     writer = await opened(mds)
     making = asyncio.create_task(mds.client.create_snapshot("/disk@now"))
-    await until(lambda: names(mds))
+    await eventually(lambda: names(mds))
     await mds.call(ns.CloseFileRequest(fileName="/disk", sessionID=writer), ns.CloseFileResponse)
     assert not (await making).is_pending
 
@@ -174,7 +174,7 @@ async def test_a_snapshot_stays_pending_while_the_writer_is_cut_off_and_until_an
     async def settled():
         return not (await info(mds, "/disk@now")).pending
 
-    await until(settled)
+    await eventually(settled)
     watching.cancel()
 
 
@@ -196,7 +196,7 @@ async def test_a_snapshot_is_done_without_a_silent_writer_when_chunkservers_refu
     async def told():
         return (await mds.client.heartbeat(beat())).epochs
 
-    await until(told)
+    await eventually(told)
     raised = await mds.client.heartbeat(beat())
     file_id = (await info(mds)).id
     assert [(e.file_id, e.epoch) for e in raised.epochs][-1] == (file_id | 1 << 63, 2)
@@ -207,10 +207,10 @@ async def test_a_snapshot_is_done_without_a_silent_writer_when_chunkservers_refu
         return not (await info(mds, "/disk@now")).pending
 
     mds.clock.move(3600)
-    await asyncio.sleep(0.5)
+    await mds.next_snapshot_check()
     assert not await settled()
     await mds.client.heartbeat(beat(2, 2, epoch_revision=raised.epoch_revision))
-    await until(settled)
+    await eventually(settled)
 
 
 async def test_a_writer_that_is_cut_off_for_days_is_not_forgotten(mds, beat):
@@ -220,7 +220,7 @@ async def test_a_writer_that_is_cut_off_for_days_is_not_forgotten(mds, beat):
     await opened(mds)
     for _ in range(4):
         mds.clock.move(24 * 3600)
-        await asyncio.sleep(0.3)  # sessions are looked through
+        await mds.next_sweep()
     await mds.client.heartbeat(beat())
     assert (await mds.client.create_snapshot("/disk@now", wait_s=1)).is_pending
 
@@ -241,7 +241,7 @@ async def test_clients_that_do_not_watch_have_two_leases_to_learn_of_a_snapshot(
     async def settled():
         return not (await info(mds, "/disk@1")).pending
 
-    await until(settled)
+    await eventually(settled)
 
 
 async def test_a_try_again_is_not_a_second_snapshot(mds):
@@ -337,7 +337,7 @@ async def test_a_protected_snapshot_is_not_deleted(mds):
         await mds.client.delete_snapshot("/disk@a")
     await mds.client.protect_snapshot("/disk@a", protected=False)
     await mds.client.delete_snapshot("/disk@a")
-    await until(lambda: gone(mds))
+    await eventually(lambda: gone(mds))
 
 
 async def gone(mds, path="/disk"):
@@ -384,7 +384,7 @@ async def test_chunks_forget_a_deleted_snapshot_and_then_it_is_gone(mds, beat, l
     async def told():
         return (await mds.client.heartbeat(beat(copysets=copysets))).prunes
 
-    await until(told)
+    await eventually(told)
     assert not (await mds.client.heartbeat(beat())).prunes, "who does not lead is not asked"
     (wanted,) = await told()
     assert (wanted.seq_num, wanted.snapshots) == (5, [1, 3])
@@ -429,7 +429,7 @@ async def test_the_chunks_are_told_when_the_writer_knows_that_the_snapshot_is_de
     async def told():
         return (await mds.client.heartbeat(beat(copysets=copysets))).prunes
 
-    await until(told)
+    await eventually(told)
     watching.cancel()
 
 
@@ -452,11 +452,11 @@ async def test_snapshots_deleted_meanwhile_have_their_turn(mds, beat, lead):
     async def told():
         return (await mds.client.heartbeat(beat(copysets=copysets))).prunes
 
-    await until(told)
+    await eventually(told)
     await mds.client.delete_snapshot("/disk@c")
-    await until(one_done)
+    await eventually(one_done)
     assert await names(mds) == ["b", "c"]
-    await until(one_done)
+    await eventually(one_done)
     assert await names(mds) == ["b"]
 
 
@@ -474,14 +474,14 @@ async def test_a_schedule_takes_snapshots_and_keeps_those_that_it_is_told_to(mds
         async def taken(due_us=due_us):
             return (await info(mds)).snapshotSchedule.takenUs >= due_us
 
-        await until(taken)
+        await eventually(taken)
         due_us = mds.clock.now_us() + HOUR_S * 1_000_000
         mds.clock.move(HOUR_S)
 
     async def four():
         return len(await names(mds)) == 4
 
-    await until(four)
+    await eventually(four)
     assert (await names(mds))[0] == "mine"
     await mds.client.rename("/disk", "/other")
     await mds.client.schedule_snapshots("/other", None)
@@ -523,12 +523,12 @@ async def test_a_clock_that_was_ahead_costs_no_later_snapshot(mds):
         seen.append((await info(mds)).snapshotSchedule.takenUs)
         return seen[-1] != seen[-2]
 
-    await until(taken)
+    await eventually(taken)
     for hours in (30 * 24, 1, 1):
         mds.clock.move(hours * HOUR_S)
-        await until(taken)
+        await eventually(taken)
     mds.clock.set_back(30 * 24 * HOUR_S)
-    await until(taken)
+    await eventually(taken)
     kept = [s for s in await mds.client.list_snapshots("/disk") if not s.is_being_deleted]
     assert len(kept) == 2
     assert int(kept[-1].created.timestamp()) == seen[-1] // 1_000_000

@@ -10,6 +10,7 @@ import subprocess
 import sys
 
 import pytest
+from support.waiting import LIMIT_S
 
 from gateway.errors import BusyError, InvalidArgumentError, StorageError
 from gateway.mds.store import Space
@@ -150,7 +151,7 @@ async def test_an_error_while_space_is_kept_does_not_stop_the_store(tmp_path, mo
 
     monkeypatch.setattr(store, "_db", Failing())
     monkeypatch.setattr(store._space, "_pieces", 0)
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(LIMIT_S):
         await store.run(put(b"a", b"1"))
         await store.run(put(b"b", b"1"))
     monkeypatch.undo()

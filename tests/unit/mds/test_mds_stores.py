@@ -7,6 +7,7 @@ import threading
 from contextlib import asynccontextmanager
 
 import pytest
+from support.waiting import LIMIT_S
 
 from gateway.errors import StorageError, UnavailableError
 from gateway.mds.config import MdsConfig
@@ -140,7 +141,7 @@ async def held(store):
     """What is asked of the store until the returned function is called waits, and then runs
     together."""
     gate, begun = threading.Event(), threading.Event()
-    task = asyncio.create_task(store.run(lambda txn: (begun.set(), gate.wait(30))))
+    task = asyncio.create_task(store.run(lambda txn: (begun.set(), gate.wait(LIMIT_S))))
     await asyncio.to_thread(begun.wait, 30)
 
     async def release():
@@ -260,7 +261,7 @@ async def test_transaction_of_several_megabytes_is_made(store):
         for number in range(5000):
             txn.put(SPACE, b"%d" % number, bytes(1000))
 
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(LIMIT_S):
         await store.run(large)
     assert len(await store.run(everything)) == 5000
 
