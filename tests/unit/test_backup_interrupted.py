@@ -45,6 +45,9 @@ class Life:
                 raise DeadError
 
 
+_PLAN_NUMBERS = itertools.count()
+
+
 def back_up(
     store: MemoryStore, number: int, volume: Any, changed: list[Range] | None, requests: int = 1000
 ) -> Backup:
@@ -53,7 +56,7 @@ def back_up(
     plan = repository.resume("uuid", "/disk", {str(number)}, None)
     if plan is None:
         plan = Plan(
-            **{"id": f"{len(repository.ids())}-{random.random()}", "volume": "/disk"},
+            **{"id": f"{len(repository.ids())}-{next(_PLAN_NUMBERS)}", "volume": "/disk"},
             **{"volume_uuid": "uuid", "size": SIZE, "snapshot": f"/disk@{number}", "base": ""},
             **{"snapshot_uuid": str(number), "snapshot_number": number, "taken": True},
             **{"created_us": number, "host": socket.gethostname(), "pid": os.getpid()},

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from support.tools import ROOT
+from support.waiting import LIMIT_S
 
 from gateway.cli.main import COMMANDS
 
@@ -57,7 +58,7 @@ def test_systemd_finds_no_fault(unit: Path, tmp_path: Path) -> None:
         capture_output=True,
         text=True,
         check=False,
-        timeout=60,
+        timeout=LIMIT_S,
     )
     complaints = [line for line in done.stderr.splitlines() if unit.name.split("@")[0] in line]
     assert complaints == []

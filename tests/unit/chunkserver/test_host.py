@@ -7,13 +7,14 @@ import errno
 import logging
 import os
 import uuid
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 import pytest_asyncio
+from support.waiting import LIMIT_S, eventually
 
 from gateway.chunkserver.engine_api import BadBlock, Copyset, Member, Progress, Scrub, Stats
 from gateway.chunkserver.host import Host, Settings
@@ -36,6 +37,8 @@ STATS = Stats(*[0] * len(Stats._fields))._replace(
 )
 
 
+NEVER_MS = int(10_000 * LIMIT_S)
+"""A heartbeat interval that outlasts every wait of a test."""
 FIRST = Member(1, learner=False)
 
 
@@ -177,16 +180,8 @@ def host_of(mds: MdsServer, engine: Engine, folder: Path) -> Host:
     return Host(settings, engine)  # type: ignore[arg-type]
 
 
-async def eventually(condition: Callable[[], bool]) -> None:
-    for _ in range(6000):
-        if condition():
-            return
-        await asyncio.sleep(0.01)
-    raise AssertionError("it did not come to pass within a minute")
-
-
 async def status(mds: MdsServer) -> cluster_pb2.ClusterStatusResponse:
-    async with MdsClient(mds.grpc_address) as client:
+    async with MdsClient(mds.grpc_address, timeout_s=LIMIT_S) as client:
         return await client.status()
 
 
@@ -223,7 +218,7 @@ async def test_epochs_are_raised_once(mds: MdsServer, tmp_path: Path) -> None:
     engine = Engine()
     host = host_of(mds, engine, tmp_path)
     await host.start()
-    async with MdsClient(mds.grpc_address) as client:
+    async with MdsClient(mds.grpc_address, timeout_s=LIMIT_S) as client:
         await client.create_volume("v", 1 << 30)
         volume = await client.info("v")
         epoch = await client.raise_epoch("v")
@@ -240,14 +235,11 @@ async def test_a_disk_error_is_reported_and_nothing_more_is_done(
     host = host_of(mds, engine, tmp_path)
     await host.start()
     engine.count(disk_error=5)
-    found = None
-    for _ in range(200):
-        found = (await status(mds)).chunkservers[0]
-        if found.disk_error:
-            break
-        await asyncio.sleep(0.01)
-    assert found is not None
-    assert found.disk_error == "Input/output error"
+
+    async def disk_error() -> str:
+        return (await status(mds)).chunkservers[0].disk_error
+
+    assert await eventually(disk_error) == "Input/output error"
     await host.stop()
 
 
@@ -257,17 +249,18 @@ async def test_a_scrub_is_asked_for_and_its_findings_are_reported(
     engine = Engine()
     host = host_of(mds, engine, tmp_path)
     await host.start()
-    async with MdsClient(mds.grpc_address) as client:
+    async with MdsClient(mds.grpc_address, timeout_s=LIMIT_S) as client:
         asked = await client.start_scrub()
         assert list(asked.chunkserver_ids) == [host.id]
         await eventually(lambda: asked.request in engine.scrubs)
         engine.bad = [BadBlock(1, 2, 3, 4, None), BadBlock(1, 2, 3, 4, 8192)]
         engine.count(scrub=SCRUB._replace(completed=asked.request, bad_blocks=2))
-        for _ in range(6000):
-            scrub = (await client.status()).chunkservers[0].scrub
-            if scrub.completed_request == asked.request:
-                break
-            await asyncio.sleep(0.01)
+
+        async def completed() -> bool:
+            return (await client.status()).chunkservers[0].scrub.completed_request == asked.request
+
+        await eventually(completed)
+        scrub = (await client.status()).chunkservers[0].scrub
     assert scrub.bad_blocks == 2
     assert not scrub.bad[0].HasField("offset")
     assert scrub.bad[1].offset == 8192
@@ -280,7 +273,7 @@ async def test_replicas_are_copied_as_fast_as_operators_allow(
     engine = Engine()
     host = host_of(mds, engine, tmp_path)
     await host.start()
-    async with MdsClient(mds.grpc_address) as client:
+    async with MdsClient(mds.grpc_address, timeout_s=LIMIT_S) as client:
         await client.schedule(copy_rate=1 << 20)
         await eventually(lambda: engine.copy_rates == [1 << 20])
         await client.schedule(copy_rate=0)
@@ -292,13 +285,14 @@ async def test_a_scrub_that_is_off_is_not_asked_for(mds: MdsServer, tmp_path: Pa
     engine = Engine()
     host = host_of(mds, engine, tmp_path)
     await host.start()
-    async with MdsClient(mds.grpc_address) as client:
+    async with MdsClient(mds.grpc_address, timeout_s=LIMIT_S) as client:
         await client.start_scrub()
         engine.count(scrub=SCRUB._replace(rate=0))
-        for _ in range(6000):
-            if not (await client.status()).chunkservers[0].scrub.rate:
-                break
-            await asyncio.sleep(0.01)
+
+        async def is_off() -> bool:
+            return not (await client.status()).chunkservers[0].scrub.rate
+
+        await eventually(is_off)
         engine.scrubs.clear()
         await asyncio.sleep(0.1)
         with pytest.raises(BusyError, match="is off"):
@@ -327,17 +321,14 @@ async def test_an_mds_that_restarts_is_found_again(tmp_path: Path) -> None:
         second = MdsServer(config(tmp_path, first.grpc_address))
         await second.start()
         stack.push_async_callback(second.stop)
-        for _ in range(6000):
-            if await is_online(second):
-                return
-            await asyncio.sleep(0.02)
-        raise AssertionError("the host did not come back")
+        await eventually(lambda: is_online(second), "the host to come back")
 
 
 async def test_what_the_mds_refuses_ends_the_start(
     mds: MdsServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("gateway.chunkserver.host.TAKEN_S", 0.2)
+    monkeypatch.setattr("gateway.mds.doors.context.LEADER_SILENCE_MS", NEVER_MS)
     first = host_of(mds, Engine(), tmp_path)
     await first.start()
     (tmp_path / "other").mkdir()
@@ -370,13 +361,13 @@ async def test_a_chunkserver_that_was_started_elsewhere_ends(
     )
     first = host_of(mds, Engine(), tmp_path)
     await first.start()
-    async with MdsClient(mds.grpc_address) as client:
+    async with MdsClient(mds.grpc_address, timeout_s=LIMIT_S) as client:
         request = first._introduction()
         request.previous_start_ids.append(request.start_id)
         request.start_id += 1
         await client.register_chunkserver(request)
     with pytest.raises(OutdatedError, match="has been started"):
-        await asyncio.wait_for(failed, 5)
+        await asyncio.wait_for(failed, LIMIT_S)
     await first.stop()
 
 
@@ -409,8 +400,9 @@ async def test_another_clusters_mds_is_waited_out(
 
 
 async def test_a_wiped_chunkserver_waits_until_its_old_self_is_gone(
-    mds: MdsServer, tmp_path: Path
+    mds: MdsServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("gateway.chunkserver.host.TAKEN_S", LIMIT_S)
     first = host_of(mds, Engine(), tmp_path)
     await first.start()
     await first.stop()
@@ -620,7 +612,7 @@ async def test_another_member_s_replica_is_left_alone(tmp_path: Path) -> None:
 
 async def test_a_new_leader_is_reported_at_once(tmp_path: Path) -> None:
     mds, engine = ScriptedMds(), Engine()
-    mds.interval_ms = 60_000
+    mds.interval_ms = NEVER_MS
     mds.assign()
     async with running(mds, engine, tmp_path):
         await eventually(lambda: mds.last.assignment_revision == mds.revision)
@@ -642,20 +634,20 @@ async def test_a_new_leader_is_reported_at_once(tmp_path: Path) -> None:
 
 async def test_it_reports_as_often_as_the_last_answer_says(tmp_path: Path) -> None:
     mds = ScriptedMds()
-    mds.interval_ms, mds.next_interval_ms = 60_000, 10
+    mds.interval_ms, mds.next_interval_ms = NEVER_MS, 10
     async with running(mds, Engine(), tmp_path):
         await eventually(lambda: len(mds.heard) > 3)
 
 
 async def test_a_stop_is_not_lost_to_a_change_in_the_same_moment(tmp_path: Path) -> None:
     mds = ScriptedMds()
-    mds.interval_ms = 60_000
+    mds.interval_ms = NEVER_MS
     settings = Settings(folder=tmp_path, listen="127.0.0.1:0", mds_grpc="127.0.0.1:1")
     host = Host(settings, Engine(), mds)  # type: ignore[arg-type]
     await host.start()
-    await asyncio.sleep(0.1)  # now it waits for a change, or a minute
+    await asyncio.sleep(0.1)  # now it waits for a change
     host._changed.set()
-    done, _ = await asyncio.wait({asyncio.create_task(host.stop())}, timeout=5)
+    done, _ = await asyncio.wait({asyncio.create_task(host.stop())}, timeout=LIMIT_S)
     assert done
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from support.tools import COPYGATE
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
 ENVIRONMENT = {k: v for k, v in os.environ.items() if not k.startswith("COPYGATE_")}
 
@@ -20,7 +20,7 @@ def copygate(*arguments: str, **environment: str) -> subprocess.CompletedProcess
         capture_output=True,
         text=True,
         check=False,
-        timeout=60,
+        timeout=LIMIT_S,
         env=ENVIRONMENT | environment,
         stdin=subprocess.DEVNULL,
     )
@@ -95,7 +95,7 @@ def test_a_reader_that_goes_away_is_no_error(tmp_path: Path) -> None:
         f"{sys.executable} -P -m gateway.cli.main --help 2>{tmp_path}/err | head -1",
         shell=True,
         check=False,
-        timeout=60,
+        timeout=LIMIT_S,
         capture_output=True,
         env=ENVIRONMENT,
     )
@@ -135,7 +135,11 @@ def test_a_start_brings_neither_grpc_nor_rich() -> None:
         "standalone_mode=False); print(sorted(m for m in sys.modules if m in ('grpc', 'rich')))"
     )
     done = subprocess.run(
-        [sys.executable, "-P", "-c", code], capture_output=True, text=True, check=True, timeout=60
+        [sys.executable, "-P", "-c", code],
+        capture_output=True,
+        text=True,
+        check=True,
+        timeout=LIMIT_S,
     )
     assert done.stdout.strip().endswith("[]")
 
@@ -153,7 +157,7 @@ sys.meta_path.insert(0, Interrupted)
 runpy.run_path({str(COPYGATE)!r}, run_name="__main__")
 """
     command = [sys.executable, "-P", "-c", script]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False)
     assert (done.returncode, done.stderr) == (130, "")
 
 
@@ -168,5 +172,5 @@ os.kill = lambda *_: None
 main.main()
 """
     command = [sys.executable, "-P", "-c", script]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False)
     assert (done.returncode, done.stderr) == (143, "")

@@ -1,18 +1,17 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """nbdkit as a child: endpoints, sockets, the command line, and that it is started again."""
 
-import asyncio
 import os
 import signal
 import socket
 import stat
 import subprocess
 import tempfile
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from support.waiting import LIMIT_S, eventually, wait_until
 
 from gateway.cli import nbdkit
 from gateway.cli.nbdkit import Export, listen, nbd_uri, parse_nbd, plugin_environment, supervise
@@ -171,14 +170,6 @@ def alive(pid: int) -> bool:
         return False
 
 
-async def eventually(condition: Callable[[], bool]) -> None:
-    for _ in range(1000):
-        if condition():
-            return
-        await asyncio.sleep(0.01)
-    raise AssertionError("it did not come to pass within 10 s")
-
-
 async def test_nbdkit_is_started_again_and_ends_with_us(fake: Path) -> None:
     child, sock = supervisor(fake)
     with sock:
@@ -205,8 +196,7 @@ async def test_what_nbdkit_refuses_is_said(fake: Path) -> None:
 def start_program(words: list[str]) -> subprocess.Popen[bytes]:
     program = subprocess.Popen(words, stdin=subprocess.DEVNULL)
     # The kernel shows a process's words a moment after it has started.
-    while not Path(f"/proc/{program.pid}/cmdline").read_bytes():
-        time.sleep(0.001)
+    wait_until(Path(f"/proc/{program.pid}/cmdline").read_bytes, "the command line")
     return program
 
 
@@ -219,7 +209,7 @@ def test_an_orphan_is_ended_and_a_stranger_with_its_number_is_not(short: Path) -
     orphan = start_program(["/bin/sh", "-c", "sleep 1000; :", "nbdkit", str(pidfile)])
     pidfile.write_text(f"{orphan.pid}\n")
     end_orphan(pidfile, "nbdkit")
-    assert orphan.wait(timeout=5) == -signal.SIGKILL
+    assert orphan.wait(timeout=LIMIT_S) == -signal.SIGKILL
     stranger = start_program(["sleep", "1000"])
     pidfile.write_text(str(stranger.pid))
     end_orphan(pidfile, "nbdkit")

@@ -8,6 +8,7 @@ import socket
 from pathlib import Path
 
 import pytest
+from support.waiting import LIMIT_S
 
 from gateway.daemon import background
 from gateway.daemon.folder import exclusive, make_folder
@@ -97,7 +98,7 @@ def test_systemd_is_told_when_everything_runs(
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(str(tmp_path / "notify"))
-        systemd.settimeout(5)
+        systemd.settimeout(LIMIT_S)
 
         async def daemon(stopper: Stopper) -> None:
             assert "NOTIFY_SOCKET" not in os.environ, "children do not speak for us"

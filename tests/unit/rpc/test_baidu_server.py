@@ -8,6 +8,7 @@ import struct
 from dataclasses import replace
 
 import pytest
+from support.waiting import LIMIT_S, eventually
 
 from gateway.errors import (
     BusyError,
@@ -24,9 +25,16 @@ from gateway.rpc.server import BaiduServer, ServerLimits
 from gateway.rpc.service import Reply, RpcError, methods_of
 
 SERVICE = "curve.mds.CurveFSService"
+NEVER_S = 10 * LIMIT_S
+"""A timeout of the server that outlasts every wait of a test."""
 LIMITS = ServerLimits(
-    connections=4, inflight_per_connection=4, body_max=1 << 16, body_timeout_s=0.2
+    connections=4,
+    inflight_per_connection=4,
+    body_max=1 << 16,
+    body_timeout_s=NEVER_S,
+    silence_s=NEVER_S,
 )
+SHORT_BODY_TIMEOUT = replace(LIMITS, body_timeout_s=0.2)
 
 
 class Echo:
@@ -36,6 +44,8 @@ class Echo:
     def __init__(self) -> None:
         self.running = 0
         self.most = 0
+        self.gates: dict[int, asyncio.Event] = {}
+        """A request with one of these numbers waits for its event instead."""
 
     def handler(self, name):
         return {"GetFileSize": self.size, "GetAllocatedSize": self.fail}.get(name, self.size)
@@ -44,7 +54,8 @@ class Echo:
         self.running += 1
         self.most = max(self.most, self.running)
         number = int(request.fileName)
-        await asyncio.sleep(number / 1000)
+        gate = self.gates.get(number)
+        await (gate.wait() if gate else asyncio.sleep(number / 1000))
         self.running -= 1
         return Reply(ns.GetFileSizeResponse(statusCode=0, fileSize=number), attachment[::-1])
 
@@ -66,9 +77,11 @@ async def serving(limits=LIMITS):
         await server.close()
 
 
-async def size(client, number, **kwargs):
+async def size(client, number, *, timeout_s=LIMIT_S, **kwargs):
     request = ns.GetFileSizeRequest(fileName=str(number))
-    return await client.call(SERVICE, "GetFileSize", request, ns.GetFileSizeResponse, **kwargs)
+    return await client.call(
+        SERVICE, "GetFileSize", request, ns.GetFileSizeResponse, timeout_s=timeout_s, **kwargs
+    )
 
 
 async def exchange(endpoint, data, *, half_close=False):
@@ -78,7 +91,7 @@ async def exchange(endpoint, data, *, half_close=False):
     if half_close:
         writer.write_eof()
     try:
-        async with asyncio.timeout(2):
+        async with asyncio.timeout(LIMIT_S):
             return await reader.read(), True
     except TimeoutError:
         return b"", False
@@ -89,7 +102,7 @@ async def exchange(endpoint, data, *, half_close=False):
 
 
 async def test_replies_come_in_the_order_they_finish_and_are_matched():
-    async with serving() as (_, endpoint, _), BaiduClient(endpoint) as client:
+    async with serving() as (_, endpoint, echo), BaiduClient(endpoint) as client:
         finished = []
 
         async def one(number):
@@ -97,7 +110,13 @@ async def test_replies_come_in_the_order_they_finish_and_are_matched():
             finished.append(number)
             return response.fileSize
 
-        assert await asyncio.gather(*map(one, (90, 50, 10))) == [90, 50, 10]
+        echo.gates = {number: asyncio.Event() for number in (90, 50, 10)}
+        calls = asyncio.gather(*map(one, (90, 50, 10)))
+        await eventually(lambda: echo.running == 3)
+        for number in (10, 50, 90):
+            echo.gates[number].set()
+            await eventually(lambda number=number: number in finished)
+        assert await calls == [90, 50, 10]
         assert finished == [10, 50, 90]
 
 
@@ -173,12 +192,13 @@ GOOD = frame.encode(
     ],
 )  # fmt: skip
 async def test_what_is_no_request_closes_the_connection_without_an_answer(data):
-    async with serving() as (server, endpoint, _):
+    # Only an incomplete frame may be closed by the timeout.
+    limits = SHORT_BODY_TIMEOUT if GOOD.startswith(data) else LIMITS
+    async with serving(limits) as (server, endpoint, _):
         assert await exchange(endpoint, data) == (b"", True)
         async with BaiduClient(endpoint) as client:
             assert (await size(client, 1))[0].fileSize == 1
-        await asyncio.sleep(0.05)
-        assert server.connection_count == 0
+        await eventually(lambda: server.connection_count == 0)
 
 
 def whole_frames(data):
@@ -208,24 +228,30 @@ async def test_client_that_has_no_more_to_ask_still_gets_its_answers():
 
 
 async def test_idle_connection_stays_open():
-    async with serving() as (_, endpoint, _), BaiduClient(endpoint) as client:
-        await asyncio.sleep(LIMITS.body_timeout_s * 2)
+    async with serving(SHORT_BODY_TIMEOUT) as (_, endpoint, _), BaiduClient(endpoint) as client:
+        await asyncio.sleep(SHORT_BODY_TIMEOUT.body_timeout_s * 2)
         assert (await size(client, 1))[0].fileSize == 1
 
 
 async def test_no_more_than_the_limit_runs_at_once():
     async with serving() as (_, endpoint, echo), BaiduClient(endpoint) as client:
-        await asyncio.gather(*(size(client, 5) for _ in range(40)))
+        echo.gates[5] = asyncio.Event()
+        calls = asyncio.gather(*(size(client, 5) for _ in range(40)))
+        await eventually(lambda: echo.running >= LIMITS.inflight_per_connection)
+        echo.gates[5].set()
+        await calls
         assert echo.most == LIMITS.inflight_per_connection
 
 
 async def test_a_connection_over_the_limit_is_refused_while_all_are_in_use():
-    async with serving() as (_, endpoint, _), contextlib.AsyncExitStack() as stack:
+    async with serving() as (_, endpoint, echo), contextlib.AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(BaiduClient(endpoint)) for _ in range(4)]
         await asyncio.gather(*(size(client, 1) for client in clients))
+        echo.gates[300] = asyncio.Event()
         calls = [asyncio.create_task(size(client, 300)) for client in clients]
-        await asyncio.sleep(0.1)
+        await eventually(lambda: echo.running == len(clients))
         assert await exchange(endpoint, GOOD) == (b"", True)
+        echo.gates[300].set()
         await asyncio.gather(*calls)
 
 
@@ -235,38 +261,45 @@ async def test_idle_strangers_make_way_for_whoever_asks():
         strangers = []
         for _ in range(10):
             strangers.append(await asyncio.open_connection(endpoint.host, endpoint.port))
-            await asyncio.sleep(0.01)
+        # The first seven strangers make way for the last three.
+        for reader, _ in strangers[:7]:
+            assert await asyncio.wait_for(reader.read(), LIMIT_S) == b""
         assert server.connection_count == LIMITS.connections
         answer, _ = await exchange(endpoint, GOOD, half_close=True)
         assert answer
         await size(client, 1)
-        assert await strangers[0][0].read() == b""
         for _, writer in strangers:
             writer.close()
 
 
 async def test_who_never_asks_is_closed_and_who_has_asked_may_be_idle():
-    limits = replace(LIMITS, silence_s=0.1)
+    limits = replace(LIMITS)
     async with serving(limits) as (server, endpoint, _), BaiduClient(endpoint) as client:
         await size(client, 1)
+        # The limit becomes short only now, so that the first request does not race it.
+        object.__setattr__(limits, "silence_s", 0.1)
+        await size(client, 1)
         assert await exchange(endpoint, b"") == (b"", True)
-        assert server.connection_count == 1
+        await eventually(lambda: server.connection_count == 1)
         await size(client, 1)
 
 
 async def test_silent_server_is_reported_after_the_deadline():
-    async with serving() as (_, endpoint, _), BaiduClient(endpoint) as client:
+    async with serving() as (_, endpoint, echo), BaiduClient(endpoint) as client:
+        echo.gates[1000] = asyncio.Event()
         with pytest.raises(DeadlineError):
             await size(client, 1000, timeout_s=0.05)
+        echo.gates[1000].set()
         assert (await size(client, 1))[0].fileSize == 1
 
 
 async def test_lost_connection_fails_the_calls_that_wait():
-    async with serving() as (server, endpoint, _):
+    async with serving() as (server, endpoint, echo):
+        echo.gates[30_000] = asyncio.Event()
         client = BaiduClient(endpoint)
         await client.connect()
-        call = asyncio.create_task(size(client, 30_000, timeout_s=20))
-        await asyncio.sleep(0.05)
+        call = asyncio.create_task(size(client, 30_000))
+        await eventually(lambda: echo.running)
         await server.close()
         with pytest.raises(UnavailableError):
             await call
@@ -282,7 +315,7 @@ async def test_a_client_that_comes_at_the_end_does_not_hold_it_up(steps):
         with socket.create_connection((endpoint.host, endpoint.port)):
             for _ in range(steps):
                 await asyncio.sleep(0)
-            await asyncio.wait_for(server.close(), 5)
+            await asyncio.wait_for(server.close(), LIMIT_S)
 
 
 async def test_server_that_sends_garbage_is_reported_as_such():
@@ -326,17 +359,17 @@ async def test_bound_address_and_stale_or_foreign_socket_files(tmp_path):
 
 
 async def test_large_bodies_wait_for_one_another_and_small_ones_do_not():
-    limits = ServerLimits(body_max=1 << 20, large_bytes_max=1 << 20, body_timeout_s=5)
-    async with serving(limits) as (_, endpoint, echo):
+    limits = ServerLimits(body_max=1 << 20, large_bytes_max=1 << 20, body_timeout_s=NEVER_S)
+    async with serving(limits) as (server, endpoint, echo):
         head = b"PRPC" + struct.pack(">II", 1 << 20, 10)
         _, stalled = await asyncio.open_connection(endpoint.host, endpoint.port)
         stalled.write(head)
         await stalled.drain()
-        await asyncio.sleep(0.05)
+        await eventually(lambda: server._budget._free == 0)
         async with BaiduClient(endpoint) as client, BaiduClient(endpoint) as other:
             large = asyncio.create_task(size(client, 1, attachment=bytes(1 << 19)))
             assert (await size(other, 2))[0].fileSize == 2
-            await asyncio.sleep(0.05)
+            await eventually(lambda: server._budget._waiting or large.done())
             assert not large.done()
             stalled.close()
             assert (await large)[1] == bytes(1 << 19)
