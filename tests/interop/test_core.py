@@ -4,12 +4,14 @@
 import array
 import mmap
 import threading
-import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from support.hangup import hanging_up
 from support.process import free_port
-from support.stack import Stack
+from support.stack import Stack, hanging
+from support.waiting import LIMIT_S, wait_until
 
 from gateway import core, errors
 
@@ -147,14 +149,15 @@ def test_bad_arguments_are_refused_before_anything_is_sent(client: core.Client) 
 
 
 def test_a_missing_metadata_server_ends_the_open_in_time() -> None:
-    """Not later than open_timeout and a bit."""
-    began = time.monotonic()
-    with (
-        core.Client(f"127.0.0.1:{free_port()}", log_level=None) as client,
-        pytest.raises(errors.CopygateError),
-    ):
-        client.open_volume("disk", open_timeout=0.3)
-    assert time.monotonic() - began < 3
+    """Attempts are 100 ms apart: the default timeout of 10 s would allow about a hundred."""
+    with hanging_up() as attempts:
+        for address in (f"127.0.0.1:{free_port()}", attempts.address):
+            with (
+                core.Client(address, log_level=None) as client,
+                pytest.raises(errors.DeadlineError),
+            ):
+                client.open_volume("disk", open_timeout=0.3)
+    assert attempts.count <= 5
 
 
 def test_read_only_volumes_refuse_writes(client: core.Client) -> None:
@@ -181,24 +184,27 @@ def test_closing_waits_for_those_who_work(client: core.Client) -> None:
     volume = client.open_volume("disk")
     stop = threading.Event()
     outcomes: list[str] = []
+    working: set[int] = set()
 
     def work(number: int) -> None:
         data = bytes([number]) * 65536
         try:
             while not stop.is_set():
                 volume.pwrite(data, number * 65536)
+                working.add(number)
         except errors.CopygateError as error:
             outcomes.append(str(error))
 
     threads = [threading.Thread(target=work, args=(number,)) for number in range(4)]
     for thread in threads:
         thread.start()
-    time.sleep(0.2)
+    wait_until(lambda: len(working) == len(threads) or outcomes, "a write of each thread")
     volume.close()
     volume.close()
     stop.set()
     for thread in threads:
-        thread.join(10)
+        thread.join(LIMIT_S)
+        assert not thread.is_alive()
     assert all("closed" in outcome for outcome in outcomes)
     with pytest.raises(errors.CopygateError, match="closed"):
         volume.pread(1, 0)
@@ -217,24 +223,15 @@ def test_closing_the_client_closes_its_volumes(stack: Stack) -> None:
         client.open_volume("other")
 
 
-def test_other_python_threads_run_while_the_core_works(volume: core.Volume) -> None:
-    """The GIL is released: a counter goes on while a long write is under way."""
-    counted = 0
-    done = threading.Event()
-
-    def count() -> None:
-        nonlocal counted
-        while not done.is_set():
-            counted += 1
-
-    thread = threading.Thread(target=count)
-    thread.start()
-    before = counted
-    volume.pwrite(bytes(64 << 20), 0)
-    during = counted - before
-    done.set()
-    thread.join()
-    assert during > 100
+def test_other_python_threads_run_while_the_core_works(volume: core.Volume, stack: Stack) -> None:
+    """The GIL is released: this thread sees another thread's write in flight."""
+    volume.pwrite(bytes(4096), 0)
+    with ThreadPoolExecutor(1) as pool:
+        with hanging(stack.chunkserver):
+            write = pool.submit(volume.pwrite, bytes(4096), 0)
+            wait_until(lambda: volume.stats().inflight or write.done(), "the write")
+            assert not write.done()
+        write.result(LIMIT_S)
 
 
 def test_stats_count_what_was_done(volume: core.Volume) -> None:

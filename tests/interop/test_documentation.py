@@ -14,7 +14,7 @@ import pytest
 from support.process import free_port
 from support.stack import Stack
 from support.tools import CLEAN_ENV, COPYGATE, ROOT, run
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
 from gateway.cli.nbdkit import find_plugin
 
@@ -110,7 +110,7 @@ def execute(document: str, replaced: dict[str, str], folder: Path, stack: Stack)
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=60,
+            timeout=LIMIT_S,
             check=False,
         )
         assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"

@@ -10,6 +10,7 @@ from support.blockmodel import RandomIO
 from support.libnbd import close, connect
 from support.stack import Gateway
 from support.tools import fio
+from support.waiting import LIMIT_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
 
@@ -17,7 +18,7 @@ _VERIFY = ("--verify=crc32c", "--verify_fatal=1", "--do_verify=1")
 
 
 def _verified(gateway: Gateway, tmp_path: Path, *options: str) -> dict[str, Any]:
-    job = fio(gateway.uri, *_VERIFY, *options, workdir=tmp_path, timeout=150)
+    job = fio(gateway.uri, *_VERIFY, *options, workdir=tmp_path, timeout=2 * LIMIT_S)
     assert job["read"]["io_bytes"] > 0, "fio verified nothing"
     return job
 
@@ -60,7 +61,7 @@ def test_fio_verifies_while_trims_and_zeroes_race_beside_it(
 
     def race() -> None:
         try:
-            while not stop.is_set():
+            while not stop.is_set() or min(neighbour.zeroes, neighbour.trims) <= 5:
                 neighbour.step()
             neighbour.check_all()
         except BaseException as error:  # noqa: BLE001 - raised again in the test's thread
@@ -79,7 +80,7 @@ def test_fio_verifies_while_trims_and_zeroes_race_beside_it(
         )
     finally:
         stop.set()
-        thread.join(60)
+        thread.join(LIMIT_S)
     if failure:
         raise failure[0]
     close(neighbour.handle)
@@ -111,6 +112,6 @@ def test_fio_verifies_in_four_jobs_over_four_connections(gateway: Gateway, tmp_p
         workers.append(threading.Thread(target=work, args=(number,)))
         workers[-1].start()
     for worker in workers:
-        worker.join(150)
+        worker.join()  # fio has a limit
     if errors:
         raise errors[0]

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from support.stack import Gateway, Stack
 from support.tools import run
+from support.waiting import LIMIT_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
 
@@ -55,10 +56,10 @@ def test_qemu_img_convert_in_and_out_compares_equal(
     stack.create_volume("disk", "512M")
     uri = stack.gateway("disk", door=door).uri
     out = tmp_path / "out.qcow2"
-    run("qemu-img", "convert", "-n", "-O", "raw", qcow2_image, uri, timeout=120)
-    run("qemu-img", "compare", "-f", "qcow2", "-F", "raw", qcow2_image, uri, timeout=120)
-    run("qemu-img", "convert", "-f", "raw", "-O", "qcow2", uri, out, timeout=120)
-    run("qemu-img", "compare", "-f", "raw", "-F", "qcow2", uri, out, timeout=120)
+    run("qemu-img", "convert", "-n", "-O", "raw", qcow2_image, uri, timeout=LIMIT_S)
+    run("qemu-img", "compare", "-f", "qcow2", "-F", "raw", qcow2_image, uri, timeout=LIMIT_S)
+    run("qemu-img", "convert", "-f", "raw", "-O", "qcow2", uri, out, timeout=LIMIT_S)
+    run("qemu-img", "compare", "-f", "raw", "-F", "qcow2", uri, out, timeout=LIMIT_S)
     run("qemu-img", "compare", qcow2_image, out)
     raw = tmp_path / "out.img"
     run("qemu-img", "convert", "-O", "raw", out, raw)
@@ -69,7 +70,7 @@ def test_qemu_img_map_sees_the_holes(stack: Stack, door: str, qcow2_image: Path)
     """A sparse image stays sparse: the volume reports holes where the image has them."""
     stack.create_volume("disk", "512M")
     uri = stack.gateway("disk", door=door).uri
-    run("qemu-img", "convert", "-n", "-O", "raw", qcow2_image, uri, timeout=120)
+    run("qemu-img", "convert", "-n", "-O", "raw", qcow2_image, uri, timeout=LIMIT_S)
     mapped = run("qemu-img", "map", "-f", "raw", "--output=json", uri).stdout
     assert '"data": false' in mapped
     assert '"data": true' in mapped
@@ -82,8 +83,8 @@ def test_nbdcopy_ext4_in_and_out_passes_fsck(
     stack.create_volume("disk", "512M")
     uri = stack.gateway("disk", door=door).uri
     out = tmp_path / "out.img"
-    run("nbdcopy", ext4_image, uri, timeout=120)
-    run("nbdcopy", uri, out, timeout=120)
+    run("nbdcopy", ext4_image, uri, timeout=LIMIT_S)
+    run("nbdcopy", uri, out, timeout=LIMIT_S)
     assert _digest(out) == _digest(ext4_image)
     run("e2fsck", "-fn", out)
 
@@ -95,8 +96,8 @@ def test_xfs_made_on_the_volume_passes_repair(stack: Stack, door: str, tmp_path:
     run("mkfs.xfs", "-q", image)
     stack.create_volume("disk", "512M")
     uri = stack.gateway("disk", door=door).uri
-    run("nbdcopy", image, uri, timeout=120)
-    run("nbdcopy", uri, out, timeout=120)
+    run("nbdcopy", image, uri, timeout=LIMIT_S)
+    run("nbdcopy", uri, out, timeout=LIMIT_S)
     assert _digest(out) == _digest(image)
     run("xfs_repair", "-n", out)
 
@@ -160,8 +161,8 @@ def test_copygate_import_and_export_round_trip(
 ) -> None:
     """The command's own import and export, of qcow2 and raw."""
     out = tmp_path / "out.img"
-    stack.copygate("import", qcow2_image, "imported", timeout=120)
-    stack.copygate("export", "imported", out, timeout=120)
+    stack.copygate("import", qcow2_image, "imported", timeout=LIMIT_S)
+    stack.copygate("export", "imported", out, timeout=LIMIT_S)
     run("qemu-img", "compare", "-f", "raw", "-F", "raw", ext4_image, out)
 
 

@@ -14,8 +14,9 @@ from support.conformance import FAILED, HUNG, PASSED, SKIPPED, Result
 from support.iscsi import Lun, Target
 from support.iscsi_targets import Targets
 from support.tools import ROOT
+from support.waiting import LIMIT_S
 
-LIMIT = 180  # seconds for a suite; most take less than one
+LIMIT = 2 * LIMIT_S  # seconds for a suite; most take less than one
 MUST_RUN = (
     *("CompareAndWrite", "GetLBAStatus", "Unmap", "WriteSame10", "WriteSame16"),
     *("PrinReadKeys", "PrinServiceactionRange", "PrinReportCapabilities"),

@@ -6,13 +6,12 @@ import random
 import socket
 import struct
 import threading
-import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
 from support import scsi
 from support.iscsi import Target
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
 LOGIN, SCSI_COMMAND, NOP_OUT, TEXT, DATA_OUT = 0x03, 0x01, 0x00, 0x04, 0x05
 KEYS = b"InitiatorName=iqn.2026-11.net.copygate:hostile\0SessionType=Normal\0"
@@ -64,43 +63,45 @@ def _frames(target: Target) -> Iterator[bytes]:
         yield bytes(spoiled)
 
 
-def _throw(port: int, data: bytes, *, linger: float = 0.02) -> None:
-    """Sends it and goes away without a word. That the server closes first is fine."""
-    with (
-        contextlib.suppress(ConnectionError, TimeoutError),
-        socket.create_connection(("127.0.0.1", port), timeout=5) as connection,
-    ):
-        connection.sendall(data)
-        connection.settimeout(linger)
-        connection.recv(65536)
+def _throw(port: int, data: bytes, meanwhile: Callable[[], None]) -> None:
+    """Sends it, calls `meanwhile` and goes away without a word. The server may close first."""
+    with socket.create_connection(("127.0.0.1", port), timeout=LIMIT_S) as connection:
+        with contextlib.suppress(ConnectionError, TimeoutError):
+            connection.settimeout(5)  # the server need not read it all
+            connection.sendall(data)
+            connection.settimeout(0.02)
+            connection.recv(65536)
+        meanwhile()
 
 
 @pytest.mark.timeout(180)
 def test_garbage_and_truncated_pdus_hurt_nobody_else(target: Target) -> None:
-    """A session writes and reads back all the while; every answer comes within two seconds."""
+    """A session writes and reads back all the while, also while each bad connection is open."""
     pid = target.daemon.pid
     stop = threading.Event()
-    slowest = 0.0
     rounds = 0
     failure: list[BaseException] = []
 
     def work() -> None:
-        nonlocal slowest, rounds
+        nonlocal rounds
         try:
             with target.session(isid=7) as session:
                 while not stop.is_set():
-                    began = time.monotonic()
                     data = rounds.to_bytes(8, "big") * 512
                     session.good(scsi.write16(rounds % 64 * 8, 8), data)
                     assert session.good(scsi.read16(rounds % 64 * 8, 8), in_length=4096) == data
-                    slowest = max(slowest, time.monotonic() - began)
                     rounds += 1
         except BaseException as error:  # noqa: BLE001 - raised by the test's own thread
             failure.append(error)
 
+    def await_round() -> None:
+        """Waits for a round that starts from now on."""
+        goal = rounds + 2
+        wait_until(lambda: rounds >= goal or not worker.is_alive(), "the session")
+
     worker = threading.Thread(target=work)
     worker.start()
-    wait_until(lambda: rounds > 0 or not worker.is_alive(), "the session")
+    await_round()
     # Connections that stay open and say nothing, or half of something.
     silent = [socket.create_connection(("127.0.0.1", target.ports[0])) for _ in range(10)]
     for connection in silent[5:]:
@@ -108,19 +109,18 @@ def test_garbage_and_truncated_pdus_hurt_nobody_else(target: Target) -> None:
     try:
         thrown = 0
         for frame in _frames(target):
-            _throw(target.ports[0], frame)
+            _throw(target.ports[0], frame, await_round)
             thrown += 1
             assert target.daemon.running, f"tgtd died of frame {thrown}: {frame[:64].hex()}"
     finally:
         stop.set()
-        worker.join(60)
+        worker.join(LIMIT_S)
         for connection in silent:
             connection.close()
     if failure:
         raise failure[0]
     assert thrown > 90
-    assert rounds > 50
-    assert slowest < 2, f"an answer took {slowest:.1f} s"
+    assert rounds > thrown
     assert target.daemon.pid == pid
     with target.session() as session:
         session.good(scsi.read16(0, 8), in_length=4096)

@@ -12,7 +12,7 @@ from support import scsi
 from support.iscsi import Lun, Target
 from support.iscsi_targets import Targets
 from support.stack import hanging
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
 SCSI_COMMAND, DATA_OUT, LOGIN, PING = 0x01, 0x05, 0x43, 0x40
 PING_ANSWER, SCSI_ANSWER, LOGIN_ANSWER, R2T = 0x20, 0x21, 0x23, 0x31
@@ -35,7 +35,9 @@ class Initiator:
     answered: set[int] = field(default_factory=set)
 
     def __post_init__(self) -> None:
-        self._socket = socket.create_connection(("127.0.0.1", self.target.ports[0]), timeout=30)
+        self._socket = socket.create_connection(
+            ("127.0.0.1", self.target.ports[0]), timeout=LIMIT_S
+        )
         keys = (
             "InitiatorName=iqn.2026-11.test:many\0SessionType=Normal\0AuthMethod=None\0"
             f"TargetName={self.target.name}\0"
@@ -150,13 +152,13 @@ def test_writes_that_ended_with_busy_hold_little_memory(targets: Targets) -> Non
     target = targets.target([Lun("disk", options={"timeout": "1"})])
     length, at_once = 8 * MIB, 8
     with target.session() as session:
-        session.good(scsi.write16(0, 8), bytes(4096))
+        assert session.repeat_while_busy(scsi.write16(0, 8), bytes(4096)).status == scsi.GOOD
         with hanging(targets.stack.chunkserver):
             for turn in range(6):
                 places = [(turn * at_once + n) * length // 512 for n in range(at_once)]
                 commands = [scsi.write16(place, length // 512) for place in places]
                 sent = [session.submit(command, bytes(length)) for command in commands]
-                session.wait(sent, 60)
+                session.wait(sent)
                 assert {c.answer.status for c in sent if c.answer} == {scsi.BUSY}
             status = Path(f"/proc/{target.daemon.pid}/status").read_text()
         again = scsi.write16(0, 8)

@@ -111,7 +111,7 @@ def test_other_gateway_knows_registrations_and_enforces_the_reservation(targets:
 
 def test_preempt_and_abort_ends_what_the_loser_has_in_flight(target: Target) -> None:
     """After it, none of the loser's writes reaches the unit."""
-    with target.session(timeout=10) as loser, target.session(initiator=OTHER, isid=2) as winner:
+    with target.session() as loser, target.session(initiator=OTHER, isid=2) as winner:
         _register(loser, KEY)
         _register(winner, OTHER_KEY)
         _reserve(loser, KEY, scsi.WRITE_EXCLUSIVE_RO)

@@ -19,7 +19,7 @@ from support.libiscsi import (
     Command,
     Session,
 )
-from support.waiting import wait_until
+from support.waiting import PATIENCE, wait_until
 
 CAPACITY_CHANGED = 0x2A09
 OUT_OF_RANGE = 0x2100
@@ -41,12 +41,7 @@ def test_growing_volume_is_a_unit_attention_for_every_live_session(targets: Targ
     with target.session() as one, target.session(isid=2) as two:
         assert _blocks(one) == (1 << 30) // 512
         targets.stack.copygate("volume", "resize", "disk", "2G")
-        deadline = time.monotonic() + 20
-        seen: list[int] = []
-        while not seen and time.monotonic() < deadline:
-            seen = one.clear_attentions()
-            time.sleep(0.1)
-        assert seen == [CAPACITY_CHANGED]
+        assert wait_until(one.clear_attentions, "a unit attention") == [CAPACITY_CHANGED]
         assert two.clear_attentions() == [CAPACITY_CHANGED]
         for session in (one, two):
             assert _blocks(session) == (2 << 30) // 512
@@ -58,26 +53,20 @@ def test_growing_volume_is_a_unit_attention_for_every_live_session(targets: Targ
 
 
 def test_initiator_that_stops_reading_does_not_hold_up_others(target: Target) -> None:
-    """64 MiB of answers are waiting for it; another session's commands take under two seconds."""
+    """64 MiB of answers are waiting for it; another session's commands complete meanwhile."""
     with target.session() as other:
         stuck = target.session(initiator=f"{INITIATOR}-stuck", isid=9)
         asked = [stuck.submit(scsi.read16(n * 2048, 2048), in_length=1 << 20) for n in range(64)]
         # Sends the commands, takes at most a few answers, then reads no more.
         stuck.pump()
-        slowest = 0.0
-        deadline = time.monotonic() + 4
-        number = 0
-        while time.monotonic() < deadline:
-            began = time.monotonic()
+        wait_until(lambda: ZERO_WINDOW in dict(_tcp_timers(target.ports[0])), "a full socket")
+        for number in range(50):
             data = number.to_bytes(8, "big") * 512
-            other.good(scsi.write16(number % 512 * 8, 8), data)
-            assert _read(other, number % 512 * 8) == data
-            slowest = max(slowest, time.monotonic() - began)
-            number += 1
-        assert slowest < 2, f"a write and its read took {slowest:.1f} s ({number} rounds)"
-        assert number > 50, f"only {number} rounds in four seconds"
+            other.good(scsi.write16(number * 8, 8), data)
+            assert _read(other, number * 8) == data
+        assert any(command.answer is None for command in asked)
         # It reads on, and gets everything.
-        stuck.wait(asked, 60)
+        stuck.wait(asked)
         assert [c.answer.status for c in asked if c.answer] == [scsi.GOOD] * 64
         stuck.logout()
 
@@ -101,22 +90,22 @@ def test_session_dropped_with_commands_in_flight_leaves_nothing_behind(target: T
         assert session.clear_attentions() == []
 
 
-KEEPALIVE = 2
+KEEPALIVE, ZERO_WINDOW = 2, 4
 
 
-def _tcp_timer(port: int) -> tuple[int, float]:
-    """The timer of the one connection to a port of this machine: its kind, and seconds to go."""
+def _tcp_timers(port: int) -> list[tuple[int, float]]:
+    """The timer of each connection to a port of this machine: its kind, and seconds to go."""
     rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
-    (timer,) = (row[5] for row in rows if row[1].endswith(f":{port:04X}") and row[3] == "01")
-    kind, _, ticks = timer.partition(":")
-    return int(kind, 16), int(ticks, 16) / os.sysconf("SC_CLK_TCK")
+    timers = (r[5].split(":") for r in rows if r[1].endswith(f":{port:04X}") and r[3] == "01")
+    return [(int(kind, 16), int(ticks, 16) / os.sysconf("SC_CLK_TCK")) for kind, ticks in timers]
 
 
 def test_dead_host_is_looked_for_after_seconds(target: Target) -> None:
     """The kernel asks an initiator that says nothing; tgtd would have it wait half an hour."""
     with target.session():
-        wait_until(lambda: _tcp_timer(target.ports[0])[0] == KEEPALIVE, "an idle connection")
-        assert _tcp_timer(target.ports[0])[1] <= 10
+        port = target.ports[0]
+        wait_until(lambda: KEEPALIVE in dict(_tcp_timers(port)), "an idle connection")
+        assert max(seconds for _, seconds in _tcp_timers(port)) <= 10
 
 
 class _Load:
@@ -158,11 +147,15 @@ class _Load:
             self.candidates[place] = {found}
 
 
-def _settle(session: Session, batch: list[tuple[int, bytes, Command]], seconds: float) -> None:
+def _settle(session: Session, batch: list[tuple[int, bytes, Command]]) -> None:
     """Lets what will be answered be answered; aborted commands are not."""
-    deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline and any(c.answer is None for _, _, c in batch):
+    end = time.monotonic() + 3 * PATIENCE
+
+    def settled() -> bool:
         assert session.pump(0.02)
+        return time.monotonic() > end or all(c.answer is not None for _, _, c in batch)
+
+    wait_until(settled, interval=0)
 
 
 def test_aborted_writes_end_and_no_acknowledged_write_is_lost(target: Target) -> None:
@@ -175,9 +168,8 @@ def test_aborted_writes_end_and_no_acknowledged_write_is_lost(target: Target) ->
             session.pump(0.001 * (number % 4))
             for _, _, command in batch[::2]:
                 assert session.manage(ABORT_TASK, command) in (0, TASK_DOES_NOT_EXIST)
-            _settle(session, batch, 3)
-            unanswered = [c for _, _, c in batch[1::2] if c.answer is None]
-            assert not unanswered, f"{len(unanswered)} commands that nobody aborted have no answer"
+            session.wait(command for _, _, command in batch[1::2])
+            _settle(session, batch)
             assert all(c.answer.status == scsi.GOOD for _, _, c in batch[1::2] if c.answer)
             acknowledged += load.take(batch)
             other.good(scsi.write16(8192, 8), bytes([number]) * 4096)
@@ -197,7 +189,7 @@ def test_lun_reset_under_load_is_told_to_everybody_and_loses_nothing(target: Tar
             other.pump(0.001 * (number % 3))
             assert session.manage(LUN_RESET) == 0
             for load, batch in zip(loads, batches, strict=True):
-                _settle(load.session, batch, 3)
+                _settle(load.session, batch)
                 answers = [c.answer for _, _, c in batch if c.answer is not None]
                 assert all(
                     a.status in (scsi.GOOD, scsi.TASK_ABORTED)

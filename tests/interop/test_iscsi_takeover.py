@@ -3,7 +3,6 @@
 
 import signal
 import struct
-import time
 
 import pytest
 from support import scsi
@@ -46,16 +45,17 @@ def _settled(session: Session, active: int) -> bool:
 def _take_over(session: Session, group: int) -> None:
     """SET TARGET PORT GROUPS: this gateway's group becomes active."""
     data = scsi.set_groups_list([(scsi.ACTIVE_OPTIMIZED, group)])
-    deadline = time.monotonic() + 30
-    while True:
+
+    def accepted() -> bool:
         answer = session.execute(scsi.set_target_port_groups(len(data)), data)
         if answer.status == scsi.GOOD:
-            return
+            return True
         # A unit attention, or a transition that is under way.
         retry = answer.key in (scsi.UNIT_ATTENTION, scsi.NOT_READY) or answer.status == scsi.BUSY
         assert retry, answer
-        assert time.monotonic() < deadline, answer
-        time.sleep(0.05)
+        return False
+
+    wait_until(accepted, "the takeover", interval=0.05)
 
 
 def _names(session: Session) -> list[bytes]:
@@ -152,7 +152,7 @@ def test_gateway_that_slept_through_the_takeover_changes_nothing(
 ) -> None:
     """It is stopped (SIGSTOP) with writes in flight; the other writes the same blocks anew."""
     first, second = pair
-    sleeper, successor = first.session(timeout=60), second.session()
+    sleeper, successor = first.session(), second.session()
     for place in range(32):
         sleeper.good(scsi.write16(place * 8, 8), b"old....." * 512)
     first.daemon.send_signal(signal.SIGSTOP)
@@ -166,7 +166,7 @@ def test_gateway_that_slept_through_the_takeover_changes_nothing(
             successor.good(scsi.write16(place * 8, 8), b"new....." * 512)
     finally:
         first.daemon.send_signal(signal.SIGCONT)
-    sleeper.wait(late, 40)
+    sleeper.wait(late)
     assert all(map(_no_longer_mine, late)), late
     for place in range(32):
         assert _read(successor, place * 8) == b"new....." * 512

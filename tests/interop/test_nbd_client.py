@@ -11,7 +11,7 @@ from support.rawnbd import WRITE, request
 from support.stack import Gateway, Stack
 from support.tools import RUN_FOLDER, copygate
 from support.up import Up
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
 from gateway.cli.attach import find_server
 from gateway.errors import FencedError, NotFoundError, UnavailableError
@@ -107,7 +107,7 @@ def test_who_comes_back_goes_on_after_a_restart_of_the_whole_store(tmp_path: Pat
             place = Endpoint(path=up.uri.rpartition("=")[2])
             with Connection(place) as connection:
                 seen = connection.go("disk", seen).seen
-                connection.socket.settimeout(20)
+                connection.socket.settimeout(LIMIT_S)
                 connection.socket.sendall(request(WRITE, 0, 512, data=bytes(512)))
                 assert connection.socket.recv(16)[4:8] == bytes(4)
             end()
@@ -122,7 +122,7 @@ def test_who_has_come_back_does_not_take_the_volume_from_who_writes_before(stack
     with Connection(place) as connection:
         connection.go("disk", seen)
         early.pwrite(b"newer", 0)
-        connection.socket.settimeout(20)
+        connection.socket.settimeout(LIMIT_S)
         connection.socket.sendall(request(WRITE, 0, 512, data=bytes(512)))
         assert connection.socket.recv(8)[4:] != bytes(4)
     assert early.pread(5, 0) == b"newer"

@@ -17,7 +17,7 @@ from support.nbdkit import command
 from support.process import runs
 from support.stack import Stack
 from support.tools import CLEAN_ENV, run
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
 SIZE = 1 << 30
 
@@ -103,7 +103,7 @@ def test_a_volume_that_is_not_there_ends_the_start(store: Stack, plugin: str) ->
         ),
         capture_output=True,
         text=True,
-        timeout=30,
+        timeout=LIMIT_S,
         check=False,
         env=CLEAN_ENV,
     )

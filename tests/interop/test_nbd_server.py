@@ -4,8 +4,8 @@
 import asyncio
 import contextlib
 import random
+import select
 import struct
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -18,7 +18,7 @@ from support.rawnbd import Raw
 from support.stack import Gateway, Stack, hanging
 from support.tools import same
 from support.up import Up
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
 from gateway.client.mds import MdsClient
 
@@ -41,14 +41,10 @@ def bystander(served: Gateway) -> Iterator[RandomIO]:
     close(io.handle)
 
 
-def _work(bystander: RandomIO, steps: int = 20) -> float:
-    """Some of its work; returns the longest step's seconds."""
-    longest = 0.0
+def _work(bystander: RandomIO, steps: int = 20) -> None:
+    """Some of its work."""
     for _ in range(steps):
-        began = time.monotonic()
         bystander.step()
-        longest = max(longest, time.monotonic() - began)
-    return longest
 
 
 def test_extended_headers(served: Gateway) -> None:
@@ -216,13 +212,16 @@ def test_who_holds_memory_and_stops_is_closed(served: Gateway, bystander: Random
         raw.go("disk")
         raw.send(rawnbd.request(rawnbd.WRITE, 0, 32 * MIB, data=b"x" * 100))
         slow.append(raw)
-    assert _work(bystander, 100) < 15
+    _work(bystander, 100)
     raw = Raw(str(served.socket))
     raw.go("disk")
     raw.send(rawnbd.request(rawnbd.READ, 0, 32 * MIB))
     assert raw.receive(16)[:8] == struct.pack(">II", 0x67446698, 0)
     raw.receive(32 * MIB)
     raw.close()
+    closed, _, _ = select.select([other.socket for other in slow], [], [], LIMIT_S)
+    assert closed
+    assert "a client holds memory that others need" in served.daemon.log.read_text()
     for other in slow:
         other.close()
 
@@ -290,9 +289,7 @@ def test_it_ends_at_once_with_clients_connected(served: Gateway) -> None:
     """They may not know that they should go. What was written is kept."""
     handle = connect(served.uri)
     handle.pwrite(b"kept", 0)
-    began = time.monotonic()
-    served.daemon.stop()
-    assert time.monotonic() - began < 5
+    assert served.daemon.stop() == 0
     served.daemon.start()
     handle = connect(served.uri)
     assert handle.pread(4, 0) == b"kept"

@@ -10,6 +10,7 @@ import pytest
 from support.nbdkit import command, refused
 from support.process import free_port
 from support.tools import CLEAN_ENV, ROOT, run
+from support.waiting import LIMIT_S
 
 from gateway.nbd import options
 
@@ -91,7 +92,7 @@ def test_a_failed_start_shows_although_nbdkit_goes_into_the_background(plugin: s
     words = command(plugin, "volume=disk", f"mds=127.0.0.1:{free_port()}", "timeout=2")
     words[1:1] = ["-U", f"/tmp/copygate-test-{os.getpid()}.sock"]
     done = subprocess.run(
-        words, capture_output=True, text=True, timeout=30, check=False, env=CLEAN_ENV
+        words, capture_output=True, text=True, timeout=LIMIT_S, check=False, env=CLEAN_ENV
     )
     assert done.returncode == 1
     assert "disk" in done.stderr

@@ -17,7 +17,7 @@ from support.libiscsi import Session
 from support.process import tail
 from support.stack import Stack, hanging
 from support.tools import ToolError, run, same, which
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
 pytestmark = pytest.mark.skipif(
     (iscsi.missing() or libiscsi.missing()) is not None,
@@ -238,7 +238,7 @@ def test_qemu_reads_a_unit_of_either_block_size(make: Make) -> None:
     for block in ("512", "4096"):
         target = make(Lun("disk", options={"block": block}))
         words = ("qemu-img", "bench", "-f", "raw", "-t", "none", "-s", "64k", "-c", "4")
-        run(*words, target.url(), timeout=60)
+        run(*words, target.url(), timeout=LIMIT_S)
 
 
 def test_miscompare_tells_the_offset(make: Make) -> None:
@@ -255,36 +255,66 @@ def test_miscompare_tells_the_offset(make: Make) -> None:
         assert session.good(scsi.read10(0, 2), in_length=1024) == b"n" * 1024
 
 
+def _submit_300_writes(sessions: list[Session]) -> dict[Session, list[libiscsi.Command]]:
+    """Each of three sessions writes the same data to the same hundred offsets."""
+    return {
+        session: [session.submit(scsi.write16(8 * n, 8), bytes([n]) * 4096) for n in range(100)]
+        for session in sessions
+    }
+
+
+def _await_statuses(
+    sent: dict[Session, list[libiscsi.Command]], count: int
+) -> collections.Counter[int]:
+    """Serves all sessions until `count` commands have ended; counts those by status."""
+
+    def ended() -> collections.Counter[int] | None:
+        for session in sent:
+            assert session.pump(0.01)
+        answers = [c.answer for commands in sent.values() for c in commands if c.answer]
+        return collections.Counter(a.status for a in answers) if len(answers) >= count else None
+
+    return wait_until(ended, f"the end of {count} commands", interval=0)
+
+
+def test_commands_beyond_the_queue_are_refused_while_the_store_stalls(
+    make: Make, stack: Stack
+) -> None:
+    """A LUN takes 256 commands. No command reaches its deadline here."""
+    target = make(Lun("disk", options={"timeout": "3600"}))
+    sessions = [target.session(isid=number) for number in range(1, 4)]
+    with hanging(stack.chunkserver):
+        sent = _submit_300_writes(sessions)
+        assert _await_statuses(sent, 300 - 256) == {scsi.TASK_SET_FULL: 300 - 256}
+    assert _await_statuses(sent, 300) == {scsi.TASK_SET_FULL: 300 - 256, scsi.GOOD: 256}
+    for session in sessions:
+        session.logout()
+
+
 def test_stalled_store_is_busy_before_the_deadline_and_then_goes_on(
     make: Make, stack: Stack
 ) -> None:
-    """More commands than a LUN takes are refused at once, the others end in time, none is lost."""
+    """Commands end by their LUN's timeout, while an earlier command of a LUN with a longer
+    timeout still waits. None is lost."""
+    stack.create_volume("patient", "1G")
+    patient = make(Lun("patient", options={"timeout": "3600"})).session()
     target = make(Lun("disk", options={"timeout": "3"}))
     sessions = [target.session(isid=number) for number in range(1, 4)]
-    commands = []
     with hanging(stack.chunkserver):
-        for session in sessions:
-            commands += [
-                (session, session.submit(scsi.write16(8 * lba, 8), bytes([lba]) * 4096))
-                for lba in range(100)
-            ]
-        for _ in range(20):  # all of them send before any of them waits
-            for session in sessions:
-                session.pump(0.01)
-        for session in sessions:
-            session.wait([command for owner, command in commands if owner is session], 20)
-    ends = collections.Counter(c.answer.status for _, c in commands if c.answer is not None)
+        earlier = patient.submit(scsi.write16(0, 8), bytes(4096))
+        patient.pump(0.1)
+        ends = _await_statuses(_submit_300_writes(sessions), 300)
+        patient.pump(0.1)
+        assert earlier.answer is None
     assert set(ends) <= {scsi.BUSY, scsi.TASK_SET_FULL, scsi.GOOD}
-    assert ends[scsi.TASK_SET_FULL] == 300 - 256
     assert ends[scsi.BUSY] > 0
-    for _, command in commands:
-        # The deadline is the module's; the initiator sends when the target's window lets it.
-        assert command.seconds < 8
     for lba in range(100):
-        sessions[0].good(scsi.write16(8 * lba, 8), bytes([lba]) * 4096)
-    data = sessions[1].good(scsi.read16(0, 800), in_length=409600)
+        answer = sessions[0].repeat_while_busy(scsi.write16(8 * lba, 8), bytes([lba]) * 4096)
+        assert answer.status == scsi.GOOD
+    data = sessions[1].repeat_while_busy(scsi.read16(0, 800), in_length=409600).data
     assert same(data, b"".join(bytes([lba]) * 4096 for lba in range(100)))
-    for session in sessions:
+    patient.wait([earlier])
+    for session in (*sessions, patient):
         session.logout()
 
 

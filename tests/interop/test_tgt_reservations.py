@@ -15,7 +15,7 @@ from support import conformance, iscsi, libiscsi, scsi
 from support.iscsi import Lun, Target, login_again
 from support.libiscsi import Session
 from support.stack import Stack
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
 pytestmark = [
     pytest.mark.skipif(iscsi.missing() is not None, reason=str(iscsi.missing())),
@@ -134,7 +134,7 @@ def test_conformance_suite_passes_and_skips_nothing(
 ) -> None:
     target = gateway(1)
     tests = conformance.list_tests()[suite]
-    results = conformance.run_suite(suite, tests, [target.url()], tmp_path / "cu.log", 120)
+    results = conformance.run_suite(suite, tests, [target.url()], tmp_path / "cu.log", LIMIT_S)
     bad = [
         f"{result.name}: {result.outcome}\n{result.said}"
         for result in results

@@ -2,12 +2,12 @@
 """copygate.h by way of cffi: any options give a client or a clear refusal, never a crash."""
 
 import errno
-import time
 
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from support.cbinding import public
+from support.hangup import hanging_up
 from support.process import free_port
 
 OWN_THREAD, FOREIGN_LOOP = 0, 1
@@ -119,10 +119,8 @@ def test_opening_without_a_server_ends_in_time_with_a_sentence(
     options.open_timeout_ms = 300
     volume = ffi.new("struct cg_volume **")
     memory = ffi.new("char[]", b"\xa5" * 600)
-    began = time.monotonic()
     result = lib.cg_volume_open(client, options, volume, memory, error_size)
-    assert result < 0
-    assert time.monotonic() - began < 3
+    assert result == -errno.ETIMEDOUT
     text = ffi.buffer(memory)[:]
     assert text[error_size:600] == b"\xa5" * (600 - error_size)
     if error_size > 0:
@@ -130,6 +128,24 @@ def test_opening_without_a_server_ends_in_time_with_a_sentence(
     if error_size == 512:
         assert len(ffi.string(memory)) > 10
     lib.cg_client_destroy(client)
+
+
+@pytest.mark.parametrize("mode", [OWN_THREAD, FOREIGN_LOOP])
+def test_open_stops_trying_after_its_timeout(core: tuple, mode: int) -> None:
+    """Attempts are 100 ms apart: the default timeout of 10 s would allow about a hundred."""
+    ffi, lib = core
+    with hanging_up() as attempts:
+        result, client = create(core, attempts.address.encode(), mode)
+        assert result == 0
+        options = ffi.new("struct cg_volume_options *")
+        path = ffi.new("char[]", b"/nowhere")
+        options.struct_size = ffi.sizeof("struct cg_volume_options")
+        options.path = path
+        options.open_timeout_ms = 300
+        volume = ffi.new("struct cg_volume **")
+        assert lib.cg_volume_open(client, options, volume, ffi.NULL, 0) == -errno.ETIMEDOUT
+        lib.cg_client_destroy(client)
+    assert attempts.count <= 5
 
 
 @pytest.mark.parametrize("path", [None, b"", b"/", b"//", b"a/../b", b"x" * 5000, b"\xff\xfe"])

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from support.tools import which
+from support.waiting import LIMIT_S
 
 PASSED, FAILED, SKIPPED, HUNG = "passed", "failed", "skipped", "hung"
 
@@ -43,7 +44,7 @@ class Result:
 def list_tests() -> dict[str, list[str]]:
     """The suites with their tests."""
     done = subprocess.run(
-        ["iscsi-test-cu", "--list"], capture_output=True, text=True, timeout=30, check=False
+        ["iscsi-test-cu", "--list"], capture_output=True, text=True, timeout=LIMIT_S, check=False
     )
     suites: dict[str, list[str]] = {}
     for line in done.stdout.splitlines():

@@ -5,11 +5,11 @@ is told, also nothing at all."""
 import errno
 import itertools
 import select
-import time
 from collections.abc import Callable
 from typing import Any
 
 from support.cbinding import public
+from support.waiting import wait_until
 
 FOREIGN_LOOP = 1
 READ_ONLY = 1
@@ -177,16 +177,20 @@ class Core:
         return pending
 
 
-def turn_until(cores: list[Core], condition: Callable[[], bool], timeout_s: float) -> None:
+def turn_until(cores: list[Core], condition: Callable[[], bool]) -> None:
     """Turns all their loops until the condition holds."""
-    deadline = time.monotonic() + timeout_s
-    while not condition():
-        assert time.monotonic() < deadline, "what was waited for did not happen"
+
+    def turned() -> bool:
+        if condition():
+            return True
         for core in cores:
             core.turn(0.005)
+        return False
+
+    wait_until(turned, condition.__qualname__, interval=0)
 
 
-def finish(cores: list[Core], pending: Pending, timeout_s: float = 15) -> Pending:
+def finish(cores: list[Core], pending: Pending) -> Pending:
     """Turns all their loops until the call has ended."""
-    turn_until(cores, lambda: pending.result is not None, timeout_s)
+    turn_until(cores, lambda: pending.result is not None)
     return pending

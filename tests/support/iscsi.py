@@ -10,7 +10,6 @@ import os
 import re
 import subprocess
 import tempfile
-import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -20,7 +19,7 @@ from typing import Any
 from support.libiscsi import Session
 from support.process import Daemon, ProcessError, free_port, tail
 from support.tools import CLEAN_ENV, ToolError, which
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
 TARGET = "iqn.2026-11.net.copygate:disk"
 
@@ -111,7 +110,7 @@ class Target:
             [which("tgtadm") or "tgtadm", "-C", "1", "--lld", "iscsi", *arguments],
             capture_output=True,
             text=True,
-            timeout=60,
+            timeout=LIMIT_S,
             check=False,
             env=self._environment,
         )
@@ -249,15 +248,20 @@ class Target:
             self.close()
 
 
-def login_again(
-    target: Target, *, timeout: float = 30, clear: bool = True, **options: Any
-) -> Session:
+def login_again(target: Target, *, clear: bool = True, **options: Any) -> Session:
     """Logs in as soon as the target serves again."""
-    deadline = time.monotonic() + timeout
-    while True:
+    refusal = None
+
+    def logged_in() -> Session | None:
+        nonlocal refusal
         try:
             return target.session(clear=clear, **options)
-        except AssertionError:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.05)
+        except AssertionError as error:
+            refusal = error
+            return None
+
+    try:
+        session: Session = wait_until(logged_in, "a login", interval=0.05)
+    except TimeoutError as error:
+        raise error from refusal
+    return session

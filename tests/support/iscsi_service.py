@@ -11,6 +11,7 @@ from typing import Any
 from support.process import Daemon, free_port
 from support.stack import Stack, processes_of
 from support.tools import COPYGATE, run
+from support.waiting import LIMIT_S
 
 PREFIX = "iqn.2026-11.io.copygate"
 READY = "runs; Ctrl-C stops it"
@@ -95,5 +96,5 @@ def reaches(portal: str, volume: str = "a", lun: int = 1, login: str = "", who: 
     """Whether an initiator can log in and read the unit's capacity."""
     url = f"iscsi://{login}{portal}/{PREFIX}:{volume}/{lun}"
     words = ["iscsi-readcapacity16", "-i", f"iqn.2026-11.test:{who}", url]
-    done = run(*words, status=None, timeout=20)
+    done = run(*words, status=None, timeout=LIMIT_S)
     return done.returncode == 0 and "Total size:" in done.stdout

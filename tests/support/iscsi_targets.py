@@ -27,9 +27,19 @@ class Targets:
         self._made.append(target)
         return target.start()
 
-    def gateway(self, name: str, group: int, *, standby: bool = False, **options: Any) -> Target:
+    def gateway(
+        self,
+        name: str,
+        group: int,
+        *,
+        standby: bool = False,
+        timeout: str | None = None,
+        **options: Any,
+    ) -> Target:
         """A gateway of the volume "disk" in a target port group of its own."""
         settings = {"gateway": name, "group": str(group)}
+        if timeout is not None:
+            settings["timeout"] = timeout
         if standby:
             settings["standby"] = "yes"
         return self.target([Lun("disk", options=settings)], label=f"tgtd-{name}", **options)

@@ -11,6 +11,7 @@ reading. One thread a session.
 """
 
 import functools
+import math
 import os
 import select
 import subprocess
@@ -26,6 +27,9 @@ from types import TracebackType
 from typing import Any
 
 import cffi
+
+from support.scsi import BUSY
+from support.waiting import LIMIT_S, wait_until
 
 INITIATOR = "iqn.2026-11.net.copygate:test"
 UNANSWERED = -1
@@ -178,8 +182,6 @@ class Command:
     def __init__(self, cdb: bytes) -> None:
         self.cdb = cdb
         self.answer: Answer | None = None
-        self.sent_at = time.monotonic()
-        self.seconds = 0.0
         self.itt = 0
         self.cmdsn = 0
         self.keep: tuple[Any, ...] = ()
@@ -192,7 +194,7 @@ class Session:
     """One session of one connection.
 
     `chap` and `mutual` are pairs of user and secret. `isid` tells initiator ports of one name
-    apart. `timeout` is libiscsi's for a command, in seconds, and that of the calls that wait.
+    apart.
     """
 
     def __init__(
@@ -208,18 +210,17 @@ class Session:
         immediate_data: bool = True,
         initial_r2t: bool = False,
         header_digest: bool = False,
-        timeout: int = 30,
     ) -> None:
         module = _binding()
         self._ffi, self._lib = module.ffi, module.lib
-        self._timeout = timeout
         self.portal, self.target, self.lun = portal, target, lun
         self._handles: dict[int, Any] = {}
         self._next_handle = 0
         self._context = self._lib.iscsi_create_context(initiator.encode())
         assert self._context != self._ffi.NULL
         self._lib.iscsi_set_noautoreconnect(self._context, 1)
-        self._lib.iscsi_set_timeout(self._context, timeout)
+        # Later than the limit of wait(), so that a hang raises and is not taken for an abort.
+        self._lib.iscsi_set_timeout(self._context, math.ceil(2 * LIMIT_S))
         self._lib.iscsi_set_isid_random(self._context, isid, 0)
         self._lib.iscsi_set_header_digest(self._context, 3 if header_digest else 0)
         self._lib.iscsi_set_immediate_data(self._context, immediate_data)
@@ -287,12 +288,14 @@ class Session:
             begin,
             lambda status, data: got.append((status, take(data) if status == 0 else None)),
         )
-        deadline = time.monotonic() + self._timeout
-        while not got:
+
+        def answered() -> bool:
             if not self._step(0.2) and not got:
                 raise IscsiError(f"{what}: {self.error() or 'connection lost'}")
-            if time.monotonic() > deadline:
-                raise IscsiError(f"{what}: no answer within {self._timeout} s")
+            return bool(got)
+
+        if not got:
+            wait_until(answered, f"the answer to {what}", interval=0)
         status, value = got[0]
         if status != 0:
             raise IscsiError(f"{what}: {self.error()}")
@@ -337,7 +340,6 @@ class Session:
         command.keep = (data, buffer, out)
 
         def done(status: int, _data: Any) -> None:
-            command.seconds = time.monotonic() - command.sent_at
             command.answer = self._answer(status, task)
             command.keep = ()
             self._lib.scsi_free_scsi_task(task)
@@ -367,21 +369,18 @@ class Session:
             return Answer(status, b"", data[2:], residual)
         return Answer(status, data, b"", residual)
 
-    def wait(self, commands: Iterable[Command], timeout: float | None = None) -> None:
+    def wait(self, commands: Iterable[Command]) -> None:
         """Pumps until all have ended; a lost connection ends them, unanswered."""
         waiting = list(commands)
-        deadline = time.monotonic() + (timeout or self._timeout + 5)
-        while any(command.answer is None for command in waiting):
-            if not self._step(0.2):
+
+        def ended() -> bool:
+            if any(command.answer is None for command in waiting) and not self._step(0.2):
                 for command in waiting:
                     if command.answer is None:
                         command.answer = Answer(UNANSWERED)
-                return
-            if time.monotonic() > deadline:
-                left = sum(command.answer is None for command in waiting)
-                raise TimeoutError(
-                    f"{left} of {len(waiting)} commands have not ended: {waiting[0]}"
-                )
+            return all(command.answer is not None for command in waiting)
+
+        wait_until(ended, f"the end of {len(waiting)} commands: {waiting[:1]}", interval=0)
 
     def execute(
         self, cdb: bytes, data: bytes = b"", *, in_length: int = 0, lun: int | None = None
@@ -399,6 +398,16 @@ class Session:
         answer = self.execute(cdb, data, in_length=in_length, lun=lun)
         assert answer.status == 0, f"{cdb.hex()}: {answer}"
         return answer.data
+
+    def repeat_while_busy(self, cdb: bytes, data: bytes = b"", *, in_length: int = 0) -> Answer:
+        """execute() for a unit with a short timeout: repeats after BUSY, as an initiator does."""
+
+        def answered() -> Answer | None:
+            answer = self.execute(cdb, data, in_length=in_length)
+            return None if answer.status == BUSY else answer
+
+        answer: Answer = wait_until(answered, f"an answer other than BUSY to {cdb.hex()}")
+        return answer
 
     def clear_attentions(self) -> list[int]:
         """Takes the unit attentions that wait for this session; returns their codes."""

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from gateway.cli.nbdkit import find_plugin
 from support.tools import CLEAN_ENV
+from support.waiting import LIMIT_S
 
 
 def command(plugin: str, *options: str, nbdkit: Sequence[str] = ()) -> list[str]:
@@ -13,13 +14,13 @@ def command(plugin: str, *options: str, nbdkit: Sequence[str] = ()) -> list[str]
     return ["nbdkit", *nbdkit, *find_plugin(plugin), *options]
 
 
-def refused(plugin: str, *options: str, timeout: float = 30) -> str:
+def refused(plugin: str, *options: str) -> str:
     """Starts nbdkit, which must end with an error; returns what it said."""
     done = subprocess.run(
         command(plugin, *options, nbdkit=("-U", "-", "--run", "exit 77")),
         capture_output=True,
         text=True,
-        timeout=timeout,
+        timeout=LIMIT_S,
         check=False,
         env=CLEAN_ENV,
     )

@@ -5,6 +5,8 @@ import socket
 import struct
 from pathlib import Path
 
+from support.waiting import LIMIT_S
+
 OPTION_MAGIC = b"IHAVEOPT"
 READ, WRITE, DISC, FLUSH, TRIM, CACHE, WRITE_ZEROES, BLOCK_STATUS = range(8)
 GO, STRUCTURED_REPLY, LIST_META_CONTEXT, SET_META_CONTEXT, EXTENDED_HEADERS = range(7, 12)
@@ -40,7 +42,7 @@ def opening(export: str, *, options: bytes = b"") -> bytes:
 class Raw:
     """A connection to a unix socket."""
 
-    def __init__(self, path: Path | str, timeout: float = 20) -> None:
+    def __init__(self, path: Path | str, timeout: float = LIMIT_S) -> None:
         self.socket = socket.socket(socket.AF_UNIX)
         self.socket.settimeout(timeout)
         self.socket.connect(str(path))
