@@ -6,38 +6,42 @@ import argparse
 import asyncio
 import signal
 import sys
-import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from support.process import Daemon, says
 from support.tools import ROOT
+from support.waiting import LIMIT_S, eventually
 
 from chaos.cluster import Cluster
 from gateway.errors import BusyError, CopygateError, NoSpaceError, UnavailableError
 
-PATIENCE_S = 60.0
 _READY = "has begun"
 
 
 async def until_known(act: Callable[[], Awaitable[object]], done: type[CopygateError]) -> bool:
     """Repeats a request until its outcome is known; `done` says that it was carried out before.
     Returns whether the first answer came. Raises what else the server says."""
-    deadline = time.monotonic() + PATIENCE_S
-    lost = False
-    while True:
+    lost: list[CopygateError] = []
+
+    async def known() -> bool:
         try:
             await act()
-            return not lost
         except done:
             if not lost:
                 raise
+        except (UnavailableError, BusyError, NoSpaceError) as error:
+            lost.append(error)
             return False
-        except (UnavailableError, BusyError, NoSpaceError):
-            if time.monotonic() > deadline:
-                raise
-            lost = True
-            await asyncio.sleep(0.1)
+        return True
+
+    try:
+        await eventually(known, "the outcome of a request", interval=0.1)
+    except TimeoutError as error:
+        if not lost:
+            raise
+        raise lost[-1] from error
+    return not lost
 
 
 def arguments() -> argparse.Namespace:
@@ -86,7 +90,7 @@ class Beside:
         """Ends it. AssertionError if it failed."""
         assert self.daemon is not None
         self.daemon.send_signal(signal.SIGTERM)
-        status = self.daemon.wait(PATIENCE_S + 10)
+        status = self.daemon.wait(2 * LIMIT_S)
         assert status == 0, f"{self.daemon.name} failed: {self.daemon.log.read_text()[-2000:]}"
 
     def kill(self) -> None:

@@ -24,6 +24,8 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
+from support.waiting import LIMIT_S, wait_until
+
 from chaos import network as chaos_network
 from chaos import replicas as chaos_replicas
 from chaos.beside import Beside
@@ -143,7 +145,7 @@ class Campaign:
                     self._round(number, episodes, site)
                 self._cluster.stop_chunkservers()
                 if len(self._metadata) > 1:
-                    records = self._cluster.metadata.check_views(30)
+                    records = self._cluster.metadata.check_views()
                     self.say(f"the metadata servers have the {records} records of etcd")
                 self._cluster.metadata.stop()
             except (AssertionError, TimeoutError) as error:
@@ -177,7 +179,7 @@ class Campaign:
             client.daemon.wait_ready()
         for beside in self._beside:
             beside.start()
-        self._wait_for_io("the beginning", 20)
+        self._wait_for_io("the beginning", LIMIT_S)
         for episode in episodes:
             self._play(episode, majority_serves(episode, site))
         for client in self._clients.values():
@@ -208,10 +210,12 @@ class Campaign:
         events.sort(key=lambda event: event[:2])
         began = time.monotonic()
         during = ""
+        previous = 0.0
         for at, _, action in events:
-            if serves and at - (time.monotonic() - began) > FAILOVER_S:
-                took = self._wait_for_io(text, FAILOVER_S, concerned)
+            if serves and at - previous > FAILOVER_S:
+                took = self._wait_for_io(text, self._options.failover, concerned)
                 during += f", {took:.2f} s into it"
+            previous = at
             time.sleep(max(0.0, at - (time.monotonic() - began)))
             action()
             for client in self._clients.values():
@@ -220,16 +224,16 @@ class Campaign:
         self.slowest_s = max(self.slowest_s, took)
         kinds = {fault.kind for fault in episode}
         if any(kind.endswith(("-mds", "-zone")) for kind in kinds):
-            self.cluster.await_metadata(60, steady_s=4)  # a client that begins now needs it
+            self.cluster.await_metadata(steady_s=4)  # a client that begins now needs it
         if self.cluster.doubtful:
             self.cluster.readmit()
             kinds.add("wipe")
         if kinds & {"move", "wipe"}:
-            self.cluster.settle(60, idle=False)
+            self.cluster.settle(idle=False)
         if kinds & {"full", "inodes"}:
-            self.cluster.await_room(30)  # two full disks at once refuse data
+            self.cluster.await_room()  # two full disks at once refuse data
         if "rot" in kinds:
-            self.cluster.scrub(60)
+            self.cluster.scrub()
         self.say(f"  {text}: IO goes on after {took:.2f} s{during}")
 
     def _wait_for_io(self, what: str, limit_s: float, without: Collection[str] = ()) -> float:
@@ -241,7 +245,9 @@ class Campaign:
         waiting = [c for c in self._clients.values() if c.role.host not in without]
         slowest = 0.0
         lacked = False
-        while waiting:
+
+        def resumed() -> bool:
+            nonlocal deadline, slowest, lacked
             for client in list(waiting):
                 client.check()
                 if client.failures:
@@ -255,11 +261,14 @@ class Campaign:
                 if lacks or lacked:
                     lacked = lacks
                     deadline = time.monotonic() + limit_s
-                    continue
+                    return False
                 stuck = "; ".join(f"{client.role.name}: {client.stuck()}" for client in waiting)
                 unwell = [c for c in self.cluster.copysets() if c["state"] != "healthy"]
                 raise ProblemError(f"{what}: no IO within {limit_s:g} s: {stuck}\n{unwell}")
-            time.sleep(0.005)
+            return not waiting
+
+        limits = 1 + (CATCH_UP_S + 3 * limit_s) / LIMIT_S  # resumed() raises before that
+        wait_until(resumed, f"IO after {what}", interval=0.005, limits=limits)
         self.cluster.check(without)
         return slowest
 
@@ -316,7 +325,7 @@ class Campaign:
         """Stops the chunkservers, compares, starts them again. No replica moves meanwhile."""
         cluster = self.cluster
         cluster.copygate("cluster", "balance", "--pause")
-        expected = cluster.settle(60, idle=True)
+        expected = cluster.settle(idle=True)
         cluster.stop_chunkservers()
         folders = {host: disk.data for host, disk in cluster.disks.items()}
         if problems := chaos_replicas.compare(folders, expected):
@@ -348,6 +357,9 @@ def main() -> int:
     parser.add_argument("--megabytes", type=int, default=400, help="of each disk")
     parser.add_argument("--wal-size", default="64M", help="of each chunkserver")
     parser.add_argument("--resume", type=float, default=5.0, help="seconds until IO goes on")
+    parser.add_argument(
+        "--failover", type=float, default=FAILOVER_S, help="the same during an outage"
+    )
     parser.add_argument("--hold", action="store_true", help="stay as it is after a failure")
     parser.add_argument("--folder", type=Path, default=None, help="where everything goes")
     options = parser.parse_args()

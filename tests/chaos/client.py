@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from support.cells import Layout, Region
+from support.waiting import LIMIT_S
 
 from chaos.history import CELL, FAILED, OPENED, READ, WRITE, WRITTEN, Notebook, content, value_of
 from gateway import errors
@@ -113,7 +114,7 @@ def main() -> int:
     mode = {"read_only": arguments.mode == "read-only", "shared": arguments.mode == "shared"}
     with (
         Client(arguments.mds, log_level="warning") as client,
-        client.open_volume(arguments.volume, open_timeout=60, **mode) as volume,
+        client.open_volume(arguments.volume, open_timeout=LIMIT_S, **mode) as volume,
     ):
         if arguments.mode == "exclusive":
             notes.note(OPENED, 0)

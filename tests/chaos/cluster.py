@@ -98,7 +98,6 @@ class ClientProcess:
             log,
             lambda: says(log, "opened"),
             env=env,
-            ready_timeout=70,
         )
         self.daemon.launch()
 
@@ -118,7 +117,7 @@ class ClientProcess:
     def join(self) -> None:
         """Waits for its end."""
         assert self.daemon is not None
-        status = self.daemon.wait(60)
+        status = self.daemon.wait()
         self.poll()
         assert status == 0, f"{self.daemon.name} ended with {status}: {self._tail()}"
 
@@ -126,7 +125,7 @@ class ClientProcess:
         """AssertionError if it died by itself."""
         assert self.daemon is not None
         if not self.daemon.running:
-            status = self.daemon.wait(1)
+            status = self.daemon.wait()
             why = "the volume was taken over" if status == FENCED else f"status {status}"
             raise AssertionError(f"{self.daemon.name} ended by itself, {why}: {self._tail()}")
 
@@ -338,11 +337,11 @@ class Cluster:
 
     def copysets(self) -> list[dict[str, Any]]:
         """What the MDS knows about the copysets; waits for one that leads."""
-        self.await_metadata(60)
+        self.await_metadata()
         found: list[dict[str, Any]] = self.copygate_json("copyset", "list")
         return found
 
-    def await_metadata(self, timeout_s: float, *, steady_s: float = 0) -> None:
+    def await_metadata(self, *, steady_s: float = 0) -> None:
         """Until a metadata server leads and answers, for so long without a break: a member of etcd
         that comes back may cause an election once more."""
         since = time.monotonic()
@@ -461,7 +460,7 @@ class Cluster:
             old = os.pread(file.fileno(), 1, offset)
             os.pwrite(file.fileno(), bytes([old[0] ^ 1]), offset)
 
-    def scrub(self, timeout_s: float) -> None:
+    def scrub(self) -> None:
         """Has every block checked, and what is bad repaired. AssertionError if some stays bad."""
 
         def clean() -> bool:
@@ -470,9 +469,9 @@ class Cluster:
 
         try:
             wait_until(clean, "scrub", interval=0.2)
-        except TimeoutError:
+        except TimeoutError as error:
             raise AssertionError(
-                f"bad blocks after {timeout_s:g} s:\n{self.copygate('status')}"
+                f"{error}; there are bad blocks:\n{self.copygate('status')}"
             ) from None
 
     def lacks_majority(self, without: Collection[str]) -> bool:
@@ -490,7 +489,7 @@ class Cluster:
                 return True
         return False
 
-    def await_room(self, timeout_s: float) -> None:
+    def await_room(self) -> None:
         """Waits until everybody knows that no disk is full."""
 
         def have_room() -> bool:
@@ -499,7 +498,7 @@ class Cluster:
 
         wait_until(have_room, "room on all disks", interval=0.2)
 
-    def settle(self, timeout_s: float, *, idle: bool) -> dict[str, set[str]]:
+    def settle(self, *, idle: bool) -> dict[str, set[str]]:
         """Waits until each copyset has all its members, no change under way, and no folder of a
         replica that was moved; and if there is no load, until no member is behind. Returns the
         hosts of each copyset."""
@@ -521,10 +520,10 @@ class Cluster:
             )
 
         try:
-            wait_until(settled, "settling", interval=0.2)
-        except TimeoutError:
+            wait_until(settled, "settling", interval=0.2, limits=2)
+        except TimeoutError as error:
             raise AssertionError(
-                f"not settled within {timeout_s:g} s:\n"
+                f"{error}:\n"
                 + "\n".join(json.dumps(c) for c in self.copysets() if _unsettled(c, idle))
             ) from None
         return holders

@@ -125,9 +125,9 @@ class MetadataServers:
 
     # The data of several.
 
-    def check_views(self, timeout_s: float) -> int:
+    def check_views(self) -> int:
         """Waits until each server's file has the records that etcd has. Returns how many that are.
-        TimeoutError if they differ for longer."""
+        TimeoutError if they keep differing."""
         found: list[int] = []
 
         def agree() -> bool:
@@ -161,4 +161,4 @@ class MetadataServers:
         run(COPYGATE, "mds", "--data", data, "restore", self._folder / "backup")
         self.first.start()
         argv = [COPYGATE, *self.options, "mds", "recover"]
-        run(*self._network.argv(FIRST, argv), timeout=120)
+        run(*self._network.argv(FIRST, argv))

@@ -10,7 +10,9 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 
-from chaos.beside import PATIENCE_S, Beside, arguments, begin, until_known
+from support.waiting import LIMIT_S, eventually
+
+from chaos.beside import Beside, arguments, begin, until_known
 from chaos.client import parse_layout
 from chaos.cluster import LAYOUT
 from chaos.history import CELL, value_of
@@ -38,7 +40,7 @@ def _read(client: Client, path: str) -> list[int]:
     layout = parse_layout(LAYOUT)
     values = []
     # Without the metadata server a snapshot is not read for longer than a lease: it may be deleted.
-    patience = {"open_timeout": PATIENCE_S, "io_timeout": PATIENCE_S}
+    patience = {"open_timeout": LIMIT_S, "io_timeout": LIMIT_S}
     with client.open_volume(path, read_only=True, **patience) as volume:
         for cell, count in layout.runs(16):
             data = volume.pread(count * CELL, layout.offset(cell))
@@ -72,19 +74,18 @@ class Photographer:
 
     async def _settled(self, volume: str, name: str) -> None:
         """Until it does not change any more."""
-        pending = True
-        deadline = time.monotonic() + PATIENCE_S
-        while pending:
-            assert time.monotonic() < deadline, f"{volume}@{name} is still pending"
+
+        async def final() -> bool:
             try:
                 listed = await self._metadata.list_snapshots(volume)
             except UnavailableError:
-                await asyncio.sleep(0.1)
-                continue
+                return False
             found = [s for s in listed if s.name == name and not s.is_being_deleted]
             if not found:
                 raise NotFoundError(f"{volume}@{name} is gone")
-            pending = found[0].is_pending
+            return not found[0].is_pending
+
+        await eventually(final, f"{volume}@{name} to be final", interval=0.1)
 
     async def _look(self, paths: Sequence[str]) -> dict[str, list[int]]:
         return {

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from chaos import network as chaos_network
 from support.tools import ROOT, run
+from support.waiting import LIMIT_S
 
 pytestmark = [
     pytest.mark.slow,
@@ -19,7 +20,9 @@ def _campaign(folder: Path, *options: str) -> str:
     # In a process of its own: it takes a mount namespace for itself.
     campaign = ROOT / "tests/chaos/campaign.py"
     words = ["--folder", str(folder / "chaos"), *options]
-    return run(sys.executable, "-P", campaign, *words, timeout=230).stdout
+    # An outage that IO has to survive lasts until IO has resumed. `make chaos` limits the seconds.
+    words += ["--resume", str(LIMIT_S), "--failover", str(LIMIT_S)]
+    return run(sys.executable, "-P", campaign, *words, timeout=4 * LIMIT_S).stdout
 
 
 def test_one_replica_survives_everything(data_folder: Path) -> None:

@@ -10,12 +10,14 @@ from pathlib import Path
 import pytest
 from chaos import network as chaos_network
 from chaos.network import Network
+from support.waiting import LIMIT_S
 
 pytestmark = pytest.mark.skipif(
     chaos_network.missing() is not None, reason=chaos_network.missing() or ""
 )
 
 PORT = 4000
+HELD_MS = 250_000  # longer than a test waits, and about the most that netem takes
 
 
 @pytest.fixture
@@ -43,7 +45,7 @@ class Ear:
         """What another host sends does not arrive."""
         return not self.arrivals(sender, 5, quiet=0.3)
 
-    def arrivals(self, sender: str, count: int, quiet: float = 5) -> list[tuple[int, float]]:
+    def arrivals(self, sender: str, count: int, quiet: float = LIMIT_S) -> list[tuple[int, float]]:
         """Sends numbered datagrams from another host; returns the numbers and delays. `quiet`
         seconds are enough to ask for a hardware address once more."""
 
@@ -117,9 +119,10 @@ def test_delay_makes_late_and_reorders(network: Network) -> None:
     assert len(found) == 200
     assert min(delay for _, delay in found) > 0.019
     assert [number for number, _ in found] != list(range(200))
-    assert min(delay for _, delay in three.arrivals("one", 5)) < 0.019
+    network.delay("two", HELD_MS)
+    assert len(three.arrivals("one", 5)) == 5
     network.delay("two", 0)
-    assert min(delay for _, delay in two.arrivals("one", 5)) < 0.019
+    assert len(two.arrivals("one", 5)) == 5
 
 
 def test_tcp_goes_through_a_delay(network: Network) -> None:
@@ -130,7 +133,7 @@ def test_tcp_goes_through_a_delay(network: Network) -> None:
         return socket.create_server((network.address("two"), PORT))
 
     def connect() -> socket.socket:
-        return socket.create_connection((network.address("two"), PORT), timeout=5)
+        return socket.create_connection((network.address("two"), PORT), timeout=LIMIT_S)
 
     data = bytes(range(256)) * 2000
     with network.on("two", listen) as listener, network.on("one", connect) as out:
