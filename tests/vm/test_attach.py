@@ -12,7 +12,7 @@ from support import vm
 from support.libnbd import close, connect
 from support.stack import Gateway, Stack, processes_of
 from support.tools import COPYGATE, ROOT, run
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
 from gateway.core import Client
 
@@ -208,7 +208,7 @@ e2fsck -fn $device
 blkdiscard -f $device
 cmp -n 8M /dev/zero $device
 dd if={image} of=$device bs=1M
-for _ in $(seq 300); do [ ! -e $device-part1 ] || break; sleep 0.1; done
+wait_until test -e $device-part1
 cmp -i 1M:0 -n 8M {image} $device-part1
 
 host take
@@ -239,7 +239,7 @@ def _kernel_with_ublk() -> Path:
     kernel = _kernel()
     if "VM_KERNEL" not in os.environ:
         get = (ROOT / "packaging/get-kernel.sh", "6.12", ROOT / "build/kernel")
-        found = run(*get, timeout=300, status=None)
+        found = run(*get, timeout=3 * LIMIT_S, status=None)
         if found.returncode != 0:
             pytest.skip(found.stderr)
         kernel = Path(found.stdout.strip())
@@ -284,7 +284,7 @@ def test_file_systems_live_through_a_crash_and_an_upgrade_of_their_servers(
             "upgrade": lambda: successors.append(_upgrade(gateways["two"])),
             "resize": lambda: stack.copygate("volume", "resize", "two", "2G"),
         },
-        timeout=1800,
+        timeout=15 * LIMIT_S,
     )
     for pid in successors:
         os.kill(pid, signal.SIGTERM)
@@ -317,7 +317,7 @@ def test_what_users_do_with_attached_volumes(
         image=kernel,
         cpus=2,
         actions={"stop": gateway.daemon.kill, "start": gateway.daemon.start, "take": take},
-        timeout=1800,
+        timeout=15 * LIMIT_S,
     )
 
 
@@ -340,4 +340,6 @@ def test_a_ublk_device_lives_through_the_end_of_its_server(stack: Stack, tmp_pat
         grpc=stack.grpc_port,
         image=image,
     )
-    vm.run_guest(script, tmp_path, image=kernel, cpus=2, actions={"take": take}, timeout=900)
+    vm.run_guest(
+        script, tmp_path, image=kernel, cpus=2, actions={"take": take}, timeout=8 * LIMIT_S
+    )

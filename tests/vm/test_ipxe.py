@@ -10,6 +10,7 @@ from support import iscsi
 from support.iscsi import Lun, Target
 from support.stack import Stack
 from support.tools import run, which
+from support.waiting import LIMIT_S
 
 pytestmark = [pytest.mark.vm, pytest.mark.timeout(120)]
 
@@ -58,6 +59,6 @@ def test_ipxe_boots_from_unit_0(stack_factory: Callable[..., Stack], tmp_path: P
             *("-boot", "n,reboot-timeout=0", "-no-reboot", "-serial", f"file:{serial}"),
             *("-device", "isa-debug-exit,iobase=0x4f4"),
             status=None,
-            timeout=90,
+            timeout=LIMIT_S,
         )
         assert WORD in serial.read_bytes()

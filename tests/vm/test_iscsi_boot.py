@@ -34,7 +34,7 @@ def test_debian_boots_from_a_volume_and_again_from_another_gateway(
     try:
         first.start()
         image = ("qemu-img", "convert", "-n", "-f", "raw", "-O", "raw", system.disk, first.url())
-        run(*image, timeout=120)
+        run(*image)
         assert debian.ENDED_WELL.format(0) in system.boot(first.url(), log, 280)
         first.kill()
         second.start()

@@ -14,13 +14,7 @@ pytestmark = [pytest.mark.vm, pytest.mark.slow, pytest.mark.timeout(400)]
 
 _SCRIPT = """
 # udev looks at a device that has just become free, and newer kernels refuse it meanwhile.
-connect() {{
-    for _ in $(seq 20); do
-        ! nbd-client {host} "$@" >/dev/null || return 0
-        sleep 0.5
-    done
-    return 1
-}}
+connect() {{ wait_until nbd-client {host} "$@" >/dev/null; }}
 attach() {{ connect {port} /dev/nbd0 -N {export}; }}
 modprobe nbd
 modprobe ext4
@@ -59,7 +53,7 @@ check
 
 # Another disk's image, whose partitions are counted in sectors of 512 bytes.
 connect {image_port} /dev/nbd0 -N image {options}
-for _ in $(seq 50); do [ ! -e /dev/nbd0p1 ] || break; sleep 0.1; done
+wait_until test -e /dev/nbd0p1
 [ "$(blockdev --getsize64 /dev/nbd0p1)" = 8388608 ]
 nbd-client -d /dev/nbd0 >/dev/null
 echo "GUEST: a partition found"

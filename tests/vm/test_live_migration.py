@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from support.process import Daemon, unix_accepts
 from support.stack import Gateway, Stack
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
 pytestmark = [pytest.mark.vm, pytest.mark.timeout(180)]
 
@@ -52,7 +52,7 @@ class Machine:
             lambda: unix_accepts(control),
         ).start()
         self._control = socket.socket(socket.AF_UNIX)
-        self._control.settimeout(60)
+        self._control.settimeout(LIMIT_S)
         self._control.connect(str(control))
         self._answers = self._control.makefile("r")
         self._answers.readline()
