@@ -20,7 +20,7 @@ from support.stack import Stack
 from support.swift import Swift, is_installed
 from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json, run, same
 from support.up import Up
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
 from gateway.backup.repository import Repository
 from gateway.backup.target import Target
@@ -201,7 +201,7 @@ def test_what_is_terminated_ends_and_leaves_no_volume(tmp_path: Path) -> None:
         with subprocess.Popen(command, env=CLEAN_ENV) as writing:
             wait_until((tmp_path / "others" / "unfinished").exists, "it has begun")
             writing.terminate()
-            assert writing.wait(60) == -signal.SIGTERM
+            assert writing.wait(LIMIT_S) == -signal.SIGTERM
         command = [COPYGATE, *mds, "backup", "restore", tmp_path / "backups", "disk", "again"]
         with subprocess.Popen(command, env=CLEAN_ENV) as restoring:
             wait_until(lambda: len(volumes()) == 2, "it has begun")
@@ -310,6 +310,7 @@ def test_s3_may_be_full_or_cut_off_and_what_it_has_damaged_is_found(
         before = len(swift.objects("backups", "pieces"))
         command = [COPYGATE, *store.where, "backup", "create", "disk", target]
         door = swift.daemons[-1]
+        swift.throttle("/maps/")  # the backup cannot finish before the outage
         with subprocess.Popen(command, env=environment) as going:
             wait_until(lambda: len(swift.objects("backups", "pieces")) > before, "it goes on")
             door.send_signal(signal.SIGSTOP)  # silence
@@ -317,6 +318,7 @@ def test_s3_may_be_full_or_cut_off_and_what_it_has_damaged_is_found(
             door.kill()
             time.sleep(2)
             assert going.poll() is None
+            swift.stop_throttling()
             door.start()
         assert going.returncode == 0
         assert store.ask("backup", "verify", target, "--deep", env=environment)["faults"] == []

@@ -12,7 +12,7 @@ from support.libnbd import close, connect, nbd
 from support.stack import Stack
 from support.tools import copygate, copygate_json, run, same
 from support.up import Up
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
 from gateway.core import Client
 
@@ -219,7 +219,7 @@ def test_disk_that_is_full_already_is_refused_at_start(small_disk: Path) -> None
         *("chunkserver", "--data", small_disk / "disk", "--listen", "127.0.0.1:0"),
         *("--mds", "127.0.0.1:1"),
         status=None,
-        timeout=30,
+        timeout=LIMIT_S,
     )
     assert refused.returncode != 0
     assert "space" in refused.stderr.lower()

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 from support.libnbd import close, connect
-from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json, run
+from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_after, copygate_json, run
 from support.up import Up
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -40,6 +40,7 @@ def test_answers_fit_into_80_columns(up: Up, words: tuple[str, ...]) -> None:
 
 
 def test_that_all_is_well_is_said(up: Up) -> None:
+    wait_until(lambda: up.status()["healthy"], "the followers to catch up")
     assert "all 8 copysets are healthy" in copygate("copyset", "list", "--unhealthy").stdout
 
 
@@ -49,7 +50,8 @@ def test_names_are_completed(up: Up) -> None:
         "_COPYGATE_COMPLETE": "bash_complete", "COMP_WORDS": "copygate volume info d",
         "COMP_CWORD": "3",
     }  # fmt: skip
-    assert run(COPYGATE, env=environment).stdout.split() == ["plain,data", "plain,disk"]
+    patient = copygate_after(f"import gateway.cli.completion as c; c.PATIENCE_S = {LIMIT_S}")
+    assert run(*patient, env=environment).stdout.split() == ["plain,data", "plain,disk"]
 
 
 def test_a_server_for_what_is_not_there_ends_with_the_documented_codes(up: Up) -> None:
@@ -60,7 +62,7 @@ def test_a_server_for_what_is_not_there_ends_with_the_documented_codes(up: Up) -
 def test_ctrl_c_ends_it_with_130(tmp_path: Path) -> None:
     with Up(tmp_path) as up:
         os.kill(up.daemon.pid, signal.SIGINT)
-        assert up.daemon.wait(30) == 130
+        assert up.daemon.wait() == 130
 
 
 def test_a_new_volume_without_a_size_is_refused_before_a_store_is_made(tmp_path: Path) -> None:

@@ -14,13 +14,13 @@ from chaos import replicas
 from support.cells import default_layout
 from support.process import Daemon
 from support.stack import Stack
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 from support.writer import Writer
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 SIZE = 1 << 30
-PATIENCE_S = 240
+HEALING_LIMITS = 2  # healing takes minutes
 OPTIONS = ("--wal-size", "64M")
 SOON = ("--copysets", "3", "--unstable-after", "8s", "--offline-after", "20s")
 
@@ -54,7 +54,7 @@ def _well(stack: Stack) -> bool:
 
 
 def _heals(stack: Stack, what: str) -> None:
-    wait_until(lambda: _well(stack), what, interval=1)
+    wait_until(lambda: _well(stack), what, interval=1, limits=HEALING_LIMITS)
 
 
 def _compare(stack: Stack, writer: Writer) -> None:
@@ -95,7 +95,7 @@ def test_a_disk_is_retired_replaced_and_rejoins_and_a_server_is_added(
 ) -> None:
     stack, writer = four
     _heals(stack, "an even load at first")
-    stack.copygate("retire", "1", "--wait", timeout=PATIENCE_S)
+    stack.copygate("retire", "1", "--wait", timeout=HEALING_LIMITS * LIMIT_S)
     _wipe(stack.chunkservers[0], stack.data_folders[0])
     wait_until(lambda: _forgets(stack, 1), "its last heartbeat to be old")
     stack.chunkservers[0].start()
@@ -131,7 +131,7 @@ def test_a_zone_that_is_lost_for_long_is_made_anew_and_gets_its_part_when_it_is_
             m["chunkserver"] == 4 for c in found for m in c["members"]
         )
 
-    wait_until(healed, "three replicas without the zone", interval=1)
+    wait_until(healed, "three replicas without the zone", interval=1, limits=HEALING_LIMITS)
     checked = stack.copygate_json("cluster", "check", status=None)
     assert "chunkserver 4" in checked["problems"][0]["what"]
     lost.start()

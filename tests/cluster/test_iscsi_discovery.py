@@ -12,7 +12,7 @@ import pytest
 from support.iscsi import missing
 from support.iscsi_service import PREFIX, Iscsi, reaches, secret_file
 from support.tools import run
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
 pytestmark = pytest.mark.skipif(missing() is not None, reason=str(missing()))
 
@@ -59,7 +59,7 @@ def test_each_gateway_is_a_portal_group(iscsi: Iscsi, gateways: Callable[..., Is
         return dict(re.findall(r"Portal:(\S+),(\d+)$", shown, re.MULTILINE))
 
     wait_until(lambda: told() == expected, "the other gateway's portal")
-    with socket.create_connection(portal.split(":"), timeout=10) as connection:
+    with socket.create_connection(portal.split(":"), timeout=LIMIT_S) as connection:
         keys = f"TargetName={PREFIX}:a\0SessionType=Normal\0"
         assert "TargetPortalGroupTag=5" in login(connection, keys)
     assert reaches(portal)
@@ -89,7 +89,7 @@ def exchange(
 def send_targets(portal: str) -> tuple[list[list[str]], int]:
     """Asks for all targets as an initiator that declares no length. Returns the answer's pairs and
     the number of PDUs."""
-    with socket.create_connection(portal.split(":"), timeout=10) as connection:
+    with socket.create_connection(portal.split(":"), timeout=LIMIT_S) as connection:
         login(connection, "SessionType=Discovery\0")
         whole, parts, tag, text = b"", 0, 0xFFFFFFFF, "SendTargets=All\0"
         while parts == 0 or tag != 0xFFFFFFFF:

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate iscsi` on real processes: a store, a gateway, tgtd with our backing store, libiscsi."""
 
+import asyncio
 import contextlib
 import json
 import os
@@ -20,9 +21,11 @@ from support.iscsi import missing
 from support.iscsi_service import PREFIX, Iscsi, reaches, secret_file
 from support.libnbd import close, connect
 from support.process import Daemon, free_port, runs
-from support.stack import Stack
+from support.stack import Stack, temporary_stack
 from support.tools import CLEAN_ENV, COPYGATE, run
 from support.waiting import wait_until
+
+from gateway.client.mds import MdsClient
 
 pytestmark = pytest.mark.skipif(missing() is not None, reason=str(missing()))
 
@@ -171,8 +174,9 @@ def test_a_volume_that_is_gone_is_said_and_the_others_go_on(stack: Stack, iscsi:
     stack.copygate("volume", "delete", "b")
     iscsi.daemon.start()
     wait_until(lambda: reaches(portal), "the other target", interval=0.1)
-    assert iscsi.state("b") == "not served: the volume /b does not exist"
-    assert iscsi.state("a") == "serving: None"
+    missed = "not served: the volume /b does not exist"
+    wait_until(lambda: iscsi.state("b") == missed, "the report of the missing volume")
+    wait_until(lambda: iscsi.state("a") == "serving: None", "the report of the other target")
     assert not reaches(other, "b")
     assert iscsi.tgtds() != [pid]
     done = iscsi.export_as_is("a")
@@ -224,7 +228,7 @@ def test_sessions_are_listed(iscsi: Iscsi) -> None:
     (portal,) = iscsi.export("a")["portals"]
     assert "nobody is logged in" in iscsi.command("sessions").stdout
     program = subprocess.Popen(
-        ["iscsi-perf", "-i", "iqn.2026-11.test:x", "-t", "60", f"iscsi://{portal}/{PREFIX}:a/1"],
+        ["iscsi-perf", "-i", "iqn.2026-11.test:x", f"iscsi://{portal}/{PREFIX}:a/1"],
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
     )
@@ -263,7 +267,7 @@ def test_kill_of_the_gateway_leaves_no_tgtd_and_the_next_one_serves(iscsi: Iscsi
     (portal,) = iscsi.export("a")["portals"]
     (pid,) = iscsi.tgtds()
     os.kill(iscsi.daemon.pid, signal.SIGKILL)
-    iscsi.daemon.wait(10)
+    iscsi.daemon.wait()
     wait_until(lambda: not runs(pid), "the end of tgtd")
     iscsi.daemon.kill()
     iscsi.daemon.start()
@@ -288,6 +292,16 @@ def test_without_a_gateway_it_is_recorded_and_said(stack: Stack, gateways: Any) 
     wait_until(lambda: reaches(entry["portals"][0]), "the target", interval=0.1)
 
 
+@pytest.fixture(scope="module")
+def unchanged(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Iscsi]:
+    """Like `iscsi`, but shared by the tests whose commands are refused."""
+    with temporary_stack(tmp_path_factory.mktemp("unchanged")) as stack:
+        stack.create_volume("a", "1G")
+        with contextlib.closing(Iscsi(stack)) as gateway:
+            gateway.daemon.start()
+            yield gateway
+
+
 @pytest.mark.parametrize(
     ("words", "status", "message"),
     [
@@ -304,11 +318,11 @@ def test_without_a_gateway_it_is_recorded_and_said(stack: Stack, gateways: Any) 
         (["a", "--gateway", "a;b"], 2, "not a gateway"),
     ],
 )
-def test_mistakes_are_said(iscsi: Iscsi, words: list[str], status: int, message: str) -> None:
-    done = iscsi.command("export", *words, status=status)
+def test_mistakes_are_said(unchanged: Iscsi, words: list[str], status: int, message: str) -> None:
+    done = unchanged.command("export", *words, status=status)
     assert message in done.stderr
     assert "Traceback" not in done.stderr
-    assert iscsi.exports() == {}
+    assert unchanged.exports() == {}
 
 
 @pytest.fixture
@@ -416,8 +430,7 @@ def test_a_volume_is_taken_back_from_an_nbd_client(stack: Stack, iscsi: Iscsi) -
     handle.pwrite(bytes(512), 0)  # the first write takes it
     close(handle)
     wait_until(lambda: not reaches(portal), "the loss of the volume", interval=0.1)
-    (lun,) = iscsi.exports()["a"]["luns"]
-    assert lun["taken_over"]
+    wait_until(lambda: iscsi.exports()["a"]["luns"][0]["taken_over"], "the report of the loss")
     assert "TAKEN OVER" in iscsi.command("list").stdout
     (pid,) = iscsi.tgtds()
     assert "this gateway's now" in iscsi.command("take", "a").stdout
@@ -429,6 +442,12 @@ def test_a_volume_is_taken_back_from_an_nbd_client(stack: Stack, iscsi: Iscsi) -
 
 def test_a_mistyped_gateway_is_refused(iscsi: Iscsi) -> None:
     """Nobody would serve the volume; nothing is recorded."""
+
+    async def gateways() -> Any:
+        async with MdsClient(f"127.0.0.1:{iscsi.stack.grpc_port}") as client:
+            return await client.list_gateways()
+
+    wait_until(lambda: asyncio.run(gateways()), "the gateway's first report")
     done = iscsi.command("export", "a", "--gateway", "g11", status=None)
     assert done.returncode != 0
     assert "there is no gateway g11; known are g1" in done.stderr

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 from support.process import free_port, runs
 from support.tools import run, which
+from support.waiting import LIMIT_S, eventually, wait_until
 
 from gateway.daemon.child import end_orphan
 from gateway.errors import (
@@ -84,20 +85,12 @@ def url(target: Target, account: Account | None = None, lun: int = 1) -> str:
 def capacity(target: Target, account: Account | None = None, lun: int = 1, who: str = "a") -> bool:
     """Whether an initiator can log in and read the unit's capacity."""
     words = ["iscsi-readcapacity16", "-i", f"iqn.2026-11.test:{who}", url(target, account, lun)]
-    done = run(*words, status=None, timeout=20)
+    done = run(*words, status=None)
     return done.returncode == 0 and "Total size:" in done.stdout
 
 
 async def can(*arguments: object, **options: object) -> bool:
     return await asyncio.to_thread(capacity, *arguments, **options)  # type: ignore[arg-type]
-
-
-async def eventually(condition: Callable[[], bool], seconds: float = 10) -> None:
-    for _ in range(int(seconds * 50)):
-        if condition():
-            return
-        await asyncio.sleep(0.02)
-    raise AssertionError(f"it did not come to pass within {seconds} s")
 
 
 @pytest.fixture
@@ -118,7 +111,7 @@ async def test_a_target_serves_and_ends(
     short: Path, start: Callable[[Wanted], Target], tmp_path: Path
 ) -> None:
     target = start(wanted(tmp_path))
-    await target.settled(10)
+    await target.settled(LIMIT_S)
     assert target.serves, target.reason
     assert await can(target)
     pid = target.pid
@@ -132,7 +125,7 @@ async def test_it_listens_only_where_it_was_told(
     start: Callable[[Wanted], Target], tmp_path: Path
 ) -> None:
     target = start(wanted(tmp_path))
-    await target.settled(10)
+    await target.settled(LIMIT_S)
     tgtd = Tgtd(socket_path(target.folder))
     assert await tgtd.portals() == sorted(target.wanted.portals)
 
@@ -140,7 +133,7 @@ async def test_it_listens_only_where_it_was_told(
 async def test_initiators_are_not_pinged(start: Callable[[Wanted], Target], tmp_path: Path) -> None:
     """libiscsi 1.19 loses its connection by it. Dead hosts are found by TCP."""
     target = start(wanted(tmp_path))
-    await target.settled(10)
+    await target.settled(LIMIT_S)
     words = ("tgtadm", "-C", "1", "--lld", "iscsi", "--op", "show", "--mode", "target")
     shown = await asyncio.to_thread(run, *words, env=environment(target.folder))
     assert IQN in shown.stdout
@@ -151,7 +144,7 @@ async def test_the_other_driver_is_stopped_and_an_unknown_one_is_said(
     start: Callable[[Wanted], Target], tmp_path: Path
 ) -> None:
     target = start(wanted(tmp_path))
-    await target.settled(10)
+    await target.settled(LIMIT_S)
     tgtd = Tgtd(socket_path(target.folder))
     await tgtd.stop_driver("iser")
     with pytest.raises(CopygateError, match="no such driver"):
@@ -164,7 +157,7 @@ async def test_secrets_stand_in_no_command_line(
     start: Callable[[Wanted], Target], tmp_path: Path
 ) -> None:
     target = start(wanted(tmp_path, chap=CHAP, mutual=MUTUAL))
-    await target.settled(10)
+    await target.settled(LIMIT_S)
     assert target.serves, target.reason
     words = all_words()
     assert b"tgtd" in words
@@ -175,13 +168,13 @@ async def test_secrets_stand_in_no_command_line(
 async def test_chap_and_acl(start: Callable[[Wanted], Target], tmp_path: Path) -> None:
     first = wanted(tmp_path, chap=CHAP)
     target = start(first)
-    await target.settled(10)
+    await target.settled(LIMIT_S)
     assert await can(target, CHAP)
     assert not await can(target)
     assert not await can(target, NEW_CHAP)
     names = frozenset({"iqn.2026-11.test:b"})
     target.change(Wanted(IQN, first.luns, acl=names, chap=NEW_CHAP, portals=first.portals))
-    await target.settled(10)
+    await target.settled(LIMIT_S)
     assert target.serves, target.reason
     assert await can(target, NEW_CHAP, who="b")
     assert not await can(target, NEW_CHAP, who="a")
@@ -197,17 +190,17 @@ async def test_units_and_portals_come_and_go(
 ) -> None:
     first = wanted(tmp_path)
     target = start(first)
-    await target.settled(10)
+    await target.settled(LIMIT_S)
     pid = target.pid
     (lun,) = first.luns
     second = Lun(2, disk(tmp_path, "second"), bstype="rdwr")
     portals = frozenset({f"127.0.0.1:{free_port()}"})
     target.change(Wanted(IQN, frozenset({lun, second}), portals=portals))
-    await target.settled(10)
+    await target.settled(LIMIT_S)
     assert target.serves, target.reason
     assert await can(target, lun=2)
     target.change(Wanted(IQN, frozenset({second}), portals=portals))
-    await target.settled(10)
+    await target.settled(LIMIT_S)
     assert not await can(target, lun=1)
     assert await can(target, lun=2)
     assert target.pid == pid
@@ -218,7 +211,7 @@ async def test_after_a_kill_it_is_started_and_set_up_again(
     start: Callable[[Wanted], Target], tmp_path: Path
 ) -> None:
     target = start(wanted(tmp_path, chap=CHAP, acl=frozenset({"iqn.2026-11.test:a"})))
-    await target.settled(10)
+    await target.settled(LIMIT_S)
     first = target.pid
     assert first is not None
     os.kill(first, signal.SIGKILL)
@@ -235,7 +228,7 @@ async def test_a_unit_that_cannot_be_opened_keeps_the_target_off_the_network(
     good = wanted(tmp_path)
     bad = Lun(2, str(tmp_path / "later"), bstype="rdwr")
     target = start(Wanted(IQN, good.luns | {bad}, portals=good.portals))
-    await target.settled(10)
+    await target.settled(LIMIT_S)
     assert not target.serves
     assert "LUN 2 cannot be served" in str(target.reason)
     assert "No such file" in str(target.reason)
@@ -253,7 +246,7 @@ async def test_a_port_in_use_is_named_and_taken_when_it_is_free(
         other.listen()
         portal = f"127.0.0.1:{other.getsockname()[1]}"
         target = start(wanted(tmp_path, portals=frozenset({portal})))
-        await target.settled(10)
+        await target.settled(LIMIT_S)
         assert not target.serves
         assert portal in str(target.reason)
         assert "in use" in str(target.reason)
@@ -266,26 +259,20 @@ async def test_sessions_are_shown_and_end_with_the_right_to_log_in(
 ) -> None:
     first = wanted(tmp_path)
     target = start(first)
-    await target.settled(10)
+    await target.settled(LIMIT_S)
     assert await target.sessions() == []
     program = subprocess.Popen(  # noqa: ASYNC220 - it runs beside
-        ["iscsi-perf", "-i", "iqn.2026-11.test:a", "-t", "60", url(target)],
+        ["iscsi-perf", "-i", "iqn.2026-11.test:a", url(target)],
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
     )
     try:
-        found = []
-        for _ in range(200):
-            found = await target.sessions()
-            if found:
-                break
-            await asyncio.sleep(0.02)
-        (connection,) = found
+        (connection,) = await eventually(target.sessions, "a session")
         assert connection.initiator == "iqn.2026-11.test:a"
         assert connection.address == "127.0.0.1"
         names = frozenset({"iqn.2026-11.test:b"})
         target.change(Wanted(IQN, first.luns, acl=names, portals=first.portals))
-        await target.settled(10)
+        await target.settled(LIMIT_S)
         assert target.serves, target.reason
         assert await target.sessions() == []
     finally:
@@ -297,19 +284,16 @@ async def test_stopping_ends_sessions_that_are_busy(
     start: Callable[[Wanted], Target], tmp_path: Path
 ) -> None:
     target = start(wanted(tmp_path))
-    await target.settled(10)
+    await target.settled(LIMIT_S)
     program = subprocess.Popen(  # noqa: ASYNC220 - it runs beside
-        ["iscsi-perf", "-t", "60", url(target)],
+        ["iscsi-perf", url(target)],
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
     )
     try:
-        for _ in range(200):
-            if await target.sessions():
-                break
-            await asyncio.sleep(0.02)
+        await eventually(target.sessions, "a session")
         pid = target.pid
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(LIMIT_S):
             await target.stop()
         assert program_of(pid) is None
     finally:
@@ -327,19 +311,12 @@ def test_tgtd_ends_with_whoever_started_it(short: Path) -> None:
         env=environment(folder),
         stderr=subprocess.DEVNULL,
     )
-    deadline = 500
-    while not socket_path(folder).exists() and deadline:
-        deadline -= 1
-        asyncio.run(asyncio.sleep(0.02))
+    wait_until(socket_path(folder).exists, "tgtd's socket")
     pid = int((folder / "tgtd.pid").read_text())
     assert program_of(pid) == "tgtd"
     parent.kill()
     parent.wait()
-    for _ in range(250):
-        if program_of(pid) is None:
-            break
-        asyncio.run(asyncio.sleep(0.02))
-    assert program_of(pid) is None
+    wait_until(lambda: program_of(pid) is None, "the end of tgtd")
 
 
 def test_an_orphan_is_ended(short: Path) -> None:
@@ -347,17 +324,14 @@ def test_an_orphan_is_ended(short: Path) -> None:
     folder.mkdir()
     words = [word for word in launch_command(folder) if word not in ("--pdeathsig", "KILL")]
     orphan = subprocess.Popen(words, env=environment(folder), stderr=subprocess.DEVNULL)
-    for _ in range(500):
-        if socket_path(folder).exists():
-            break
-        asyncio.run(asyncio.sleep(0.02))
+    wait_until(socket_path(folder).exists, "tgtd's socket")
     end_orphan(folder / "tgtd.pid", "tgtd")
-    assert orphan.wait(timeout=5) == -signal.SIGKILL
+    assert orphan.wait(timeout=LIMIT_S) == -signal.SIGKILL
 
 
 async def test_refusals_are_in_words(start: Callable[[Wanted], Target], tmp_path: Path) -> None:
     target = start(wanted(tmp_path, chap=CHAP))
-    await target.settled(10)
+    await target.settled(LIMIT_S)
     tgtd = Tgtd(socket_path(target.folder))
     with pytest.raises(ExistsError, match=r"cannot create target .*exists already"):
         await tgtd.new_target(1, "iqn.2026-11.io.copygate:w")

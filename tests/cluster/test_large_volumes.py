@@ -10,6 +10,7 @@ import pytest
 from support import libnbd
 from support.stack import Stack
 from support.tools import COPYGATE
+from support.waiting import LIMIT_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -52,7 +53,7 @@ def test_more_dirty_chunks_than_a_smaller_cache_holds_survive_a_kill(
 @pytest.mark.parametrize("command", ["up", "chunkserver"])
 def test_a_cache_whose_unit_was_forgotten_is_refused(tmp_path: Path, command: str) -> None:
     argv = [COPYGATE, command, "--data", str(tmp_path / "data"), "--chunk-cache", "512"]
-    done = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=60)
+    done = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=LIMIT_S)
     assert done.returncode == 2
     assert "512 bytes are too few" in done.stderr
     assert not (tmp_path / "data").exists()

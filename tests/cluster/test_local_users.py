@@ -44,7 +44,7 @@ for line in pathlib.Path("/proc/net/unix").read_text().splitlines()[1:]:
     name = line.partition("@")[2]
     if str(folder) in name:
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as sock:
-            sock.settimeout(10)
+            sock.settimeout(LIMIT_S)
             sock.connect("\\0" + name)
             try:
                 sock.send((1).to_bytes(4, "little") + bytes(28))

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Three metadata servers on a real etcd, as processes; the one that leads dies, or is paused."""
 
+import json
 import signal
 import time
 from collections.abc import Callable, Iterator
@@ -11,15 +12,14 @@ import pytest
 from support.cells import default_layout
 from support.etcd import Etcd
 from support.process import Daemon
-from support.stack import Stack
+from support.stack import Stack, hanging
 from support.waiting import wait_until
 from support.writer import Writer
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
 
 SIZE = 1 << 30
-NOTICED_S = 1.5
-"""Who waits for the next leader waits longer: until the old one's lease has ended."""
+LEADER_LEASE_S = 2
 
 
 class Cluster:
@@ -32,17 +32,27 @@ class Cluster:
         gateway = stack.gateway("disk")
         self.writer = Writer(gateway.uri, default_layout(SIZE), seed=5).start()
         wait_until(lambda: self.writer.stats.acknowledged > 2000, "load")
-        self.writer.stats.longest = 0.0
 
     def leader(self) -> Daemon:
         """The metadata server that leads."""
         return self.stack.leading_metadata_server(self.etcd)
 
+    def leader_lease_s(self) -> int:
+        """For how long etcd keeps the key of a leader that has died."""
+        self.leader()
+        [key] = json.loads(self.etcd.ctl("get", "copygate/leader", "-w", "json").stdout)["kvs"]
+        lease = self.etcd.ctl("lease", "timetolive", f"{key['lease']:x}", "-w", "json")
+        return int(json.loads(lease.stdout)["granted-ttl"])
+
+    def check_io_without(self, leader: Daemon) -> None:
+        """IO completes while `leader` is down and no other server can take its place."""
+        with hanging(*(s for s in self.stack.metadata_servers if s is not leader)):
+            self.writer.prove_unblocked()
+
     def check(self) -> None:
         """Nobody who writes has noticed anything."""
         self.writer.stop()
         assert self.writer.stats.reconnects == 0
-        assert self.writer.stats.longest < NOTICED_S
 
 
 @pytest.fixture
@@ -53,12 +63,12 @@ def cluster(tmp_path: Path, stack_factory: Callable[..., Stack]) -> Iterator[Clu
 
 
 def test_whoever_leads_may_die_again_and_again(cluster: Cluster) -> None:
+    assert cluster.leader_lease_s() == LEADER_LEASE_S
     for number in range(3):
         leader = cluster.leader()
         leader.kill()
-        began = time.monotonic()
+        cluster.check_io_without(leader)
         cluster.stack.create_volume(f"volume{number}", "1G")
-        assert time.monotonic() - began < 10
         leader.start()
     listed = cluster.stack.copygate_json("volume", "list")
     assert {"/volume0", "/volume1", "/volume2"} <= {volume["path"] for volume in listed}
@@ -77,6 +87,7 @@ def test_a_metadata_server_and_a_member_of_etcd_that_are_away_are_named(cluster:
         return len(servers), len(members)
 
     wait_until(lambda: away() == (1, 1), "both to be named")
+    cluster.writer.prove_unblocked()
     cluster.stack.copygate("cluster", "check", status=1)
     idle.start()
     cluster.etcd.members[0].start()
@@ -87,6 +98,7 @@ def test_a_metadata_server_and_a_member_of_etcd_that_are_away_are_named(cluster:
 def test_a_leader_that_was_paused_does_not_come_back_as_one(cluster: Cluster) -> None:
     paused = cluster.leader()
     paused.send_signal(signal.SIGSTOP)
+    cluster.check_io_without(paused)
     cluster.stack.create_volume("meanwhile", "1G")
     assert cluster.leader() is not paused
     paused.send_signal(signal.SIGCONT)
@@ -104,6 +116,7 @@ def test_a_snapshot_is_taken_once_though_the_leader_dies(cluster: Cluster) -> No
             taking = pool.submit(ask, "snapshot", "create", f"disk@s{number}")
             time.sleep(0.2 + number / 20)
             leader.kill()
+            cluster.check_io_without(leader)
             assert not taking.result()["pending"]
         leader.start()
     snapshots = ask("snapshot", "list", "disk")

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from support.stack import Stack
 from support.tools import run
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
 from gateway.core import Client
 
@@ -22,7 +22,7 @@ class Load:
     meets chunks that were never written."""
 
     def __init__(self, client: Client, name: str, first: int) -> None:
-        self._volume = client.open_volume(name, io_timeout=120)
+        self._volume = client.open_volume(name, io_timeout=LIMIT_S)
         self._first = first
         self.written: dict[int, int] = {}
         self._stopped = threading.Event()
@@ -122,7 +122,7 @@ def test_a_restored_backup_is_brought_up_to_date_under_load(stack: Stack, tmp_pa
         assert "older than its chunkservers" in refused.stderr
         stack.copygate("status", "--check", status=1)
         before = len(load.written)
-        told = stack.copygate_json("mds", "recover", timeout=90)
+        told = stack.copygate_json("mds", "recover")
         wait_until(lambda: len(load.written) > before, "the load goes on")
         load.stop()
 

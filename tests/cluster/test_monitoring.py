@@ -7,10 +7,10 @@ import re
 import shutil
 import tempfile
 import threading
-import time
 import urllib.parse
 import urllib.request
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +20,7 @@ from support.libnbd import close, connect
 from support.process import Daemon, free_port, tcp_accepts, unix_accepts
 from support.tools import CLEAN_ENV, COPYGATE
 from support.up import Up
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
 FOLDER = Path(__file__).parents[2] / "packaging/monitoring"
 METRIC = re.compile(r"\b(?:copygate|process|etcd)_[a-z_]+\b")
@@ -46,7 +46,9 @@ class Prometheus:
 
     def _is_ready(self) -> bool:
         try:
-            with urllib.request.urlopen(f"http://{self.address}/-/ready", timeout=1) as answer:
+            with urllib.request.urlopen(
+                f"http://{self.address}/-/ready", timeout=LIMIT_S
+            ) as answer:
                 return bool(answer.status == 200)
         except OSError:
             return False
@@ -104,7 +106,6 @@ def prometheus(tmp_path_factory: pytest.TempPathFactory, etcd: Etcd) -> Iterator
         try:
             busy = 'rate(copygate_volume_written_bytes_total{volume="/disk"}[5s]) > 0'
             wait_until(lambda: bool(server.values(busy)), "the volume's rate", interval=0.5)
-            time.sleep(3)  # so that there is a rate of everything
             yield server
         finally:
             over.set()
@@ -119,19 +120,16 @@ def panels() -> list[tuple[str, str]]:
 
 
 def test_every_query_of_the_dashboard_finds_something(prometheus: Prometheus) -> None:
-    empty = []
     for title, query in panels():
         query = query.replace("$__rate_interval", "5s").replace("$volume", ".*")  # noqa: PLW2901
-        if not prometheus.values(query):
-            empty.append((title, query))
-    assert not empty
+        wait_until(partial(prometheus.values, query), f"{title}: {query}", interval=0.2)
 
 
 def test_every_metric_of_the_alerts_is_there(prometheus: Prometheus) -> None:
-    there = set(prometheus.ask("label/__name__/values"))
     named = set(METRIC.findall((FOLDER / "copygate-rules.yml").read_text()))
     assert len(named) > 15
-    assert named <= there
+    for name in sorted(named):
+        wait_until(lambda n=name: n in prometheus.ask("label/__name__/values"), name, interval=0.2)
 
 
 def test_no_alert_fires_for_a_store_that_is_well(prometheus: Prometheus) -> None:
@@ -153,7 +151,7 @@ def test_how_many_series_there_are(prometheus: Prometheus) -> None:
 
 def ask(address: str, path: str) -> str:
     """What a daemon tells over HTTP."""
-    with urllib.request.urlopen(f"http://{address}{path}", timeout=10) as answer:
+    with urllib.request.urlopen(f"http://{address}{path}", timeout=LIMIT_S) as answer:
         return str(answer.read().decode())
 
 

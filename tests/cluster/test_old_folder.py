@@ -46,7 +46,7 @@ def test_a_restored_folder_does_not_vote_and_rejoins_by_one_command(trio: Stack)
     shutil.rmtree(folder)
     backup.rename(folder)
     restored.launch()
-    assert restored.wait(30) == OUTDATED
+    assert restored.wait() == OUTDATED
     assert says(restored.log, "old copy")
     assert says(restored.log, f"copygate rejoin {folder}")
 
@@ -63,7 +63,7 @@ def test_a_restored_folder_does_not_vote_and_rejoins_by_one_command(trio: Stack)
     lost.kill()
     shutil.rmtree(trio.data_folders[2] / "wal")  # "wal" looks like logs that nobody needs
     lost.launch()
-    assert lost.wait(30) != 0
+    assert lost.wait() != 0
     assert says(lost.log, f"copygate rejoin {trio.data_folders[2]}")
     writer.verify()
     writer.stop()

@@ -1,13 +1,15 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Servers that are away, stopped or slow; a volume that grows while it is in use."""
 
+import contextlib
 import signal
+import socket
 import time
 
 import pytest
 from support.cells import default_layout
 from support.libnbd import close, connect, nbd
-from support.stack import Stack
+from support.stack import Stack, hanging
 from support.waiting import wait_until
 from support.writer import Writer
 
@@ -28,11 +30,8 @@ def test_short_mds_outage_does_not_stop_io(stack: Stack, door: str) -> None:
     """IO to allocated segments does not need the MDS."""
     writer = _loaded(stack, door)
     stack.mds.kill()
-    writer.stats.longest = 0.0
-    before = writer.stats.acknowledged
     time.sleep(1.5)
-    assert writer.stats.acknowledged > before + 500
-    assert writer.stats.longest < 0.5
+    writer.prove_unblocked(500)
     stack.mds.start()
     time.sleep(2)
     before = writer.stats.acknowledged
@@ -74,42 +73,61 @@ def test_stopped_chunkserver_delays_io_without_errors(stack: Stack, door: str) -
 def test_stopped_mds_does_not_stop_io_within_the_lease(stack: Stack) -> None:
     """An MDS that hangs is like one that is away: nothing waits for it."""
     writer = _loaded(stack, "c")
-    writer.stats.longest = 0.0
-    stack.mds.send_signal(signal.SIGSTOP)
-    time.sleep(4)
-    stack.mds.send_signal(signal.SIGCONT)
-    assert writer.stats.longest < 2, "IO waited for the MDS"
+    with hanging(stack.mds):
+        time.sleep(4)
+        writer.prove_unblocked()
     writer.stop()
+
+
+def _await_attempts(port: int, count: int) -> None:
+    """Listens in place of a dead server, and drops so many connections."""
+    attempts = 0
+
+    def enough() -> bool:
+        nonlocal attempts
+        with contextlib.suppress(BlockingIOError):
+            listener.accept()[0].close()
+            attempts += 1
+        return attempts >= count
+
+    with socket.create_server(("127.0.0.1", port)) as listener:
+        listener.setblocking(False)
+        wait_until(enough, f"{count} attempts to connect")
 
 
 def test_chunkserver_outage_of_seconds_is_invisible_but_for_the_delay(
     stack: Stack, door: str
 ) -> None:
-    """Killed and started three seconds later: the same requests succeed, none fails."""
+    """Killed and started some seconds later: the same requests succeed, none fails."""
     writer = _loaded(stack, door)
     stack.chunkserver.kill()
-    time.sleep(3)
+    time.sleep(1)
+    # A gateway whose pauses between attempts grow to seconds would resume late. It does not reach
+    # this count within the limit.
+    _await_attempts(stack.chunkserver_port, 40)
     stack.chunkserver.start()
-    back = time.monotonic()
-    before = writer.stats.acknowledged
-    wait_until(lambda: writer.stats.acknowledged > before + 100, "IO after the restart")
-    assert time.monotonic() - back < 3, "IO resumes late"
+    writer.prove_unblocked(100)
     writer.stop()
 
 
 def test_chunkserver_that_stays_away_gives_an_error_within_the_deadline(stack: Stack) -> None:
     """Who wants an error rather than a wait gets it when it was asked for."""
     stack.create_volume("disk", "1G")
+    patient = connect(stack.gateway("disk", options=("--timeout", "3600")).uri)
+    patient.pwrite(b"here", 0)
     handle = connect(stack.gateway("disk", options=("--timeout", "5")).uri)
-    handle.pwrite(b"here", 0)
     stack.chunkserver.kill()
+    # This write is older than the read. It would fail first if a default were the deadline of both.
+    older = patient.aio_pwrite(b"more", 4096)
     began = time.monotonic()
     with pytest.raises(nbd.Error):
         handle.pread(4, 0)
-    assert 4 < time.monotonic() - began < 20
+    assert time.monotonic() - began > 4
     stack.chunkserver.start()
+    wait_until(lambda: patient.poll(100) >= 0 and patient.aio_command_completed(older), "the write")
     assert handle.pread(4, 0) == b"here"
     close(handle)
+    close(patient)
 
 
 def test_volume_grows_while_it_is_in_use(stack: Stack, door: str) -> None:

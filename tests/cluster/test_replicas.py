@@ -47,10 +47,8 @@ def _load(uri: str, seed: int = 4) -> Writer:
     return writer
 
 
-def _goes_on(writer: Writer, timeout: float = 20) -> None:
-    before = writer.stats.acknowledged
-    wait_until(lambda: writer.stats.acknowledged > before + 300, "IO")
-    writer.check()
+def _goes_on(writer: Writer) -> None:
+    writer.advance(300)
 
 
 def _lives(pid: int) -> bool:
@@ -62,12 +60,18 @@ def _lives(pid: int) -> bool:
     return state != "Z"
 
 
-def _child_of_copyset_leader(up: Up) -> int:
-    """The pid of the chunkserver that leads most."""
-    servers = up.status()["chunkservers"]
-    most = max(servers, key=lambda s: s["leaders"])
+@contextlib.contextmanager
+def _without_the_main_leader(up: Up) -> Iterator[None]:
+    """Kills the chunkserver that leads most. Inside the block it cannot start again."""
+    most = max(up.status()["chunkservers"], key=lambda s: s["leaders"])
     pids = {s["address"]: s["pid"] for s in up.ready["chunkservers"]}
-    return int(pids[most["address"]])
+    folder = Path(most["data"])
+    intact = (folder / "format").read_bytes()
+    _destroy_format(folder)
+    os.kill(pids[most["address"]], signal.SIGKILL)
+    yield
+    wait_until(lambda: "is damaged" in up.answer.read_text(), "a start that fails")
+    (folder / "format").write_bytes(intact)
 
 
 def test_up_with_three_replicas_serves_and_survives_the_death_of_any_chunkserver(up: Up) -> None:
@@ -79,10 +83,8 @@ def test_up_with_three_replicas_serves_and_survives_the_death_of_any_chunkserver
     assert len({s["zone"] for s in status["chunkservers"]}) == 3
     assert status["copysets"]["leaderless"] == 0, "it is ready only when there are leaders"
     writer = _load(up.uri)
-    writer.stats.longest = 0.0
-    os.kill(_child_of_copyset_leader(up), signal.SIGKILL)
-    _goes_on(writer)
-    assert writer.stats.longest < 5
+    with _without_the_main_leader(up):
+        writer.prove_unblocked()
     assert not writer.stats.errors
     wait_until(lambda: up.status()["healthy"], "the chunkserver is started again")
     writer.verify()
@@ -111,7 +113,7 @@ def test_children_end_with_an_up_that_is_killed_and_the_next_one_starts(up: Up) 
     children = [int(s["pid"]) for s in up.ready["chunkservers"]]
     os.kill(children[0], signal.SIGSTOP)  # it cannot see that its parent is gone
     os.kill(up.daemon.pid, signal.SIGKILL)
-    up.daemon.wait(10)
+    up.daemon.wait()
     wait_until(lambda: not any(_lives(p) for p in children[1:]), "children ended")
     up.daemon.start()
     assert not _lives(children[0])
@@ -152,7 +154,7 @@ def test_a_child_that_cannot_start_is_told_and_two_are_enough(up: Up) -> None:
     up.daemon.stop()
     _destroy_format(up.folder / "data" / "chunkserver-3")
     up.daemon.launch()
-    assert up.daemon.wait(60) == 1
+    assert up.daemon.wait() == 1
     assert "is damaged" in up.answer.read_text()
 
 
@@ -178,7 +180,7 @@ def test_a_new_store_whose_second_port_is_taken_says_so_at_once(data_folder: Pat
         new = Up(data_folder, "--replicas", "3", *listen)
         new.daemon.launch()
         try:
-            assert new.daemon.wait(30) == 1
+            assert new.daemon.wait() == 1
         finally:
             new.daemon.kill()
     error = new.answer.read_text().rpartition("\n{\n")[2]
@@ -273,7 +275,6 @@ def test_a_wiped_chunkserver_comes_back_as_another_and_takes_its_old_place(
     first = stack.chunkservers[0]
     first.kill()
     shutil.rmtree(stack.data_folders[0])
-    writer.stats.longest = 0.0
     _goes_on(writer)
     first.start()
 
@@ -281,7 +282,7 @@ def test_a_wiped_chunkserver_comes_back_as_another_and_takes_its_old_place(
         return len(stack.copygate_json("status")["chunkservers"]) == 4
 
     wait_until(registered, "another registration")
-    stack.copygate("retire", "1", "--to", "4", "--wait", timeout=120)
+    stack.copygate("retire", "1", "--to", "4", "--wait")
     status = stack.copygate_json("status")
     assert [s["copysets"] for s in status["chunkservers"]] == [0, 2, 2, 2]
     wait_until(lambda: stack.copygate_json("status")["healthy"], "health")

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from support.waiting import wait_until
 
 from gateway.chunkserver.engine import Chunkserver
 from gateway.chunkserver.engine_api import Copyset, Member
@@ -23,6 +24,7 @@ class Trio:
     """Four chunkservers; the copyset's members are the first three."""
 
     def __init__(self, folder: Path) -> None:
+        self.began = time.monotonic()
         self.servers: list[Chunkserver] = []
         for number in range(1, 5):
             own = folder / str(number)
@@ -39,21 +41,15 @@ class Trio:
         (found,) = self.servers[number - 1].copysets()
         return found
 
-    def wait_for(self, condition: Callable[[], bool]) -> None:
-        """Waits for events of any of them until the condition holds."""
-        poller = select.poll()
-        for server in self.servers:
-            poller.register(server.event_fd, select.POLLIN)
-        deadline = time.monotonic() + 20
-        while not condition():
-            assert time.monotonic() < deadline
-            for descriptor, _ in poller.poll(20):
-                os.read(descriptor, 8)
-
     def leader(self) -> int:
         """The number of the chunkserver that leads and serves."""
-        self.wait_for(lambda: any(self.status(number).ready for number in (1, 2, 3)))
+        wait_until(lambda: any(self.status(number).ready for number in (1, 2, 3)))
         return next(number for number in (1, 2, 3) if self.status(number).ready)
+
+
+def _take_event(server: Chunkserver) -> bool:
+    """Whether the event descriptor was readable; it is not afterwards."""
+    return bool(select.select([server.event_fd], [], [], 0)[0] and os.read(server.event_fd, 8))
 
 
 @pytest.fixture
@@ -66,7 +62,7 @@ def trio(tmp_path: Path) -> Iterator[Trio]:
 
 def test_one_of_three_leads_and_says_how_far_the_others_are(trio: Trio) -> None:
     lead = trio.leader()
-    trio.wait_for(
+    wait_until(
         lambda: all(
             item.match == trio.status(lead).last_index for item in trio.status(lead).progress
         )
@@ -79,7 +75,8 @@ def test_one_of_three_leads_and_says_how_far_the_others_are(trio: Trio) -> None:
     assert found.members == (Member(1, False), Member(2, False), Member(3, False))
     assert found.members_committed
     assert {item.id for item in found.progress} == {1, 2, 3} - {lead}
-    assert all(0 <= item.heard_ms_ago < 20_000 and not item.copying for item in found.progress)
+    age_ms = 1000 * (time.monotonic() - trio.began)
+    assert all(0 <= item.heard_ms_ago <= age_ms and not item.copying for item in found.progress)
     others = [trio.status(number) for number in (1, 2, 3) if number != lead]
     assert [item.role for item in others] == ["follower"] * 2
     assert all(item.progress == () for item in others)
@@ -93,10 +90,10 @@ def test_one_of_three_leads_and_says_how_far_the_others_are(trio: Trio) -> None:
 def test_leadership_is_handed_over_and_told_by_the_event_descriptor(trio: Trio) -> None:
     lead = trio.leader()
     target = lead % 3 + 1
+    successor = trio.servers[target - 1]
+    _take_event(successor)
     trio.servers[lead - 1].transfer(POOL, COPYSET, target)
-    begin = time.monotonic()
-    trio.wait_for(lambda: trio.status(target).ready)
-    assert time.monotonic() - begin < 10
+    wait_until(lambda: _take_event(successor) and trio.status(target).ready, "the new leader")
     assert trio.leader() == target
     with pytest.raises(OSError, check=lambda error: error.errno == errno.EPERM):
         trio.servers[lead - 1].transfer(POOL, COPYSET, lead)
@@ -106,7 +103,7 @@ def test_leadership_is_handed_over_and_told_by_the_event_descriptor(trio: Trio) 
         trio.servers[target - 1].transfer(POOL, 99, lead)
 
 
-def _until_taken(trio: Trio, call: Callable[[], None]) -> None:
+def _until_taken(call: Callable[[], None]) -> None:
     """Calls again while the answer is: later."""
 
     def taken() -> bool:
@@ -116,7 +113,7 @@ def _until_taken(trio: Trio, call: Callable[[], None]) -> None:
             return False
         return True
 
-    trio.wait_for(taken)
+    wait_until(taken)
 
 
 def test_a_member_joins_and_another_leaves(trio: Trio) -> None:
@@ -124,12 +121,12 @@ def test_a_member_joins_and_another_leaves(trio: Trio) -> None:
     server = trio.servers[lead - 1]
     trio.servers[3].add_copyset(POOL, COPYSET, member=4 | 1 << 32)
     assert trio.status(4).members == ()
-    _until_taken(trio, lambda: server.change_members(POOL, COPYSET, "add-learner", 4 | 1 << 32))
-    _until_taken(trio, lambda: server.change_members(POOL, COPYSET, "promote", 4 | 1 << 32))
+    _until_taken(lambda: server.change_members(POOL, COPYSET, "add-learner", 4 | 1 << 32))
+    _until_taken(lambda: server.change_members(POOL, COPYSET, "promote", 4 | 1 << 32))
     gone = lead % 3 + 1
-    _until_taken(trio, lambda: server.change_members(POOL, COPYSET, "remove", gone))
+    _until_taken(lambda: server.change_members(POOL, COPYSET, "remove", gone))
     wanted = {lead, 6 - lead - gone, 4 | 1 << 32}
-    trio.wait_for(
+    wait_until(
         lambda: (
             trio.status(lead).members_committed
             and {member.id for member in trio.status(lead).members} == wanted
@@ -163,9 +160,7 @@ def test_what_cannot_be_is_refused(trio: Trio) -> None:
 def test_before_it_is_admitted_a_start_tells_how_far_its_logs_go(tmp_path: Path) -> None:
     server = Chunkserver(str(tmp_path), "127.0.0.1:0", wal_bytes=64 << 20)
     server.add_copyset(POOL, COPYSET, member=1, founders=[1])
-    while not server.copysets()[0].ready:
-        assert select.select([server.event_fd], [], [], 20)[0]
-        os.read(server.event_fd, 8)
+    wait_until(lambda: _take_event(server) and server.copysets()[0].ready, "the leader")
     for epoch in range(1, 10):
         server.raise_epochs([(5, epoch)])
     (before,) = server.copysets()

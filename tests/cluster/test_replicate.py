@@ -174,7 +174,7 @@ def test_a_site_with_restored_metadata_sends_everything(
     here.run(*mds, "restore", tmp_path / "metadata", "--set-aside")
     here.up.daemon.launch()
     wait_until(lambda: here.run("status", status=None).returncode == 0, "it can be asked")
-    here.run("mds", "recover", timeout=120)
+    here.run("mds", "recover")
     here.up.daemon.wait_ready()
     here.run("replicate", "vol1", "--to", there.mds)
     assert same(there.read(there.last()), here.content)

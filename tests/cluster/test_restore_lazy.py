@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from support.tools import copygate, copygate_json, same
 from support.up import Up
+from support.waiting import LIMIT_S
 
 from gateway.backup.repository import Repository
 from gateway.backup.target import Target
@@ -57,7 +58,7 @@ class Restore:
                 streams=4,
             )
             try:
-                assert begun.wait(60)
+                assert begun.wait(LIMIT_S)
                 yield restoring
             finally:
                 self.go.set()
@@ -91,7 +92,7 @@ def test_it_is_read_and_written_before_it_is_there(
                 assert "is being restored" in refused.stderr
                 restore.go.set()
                 with pytest.raises(CopygateError, match="killed"):
-                    restoring.result(60)
+                    restoring.result(LIMIT_S)
 
             # Who has it open waits for whoever goes on.
             reading = pool.submit(volume.pread, SIZE, 0)
@@ -99,9 +100,9 @@ def test_it_is_read_and_written_before_it_is_there(
                 reading.result(0.5)
             restore = Restore(up, tmp_path / "backups")
             with restore.running(monkeypatch, "127.0.0.1:0") as restoring:
-                assert same(reading.result(60), content)
+                assert same(reading.result(LIMIT_S), content)
                 restore.go.set()
-                assert 0 < restoring.result(90) < 14 * MIB
+                assert 0 < restoring.result(LIMIT_S) < 14 * MIB
             assert same(volume.pread(SIZE, 0), content)
             assert not any(extent.inherited for extent in volume.block_status(SIZE, 0))
             volume.close()

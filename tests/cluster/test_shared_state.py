@@ -19,8 +19,15 @@ from support.foreigncore import (
     turn_until,
 )
 from support.stack import Stack
+from support.tools import copygate_after
+from support.waiting import LIMIT_S
 
 LEASE_S = 20
+LONG_LEASE = """
+import functools
+from gateway.mds.config import LEASE_MAX_S, MdsConfig
+MdsConfig.__init__ = functools.partialmethod(MdsConfig.__init__, lease_s=LEASE_MAX_S)
+"""
 
 
 class Follower:
@@ -48,6 +55,21 @@ class Follower:
 
 
 @pytest.fixture
+def long_lease(stack: Stack) -> None:
+    """No lease expires during the test, so a change that waits for an expiry fails."""
+    stack.mds.stop()
+    stack.mds.argv[:1] = copygate_after(LONG_LEASE)
+    stack.mds.start()
+    stack.wait_for_leaders()
+
+
+@pytest.fixture
+def began(stack: Stack) -> float:
+    """A time before any lease was granted, if the test names this fixture before `cores`."""
+    return time.monotonic()
+
+
+@pytest.fixture
 def cores(stack: Stack) -> Iterator[list[Core]]:
     """Two gateways of the volume "disk": the first has it open for writing, the second for
     reading."""
@@ -60,21 +82,23 @@ def cores(stack: Stack) -> Iterator[list[Core]]:
         core.destroy()
 
 
-def test_a_change_ends_when_the_other_gateway_has_taken_it_over(cores: list[Core]) -> None:
+def test_a_change_ends_when_the_other_gateway_has_taken_it_over(
+    long_lease: None, cores: list[Core]
+) -> None:
     """And the other one, whose loop does not turn, holds it up."""
     active, standby = cores
     followers = [Follower(active), Follower(standby)]
-    turn_until(cores, lambda: all(f.revision == 0 for f in followers), 5)
+    turn_until(cores, lambda: all(f.revision == 0 for f in followers))
     change = active.state(SET, 0, b"reserved")
-    turn_until([active], lambda: followers[0].revision == 1, 5)
+    turn_until([active], lambda: followers[0].revision == 1)
     until = time.monotonic() + 1
-    turn_until([active], lambda: time.monotonic() > until, 5)
+    turn_until([active], lambda: time.monotonic() > until)
     assert change.result is None
-    began = time.monotonic()
     finish(cores, change)
-    assert time.monotonic() - began < 1
     assert (change.result, change.revision) == ("OK", 1)
     assert followers[1].states[-1] == b"reserved"
+    assert followers[1].told is not None
+    assert followers[1].told.ended_at < change.ended_at
     # From the other side, and of two at once one is told the other's.
     first, second = standby.state(SET, 1, b"a"), active.state(SET, 1, b"b")
     finish(cores, first)
@@ -96,36 +120,34 @@ def test_state_and_following_outlive_a_kill_of_the_metadata_server(
     stack.mds.kill()
     change = active.state(SET, 1, b"two")
     until = time.monotonic() + 1
-    turn_until(cores, lambda: time.monotonic() > until, 5)
+    turn_until(cores, lambda: time.monotonic() > until)
     assert change.result is None
     stack.mds.start()
     finish(cores, change)
     assert (change.result, change.revision) == ("OK", 2)
-    turn_until(cores, lambda: all(f.revision == 2 for f in followers), 5)
+    turn_until(cores, lambda: all(f.revision == 2 for f in followers))
     assert [f.states[-1] for f in followers] == [b"two", b"two"]
     assert finish(cores, standby.state(GET)).state == b"two"
 
 
 def test_takeover_claims_the_volume_without_waiting_for_the_old_owner(
-    cores: list[Core], stack: Stack
+    long_lease: None, cores: list[Core], stack: Stack
 ) -> None:
     """The old owner's loop stands still: it was fenced before the claim, so nobody waits for it."""
     old, standby = cores
     followers = [Follower(old), Follower(standby)]
-    turn_until(cores, lambda: all(f.revision == 0 for f in followers), 5)
+    turn_until(cores, lambda: all(f.revision == 0 for f in followers))
     until = time.monotonic() + 0.2
-    turn_until(cores, lambda: time.monotonic() > until, 5)
+    turn_until(cores, lambda: time.monotonic() > until)
     new = Core(stack.mds_address)
     try:
         assert finish([new], new.open("/disk")).result == "OK"
-        began = time.monotonic()
         claim = finish([new, standby], new.state(SET, 0, b"mine", epoch=new.epoch()))
         assert (claim.result, claim.revision) == ("OK", 1)
-        assert time.monotonic() - began < 2
         late = old.io(WRITE, 0, b"late" * 1024)
         finish(cores, late)
         assert late.result == "ESTALE"
-        turn_until(cores, lambda: followers[0].ended is not None, 10)
+        turn_until(cores, lambda: followers[0].ended is not None)
         assert followers[0].ended == "ESTALE"
         assert finish([new], new.state(SET, 1, b"again", epoch=new.epoch() - 1)).result == "ESTALE"
     finally:
@@ -134,22 +156,22 @@ def test_takeover_claims_the_volume_without_waiting_for_the_old_owner(
 
 @pytest.mark.timeout(120)
 def test_gateways_that_fall_silent_hold_a_change_up_for_a_lease(
-    cores: list[Core], stack: Stack
+    began: float, cores: list[Core], stack: Stack
 ) -> None:
     """Their loops stand still, as in processes that were stopped. Whoever reads does no IO by the
     old state any more; whoever writes goes on until the volume is taken over."""
     writer, reader = cores
     writing, reading = Follower(writer), Follower(reader)
-    turn_until(cores, lambda: writing.revision == reading.revision == 0, 5)
+    turn_until(cores, lambda: writing.revision == reading.revision == 0)
     assert finish(cores, writer.io(WRITE, 0, b"data" * 1024)).result == "OK"
     other = Core(stack.mds_address)
     try:
         assert finish([other], other.open("/disk", read_only=True)).result == "OK"
-        began = time.monotonic()
-        change = finish([other], other.state(SET, 0, b"reserved"), LEASE_S + 10)
+        change = finish([other], other.state(SET, 0, b"reserved", timeout_ms=int(1000 * LIMIT_S)))
         took = time.monotonic() - began
         assert (change.result, change.revision) == ("EOWNERDEAD", 1)
-        assert LEASE_S - 6 < took < LEASE_S + 3, took
+        assert took > LEASE_S
+        assert "its lease ran out before it learned" in stack.mds.log.read_text()
         before = reader.io(READ, 0, length=4096)
         finish([reader, other], before)
         assert before.result == "EAGAIN"

@@ -12,7 +12,7 @@ import pytest
 from support.mounts import device, missing, mounted
 from support.tools import copygate, copygate_json, run
 from support.up import Up
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
 DISKS = {"disk": "ext4", "logs": "xfs"}
 SNAPSHOTS = 5
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.skipif(missing() is not None, reason=missing() or "")
 
 
 def connect(folder: Path) -> sqlite3.Connection:
-    database = sqlite3.connect(folder / "data", isolation_level=None, timeout=60)
+    database = sqlite3.connect(folder / "data", isolation_level=None, timeout=LIMIT_S)
     database.execute("PRAGMA synchronous=EXTRA")
     return database
 

@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 import pytest
 from support.tools import copygate
 from support.up import Up
+from support.waiting import wait_until
 
 from gateway.client.mds import MdsClient
 from gateway.core import Client, Volume
@@ -133,16 +134,18 @@ class Model:
         if self.disk.kept:
             name = self.pick.choice(list(self.disk.kept))
             self.note(f"delete {name}")
-            gone = False
-            while not gone:
+
+            def outcome() -> str | None:
                 try:
                     self.ask(self.mds.delete_snapshot(name))
-                    gone = True
                 except BusyError as error:
-                    if "is open" not in str(error):
-                        assert name in self.cloned
-                        return
-                    time.sleep(1)  # on a busy machine a client may not wait until it is closed
+                    # On a busy machine a client may not wait until the snapshot is closed.
+                    return None if "is open" in str(error) else "refused"
+                return "deleted"
+
+            if wait_until(outcome, f"{name} to be closed", interval=0.2) == "refused":
+                assert name in self.cloned
+                return
             assert name not in {disk.parent for disk in self.disks}
             del self.disk.kept[name]
 

@@ -3,8 +3,7 @@
 
 import asyncio
 import random
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from threading import Event, Thread
@@ -13,6 +12,7 @@ from typing import Any
 import pytest
 from support.tools import copygate, copygate_json, run
 from support.up import Up
+from support.waiting import wait_until
 
 from gateway.client.mds import MdsClient
 from gateway.core import Client, Volume
@@ -77,13 +77,6 @@ def writing(opened: Volume) -> Iterator[None]:
             thread.join()
 
 
-def until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.2)
-
-
 def test_a_volume_in_use_is_kept_as_it_was_read_compared_and_rolled_back(
     store: Store, tmp_path: Path
 ) -> None:
@@ -145,7 +138,7 @@ def test_a_deleted_snapshot_goes_and_leaves_the_others(store: Store) -> None:
             store.run("snapshot", "create", f"disk@s{number}")
         opened.pwrite(bytes(MIB), 0)
         store.run("snapshot", "delete", "disk@s1", "disk@s3")
-        until(lambda: store.names() == ["s0", "s2"])
+        wait_until(lambda: store.names() == ["s0", "s2"], interval=0.2)
         for number in (0, 2):
             with volume(store, f"disk@s{number}") as snapshot:
                 assert snapshot.pread(MIB, 0) == contents[number]
@@ -173,11 +166,11 @@ def test_snapshots_are_protected_and_taken_by_a_schedule(tmp_path: Path) -> None
         assert "protected" in store.run("snapshot", "delete", "disk@a", status=5).stderr
         store.run("snapshot", "protect", "disk@a", "--off")
         store.run("snapshot", "delete", "disk@a")
-        until(lambda: store.names() == [])
+        wait_until(lambda: store.names() == [], interval=0.2)
         wrong = store.run("snapshot", "schedule", "disk", "--every", "1h", "--keep", "x", status=2)
         assert "24h,7d,4w" in wrong.stderr
         store.run("snapshot", "schedule", "disk", "--every", "1h", "--keep", "24h,7d,4w")
-        until(lambda: len(store.names()) == 1)
+        wait_until(lambda: len(store.names()) == 1, interval=0.2)
         assert store.names()[0].startswith("auto-")
         told = store.run("snapshot", "schedule", "disk").stdout
         assert told == "/disk: every 1h, keeps 24h,7d,4w\n"
@@ -197,12 +190,14 @@ def test_a_schedule_that_cannot_be_kept_is_told(tmp_path: Path) -> None:
         store = Store(up)
         asyncio.run(_fill(store))
         store.run("snapshot", "schedule", "disk", "--every", "1h", "--keep", "1h")
-        until(lambda: store.ask("snapshot", "schedule", "disk")["problem"])
+        wait_until(lambda: store.ask("snapshot", "schedule", "disk")["problem"], interval=0.2)
         told = store.run("snapshot", "schedule", "disk").stdout
         assert "no snapshot is taken now: /disk has 200 snapshots" in told
         assert "volume /disk gets no snapshot by its schedule" in store.run("status").stdout
         store.run("snapshot", "delete", "disk@s7")
-        until(lambda: store.ask("snapshot", "schedule", "disk")["problem"] is None)
+        wait_until(
+            lambda: store.ask("snapshot", "schedule", "disk")["problem"] is None, interval=0.2
+        )
         left = store.ask("status")["warnings"]
         assert [warning for warning in left if "nearly full" not in warning] == []
 

@@ -118,6 +118,8 @@ def writing(journal: Journal) -> Iterator[None]:
     for thread in threads:
         thread.start()
     try:
+        # Every slot is written before the first snapshot.
+        wait_until(lambda: journal.errors or min(map(len, journal.lanes)) > SLOTS, "load")
         yield
     finally:
         journal.done.set()
@@ -140,13 +142,13 @@ def test_a_snapshot_has_no_write_without_those_acknowledged_before(
                     time.sleep(pick.random() / 4)
                     asked = next(journal.clock)
                     made = copygate_json(*where, "snapshot", "create", f"disk@s{number}")
-                    while made["pending"]:  # the command does not wait for ever
-                        made = copygate_json(*where, "snapshot", "list", "disk")[-1]
+                    if made["pending"]:  # the command does not wait for ever
+                        listing = (*where, "snapshot", "list", "disk")
+                        wait_until(lambda w=listing: not copygate_json(*w)[-1]["pending"])
                     taken[f"disk@s{number}"] = asked, next(journal.clock)
                     if number == SNAPSHOTS // 2:
                         copygate_json(*where, "snapshot", "delete", "disk@s1")
                         del taken["disk@s1"]
-            assert min(map(len, journal.lanes)) > SLOTS, "too little was written"
             for name, (asked, answered) in taken.items():
                 with client.open_volume(name) as snapshot:
                     journal.check(journal.content(snapshot), asked, answered)
@@ -175,7 +177,6 @@ def test_volumes_that_get_a_snapshot_together_show_one_moment(tmp_path: Path) ->
                 taken[f"s{number}"] = asked, next(journal.clock)
                 assert [one["path"] for one in made] == [f"/{name}@s{number}" for name in names]
                 assert not any(one["pending"] for one in made)
-        assert min(map(len, journal.lanes)) > SLOTS, "too little was written"
         for mark, (asked, answered) in taken.items():
             with ExitStack() as opened:
                 shown = [
@@ -227,7 +228,6 @@ def test_a_snapshot_of_a_volume_that_several_write_shows_one_moment(tmp_path: Pa
                 made = copygate_json(*where, "snapshot", "create", f"disk@s{number}")
                 taken[f"disk@s{number}"] = asked, next(journal.clock)
                 assert not made["pending"]
-        assert min(map(len, journal.lanes)) > SLOTS, "too little was written"
         for name, (asked, answered) in taken.items():
             with clients[0].open_volume(name) as snapshot:
                 journal.check(journal.content(snapshot), asked, answered)
@@ -251,7 +251,6 @@ def test_who_shares_a_volume_is_waited_for_when_the_server_has_let_its_lease_run
         sharing = [opened.enter_context(c.open_volume("disk", shared=True)) for c in clients]
         journal = Journal(Alternating(sharing))
         with writing(journal):
-            wait_until(lambda: min(map(len, journal.lanes)) > SLOTS, "load")
             cut(1.4 * lease_s + 1)
             time.sleep(0.3 * lease_s)  # the call that waits there renews the lease once more
             stack.mds.send_signal(signal.SIGSTOP)

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from support.tools import CLEAN_ENV, COPYGATE, ROOT
+from support.waiting import LIMIT_S
 
 pytestmark = [
     pytest.mark.timeout(600),
@@ -104,7 +105,7 @@ def run_machines(script: str, folder: Path) -> "subprocess.CompletedProcess[str]
         text=True,
         check=False,
         env=CLEAN_ENV,
-        timeout=580,
+        timeout=5 * LIMIT_S,
     )
     assert done.returncode == 0, done.stdout + done.stderr
     return done
