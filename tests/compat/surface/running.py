@@ -1,0 +1,175 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Facts that only a running cluster shows: JSON documents, exit codes, metrics and HTTP routes."""
+
+import contextlib
+import itertools
+import json
+import os
+import re
+import sys
+import tempfile
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import click
+from compat.embedded import FREE_PORTS, Embedded
+from compat.releases import CURRENT
+from compat.surface import scenario
+from support import libnbd
+from support.process import free_port
+from support.waiting import LIMIT_S, wait_until
+
+from gateway.cli.main import cli, main
+
+_JSON_TYPES = {
+    bool: "boolean",
+    int: "number",
+    float: "number",
+    str: "string",
+    list: "array",
+    dict: "object",
+    type(None): "null",
+}
+_ROUTES = ("/health", "/metrics", "/targets")
+
+
+def facts() -> Iterator[str]:
+    """Starts an embedded cluster of the installed build and runs the scenario against it."""
+    # The paths of unix sockets must be short.
+    with (
+        tempfile.TemporaryDirectory(prefix="cg-", dir="/tmp") as name,
+        contextlib.chdir(name),
+    ):
+        directory = Path(name)
+        Path("image.raw").write_bytes(b"\x01" * (1 << 20))
+        Path("topology.toml").write_text(scenario.TOPOLOGY)
+        values = {"run": directory / "run", "port": free_port()}
+        options = [*FREE_PORTS, "--nbd", f"unix:{directory}/nbd"]
+        options += ["--wal-size", "64M", "--volume", "disk:1G"]
+        options += ["--iscsi", f"127.0.0.1:{free_port()}", "--run-dir", str(values["run"])]
+        if _command_name(["up", "--metrics"]):
+            options += ["--metrics", f"127.0.0.1:{free_port()}"]
+        with Embedded(CURRENT, directory, *options) as cluster:
+            yield from _keys("json up:", "$", cluster.ready)
+            client = libnbd.connect(cluster.ready["volumes"]["disk"])
+            client.pwrite(b"\x01" * 4096, 0)
+            for line in (*scenario.COMMANDS, *scenario.FAILURES):
+                yield from _command(cluster, line, line.format(**values).split())
+            yield from _http("chunkserver", cluster.ready["chunkserver"])
+            if cluster.ready.get("metrics"):
+                yield from _http("mds", cluster.ready["metrics"])
+            libnbd.close(client)
+            cluster.stop()
+
+
+def _command_name(words: list[str]) -> str | None:
+    """The command that `words` call, or None if this build lacks it or one of its options."""
+    command: Any = cli
+    names = []
+    known = {option for parameter in cli.params for option in parameter.opts}
+    for previous, word in itertools.pairwise(["", *words]):
+        if not isinstance(command, click.Group) or "--" in (previous[:2], word[:2]):
+            continue
+        command = command.get_command(click.Context(command), word)
+        if command is None:
+            return None
+        names.append(word)
+        known |= {option for parameter in command.params for option in parameter.opts}
+    return " ".join(names) if {w for w in words if w.startswith("--")} <= known else None
+
+
+def _command(cluster: Embedded, line: str, words: list[str]) -> Iterator[str]:
+    name = _command_name(words)
+    needed = scenario.NEEDS.get(line)
+    if name is None or (needed and _command_name(needed.split()) != needed):
+        return
+
+    def result() -> tuple[int, str, str] | None:
+        done = _run([*cluster.client_options, "--json", *words])
+        # On a stalled machine, a benchmark can end before it has measured a read and a write.
+        measured = not re.search(r'_latency_ns": (\{\}|null)', done[1])
+        return done if measured else None
+
+    status, output, errors = wait_until(result, f"the output of `{line}`")
+    assert (status != 0) == (line in scenario.FAILURES), f"copygate {line}: {status}\n{errors}"
+    if status != 0:
+        yield f"json error of `{line}`: exit code = {status}"
+    subject = f"json error of `{line}`:" if status else f"json {name}:"
+    if output:
+        yield from _keys(subject, "$", json.loads(output))
+
+
+def _run(arguments: list[str]) -> tuple[int, str, str]:
+    """Runs `copygate` in a fork of this process, which saves the time of the imports."""
+    with tempfile.TemporaryFile("w+") as output, tempfile.TemporaryFile("w+") as errors:
+        sys.stdout.flush()
+        child = os.fork()
+        if child == 0:
+            status = 1
+            try:
+                os.dup2(output.fileno(), 1)
+                os.dup2(errors.fileno(), 2)
+                sys.argv = ["copygate", *arguments]
+                main()
+            except SystemExit as stop:
+                status = int(stop.code or 0)
+            finally:
+                sys.stdout.flush()
+                os._exit(status)
+        status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+        output.seek(0)
+        errors.seek(0)
+        return status, output.read(), errors.read()
+
+
+def _keys(subject: str, path: str, value: object) -> Iterator[str]:
+    yield f"{subject} {path} : {_JSON_TYPES[type(value)]}"
+    if isinstance(value, dict):
+        for key, item in value.items():
+            yield from _keys(subject, f"{path}.{key}", item)
+    elif isinstance(value, list):
+        for item in value:
+            yield from _keys(subject, f"{path}[]", item)
+
+
+def _get(address: str, route: str) -> str | None:
+    """The body, or None if there is no such route."""
+    host = address.removeprefix("http://").partition("/")[0]
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    try:
+        with opener.open(f"http://{host}{route}", timeout=LIMIT_S) as response:
+            return str(response.read().decode())
+    except urllib.error.HTTPError as error:
+        if error.code != 404:
+            raise
+        return None
+
+
+def _http(server: str, address: str) -> Iterator[str]:
+    for route in _ROUTES:
+        body = _get(address, route)
+        if body is not None:
+            yield f"http {server} GET {route}"
+        if body is not None and route == "/targets":
+            yield from _keys(f"json GET {route}:", "$", json.loads(body))
+
+    def complete_page() -> str | None:
+        # A daemon omits the metrics of a part that responds late.
+        page = _get(address, "/metrics") or ""
+        return None if re.search(r"^copygate_part_up.* 0$", page, re.M) else page
+
+    yield from _metrics(wait_until(complete_page, f"all metrics of the {server}"))
+
+
+def _metrics(page: str) -> Iterator[str]:
+    types = dict(re.findall(r"^# TYPE (copygate_\w+) (\w+)$", page, re.M))
+    yield from (f"metric {name} type = {kind}" for name, kind in types.items())
+    for sample, labels in re.findall(r"^(copygate_\w+)(?:\{(.*)\})? \S+$", page, re.M):
+        yield f"metric {sample}"
+        for label, value in re.findall(r'(\w+)="((?:[^"\\]|\\.)*)"', labels):
+            yield f"metric {sample} label {label}"
+            if label in ("operation", "state"):
+                yield f"metric {sample} label {label} has {value}"

@@ -1,0 +1,108 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The commands whose --json output is listed, in the order in which they run.
+
+They run in an empty directory, against an embedded cluster with the volume "disk", which an NBD
+client has open.
+"""
+
+TOPOLOGY = """
+[[pool]]
+name = "fast"
+replicas = 1
+
+[[server]]
+name = "node1"
+zone = "rack-a"
+"""
+
+# These must succeed. A release runs only those whose command and options it has.
+COMMANDS = (
+    "volume create dir --folder",
+    "volume create dir/small 1G",
+    "volume create striped 1G --stripe-unit 64K --stripe-count 4",
+    "volume info disk",
+    "volume locate disk 0",
+    "volume list --recursive",
+    "volume list --used",
+    "volume resize striped 2G",
+    "volume rename striped other",
+    "volume delete other",
+    "volume list --deleted",
+    "volume recover other",
+    "volume delete other --permanent",
+    "import image.raw imported",
+    "export imported exported.raw",
+    "bench dir/small --rw randrw --size 1M --runtime 0.2 --ramp 0 --destroy-data",
+    "snapshot create imported@one",
+    "snapshot create imported@two --group dir/small",
+    "snapshot list imported --used",
+    "snapshot diff imported@one imported@two",
+    "snapshot protect imported@one",
+    "snapshot rollback imported@one",
+    "snapshot schedule imported --every 1d --keep 7d",
+    "snapshot delete dir/small@two",
+    "clone imported@one cloned",
+    "volume info cloned",
+    "flatten cloned",
+    "backup create imported@one backups",
+    "backup list backups",
+    "backup check backups",
+    "backup verify backups --deep",
+    "backup restore backups imported restored",
+    "backup prune backups --keep 7d",
+    "replicas",
+    "iscsi list --run-dir {run}",
+    "iscsi sessions --run-dir {run}",
+    "iscsi export dir/small --portal 127.0.0.1:{port} --run-dir {run}",
+    "iscsi take dir/small --run-dir {run}",
+    "iscsi resize dir/small 2G",
+    "iscsi unexport dir/small --run-dir {run}",
+    # The scrub completes with a heartbeat, so the MDS has all reports for the commands below.
+    "scrub --wait",
+    "status",
+    "copyset list",
+    "copyset show 1-1",
+    "cluster status",
+    "cluster check",
+    "cluster operators",
+    "cluster balance --pause",
+    "topology show",
+    "topology apply topology.toml",
+    "topology diff topology.toml",
+    "mds --data data/mds backup mds-backup",
+)
+
+# A line that depends on a command which an earlier release lacks.
+NEEDS = {
+    "volume info cloned": "clone",
+    "mds --data data/mds backup mds-backup": "mds backup",
+}
+
+# The commands whose --json output is not listed, by reason.
+NOT_RUN = {
+    "is a daemon": ("chunkserver", "iscsi serve", "nbd serve"),
+    "prints no JSON": ("completion",),
+    "needs a block device driver of the kernel": ("attach", "attached", "detach"),
+    "needs a separate NBD server": ("nbd upgrade",),
+    "needs a second cluster": ("promote", "replicate"),
+    "needs a stopped or damaged cluster": ("mds migrate", "mds recover", "mds restore", "rejoin"),
+    "needs several chunkservers": (
+        *("copyset cancel", "copyset force", "copyset move", "copyset transfer", "retire"),
+    ),
+}
+
+# These must fail. The listing has their exit codes and the keys of their errors.
+FAILURES = (
+    "volume info missing",
+    "volume create disk 1G",
+    "volume create wrong 1X",
+    "volume resize missing 2G",
+    "volume delete disk",
+    "volume create wrong 1G --stripe-unit 3000 --stripe-count 4",
+    "volume delete dir",
+    "volume delete imported --owner other",
+    "copyset show 1-9999",
+    "snapshot delete imported@missing",
+    "backup list missing",
+    "status --config missing.toml",
+)
