@@ -1,0 +1,169 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The current build reads every byte that a released build stored, and continues to write."""
+
+import json
+import os
+import signal
+from pathlib import Path
+from typing import Any
+
+import pytest
+from compat import workload
+from compat.embedded import FREE_PORTS, Embedded
+from compat.releases import BUILD_TIMEOUT_S, CURRENT, RELEASES, Build
+from compat.workload import BLOCK, GIB, Change, Model
+from support.process import runs
+from support.stack import processes_of
+from support.tools import ROOT, run
+from support.waiting import LIMIT_S, wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(BUILD_TIMEOUT_S)]
+
+# Name, size and the options of `volume create`.
+VOLUMES = (
+    ("plain", 2 * GIB, ()),
+    ("dir/striped", GIB, ("--stripe-unit", "64K", "--stripe-count", "4")),
+)
+
+
+class Cluster(Embedded):
+    """A cluster of one build. Its operations also update `models`, the expected content by name."""
+
+    def __init__(
+        self, build: Build, directory: Path, replicas: int, models: dict[str, Model]
+    ) -> None:
+        # The current build starts with its own default addresses, as after a real upgrade.
+        addresses = () if build == CURRENT else FREE_PORTS
+        options = ("--nbd", "none", "--wal-size", "128M", "--replicas", str(replicas))
+        super().__init__(build, directory, *addresses, *options)
+        self.build = build
+        self.models = models
+
+    def command(self, *arguments: str | Path) -> Any:
+        """Runs this build's `copygate`."""
+        words = (self.build.copygate, *self.client_options, "--json", *arguments)
+        return json.loads(run(*words, timeout=LIMIT_S).stdout)
+
+    def create_volumes(self) -> None:
+        self.command("volume", "create", "dir", "--folder")
+        for name, size, options in VOLUMES:
+            self.command("volume", "create", name, str(size), *options)
+            self.models[name] = Model(size)
+
+    def send(self, requests: list[Change]) -> None:
+        """Sends requests with this build's client."""
+        run(
+            *(self.build.python, "-P", "-m", "compat.workload", self.ready["mds"]),
+            stdin=json.dumps(requests).encode(),
+            env={"PYTHONPATH": str(ROOT / "tests")},
+            timeout=5 * LIMIT_S,
+        )
+        for name, model in self.models.items():
+            model.apply(request for request in requests if request.volume == name)
+
+    def write(self, phase: int) -> None:
+        """Changes every volume."""
+        volumes = {name: model.size for name, model in self.models.items() if "@" not in name}
+        self.send([c for name in volumes for c in workload.changes(name, volumes[name], phase)])
+
+    def snapshot(self, name: str) -> None:
+        self.command("snapshot", "create", name)
+        self.models[name] = self.models[name.partition("@")[0]].copy()
+
+    def clone(self, snapshot: str, name: str) -> None:
+        self.command("clone", snapshot, name)
+        self.models[name] = self.models[snapshot].copy()
+
+    def compare(self) -> None:
+        for name, model in self.models.items():
+            model.compare(self.ready["mds"], name)
+
+    def crash(self) -> None:
+        """Kills all processes immediately after a write that only the log makes durable."""
+        last = Change("plain", "write", 5 * BLOCK, BLOCK, seed=1)
+        self.send([last])
+        # A chunkserver that sees its parent exit would shut down cleanly.
+        processes = processes_of(self.daemon.pid)
+        for number in (signal.SIGSTOP, signal.SIGKILL):
+            for pid in processes:
+                os.kill(pid, number)
+        wait_until(lambda: not any(map(runs, processes)), "the killed processes to exit")
+        assert any(last.data in file.read_bytes() for file in self.data.glob("**/wal/segment-*"))
+
+
+def has_snapshots(release: Build) -> bool:
+    """Snapshots, clones and backups were released together."""
+    return (release.site_packages / "gateway" / "backup").is_dir()
+
+
+@pytest.mark.parametrize("ending", ["stopped", "killed"])
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_released_store_keeps_every_byte_after_upgrade(
+    release: Build, replicas: int, ending: str, data_folder: Path
+) -> None:
+    models: dict[str, Model] = {}
+    with Cluster(release, data_folder, replicas, models) as old:
+        old.create_volumes()
+        old.write(0)
+        if has_snapshots(release):
+            old.snapshot("plain@checkpointed")
+            old.clone("plain@checkpointed", "cloned")
+        old.stop()
+    # The clean stop wrote a checkpoint. The following changes come after it in the log.
+    with Cluster(release, data_folder, replicas, models) as old:
+        old.write(1)
+        if has_snapshots(release):
+            old.snapshot("dir/striped@logged")
+        old.write(2)
+        if ending == "killed":
+            old.crash()
+        else:
+            old.stop()
+
+    with Cluster(CURRENT, data_folder, replicas, models) as new:
+        new.compare()
+        new.snapshot("plain@upgraded")
+        new.write(3)
+        new.stop()
+    with Cluster(CURRENT, data_folder, replicas, models) as new:
+        new.compare()
+        new.stop()
+
+
+@pytest.mark.parametrize("encrypted", [False, True], ids=["plain", "encrypted"])
+@pytest.mark.parametrize("release", RELEASES[1:], indirect=True)
+def test_released_backups_restore_every_byte_in_new_cluster(
+    release: Build, encrypted: bool, data_folder: Path
+) -> None:
+    key_file = data_folder / "key"
+    key_file.write_text("5a" * 32)
+    key_file.chmod(0o600)
+    target = (data_folder / "backups", *(("--key-file", key_file) if encrypted else ()))
+    backups: dict[str, Model] = {}
+
+    def back_up(cluster: Cluster, snapshot: str) -> None:
+        cluster.snapshot(snapshot)
+        backup = cluster.command("backup", "create", snapshot, *target)
+        backups[backup["id"]] = cluster.models[snapshot]
+
+    def restore_all(cluster: Cluster, prefix: str) -> None:
+        for number, (backup, model) in enumerate(backups.items()):
+            cluster.command("backup", "restore", *target, backup, f"{prefix}{number}")
+            model.compare(cluster.ready["mds"], f"{prefix}{number}")
+
+    with Cluster(release, data_folder / "old", 1, {}) as old:
+        old.create_volumes()
+        for phase in (0, 1):
+            old.write(phase)
+            back_up(old, f"plain@phase{phase}")
+        old.stop()
+    # The current build adds an incremental backup to those of the release.
+    with Cluster(CURRENT, data_folder / "old", 1, old.models) as upgraded:
+        upgraded.write(2)
+        back_up(upgraded, "plain@phase2")
+        upgraded.stop()
+    with Cluster(CURRENT, data_folder / "new", 1, {}) as new:
+        new.command("backup", "verify", *target, "--deep")
+        restore_all(new, "restored")
+        new.stop()
+    assert len(backups) == 3
