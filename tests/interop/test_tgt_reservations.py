@@ -15,6 +15,7 @@ from support import conformance, iscsi, libiscsi, scsi
 from support.iscsi import Lun, Target, login_again
 from support.libiscsi import Session
 from support.stack import Stack
+from support.tools import copygate_after
 from support.waiting import LIMIT_S, wait_until
 
 pytestmark = [
@@ -25,6 +26,11 @@ pytestmark = [
 KEY, OTHER_KEY = 0x1234567890ABCDEF, 0xFEDCBA0987654321
 BLOCK = b"\xa5" * 512
 STANDBY_SENSE, CHANGED_SENSE = 0x040B, 0x2A06
+LONG_LEASE = """
+import functools
+from gateway.mds.config import LEASE_MAX_S, MdsConfig
+MdsConfig.__init__ = functools.partialmethod(MdsConfig.__init__, lease_s=LEASE_MAX_S)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -39,6 +45,22 @@ def volume(stack: Stack, request: pytest.FixtureRequest) -> str:
     name = f"v{abs(hash(request.node.name)) % 10**9}"
     stack.create_volume(name, "1G")
     return name
+
+
+@pytest.fixture
+def long_lease(stack: Stack) -> Iterator[None]:
+    """No lease expires during the test, so a gateway that waits for an expiry fails it."""
+
+    def restart(argv: list[str]) -> None:
+        stack.mds.stop()
+        stack.mds.argv[:] = argv
+        stack.mds.start()
+        stack.wait_for_leaders()
+
+    usual = list(stack.mds.argv)
+    restart([*copygate_after(LONG_LEASE), *usual[1:]])
+    yield
+    restart(usual)
 
 
 Gateways = Callable[..., Target]
@@ -314,7 +336,8 @@ def test_a_reservation_is_the_same_by_both_gateways(gateway: Gateways) -> None:
 def test_a_gateway_that_was_stopped_does_not_write_by_the_old_reservation(
     gateway: Gateways,
 ) -> None:
-    first, second = gateway(1), gateway(2, standby="yes")
+    # The preemption waits for a lease of 20 s, close to the default timeout of a command.
+    first, second = gateway(1), gateway(2, standby="yes", timeout="3600")
     with first.session(isid=1) as holder, second.session(isid=2) as elsewhere:
         assert write(holder, 0, b"\x01" * 512).status == scsi.GOOD
         hold(holder, scsi.WRITE_EXCLUSIVE)
@@ -424,6 +447,7 @@ def test_the_volume_goes_back_and_forth(gateway: Gateways) -> None:
             assert read == bytes([number]) * 512
 
 
+@pytest.mark.usefixtures("long_lease")
 def test_a_restarted_active_gateway_serves_again_and_a_fenced_one_waits(
     gateway: Gateways,
 ) -> None:
