@@ -29,6 +29,17 @@
 //   -EAGAIN          submitted by an older shared state (see cg_state_call): check and submit again
 //   -EBUSY           more requests than `inflight_max` (CG_CLIENT_FOREIGN_LOOP only; else they
 //   wait) -EIO             the store reported a failure -ESHUTDOWN       the volume is being closed
+//
+// Compatibility. A program compiled with an earlier version of this header runs with every later
+// library. Functions, constants and the offsets of fields never change, and a struct grows only
+// behind a size, so that the library never accesses memory beyond the caller's struct:
+//  - cg_client_options and cg_volume_options carry their size in `struct_size`. The library treats
+//    the fields beyond it as zero. A size larger than the library's own gives -EINVAL.
+//  - cg_volume_info and cg_volume_stats are filled by functions that take their size.
+//  - cg_io, cg_extent and cg_state_call are frozen. An operation that needs more fields gets a new
+//    struct with a `struct_size`, and a new function.
+// A new field goes after the previous end of its struct, never into padding. The library asserts
+// the released layouts in csrc/volume/abi.c.
 #ifndef COPYGATE_H
 #define COPYGATE_H
 
@@ -54,7 +65,9 @@ enum cg_client_mode {
 struct cg_client_options {
     uint32_t struct_size; // sizeof(struct cg_client_options): lets later versions add fields
     enum cg_client_mode mode;
-    // Comma-separated metadata servers, "host:port" each; tried in turn.
+    // Comma-separated metadata servers, "host:port" or "unix:/path" each; tried in turn. If this is
+    // exactly "127.0.0.1:6700", no server listens there, and this user runs one cluster on this
+    // machine, the client uses that cluster's unix socket. cg_client_create decides this once.
     const char *mds;
     // Who we are to the metadata server. NULL: "copygate". Only the owner may open a volume.
     const char *owner;
@@ -65,7 +78,7 @@ struct cg_client_options {
     void *log_context;
 };
 
-// Creates a client; nothing is contacted yet. Returns 0, -EINVAL (mds missing or unparsable),
+// Creates a client; no request is sent yet. Returns 0, -EINVAL (mds missing or unparsable),
 // -ENOMEM, -EMFILE. The strings are copied.
 CG_API int cg_client_create(const struct cg_client_options *options, struct cg_client **out);
 
@@ -113,7 +126,7 @@ enum cg_event {
 struct cg_volume_options {
     uint32_t struct_size;     // sizeof(struct cg_volume_options)
     const char *path;         // "/name" or "name"; directories as in "/a/b"
-    uint32_t flags;           // none or one of CG_OPEN_*
+    uint32_t flags;           // none or one of CG_OPEN_*; READ_ONLY | SHARED is READ_ONLY
     uint32_t inflight_max;    // requests to chunkservers at once; 0: 128
     uint64_t io_timeout_ms;   // deadline of each IO; 0: 25000; or CG_TIMEOUT_FOREVER_MS
     uint64_t open_timeout_ms; // 0: 10000
@@ -202,8 +215,16 @@ struct cg_volume_info {
     uint64_t snapshot; // the number of the snapshot that it is; 0: a volume
 };
 
+// Writes exactly `out_size` bytes of the volume's information. Fields that the library does not
+// know are zero. Bindings that load symbols by name call this function: the exported symbol
+// "cg_volume_info" has no size argument and writes only the 72 bytes before `snapshot`.
+CG_API void cg_volume_info_sized(const struct cg_volume *volume, struct cg_volume_info *out,
+                                 size_t out_size);
+
 // The volume as known now; cheap, never blocks. The size follows a resize within a quarter lease.
-CG_API void cg_volume_info(const struct cg_volume *volume, struct cg_volume_info *out);
+static inline void cg_volume_info(const struct cg_volume *volume, struct cg_volume_info *out) {
+    cg_volume_info_sized(volume, out, sizeof(*out));
+}
 
 enum cg_op {
     CG_OP_READ = 0,
@@ -265,7 +286,9 @@ struct cg_io {
 
     uint64_t internal[24]; // the core's
 
-    uint64_t since; // CHANGES: a snapshot's number; other operations do not look at it
+    // CHANGES: a snapshot's number. No other operation may access it: the struct ends before this
+    // field in programs that were compiled without CG_OP_CHANGES.
+    uint64_t since;
 };
 
 // Submits one IO. Always leads to exactly one `done`, never inside this call. Errors come in
@@ -378,7 +401,16 @@ struct cg_volume_stats {
     // block status had answered then, since its start; 0: it does not say.
     uint64_t served_requests;
 };
-CG_API void cg_volume_stats(const struct cg_volume *volume, struct cg_volume_stats *out);
+
+// Like cg_volume_info_sized, for the counters. The exported symbol "cg_volume_stats" writes only
+// the 104 bytes before `served_requests`.
+CG_API void cg_volume_stats_sized(const struct cg_volume *volume, struct cg_volume_stats *out,
+                                  size_t out_size);
+
+// The volume's counters since it was opened; cheap, never blocks.
+static inline void cg_volume_stats(const struct cg_volume *volume, struct cg_volume_stats *out) {
+    cg_volume_stats_sized(volume, out, sizeof(*out));
+}
 
 // What is counted of all volumes that are open in this process, in the text form that Prometheus
 // reads. The caller frees it; NULL when memory is short. Any thread. Where the environment has
@@ -386,7 +418,7 @@ CG_API void cg_volume_stats(const struct cg_volume *volume, struct cg_volume_sta
 // long as the process has a client.
 CG_API char *cg_metrics(void);
 
-// "copygate 0.1.0"
+// The library's name and version, as "copygate MAJOR.MINOR.PATCH".
 CG_API const char *cg_version(void);
 
 #ifdef __cplusplus

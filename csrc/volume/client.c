@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "volume/abi.h"
 #include "volume/home.h"
 #include "volume/opening.h"
 #include "volume/session.h"
@@ -32,8 +33,7 @@ static int check_options(const struct cg_client_options *options) {
     const char *owner = options->owner;
     bool known_mode =
         options->mode == CG_CLIENT_OWN_THREAD || options->mode == CG_CLIENT_FOREIGN_LOOP;
-    if (options->struct_size != sizeof(*options) || !known_mode || options->mds == NULL ||
-        options->mds[0] == '\0' ||
+    if (!known_mode || options->mds == NULL || options->mds[0] == '\0' ||
         (owner != NULL && (owner[0] == '\0' || strlen(owner) > OWNER_LENGTH_MAX))) {
         return -EINVAL;
     }
@@ -83,8 +83,14 @@ static int start(struct cg_client *client, const struct cg_client_options *optio
     return error;
 }
 
-static int create(const struct cg_client_options *options, const struct cg_home *home,
+static int create(const struct cg_client_options *given, const struct cg_home *home,
                   struct cg_client **out) {
+    struct cg_client_options copy;
+    const struct cg_client_options *options = &copy;
+    if (given->struct_size < CG_ABI_CLIENT_OPTIONS_MIN || given->struct_size > sizeof(copy)) {
+        return -EINVAL;
+    }
+    cg_abi_copy(&copy, sizeof(copy), given, given->struct_size);
     int error = check_options(options);
     if (error != 0) {
         return error;
@@ -160,8 +166,9 @@ CG_API void cg_client_will_progress(struct cg_client *client) {
     cg_reactor_awake(client->reactor);
 }
 
-CG_API void cg_volume_info(const struct cg_volume *volume, struct cg_volume_info *out) {
-    *out = (struct cg_volume_info){
+CG_API void cg_volume_info_sized(const struct cg_volume *volume, struct cg_volume_info *out,
+                                 size_t out_size) {
+    struct cg_volume_info info = {
         .size = atomic_load_explicit(&volume->size, memory_order_relaxed),
         .volume_id = volume->file_id,
         .epoch = atomic_load_explicit(&volume->epoch, memory_order_relaxed),
@@ -176,16 +183,18 @@ CG_API void cg_volume_info(const struct cg_volume *volume, struct cg_volume_info
         .suspect = volume->snapshots.suspect,
         .snapshot = volume->snapshots.shown,
     };
-    memcpy(out->uuid, volume->uuid, sizeof(out->uuid));
+    memcpy(info.uuid, volume->uuid, sizeof(info.uuid));
+    cg_abi_copy(out, out_size, &info, sizeof(info));
 }
 
 static uint64_t value(const _Atomic uint64_t *counter) {
     return atomic_load_explicit(counter, memory_order_relaxed);
 }
 
-CG_API void cg_volume_stats(const struct cg_volume *volume, struct cg_volume_stats *out) {
+CG_API void cg_volume_stats_sized(const struct cg_volume *volume, struct cg_volume_stats *out,
+                                  size_t out_size) {
     const struct vol_metrics *counters = &volume->metrics;
-    *out = (struct cg_volume_stats){
+    const struct cg_volume_stats stats = {
         .reads = cg_latency_count(&counters->reads) + cg_latency_count(&counters->direct_reads),
         .writes = cg_latency_count(&counters->writes),
         .others = cg_latency_count(&counters->others),
@@ -201,6 +210,7 @@ CG_API void cg_volume_stats(const struct cg_volume *volume, struct cg_volume_sta
         .inflight = value(&counters->inflight),
         .served_requests = value(&counters->served_requests),
     };
+    cg_abi_copy(out, out_size, &stats, sizeof(stats));
 }
 
 CG_API const char *cg_version(void) {

@@ -1,6 +1,8 @@
 nettle_dep = dependency('nettle')
 
 volume_sources = files(
+  'abi.c',
+  'abi_symbols.c',
   'client.c',
   'clone.c',
   'close.c',

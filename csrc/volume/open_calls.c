@@ -12,6 +12,7 @@
 #include "base/limit.h"
 #include "base/log.h"
 #include "gateway/proto/nameserver2.pb.h"
+#include "volume/abi.h"
 #include "volume/client.h"
 #include "volume/opening.h"
 #include "volume/parents.h"
@@ -20,9 +21,6 @@
 
 #define PATH_LENGTH_MAX 1024U
 #define ERROR_LENGTH    512U
-
-// What a caller of the first version has.
-#define OPTIONS_SIZE_FIRST offsetof(struct cg_volume_options, on_event)
 
 static char *normal_path(const char *path) {
     size_t length = path != NULL ? strlen(path) : 0;
@@ -83,12 +81,14 @@ int vol_create(struct cg_client *client, const struct cg_volume_options *options
 // Takes options of this version or an earlier one; what that did not have is zero.
 static int take_options(const struct cg_volume_options *given, struct cg_volume_options *options,
                         char *error, size_t size) {
-    if (given->struct_size < OPTIONS_SIZE_FIRST || given->struct_size > sizeof(*options)) {
+    if (given->struct_size < CG_ABI_VOLUME_OPTIONS_MIN || given->struct_size > sizeof(*options)) {
         snprintf(error, size, "struct_size of the volume's options is not set");
         return -EINVAL;
     }
-    memset(options, 0, sizeof(*options));
-    memcpy(options, given, given->struct_size);
+    cg_abi_copy(options, sizeof(*options), given, given->struct_size);
+    if (options->flags == (CG_OPEN_READ_ONLY | CG_OPEN_SHARED)) {
+        options->flags = CG_OPEN_READ_ONLY; // a reader fences no client in either case
+    }
     return 0;
 }
 
