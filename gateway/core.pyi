@@ -6,12 +6,27 @@ from uuid import UUID
 
 from typing_extensions import Buffer
 
-class Extent(NamedTuple):
+class _ExtentItems(NamedTuple):
     offset: int
     length: int
     hole: bool
     zero: bool
-    inherited: bool = False
+
+class Extent(_ExtentItems):
+    def __new__(
+        cls, offset: int, length: int, hole: bool, zero: bool, inherited: bool = False
+    ) -> Self: ...
+    @property
+    def inherited(self) -> bool: ...
+    def _replace(
+        self,
+        *,
+        offset: int = ...,
+        length: int = ...,
+        hole: bool = ...,
+        zero: bool = ...,
+        inherited: bool = ...,
+    ) -> Self: ...
 
 class VolumeInfo(NamedTuple):
     size: int
@@ -27,7 +42,7 @@ class VolumeInfo(NamedTuple):
     read_only: bool
     native: bool
 
-class VolumeStats(NamedTuple):
+class _VolumeStatsItems(NamedTuple):
     reads: int
     writes: int
     others: int
@@ -41,7 +56,28 @@ class VolumeStats(NamedTuple):
     overloads: int
     local_reads: int
     inflight: int
-    served_requests: int
+
+class VolumeStats(_VolumeStatsItems):
+    def __new__(
+        cls,
+        reads: int,
+        writes: int,
+        others: int,
+        read_bytes: int,
+        written_bytes: int,
+        errors: int,
+        requests: int,
+        retries: int,
+        redirects: int,
+        timeouts: int,
+        overloads: int,
+        local_reads: int,
+        inflight: int,
+        served_requests: int = 0,
+    ) -> Self: ...
+    @property
+    def served_requests(self) -> int: ...
+    def _replace(self, **changes: int) -> Self: ...
 
 def version() -> str: ...
 def error_from_errno(

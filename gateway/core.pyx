@@ -27,6 +27,7 @@ from libc.string cimport memset
 from posix.unistd cimport usleep
 
 from gateway import errors
+from gateway._tuples import fixed_length
 
 cdef extern from *:
     """
@@ -47,8 +48,12 @@ cdef extern from *:
 _LOG_LEVELS = {"debug": 0, "info": 1, "warning": 2, "error": 3}
 
 
+@fixed_length(attributes={"inherited": False})
 class Extent(NamedTuple):
-    """A range of a volume, from :meth:`Volume.block_status`."""
+    """A range of a volume, from :meth:`Volume.block_status`.
+
+    It unpacks as (offset, length, hole, zero). ``inherited`` is an attribute only.
+    """
 
     offset: int
     length: int
@@ -78,8 +83,12 @@ class VolumeInfo(NamedTuple):
     """Our own store: fast zero, compare-and-write and block status are real."""
 
 
+@fixed_length(attributes={"served_requests": 0})
 class VolumeStats(NamedTuple):
-    """Counters of a volume since it was opened."""
+    """Counters of a volume since it was opened.
+
+    It unpacks as the 13 fields up to ``inflight``. ``served_requests`` is an attribute only.
+    """
 
     reads: int
     writes: int
@@ -101,7 +110,7 @@ class VolumeStats(NamedTuple):
 
 
 def version() -> str:
-    """The core's name and version, "copygate 0.1.0"."""
+    """The core's name and version, as "copygate MAJOR.MINOR.PATCH"."""
     return cg_version().decode()
 
 
@@ -618,16 +627,16 @@ cdef class Volume:
 
     def block_status(self, uint64_t length, uint64_t offset):
         """Returns the :class:`Extent` list that covers the range, in order."""
-        return [
-            Extent(
-                start,
-                size,
-                bool(flags & CG_EXTENT_HOLE),
-                bool(flags & CG_EXTENT_ZERO),
-                bool(flags & CG_EXTENT_PARENTS),
+        found = []
+        for start, size, flags in self.extents(0, length, offset):
+            # A fragmented volume has millions of extents: this skips the checks of Extent().
+            extent = tuple.__new__(
+                Extent, (start, size, bool(flags & CG_EXTENT_HOLE), bool(flags & CG_EXTENT_ZERO))
             )
-            for start, size, flags in self.extents(0, length, offset)
-        ]
+            if flags & CG_EXTENT_PARENTS:
+                extent.__dict__["inherited"] = True
+            found.append(extent)
+        return found
 
     def changes(self, uint64_t since, uint64_t length, uint64_t offset):
         """Returns what of the range may differ from the volume's snapshot of the number ``since``, as

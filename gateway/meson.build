@@ -1,6 +1,6 @@
 # The Python package. Each folder lists its own files.
 py.install_sources(
-  ['__init__.py', 'errors.py', 'py.typed'],
+  ['__init__.py', '_tuples.py', 'errors.py', 'py.typed'],
   subdir: 'gateway')
 
 # Generated C is not held to the warnings of ours; -I lets an extension cimport another's .pxd.

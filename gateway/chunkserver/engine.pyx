@@ -638,6 +638,10 @@ cdef class Chunkserver:
             finally:
                 free(found)
 
+    def raise_epoch(self, file_id: int, epoch: int) -> None:
+        """`raise_epochs` for one volume."""
+        self.raise_epochs([(file_id, epoch)])
+
     def raise_epochs(self, epochs: Sequence[tuple[int, int]]) -> None:
         """Raises volumes' epochs, given by id, in every copyset; a lower one than known changes
         nothing. OSError with EAGAIN: they are in the copysets that this server leads, and not yet

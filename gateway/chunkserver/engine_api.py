@@ -7,6 +7,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Literal, NamedTuple, Protocol
 
+from gateway._tuples import fixed_length
+
 Change = Literal["add-learner", "promote", "remove", "force"]
 
 
@@ -74,6 +76,7 @@ class Progress(NamedTuple):
     """It lacks entries that are gone, and is being sent the state."""
 
 
+@fixed_length(attributes={"incomplete": False})
 class Copyset(NamedTuple):
     """A replica on this chunkserver."""
 
@@ -102,6 +105,22 @@ class Copyset(NamedTuple):
     """Its state is being copied here: what its log had does not count."""
 
 
+@fixed_length(
+    attributes={
+        "log_position": 0,
+        "room_bytes": 0,
+        "free_inodes": 0,
+        "total_inodes": 0,
+        "shortage": 0,
+        "highest_chunk": 0,
+    },
+    aliases={
+        "copies_receiving": "snapshots_receiving",
+        "copies_sending": "snapshots_sending",
+        "mended_blocks": "repaired_blocks",
+        "mended_chunks": "repaired_chunks",
+    },
+)
 class Stats(NamedTuple):
     """Counters since the start, and the state of log and disk; sizes in bytes."""
 
