@@ -14,7 +14,8 @@ class CopygateError(Exception):
     """Something failed in a way that the caller can report.
 
     ``message`` is one sentence without a full stop; ``context`` names the things involved (volume,
-    server, file); ``hint`` says what would mend it, or is empty.
+    server, file); ``hint`` says what would mend it, or is empty. ``details`` are added to
+    ``context`` for programs (and so to JSON errors), and are left out of the printed text.
     """
 
     exit_code = 1
@@ -25,16 +26,19 @@ class CopygateError(Exception):
         *,
         context: Mapping[str, object] | None = None,
         hint: str = "",
+        details: Mapping[str, object] | None = None,
     ) -> None:
         super().__init__(message)
         self.message = message
-        self.context: dict[str, object] = dict(context or {})
+        self.context: dict[str, object] = {**(context or {}), **(details or {})}
+        self._unprinted = frozenset(details or ())
         self.hint = hint
 
     def __str__(self) -> str:
         text = self.message
-        if self.context:
-            text += " (" + ", ".join(f"{k}: {v}" for k, v in self.context.items()) + ")"
+        printed = [f"{k}: {v}" for k, v in self.context.items() if k not in self._unprinted]
+        if printed:
+            text += " (" + ", ".join(printed) + ")"
         return text
 
 

@@ -37,7 +37,7 @@ MDS_LEVEL = levels("""
     housekeeping election
     service
     term
-    server
+    server client
 """)
 
 ROOT = Path("csrc/chunkserver")  # "." among its rooms

@@ -202,6 +202,7 @@ class Cluster:
         return BusyError(
             f"no volume has the name {path}; {which} deleted there before",
             hint=f"to destroy it for good: {', or '.join(commands)}",
+            details={"code": "kFileNotExists"},
         )
 
     def _in_bin(self, path: str, volume_id: int) -> str:

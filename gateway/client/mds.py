@@ -14,6 +14,7 @@ from typing import Any, TypeAlias, TypeVar, cast
 from google.protobuf.message import Message
 
 from gateway.client.servers import Servers
+from gateway.daemon.run_folder import asked_mds_grpc
 from gateway.errors import (
     AccessError,
     BusyError,
@@ -86,15 +87,15 @@ class Volume:
     original_path: str
     """In the recycle bin: where it was."""
     is_being_purged: bool
-    pool: str
-    segment_size: int
-    chunk_size: int
-    is_snapshot: bool
-    schedule: ns.SnapshotSchedule | None
+    pool: str = ""
+    segment_size: int = 0
+    chunk_size: int = 0
+    is_snapshot: bool = False
+    schedule: ns.SnapshotSchedule | None = None
     """Of the snapshots that the server takes of it by itself."""
-    is_clone: bool
+    is_clone: bool = False
     """It may lack data that its parent has."""
-    parent: str
+    parent: str = ""
     """Of a clone: what the snapshot was called from which it was made."""
 
     @classmethod
@@ -192,7 +193,7 @@ class MdsClient:
         self._exports_of = ""  # the cluster whose exports were listed
         if owner == ROOT_OWNER and root_password is None:
             raise ConfigError("the owner root needs the root password")
-        self._servers = Servers(address, timeout_s)
+        self._servers = Servers(asked_mds_grpc(address), timeout_s)
         self.interval_s = 0.0
         """Of a chunkserver's heartbeats. It tries its calls again at leisure, see Servers.call."""
 
@@ -677,10 +678,10 @@ class MdsClient:
         status = cast(Any, response).statusCode
         if status != ns.kOK:
             kind = _BY_STATUS.get(status, InvalidArgumentError)
-            if detail:
-                raise kind(detail)
-            # CurveBS's servers say no more.
             label = ns.StatusCode.Name(status) if status in ns.StatusCode.values() else str(status)
+            if detail:
+                raise kind(detail, details={"code": label})
+            # CurveBS's servers say no more.
             what = f"the metadata server refused {name.rpartition('/')[2]}"
             hint = _CURVEBS_LENGTHS if status == ns.kFileLengthNotSupported else ""
             raise kind(what, context={"code": label}, hint=hint)

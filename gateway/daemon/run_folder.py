@@ -227,6 +227,15 @@ def asked_mds(named: str | None) -> str:
     return named
 
 
+def asked_mds_grpc(named: str) -> str:
+    """`asked_mds` for a gRPC address. The port beside FORMER_MDS means the store of this machine
+    when no server listens on either port."""
+    former = FORMER_MDS.grpc_beside
+    if named != str(former) or _is_served(former):
+        return named
+    return str(parse_endpoint(asked_mds(str(FORMER_MDS))).grpc_beside)
+
+
 def _is_safe(base: Path) -> bool:
     """Whether it is a folder that only this user, or whom root let, can have made and changed."""
     try:

@@ -1,6 +1,7 @@
 py.install_sources(
   [
     '__init__.py',
+    'client.py',
     'config.py',
     'election.py',
     'heartbeat.py',
