@@ -9,6 +9,7 @@
 #include "base/log.h"
 #include "volume/abi.h"
 #include "volume/home.h"
+#include "volume/local_mds.h"
 #include "volume/opening.h"
 #include "volume/session.h"
 #include "volume/volume.h"
@@ -64,7 +65,8 @@ static int start(struct cg_client *client, const struct cg_client_options *optio
     if (error != 0) {
         return error;
     }
-    error = cg_mds_create(&client->mds, client->reactor, options->mds,
+    struct cg_local_mds local;
+    error = cg_mds_create(&client->mds, client->reactor, cg_local_mds_resolve(options->mds, &local),
                           options->owner != NULL ? options->owner : OWNER_DEFAULT,
                           options->root_password);
     if (error != 0) {

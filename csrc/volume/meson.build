@@ -17,6 +17,7 @@ volume_sources = files(
   'list.c',
   'local_disk.c',
   'local_door.c',
+  'local_mds.c',
   'local_read.c',
   'mds.c',
   'mds_messages.c',

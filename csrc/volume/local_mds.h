@@ -1,0 +1,23 @@
+// SPDX-License-Identifier: BSD-3-Clause
+//
+// Finding the metadata server (MDS) that runs on this machine, by the same rules as the `copygate`
+// command (gateway/daemon/run_folder.py). Any thread.
+#ifndef CG_VOLUME_LOCAL_MDS_H
+#define CG_VOLUME_LOCAL_MDS_H
+
+#include <sys/un.h>
+
+struct cg_local_mds {
+    char address[sizeof("unix:") + sizeof(((struct sockaddr_un *)0)->sun_path)]; // "unix:/path"
+};
+
+// Returns the number of running servers in the first run directory that has any. If that is not 0,
+// `out` has the address of one of them.
+unsigned cg_local_mds_find(struct cg_local_mds *out);
+
+// Returns the address list that a client uses for `named`. That is `named`, with one exception:
+// for "127.0.0.1:6700" it is `local->address` if no server listens on that port and exactly one
+// runs on this machine. Blocks only while a listener on that port has a full queue, 2 s at most.
+const char *cg_local_mds_resolve(const char *named, struct cg_local_mds *local);
+
+#endif
