@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// What a chunkserver counts, as text that Prometheus reads. How many series there are does not
-// depend on how many copysets it has: single ones are shown by `copygate copyset show`.
+// What a chunkserver counts, as text that Prometheus reads. Only the metrics named copyset_* have
+// a series for each copyset, so that a large cluster can drop them by that prefix.
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -111,6 +111,20 @@ static void write_server(FILE *out, const struct cg_chunkserver *server,
     write_metrics(out, metrics, sizeof(metrics) / sizeof(metrics[0]));
 }
 
+// These repeat other metrics under the names that existing dashboards and alerts use.
+static void write_aliases(FILE *out, const struct cg_chunkserver_stats *s) {
+    const struct metric metrics[] = {
+        {PREFIX "reads_total", "Read requests.", s->reads},
+        {PREFIX "writes_total", "Write requests.", s->writes},
+        {PREFIX "other_requests_total", "Other requests.", s->others},
+        {PREFIX "copies_receiving", "The same as snapshots_receiving.", s->copy.receiving},
+        {PREFIX "copies_sending", "The same as snapshots_sending.", s->copy.sending},
+        {PREFIX "mended_blocks_total", "The same as repaired_blocks_total.",
+         s->copy.repaired_blocks},
+    };
+    write_metrics(out, metrics, sizeof(metrics) / sizeof(metrics[0]));
+}
+
 // ---- How long things take
 
 static void write_latencies(FILE *out, const struct cg_chunkserver *server,
@@ -160,6 +174,63 @@ static void write_copysets(FILE *out, struct cg_store *store) {
     write_metrics(out, metrics, sizeof(metrics) / sizeof(metrics[0]));
 }
 
+#define COPYSET_GAUGES 7
+
+struct copyset_gauges {
+    struct metric gauge[COPYSET_GAUGES];
+};
+
+static struct copyset_gauges copyset_gauges(const struct cg_copyset_log_status *log) {
+    return (struct copyset_gauges){{
+        {PREFIX "copyset_role", "0 follower, 1 pre-candidate, 2 candidate, 3 leader, 4 retired.",
+         log->role},
+        {PREFIX "copyset_serves", "1: this replica is the leader and is ready.", log->ready},
+        {PREFIX "copyset_term", "The Raft term.", log->term},
+        {PREFIX "copyset_last_index", "The last entry of the log.", log->last_index},
+        {PREFIX "copyset_durable_index", "The last entry that is durable here.",
+         log->durable_index},
+        {PREFIX "copyset_commit_index", "The last entry that is known to be committed.",
+         log->commit_index},
+        {PREFIX "copyset_applied_index", "The last entry that is applied.", log->applied_index},
+    }};
+}
+
+// Starts a sample. The caller adds its own labels, the closing brace and the value.
+static void begin_copyset_sample(FILE *out, const char *name, struct cg_copyset *copyset) {
+    fprintf(out, "%s{pool=\"%" PRIu32 "\",copyset=\"%" PRIu32 "\"", name, cg_copyset_pool(copyset),
+            cg_copyset_id(copyset));
+}
+
+static void write_copyset_gauges(FILE *out, struct cg_store *store) {
+    struct cg_copyset_log_status log = {0};
+    const struct copyset_gauges heads = copyset_gauges(&log);
+    for (unsigned g = 0; g < COPYSET_GAUGES; g++) {
+        cg_metrics_head(out, heads.gauge[g].name, "gauge", heads.gauge[g].help);
+        for (uint32_t i = 0; i < cg_store_copyset_count(store); i++) {
+            struct cg_copyset *copyset = cg_store_copyset_at(store, i);
+            cg_copyset_log_status(cg_copyset_raft(copyset), &log);
+            begin_copyset_sample(out, heads.gauge[g].name, copyset);
+            fprintf(out, "} %" PRIu64 "\n", copyset_gauges(&log).gauge[g].value);
+        }
+    }
+}
+
+static void write_member_lags(FILE *out, struct cg_store *store) {
+    const char *name = PREFIX "copyset_member_lag";
+    cg_metrics_head(out, name, "gauge", "Entries that a member lacks, reported by its leader.");
+    for (uint32_t i = 0; i < cg_store_copyset_count(store); i++) {
+        struct cg_copyset *copyset = cg_store_copyset_at(store, i);
+        struct cg_copyset_log_status log;
+        cg_copyset_log_status(cg_copyset_raft(copyset), &log);
+        for (uint32_t j = 0; j < log.peer_count; j++) {
+            uint64_t match = log.peer[j].progress.match;
+            begin_copyset_sample(out, name, copyset);
+            fprintf(out, ",member=\"%" PRIu64 "\"} %" PRIu64 "\n", log.peer[j].id,
+                    match < log.last_index ? log.last_index - match : 0);
+        }
+    }
+}
+
 char *cg_metrics_answer(void *context) {
     struct cg_chunkserver *server = context;
     struct cg_chunkserver_stats stats;
@@ -171,8 +242,11 @@ char *cg_metrics_answer(void *context) {
     }
     cg_collect_stats(server, &stats);
     write_server(out, server, &stats);
+    write_aliases(out, &stats);
     write_latencies(out, server, &stats);
     write_copysets(out, server->store);
+    write_copyset_gauges(out, server->store);
+    write_member_lags(out, server->store);
     bool failed = ferror(out) != 0;
     if (fclose(out) != 0 || failed) {
         free(text);

@@ -9,6 +9,11 @@ rule_files:
 
 scrape_configs:
   - job_name: copygate
+    # About nine series for each replica: too many in a large cluster. Remove this rule to keep them.
+    metric_relabel_configs:
+      - source_labels: [__name__]
+        regex: copygate_chunkserver_copyset_.*
+        action: drop
     http_sd_configs:
       - url: http://127.0.0.1:6790/targets
         refresh_interval: 30s
