@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import namedtuple
 from collections.abc import Callable, Iterable, Mapping
+from inspect import Parameter, Signature
 from operator import attrgetter
 from typing import Any, ClassVar, Self, TypeVar, cast
 
@@ -88,6 +89,16 @@ class _FixedLength(tuple[Any, ...]):
             raise AttributeError(f"the field {name} of {type(self).__name__} is read-only")
 
 
+def _signature(fields: tuple[str, ...], attributes: Mapping[str, object]) -> Signature:
+    """The constructor's signature, for `help` and `inspect`."""
+    items = tuple(name for name in fields if name not in attributes)
+    trailing = fields == (*items, *attributes)
+    kind = Parameter.POSITIONAL_OR_KEYWORD if trailing else Parameter.KEYWORD_ONLY
+    required = [Parameter(name, Parameter.POSITIONAL_OR_KEYWORD) for name in items]
+    optional = [Parameter(name, kind, default=value) for name, value in attributes.items()]
+    return Signature(required + optional)
+
+
 def fixed_length(
     *, attributes: Mapping[str, object], aliases: Mapping[str, str] | None = None
 ) -> Callable[[_Class], _Class]:
@@ -106,6 +117,7 @@ def fixed_length(
             "__module__": declared.__module__,
             "__doc__": declared.__doc__,
             "__annotations__": declared.__annotations__,
+            "__signature__": _signature(declared._fields, attributes),
             "__match_args__": declared._fields,
             "_field_defaults": {**declared._field_defaults, **attributes},
             "_declared": declared,

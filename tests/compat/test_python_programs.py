@@ -3,6 +3,7 @@
 
 import copy
 import importlib
+import inspect
 import json
 import pickle
 from collections.abc import Iterator
@@ -69,6 +70,7 @@ def test_added_field_works_as_a_field(value: Any, length: int, added: str) -> No
     kind, expected = type(value), getattr(value, added)
     assert f"{added}={expected}" in repr(value)
     assert value._asdict()[added] == expected
+    assert set(inspect.signature(kind).parameters) == set(value._asdict())
     assert getattr(value._replace(**{added: 99}), added) == 99
     copies = [
         kind(**value._asdict()),
