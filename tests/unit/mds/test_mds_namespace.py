@@ -36,7 +36,7 @@ async def test_any_size_in_bytes_from_a_block_on(mds, size):
 async def test_other_sizes_are_refused(mds, size):
     with pytest.raises(InvalidArgumentError, match="between 4096 and") as caught:
         await mds.client.create_volume("disk", size)
-    assert not caught.value.context, "the message says it all"
+    assert str(caught.value) == caught.value.message, "the message says it all"
     assert await mds.client.list() == []
 
 
