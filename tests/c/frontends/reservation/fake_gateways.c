@@ -242,7 +242,9 @@ void cg_volume_close(struct cg_volume *volume) {
     volume->used = false;
 }
 
-void cg_volume_info(const struct cg_volume *volume, struct cg_volume_info *out) {
+void cg_volume_info_sized(const struct cg_volume *volume, struct cg_volume_info *out,
+                          size_t out_size) {
+    assert_int_equal(out_size, sizeof(*out));
     *out = (struct cg_volume_info){.size = 1 << 20, .epoch = volume->epoch};
 }
 
