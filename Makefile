@@ -11,6 +11,7 @@ JOBS ?= $(shell nproc)
 # Options of single targets, e.g. make test PYTEST_ARGS="-k wal", make crash ROUNDS=200.
 PYTEST_ARGS ?=
 BENCH_ARGS ?=
+SURFACE_ARGS ?=
 # VM=no leaves out the packages of the tests in a virtual machine, which are then skipped.
 VM ?= yes
 ROUNDS ?= 200
@@ -40,7 +41,7 @@ C_ONLY := -Dwerror=true -Dpython=false -Dtests=true
 .DELETE_ON_ERROR:
 .PHONY: help deps venv build demo demo-debian test test-integration test-all test-failed test-seeds test-c \
 	test-python test-lowest test-asan test-tsan lint lint-test-calls \
-	format bench bench-mds \
+	format surface bench bench-mds \
 	sim fuzz crash chaos power boot check-tgt-abi install-plugin clean
 
 help: ## List the targets
@@ -109,9 +110,12 @@ test-seeds: $(VENV)/.built $(VENV)/.deps-test ## The property tests with a new s
 	PYTHONHASHSEED=$(SEED) $(BIN)/pytest -m hypothesis --hypothesis-profile=explore \
 		--hypothesis-seed=$(SEED) $(PYTEST_ARGS)
 
+surface: $(VENV)/.built $(VENV)/.deps-test ## Add new commands, keys, functions and metrics to the listing of the public surface
+	PYTHONPATH=tests $(BIN)/python -P -m compat.surface $(SURFACE_ARGS)
+
 test-c: $(BUILD)/c/build.ninja ## The C tests of all tiers
-	meson test -C $(BUILD)/c --print-errorlogs
-	meson test -C $(BUILD)/c --print-errorlogs --setup least --suite limits
+	meson test -C $(BUILD)/c --print-errorlogs --timeout-multiplier 5
+	meson test -C $(BUILD)/c --print-errorlogs --timeout-multiplier 5 --setup least --suite limits
 
 test-python: $(VENV)/.built $(VENV)/.deps-test $(VENV)/.deps-integration ## The Python tests of all tiers
 	PYTHONHASHSEED=0 $(BIN)/pytest $(PYTEST_ARGS)

@@ -17,7 +17,7 @@ from support.stack import processes_of
 from support.tools import ROOT, run
 from support.waiting import LIMIT_S, wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(BUILD_TIMEOUT_S)]
+pytestmark = pytest.mark.timeout(BUILD_TIMEOUT_S)
 
 # Name, size and the options of `volume create`.
 VOLUMES = (

@@ -5,7 +5,7 @@ import pytest
 from compat.releases import BUILD_TIMEOUT_S, CURRENT, Build
 from compat.surface import listing
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(BUILD_TIMEOUT_S)]
+pytestmark = pytest.mark.timeout(BUILD_TIMEOUT_S)
 
 
 def test_released_facts_are_listed_and_still_hold(release: Build) -> None:
