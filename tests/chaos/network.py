@@ -45,7 +45,7 @@ def missing() -> str | None:
     if os.geteuid() != 0:
         return "only root may make network namespaces"
     if which("nft") is None:
-        return "no nft: packaging/install-deps.sh test installs it"
+        return "no nft: packaging/install-deps.sh integration installs it"
     return None
 
 

@@ -12,7 +12,7 @@ from support.stack import Stack
 from support.tools import same
 from support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.timeout(240)
 
 BLOCK = 4096
 BLOCKS = 256  # in each of the chunks

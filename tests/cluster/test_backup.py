@@ -128,7 +128,6 @@ def test_a_volume_may_grow_and_its_snapshots_may_be_deleted(store: Store, tmp_pa
         assert volume.pread(4096, 5 << 29) == b"x" * 4096
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_each_of_many_backups_is_the_volume_of_its_moment(store: Store, tmp_path: Path) -> None:
     """Random writes and trims, and some backups that are deleted again."""
@@ -245,7 +244,6 @@ def test_damage_is_found_and_a_wrong_key_is_refused(store: Store, tmp_path: Path
     assert "not encrypted" in refused.stderr
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.skipif(not is_installed(), reason="no python3-swift")
 def test_a_killed_backup_to_s3_goes_on_and_pruning_leaves_nothing(
@@ -293,7 +291,6 @@ def test_a_killed_backup_to_s3_goes_on_and_pruning_leaves_nothing(
         assert "AWS_SECRET" in store.run("backup", "list", target, env=wrong, status=6).stderr
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.skipif(not is_installed(), reason="no python3-swift")
 def test_s3_may_be_full_or_cut_off_and_what_it_has_damaged_is_found(
@@ -339,7 +336,6 @@ def test_s3_may_be_full_or_cut_off_and_what_it_has_damaged_is_found(
         assert "cannot read at the backup target" in away.stderr
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not is_installed(), reason="no python3-swift")
 def test_a_snapshot_that_curvebs_has_put_into_s3_is_restored(store: Store, tmp_path: Path) -> None:
     """By the layout that its sources have; no CurveBS wrote this."""

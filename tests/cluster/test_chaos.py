@@ -10,7 +10,6 @@ from support.tools import ROOT, run
 from support.waiting import LIMIT_S
 
 pytestmark = [
-    pytest.mark.slow,
     pytest.mark.timeout(240),
     pytest.mark.skipif(chaos_network.missing() is not None, reason=chaos_network.missing() or ""),
 ]

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from cluster import crash_campaign
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 
 def test_no_acknowledged_write_is_lost_when_processes_are_killed(data_folder: Path) -> None:

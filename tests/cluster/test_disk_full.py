@@ -17,7 +17,6 @@ from support.waiting import LIMIT_S, wait_until
 from gateway.core import Client
 
 pytestmark = [
-    pytest.mark.slow,
     pytest.mark.timeout(120),
     pytest.mark.skipif(os.geteuid() != 0, reason="only root may mount a small file system"),
 ]

@@ -17,7 +17,7 @@ from support.stack import Stack
 from support.waiting import LIMIT_S, wait_until
 from support.writer import Writer
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 SIZE = 1 << 30
 HEALING_LIMITS = 2  # healing takes minutes

@@ -12,7 +12,7 @@ from support.stack import Stack
 from support.tools import COPYGATE
 from support.waiting import LIMIT_S
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 BLOCK = 4096
 CHUNK = 16 << 20

@@ -13,7 +13,7 @@ from support.writer import Writer
 
 from gateway.core import Client
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.timeout(180)
 
 SIZE = 1 << 30
 

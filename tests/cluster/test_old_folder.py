@@ -12,7 +12,7 @@ from support.stack import Stack
 from support.waiting import wait_until
 from support.writer import Writer
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.timeout(240)
 
 SIZE = 1 << 30
 OUTDATED = 12

@@ -13,7 +13,7 @@ from support.stack import Stack, hanging
 from support.waiting import wait_until
 from support.writer import Writer
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.timeout(120)
 
 SIZE = 3 << 30
 

@@ -8,7 +8,7 @@ from support.libnbd import close, connect
 from support.stack import Stack
 from support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.timeout(240)
 
 TOPOLOGY = """
 [[pool]]

@@ -25,7 +25,7 @@ from support.writer import Writer
 from gateway.client.mds import MdsClient
 from gateway.errors import BusyError
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.timeout(240)
 
 SIZE = 1 << 30
 

@@ -16,7 +16,7 @@ from support.tools import run, same
 from support.waiting import wait_until
 from support.writer import Writer
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.timeout(120)
 
 MIB = 1 << 20
 BLOCK = 4096

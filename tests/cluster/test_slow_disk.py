@@ -11,7 +11,7 @@ from support.stack import Stack
 from support.waiting import wait_until
 from support.writer import Writer
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.timeout(180)
 
 SIZE = 1 << 30
 

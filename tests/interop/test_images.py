@@ -10,7 +10,7 @@ from support.stack import Gateway, Stack
 from support.tools import run
 from support.waiting import LIMIT_S
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.timeout(180)
 
 
 def _tree(folder: Path, size: int) -> None:

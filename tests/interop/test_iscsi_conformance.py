@@ -141,7 +141,6 @@ def _judge(results: list[Result], failures: dict[str, str], skips: dict[str, str
     assert not wrong, f"{counts}\n" + "\n".join(wrong)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("kind", ["thin", "thick"])
 def test_every_conformance_test_ends_as_the_tables_say(

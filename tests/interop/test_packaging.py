@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from support.tools import CLEAN_ENV, ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 CANNOT = 77
 """The scripts' exit status where they cannot run, with the reason in their last line."""

@@ -16,7 +16,7 @@ from support.waiting import LIMIT_S, wait_until
 
 from gateway.core import Client
 
-pytestmark = [pytest.mark.vm, pytest.mark.slow, pytest.mark.timeout(1900)]
+pytestmark = [pytest.mark.vm, pytest.mark.timeout(1900)]
 
 BEGIN = """
 copygate() {{ {copygate} "$@"; }}

@@ -10,7 +10,7 @@ from support.iscsi import Lun, Target
 from support.stack import Stack
 from support.tools import run
 
-pytestmark = [pytest.mark.vm, pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.vm, pytest.mark.timeout(900)]
 
 
 def test_debian_boots_from_a_volume_and_again_from_another_gateway(

@@ -13,7 +13,7 @@ from support.iscsi import Lun, Target
 from support.process import free_port
 from support.stack import Stack
 
-pytestmark = [pytest.mark.vm, pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.vm, pytest.mark.timeout(400)]
 
 # fio writes and checks what it wrote; it ends with an error at the first byte that is wrong and at
 # the first IO error.

@@ -10,7 +10,7 @@ from support import vm
 from support.stack import Stack
 from support.tools import ROOT
 
-pytestmark = [pytest.mark.vm, pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.vm, pytest.mark.timeout(400)]
 
 _SCRIPT = """
 # udev looks at a device that has just become free, and newer kernels refuse it meanwhile.

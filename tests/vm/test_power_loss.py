@@ -7,7 +7,7 @@ import pytest
 from support import vm
 from vm import power_loss
 
-pytestmark = [pytest.mark.vm, pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.vm, pytest.mark.timeout(600)]
 
 
 @pytest.mark.parametrize("replicas", [1, 3])
