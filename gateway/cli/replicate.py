@@ -127,7 +127,8 @@ def _replicas(cluster: Cluster, folder: str) -> list[dict[str, Any]]:
             found += _replicas(cluster, path)
             continue
         found_there = states(cluster, path)
-        whole = [name for name in found_there if PART not in name]
+        # The sender deletes a snapshot that stays pending, so that one has not arrived yet.
+        whole = [name for name, s in found_there.items() if PART not in name and not s.is_pending]
         last = whole[-1] if whole else None
         at = taken(last) if last else None
         found.append(

@@ -1,11 +1,27 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""iSCSI gateways of the tests' store."""
+"""iSCSI gateways of the tests' store, and a store whose leases do not expire."""
 
 from collections.abc import Callable, Iterator
 
 import pytest
 from support.iscsi_service import Iscsi
 from support.stack import Stack
+from support.tools import copygate_after
+
+LONG_LEASE = """
+import functools
+from gateway.mds.config import LEASE_MAX_S, MdsConfig
+MdsConfig.__init__ = functools.partialmethod(MdsConfig.__init__, lease_s=LEASE_MAX_S)
+"""
+
+
+@pytest.fixture
+def long_lease(stack: Stack) -> None:
+    """No lease expires during the test, so a change that waits for an expiry fails."""
+    stack.mds.stop()
+    stack.mds.argv[:1] = copygate_after(LONG_LEASE)
+    stack.mds.start()
+    stack.wait_for_leaders()
 
 
 @pytest.fixture

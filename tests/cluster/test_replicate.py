@@ -9,6 +9,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support import libnbd
+from support.stack import Stack, hanging
 from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json, same
 from support.up import Up
 from support.waiting import wait_until
@@ -17,8 +19,9 @@ from gateway.cli import replica
 from gateway.cli.app import App
 from gateway.cli.cluster import connect
 from gateway.cli.replica import _differing
+from gateway.client.mds import MdsClient
 from gateway.core import Client
-from gateway.errors import CopygateError
+from gateway.errors import CopygateError, NotFoundError
 
 MIB = 1 << 20
 SIZE = 64 * MIB
@@ -83,15 +86,33 @@ def test_the_last_state_is_the_last_that_came(tmp_path: Path) -> None:
         last = bytes(site.content)
         site.change(4, 1, "replicas/vol1")
         site.run("snapshot", "create", "replicas/vol1@replica-mine")
-        assert site.last().endswith("-20260102T000000Z-abcdef")
 
         def settled() -> bool:
             """On a busy machine the store may not have heard that a client has closed it."""
             return not any(s["pending"] for s in site.ask("snapshot", "list", "replicas/vol1"))
 
         wait_until(settled, "no snapshot is pending")
+        assert site.last().endswith("-20260102T000000Z-abcdef")
         site.run("promote", "vol1")
         assert same(site.read("vol1"), last)
+
+
+async def test_pending_snapshot_is_not_reported_as_a_state(long_lease: None, stack: Stack) -> None:
+    """The sender deletes a snapshot that stays pending, so it must not count as arrived."""
+    stack.copygate("volume", "create", "replicas", "--folder")
+    stack.create_volume("replicas/vol1", "64M")
+    gateway = stack.gateway("replicas/vol1")
+    handle = libnbd.connect(gateway.uri)
+    handle.pwrite(b"data", 0)
+    state = "/replicas/vol1@replica-0123abcd-20260101T000000Z-abcdef"
+    with hanging(gateway.daemon):
+        async with MdsClient(f"127.0.0.1:{stack.grpc_port}") as mds:
+            assert (await mds.create_snapshot(state, wait_s=0)).is_pending
+        (found,) = stack.copygate_json("replicas")
+        assert (found["last"], found["states"]) == (None, 0)
+        stack.copygate("replicas", "--max-age", "520w", status=1)
+    wait_until(lambda: stack.copygate_json("replicas")[0]["last"] == state, "the state")
+    libnbd.close(handle)
 
 
 def test_each_state_is_there_and_only_what_changed_is_copied(sites: tuple[Site, Site]) -> None:
@@ -279,10 +300,18 @@ def test_whatever_is_killed_it_goes_on(sites: tuple[Site, Site]) -> None:
             site.up.daemon.kill()
             site.up.daemon.start()
             wait_until(lambda at=changed: _taken(there) > at, "a later state")  # type: ignore[misc]
-            assert same(there.read(there.last()), here.content)
+            assert same(wait_until(lambda: _read_last(there), "the last state"), here.content)
     finally:
         process.kill()
         process.wait()
+
+
+def _read_last(site: Site) -> bytes | None:
+    """None if the next state has replaced the last one before it could be opened."""
+    try:
+        return site.read(site.last())
+    except NotFoundError:
+        return None
 
 
 def _taken(site: Site) -> float:

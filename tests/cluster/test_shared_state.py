@@ -19,15 +19,9 @@ from support.foreigncore import (
     turn_until,
 )
 from support.stack import Stack
-from support.tools import copygate_after
 from support.waiting import LIMIT_S
 
 LEASE_S = 20
-LONG_LEASE = """
-import functools
-from gateway.mds.config import LEASE_MAX_S, MdsConfig
-MdsConfig.__init__ = functools.partialmethod(MdsConfig.__init__, lease_s=LEASE_MAX_S)
-"""
 
 
 class Follower:
@@ -52,15 +46,6 @@ class Follower:
         self.revision = told.revision
         self.states.append(told.state)
         self._follow()
-
-
-@pytest.fixture
-def long_lease(stack: Stack) -> None:
-    """No lease expires during the test, so a change that waits for an expiry fails."""
-    stack.mds.stop()
-    stack.mds.argv[:1] = copygate_after(LONG_LEASE)
-    stack.mds.start()
-    stack.wait_for_leaders()
 
 
 @pytest.fixture
