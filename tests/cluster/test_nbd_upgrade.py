@@ -3,6 +3,8 @@
 
 import asyncio
 import contextlib
+import errno
+import json
 import os
 import random
 import signal
@@ -48,9 +50,21 @@ class Upgraded:
         self.pid = gateway.daemon.pid
 
     def upgrade(self) -> None:
-        """`copygate nbd upgrade`, which has to succeed."""
-        where = ("--listen", f"unix:{self.gateway.socket}")
-        done = self.stack.copygate_json("nbd", "upgrade", *where)
+        """`copygate nbd upgrade`, which has to succeed.
+
+        The server declines when its IO does not drain within half a second, as on a slow machine.
+        An operator then repeats the command. Any other failure fails the test.
+        """
+        command = ("nbd", "upgrade", "--json", "--listen", f"unix:{self.gateway.socket}")
+
+        def accepted() -> dict[str, int] | None:
+            answer = self.stack.copygate(*command, status=None)
+            if answer.returncode == 0:
+                return json.loads(answer.stdout)
+            assert f"[Errno {errno.EBUSY}]" in answer.stdout + answer.stderr, answer
+            return None
+
+        done = wait_until(accepted, "an upgrade")
         assert done["old_pid"] == self.pid
         self.pid = done["pid"]
 
