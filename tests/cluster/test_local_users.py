@@ -27,6 +27,7 @@ GROUP_ID = 60
 INTRUDER = """
 import pathlib, socket, sys
 from gateway.core import Client
+from gateway.errors import CopygateError
 folder = pathlib.Path(sys.argv[1])
 for path in [folder, *(folder / name for name in ("mds", "mds.grpc", "chunkserver", "nbd"))]:
     with socket.socket(socket.AF_UNIX) as sock:
@@ -36,15 +37,14 @@ for path in [folder, *(folder / name for name in ("mds", "mds.grpc", "chunkserve
         except PermissionError:
             pass
 try:
-    print("in:", Client(f"unix:{folder}/mds").open("disk"))
-except Exception as error:
+    print("in:", Client(f"unix:{folder}/mds").open_volume("disk", open_timeout=1))
+except CopygateError as error:
     print(type(error).__name__)
 # The door for local reads is in the abstract namespace, which has no permissions.
 for line in pathlib.Path("/proc/net/unix").read_text().splitlines()[1:]:
     name = line.partition("@")[2]
     if str(folder) in name:
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as sock:
-            sock.settimeout(LIMIT_S)
             sock.connect("\\0" + name)
             try:
                 sock.send((1).to_bytes(4, "little") + bytes(28))
