@@ -3,12 +3,12 @@
 
 import errno
 import os
-import select
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from support.descriptors import any_readable
 from support.waiting import wait_until
 
 from gateway.chunkserver.engine import Chunkserver
@@ -49,7 +49,7 @@ class Trio:
 
 def _take_event(server: Chunkserver) -> bool:
     """Whether the event descriptor was readable; it is not afterwards."""
-    return bool(select.select([server.event_fd], [], [], 0)[0] and os.read(server.event_fd, 8))
+    return bool(any_readable([server.event_fd]) and os.read(server.event_fd, 8))
 
 
 @pytest.fixture

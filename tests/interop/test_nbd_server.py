@@ -4,7 +4,6 @@
 import asyncio
 import contextlib
 import random
-import select
 import struct
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,6 +11,7 @@ from pathlib import Path
 import pytest
 from support import rawnbd
 from support.blockmodel import RandomIO, work_in_threads
+from support.descriptors import any_readable
 from support.doors import Server
 from support.libnbd import close, connect
 from support.rawnbd import Raw
@@ -219,8 +219,7 @@ def test_who_holds_memory_and_stops_is_closed(served: Gateway, bystander: Random
     assert raw.receive(16)[:8] == struct.pack(">II", 0x67446698, 0)
     raw.receive(32 * MIB)
     raw.close()
-    closed, _, _ = select.select([other.socket for other in slow], [], [], LIMIT_S)
-    assert closed
+    assert any_readable([other.socket for other in slow], LIMIT_S), "one of them is closed"
     assert "a client holds memory that others need" in served.daemon.log.read_text()
     for other in slow:
         other.close()

@@ -4,11 +4,11 @@ is told, also nothing at all."""
 
 import errno
 import itertools
-import select
 from collections.abc import Callable
 from typing import Any
 
 from support.cbinding import public
+from support.descriptors import any_readable
 from support.waiting import wait_until
 
 FOREIGN_LOOP = 1
@@ -84,7 +84,7 @@ class Core:
 
     def turn(self, seconds: float = 0.02) -> None:
         """Waits for events for so long at most, and handles them."""
-        if select.select([_lib.cg_client_fd(self.client)], [], [], seconds)[0]:
+        if any_readable([_lib.cg_client_fd(self.client)], seconds):
             assert _lib.cg_client_progress(self.client) >= 0
 
     def open(self, path: str, *, read_only: bool = False) -> Pending:
