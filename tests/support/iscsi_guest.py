@@ -37,10 +37,7 @@ login() {{ iscsiadm -m node -T $target -p $guest_host:$1 --login >/dev/null; ude
 # The block device of a unit: by portal's port and unit's number.
 disk() {{
     local link=/dev/disk/by-path/ip-$guest_host:$1-iscsi-$target-lun-$2
-    for _ in $(seq {int(10 * LIMIT_S)}); do
-        [ -b $link ] && {{ readlink -f $link; return 0; }}
-        sleep 0.1
-    done
+    wait_until readlink -e $link && return 0
     ls -l /dev/disk/by-path >&2
     return 1
 }}

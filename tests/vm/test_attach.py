@@ -208,8 +208,8 @@ e2fsck -fn $device
 blkdiscard -f $device
 cmp -n 8M /dev/zero $device
 dd if={image} of=$device bs=1M
-wait_until test -e $device-part1
-cmp -i 1M:0 -n 8M {image} $device-part1
+# udev removes the partition's link and adds it again each time that it reads the table.
+wait_until cmp -i 1M:0 -n 8M {image} $device-part1
 
 host take
 fails dd if=/dev/zero of=$device bs=4k count=1 oflag=direct
