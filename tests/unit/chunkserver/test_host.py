@@ -520,7 +520,7 @@ async def test_chunks_are_deleted_and_only_those_that_are_gone_confirmed(tmp_pat
     mds.chunks = [10, 11, 12]
     engine.refuses = {11}
     async with running(mds, engine, tmp_path):
-        assert sorted(mds.confirmed) == [10, 12]
+        assert set(mds.confirmed) == {10, 12}
         engine.refuses = set()
         await eventually(lambda: mds.chunks == [])
         assert (1, 2, 11) in engine.reclaimed
@@ -536,7 +536,8 @@ async def test_the_last_epoch_of_a_purged_volume_comes_before_its_chunks_go(tmp_
         await eventually(lambda: len(engine.epochs) > 2)
         assert engine.reclaimed == []
         engine.fails["raise_epochs"] = errno.EAGAIN  # another copyset has no leader
-        await eventually(lambda: mds.confirmed == [10])
+        # A heartbeat that is answered during the deletion names the chunk a second time.
+        await eventually(lambda: set(mds.confirmed) == {10})
     assert set(engine.epochs) == {(7, 3)}
 
 
