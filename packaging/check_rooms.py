@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Checks the rooms of the chunkserver and of the metadata server (docs/architecture.md): `make
-lint` runs it.
+"""Checks the rooms of the chunkserver and of the metadata server
+(docs/internals/architecture.md): `make lint` runs it.
 
 A folder uses only those that stand before it, and no file is long. In C its headers declare what
 its own files define, and nobody else looks into its state.h.

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // The shared memory by which a client on the chunkserver's own machine reads chunk files itself,
-// without a request (docs/decisions/0005-local-reads.md). The chunkserver writes it, clients map it
-// read-only; both sides use only what is here.
+// without a request (docs/internals/decisions/0005-local-reads.md). The chunkserver writes it,
+// clients map it read-only; both sides use only what is here.
 //
 // The map has two parts. The header is the file "local.map" in the disk's folder, where a successor
 // finds it when its predecessor was killed; it is stored to rarely. The rest is anonymous memory

@@ -1,4 +1,4 @@
-# The chunkserver, in rooms: docs/architecture.md says what each of them is. Each uses only those
+# The chunkserver, in rooms: docs/internals/architecture.md says what each of them is. Each uses only those
 # that stand before it, which packaging/check_rooms.py checks.
 
 wal_sources = files(

@@ -12,7 +12,7 @@
 //
 // Beyond libcurve: a missing segment is asked for again with every read, because the background
 // copy allocates it; zeroing one writes zeros; a trimmed one is not given back, which would bring
-// the source's data back. See docs/wire.md.
+// the source's data back. See docs/internals/wire.md.
 #ifndef CG_VOLUME_CLONE_H
 #define CG_VOLUME_CLONE_H
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // An opening with CG_OPEN_ON_WRITE: it reads, without an epoch, until its first change. That takes
-// the volume over; changes wait meanwhile. See docs/decisions/0022-first-write.md.
+// the volume over; changes wait meanwhile. See docs/internals/decisions/0022-first-write.md.
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>

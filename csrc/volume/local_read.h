@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// The client's half of local reads (docs/decisions/0005-local-reads.md): reads a chunk's file
-// without a request where that is provably the same. Whatever it refuses with -EAGAIN goes the
+// The client's half of local reads (docs/internals/decisions/0005-local-reads.md): reads a chunk's
+// file without a request where that is provably the same. Whatever it refuses with -EAGAIN goes the
 // ordinary way.
 //
 // One cg_local_reader per volume, one cg_local_door per chunkserver that the volume has met.

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// Clones of our own store (docs/decisions/0037-clones.md): a block that a clone's chunk does not
-// have is what the nearest of its parents shows that has it. Parents are snapshots, so they never
-// change, and a clone makes no holes itself. (CurveBS's clones are in clone.c.)
+// Clones of our own store (docs/internals/decisions/0037-clones.md): a block that a clone's chunk
+// does not have is what the nearest of its parents shows that has it. Parents are snapshots, so
+// they never change, and a clone makes no holes itself. (CurveBS's clones are in clone.c.)
 //
 // - A read of a clone's chunk is told which blocks the chunk has; the others are read from a
 //   parent. Before that all parents' maps of the chunk are asked for, at once, and kept: then it

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // Ties local reads (local_read.c) to a volume: which chunk an offset is in, when a chunkserver's
-// door may be trusted, when a mapping ends. See docs/decisions/0005-local-reads.md.
+// door may be trusted, when a mapping ends. See docs/internals/decisions/0005-local-reads.md.
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>

@@ -4,7 +4,7 @@
 // part of it are told, until every copyset has it. From then on they refuse whoever wrote before.
 //
 // An exclusive opening does it at once (open.c), one with CG_OPEN_ON_WRITE with its first change
-// (first_write.c). See docs/decisions/0022-first-write.md.
+// (first_write.c). See docs/internals/decisions/0022-first-write.md.
 #ifndef CG_VOLUME_TAKEOVER_H
 #define CG_VOLUME_TAKEOVER_H
 

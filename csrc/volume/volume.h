@@ -716,7 +716,7 @@ static inline bool vol_lease_holds(const struct cg_volume *volume) {
 // ("unsure" above), CurveBS needs it, and so does who acts by the shared state without writing the
 // volume: others change that without us when our lease has run out. Who writes it they have to take
 // it from first. A snapshot may be deleted then, and its chunks show something else. See
-// docs/decisions/0021-leases.md.
+// docs/internals/decisions/0021-leases.md.
 static inline bool vol_may_go_on(const struct cg_volume *volume) {
     bool needs_lease = !volume->native || volume->snapshots.shown != 0 ||
                        (volume->shared.follows && !volume->exclusive);

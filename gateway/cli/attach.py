@@ -53,7 +53,7 @@ PATIENCE_S = 30.0
 """So long nobody wonders that a device is not there yet."""
 
 WAYS: tuple[Way, ...] = ("nbd", "ublk")
-"""The first one is for who does not say. See docs/decisions/0044-ublk.md."""
+"""The first one is for who does not say. See docs/internals/decisions/0044-ublk.md."""
 
 
 @click.command("attach")

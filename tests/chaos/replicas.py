@@ -2,7 +2,7 @@
 """Do the replicas of each copyset hold the same bytes? Reads the folders of stopped chunkservers.
 
 A chunk's content is what a reader would get: the data of the blocks that its newest metadata calls
-allocated, zeros elsewhere. docs/formats.md describes the files.
+allocated, zeros elsewhere. docs/internals/formats.md describes the files.
 """
 
 import struct

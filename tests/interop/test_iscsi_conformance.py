@@ -2,7 +2,8 @@
 """libiscsi's conformance suites against our units: every test's outcome is written down here.
 
 A test that fails or is skipped and is not in the tables fails this test, and so does one that is in
-a table and passes. docs/iscsi-conformance.md has the same tables for readers, and a test compares.
+a table and passes. docs/internals/iscsi-conformance.md has the same tables for readers, and a
+test compares.
 """
 
 import re
@@ -194,8 +195,8 @@ def test_read_only_suite_passes_on_a_write_protected_unit(targets: Targets, tmp_
 
 
 def test_tables_are_those_of_the_documentation() -> None:
-    """Every entry is in docs/iscsi-conformance.md with its reason, and nothing else is."""
-    text = (ROOT / "docs/iscsi-conformance.md").read_text()
+    """Every entry is in iscsi-conformance.md with its reason, and nothing else is."""
+    text = (ROOT / "docs/internals/iscsi-conformance.md").read_text()
     rows = re.findall(r"^\| `([\w.-]+)` \| (.+?) \|$", text, re.MULTILINE)
     tables = (EXPECTED_FAILURES, NEWER_FAILURES, EXPECTED_SKIPS, THICK_ONLY_SKIPS, NEWER_SKIPS)
     assert sorted(rows) == sorted(item for table in tables for item in table.items())

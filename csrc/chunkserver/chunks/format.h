@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // The metadata of a chunk file: two slots, written in turn at checkpoints, so that a torn write
-// leaves the other one. Pure functions. docs/formats.md describes the bytes.
+// leaves the other one. Pure functions. docs/internals/formats.md describes the bytes.
 #ifndef CG_CHUNKSERVER_CHUNKS_FORMAT_H
 #define CG_CHUNKSERVER_CHUNKS_FORMAT_H
 

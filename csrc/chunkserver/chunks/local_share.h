@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// The chunkserver's half of local reads (docs/decisions/0005-local-reads.md): owns the shared map
-// and the door through which clients get it. One reactor thread.
+// The chunkserver's half of local reads (docs/internals/decisions/0005-local-reads.md): owns the
+// shared map and the door through which clients get it. One reactor thread.
 #ifndef CG_CHUNKSERVER_CHUNKS_LOCAL_SHARE_H
 #define CG_CHUNKSERVER_CHUNKS_LOCAL_SHARE_H
 

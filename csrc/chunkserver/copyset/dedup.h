@@ -8,7 +8,7 @@
 // Bounded: clients beyond CG_DEDUP_CLIENTS_MAX evict the one that was idle longest; a client with
 // CG_DEDUP_SEQUENCES_MAX unsettled sequences is told to wait (forgetting one would let its late
 // copy in). Evicted clients are still known to leaders (evicted_clients.h): what they log is new.
-// See docs/decisions/0026-evicted-clients.md.
+// See docs/internals/decisions/0026-evicted-clients.md.
 #ifndef CG_CHUNKSERVER_COPYSET_DEDUP_H
 #define CG_CHUNKSERVER_COPYSET_DEDUP_H
 

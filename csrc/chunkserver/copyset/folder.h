@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // The files that say what a disk's folder is: "format", written when it is first used, and
-// "identity", which is the host's. docs/formats.md describes the bytes.
+// "identity", which is the host's. docs/internals/formats.md describes the bytes.
 #ifndef CG_CHUNKSERVER_COPYSET_FOLDER_H
 #define CG_CHUNKSERVER_COPYSET_FOLDER_H
 

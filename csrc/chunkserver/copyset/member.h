@@ -3,7 +3,7 @@
 // The file "member" in a copyset's folder: who this replica is in its group. Written before the
 // replica says anything to others, and once more when it is removed: then it stays and says so,
 // because the log may hold something of it. In a folder without it there never was a replica: its
-// making was cut short. docs/formats.md describes the bytes.
+// making was cut short. docs/internals/formats.md describes the bytes.
 #ifndef CG_CHUNKSERVER_COPYSET_MEMBER_H
 #define CG_CHUNKSERVER_COPYSET_MEMBER_H
 

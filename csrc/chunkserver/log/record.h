@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// What a copyset's log writes to the log on disk besides entries of data. See docs/formats.md.
+// What a copyset's log writes to the log on disk besides entries of data. See
+// docs/internals/formats.md.
 #ifndef CG_CHUNKSERVER_LOG_RECORD_H
 #define CG_CHUNKSERVER_LOG_RECORD_H
 

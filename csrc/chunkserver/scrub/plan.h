@@ -85,7 +85,8 @@ struct cg_scrub_decision cg_scrub_decide(const struct cg_scrub_record *record,
                                          const struct cg_scrub_pace *pace,
                                          const struct cg_scrub_view *view);
 
-// ---- The file "scrub" (docs/formats.md): written without a sync, so anything may be found in it.
+// ---- The file "scrub" (docs/internals/formats.md): written without a sync, so anything may be
+// found in it.
 
 #define CG_SCRUB_FILE_MAX (128U + CG_BAD_BLOCKS_MAX * 32U)
 

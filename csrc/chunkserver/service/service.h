@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // ChunkService and CliService2 on a store: checks requests at the edge, before anything is logged,
-// and answers as CurveBS does (docs/wire.md has the table of statuses). Where another replica leads
-// the answer is REDIRECTED with its address. The reactor's thread.
+// and answers as CurveBS does (docs/internals/wire.md has the table of statuses). Where another
+// replica leads the answer is REDIRECTED with its address. The reactor's thread.
 #ifndef CG_CHUNKSERVER_SERVICE_SERVICE_H
 #define CG_CHUNKSERVER_SERVICE_SERVICE_H
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// The log's bytes on disk (docs/formats.md, "The write-ahead log"). Pure functions: no clock, file
-// or allocation. Little-endian, written and read field by field.
+// The log's bytes on disk (docs/internals/formats.md, "The write-ahead log"). Pure functions: no
+// clock, file or allocation. Little-endian, written and read field by field.
 #ifndef CG_CHUNKSERVER_WAL_FORMAT_H
 #define CG_CHUNKSERVER_WAL_FORMAT_H
 

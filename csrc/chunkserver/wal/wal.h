@@ -6,8 +6,8 @@
 // payload block, then the payloads, sent from the buffers in which they arrived. Several batches
 // may be in flight; completions are reported strictly in log order.
 //
-// Segments are preallocated files that are recycled. See docs/formats.md for the layout and for how
-// a torn tail (cut) is told from corruption in the middle (refused).
+// Segments are preallocated files that are recycled. See docs/internals/formats.md for the layout
+// and for how a torn tail (cut) is told from corruption in the middle (refused).
 //
 // One reactor thread.
 #ifndef CG_CHUNKSERVER_WAL_WAL_H

@@ -3,7 +3,7 @@
 // Commands whose initiator has its answer before the store has given one. BUSY says that nothing
 // was done, and an initiator repeats the command by itself. What was sent to the store cannot be
 // called back; so it is pursued to its end, and until then nothing else is done where it writes:
-// nobody sees the medium before and after it. See docs/decisions/0024-busy.md.
+// nobody sees the medium before and after it. See docs/internals/decisions/0024-busy.md.
 #ifndef CG_FRONTENDS_TGT_PURSUIT_H
 #define CG_FRONTENDS_TGT_PURSUIT_H
 

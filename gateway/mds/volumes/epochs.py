@@ -4,7 +4,7 @@ Chunkservers that were away learn the raises they missed by revision.
 
 Who opens a volume and may write later gets a number above the epoch and above all earlier numbers.
 With its first write it becomes the epoch, unless somebody writes who opened the volume later. See
-docs/decisions/0022-first-write.md."""
+docs/internals/decisions/0022-first-write.md."""
 
 from __future__ import annotations
 

@@ -8,8 +8,8 @@ late refresh, as CurveBS, which forgets nothing that it is told again, would do.
 
 No clock is compared with another machine's or with that of an earlier run: a lease travels as a
 duration, ``expires_us`` is of the monotonic clock of the run that granted it, and after a start
-every session has a whole lease (docs/decisions/0021-leases.md). So renewals are kept in memory
-alone. Stored is who opened a volume, who closed it, and whose lease ran out.
+every session has a whole lease (docs/internals/decisions/0021-leases.md). So renewals are kept
+in memory alone. Stored is who opened a volume, who closed it, and whose lease ran out.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@
 
 #define BLOCKS_MAX CG_WAL_PAYLOAD_BLOCKS_MAX
 
-// The places of the header's fields, as docs/wire.md has them.
+// The places of the header's fields, as docs/internals/wire.md has them.
 enum { CRC = 4, VERSION = 8, LENGTH = 12, PAYLOAD = 16, MESSAGES = 20 };
 enum { TYPE = 0, FLAGS = 2, COUNT = 4 };
 enum { ENTRY_TYPE = 8, ENTRY_META = 12, ENTRY_PAYLOAD = 16 };
