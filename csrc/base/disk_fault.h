@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // What it means when the disk refuses a call: the one list of what may retire it, which
-// docs/operations.md has for operators. Writing or syncing that fails does; so do
+// docs/troubleshooting.md has for operators. Writing or syncing that fails does; so do
 // CG_BAD_READS_MAX blocks that cannot be read. Everything else costs a request, and is tried again
 // or mended.
 #ifndef CG_CHUNKSERVER_DISK_FAULT_H

@@ -105,7 +105,7 @@ static void count_update(struct vol_takeover *takeover) {
 
 // A chunkserver of CurveBS that is dead: started again, it gets all epochs from the metadata server
 // before it serves. Nothing else tells the dead from those that only we cannot reach, see
-// docs/operations.md. Ours keep epochs in the copysets' logs: there answers_needed leaves out as
+// docs/curvebs.md. Ours keep epochs in the copysets' logs: there answers_needed leaves out as
 // many as cannot do harm, and no more.
 static bool is_dead(struct epoch_update *update, int status) {
     const struct cg_volume *volume = update->takeover->volume;

@@ -1,5 +1,5 @@
 # Alerts for Copygate. "critical": IO stands still, or data is about to be lost. "warning": somebody should look
-# in daylight. What to do is in docs/operations.md; `copygate status` says it, too.
+# in daylight. What to do is in docs/troubleshooting.md; `copygate status` says it, too.
 groups:
   - name: copygate-cluster
     rules:
