@@ -60,22 +60,23 @@ WAYS: tuple[Way, ...] = ("nbd", "ublk")
 @click.argument("volume", type=VOLUME)
 @click.option(
     "--by", type=click.Choice(WAYS),
-    help="Who serves the device: an NBD server, or a process of its own by the kernel's ublk "
-    f"driver (default: {WAYS[0]}).",
+    help="Driver of the device: nbd uses an NBD server, ublk uses the kernel's ublk driver and a "
+    f"dedicated process (default: {WAYS[0]}).",
 )  # fmt: skip
 @click.option(
     "--server", metavar="unix:PATH|tcp:HOST:PORT",
-    help="The NBD server (default: the one of this machine that has the volume).",
+    help="Address of the NBD server (default: the server on this machine that exports the "
+    "volume).",
 )  # fmt: skip
-@click.option("--read-only", is_flag=True, help="The device cannot be written.")
+@click.option("--read-only", is_flag=True, help="Create a read-only device.")
 @click.option(
     "--timeout", type=TimeoutType(), default="forever", metavar="SECONDS|forever",
-    help="How long requests wait for a server that is away, before they end with an error "
-    "(default: forever).",
+    help="How long requests wait for an unreachable server before they fail (default: forever).",
 )  # fmt: skip
 @click.option(
     "--foreground", is_flag=True,
-    help="Wait for the server, and stay to look after the device, as a service manager wants it.",
+    help="Wait for the server, then stay in the foreground and monitor the device. Use this under "
+    "a service manager.",
 )  # fmt: skip
 @pass_app
 def attach_command(
@@ -88,10 +89,10 @@ def attach_command(
     timeout: str,
     foreground: bool,
 ) -> None:
-    """Make VOLUME a block device of this machine, /dev/copygate/VOLUME.
+    """Attach a volume as a local block device.
 
-    If who serves it is restarted, or dies, what uses the device waits. A volume that is attached
-    already stays so.
+    The device is /dev/copygate/VOLUME. If the process that serves the device restarts or crashes,
+    I/O to the device waits. A volume that is already attached stays attached.
     """
     name = volume.strip("/")
     device = find(name)
@@ -309,11 +310,15 @@ def _tell(app: App, device: Device) -> None:
 @click.argument("volume", type=VOLUME)
 @click.option(
     "--force", is_flag=True,
-    help="Also when it is in use, or its server is away: what was not written yet is lost.",
+    help="Detach even if the device is in use or its server is unreachable. Data that has not "
+    "been written yet is lost.",
 )  # fmt: skip
 @pass_app
 def detach_command(app: App, *, volume: str, force: bool) -> None:
-    """Take VOLUME's block device away. One that is in use is refused."""
+    """Detach the block device of a volume.
+
+    The command refuses a device that is in use, unless --force is given.
+    """
     name = volume.strip("/")
     device = find(name)
     users: list[str] = []
@@ -360,7 +365,7 @@ def _tell_detached(volume: str, users: list[str], *, found: bool) -> None:
 @click.command("attached")
 @pass_app
 def attached_command(app: App) -> None:
-    """List the volumes that are block devices of this machine."""
+    """List the volumes attached as local block devices."""
     found = [(device, mounted_at(device), supervisor_of(device.volume)) for device in devices()]
     rows = [
         {

@@ -44,10 +44,15 @@ def _on_target(function: Callable[..., Any]) -> Callable[..., Any]:
     """Adds TARGET and what is needed to use it. The command gets a function that opens it."""
 
     @click.argument("target", type=click.Path())
-    @click.option("--key-file", type=click.Path(path_type=Path, dir_okay=False),
-                  help="Encrypts the backups: a file with 64 hexadecimal digits.")  # fmt: skip
-    @click.option("--endpoint", metavar="URL", help="Of S3 (default: AWS_ENDPOINT_URL, or Amazon).")
-    @click.option("--region", help="Of S3 (default: AWS_REGION).")
+    @click.option(
+        "--key-file", type=click.Path(path_type=Path, dir_okay=False),
+        help="File with the key that encrypts the backups (64 hexadecimal digits).",
+    )  # fmt: skip
+    @click.option(
+        "--endpoint", metavar="URL",
+        help="S3 endpoint (default: AWS_ENDPOINT_URL, or Amazon S3).",
+    )  # fmt: skip
+    @click.option("--region", help="S3 region (default: AWS_REGION).")
     @functools.wraps(function)
     def wrapper(
         *args: Any,
@@ -81,7 +86,7 @@ def _on_target(function: Callable[..., Any]) -> Callable[..., Any]:
 
 _streams = click.option(
     "--streams", type=click.IntRange(1, 64), default=8, show_default=True,
-    help="Pieces that are copied at once.",
+    help="Number of backup objects to copy concurrently.",
 )  # fmt: skip
 
 
@@ -93,10 +98,11 @@ def describe(found: Backup) -> dict[str, Any]:
 
 @click.group()
 def backup() -> None:
-    """Copy volumes to a folder or an object store outside the cluster, and back.
+    """Back up and restore volumes.
 
-    TARGET is a folder or s3://BUCKET/PREFIX; S3's keys are AWS_ACCESS_KEY_ID and
-    AWS_SECRET_ACCESS_KEY. A restore needs nothing but the target, and the key if there is one.
+    Backups are stored outside the cluster, in TARGET: a directory or s3://BUCKET/PREFIX. S3
+    credentials are read from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. A restore needs only the
+    target and, for encrypted backups, the key. See docs/backup.md.
     """
 
 
@@ -104,15 +110,19 @@ def backup() -> None:
 @click.argument("volume", metavar="VOLUME[@NAME]", type=VOLUME)
 @_on_target
 @_streams
-@click.option("--rate", type=SIZE, default=0, help="Read at most so much a second: 50M.")
+@click.option(
+    "--rate", type=SIZE, default=0,
+    help="Maximum bytes to read per second, for example 50M.",
+)  # fmt: skip
 @pass_app
 def create(
     app: App, *, volume: str, opened: Callable[..., Repository], streams: int, rate: int
 ) -> None:
-    """Back up a volume, which may be in use, or a snapshot.
+    """Back up a volume or a snapshot.
 
-    Of a volume a snapshot is taken, and kept until the next backup: that reads only what has
-    changed. If it is interrupted, run it again: it goes on.
+    The volume can stay in use. The command creates a snapshot of the volume and keeps it until the
+    next backup, which then reads only the changes. To resume an interrupted backup, run the command
+    again.
     """
     from gateway.backup.streams import end_at_once, yield_processor  # noqa: PLC0415
     from gateway.backup.write import Writer  # noqa: PLC0415
@@ -197,13 +207,20 @@ def find(repository: Repository, name: str) -> Backup:
 @click.argument("name", metavar="BACKUP|VOLUME")
 @click.argument("new", metavar="NEW-VOLUME", type=VOLUME)
 @_streams
-@click.option("--lazy", is_flag=True, help="NEW-VOLUME can be used at once, and is filled behind.")
-@click.option("--curvebs", "length", type=SIZE, metavar="SIZE",
-              help="TARGET is where CurveBS puts its snapshots: name one as VOLUME@NUMBER, and say "
-              "how large the volume was.")  # fmt: skip
-@click.option("--listen", metavar="IP:PORT",
-              help="With --lazy: where clients read meanwhile what is not there yet (default: a "
-              "unix socket, if the MDS is on this machine).")  # fmt: skip
+@click.option(
+    "--lazy", is_flag=True,
+    help="Make NEW-VOLUME usable immediately and copy its data in the background.",
+)  # fmt: skip
+@click.option(
+    "--curvebs", "length", type=SIZE, metavar="SIZE",
+    help="Restore a CurveBS snapshot. TARGET is the location of the CurveBS snapshots, and SIZE "
+    "is the size of the original volume. Name the snapshot as VOLUME@NUMBER.",
+)  # fmt: skip
+@click.option(
+    "--listen", metavar="IP:PORT",
+    help="With --lazy: address from which clients read data that is not restored yet (default: a "
+    "Unix socket, if the MDS is on this machine).",
+)  # fmt: skip
 @pass_app
 def restore(
     app: App,
@@ -216,11 +233,13 @@ def restore(
     length: int | None,
     listen: str | None,
 ) -> None:
-    """Make a new volume from a backup.
+    """Restore a backup to a new volume.
 
-    Named by its volume, it is the last one of that. Until the new volume is whole its name is
-    NEW-VOLUME.part-NUMBER; but with --lazy it has its name at once, and while this command does not
-    run what is missing cannot be read: run it again, and it goes on.
+    A volume name selects the latest backup of that volume. The new volume is named
+    NEW-VOLUME.part-NUMBER until the restore is complete.
+
+    With --lazy, the volume gets its final name immediately. Data that is not restored yet is
+    readable only while this command runs. To resume an interrupted restore, run the command again.
     """
     if listen and not lazy:
         raise click.UsageError("--listen goes with --lazy")
@@ -270,16 +289,16 @@ def _restore_whole(app: App, repository: Source, found: Backup, new: str, stream
 @backup.command("verify")
 @_on_target
 @click.argument("name", metavar="[BACKUP|VOLUME]", required=False)
-@click.option("--deep", is_flag=True, help="Read all, and compare the checksums.")
+@click.option("--deep", is_flag=True, help="Also read all data and compare the checksums.")
 @_streams
 @pass_app
 def verify(
     app: App, *, opened: Callable[..., Repository], name: str | None, deep: bool, streams: int
 ) -> int:
-    """Look whether the backups are whole.
+    """Verify that backups are complete.
 
-    All that they need has to be there, and to have the right size. Ends with status 10 if something
-    is missing or damaged.
+    Every object that the backups need must exist and have the correct size. The exit status is 10
+    if an object is missing or damaged.
     """
     from gateway.backup.read import verify as look  # noqa: PLC0415
 
@@ -304,11 +323,16 @@ def verify(
 @backup.command("prune")
 @_on_target
 @click.argument("names", metavar="[BACKUP...]", nargs=-1)
-@click.option("--keep", metavar="COUNT[,COUNT...]",
-              help="24h,7d,4w are the last ones of 24 hours, of 7 days and of 4 weeks, of each "
-              "volume. Without it only the named backups are deleted.")  # fmt: skip
-@click.option("--give-up", type=PERIOD, default=DAY_S, metavar="PERIOD",
-              help="Forget interrupted backups that are older (default 1d).")  # fmt: skip
+@click.option(
+    "--keep", metavar="COUNT[,COUNT...]",
+    help="Backups to keep for each volume. For example, 24h,7d,4w keeps the last backup of each "
+    "of 24 hours, 7 days and 4 weeks. Without this option, only the named backups are "
+    "deleted.",
+)  # fmt: skip
+@click.option(
+    "--give-up", type=PERIOD, default=DAY_S, metavar="PERIOD",
+    help="Discard interrupted backups that are older than PERIOD (default: 1d).",
+)  # fmt: skip
 @pass_app
 def prune(
     app: App,
@@ -318,7 +342,10 @@ def prune(
     keep: str | None,
     give_up: int,
 ) -> None:
-    """Delete old backups, and what no backup needs. Others may be written meanwhile."""
+    """Delete old backups and unreferenced objects.
+
+    Other backups can be written while this command runs.
+    """
     rules = parse_keep(keep) if keep else None
     repository = opened()
     unknown = sorted(set(names) - set(repository.ids()))
@@ -348,7 +375,10 @@ def _expired(backups: list[Backup], rules: list[SnapshotSchedule.Keep]) -> Itera
 @_on_target
 @pass_app
 def check(app: App, *, opened: Callable[..., Repository]) -> None:
-    """Tell what no backup needs: `copygate backup prune` deletes it."""
+    """Report the objects that no backup needs.
+
+    Run `copygate backup prune` to delete them.
+    """
     _tell_orphans(app, opened(), DAY_S, None)
 
 

@@ -30,11 +30,12 @@ SHOWN = 10
 
 @click.group("cluster")
 def cluster() -> None:
-    """Look after the cluster: its health, what moves, how evenly it is loaded.
+    """Check the health and balance of the cluster.
 
-    It heals by itself. What a failed disk had is made anew elsewhere at once, what a silent
-    chunkserver had after half an hour (copygate mds --offline-after). Replicas and leaders are
-    spread evenly, by the capacity of the disks.
+    The cluster heals automatically. It re-creates the replicas of a failed disk on other
+    chunkservers immediately, and the replicas of an unreachable chunkserver after 30 minutes (see
+    `copygate mds --offline-after`). Replicas and leaders are distributed evenly, according to disk
+    capacity.
     """
 
 
@@ -44,7 +45,10 @@ cluster.add_command(status)
 @cluster.command("operators")
 @pass_app
 def operators(app: App) -> None:
-    """List the replicas that are being made, moved or removed, and why."""
+    """List the replica changes in progress.
+
+    The list shows each replica that is being created, moved or removed, and the reason.
+    """
     with connect(app) as mds:
         found = [describe_copyset(c) for c in mds.copysets(changing=True)]
     app.emit(
@@ -70,18 +74,23 @@ def _age(change: dict[str, Any]) -> timedelta:
 
 
 @cluster.command("balance")
-@click.option("--leaders", is_flag=True, help="Spread the leaders now, not little by little.")
-@click.option("--pause", is_flag=True, help="Begin no moves, not even of what is lost.")
-@click.option("--resume", is_flag=True, help="Begin them again.")
+@click.option("--leaders", is_flag=True, help="Balance the leaders now instead of gradually.")
+@click.option(
+    "--pause", is_flag=True,
+    help="Start no new replica moves, not even to replace lost replicas.",
+)  # fmt: skip
+@click.option("--resume", is_flag=True, help="Allow replica moves again after --pause.")
 @click.option(
     "--copy-rate", type=SIZE, metavar="SIZE",
-    help="Bytes per second that each disk copies replicas with at most; 0: as it was started.",
+    help="Maximum bytes per second at which each disk copies replicas. 0 restores the rate that "
+    "the chunkserver was started with.",
 )  # fmt: skip
 @pass_app
 def balance(app: App, *, leaders: bool, pause: bool, resume: bool, copy_rate: int | None) -> None:
-    """Show how evenly replicas and leaders are spread; pause, resume or slow down what moves.
+    """Show or control the balancing of replicas and leaders.
 
-    What has begun goes on through a pause. A pause lasts until --resume, also through restarts.
+    Without options, the command shows how evenly replicas and leaders are distributed. Moves in
+    progress continue during a pause. A pause lasts until --resume, even across restarts.
     """
     if pause and resume:
         raise click.UsageError("--pause and --resume exclude each other")
@@ -158,7 +167,10 @@ def _show(data: dict[str, Any], leaders: bool) -> None:
 @cluster.command("check")
 @pass_app
 def check(app: App) -> int:
-    """Say what is wrong, and what to do about it; exit with 1 if anything is."""
+    """Report problems in the cluster and how to fix them.
+
+    The exit status is 1 if there is a problem. Warnings do not affect the exit status.
+    """
     with connect(app) as mds:
         problems = [*_problems(mds, look(app, mds))]
     serious = [p for p in problems if p["serious"]]

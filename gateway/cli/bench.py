@@ -51,46 +51,36 @@ def _show(found: dict[str, Any]) -> None:
 @click.command()
 @click.argument("volume", type=VOLUME)
 @click.option(
-    "--rw",
-    type=click.Choice(["randread", "randwrite", "read", "write", "randrw"]),
-    default="randread",
-    show_default=True,
-    help="What to do, named as fio names it.",
-)
-@click.option("--bs", type=SIZE, default="4K", show_default=True, help="Bytes an IO.")
+    "--rw", type=click.Choice(["randread", "randwrite", "read", "write", "randrw"]),
+    default="randread", show_default=True,
+    help="I/O pattern, named as in fio.",
+)  # fmt: skip
+@click.option("--bs", type=SIZE, default="4K", show_default=True, help="Size of each I/O request.")
 @click.option(
-    "--iodepth",
-    type=click.IntRange(1, 1024),
-    default=32,
-    show_default=True,
-    help="IOs in flight at once.",
-)
+    "--iodepth", type=click.IntRange(1, 1024), default=32, show_default=True,
+    help="Number of requests in flight.",
+)  # fmt: skip
 @click.option(
-    "--runtime",
-    type=click.FloatRange(0.01, 86400),
-    default=5.0,
-    show_default=True,
-    help="Seconds that are measured.",
-)
+    "--runtime", type=click.FloatRange(0.01, 86400), default=5.0, show_default=True,
+    help="Duration of the measurement, in seconds.",
+)  # fmt: skip
 @click.option(
-    "--ramp",
-    type=click.FloatRange(0, 3600),
-    default=0.5,
-    show_default=True,
-    help="Seconds before that which are not.",
-)
-@click.option("--size", type=SIZE, help="Use only this much from the volume's start.")
+    "--ramp", type=click.FloatRange(0, 3600), default=0.5, show_default=True,
+    help="Warm-up time before the measurement, in seconds.",
+)  # fmt: skip
+@click.option("--size", type=SIZE, help="Use only this many bytes at the start of the volume.")
 @click.option(
-    "--rwmixread",
-    type=click.IntRange(0, 100),
-    default=50,
-    show_default=True,
-    help="Reads in a hundred IOs of randrw.",
-)
-@click.option("--seed", type=click.IntRange(0), default=1, show_default=True)
+    "--rwmixread", type=click.IntRange(0, 100), default=50, show_default=True,
+    help="Percentage of reads with --rw randrw.",
+)  # fmt: skip
 @click.option(
-    "--destroy-data", is_flag=True, help="Needed for loads that write: they overwrite the volume."
-)
+    "--seed", type=click.IntRange(0), default=1, show_default=True,
+    help="Seed of the random number generator.",
+)  # fmt: skip
+@click.option(
+    "--destroy-data", is_flag=True,
+    help="Allow patterns that write. They overwrite the data of the volume.",
+)  # fmt: skip
 @pass_app
 def bench(
     app: App,
@@ -106,9 +96,10 @@ def bench(
     seed: int,
     destroy_data: bool,
 ) -> None:
-    """Measure the IO core on VOLUME: IOPS, latency percentiles, CPU time an IO.
+    """Measure the performance of the I/O core on a volume.
 
-    The loop is C and has one thread; there is no NBD in between. Sizes are powers of two.
+    The command reports IOPS, latency percentiles and CPU time per request. The benchmark loop is
+    written in C, runs in one thread and does not use NBD. Size suffixes are powers of two.
     """
     if not 1 <= bs <= 4 << 20:
         raise click.BadParameter("must be between 1 and 4M bytes", param_hint="--bs")

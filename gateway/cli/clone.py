@@ -11,22 +11,24 @@ from gateway.cli.sizes import format_size
 from gateway.cli.volume import describe
 from gateway.errors import InvalidArgumentError
 
-_rate = click.option(
-    "--rate", type=SIZE, metavar="SIZE", help="Copy no more than so much a second."
-)
+_rate = click.option("--rate", type=SIZE, metavar="SIZE", help="Maximum bytes to copy per second.")
 
 
 @click.command()
 @click.argument("snapshot", metavar="VOLUME@NAME", type=SNAPSHOT)
 @click.argument("name", type=VOLUME)
-@click.option("--full", is_flag=True, help="Copy everything first, so that it needs no parent.")
+@click.option(
+    "--full", is_flag=True,
+    help="Copy all data first, so that the new volume does not depend on the snapshot.",
+)  # fmt: skip
 @_rate
 @pass_app
 def clone(app: App, *, snapshot: str, name: str, full: bool, rate: int | None) -> None:
-    """Make a volume NAME that has what a snapshot shows.
+    """Create a writable volume from a snapshot.
 
-    It is there at once, whatever its size, and shares with the snapshot what is not changed. As
-    long as it does the snapshot cannot be deleted: see copygate flatten.
+    The clone NAME is available immediately, regardless of its size. It shares unchanged data with
+    the snapshot. The snapshot cannot be deleted while a clone depends on it; see `copygate
+    flatten`.
     """
     if rate and not full:
         raise click.UsageError("--rate goes with --full")
@@ -46,10 +48,11 @@ def clone(app: App, *, snapshot: str, name: str, full: bool, rate: int | None) -
 @_rate
 @pass_app
 def flatten(app: App, *, name: str, rate: int | None) -> None:
-    """Copy what CLONE shares with the snapshot that it was made from, which it needs no longer.
+    """Make a clone independent of its parent snapshot.
 
-    CLONE may be in use meanwhile. If it is interrupted, run it again: it goes on. Snapshots that
-    were taken of CLONE before still need its parent.
+    The command copies the data that CLONE shares with the snapshot. CLONE can stay in use. To
+    resume after an interruption, run the command again. Earlier snapshots of CLONE still depend on
+    the parent.
     """
     path = volume_path(name)
     with connect(app) as cluster:

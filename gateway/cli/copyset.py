@@ -116,15 +116,21 @@ def _member(member: dict[str, Any]) -> str:
 
 @click.group()
 def copyset() -> None:
-    """Show and change who has the replicas of which chunks."""
+    """Show and change the placement of replicas."""
 
 
 @copyset.command("list")
-@click.option("--chunkserver", type=CHUNKSERVER, help="Those of one chunkserver.")
-@click.option("--unhealthy", is_flag=True, help="Only those that are not healthy, or change.")
+@click.option("--chunkserver", type=CHUNKSERVER, help="List only the copysets of this chunkserver.")
+@click.option(
+    "--unhealthy", is_flag=True,
+    help="List only copysets that are unhealthy or are being changed.",
+)  # fmt: skip
 @pass_app
 def list_copysets(app: App, chunkserver: int | None, unhealthy: bool) -> None:
-    """List the copysets: members, leader (*), learners (+), who is offline (!)."""
+    """List the copysets and their members.
+
+    Leaders are marked with *, learners with + and offline members with !.
+    """
     with connect(app) as cluster:
         found = [describe(c) for c in cluster.copysets(chunkserver=chunkserver)]
     none = f"all {len(found)} copysets are healthy" if unhealthy and found else "no copysets"
@@ -154,7 +160,10 @@ def list_copysets(app: App, chunkserver: int | None, unhealthy: bool) -> None:
 @click.argument("copyset", type=COPYSET)
 @pass_app
 def show(app: App, copyset: Copyset) -> None:
-    """Show one COPYSET (such as 1-4): its members, and how far each is."""
+    """Show the members of a copyset and their progress.
+
+    COPYSET is an ID such as 1-4.
+    """
     with connect(app) as cluster:
         data = _get(cluster, copyset)
     app.emit(data, lambda: _show(data))
@@ -197,20 +206,27 @@ def _get(cluster: Cluster, wanted: Copyset) -> dict[str, Any]:
     return describe(found[0])
 
 
-WAIT = click.option("--wait", is_flag=True, help="Wait until it is done, and show how far it is.")
+WAIT = click.option("--wait", is_flag=True, help="Wait for completion and show the progress.")
 
 
 @copyset.command("move")
 @click.argument("copyset", type=COPYSET)
-@click.option("--from", "source", type=CHUNKSERVER, required=True, help="Who has the replica.")
-@click.option("--to", "target", type=CHUNKSERVER, required=True, help="Who gets it.")
+@click.option(
+    "--from", "source", type=CHUNKSERVER, required=True,
+    help="Chunkserver that has the replica.",
+)  # fmt: skip
+@click.option(
+    "--to", "target", type=CHUNKSERVER, required=True,
+    help="Chunkserver that receives the replica.",
+)  # fmt: skip
 @WAIT
 @pass_app
 def move(app: App, copyset: Copyset, *, source: int, target: int, wait: bool) -> None:
-    """Put a replica of COPYSET on another chunkserver.
+    """Move a replica of a copyset to another chunkserver.
 
-    The new replica copies everything before it counts; only then the old one goes. IO goes on
-    meanwhile. It survives restarts of everything; `copygate copyset show` tells how far it is.
+    The new replica copies all data before it becomes a voting member. Only then is the old replica
+    removed. I/O continues during the move, and the move survives a restart of any process. Run
+    `copygate copyset show` to see the progress.
     """
     with connect(app) as cluster:
         done = cluster.move_replica(copyset, source, target)
@@ -242,7 +258,10 @@ def _follow(app: App, left: Callable[[], list[dict[str, Any]]]) -> None:
 @click.argument("copyset", type=COPYSET)
 @pass_app
 def cancel(app: App, copyset: Copyset) -> None:
-    """Undo a move of COPYSET: the new replica goes again, the old one stays."""
+    """Cancel the move of a replica.
+
+    The new replica of COPYSET is removed, and the old replica stays.
+    """
     with connect(app) as cluster:
         cluster.cancel_change(copyset)
         data = _get(cluster, copyset)
@@ -251,10 +270,16 @@ def cancel(app: App, copyset: Copyset) -> None:
 
 @copyset.command("transfer")
 @click.argument("copyset", type=COPYSET)
-@click.option("--to", "target", type=CHUNKSERVER, required=True, help="Who is to lead.")
+@click.option(
+    "--to", "target", type=CHUNKSERVER, required=True,
+    help="Chunkserver that becomes the leader.",
+)  # fmt: skip
 @pass_app
 def transfer(app: App, copyset: Copyset, *, target: int) -> None:
-    """Make another member of COPYSET its leader, without a pause of IO; waits until it is."""
+    """Transfer the leadership of a copyset to another member.
+
+    I/O does not pause. The command waits until the transfer is complete.
+    """
     with connect(app) as cluster:
         deadline = time.monotonic() + TRANSFER_TIMEOUT_S
         cluster.transfer_leader(copyset, target)
@@ -272,17 +297,20 @@ def transfer(app: App, copyset: Copyset, *, target: int) -> None:
 
 @copyset.command("force")
 @click.argument("copysets", type=COPYSET, nargs=-1, metavar="[COPYSET]...")
-@click.option("--all", "every", is_flag=True, help="All copysets that have no majority.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--all", "every", is_flag=True, help="Select all copysets that have no majority.")
+@click.option("--yes", is_flag=True, help="Do not prompt for confirmation.")
 @WAIT
 @pass_app
 def force(app: App, copysets: tuple[Copyset, ...], *, every: bool, yes: bool, wait: bool) -> None:
-    """Go on with what is left of COPYSETs whose other replicas are lost for good.
+    """Force copysets back into service without a majority.
 
-    A copyset that has lost the majority of its replicas stands still: the one that is left may lack
-    writes that the others had acknowledged. This makes it the only one all the same, and new
-    replicas are made from it. Replicas that come back afterwards are deleted: first make sure that
-    the lost chunkservers stay off.
+    Use this command only if the other replicas are permanently lost. A copyset that has lost the
+    majority of its replicas stops, because the remaining replica may lack writes that the lost
+    replicas acknowledged. This command accepts that loss and makes the remaining replica the only
+    member. New replicas are then copied from it.
+
+    Lost replicas that return later are deleted. First make sure that the lost chunkservers stay
+    off.
     """
     if every == bool(copysets):
         raise click.UsageError("name copysets, or give --all")
@@ -336,18 +364,30 @@ def _forced(count: int) -> str:
 
 @click.command()
 @click.argument("chunkserver", type=CHUNKSERVER)
-@click.option("--to", "target", type=CHUNKSERVER, help="Who takes its place (default: by load).")
-@click.option("--cancel", is_flag=True, help="Not any more: what has not gone stays.")
-@click.option("--forget", is_flag=True, help="It is empty and gone for good: show it no more.")
+@click.option(
+    "--to", "target", type=CHUNKSERVER,
+    help="Chunkserver that receives the replicas (default: chosen by load).",
+)  # fmt: skip
+@click.option(
+    "--cancel", is_flag=True,
+    help="Cancel the retirement. Replicas that have not moved yet stay on the chunkserver.",
+)  # fmt: skip
+@click.option(
+    "--forget", is_flag=True,
+    help="Stop listing a chunkserver that is empty and permanently removed.",
+)  # fmt: skip
 @WAIT
 @pass_app
 def retire(
     app: App, chunkserver: int, *, target: int | None, cancel: bool, forget: bool, wait: bool
 ) -> None:
-    """Move all replicas of a CHUNKSERVER elsewhere, so that it can go; also of one that is lost.
+    """Move all replicas off a chunkserver before its removal.
 
-    It gets nothing new. Others are chosen so that the members of each copyset stay in different
-    zones. A disk that was wiped and came back is another chunkserver: copygate retire OLD --to NEW.
+    The command also works for a lost chunkserver. CHUNKSERVER receives no new replicas. The
+    destinations are chosen so that the members of each copyset stay in different zones.
+
+    A wiped disk rejoins the cluster as a new chunkserver. To move the replicas to it, run `copygate
+    retire OLD --to NEW`.
     """
     if (cancel or forget) and (target is not None or wait or (cancel and forget)):
         raise click.UsageError(f"--{'cancel' if cancel else 'forget'} stands alone")

@@ -28,26 +28,28 @@ log = logging.getLogger("gateway.cli")
 
 POLL_S = 0.5
 REMOTE_HELP = (
-    "Allow addresses other than loopback. Gives up the only protection that there is: whoever "
-    "reaches them may read and write every volume."
+    "Allow addresses other than loopback. This removes the only protection: any client that can "
+    "connect can read and write every volume."
 )
 
 REACHED = "whoever reaches {} may read, change and delete every volume"
 
 GROUP = click.option(
-    "--group", metavar="NAME", help="Users of this group may use the store as its own user does."
-)
+    "--group", metavar="NAME",
+    help="Give the users of this group the same access to the cluster as the user who runs it.",
+)  # fmt: skip
 
 METRICS = click.option(
     "--metrics", metavar="HOST:PORT|unix:PATH",
-    help="Serve metrics for Prometheus there, over HTTP. Whoever reaches it learns the names of "
-    "volumes and machines, and how busy they are.",
+    help="Serve Prometheus metrics over HTTP at this address. Any client that can connect can see "
+    "the names and the load of volumes and machines.",
 )  # fmt: skip
 
 BACKLOG = click.option(
     "--backlog", type=click.Choice(["auto", "always", "never"]), default="auto", show_default=True,
-    help="Whether short overwrites stay in the log until a checkpoint, and not in the page cache. "
-    "auto: those of 4 KiB, when there are many, the disk is quick, and nobody reads them.",
+    help="When to defer small overwrites: they stay in the log until a checkpoint and do not "
+    "enter the page cache. auto defers 4 KiB overwrites if they are frequent, the disk is "
+    "fast and no client reads them.",
 )  # fmt: skip
 
 
@@ -59,8 +61,9 @@ def _enough_for_chunks(_: click.Context, _option: click.Parameter, size: int | N
 
 CHUNK_CACHE = click.option(
     "--chunk-cache", type=SIZE, callback=_enough_for_chunks,
-    help="Memory that a chunkserver may take for the metadata of chunks in use: 1.4G for each T "
-    "that clients read and write at random (default: a 32nd of the machine's, 96M to 4G).",
+    help="Memory limit of a chunkserver for the metadata of chunks in use. Allow 1.4G per TiB "
+    "that clients read and write at random (default: 1/32 of the machine's memory, between "
+    "96M and 4G).",
 )  # fmt: skip
 
 REPLICAS = click.IntRange(1, 7)
@@ -70,45 +73,61 @@ BACKENDS = {"auto": "auto", "io_uring": "uring", "epoll": "epoll"}
 
 
 @click.command("chunkserver")
-@click.option("--data", type=click.Path(path_type=Path), required=True, help="Folder of chunks.")
+@click.option(
+    "--data", type=click.Path(path_type=Path), required=True,
+    help="Data directory of the chunkserver.",
+)  # fmt: skip
 @click.option(
     "--listen", metavar="HOST:PORT|unix:PATH",
-    help="Where chunks are served (default: a unix socket for this user on this machine).",
+    help="Address at which to serve chunks (default: a Unix socket for this user on this "
+    "machine).",
 )  # fmt: skip
-@click.option("--advertise", metavar="IP:PORT", help="Where clients reach it, if elsewhere.")
-@click.option("--zone", help="Failure domain, such as a rack (default: the address's host).")
-@click.option("--pool", help="Whose copysets it has (default: as the topology says, or default).")
-@click.option("--server", metavar="NAME", help="Its machine (default: the address's host).")
-@click.option("--wal-size", type=SIZE, help="Write-ahead log (default 1G).")
+@click.option(
+    "--advertise", metavar="IP:PORT",
+    help="Address that clients connect to, if it differs from --listen.",
+)  # fmt: skip
+@click.option("--zone", help="Failure domain, such as a rack (default: the host of the address).")
+@click.option(
+    "--pool",
+    help='Pool to join (default: the pool declared in the topology, otherwise the pool "default").',
+)
+@click.option(
+    "--server", metavar="NAME",
+    help="Name of the machine (default: the host of the address).",
+)  # fmt: skip
+@click.option("--wal-size", type=SIZE, help="Size of the write-ahead log (default: 1G).")
 @BACKLOG
 @CHUNK_CACHE
-@click.option("--memory", type=SIZE, help="Buffers of requests in flight (default 64M).")
-@click.option("--reserve", type=SIZE, help="Free space that is kept back (default 64M).")
-@click.option("--inflight-max", type=click.IntRange(1), help="Requests at once (default 5000).")
+@click.option("--memory", type=SIZE, help="Buffer memory for requests in flight (default: 64M).")
+@click.option("--reserve", type=SIZE, help="Free disk space to keep in reserve (default: 64M).")
+@click.option(
+    "--inflight-max", type=click.IntRange(1),
+    help="Maximum number of requests in flight (default: 5000).",
+)  # fmt: skip
 @click.option(
     "--scrub-rate", type=SIZE,
-    help="Bytes per second that the scrub reads at most (default 16M); 0: no scrub.",
+    help="Maximum bytes per second that the scrub reads (default: 16M). 0 disables the scrub.",
 )  # fmt: skip
 @click.option(
     "--scrub-period", type=PERIOD, metavar="TIME",
-    help="From one pass of the scrub to the next, such as 12h or 7d (the default).",
+    help="Interval between scrub passes, for example 12h (default: 7d).",
 )  # fmt: skip
 @click.option(
     "--copy-rate", type=SIZE,
-    help="Bytes per second that replicas are copied with at most (default 100M).",
+    help="Maximum bytes per second for copying replicas (default: 100M).",
 )  # fmt: skip
 @click.option(
-    "--backend", type=click.Choice(list(BACKENDS)), default="auto",
-    show_default=True, help="How it talks to the kernel.",
+    "--backend", type=click.Choice(list(BACKENDS)), default="auto", show_default=True,
+    help="Kernel interface to use for I/O.",
 )  # fmt: skip
 @click.option("--allow-remote", is_flag=True, help=REMOTE_HELP)
 @METRICS
 @GROUP
 @click.option(
     "--child", is_flag=True, hidden=True,
-    help="Of copygate up: end when standard input does.",
+    help="Exit when standard input closes. Used by `copygate up`.",
 )  # fmt: skip
-@click.option("--pidfile", hidden=True, help="Of copygate up, which writes it.")
+@click.option("--pidfile", hidden=True, help="PID file that `copygate up` writes for this process.")
 @pass_app
 def chunkserver(
     app: App,
@@ -135,10 +154,11 @@ def chunkserver(
     child: bool,
     pidfile: str | None,
 ) -> None:
-    """Serve the chunks of one disk, the folder --data, and join the cluster of --mds-grpc.
+    """Run a chunkserver for one disk.
 
-    The MDS decides which chunks it has. Replicas of one chunk are in different zones: give each
-    chunkserver of a machine, or of a rack, the same --zone.
+    The chunkserver serves the chunks in the directory --data and joins the cluster at --mds-grpc.
+    The MDS decides which chunks it stores. The replicas of a chunk are placed in different zones,
+    so give all chunkservers of one machine or rack the same --zone.
     """
     del pidfile  # only to be found by it
     setup_log(app.log_level)

@@ -239,12 +239,20 @@ def _copy_error(title: str, said: str) -> CopygateError:
 @click.command("import")
 @click.argument("image", type=click.Path(path_type=Path))
 @click.argument("volume", type=VOLUME)
-@click.option("--format", "image_format", type=click.Choice(["raw", "qcow2"]),
-              help="The image's format (default: seen from its first bytes).")  # fmt: skip
-@click.option("--allow-backing-file", is_flag=True, help="Follow a qcow2's backing file.")
-@click.option("--take-over", is_flag=True, help="Cut off a client that has the volume open.")
-@click.option("--overwrite", is_flag=True, help="Write over a volume that exists.")
-@click.option("--threads", type=click.IntRange(1, 64), default=8, hidden=True)
+@click.option(
+    "--format", "image_format", type=click.Choice(["raw", "qcow2"]),
+    help="Format of the image (default: detected from its first bytes).",
+)  # fmt: skip
+@click.option(
+    "--allow-backing-file", is_flag=True,
+    help="Follow the backing file of a qcow2 image.",
+)  # fmt: skip
+@click.option("--take-over", is_flag=True, help="Fence a client that has the volume open.")
+@click.option("--overwrite", is_flag=True, help="Overwrite an existing volume.")
+@click.option(
+    "--threads", type=click.IntRange(1, 64), default=8, hidden=True,
+    help="Number of threads that copy data.",
+)  # fmt: skip
 @pass_app
 def import_image(
     app: App,
@@ -257,9 +265,10 @@ def import_image(
     overwrite: bool,
     threads: int,
 ) -> None:
-    """Copy a raw or qcow2 IMAGE into VOLUME, which is created when it is missing.
+    """Import a raw or qcow2 image into a volume.
 
-    Holes stay holes. A volume that is larger than the image is zero behind it.
+    VOLUME is created if it does not exist. Holes are preserved. If the volume is larger than IMAGE,
+    the rest of the volume reads as zeros.
     """
     found = examine(image, image_format, allow_backing_file)
     with connect(app) as cluster:
@@ -338,18 +347,23 @@ def _zero_rest(app: App, target: Place, start: int) -> None:
 @click.command("export")
 @click.argument("volume", type=VOLUME)
 @click.argument("image", type=click.Path(path_type=Path))
-@click.option("--format", "image_format", type=click.Choice(["raw", "qcow2"]),
-              help="Default: qcow2 when IMAGE ends so, else raw.")  # fmt: skip
-@click.option("--overwrite", is_flag=True, help="Replace a file that exists.")
-@click.option("--threads", type=click.IntRange(1, 64), default=8, hidden=True)
+@click.option(
+    "--format", "image_format", type=click.Choice(["raw", "qcow2"]),
+    help="Format of the image (default: qcow2 if IMAGE ends in .qcow2, otherwise raw).",
+)  # fmt: skip
+@click.option("--overwrite", is_flag=True, help="Replace an existing file.")
+@click.option(
+    "--threads", type=click.IntRange(1, 64), default=8, hidden=True,
+    help="Number of threads that copy data.",
+)  # fmt: skip
 @pass_app
 def export_image(
     app: App, *, volume: str, image: Path, image_format: str | None, overwrite: bool, threads: int
 ) -> None:
-    """Copy VOLUME into a raw or qcow2 IMAGE.
+    """Export a volume to a raw or qcow2 image.
 
-    Holes stay holes. The volume may be in use: it is read as it changes. For an image of one moment
-    take a snapshot and name that: VOLUME@NAME.
+    Holes are preserved. The volume can stay in use, but it may then change while it is read. For a
+    point-in-time image, create a snapshot and export VOLUME@NAME.
     """
     chosen = image_format or ("qcow2" if image.suffix == ".qcow2" else "raw")
     if image.exists() and not overwrite:

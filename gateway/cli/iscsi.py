@@ -59,8 +59,8 @@ def default_gateway() -> str:
 def iscsi() -> None:
     """Export volumes over iSCSI.
 
-    What is exported is recorded by the MDS; `copygate iscsi serve` runs on each gateway and serves
-    what is recorded for it.
+    The MDS records the exports. Run `copygate iscsi serve` on each gateway to serve the exports
+    recorded for that gateway. See docs/iscsi.md.
 
     \b
     copygate iscsi serve
@@ -70,47 +70,69 @@ def iscsi() -> None:
 
 
 _GATEWAY = click.option(
-    "--gateway", metavar="NAME", help="The gateway (default: this host's name)."
-)
+    "--gateway", metavar="NAME",
+    help="Name of the gateway (default: the host name).",
+)  # fmt: skip
 _RUN_DIR = click.option(
     "--run-dir", type=click.Path(path_type=Path, file_okay=False),
-    help="Folder of the gateway's sockets (default: /run/copygate-iscsi, or the user's).",
+    help="Directory for the sockets of the gateway (default: /run/copygate-iscsi, or a per-user "
+    "directory).",
 )  # fmt: skip
 
 
 @iscsi.command("export")
 @click.argument("volume", type=VOLUME)
-@click.option("--iqn", metavar="IQN", help="The target's name (default: made of the volume's).")
-@click.option("--lun", type=int, metavar="N", help="The unit's number, 0 to 255 (default: free).")
+@click.option(
+    "--iqn", metavar="IQN",
+    help="Name of the target (default: derived from the volume name).",
+)  # fmt: skip
+@click.option(
+    "--lun", type=int, metavar="N",
+    help="Logical unit number, 0 to 255 (default: a free number).",
+)  # fmt: skip
 @click.option(
     "--portal", "portals", multiple=True, metavar="ADDRESS:PORT",
-    help="Where the target listens (default: a free port from 127.0.0.1:3260 on). Repeatable.",
+    help="Address at which the target listens (default: the first free port from 127.0.0.1:3260). "
+    "Can be given more than once.",
 )  # fmt: skip
-@click.option("--acl", multiple=True, metavar="IQN|any", help="Who may log in. Repeatable.")
-@click.option("--chap", metavar="USER", help="The name that initiators log in with.")
+@click.option(
+    "--acl", multiple=True, metavar="IQN|any",
+    help="Initiator that is allowed to log in. Can be given more than once.",
+)  # fmt: skip
+@click.option("--chap", metavar="USER", help="CHAP user name that initiators log in with.")
 @click.option(
     "--chap-secret-file", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True),
-    help="File with its secret, 12 to 16 characters; - is standard input.",
+    help="File with the CHAP secret (12 to 16 characters). Use - for standard input.",
 )  # fmt: skip
-@click.option("--mutual-chap", metavar="USER", help="The name that the target proves itself with.")
+@click.option(
+    "--mutual-chap", metavar="USER",
+    help="CHAP user name with which the target authenticates itself.",
+)  # fmt: skip
 @click.option(
     "--mutual-chap-secret-file", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True),
-    help="File with its secret, another one.",
+    help="File with the secret of the target. It must differ from the CHAP secret.",
 )  # fmt: skip
-@click.option("--no-chap", is_flag=True, help="Ask for no secret any more.")
+@click.option("--no-chap", is_flag=True, help="Disable CHAP authentication.")
 @click.option(
     "--4kn/--512e", "is_4kn", default=None,
-    help="Logical blocks of 4096 bytes, or of 512 (the default; the physical ones have 4096).",
+    help="Use logical blocks of 4096 or 512 bytes (default: 512). Physical blocks have 4096 "
+    "bytes.",
 )  # fmt: skip
-@click.option("--read-only/--read-write", "read_only", default=None, help="Write-protected.")
-@timeout_option("that of the gateway")
+@click.option(
+    "--read-only/--read-write", "read_only", default=None,
+    help="Enable or disable write protection.",
+)  # fmt: skip
+@timeout_option("the timeout of the gateway")
 @_GATEWAY
-@click.option("--group", type=int, metavar="N", help="Its target port group (default: free).")
+@click.option(
+    "--group", type=int, metavar="N",
+    help="Target port group of the gateway (default: a free number).",
+)  # fmt: skip
 @click.option("--allow-remote", is_flag=True, help="Allow portals other than loopback.")
 @click.option(
     "--anyone/--not-anyone", "anyone", default=None,
-    help="Allow such portals with neither --chap nor --acl. Gives up the only protection that "
-    "there is: whoever reaches them may read and write the volume.",
+    help="Allow remote portals without --chap or --acl. This removes the only protection: any "
+    "client that can connect can read and write the volume.",
 )  # fmt: skip
 @_RUN_DIR
 @pass_app
@@ -136,11 +158,13 @@ def export(
     anyone: bool | None,
     run_dir: Path | None,
 ) -> int:
-    """Export VOLUME as a logical unit of a target, or change its export. It may be a snapshot,
-    VOLUME@NAME, which is read-only.
+    """Export a volume as a logical unit, or change its export.
 
-    What is given is so afterwards, what is not given stays: the same command again changes nothing.
-    Another gateway for the same target: --gateway and --portal. `--acl any` takes the list back.
+    VOLUME can be a snapshot (VOLUME@NAME), which is exported read-only. Settings that you omit keep
+    their values, and repeating the command changes nothing.
+
+    To add another gateway to the same target, use --gateway and --portal. To clear the list of
+    allowed initiators, use `--acl any`.
     """
     from gateway.cli.iscsi_change import account, put_change  # noqa: PLC0415 - brings protobuf
     from gateway.iscsi.records import Change  # noqa: PLC0415
@@ -247,13 +271,14 @@ def _tell_export(result: dict[str, Any]) -> None:
 
 @iscsi.command("unexport")
 @click.argument("volume", type=VOLUME)
-@click.option("--gateway", metavar="NAME", help="Take away only this gateway of its target.")
+@click.option("--gateway", metavar="NAME", help="Remove only this gateway from the target.")
 @_RUN_DIR
 @pass_app
 def unexport(app: App, volume: str, *, gateway: str | None, run_dir: Path | None) -> None:
-    """Take VOLUME's export back: sessions with it end. The volume stays.
+    """Remove the iSCSI export of a volume.
 
-    A volume that is not exported is no error.
+    Sessions that use the export are closed. The volume is not deleted. The command also succeeds if
+    VOLUME is not exported.
     """
     from gateway.cli.iscsi_change import remove_export  # noqa: PLC0415
 
@@ -275,7 +300,10 @@ def unexport(app: App, volume: str, *, gateway: str | None, run_dir: Path | None
 @_RUN_DIR
 @pass_app
 def list_exports(app: App, *, run_dir: Path | None) -> None:
-    """Show what is exported, by which gateways, and how the one that runs here serves it."""
+    """List the exports, their gateways and their local state.
+
+    The local state shows how the gateway on this machine serves each export.
+    """
     from gateway.iscsi import control  # noqa: PLC0415
 
     try:
@@ -294,7 +322,7 @@ def list_exports(app: App, *, run_dir: Path | None) -> None:
 @_RUN_DIR
 @pass_app
 def sessions(app: App, *, run_dir: Path | None) -> None:
-    """Show who is logged in at the gateway that runs here."""
+    """List the initiators logged in to the local gateway."""
     from gateway.iscsi import control  # noqa: PLC0415
 
     here = control.ask(control.folder_to_ask(run_dir), ask="status")
@@ -339,9 +367,10 @@ def _show_sessions(found: Sequence[dict[str, Any]], silent: Sequence[str]) -> No
 @_RUN_DIR
 @pass_app
 def take(app: App, volume: str, *, run_dir: Path | None) -> None:
-    """Take VOLUME over for the gateway that runs here: from another gateway, or an NBD client.
+    """Take over a volume for the local gateway.
 
-    What the other one still writes is refused. Sessions stay; they see the unit come back.
+    The command takes VOLUME from another gateway or from an NBD client, whose later writes are
+    refused. Sessions stay logged in and see the logical unit become available again.
     """
     from gateway.iscsi import control  # noqa: PLC0415
 
@@ -368,9 +397,10 @@ def take(app: App, volume: str, *, run_dir: Path | None) -> None:
 @click.argument("size", type=SIZE)
 @pass_app
 def resize(app: App, volume: str, size: int) -> None:
-    """Extend VOLUME to SIZE; initiators that are logged in are told within some seconds.
+    """Extend an exported volume.
 
-    Linux takes it over by a rescan (iscsiadm -m session --rescan), Windows by Rescan Disks.
+    SIZE is the new size. Initiators that are logged in are notified within a few seconds. To apply
+    the new size, run `iscsiadm -m session --rescan` on Linux, or use Rescan Disks on Windows.
     """
     with connect(app) as cluster:
         before = cluster.get(volume).size
@@ -386,7 +416,7 @@ def resize(app: App, volume: str, size: int) -> None:
 
 
 @iscsi.command("serve")
-@timeout_option("25, below what initiators wait")
+@timeout_option("25, which is below the timeout of initiators")
 @_GATEWAY
 @METRICS
 @_RUN_DIR
@@ -399,10 +429,11 @@ def serve(
     metrics: str | None,
     run_dir: Path | None,
 ) -> None:
-    """Serve what is recorded for this gateway, until a signal.
+    """Run an iSCSI gateway.
 
-    Each target is a tgtd of its own, started again if it dies. Changes of the records are taken
-    over while it runs. An MDS that is away is waited for.
+    The gateway serves the exports recorded for it until it receives a signal. Each target runs in
+    its own tgtd process, which is restarted if it crashes. Changes to the exports are applied while
+    the gateway runs. If the MDS is unreachable, the gateway waits for it.
     """
     from gateway.cli.iscsi_change import access_of  # noqa: PLC0415
     from gateway.iscsi import control  # noqa: PLC0415

@@ -26,7 +26,11 @@ def chunk_of(offset: int, chunk_size: int, stripe_unit: int, stripe_count: int) 
 @click.argument("offset", type=SIZE)
 @pass_app
 def locate(app: App, name: str, offset: int) -> None:
-    """Show which chunk has the byte at OFFSET of a volume, and which chunkservers have it."""
+    """Show the chunk and chunkservers for a volume offset.
+
+    The command shows which chunk contains the byte at OFFSET, and which chunkservers store that
+    chunk.
+    """
     with connect(app) as cluster:
         found = cluster.get(name)
         if offset >= found.size:

@@ -36,8 +36,8 @@ if TYPE_CHECKING:
     from gateway.rpc.etcd import EtcdConfig
 
 REPLICAS_HELP = (
-    "How many chunkservers, in as many zones, have each chunk. For a new store (default 1); it "
-    "cannot be changed."
+    "Number of replicas of each chunk, each in a different zone (default: 1). The number is set "
+    "when the cluster is created and cannot be changed."
 )
 FOLDER = "the MDS's folder"
 FILE = click.Path(path_type=Path, dir_okay=False, exists=True)
@@ -46,46 +46,57 @@ SHOWN = 8
 
 
 @click.group("mds", invoke_without_command=True)
-@click.option("--data", type=click.Path(path_type=Path), help="Folder of metadata.")
 @click.option(
-    "--listen", metavar="HOST:PORT",
-    help="Serve the data path (baidu_std) there, too: not only this user on this machine.",
+    "--data", type=click.Path(path_type=Path),
+    help="Data directory of the metadata server.",
 )  # fmt: skip
 @click.option(
-    "--grpc-listen", metavar="HOST:PORT", help="The same for gRPC (default: one port above).",
+    "--listen", metavar="HOST:PORT",
+    help="Also serve the data path (baidu_std) at this address. By default, only this user on "
+    "this machine can connect.",
+)  # fmt: skip
+@click.option(
+    "--grpc-listen", metavar="HOST:PORT",
+    help="Also serve gRPC at this address (default: one port above --listen).",
 )  # fmt: skip
 @click.option("--replicas", type=REPLICAS, help=REPLICAS_HELP)
 @click.option(
     "--copysets", type=click.IntRange(1, 1000), default=8, show_default=True,
-    help="Copysets that a chunkserver gets.",
+    help="Number of copysets per chunkserver.",
 )  # fmt: skip
 @click.option(
     "--keep-deleted", type=PERIOD, metavar="TIME", default="30d", show_default=True,
-    help="How long a deleted volume can be recovered, while the server runs.",
+    help="How long a deleted volume stays recoverable. Only time during which the server runs is "
+    "counted.",
 )  # fmt: skip
 @click.option(
     "--etcd", metavar="URL[,URL...]",
-    help="Share the metadata with other metadata servers: they are in etcd, as in http://a:2379, "
-    "and --data has a copy.",
+    help="Share the metadata with other metadata servers through etcd, for example http://a:2379. "
+    "The directory --data then holds a copy.",
 )  # fmt: skip
 @click.option(
     "--etcd-prefix", metavar="TEXT", default="copygate", show_default=True,
-    help="Before the keys in etcd.",
+    help="Prefix of the keys in etcd.",
 )  # fmt: skip
-@click.option("--etcd-ca", type=FILE, help="Who signed the certificates of etcd's members.")
-@click.option("--etcd-cert", type=FILE, help="Our certificate for etcd.")
-@click.option("--etcd-key", type=FILE, help="Its key.")
+@click.option(
+    "--etcd-ca", type=FILE,
+    help="Certificate of the CA that signed the certificates of the etcd members.",
+)  # fmt: skip
+@click.option("--etcd-cert", type=FILE, help="Client certificate for etcd.")
+@click.option("--etcd-key", type=FILE, help="Private key of the client certificate.")
 @click.option(
     "--leader-lease", type=click.IntRange(2, 60), metavar="SECONDS", default=2, show_default=True,
-    help="After so long without a word from the server that leads another one does.",
+    help="Time without contact with the leading metadata server after which another server takes "
+    "over.",
 )  # fmt: skip
 @click.option(
     "--unstable-after", type=PERIOD, metavar="TIME", default="30s", show_default=True,
-    help="A chunkserver that is silent for so long gets nothing new.",
+    help="Place no new data on a chunkserver that has been unreachable for this long.",
 )  # fmt: skip
 @click.option(
     "--offline-after", type=PERIOD, metavar="TIME", default="30m", show_default=True,
-    help="What a chunkserver had that is silent for so long is made anew elsewhere.",
+    help="Re-create the replicas of a chunkserver elsewhere when it has been unreachable for this "
+    "long.",
 )  # fmt: skip
 @click.option("--allow-remote", is_flag=True, help=REMOTE_HELP)
 @METRICS
@@ -114,10 +125,13 @@ def mds(
     metrics: str | None,
     group: str | None,
 ) -> None:
-    """Run a metadata server on an embedded database (SQLite) in the folder --data, or one of
-    several that share their metadata in etcd.
+    """Run a metadata server (MDS), or manage its data.
 
-    The commands below do something to its data instead; --data goes before them.
+    A single MDS keeps its metadata in an embedded SQLite database in the directory --data. Several
+    metadata servers share their metadata through etcd (--etcd).
+
+    The commands below operate on the metadata instead of running a server. Give --data before the
+    command name.
     """
     if ctx.invoked_subcommand is not None:
         return
@@ -234,15 +248,18 @@ def _etcd(ctx: click.Context) -> EtcdConfig | None:
 @click.argument("target", metavar="FILE|FOLDER", type=click.Path(path_type=Path))
 @click.option(
     "--keep", type=click.IntRange(1), metavar="N",
-    help="In FOLDER, keep the newest N backups and remove older ones.",
+    help="Keep the newest N backups in FOLDER and remove older backups.",
 )  # fmt: skip
 @pass_app
 @click.pass_context
 def backup(ctx: click.Context, app: App, *, target: Path, keep: int | None) -> None:
-    """Copy the metadata to FILE, or into FOLDER under the time as its name.
+    """Back up the metadata to a file or directory.
 
-    May be done while the server runs, on its machine. Without the metadata nobody knows which
-    chunks make a volume: keep copies elsewhere. They have the secrets of iSCSI exports in them.
+    In a directory (FOLDER), the backup is named after the current time. Run the command on the
+    machine of the MDS. The MDS can keep running.
+
+    Only the metadata records which chunks belong to a volume, so keep copies on another machine.
+    The backups contain the secrets of iSCSI exports.
     """
     from gateway.mds.store import backup as backups  # noqa: PLC0415
 
@@ -258,15 +275,20 @@ def backup(ctx: click.Context, app: App, *, target: Path, keep: int | None) -> N
 
 @mds.command("restore")
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False, exists=True))
-@click.option("--set-aside", is_flag=True, help="Rename what is there; in etcd: replace it.")
+@click.option(
+    "--set-aside", is_flag=True,
+    help="Rename the existing metadata. In etcd, replace the existing metadata.",
+)  # fmt: skip
 @pass_app
 @click.pass_context
 def restore(ctx: click.Context, app: App, *, file: Path, set_aside: bool) -> None:
-    """Put a backup into the folder --data of a metadata server that is stopped, or with --etcd into
-    etcd when all metadata servers are.
+    """Restore the metadata from a backup.
 
-    When it is started and something has changed since the backup, it says so and serves nothing
-    until it was brought up to date: copygate mds recover.
+    The command restores FILE into the directory --data of a stopped MDS. With --etcd, it restores
+    into etcd, and all metadata servers must be stopped.
+
+    If the cluster has changed since the backup, the MDS reports this when it starts. It then serves
+    no requests until you run `copygate mds recover`.
     """
     from gateway.mds.store import backup as backups  # noqa: PLC0415
 
@@ -289,15 +311,22 @@ def restore(ctx: click.Context, app: App, *, file: Path, set_aside: bool) -> Non
 
 
 @mds.command("migrate")
-@click.option("--to-etcd", "direction", flag_value="etcd", help="From --data to --etcd.")
-@click.option("--to-sqlite", "direction", flag_value="sqlite", help="From --etcd to --data.")
+@click.option(
+    "--to-etcd", "direction", flag_value="etcd",
+    help="Move the metadata from --data to --etcd.",
+)  # fmt: skip
+@click.option(
+    "--to-sqlite", "direction", flag_value="sqlite",
+    help="Move the metadata from --etcd to --data.",
+)  # fmt: skip
 @pass_app
 @click.pass_context
 def migrate(ctx: click.Context, app: App, *, direction: str | None) -> None:
-    """Move the metadata between the folder of a single metadata server and etcd.
+    """Move the metadata between SQLite and etcd.
 
-    All metadata servers have to be stopped. Gateways and chunkservers go on. What is moved is
-    compared; when that is interrupted, do it again.
+    The SQLite database is in the data directory of a single MDS. Stop all metadata servers first.
+    Gateways and chunkservers can keep running. The command verifies the copy. If it is interrupted,
+    run it again.
     """
     from gateway.mds.store import backup as backups  # noqa: PLC0415
     from gateway.mds.store import migration  # noqa: PLC0415
@@ -326,20 +355,28 @@ def migrate(ctx: click.Context, app: App, *, direction: str | None) -> None:
 
 
 @mds.command("recover")
-@click.option("--dry-run", is_flag=True, help="Only tell what would be changed.")
-@click.option("--incomplete", is_flag=True, help="Go on without copysets whose majority is lost.")
+@click.option(
+    "--dry-run", is_flag=True,
+    help="Show what would be changed, without changing anything.",
+)  # fmt: skip
+@click.option(
+    "--incomplete", is_flag=True,
+    help="Continue without the copysets that have lost their majority.",
+)  # fmt: skip
 @click.option(
     "--cluster", metavar="UUID",
-    help="Which chunkservers an empty MDS takes over, if those of several clusters ask.",
+    help="Cluster whose chunkservers an empty MDS takes over, if chunkservers of several clusters "
+    "contact it.",
 )  # fmt: skip
 @pass_app
 def recover(app: App, *, dry_run: bool, incomplete: bool, cluster: str | None) -> None:
-    """Bring an MDS up to date from what its chunkservers know.
+    """Recover the metadata from the chunkservers.
 
-    For one that says that its data are older than its chunkservers (a backup was restored), for an
-    empty one in the place of one that is lost, and for damaged records. Start all chunkservers
-    first. Nobody can open a volume meanwhile, half a minute or more. May be interrupted and
-    repeated.
+    Use this command if the MDS reports that its data is older than that of its chunkservers (after
+    a restore), if an empty MDS replaces a lost MDS, or if records are damaged.
+
+    Start all chunkservers first. No client can open a volume during the recovery, which takes 30
+    seconds or more. You can interrupt the command and run it again.
     """
     from gateway.cli.cluster import connect  # noqa: PLC0415
 

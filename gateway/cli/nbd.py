@@ -25,23 +25,32 @@ def nbd() -> None:
 @click.argument("volume", type=VOLUME, required=False)
 @click.option(
     "--listen", metavar="unix:PATH|tcp:HOST:PORT",
-    help="Where to serve (default: a unix socket in the run folder, which is printed). A unix "
-    "socket is for this user alone, and --group; whoever reaches a TCP address may read and write.",
+    help="Address to listen at (default: a Unix socket in the runtime directory; its path is "
+    "printed). Only this user and --group can open a Unix socket. Any client that can "
+    "connect to a TCP address can read and write.",
 )  # fmt: skip
-@click.option("--read-only", is_flag=True, help="Serve for reading only; fences nobody.")
-@click.option("--default", metavar="NAME", help="Without VOLUME: for clients that give no name.")
+@click.option("--read-only", is_flag=True, help="Serve read-only. No other client is fenced.")
+@click.option(
+    "--default", metavar="NAME",
+    help="Without VOLUME: volume to serve to clients that give no export name.",
+)  # fmt: skip
 @click.option(
     "--shared", is_flag=True,
-    help="Write without taking the volume over: several may write at once, as CurveBS has it.",
+    help="Write without taking over the volume. Several clients can then write concurrently, as "
+    "in CurveBS.",
 )  # fmt: skip
 @plugin_options
 @timeout_option("forever")
 @click.option(
     "--allow-remote", is_flag=True,
-    help="Allow addresses other than loopback: whoever reaches it may read and write the volume.",
+    help="Allow addresses other than loopback. Any client that can connect can read and write the "
+    "volume.",
 )  # fmt: skip
 @METRICS
-@click.option("--group", metavar="NAME", help="Users of this group may open the unix socket.")
+@click.option(
+    "--group", metavar="NAME",
+    help="Allow the users of this group to open the Unix socket.",
+)  # fmt: skip
 @pass_app
 def serve(
     app: App,
@@ -58,11 +67,13 @@ def serve(
     metrics: str | None,
     group: str | None,
 ) -> None:
-    """Serve VOLUME, or any volume by its export name when none is given, until a signal.
+    """Run an NBD server for one volume or for all volumes.
 
-    The volume is opened when a client connects. A second server that writes to the same volume
-    takes it over, and the first one's writes are refused from then on. With --plugin the process
-    becomes nbdkit.
+    Without VOLUME, the export name selects the volume. The server opens a volume when a client
+    connects, and runs until it receives a signal.
+
+    A second server that writes to the same volume takes it over. Writes of the first server are
+    then refused. With --plugin, nbdkit replaces this process.
     """
     endpoint = _endpoint(volume, listen, allow_remote=allow_remote)
     export = Export(
@@ -115,13 +126,16 @@ def _serve_here(app: App, export: Export, endpoint: Endpoint, group: str | None)
 
 @nbd.command("upgrade")
 @click.argument("volume", type=VOLUME, required=False)
-@click.option("--listen", metavar="unix:PATH", help="Where it serves, as `nbd serve` was told.")
+@click.option(
+    "--listen", metavar="unix:PATH",
+    help="Address of the running server, as given to `copygate nbd serve`.",
+)  # fmt: skip
 @pass_app
 def upgrade(app: App, *, volume: str | None, listen: str | None) -> None:
-    """Have a running `nbd serve` replaced by the version that is installed now.
+    """Upgrade a running NBD server to the installed version.
 
-    The new process takes over the socket, the clients' connections and the volumes: clients see a
-    short pause. If it cannot, the old one goes on.
+    The new process takes over the socket, the client connections and the volumes of `copygate nbd
+    serve`. Clients see a short pause. If the takeover fails, the old process continues to serve.
     """
     from gateway.cli.nbd_upgrade import request_upgrade  # noqa: PLC0415 - the compiled part
 

@@ -215,11 +215,13 @@ def plugin_options(function: _Function) -> _Function:
     options = [
         click.option(
             "--plugin", type=click.Choice(PLUGINS),
-            help="Serve through nbdkit, with this plugin of ours: for its TLS and its filters.",
+            help="Serve through nbdkit with this Copygate plugin, to use the TLS support and the "
+            "filters of nbdkit.",
         ),
         click.option(
             "--threads", type=click.IntRange(1, 256), default=DEFAULT_THREADS, show_default=True,
-            help="With --plugin: requests that nbdkit works on at once, a connection.",
+            help="With --plugin: number of requests per connection that nbdkit handles "
+            "concurrently.",
         ),
     ]  # fmt: skip
     for option in reversed(options):

@@ -100,21 +100,22 @@ def _accept(app: App, folder: Path, yes: bool) -> dict[str, Any]:
 @click.argument(
     "folder", type=click.Path(path_type=Path, file_okay=False, exists=True, resolve_path=True)
 )
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not prompt for confirmation.")
 @click.option(
     "--data-is-lost", is_flag=True,
-    help="Delete the data even if no other chunkserver has it all.",
+    help="Delete the data even if no other chunkserver has a complete copy.",
 )  # fmt: skip
 @click.option(
     "--keep-data", is_flag=True,
-    help="With one replica of everything: go on with the old data, without what came later.",
+    help="In a cluster with one replica: continue with the old data and lose all later writes.",
 )  # fmt: skip
 @pass_app
 def rejoin(app: App, folder: Path, *, yes: bool, data_is_lost: bool, keep_data: bool) -> None:
-    """Empty the FOLDER of a chunkserver, which then gets its replicas anew from the others.
+    """Empty a chunkserver so that it can rejoin the cluster.
 
-    For a folder that the cluster refuses: one that was restored from a backup, copied, or has lost
-    its log. Its chunkserver must be stopped; start it afterwards as always.
+    Use this command if the cluster refuses the data directory FOLDER because it was restored from a
+    backup, was copied, or has lost its log. Stop the chunkserver first, and start it as usual
+    afterwards. It then copies its replicas from the other chunkservers.
     """
     from gateway.chunkserver.rejoin import disk_of, empty  # noqa: PLC0415
 

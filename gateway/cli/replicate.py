@@ -31,23 +31,35 @@ RETRY_S = 30
 
 @click.command()
 @click.argument("volume", type=VOLUME)
-@click.option("--to", metavar="HOST:PORT[,...]", required=True,
-              help="The MDS of the other cluster, or all if there are several.")  # fmt: skip
-@click.option("--every", type=PERIOD, metavar="PERIOD",
-              help="Go on, with a new state so often: 5m. Without it one is sent.")  # fmt: skip
-@click.option("--keep", metavar="COUNT[,COUNT...]",
-              help="Older states that stay there: 24h,7d are the last ones of 24 hours and of 7 "
-              "days (default: none).")  # fmt: skip
-@click.option("--rate", type=SIZE, default=0, help="Read at most so much a second: 50M.")
+@click.option(
+    "--to", metavar="HOST:PORT[,...]", required=True,
+    help="Address of the MDS of the destination cluster. If there are several, list all of them.",
+)  # fmt: skip
+@click.option(
+    "--every", type=PERIOD, metavar="PERIOD",
+    help="Keep running and replicate at this interval, for example 5m (default: replicate once).",
+)  # fmt: skip
+@click.option(
+    "--keep", metavar="COUNT[,COUNT...]",
+    help="Older snapshots to keep at the destination. For example, 24h,7d keeps the last snapshot "
+    "of each of 24 hours and 7 days (default: none).",
+)  # fmt: skip
+@click.option(
+    "--rate", type=SIZE, default=0,
+    help="Maximum bytes to read per second, for example 50M.",
+)  # fmt: skip
 @pass_app
 def replicate(
     app: App, *, volume: str, to: str, every: int | None, keep: str | None, rate: int
 ) -> None:
-    """Send the state of VOLUME, which may be in use, to another cluster.
+    """Replicate a volume to another cluster.
 
-    There it is a snapshot of /replicas/VOLUME; `copygate promote` makes a volume of the last one.
-    Only what has changed since the last state is copied. It may be interrupted at any time, by
-    anything: the next run goes on.
+    The volume can stay in use. Each run stores the state of VOLUME as a snapshot of
+    /replicas/VOLUME in the destination cluster, and copies only the changes since the previous run.
+    After any interruption, the next run resumes the transfer.
+
+    Run `copygate promote` at the destination to create a volume from the latest snapshot. See
+    docs/replication.md.
     """
     from gateway.backup.streams import end_at_once, yield_processor  # noqa: PLC0415
     from gateway.mds.volumes.schedule import KEEP_MAX  # noqa: PLC0415
@@ -146,11 +158,16 @@ def _replicas(cluster: Cluster, folder: str) -> list[dict[str, Any]]:
 
 
 @click.command()
-@click.option("--max-age", type=PERIOD, metavar="PERIOD",
-              help="End with status 1 if a last state is older, or there is none.")  # fmt: skip
+@click.option(
+    "--max-age", type=PERIOD, metavar="PERIOD",
+    help="Exit with status 1 if a latest snapshot is older than PERIOD, or if there is none.",
+)  # fmt: skip
 @pass_app
 def replicas(app: App, max_age: int | None) -> int:
-    """List the volumes of other clusters whose states are sent here, and how old the last are."""
+    """List the volumes replicated from other clusters.
+
+    The list shows the age of the latest snapshot of each volume.
+    """
     from gateway.cli.replica import FOLDER  # noqa: PLC0415
 
     with connect(app) as cluster:
@@ -175,10 +192,11 @@ def replicas(app: App, max_age: int | None) -> int:
 @click.argument("new", metavar="[NEW-VOLUME]", type=VOLUME, required=False)
 @pass_app
 def promote(app: App, volume: str, new: str | None) -> None:
-    """Make a volume of the last state that another cluster has sent of VOLUME.
+    """Create a volume from the latest replicated snapshot.
 
-    It is there at once, as a clone of that state. Of an older one: `copygate clone`. The replica
-    stays, and takes further states, so this can be tried at any time.
+    The new volume is a clone of the latest snapshot of VOLUME that another cluster has sent, and is
+    available immediately. To use an older snapshot, run `copygate clone`. The replica stays and
+    continues to receive snapshots, so you can test a promotion at any time.
     """
     from gateway.cli.replica import replica_path  # noqa: PLC0415
 

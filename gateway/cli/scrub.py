@@ -67,14 +67,15 @@ def _show(reports: dict[int, dict[str, Any]]) -> None:
 @click.argument("chunkserver", nargs=-1, type=click.IntRange(1))
 @click.option(
     "--wait", is_flag=True,
-    help="Wait until it is through; exit with 1 if there are bad blocks.",
+    help="Wait for the scrub to finish. Exit with status 1 if there are bad blocks.",
 )  # fmt: skip
 @pass_app
 def scrub(app: App, chunkserver: tuple[int, ...], wait: bool) -> int:
-    """Read all blocks now and check them: on the CHUNKSERVERs with these ids, else on all.
+    """Read and verify all blocks now.
 
-    It goes at the pace of --scrub-rate and gives way to other IO. Blocks written meanwhile are left
-    to the next pass. `copygate status` shows how far it is and what it found.
+    Each CHUNKSERVER is an ID. Without an ID, all chunkservers are scrubbed. The scrub reads at the
+    rate set by --scrub-rate and yields to other I/O. Blocks written during the scrub are verified
+    in the next pass. Run `copygate status` to see the progress and the results.
     """
     with connect(app) as cluster:
         asked = cluster.start_scrub(chunkserver)

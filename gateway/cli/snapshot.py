@@ -55,10 +55,11 @@ def find(cluster: Cluster, name: str) -> Snapshot:
 
 @click.group()
 def snapshot() -> None:
-    """Keep volumes as they are now, and go back to that.
+    """Create, manage and roll back to snapshots.
 
-    VOLUME@NAME can be read wherever a volume can: exported, attached or copied into an image. What
-    changes in the volume from then on takes space, once for each snapshot that needs the old data.
+    You can read a snapshot, VOLUME@NAME, wherever you can read a volume: export it, attach it or
+    copy it to an image. Later changes to the volume use additional space, once for each snapshot
+    that needs the old data. See docs/snapshots.md.
     """
 
 
@@ -66,15 +67,18 @@ def snapshot() -> None:
 @click.argument("name", metavar="VOLUME[@NAME]", type=VOLUME)
 @click.option(
     "--group", metavar="VOLUME", type=VOLUME, multiple=True,
-    help="Another volume that gets one at the same moment, with the same NAME. May be repeated.",
+    help="Also snapshot VOLUME at the same point in time, with the same NAME (a consistency "
+    "group). Can be given more than once.",
 )  # fmt: skip
 @pass_app
 def create(app: App, name: str, group: tuple[str, ...]) -> None:
-    """Take a snapshot of a volume, which may be in use.
+    """Create a crash-consistent snapshot of a volume.
 
-    It holds all writes that were acknowledged before, and of later ones none without those before
-    it: as if the machine that uses the volume had lost its power. Without a NAME it gets a number.
-    With --group that goes for all the volumes together.
+    The volume can stay in use. The snapshot contains every write that was acknowledged before the
+    command started. It contains a later write only together with the writes that preceded it, as
+    after a power failure of the client. With --group, this holds across all the volumes.
+
+    If NAME is omitted, the snapshot's number is used as its name.
     """
     _, mark, own = name.rpartition(MARK)
     names = [name, *(other if MARK in other or not mark else other + mark + own for other in group)]
@@ -97,12 +101,19 @@ def create(app: App, name: str, group: tuple[str, ...]) -> None:
 
 @snapshot.command("list")
 @click.argument("volume", type=VOLUME)
-@click.option("--used", is_flag=True, help="Ask the chunkservers, too, what each holds alone.")
+@click.option(
+    "--used", is_flag=True,
+    help="Also query the chunkservers for the space that only this snapshot uses.",
+)  # fmt: skip
 @pass_app
 def list_snapshots(app: App, volume: str, used: bool) -> None:
-    """List the snapshots of VOLUME, oldest first.
+    """List the snapshots of one volume or of all volumes.
 
-    What one holds alone comes back when it is deleted; what several share when the last of them is.
+    Without VOLUME, the list covers all volumes, including those in subdirectories. The snapshots of
+    each volume are listed oldest first.
+
+    Deleting a snapshot frees the space that only this snapshot uses. Space that several snapshots
+    share is freed when the last of them is deleted.
     """
     with connect(app) as cluster:
         found = cluster.snapshots(volume)
@@ -136,7 +147,10 @@ def _state(found: Snapshot) -> str:
 @click.argument("names", metavar="VOLUME@NAME...", type=SNAPSHOT, nargs=-1, required=True)
 @pass_app
 def delete(app: App, names: tuple[str, ...]) -> None:
-    """Delete snapshots. Their space comes back in the background."""
+    """Delete snapshots.
+
+    Their space is freed in the background.
+    """
     with connect(app) as cluster:
         for name in names:
             cluster.delete_snapshot(name)
@@ -147,10 +161,10 @@ def delete(app: App, names: tuple[str, ...]) -> None:
 
 @snapshot.command("protect")
 @click.argument("name", metavar="VOLUME@NAME", type=SNAPSHOT)
-@click.option("--off", is_flag=True, help="It may be deleted again.")
+@click.option("--off", is_flag=True, help="Remove the protection.")
 @pass_app
 def protect(app: App, name: str, off: bool) -> None:
-    """Protect a snapshot from being deleted."""
+    """Protect a snapshot from deletion."""
     with connect(app) as cluster:
         cluster.protect_snapshot(name, protected=not off)
     text = f"{volume_path(name)} is " + ("not protected any more" if off else "protected")
@@ -162,9 +176,10 @@ def protect(app: App, name: str, off: bool) -> None:
 @click.argument("newer", metavar="[VOLUME[@NAME]]", type=VOLUME, required=False)
 @pass_app
 def diff(app: App, older: str, newer: str | None) -> None:
-    """Show where a volume has changed since a snapshot, or between that and a later one.
+    """List the ranges that changed since a snapshot.
 
-    A range that was written counts, even with what had been there.
+    The command compares the snapshot with its volume or with a later snapshot. Every range that was
+    written counts as changed, even if its data is the same.
     """
     from gateway.core import Client  # noqa: PLC0415 - the compiled part
 
@@ -217,14 +232,18 @@ def merged(ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
 
 @snapshot.command("rollback")
 @click.argument("name", metavar="VOLUME@NAME", type=SNAPSHOT)
-@click.option("--take-over", is_flag=True, help="Cut off a client that has the volume open.")
-@click.option("--no-snapshot", is_flag=True, help="Do not keep how the volume is now.")
+@click.option("--take-over", is_flag=True, help="Fence a client that has the volume open.")
+@click.option(
+    "--no-snapshot", is_flag=True,
+    help="Do not create a snapshot of the current state first.",
+)  # fmt: skip
 @pass_app
 def rollback(app: App, name: str, take_over: bool, no_snapshot: bool) -> None:
-    """Make a volume again what it was when the snapshot was taken.
+    """Roll a volume back to a snapshot.
 
-    How it is now is kept as another snapshot first. Only what differs is written. If that is
-    interrupted the volume is half of each: run it again with --no-snapshot, and it goes on.
+    The command first saves the current state as another snapshot. It then writes only the data that
+    differs. An interrupted rollback leaves a mix of both states in the volume. To resume, run the
+    command again with --no-snapshot.
     """
     from gateway.cli.rollback import roll_back  # noqa: PLC0415 - the compiled part
 
@@ -240,17 +259,22 @@ def rollback(app: App, name: str, take_over: bool, no_snapshot: bool) -> None:
 
 @snapshot.command("schedule")
 @click.argument("volume", type=VOLUME)
-@click.option("--every", type=PERIOD, metavar="PERIOD", help="Take one so often: 30m, 1h, 1d.")
+@click.option(
+    "--every", type=PERIOD, metavar="PERIOD",
+    help="Interval between snapshots, for example 30m, 1h or 1d.",
+)  # fmt: skip
 @click.option(
     "--keep", metavar="COUNT[,COUNT...]",
-    help="How many to keep: 24h,7d,4w are the last ones of 24 hours, of 7 days and of 4 weeks.",
+    help="Snapshots to keep. For example, 24h,7d,4w keeps the last snapshot of each of 24 hours, "
+    "7 days and 4 weeks.",
 )  # fmt: skip
-@click.option("--off", is_flag=True, help="Take no more; those that there are stay.")
+@click.option("--off", is_flag=True, help="Remove the schedule. Existing snapshots are kept.")
 @pass_app
 def schedule(app: App, *, volume: str, every: int | None, keep: str | None, off: bool) -> None:
-    """Have the MDS take snapshots of VOLUME by itself, and delete old ones of these.
+    """Show or set the snapshot schedule of a volume.
 
-    Without an option it shows the schedule.
+    The MDS creates the scheduled snapshots of VOLUME and deletes old scheduled snapshots. Without
+    options, the command shows the schedule.
     """
     from gateway.proto.nameserver2_pb2 import SnapshotSchedule  # noqa: PLC0415
 

@@ -378,14 +378,17 @@ def _show(data: dict[str, Any]) -> None:
 
 @click.command()
 @click.option(
-    "--check",
-    is_flag=True,
-    help="Exit with 1 unless all chunkservers and copysets are healthy, without bad blocks and "
-    "with room for new data. A disk that is nearly full (less than 10% left) is only a warning.",
-)
+    "--check", is_flag=True,
+    help="Exit with status 1 unless all chunkservers and copysets are healthy, have no bad blocks "
+    "and have space for new data. A nearly full disk (less than 10% free) is only a warning.",
+)  # fmt: skip
 @pass_app
 def status(app: App, check: bool) -> int:
-    """Show the MDS, the chunkservers, the replicas, who has which volume open."""
+    """Show the status of the cluster.
+
+    The output covers the MDS, the chunkservers, the replicas and the clients that have volumes
+    open.
+    """
     with connect(app) as cluster:
         data = look(app, cluster)
     app.emit(data, lambda: _show(data))

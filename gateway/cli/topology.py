@@ -138,19 +138,19 @@ def _read(file: Path) -> Topology:
 FILE = click.argument("file", type=click.Path(path_type=Path, allow_dash=True))
 
 
-@click.group(epilog=f"A file, of which everything but the names may be left out:\n\n{EXAMPLE}")
+@click.group(epilog=f"Example file (only the names are required):\n\n{EXAMPLE}")
 def topology() -> None:
     """Declare pools, zones and servers in a file.
 
-    Chunkservers that nothing is declared of are where their options say. What a file does not name
-    stays as it is.
+    A chunkserver that the file does not cover is placed according to its own options. Anything that
+    the file does not name stays unchanged.
     """
 
 
 @topology.command("show")
 @pass_app
 def show(app: App) -> None:
-    """Print what there is, as a file to begin with."""
+    """Print the current topology as a file to edit."""
     with connect(app) as cluster:
         found = cluster.topology()
     text = render(found)
@@ -161,7 +161,10 @@ def show(app: App) -> None:
 @FILE
 @pass_app
 def diff(app: App, file: Path) -> int:
-    """Say what apply would change; exit with 1 if there is anything."""
+    """Show what applying a topology file would change.
+
+    The exit status is 1 if there are differences.
+    """
     wanted = _read(file)
     with connect(app) as cluster:
         changes = cluster.apply_topology(wanted, look=True)
@@ -173,7 +176,10 @@ def diff(app: App, file: Path) -> int:
 @FILE
 @pass_app
 def apply(app: App, file: Path) -> None:
-    """Make everything as FILE declares it; the same file again changes nothing."""
+    """Apply the topology declared in a file.
+
+    Applying the same FILE again changes nothing.
+    """
     wanted = _read(file)
     with connect(app) as cluster:
         changes = cluster.apply_topology(wanted)

@@ -388,53 +388,60 @@ def _ensure_volume(app: App, name: str, size: int | None) -> None:
 
 
 @click.command()
-@click.option("--data", type=click.Path(path_type=Path), help="Folder of all data.")
+@click.option("--data", type=click.Path(path_type=Path), help="Directory for all data.")
 @click.option(
     "--volume", multiple=True, metavar="NAME:SIZE",
-    help="Create this volume, or extend it to this size. May be given several times.",
+    help="Create this volume, or extend it to this size. Can be given more than once.",
 )  # fmt: skip
 @click.option(
     "--nbd", metavar="unix:PATH|tcp:HOST:PORT|none",
-    help="Where NBD is served (default: unix:DATA/nbd.sock).",
+    help="Address of the NBD server (default: unix:DATA/nbd.sock).",
 )  # fmt: skip
 @click.option(
     "--iscsi", metavar="[ADDRESS:PORT]", is_flag=False, flag_value="",
-    help="Export the volumes over iSCSI too, the first at this portal (default: 127.0.0.1:3260), "
-    "the others at the ports behind it.",
+    help="Also export the volumes over iSCSI. The first volume uses this portal (default: "
+    "127.0.0.1:3260), and the other volumes use the following ports.",
 )  # fmt: skip
 @click.option(
     "--run-dir", type=click.Path(path_type=Path, file_okay=False),
-    help="Folder of the iSCSI gateway's sockets (default: /run/copygate-iscsi, or the user's).",
+    help="Directory for the sockets of the iSCSI gateway (default: /run/copygate-iscsi, or a "
+    "per-user directory).",
 )  # fmt: skip
-@click.option("--read-only", is_flag=True, help="Serve the volumes for reading only.")
+@click.option("--read-only", is_flag=True, help="Serve the volumes read-only.")
 @plugin_options
-@timeout_option("forever; over iSCSI 25, below what initiators wait")
+@timeout_option("forever; for iSCSI 25, which is below the timeout of initiators")
 @click.option(
     "--replicas", type=REPLICAS,
-    help="Keep everything so many times, on as many chunkservers, each a process with a folder of "
-    "its own. For a new store (default 1); it cannot be changed.",
+    help="Number of replicas (default: 1). Each replica has its own chunkserver process and data "
+    "directory. The number is set when the cluster is created and cannot be changed.",
 )  # fmt: skip
-@click.option("--wal-size", type=SIZE, help="Write-ahead log of a chunkserver (default 1G).")
+@click.option(
+    "--wal-size", type=SIZE,
+    help="Size of the write-ahead log of each chunkserver (default: 1G).",
+)  # fmt: skip
 @BACKLOG
 @CHUNK_CACHE
 @click.option(
     "--scrub-rate", type=SIZE,
-    help="Bytes per second that the scrub reads at most (default 16M); 0: no scrub.",
+    help="Maximum bytes per second that the scrub reads (default: 16M). 0 disables the scrub.",
 )  # fmt: skip
 @click.option(
-    "--mds-listen", metavar="HOST:PORT", help="Serve the MDS's data path there, too, over TCP."
-)
+    "--mds-listen", metavar="HOST:PORT",
+    help="Also serve the data path of the MDS at this TCP address.",
+)  # fmt: skip
 @click.option(
-    "--grpc-listen", metavar="HOST:PORT", help="The same for its gRPC (default: one port above)."
-)
+    "--grpc-listen", metavar="HOST:PORT",
+    help="Also serve the gRPC interface of the MDS at this address (default: one port above "
+    "--mds-listen).",
+)  # fmt: skip
 @click.option(
     "--chunkserver-listen", metavar="HOST:PORT",
-    help="Serve chunks there, over TCP; further chunkservers at the ports behind it.",
+    help="Serve chunks at this TCP address. Additional chunkservers use the following ports.",
 )  # fmt: skip
 @click.option(
     "--allow-remote", is_flag=True,
-    help="Allow addresses other than loopback. Gives up the only protection that there is: whoever "
-    "reaches them may read and write every volume.",
+    help="Allow addresses other than loopback. This removes the only protection: any client that "
+    "can connect can read and write every volume.",
 )  # fmt: skip
 @METRICS
 @GROUP
@@ -463,11 +470,13 @@ def up(
     metrics: str | None,
     group: str | None,
 ) -> None:
-    """Run a whole store on this machine and serve its volumes over NBD.
+    """Run a single-machine cluster and serve its volumes.
 
-    One process holds the metadata server, the chunkserver and the NBD server; the chunkservers with
-    --replicas 3 run beside it and are started again if they die, as does nbdkit with --plugin.
-    Volumes stay between starts. Sizes are powers of two: 10G is 10 GiB.
+    One process runs the metadata server, the chunkserver and the NBD server. With --replicas 3, the
+    chunkservers run as separate processes. With --plugin, so does nbdkit. These processes are
+    restarted if they crash.
+
+    Volumes persist across restarts. Size suffixes are powers of two: 10G is 10 GiB.
 
     \b
     copygate up --volume vol1:10G

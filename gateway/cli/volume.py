@@ -70,7 +70,7 @@ def _allocated(volume: Volume) -> str:
 
 @click.group()
 def volume() -> None:
-    """Create, list, inspect, resize, rename, delete and recover volumes."""
+    """Create, inspect, change and delete volumes."""
 
 
 volume.add_command(locate)
@@ -79,10 +79,19 @@ volume.add_command(locate)
 @volume.command("create")
 @click.argument("name")
 @click.argument("size", type=SIZE, required=False)
-@click.option("--stripe-unit", type=SIZE, default=0, help="Bytes a stripe block; with a count.")
-@click.option("--stripe-count", type=click.IntRange(0, 4096), default=0, help="Chunks a stripe.")
-@click.option("--pool", help="Whose chunkservers have it (default: the pool default).")
-@click.option("--folder", is_flag=True, help="Create a folder, which has no size.")
+@click.option(
+    "--stripe-unit", type=SIZE, default=0,
+    help="Size of a stripe unit in bytes. Requires --stripe-count.",
+)  # fmt: skip
+@click.option(
+    "--stripe-count", type=click.IntRange(0, 4096), default=0,
+    help="Number of chunks per stripe.",
+)  # fmt: skip
+@click.option("--pool", help='Pool that stores the volume (default: the pool "default").')
+@click.option(
+    "--folder", is_flag=True,
+    help="Create a directory instead of a volume. A directory has no SIZE.",
+)  # fmt: skip
 @pass_app
 def create(
     app: App,
@@ -94,9 +103,10 @@ def create(
     pool: str | None,
     folder: bool,
 ) -> None:
-    """Create a volume of SIZE bytes: 10G, 512M, 1TiB (powers of two).
+    """Create a volume.
 
-    It takes no space until it is written.
+    SIZE is in bytes, with an optional suffix that is a power of two: 512M, 10G, 1TiB. The volume
+    uses no space until it is written.
     """
     if folder == (size is not None):
         raise click.UsageError("give a SIZE, or --folder")
@@ -130,14 +140,17 @@ def _walk(
 
 @volume.command("list")
 @click.argument("folder", default="/")
-@click.option("-r", "--recursive", is_flag=True, help="Also what is in folders.")
-@click.option("--deleted", is_flag=True, help="What is in the recycle bin.")
+@click.option("-r", "--recursive", is_flag=True, help="Also list the contents of subdirectories.")
+@click.option("--deleted", is_flag=True, help="List the volumes in the recycle bin.")
 @click.option(
     "--limit", type=click.IntRange(1), metavar="N",
-    help=f"Show N at most (default: {SHOWN_MAX}; with --json all).",
+    help=f"List at most N entries (default: {SHOWN_MAX}; all with --json).",
 )  # fmt: skip
-@click.option("--after", metavar="NAME", help="Begin behind this name: the next page.")
-@click.option("--used", is_flag=True, help="Ask the chunkservers, too, what is really written.")
+@click.option("--after", metavar="NAME", help="Start after this name, to list the next page.")
+@click.option(
+    "--used", is_flag=True,
+    help="Also query the chunkservers for the amount of data written.",
+)  # fmt: skip
 @pass_app
 def list_volumes(
     app: App,
@@ -149,9 +162,10 @@ def list_volumes(
     after: str | None,
     used: bool,
 ) -> None:
-    """List the volumes of FOLDER (default: /).
+    """List the volumes in a directory.
 
-    Space is allocated 1 GiB at a time; of that only what is written takes space on a disk.
+    FOLDER is the directory (default: /). Space is allocated in segments of 1 GiB, but only written
+    data uses disk space.
     """
     if used and deleted:
         raise click.UsageError("--used is not for deleted volumes")
@@ -195,7 +209,7 @@ def list_volumes(
 @click.argument("name", type=VOLUME)
 @pass_app
 def info(app: App, name: str) -> None:
-    """Show a volume: size, allocation, epoch, who has it open."""
+    """Show the size, allocation, epoch and clients of a volume."""
     with connect(app) as cluster:
         found = cluster.get(name)
         sessions = cluster.sessions(name)
@@ -233,12 +247,16 @@ def _stripes(found: Volume) -> str:
 @volume.command("resize")
 @click.argument("name", type=VOLUME)
 @click.argument("size")
-@click.option("--force", is_flag=True, help="Also to many times what the store can hold.")
+@click.option(
+    "--force", is_flag=True,
+    help="Allow a size that is many times the capacity of the cluster.",
+)  # fmt: skip
 @pass_app
 def resize(app: App, name: str, size: str, force: bool) -> None:
-    """Make a volume longer: SIZE is the new size, or +SIZE what is added.
+    """Extend a volume.
 
-    It may be in use; a volume cannot shrink, so a SIZE that looks like a slip is refused.
+    SIZE is the new size, and +SIZE is the amount to add. The volume can stay in use. Because a
+    volume cannot shrink, the command refuses an implausibly large size unless --force is given.
     """
     from gateway.cli.sizes import parse_size  # noqa: PLC0415
 
@@ -263,7 +281,10 @@ def resize(app: App, name: str, size: str, force: bool) -> None:
 @click.argument("new")
 @pass_app
 def rename(app: App, old: str, new: str) -> None:
-    """Give a volume that nobody has open another name."""
+    """Rename a volume.
+
+    No client may have the volume open.
+    """
     with connect(app) as cluster:
         cluster.rename(old, new)
     paths = {"old": volume_path(old), "path": volume_path(new)}
@@ -272,21 +293,26 @@ def rename(app: App, old: str, new: str) -> None:
 
 @volume.command("delete")
 @click.argument("name", type=VOLUME)
-@click.option("--permanent", is_flag=True, help="Not into the recycle bin: gone for good.")
-@click.option("--with-snapshots", is_flag=True, help="Also if it has snapshots; they go with it.")
+@click.option("--permanent", is_flag=True, help="Delete permanently, bypassing the recycle bin.")
+@click.option(
+    "--with-snapshots", is_flag=True,
+    help="Delete the volume even if it has snapshots. The snapshots are deleted with it.",
+)  # fmt: skip
 @click.option(
     "--id", "volume_id", type=click.IntRange(1), default=None,
-    help="With --permanent: which of those that were deleted before.",
+    help="With --permanent: ID of the volume in the recycle bin to delete.",
 )  # fmt: skip
 @pass_app
 def delete(
     app: App, *, name: str, permanent: bool, with_snapshots: bool, volume_id: int | None
 ) -> None:
-    """Delete a volume, or an empty folder.
+    """Delete a volume or an empty directory.
 
-    A volume goes to the recycle bin and can be recovered, for 30 days unless the MDS was told
-    otherwise (--keep-deleted). Its space is free after that, or at once with --permanent. One that
-    was deleted before takes --permanent --id; `copygate volume list --deleted` shows the ids.
+    The volume moves to the recycle bin, where it stays recoverable for 30 days (see `copygate mds
+    --keep-deleted`). Its space is freed after that time, or immediately with --permanent.
+
+    To permanently delete a volume that is already in the recycle bin, use --permanent --id. Run
+    `copygate volume list --deleted` to see the IDs.
     """
     if volume_id is not None and not permanent:
         raise click.UsageError("--id is for --permanent")
@@ -302,10 +328,16 @@ def delete(
 
 @volume.command("recover")
 @click.argument("name", type=VOLUME)
-@click.option("--id", "volume_id", type=click.IntRange(1), default=None, help="Which of several.")
+@click.option(
+    "--id", "volume_id", type=click.IntRange(1), default=None,
+    help="ID of the volume to recover, if several deleted volumes have this name.",
+)  # fmt: skip
 @pass_app
 def recover(app: App, name: str, volume_id: int | None) -> None:
-    """Bring a deleted volume back to the name that it had; of several, the one deleted last."""
+    """Recover a deleted volume under its original name.
+
+    If several deleted volumes have that name, the most recently deleted volume is recovered.
+    """
     path = volume_path(name)
     with connect(app) as cluster:
         if cluster.find(path) is not None:
