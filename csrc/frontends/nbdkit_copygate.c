@@ -2,7 +2,7 @@
 //
 // The nbdkit plugin in C: `nbdkit copygate volume=NAME`. Thin by intent: options are in
 // nbdkit_options.c, the opened volumes in nbdkit_volumes.c, and a request is one call of the core.
-// docs/nbd.md is the manual.
+// docs/nbdkit.md is the manual.
 #include <errno.h>
 #include <stdbool.h>
 #include <stdint.h>

@@ -2,7 +2,7 @@
 """The nbdkit plugin in Python: ``nbdkit python .../gateway/nbd/plugin.py volume=NAME``.
 
 nbdkit embeds the system's Python and runs this file as ``__main__``; it knows nothing of virtual
-environments, so the first thing here is to find the package. docs/nbd.md is the manual.
+environments, so the first thing here is to find the package. docs/nbdkit.md is the manual.
 """
 
 from __future__ import annotations
