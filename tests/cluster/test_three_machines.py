@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Three machines, network namespaces, with the configuration files of docs/operations.md."""
+"""Three machines, network namespaces, with the configuration files of docs/cluster.md."""
 
 import os
 import re
@@ -83,16 +83,10 @@ done
 
 
 def documented(title: str) -> list[str]:
-    """The files of a section: what is indented, or between fences."""
-    text = (ROOT / "docs/operations.md").read_text()
-    section = text[text.index(f"**{title}") + 2 :].partition("\n**")[0].partition("\nFor iSCSI")[0]
-    found = re.findall(
-        r"^```sh\n(.*?)^```|((?:^ {4}[^\n]*\n|^\n)+)", section, re.MULTILINE | re.DOTALL
-    )
-    blocks = [
-        fenced or re.sub(r"^ {4}", "", indented, flags=re.MULTILINE) for fenced, indented in found
-    ]
-    return [block for block in blocks if block.strip()]
+    """The configuration files of a section: its fenced blocks."""
+    text = (ROOT / "docs/cluster.md").read_text()
+    section = text[text.index(f"\n## {title}\n") + 1 :].partition("\n## ")[0]
+    return re.findall(r"^```\w+\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
 
 
 def run_machines(script: str, folder: Path) -> "subprocess.CompletedProcess[str]":
@@ -112,7 +106,7 @@ def run_machines(script: str, folder: Path) -> "subprocess.CompletedProcess[str]
 
 
 def test_they_are_a_cluster_and_who_cannot_be_reached_is_refused(tmp_path: Path) -> None:
-    first, second = documented("Three machines")
+    first, second = documented("One metadata server")
     (tmp_path / "1.toml").write_text(first)
     (tmp_path / "2.toml").write_text(second)
     (tmp_path / "3.toml").write_text(second.replace("10.0.0.2", "10.0.0.3"))
