@@ -222,8 +222,8 @@ def timeout_option(default: str) -> Callable[[Callable[..., Any]], Callable[...,
     """--timeout, the same for all that serve volumes. ``default`` says what holds without it."""
     return click.option(
         "--timeout", type=TimeoutType(), metavar="SECONDS|forever",
-        help="How long a request waits for a store that does not answer, before it ends with an "
-        f"error (default: {default}).",
+        help="How long an I/O request waits for an unresponsive cluster before the request "
+        f"fails (default: {default}).",
     )  # fmt: skip
 
 
@@ -250,50 +250,51 @@ def shared_options(function: _Function) -> _Function:
             envvar="COPYGATE_MDS",
             expose_value=False,
             callback=_store("given_mds"),
-            help="Where the MDS serves the data path, or all if there are several (default: "
-            "the store of this machine).",
+            help="Address of the metadata server (MDS). Separate several addresses with commas "
+            "(default: the cluster that runs on this machine).",
         ),
         click.option(
             "--mds-grpc",
             metavar="HOST:PORT[,...]",
             expose_value=False,
             callback=_store("mds_grpc"),
-            help="Where the MDS serves gRPC (default: one port above --mds, or PATH.grpc).",
+            help="gRPC address of the MDS (default: the port of --mds plus 1, or PATH.grpc).",
         ),
         click.option(
             "--owner",
             metavar="NAME",
             expose_value=False,
             callback=_store("owner"),
-            help="Who we are to the MDS (default copygate).",
+            help="Act as this volume owner (default: copygate).",
         ),
         click.option(
             "--root-password-file",
             type=click.Path(path_type=Path, dir_okay=False),
             expose_value=False,
             callback=_store("root_password_file"),
-            help="File with the password of owner root; or COPYGATE_ROOT_PASSWORD.",
+            help="Read the password of the owner root from this file (default: the value of "
+            "COPYGATE_ROOT_PASSWORD).",
         ),
         click.option(
             "--json",
             is_flag=True,
             expose_value=False,
             callback=_store("json"),
-            help="Answer in JSON on standard output.",
+            help="Print the result as JSON on standard output.",
         ),
         click.option(
             "--log-level",
             type=click.Choice(["debug", "info", "warning", "error"]),
             expose_value=False,
             callback=_store("log_level"),
-            help="Lowest level of the log on standard error (default info).",
+            help="Minimum level of the messages logged to standard error (default: info).",
         ),
         click.option(
             "--debug",
             is_flag=True,
             expose_value=False,
             callback=_store("debug"),
-            help="Show the traceback of an error.",
+            help="Print a traceback when an error occurs.",
         ),
     ]
     for option in reversed(options):

@@ -58,7 +58,9 @@ def _chain(ctx: click.Context | None) -> Iterator[click.Context]:
 @click.command()
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 def completion(shell: str) -> None:
-    """Print the completion script of a shell.
+    """Print a shell completion script.
+
+    To install the script, run the command for your shell:
 
     \b
     bash: copygate completion bash > ~/.local/share/bash-completion/completions/copygate

@@ -24,14 +24,34 @@ from gateway.errors import (
     NoSpaceError,
 )
 
-EPILOG = """Sizes are powers of two: 10G = 10GiB = 10 x 2^30 bytes.
+EPILOG = """Run 'copygate COMMAND --help' for the options of a command.
 
-Exit codes: 0 done; 1 failed; 2 wrong option, value or configuration; 3 not found; 4 the name is
-taken; 5 in use; 6 the owner does not match; 7 taken over by another client; 8 a server does not
-answer; 9 no space; 10 the store failed; 11 protocol error; 12 an old copy of a chunkserver's
-folder; 13 another cluster's folder; 130 interrupted.
+Sizes use binary units: 10G = 10GiB = 10 x 2^30 bytes.
 
-Each option can be set as COPYGATE_<COMMAND>_<OPTION> or in a TOML file: see docs/operations.md."""
+Options can also be set in environment variables, and the main ones in a TOML file. See
+docs/configuration.md."""
+
+EXIT_CODES = {
+    0: "Success.",
+    1: "General failure.",
+    2: "Invalid option, value or configuration.",
+    3: "The volume or other object was not found.",
+    4: "The name already exists.",
+    5: "The volume, data directory or address is in use.",
+    6: "Access denied: the owner or password does not match.",
+    7: "Another client has taken over the volume.",
+    8: "A server is unreachable or unavailable.",
+    9: "No space left.",
+    10: "The metadata store or a disk failed.",
+    11: "Protocol error, or the server does not support the operation.",
+    12: "The chunkserver's data directory is an outdated copy.",
+    13: "The chunkserver's data directory belongs to another cluster.",
+    130: "Interrupted by Ctrl-C.",
+    141: "The reader of standard output closed the pipe.",
+}
+
+# These tables of the configuration file apply to the `serve` subcommand of the group.
+SERVE_TABLES = ("nbd", "iscsi")
 
 # Command -> module:function. A command's module is imported when the command runs.
 COMMANDS = {
@@ -64,6 +84,25 @@ COMMANDS = {
     "completion": "gateway.cli.completion:completion",
 }
 
+# Heading -> commands, in the order of the help and of the reference.
+TOPICS = {
+    "Servers": ("up", "mds", "chunkserver"),
+    "Volumes and images": ("volume", "import", "export"),
+    "Access to volumes": ("nbd", "iscsi", "attach", "detach", "attached"),
+    "Snapshots and clones": ("snapshot", "clone", "flatten"),
+    "Backup and replication": ("backup", "replicate", "replicas", "promote"),
+    "Cluster administration": (
+        "status",
+        "cluster",
+        "topology",
+        "copyset",
+        "scrub",
+        "retire",
+        "rejoin",
+    ),
+    "Tools": ("bench", "completion"),
+}
+
 
 class LazyGroup(click.Group):
     """Imports a command only when it is asked for, and proposes the nearest name for a wrong
@@ -90,6 +129,25 @@ class LazyGroup(click.Group):
             raise click.UsageError(f"no command '{args[0]}': {mend}", ctx)
         return super().resolve_command(ctx, args)
 
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Lists the commands by topic, with the summaries of all topics in one column."""
+        name_width = max(map(len, COMMANDS))
+        limit = formatter.width - 6 - name_width  # as in click's own list
+        for topic, names in TOPICS.items():
+            rows = [
+                (name.ljust(name_width), command.get_short_help_str(limit))
+                for name in names
+                if (command := self.get_command(ctx, name)) is not None
+            ]
+            with formatter.section(topic):
+                formatter.write_dl(rows)
+
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        with formatter.section("Exit codes"):
+            formatter.write_dl([(str(code), meaning) for code, meaning in EXIT_CODES.items()])
+        formatter.write_paragraph()
+        formatter.write_text(self.epilog or "")
+
 
 def _load_config(ctx: click.Context, _param: click.Parameter, value: Path | None) -> None:
     path = value or config.find_file()
@@ -100,7 +158,7 @@ def _load_config(ctx: click.Context, _param: click.Parameter, value: Path | None
     if "mds" in defaults:
         defaults["mds_address"] = defaults.pop("mds")
     for command, values in tables.items():
-        if command in ("nbd", "iscsi"):
+        if command in SERVE_TABLES:
             defaults[command] = {"serve": values}
         else:
             defaults[command] = values
@@ -118,7 +176,7 @@ def _print_version(ctx: click.Context, _param: click.Parameter, value: bool) -> 
 
 @click.group(
     cls=LazyGroup,
-    epilog=EPILOG.replace("\n\n", "\0").replace("\n", " ").replace("\0", "\n\n"),
+    epilog=EPILOG,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
 @click.option(
@@ -128,7 +186,7 @@ def _print_version(ctx: click.Context, _param: click.Parameter, value: bool) -> 
     is_eager=True,
     expose_value=False,
     callback=_load_config,
-    help="Configuration file (TOML).",
+    help="Read settings from this TOML file. Give this option before the command.",
 )
 @click.option(
     "--version",
@@ -141,9 +199,12 @@ def _print_version(ctx: click.Context, _param: click.Parameter, value: bool) -> 
 @shared_options
 @click.pass_context
 def cli(ctx: click.Context) -> None:
-    """Block storage: replicated volumes that leave as NBD exports and iSCSI LUNs.
+    """Serve replicated block storage over NBD and iSCSI.
 
-    Begin with: copygate up --volume vol1:10G
+    To start a cluster on this machine and export a 10 GiB volume over NBD, run:
+
+    \b
+    copygate up --volume vol1:10G
     """
     ctx.ensure_object(App)
 
