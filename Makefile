@@ -41,7 +41,7 @@ C_ONLY := -Dwerror=true -Dpython=false -Dtests=true
 .DELETE_ON_ERROR:
 .PHONY: help deps venv build demo demo-debian test test-integration test-all test-failed test-seeds test-c \
 	test-python test-lowest test-asan test-tsan lint lint-test-calls \
-	format surface bench bench-mds \
+	format surface reference man bench bench-mds \
 	sim fuzz crash chaos power boot check-tgt-abi install-plugin clean
 
 help: ## List the targets
@@ -112,6 +112,13 @@ test-seeds: $(VENV)/.built $(VENV)/.deps-test ## The property tests with a new s
 
 surface: $(VENV)/.built $(VENV)/.deps-test ## Add new commands, keys, functions and metrics to the listing of the public surface
 	PYTHONPATH=tests $(BIN)/python -P -m compat.surface $(SURFACE_ARGS)
+
+reference: $(VENV)/.built ## Generate docs/reference from the help texts
+	$(BIN)/python packaging/reference.py markdown docs/reference
+
+man: $(VENV)/.built ## Generate the man pages in build/man
+	rm -rf $(BUILD)/man
+	$(BIN)/python packaging/reference.py man $(BUILD)/man
 
 test-c: $(BUILD)/c/build.ninja ## The C tests of all tiers
 	meson test -C $(BUILD)/c --print-errorlogs --timeout-multiplier 5
