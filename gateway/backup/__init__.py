@@ -1,2 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Backups of volumes in a folder or an object store. docs/backups.md has the format."""
+"""Backups of volumes in a directory or an object store.
+
+docs/internals/backup-format.md describes the format.
+"""

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The backups that a target has. Who writes one and who deletes old ones need no lock: each looks
-for the other's mark after it has set its own (docs/backups.md)."""
+for the other's mark after it has set its own (docs/internals/backup-format.md)."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Makes an image of a backup in a folder, from docs/backups.md alone: nothing of ours is needed.
+"""Restores an image from a backup directory, using only docs/internals/backup-format.md.
 
 python restore_backup.py FOLDER BACKUP IMAGE [KEY-FILE]
 """
