@@ -6,6 +6,7 @@ The cluster is as `gateway.cli.status.describe` tells it.
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Iterator
 from typing import Any
@@ -107,3 +108,30 @@ def _space(data: dict[str, Any]) -> Iterator[str]:
     if full:
         ids = ", ".join(str(server["id"]) for server in full[:SHOWN])
         yield f"free space on chunkserver {ids}: trim or delete volumes, or add a chunkserver"
+
+
+# The MDS describes a change with the same text whether or not it applies the change, and --json
+# passes that text on unchanged. In its text output, a dry run rewords the lines that claim an
+# action.
+_CONDITIONAL = (
+    # gateway/mds/copysets/topology.py
+    (r"^(pool .+) is made, with ", r"\1 would be created with "),
+    (r"^(server .+?) is declared anew(?=:|$)", r"\1 would be redeclared"),
+    (r"^(server .+?) is declared(?=:|$)", r"\1 would be declared"),
+    (r"^((?:pool|chunkserver) .+?): (?=.+ instead of )", r"\1 would have "),
+    # gateway/mds/rebuild/
+    (r"^(the damaged record of .+) is removed$", r"\1 would be removed"),
+    (r"^(\d+) copysets are new$", r"\1 copysets would be added"),
+    (r"(: it was purged since, and) is again$", r"\1 would be purged again"),
+    (r"(: \d+ segments) are found again$", r"\1 would be recovered"),
+    (r"(: \d+ segments) were given up(?=,|$)", r"\1 would be released"),
+)
+
+
+def conditional(change: str) -> str:
+    """Rewords a change that the MDS reported with "would". Returns a mere finding unchanged."""
+    for pattern, replacement in _CONDITIONAL:
+        text, count = re.subn(pattern, replacement, change, count=1)
+        if count:
+            return text
+    return change

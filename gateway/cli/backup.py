@@ -400,10 +400,14 @@ def _tell_orphans(
         if deleted is not None:
             click.echo(f"{len(deleted)} backups deleted, {format_size(size)} freed")
         else:
-            click.echo(f"{len(found.objects)} objects that no backup needs, {format_size(size)}")
+            click.echo(
+                f"prune would delete {len(found.objects)} objects that no backup needs, "
+                f"{format_size(size)}"
+            )
         for name in found.unfinished:
             click.echo(f"{name} is being written or restored, or was interrupted")
+        verb = "would be" if deleted is None else "is"
         for name in found.needed:
-            click.echo(f"{name} is deleted when that has ended: it builds on it")
+            click.echo(f"{name} {verb} deleted when that has ended: it builds on it")
 
     app.emit(data, human)

@@ -141,11 +141,9 @@ def _show(data: dict[str, Any], leaders: bool) -> None:
     if leaders:
         click.echo(f"{data['transfers']} copysets get another leader")
     click.echo()
+    pools = data["pools"]
     table(
-        (
-            *("pool", ">replicas", ">zones", ">chunkservers", ">copysets", ">each", ">leads"),
-            *(">uneven by", ">scatter width"),
-        ),
+        ("pool", ">replicas", ">zones", ">chunkservers", ">copysets", ">imbalance"),
         [
             (
                 pool["pool"],
@@ -153,12 +151,25 @@ def _show(data: dict[str, Any], leaders: bool) -> None:
                 pool["zones"],
                 pool["chunkservers"],
                 pool["copysets"],
+                f"{pool['imbalance']:.0%}",
+            )
+            for pool in pools
+        ],
+        "no pools",
+    )
+    if not pools:
+        return
+    click.echo("\nper chunkserver:")
+    table(
+        ("pool", ">copysets", ">leaders", ">min scatter width", ">mean scatter width"),
+        [
+            (
+                pool["pool"],
                 "{} to {}".format(*pool["copysets_each"]),
                 "{} to {}".format(*pool["leaders_each"]),
-                f"{pool['imbalance']:.0%}",
-                "{} or more, {} on average".format(*pool["scatter_width"]),
+                *pool["scatter_width"],
             )
-            for pool in data["pools"]
+            for pool in pools
         ],
         "no pools",
     )

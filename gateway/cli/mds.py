@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from gateway.cli.advice import conditional
 from gateway.cli.app import (
     PERIOD,
     App,
@@ -402,11 +403,12 @@ def recover(app: App, *, dry_run: bool, incomplete: bool, cluster: str | None) -
 def _show(data: dict[str, Any], *, dry_run: bool) -> None:
     click.echo("this would be brought up to date:" if dry_run else "brought up to date:")
     for line in data["done"] or ["nothing: all was as the chunkservers know it"]:
-        click.echo(f"  {line}")
+        click.echo(f"  {conditional(line) if dry_run else line}")
     if data["unknown"]:
         click.echo("what cannot be told:")
         for line in data["unknown"]:
-            click.echo(f"  {line}")
+            click.echo(f"  {conditional(line) if dry_run else line}")
+    verb = "would be" if dry_run else "are"
     click.echo(
-        "names, owners, deletions and iSCSI exports are those of the backup, if there was one"
+        f"names, owners, deletions and iSCSI exports {verb} those of the backup, if there was one"
     )

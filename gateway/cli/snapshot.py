@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import uuid
 from typing import TYPE_CHECKING, Any
 
@@ -12,9 +13,12 @@ from gateway.cli.app import PERIOD, SNAPSHOT, VOLUME, App, pass_app, table, volu
 from gateway.cli.cluster import Cluster, connect
 from gateway.cli.sizes import format_size, parse_period
 from gateway.cli.usage import held_alone
-from gateway.errors import InvalidArgumentError
+from gateway.cli.volume import walk
+from gateway.errors import InvalidArgumentError, NotFoundError
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from gateway.client.mds import Snapshot
     from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 
@@ -100,13 +104,13 @@ def create(app: App, name: str, group: tuple[str, ...]) -> None:
 
 
 @snapshot.command("list")
-@click.argument("volume", type=VOLUME)
+@click.argument("volume", type=VOLUME, required=False)
 @click.option(
     "--used", is_flag=True,
     help="Also query the chunkservers for the space that only this snapshot uses.",
 )  # fmt: skip
 @pass_app
-def list_snapshots(app: App, volume: str, used: bool) -> None:
+def list_snapshots(app: App, volume: str | None, used: bool) -> None:
     """List the snapshots of one volume or of all volumes.
 
     Without VOLUME, the list covers all volumes, including those in subdirectories. The snapshots of
@@ -116,10 +120,12 @@ def list_snapshots(app: App, volume: str, used: bool) -> None:
     share is freed when the last of them is deleted.
     """
     with connect(app) as cluster:
-        found = cluster.snapshots(volume)
-    readable = [s for s in found if not s.is_being_deleted]
-    alone = held_alone(app, volume_path(volume), readable) if used and readable else []
-    held = {s.number: count for s, count in zip(readable, alone, strict=False)}
+        if volume is None:
+            by_volume = _all_snapshots(cluster)
+        else:
+            by_volume = {volume_path(volume): cluster.snapshots(volume)}
+    found = [s for snapshots in by_volume.values() for s in snapshots]
+    held = _exclusive_bytes(app, by_volume) if used else {}
     columns = ["snapshot", ">size", "created", "state"]
     rows = [
         [s.path, format_size(s.size), f"{s.created.astimezone():%Y-%m-%d %H:%M:%S}", _state(s)]
@@ -128,9 +134,36 @@ def list_snapshots(app: App, volume: str, used: bool) -> None:
     if used:
         columns.insert(2, ">alone")
         for row, s in zip(rows, found, strict=True):
-            row.insert(2, format_size(held[s.number]) if s.number in held else "")
-    data = [describe(s) | ({"alone": held.get(s.number)} if used else {}) for s in found]
+            row.insert(2, format_size(held[s.path, s.number]) if (s.path, s.number) in held else "")
+    data = [describe(s) | ({"alone": held.get((s.path, s.number))} if used else {}) for s in found]
     app.emit(data, lambda: table(columns, rows, "no snapshots"))
+
+
+def _all_snapshots(cluster: Cluster) -> dict[str, Sequence[Snapshot]]:
+    """The snapshots of every volume of the caller, by volume path. Omits the recycle bin."""
+    from gateway.rpc.curvebs import RECYCLE_BIN  # noqa: PLC0415
+
+    found = {}
+    for path, item in walk(cluster, "/", recursive=True):
+        if not item.is_folder and not path.startswith(f"/{RECYCLE_BIN}/"):
+            with contextlib.suppress(NotFoundError):  # deleted or renamed since it was listed
+                found[path] = cluster.snapshots(path)
+    return found
+
+
+def _exclusive_bytes(
+    app: App, by_volume: dict[str, Sequence[Snapshot]]
+) -> dict[tuple[str, int], int]:
+    """The bytes that only one snapshot uses, by its path and number.
+
+    Numbers repeat across volumes, and a snapshot that is being deleted can share its path.
+    """
+    held = {}
+    for path, snapshots in by_volume.items():
+        if readable := [s for s in snapshots if not s.is_being_deleted]:
+            for s, count in zip(readable, held_alone(app, path, readable), strict=True):
+                held[s.path, s.number] = count
+    return held
 
 
 def _state(found: Snapshot) -> str:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from gateway.cli.advice import conditional
 from gateway.cli.app import App, pass_app
 from gateway.cli.cluster import connect
 from gateway.errors import ConfigError
@@ -31,16 +32,16 @@ _UINT32_MAX = (1 << 32) - 1
 EXAMPLE = """\b
 [[pool]]
 name = "fast"
-replicas = 3             # for a new pool; it cannot be changed
-copysets = 30            # that a chunkserver has on average
-scatter-width = 20       # so many others help when one is lost
+replicas = 3             # set when the pool is created; cannot be changed
+copysets = 30            # average number per chunkserver
+scatter-width = 20       # peers that help to rebuild a lost chunkserver
 \b
 [[server]]
-name = "node1"           # as chunkservers say (--server), or their address
-zone = "rack-a"          # no zone has two replicas of anything
+name = "node1"           # the chunkservers' --server, or their address
+zone = "rack-a"          # a zone holds at most one replica of a chunk
 pool = "default"
 \b
-[[server.disk]]          # a disk that is of another pool, or in another zone
+[[server.disk]]          # a disk in another pool or zone than its server
 data = "/srv/nvme0"
 pool = "fast"
 """
@@ -168,7 +169,8 @@ def diff(app: App, file: Path) -> int:
     wanted = _read(file)
     with connect(app) as cluster:
         changes = cluster.apply_topology(wanted, look=True)
-    app.emit({"changes": list(changes)}, lambda: _tell(changes, "nothing differs"))
+    planned = [conditional(change) for change in changes]
+    app.emit({"changes": list(changes)}, lambda: _tell(planned, "nothing differs"))
     return DIFFERENT if changes else 0
 
 

@@ -480,7 +480,8 @@ def up(
 
     \b
     copygate up --volume vol1:10G
-    copygate up --data /srv/copygate --volume a:10G --volume b:1T --nbd tcp:127.0.0.1:10809
+    copygate up --data /srv/copygate --volume a:10G --volume b:1T
+    copygate up --volume vol1:10G --nbd tcp:127.0.0.1:10809
     copygate up --volume vol1:10G --iscsi
     copygate up --volume vol1:10G --replicas 3
     """

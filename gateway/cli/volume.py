@@ -122,7 +122,7 @@ def create(
     app.emit(describe(made, path), lambda: click.echo(f"{path} created ({_size(made)})"))
 
 
-def _walk(
+def walk(
     cluster: Cluster, folder: str, *, recursive: bool, after: str = "", depth: int = 0
 ) -> Iterator[tuple[str, Volume]]:
     """What a folder has, behind the name ``after``, page by page; each folder before what is in
@@ -135,7 +135,7 @@ def _walk(
             path = f"{folder.rstrip('/')}/{item.name}"
             yield path, item
             if recursive and item.is_folder and depth < DEPTH_MAX:
-                yield from _walk(cluster, path, recursive=True, depth=depth + 1)
+                yield from walk(cluster, path, recursive=True, depth=depth + 1)
 
 
 @volume.command("list")
@@ -176,7 +176,7 @@ def list_volumes(
         if deleted:
             found = [(item.original_path or item.name, item) for item in cluster.list_deleted()]
         else:
-            entries = _walk(cluster, volume_path(folder), recursive=recursive, after=after or "")
+            entries = walk(cluster, volume_path(folder), recursive=recursive, after=after or "")
             found = list(islice(entries, most and most + 1))
     more = most is not None and len(found) > most
     found = found[:most]

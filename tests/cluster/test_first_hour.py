@@ -13,6 +13,8 @@ from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_after, copygat
 from support.up import Up
 from support.waiting import LIMIT_S, wait_until
 
+from gateway.cli.advice import conditional
+
 pytestmark = pytest.mark.timeout(120)
 
 
@@ -31,6 +33,7 @@ def test_nothing_is_said_before_it_is_ready(up: Up) -> None:
     [
         ("status",), ("copyset", "list"), ("copyset", "list", "--unhealthy"),
         ("copyset", "show", "1-1"), ("volume", "list"), ("volume", "info", "disk"),
+        ("cluster", "balance"),
     ],
     ids=" ".join,
 )  # fmt: skip
@@ -140,3 +143,44 @@ def test_what_a_volume_really_takes_is_shown(up: Up) -> None:
     assert "1 MiB, of 1 GiB allocated" in copygate("volume", "info", "disk").stdout
     listed = copygate_json("volume", "list", "--used")
     assert next(v["used"] for v in listed if v["path"] == "/disk") == 1 << 20
+
+
+def test_topology_diff_says_would(up: Up, tmp_path: Path) -> None:
+    file = tmp_path / "topology.toml"
+    file.write_text(
+        '[[pool]]\nname = "fast"\nreplicas = 3\n[[pool]]\nname = "default"\ncopysets = 77\n'
+        '[[server]]\nname = "node9"\nzone = "rack-a"\n'
+    )
+    lines = copygate("topology", "diff", file, status=1).stdout.splitlines()
+    assert lines[0] == "pool fast would be created with 3 replicas"
+    assert lines[1].startswith("pool default would have copysets 77 instead of ")
+    assert lines[2:] == ["server node9 would be declared: zone rack-a"]
+
+
+def test_backup_check_says_would(up: Up, tmp_path: Path) -> None:
+    copygate("volume", "create", "saved", "1M")
+    copygate("backup", "create", "saved", tmp_path / "backups")
+    assert "would delete 0 objects" in copygate("backup", "check", tmp_path / "backups").stdout
+
+
+def test_recover_dry_run_says_would(up: Up) -> None:
+    lines = copygate("mds", "recover", "--dry-run").stdout.splitlines()
+    assert "would be brought up to date" in lines[0]
+    assert "would be those of the backup" in lines[-1]
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "the damaged record of /a is removed",
+        "3 copysets are new",
+        "/a: it was purged since, and is again",
+        "/a: 2 segments are found again",
+        "/a: 2 segments were given up",
+        "/a: 2 segments were given up, and nothing is left of it: was it deleted?",
+        "server a is declared anew: zone b",
+        "chunkserver 1: zone b instead of a",
+    ],
+)
+def test_dry_run_rewords_actions_with_would(change: str) -> None:
+    assert " would " in conditional(change)

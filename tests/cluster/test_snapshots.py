@@ -245,3 +245,25 @@ def test_who_does_not_know_of_snapshots_does_not_write_over_them(store: Store) -
     with volume(store, read_only=True) as opened, volume(store, "disk@kept") as kept:
         assert opened.pread(4096, 0) == b"b" * 4096
         assert kept.pread(4096, 0) == b"a" * 4096
+
+
+def test_list_covers_all_volumes_without_an_argument(tmp_path: Path) -> None:
+    with Up(tmp_path / "up") as up:
+        store = Store(up)
+        assert store.ask("snapshot", "list") == []
+        store.run("volume", "create", "--folder", "vms")
+        for name in ("vms/a", "plain", "gone"):
+            store.run("volume", "create", name, "1G")
+        with volume(store, "/vms/a") as opened:
+            opened.pwrite(b"a" * MIB, 0)
+            for name in ("disk@z", "vms/a@z", "disk@b", "gone@z"):
+                store.run("snapshot", "create", name)
+            opened.pwrite(b"b" * MIB, 0)
+        store.run("volume", "delete", "gone", "--with-snapshots")
+        for options in ((), ("--used",)):
+            listed = store.ask("snapshot", "list", *options)
+            assert [s["path"] for s in listed] == ["/disk@z", "/disk@b", "/vms/a@z"]
+            each = [store.ask("snapshot", "list", name, *options) for name in ("disk", "vms/a")]
+            assert listed == each[0] + each[1]
+        assert [s["alone"] for s in listed] == [0, 0, MIB]
+        assert "/vms/a@z" in store.run("snapshot", "list").stdout
