@@ -6,6 +6,7 @@ command has to be one or the other.
 """
 
 import os
+import re
 import signal
 import subprocess
 from pathlib import Path
@@ -69,7 +70,8 @@ def commands(document: str) -> list[str]:
     found: list[str] = []
     in_file = False
     before = ""
-    for line in (ROOT / "docs" / document).read_text().splitlines():
+    text = (ROOT / "docs" / document).read_text()
+    for line in re.sub(r"^ *```.*?^ *```", "-", text, flags=re.M | re.S).splitlines():
         if line.startswith("    ") and not before.startswith("    "):
             in_file = line.startswith("    [")
         if line.startswith("    ") and not in_file:
@@ -118,26 +120,28 @@ def execute(document: str, replaced: dict[str, str], folder: Path, stack: Stack)
 
 
 def test_commands_of_the_nbd_manual(stack: Stack, tmp_path: Path) -> None:
-    """Servers, nbdinfo, fio, images."""
+    """Both nbdkit plugins; then nbdinfo, fio and images through one of them."""
     stack.create_volume("disk1", "1G")
     run("qemu-img", "create", "-f", "qcow2", tmp_path / "disk.qcow2", "16M")
     (tmp_path / "disk.raw").write_bytes(b"raw" * 100_000)
     replaced = {
-        "/run/disk1.sock": str(stack.sockets / "disk1"),
+        "/run/disk1": str(stack.sockets / "disk1"),
         "mds=10.0.0.1:6700,10.0.0.2:6700,10.0.0.3:6700": "",
         " copygate ": f" {' '.join(find_plugin('c'))} mds={stack.mds_address} ",
+        " gateway/nbd/plugin.py ": f" {ROOT}/gateway/nbd/plugin.py mds={stack.mds_address} ",
         "nbdkit ": f"nbdkit -P {stack.sockets}/$RANDOM.pid ",
         "10809": str(free_port()),
         "--size=1G": "--size=8M",  # the rest is the same
     }
     try:
-        here = execute("nbd.md", replaced, tmp_path, stack)
+        here = execute("nbdkit.md", replaced, tmp_path, stack)
+        here += execute("nbd.md", replaced, tmp_path, stack)
     finally:
         servers = [int(file.read_text()) for file in stack.sockets.glob("*.pid")]
         for pid in servers:
             os.kill(pid, signal.SIGTERM)
-    assert len(here) >= 8
-    assert len(servers) == 2
+    assert len(here) >= 10
+    assert len(servers) == 3
     wait_until(lambda: not any(runs(pid) for pid in servers), "the end of the servers")
 
 
@@ -149,22 +153,23 @@ def runs(pid: int) -> bool:
         return False
 
 
-def test_commands_of_the_operators_manual(stack: Stack, tmp_path: Path) -> None:
-    """What is done every day, and backups."""
+@pytest.mark.parametrize("page", ["volumes.md", "snapshots.md", "maintenance.md", "cluster.md"])
+def test_commands_of_the_operators_manual(page: str, stack: Stack, tmp_path: Path) -> None:
+    """Each page starts from a cluster without volumes."""
     (tmp_path / "backups").mkdir()
     replaced = {
         "/srv/mds": str(stack.folder / "mds"),
         "/srv/backups": str(tmp_path / "backups"),
-        "/mnt/backups": str(tmp_path / "volumes"),
+        "10.0.0.1:6700,10.0.0.2:6700,10.0.0.3:6700": stack.mds_address,
     }
-    assert len(execute("operations.md", replaced, tmp_path, stack)) >= 9
+    assert len(execute(page, replaced, tmp_path, stack)) >= 4
 
 
 def test_commands_of_the_manual_of_backups(stack: Stack, tmp_path: Path) -> None:
     """All of them, in a folder."""
     stack.create_volume("vol1", "1G")
     replaced = {"/mnt/backups": str(tmp_path / "backups")}
-    assert len(execute("backups.md", replaced, tmp_path, stack)) >= 6
+    assert len(execute("backup.md", replaced, tmp_path, stack)) >= 6
 
 
 def test_commands_for_curvebs() -> None:
@@ -174,4 +179,4 @@ def test_commands_for_curvebs() -> None:
 
 def test_commands_for_a_second_site() -> None:
     """All of them are run elsewhere."""
-    assert not list(filter(run_here, commands("second-site.md")))
+    assert not list(filter(run_here, commands("replication.md")))
