@@ -7,6 +7,7 @@ import errno
 import json
 import os
 import random
+import re
 import signal
 import socket
 import statistics
@@ -84,16 +85,19 @@ class Upgraded:
         return False
 
 
-def successor_of(pid: int) -> int:
-    """The process that a server has started to take over."""
-    found: list[int] = []
+def successor_of(server: Upgraded, pid: int) -> int:
+    """The process that the server `pid` has started to take over.
 
-    def started() -> bool:
-        found.extend(processes_of(pid)[1:])
-        return bool(found)
+    It is a child of that server only until the handover is complete. Afterwards the log names it.
+    """
 
-    wait_until(started, "the successor's start")
-    return found[0]
+    def successor() -> int | None:
+        if server.runs(pid):
+            return next(iter(processes_of(pid)[1:]), None)
+        log = server.gateway.daemon.log.read_text()
+        return int(re.findall(r"process (\d+) goes on with", log)[-1])
+
+    return wait_until(successor, "the successor's start")
 
 
 class Pauses:
@@ -200,7 +204,7 @@ def test_a_killed_successor_or_predecessor_costs_a_connection_at_most(server: Up
     for number in range(ROUNDS):
         old = server.pid
         os.kill(old, signal.SIGUSR2)
-        new = successor_of(old)
+        new = successor_of(server, old)
         time.sleep(pick.choice([0.0, 0.3, 0.6, 0.9, 1.2]) + pick.random() * 0.3)
         victim, other = (new, old) if number % 2 else (old, new)
         with contextlib.suppress(ProcessLookupError):
@@ -382,7 +386,7 @@ def test_told_to_end_during_an_upgrade_both_end(server: Upgraded) -> None:
     """Nobody else knows the new process yet."""
     old = server.pid
     os.kill(old, signal.SIGUSR2)
-    new = successor_of(old)
+    new = successor_of(server, old)
     os.kill(old, signal.SIGTERM)
     wait_until(lambda: not server.runs(old) and not server.runs(new), "the end of both")
 
@@ -395,7 +399,7 @@ def test_asked_before_it_is_ready_it_upgrades_when_it_is(stack: Stack) -> None:
     server = Upgraded(stack, gateway)
     wait_until(Path(str(gateway.socket)).exists, "the socket", interval=0.001)
     os.kill(server.pid, signal.SIGUSR2)
-    new = successor_of(server.pid)
+    new = successor_of(server, server.pid)
     wait_until(lambda: not server.runs(server.pid), "the end of the old server")
     assert server.runs(new)
     os.kill(new, signal.SIGTERM)
@@ -408,7 +412,7 @@ def test_a_successor_that_does_not_start_changes_nothing(server: Upgraded) -> No
     command = ("nbd", "upgrade", "--listen", f"unix:{server.gateway.socket}")
     with ThreadPoolExecutor() as pool:
         asked = pool.submit(copygate, *command, status=5)
-        os.kill(successor_of(server.pid), signal.SIGKILL)
+        os.kill(successor_of(server, server.pid), signal.SIGKILL)
         assert "the other process has ended" in asked.result().stderr
     assert says(server.gateway.daemon.log, "this version goes on")
     assert handle.pread(5, 0) == bytes(5)
