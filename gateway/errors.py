@@ -111,6 +111,12 @@ class DeadlineError(UnavailableError):
     """A server did not answer in time; the change may or may not have been made."""
 
 
+class OperationCancelledError(CopygateError):
+    """The caller set the operation's ``cancel`` event."""
+
+    exit_code = 130
+
+
 class NoSpaceError(CopygateError):
     """No chunkserver can take more data."""
 

@@ -1,6 +1,6 @@
 # The Python package. Each folder lists its own files.
 py.install_sources(
-  ['__init__.py', '_tuples.py', 'errors.py', 'py.typed'],
+  ['__init__.py', '_tuples.py', 'errors.py', 'py.typed', 'textfile.py', 'units.py'],
   subdir: 'gateway')
 
 # Generated C is not held to the warnings of ours; -I lets an extension cimport another's .pxd.
@@ -16,6 +16,6 @@ py.extension_module('core', 'core.pyx',
   install: true,
   subdir: 'gateway')
 
-foreach folder : ['attach', 'backup', 'chunkserver', 'cli', 'client', 'config', 'daemon', 'iscsi', 'mds', 'nbd', 'rpc']
+foreach folder : ['api', 'attach', 'backup', 'chunkserver', 'cli', 'client', 'config', 'daemon', 'iscsi', 'mds', 'nbd', 'rpc']
   subdir(folder)
 endforeach

@@ -8,11 +8,10 @@ import contextlib
 import functools
 import json
 import logging
-import os
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
@@ -20,9 +19,11 @@ import click
 from click.core import ParameterSource
 from click.shell_completion import CompletionItem
 
-from gateway.cli.sizes import parse_period, parse_size
-from gateway.errors import ConfigError, CopygateError, InvalidArgumentError
-from gateway.rpc.endpoint import parse_endpoint
+from gateway.api.names import volume_path as volume_path  # noqa: PLC0414 - its former location
+from gateway.api.results import to_json
+from gateway.api.session import Session
+from gateway.errors import CopygateError, InvalidArgumentError
+from gateway.units import parse_period, parse_size
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -33,58 +34,19 @@ BAD = ("offline", "unstable", "retired", "no majority", "no leader")
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 
 
-def volume_path(name: str) -> str:
-    """The full path of a volume: "vol1" is "/vol1"."""
-    return name if name.startswith("/") else f"/{name}"
-
-
 @dataclass
-class App:
+class App(Session):
     """The options that all commands share, as they came out of the four places (gateway.config)."""
 
-    given_mds: str | None = None
-    mds_grpc: str | None = None
-    owner: str = "copygate"
-    root_password_file: Path | None = None
     json: bool = False
     debug: bool = False
     log_level: str = "info"
+    core_log_level: str | None = field(default="warning", kw_only=True)
 
-    @property
-    def mds(self) -> str:
-        """Where the MDS serves the data path: what was given, else the store of this machine.
-        Raises UnavailableError if there is none, InvalidArgumentError if there are several."""
-        from gateway.daemon.run_folder import asked_mds  # noqa: PLC0415
-
-        self.given_mds = asked_mds(self.given_mds)
-        return self.given_mds
-
-    @property
-    def grpc_address(self) -> str:
-        """Where the MDS answers gRPC: what was given, else beside `mds`; with commas if there are
-        several."""
-        return self.mds_grpc or ",".join(
-            str(parse_endpoint(text.strip(), "--mds").grpc_beside) for text in self.mds.split(",")
-        )
-
-    def root_password(self) -> str | None:
-        """The password of owner root from its file or COPYGATE_ROOT_PASSWORD; None when unset."""
-        if self.root_password_file is None:
-            return os.environ.get("COPYGATE_ROOT_PASSWORD")
-        try:
-            return self.root_password_file.read_text(encoding="utf-8").strip()
-        except (OSError, UnicodeDecodeError) as error:
-            reason = error.strerror if isinstance(error, OSError) else "it is not UTF-8 text"
-            raise ConfigError(
-                f"cannot read the root password file: {reason}",
-                context={"file": self.root_password_file},
-                hint="check the file given with --root-password-file",
-            ) from error
-
-    def emit(self, data: Mapping[str, Any] | Sequence[Any], human: Callable[[], None]) -> None:
+    def emit(self, data: object, human: Callable[[], None]) -> None:
         """Answers: `data` as JSON on standard output with --json, else by calling `human`."""
         if self.json:
-            click.echo(json.dumps(data, indent=2, default=str))
+            click.echo(json.dumps(to_json(data), indent=2, default=str))
         else:
             human()
 

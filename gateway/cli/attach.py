@@ -30,7 +30,6 @@ from gateway.attach.supervisor import (
 from gateway.attach.use import mounted_at, unused, users_of
 from gateway.cli.app import VOLUME, App, TimeoutType, pass_app, table
 from gateway.cli.nbdkit import parse_nbd
-from gateway.cli.sizes import format_size
 from gateway.daemon.folder import hold, make_folder
 from gateway.daemon.lifecycle import take_notify_socket, tell_ready
 from gateway.daemon.run_folder import folders, socket_name, stores
@@ -44,6 +43,7 @@ from gateway.errors import (
 from gateway.nbd.client import Connection
 from gateway.rpc.endpoint import Endpoint
 from gateway.rpc.sockets import accepts
+from gateway.units import format_size
 
 log = logging.getLogger("gateway.attach")
 

@@ -19,7 +19,6 @@ import click
 from gateway.cli.app import PERIOD, SIZE, VOLUME, App, pass_app, table, volume_path
 from gateway.cli.cluster import connect
 from gateway.cli.image import STORE_TIMEOUT, progress
-from gateway.cli.sizes import format_size
 from gateway.cli.snapshot import parse_keep
 from gateway.errors import (
     CopygateError,
@@ -28,6 +27,7 @@ from gateway.errors import (
     NotFoundError,
     StorageError,
 )
+from gateway.units import format_size
 
 if TYPE_CHECKING:
     from gateway.backup.curvebs import CurveSnapshot

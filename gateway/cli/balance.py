@@ -15,8 +15,8 @@ from gateway.cli.app import SIZE, App, pairs, pass_app, table
 from gateway.cli.cluster import Cluster, connect
 from gateway.cli.copyset import describe as describe_copyset
 from gateway.cli.copyset import tell_change
-from gateway.cli.sizes import format_period, format_size
 from gateway.cli.status import look, status
+from gateway.units import format_period, format_size
 
 if TYPE_CHECKING:
     from gateway.proto.cluster_pb2 import ScheduleResponse

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from gateway.cli.app import SIZE, VOLUME, App, pairs, pass_app
-from gateway.cli.sizes import format_rate, format_size
+from gateway.units import format_rate, format_size
 
 WRITES = ("write", "randwrite", "randrw")
 

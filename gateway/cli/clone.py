@@ -7,9 +7,9 @@ import click
 
 from gateway.cli.app import SIZE, SNAPSHOT, VOLUME, App, pass_app, volume_path
 from gateway.cli.cluster import connect
-from gateway.cli.sizes import format_size
 from gateway.cli.volume import describe
 from gateway.errors import InvalidArgumentError
+from gateway.units import format_size
 
 _rate = click.option("--rate", type=SIZE, metavar="SIZE", help="Maximum bytes to copy per second.")
 

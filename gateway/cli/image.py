@@ -25,7 +25,6 @@ import click
 from gateway.cli.app import VOLUME, App, pass_app, volume_path
 from gateway.cli.cluster import Cluster, connect
 from gateway.cli.nbdkit import Export, plugin_environment
-from gateway.cli.sizes import format_size
 from gateway.errors import (
     ConfigError,
     CopygateError,
@@ -34,6 +33,7 @@ from gateway.errors import (
     NoSpaceError,
     NotFoundError,
 )
+from gateway.units import format_size
 
 if TYPE_CHECKING:
     from gateway.client.mds import Volume

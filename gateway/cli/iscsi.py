@@ -30,7 +30,6 @@ from gateway.cli.cluster import connect
 from gateway.cli.daemons import METRICS, metrics_endpoint
 from gateway.cli.iscsi_connect import connect_script
 from gateway.cli.iscsi_list import describe, show
-from gateway.cli.sizes import format_size
 from gateway.daemon.folder import exclusive, make_folder
 from gateway.daemon.lifecycle import Stopper, run_daemon
 from gateway.errors import (
@@ -39,6 +38,7 @@ from gateway.errors import (
     NotFoundError,
     UnavailableError,
 )
+from gateway.units import format_size
 
 if TYPE_CHECKING:
     from gateway.cli.cluster import Cluster

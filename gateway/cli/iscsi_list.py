@@ -10,8 +10,8 @@ import click
 
 from gateway.cli.app import table
 from gateway.cli.cluster import Cluster
-from gateway.cli.sizes import format_size
 from gateway.errors import CopygateError, NotFoundError
+from gateway.units import format_size
 
 if TYPE_CHECKING:
     from gateway.proto.export_pb2 import ExportEntry, GatewayReport

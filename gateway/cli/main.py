@@ -249,6 +249,8 @@ def _run(arguments: list[str], app: App) -> int:
     except click.Abort:
         click.echo("copygate: interrupted", err=True)
         return 130
+    finally:
+        app.close()
     return result if isinstance(result, int) else 0
 
 

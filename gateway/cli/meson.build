@@ -29,6 +29,7 @@ py.install_sources(
     'nbd_server.py',
     'nbd_upgrade.py',
     'nbdkit.py',
+    'progress.py',
     'rejoin.py',
     'replica.py',
     'replicate.py',

@@ -14,9 +14,9 @@ import click
 from gateway.cli.app import PERIOD, SIZE, VOLUME, App, pass_app, table, volume_path
 from gateway.cli.cluster import connect
 from gateway.cli.image import progress
-from gateway.cli.sizes import format_period, format_size
 from gateway.cli.snapshot import MARK, parse_keep
 from gateway.errors import CopygateError, ExistsError, InvalidArgumentError, NotFoundError
+from gateway.units import format_period, format_size
 
 if TYPE_CHECKING:
     from gateway.cli.cluster import Cluster

@@ -12,10 +12,10 @@ import click
 from gateway.backup.layout import Range, intersection
 from gateway.backup.streams import parallel
 from gateway.cli.image import STORE_TIMEOUT, progress
-from gateway.cli.sizes import format_size
 from gateway.cli.snapshot import merged
 from gateway.core import Client
 from gateway.errors import NoSpaceError
+from gateway.units import format_size
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -10,8 +10,8 @@ import click
 
 from gateway.cli.app import App, pass_app, table
 from gateway.cli.cluster import Cluster, connect
-from gateway.cli.sizes import format_size
 from gateway.cli.status import FAILING, describe_scrub, show_bad
+from gateway.units import format_size
 
 POLL_S = 0.5
 

@@ -11,10 +11,10 @@ import click
 
 from gateway.cli.app import PERIOD, SNAPSHOT, VOLUME, App, pass_app, table, volume_path
 from gateway.cli.cluster import Cluster, connect
-from gateway.cli.sizes import format_size, parse_period
 from gateway.cli.usage import held_alone
 from gateway.cli.volume import walk
 from gateway.errors import InvalidArgumentError, NotFoundError
+from gateway.units import format_size, parse_period
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

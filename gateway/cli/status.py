@@ -13,8 +13,8 @@ from gateway.chunkserver.reports import describe_space
 from gateway.cli import advice
 from gateway.cli.app import App, pairs, pass_app, table
 from gateway.cli.cluster import Cluster, connect
-from gateway.cli.sizes import format_period, format_size
 from gateway.proto import cluster_pb2
+from gateway.units import format_period, format_size
 
 FAILING = 1
 BLOCK = 4096

@@ -27,7 +27,6 @@ from gateway.cli.app import (
 )
 from gateway.cli.daemons import BACKLOG, CHUNK_CACHE, GROUP, METRICS, REPLICAS, metrics_endpoint
 from gateway.cli.nbdkit import Export, listen, parse_nbd, plugin_options, supervise
-from gateway.cli.sizes import format_size, parse_size
 from gateway.cli.up_ready import Disk, describe, tell
 from gateway.daemon.child import end_orphan
 from gateway.daemon.folder import exclusive, make_folder
@@ -41,6 +40,7 @@ from gateway.daemon.run_folder import (
 )
 from gateway.errors import InvalidArgumentError
 from gateway.rpc.endpoint import UNIX_PATH_MAX, Endpoint, parse_listen
+from gateway.units import format_size, parse_size
 
 if TYPE_CHECKING:
     from gateway.mds.server import MdsServer

@@ -15,9 +15,9 @@ import click
 from gateway.cli.app import SIZE, VOLUME, App, pairs, pass_app, table, volume_path
 from gateway.cli.cluster import connect
 from gateway.cli.locate import locate
-from gateway.cli.sizes import format_size
 from gateway.cli.usage import used_bytes
 from gateway.errors import BusyError, InvalidArgumentError, NotFoundError
+from gateway.units import format_size
 
 if TYPE_CHECKING:
     from gateway.cli.cluster import Cluster
@@ -258,7 +258,7 @@ def resize(app: App, name: str, size: str, force: bool) -> None:
     SIZE is the new size, and +SIZE is the amount to add. The volume can stay in use. Because a
     volume cannot shrink, the command refuses an implausibly large size unless --force is given.
     """
-    from gateway.cli.sizes import parse_size  # noqa: PLC0415
+    from gateway.units import parse_size  # noqa: PLC0415
 
     with connect(app) as cluster:
         before = cluster.get(name)

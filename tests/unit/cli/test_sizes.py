@@ -5,8 +5,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateway.cli.sizes import format_rate, format_size, parse_period, parse_size
 from gateway.errors import InvalidArgumentError
+from gateway.units import format_rate, format_size, parse_period, parse_size
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,60 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Progress and cancellation of long operations."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TypeAlias
+
+from gateway.errors import OperationCancelledError
+
+
+@dataclass(frozen=True, slots=True)
+class Progress:
+    """How far an operation is. ``done`` and ``total`` are bytes, unless ``unit`` says otherwise."""
+
+    step: str
+    done: int
+    total: int | None
+    """None: not known, as when reading a pipe."""
+    unit: str = "bytes"
+
+
+ProgressCallback: TypeAlias = Callable[[Progress], None]
+NoticeCallback: TypeAlias = Callable[[str], None]
+
+
+@dataclass(frozen=True, slots=True)
+class Monitor:
+    """The ``progress``, ``cancel`` and ``notice`` arguments of an operation, for its steps."""
+
+    progress: ProgressCallback | None = None
+    cancel: threading.Event | None = None
+    notice: NoticeCallback | None = None
+
+    def check(self) -> None:
+        """Raises OperationCancelledError if the caller has cancelled the operation."""
+        if self.cancel is not None and self.cancel.is_set():
+            raise OperationCancelledError("the operation was cancelled")
+
+    def report(self, step: str, done: int, total: int | None, unit: str = "bytes") -> None:
+        """Reports progress, then checks for cancellation."""
+        if self.progress is not None:
+            self.progress(Progress(step, done, total, unit))
+        self.check()
+
+    def notify(self, text: str) -> None:
+        """Passes on a line for the user that is neither a result nor an error."""
+        if self.notice is not None:
+            self.notice(text)
+
+    def sleep(self, seconds: float) -> None:
+        """Waits, but raises as soon as the operation is cancelled."""
+        if self.cancel is None:
+            time.sleep(seconds)
+        else:
+            self.cancel.wait(seconds)
+        self.check()

@@ -1,0 +1,112 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The address of a cluster, the credentials for it, and the clients that operations need."""
+
+from __future__ import annotations
+
+import os
+import threading
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Self
+
+from gateway.api import loop
+from gateway.api.cluster import Cluster
+from gateway.rpc.endpoint import parse_endpoint
+from gateway.rpc.sockets import accepts
+from gateway.textfile import read_secret
+
+if TYPE_CHECKING:
+    from gateway.client.mds import MdsClient
+    from gateway.core import Client
+
+
+@dataclass
+class Session:
+    """What every operation takes. It connects on first use, and threads can share it."""
+
+    given_mds: str | None = None
+    mds_grpc: str | None = None
+    owner: str = "copygate"
+    root_password_file: Path | None = None
+    password: str | None = field(default=None, kw_only=True, repr=False)
+    """The password of owner root, instead of a file."""
+    core_log_level: str | None = field(default=None, kw_only=True)
+    """From which level the IO core logs to standard error. None: it does not log."""
+    _client: MdsClient | None = field(default=None, init=False, repr=False, compare=False)
+    _lock: threading.Lock = field(
+        default_factory=threading.Lock, init=False, repr=False, compare=False
+    )
+
+    @property
+    def mds(self) -> str:
+        """Where the MDS serves the data path: what was given, else the cluster of this machine.
+        Raises UnavailableError if there is none, InvalidArgumentError if there are several."""
+        from gateway.daemon.run_folder import asked_mds  # noqa: PLC0415
+
+        self.given_mds = asked_mds(self.given_mds)
+        return self.given_mds
+
+    @property
+    def grpc_address(self) -> str:
+        """Where the MDS answers gRPC: what was given, else beside `mds`; with commas if there are
+        several."""
+        return self.mds_grpc or ",".join(
+            str(parse_endpoint(text.strip(), "--mds").grpc_beside) for text in self.mds.split(",")
+        )
+
+    def root_password(self) -> str | None:
+        """The password of owner root: as given, from its file, or from COPYGATE_ROOT_PASSWORD."""
+        if self.password is not None:
+            return self.password
+        if self.root_password_file is None:
+            return os.environ.get("COPYGATE_ROOT_PASSWORD")
+        return read_secret(self.root_password_file, "the root password file")
+
+    @property
+    def cluster(self) -> Cluster:
+        """Blocking calls of the MDS."""
+        with self._lock:
+            if self._client is None:
+                address = self._find_server()
+                self._client = loop.wait(_open(address, self.owner, self.root_password()))
+            return Cluster(self._client)
+
+    def core(self, *, errors_only: bool = False) -> Client:
+        """A new client of the IO core, which the caller closes."""
+        from gateway.core import Client  # noqa: PLC0415 - most commands do no IO
+
+        level = "error" if errors_only and self.core_log_level else self.core_log_level
+        return Client(
+            self.mds, owner=self.owner, root_password=self.root_password(), log_level=level
+        )
+
+    def close(self) -> None:
+        """Closes the connection to the MDS. A later call connects again."""
+        with self._lock:
+            client, self._client = self._client, None
+        if client is not None:
+            loop.wait(client.close())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _find_server(self) -> str:
+        """Where gRPC is answered. A CurveBS cluster does that at the port of its data path, and
+        only by the metadata server that leads."""
+        if self.mds_grpc is None:
+            for text in self.mds.split(","):
+                endpoint = parse_endpoint(text.strip(), "--mds")
+                if accepts(endpoint.grpc_beside):
+                    break
+                if accepts(endpoint):
+                    return str(endpoint)
+        return self.grpc_address
+
+
+async def _open(address: str, owner: str, root_password: str | None) -> MdsClient:
+    from gateway.client.mds import MdsClient  # noqa: PLC0415 - imports gRPC
+
+    return MdsClient(address, owner=owner, root_password=root_password)
