@@ -15,13 +15,10 @@ import shutil
 import socket
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, TypeVar
 from urllib.parse import quote
-
-import click
 
 from gateway.daemon.child import IO_METRICS, Launch, Supervisor, package_folder
 from gateway.errors import ConfigError, CopygateError
@@ -29,8 +26,6 @@ from gateway.rpc.endpoint import Endpoint, parse_listen
 from gateway.rpc.sockets import bind_error, bind_unix, keep_alive, raise_open_files
 
 log = logging.getLogger("gateway.nbd")
-
-_Function = TypeVar("_Function", bound=Callable[..., Any])
 
 BACKLOG = 1024  # the most connections that one server has: nobody is refused during an upgrade
 LISTEN_FD = 3
@@ -212,22 +207,3 @@ def supervise(export: Export, sock: socket.socket, pidfile: Path) -> Supervisor:
 
 def _relay(line: str) -> None:
     log.log(logging.DEBUG if ": debug: " in line else logging.WARNING, "%s", line)
-
-
-def plugin_options(function: _Function) -> _Function:
-    """--plugin and --threads, the same for all that serve volumes over NBD."""
-    options = [
-        click.option(
-            "--plugin", type=click.Choice(PLUGINS),
-            help="Serve through nbdkit with this Copygate plugin instead of the built-in NBD "
-            "server.",
-        ),
-        click.option(
-            "--threads", type=click.IntRange(1, 256), default=DEFAULT_THREADS, show_default=True,
-            help="With --plugin: number of requests per connection that nbdkit handles "
-            "concurrently.",
-        ),
-    ]  # fmt: skip
-    for option in reversed(options):
-        function = option(function)
-    return function
