@@ -10,11 +10,11 @@ import socket
 from pathlib import Path
 
 from gateway.cli.app import App
-from gateway.cli.nbd_upgrade import Legacy, inherit, reason_file, take_requests, upgrade
-from gateway.cli.nbdkit import BACKLOG, Export
 from gateway.daemon.child import IO_METRICS
 from gateway.daemon.lifecycle import Stopper
+from gateway.nbd.nbdkit import BACKLOG, Export
 from gateway.nbd.server import Server, set_log
+from gateway.nbd.upgrade import Legacy, inherit, reason_file, take_requests, upgrade
 from gateway.rpc.endpoint import Endpoint
 
 

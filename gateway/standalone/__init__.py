@@ -1,0 +1,2 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The daemons behind `copygate up` and `copygate chunkserver`."""
