@@ -66,7 +66,7 @@ def flatten(app: App, *, name: str, rate: int | None) -> None:
 
 
 def _flatten(app: App, path: str, rate: int | None) -> int:
-    from gateway.cli.flatten import copy_missing, let_go  # noqa: PLC0415 - the compiled part
+    from gateway.api.clones import copy_missing, let_go  # noqa: PLC0415 - the compiled part
 
     copied, volume_id = copy_missing(app, path, rate)
     let_go(app, path, volume_id)

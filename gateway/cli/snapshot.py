@@ -9,21 +9,21 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from gateway.api.retention import COUNT_MAX as COUNT_MAX  # noqa: PLC0414
+from gateway.api.retention import parse_keep
+from gateway.api.usage import held_alone
 from gateway.cli.app import PERIOD, SNAPSHOT, VOLUME, App, pass_app, table, volume_path
 from gateway.cli.cluster import Cluster, connect
-from gateway.cli.usage import held_alone
 from gateway.cli.volume import walk
 from gateway.errors import InvalidArgumentError, NotFoundError
-from gateway.units import format_size, parse_period
+from gateway.units import format_size
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from gateway.client.mds import Snapshot
-    from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 
 MARK = "@"
-COUNT_MAX = 1000
 
 
 def describe(found: Snapshot) -> dict[str, Any]:
@@ -280,7 +280,7 @@ def rollback(app: App, name: str, take_over: bool, no_snapshot: bool) -> None:
     differs. An interrupted rollback leaves a mix of both states in the volume. To resume, run the
     command again with --no-snapshot.
     """
-    from gateway.cli.rollback import roll_back  # noqa: PLC0415 - the compiled part
+    from gateway.api.rollback import roll_back  # noqa: PLC0415 - the compiled part
 
     with connect(app) as cluster:
         base = find(cluster, name)
@@ -347,19 +347,3 @@ def _short(period_s: int, count: int = 1) -> str:
         if period_s % length == 0:
             return f"{count * period_s // length}{unit}"
     return f"{count * period_s}s"
-
-
-def parse_keep(text: str) -> list[SnapshotSchedule.Keep]:
-    """What "24h,7d" means."""
-    from gateway.proto.nameserver2_pb2 import SnapshotSchedule  # noqa: PLC0415
-
-    found = []
-    for part in text.split(","):
-        count, unit = part[:-1], part[-1:]
-        if not (count.isascii() and count.isdigit() and 1 <= int(count) <= COUNT_MAX):
-            raise InvalidArgumentError(
-                f"'{part}' is not a valid --keep rule",
-                hint=f"use a count from 1 to {COUNT_MAX} and a unit, as in 24h,7d,4w",
-            )
-        found.append(SnapshotSchedule.Keep(count=int(count), periodS=parse_period(f"1{unit}")))
-    return found

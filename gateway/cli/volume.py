@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from gateway.api.usage import used_bytes
 from gateway.cli.app import SIZE, VOLUME, App, pairs, pass_app, table, volume_path
 from gateway.cli.cluster import connect
 from gateway.cli.locate import locate
-from gateway.cli.usage import used_bytes
 from gateway.errors import BusyError, InvalidArgumentError, NotFoundError
 from gateway.units import format_size
 

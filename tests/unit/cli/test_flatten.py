@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from gateway.cli import flatten
+from gateway.api import clones as flatten
 
 
 def test_only_the_clone_that_was_copied_is_let_go(monkeypatch: pytest.MonkeyPatch) -> None:
