@@ -146,3 +146,10 @@ def check_gateway(name: str) -> str:
             hint=f"use at most {GATEWAY_MAX} letters, digits, '.', '_' and '-', like a host name",
         )
     return name
+
+
+def check_timeout(text: str) -> str:
+    """Checks how long a command waits for the cluster: seconds, or "forever"."""
+    if text != "forever" and not (re.fullmatch(r"[0-9]{1,4}", text) and 1 <= int(text) <= 3600):
+        raise InvalidArgumentError(f"'{text}' is neither 1 to 3600 seconds nor forever")
+    return text

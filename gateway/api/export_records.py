@@ -1,0 +1,57 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Changes the MDS's records of iSCSI exports."""
+
+from __future__ import annotations
+
+from gateway.api.cluster import Cluster
+from gateway.errors import BusyError
+from gateway.iscsi import records
+from gateway.iscsi.records import Change
+
+# Another client may change a record between reading and writing it.
+CHANGE_TRIES = 5
+
+
+def put_change(cluster: Cluster, change: Change) -> tuple[str, int, bool]:
+    """Records a change; returns the target's name, the revision, and whether anything changed."""
+    for attempt in range(CHANGE_TRIES):
+        revision, entries = cluster.exports()
+        shown = [entry.record for entry in entries]
+        chosen = records.choose(shown, change)
+        known = next((entry for entry in entries if entry.record.iqn == chosen.iqn), None)
+        full = cluster.export(chosen.iqn) if known is not None else None
+        record = full.record if full is not None else chosen
+        others = [other for other in shown if other.iqn != record.iqn]
+        new = records.changed(record, change, others)
+        if full is not None and new == record:
+            return record.iqn, revision, False
+        try:
+            return record.iqn, cluster.put_export(new, full.revision if full else 0), True
+        except BusyError:
+            if attempt + 1 == CHANGE_TRIES:
+                raise
+    raise AssertionError("the loop returns or raises")
+
+
+def remove_export(cluster: Cluster, path: str, gateway: str | None) -> tuple[str | None, int]:
+    """Takes an export back; returns its target's name, None if there was none."""
+    for attempt in range(CHANGE_TRIES):
+        revision, entries = cluster.exports()
+        known = records.find((entry.record for entry in entries), path)
+        if known is None:
+            for entry in entries:
+                if entry.damaged:  # it may have the volume: says how to mend it
+                    cluster.export(entry.record.iqn)
+            return None, revision
+        try:
+            full = cluster.export(known.iqn)
+            left = records.without(full.record, path, gateway)
+            if left is None:
+                cluster.delete_export(known.iqn, full.revision)
+            else:
+                cluster.put_export(left, full.revision)
+            return known.iqn, cluster.exports()[0]
+        except BusyError:
+            if attempt + 1 == CHANGE_TRIES:
+                raise
+    raise AssertionError("the loop returns or raises")

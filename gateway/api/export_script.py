@@ -1,0 +1,104 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The script that connects an initiator to an iSCSI export."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from gateway.api.cluster import Cluster
+from gateway.api.results import json_key
+from gateway.errors import InvalidArgumentError, NotFoundError, StorageError
+from gateway.iscsi import connect_script as scripts
+from gateway.iscsi import records
+
+if TYPE_CHECKING:
+    from gateway.iscsi.connect_script import Connection
+    from gateway.proto.iscsi_pb2 import ExportRecord
+
+
+@dataclass(frozen=True, slots=True)
+class ConnectScript:
+    """A script and the facts in it. It contains no secret."""
+
+    volume: str
+    system: str = field(metadata=json_key("for"))
+    iqn: str
+    lun: int
+    serial: str
+    read_only: bool
+    portals: tuple[str, ...]
+    multipath: bool
+    chap_user: str | None
+    mutual_user: str | None
+    acl: tuple[str, ...]
+    notes: tuple[str, ...]
+    script: str
+
+
+def generate(cluster: Cluster, path: str, system: str, addresses: Sequence[str]) -> ConnectScript:
+    """`system` is "windows" or "linux"."""
+    if system not in ("windows", "linux"):
+        raise InvalidArgumentError(f"unknown system '{system}'", hint="use windows or linux")
+    serial = cluster.get(path).uuid.hex()
+    record = _find_export(cluster, path)
+    lun = next(lun for lun in record.luns if lun.volume == path)
+    connection = scripts.Connection(
+        iqn=record.iqn,
+        lun=lun.lun,
+        serial=serial,
+        # A gateway runs on Linux, so a Windows initiator is always another host.
+        portals=scripts.choose_portals(record, addresses, allow_loopback=system == "linux"),
+        chap_user=record.chap_user,
+        mutual_user=record.mutual_user,
+        acl=tuple(record.acl),
+    )
+    script = (scripts.windows_script if system == "windows" else scripts.linux_script)(connection)
+    return ConnectScript(
+        volume=path,
+        system=system,
+        iqn=connection.iqn,
+        lun=connection.lun,
+        serial=connection.serial,
+        read_only=lun.read_only,
+        portals=tuple(map(str, connection.portals)),
+        multipath=connection.multipath,
+        chap_user=connection.chap_user or None,
+        mutual_user=connection.mutual_user or None,
+        acl=connection.acl,
+        notes=tuple(_notes(connection, has_addresses=bool(addresses))),
+        script=script,
+    )
+
+
+def _find_export(cluster: Cluster, path: str) -> ExportRecord:
+    """The record that exports a volume. It comes from the listing, which omits the secrets."""
+    _, entries = cluster.exports()
+    record = records.find((entry.record for entry in entries), path)
+    if record is not None:
+        return record
+    if damaged := [entry.record.iqn for entry in entries if entry.damaged]:
+        raise StorageError(
+            "the volume is in no readable export, and an export record is damaged",
+            context={"volume": path, "target": ", ".join(damaged)},
+            hint="Remove the record with copygate mds recover, then export the volume.",
+        )
+    raise NotFoundError(
+        "the volume is not exported over iSCSI",
+        context={"volume": path},
+        hint=f"Export it first: copygate iscsi export {shlex.quote(path)}",
+    )
+
+
+def _notes(connection: Connection, *, has_addresses: bool) -> list[str]:
+    notes = []
+    if not has_addresses and all(portal.is_loopback for portal in connection.portals):
+        notes.append("The export has only loopback portals. Run the script on the gateway's host.")
+    if connection.acl:
+        notes.append(
+            f"The export admits only these initiators: {' '.join(connection.acl)}. To admit "
+            "another, run copygate iscsi export with one --acl for each old and new name."
+        )
+    return notes

@@ -1,0 +1,134 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Describes iSCSI exports: the MDS's records, and how the gateways serve them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any
+
+from gateway.api.cluster import Cluster
+from gateway.api.results import NOT_IN_JSON
+from gateway.errors import CopygateError, NotFoundError
+
+if TYPE_CHECKING:
+    from gateway.proto.export_pb2 import ExportEntry, GatewayReport
+    from gateway.proto.iscsi_pb2 import ExportLun, GatewayPortals
+
+AWAY_MS = 15_000
+"""A gateway reports every 5 s."""
+
+
+@dataclass(frozen=True, slots=True)
+class ExportedLun:
+    """A logical unit. `problem` says why its volume cannot be described."""
+
+    lun: int
+    volume: str
+    block_size: int
+    read_only: bool
+    size: int | None = None
+    active_gateway: str | None = None
+    taken_over: bool = False
+    """A client other than a gateway has taken the volume over."""
+    problem: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ExportGateway:
+    """How one gateway serves a target."""
+
+    gateway: str
+    group: int
+    portals: tuple[str, ...]
+    state: str = "gateway not running"
+    """Or "being set up", "serving" or "not served"."""
+    reason: str | None = None
+    sessions: int | None = None
+    """Known only for the gateway on this machine."""
+
+
+@dataclass(frozen=True, slots=True)
+class Export:
+    """An iSCSI target, without its secrets."""
+
+    iqn: str
+    owner: str
+    luns: tuple[ExportedLun, ...]
+    gateways: tuple[ExportGateway, ...]
+    acl: tuple[str, ...]
+    chap_user: str | None
+    mutual_user: str | None
+    anyone: bool
+    damaged: bool
+
+
+@dataclass(frozen=True, slots=True)
+class ExportList:
+    """All exports. `gateway` is the gateway that runs on this machine."""
+
+    gateway: str | None
+    exports: tuple[Export, ...]
+    mds_problem: str | None = field(default=None, metadata=NOT_IN_JSON)
+    """Why that gateway cannot reach the MDS."""
+
+
+def describe(
+    cluster: Cluster,
+    entry: ExportEntry,
+    here: dict[str, Any] | None,
+    reports: Sequence[GatewayReport],
+) -> Export:
+    """`here` is the status that the local gateway returned, if one runs."""
+    record = entry.record
+    return Export(
+        iqn=record.iqn,
+        owner=entry.owner,
+        luns=tuple(_lun(cluster, lun) for lun in record.luns),
+        gateways=tuple(_gateway(record.iqn, one, here, reports) for one in record.gateways),
+        acl=tuple(record.acl),
+        chap_user=record.chap_user or None,
+        mutual_user=record.mutual_user or None,
+        anyone=record.anyone,
+        damaged=entry.damaged,
+    )
+
+
+def _gateway(
+    iqn: str, entry: GatewayPortals, here: dict[str, Any] | None, reports: Sequence[GatewayReport]
+) -> ExportGateway:
+    found = ExportGateway(entry.gateway, entry.group, tuple(entry.portals))
+    local = here["targets"] if here is not None and here["gateway"] == entry.gateway else []
+    if served := next((target for target in local if target["iqn"] == iqn), None):
+        connections = served["sessions"]
+        return replace(
+            found,
+            state="serving" if served["serving"] else "not served",
+            reason=served["reason"],
+            sessions=None if connections is None else len({c["session"] for c in connections}),
+        )
+    report = next((report for report in reports if report.gateway == entry.gateway), None)
+    if report is None or report.heard_ms_ago > AWAY_MS:
+        return found
+    target = next((target for target in report.targets if target.iqn == iqn), None)
+    if target is None:
+        return replace(found, state="being set up")
+    if target.serving:
+        return replace(found, state="serving")
+    return replace(found, state="not served", reason=target.reason or None)
+
+
+def _lun(cluster: Cluster, lun: ExportLun) -> ExportedLun:
+    found = ExportedLun(lun.lun, lun.volume, lun.block_size or 512, lun.read_only)
+    try:
+        volume = cluster.get(lun.volume)
+        found = replace(found, size=volume.size)
+        if lun.read_only:  # every gateway serves it
+            return found
+        active, epoch = cluster.active_gateway(lun.volume)
+    except NotFoundError:
+        return replace(found, problem="the volume does not exist")
+    except CopygateError as error:
+        return replace(found, problem=str(error))
+    # Opening a volume for writing raises its epoch, and a gateway records the new epoch.
+    return replace(found, active_gateway=active, taken_over=bool(active) and volume.epoch > epoch)

@@ -1,0 +1,290 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""iSCSI exports: the MDS records them, and the gateways serve them."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+from gateway.api import export_script, export_state
+from gateway.api.export_records import put_change, remove_export
+from gateway.api.export_script import ConnectScript
+from gateway.api.export_state import ExportList
+from gateway.api.iscsi_gateway import default_gateway
+from gateway.api.names import volume_path
+from gateway.api.results import OMIT_IF_NONE
+from gateway.api.session import Session
+from gateway.errors import CopygateError, InvalidArgumentError, NotFoundError, UnavailableError
+from gateway.iscsi import control, records, rules
+from gateway.iscsi.plan import Account
+from gateway.units import parse_size
+
+GATEWAY_PATIENCE_S = 3.0
+
+
+@dataclass(frozen=True, slots=True)
+class ServedLun:
+    """A logical unit of the local gateway, and why it cannot be served."""
+
+    lun: int
+    volume: str
+    problem: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class Exported:
+    """The result of an export."""
+
+    iqn: str
+    volume: str
+    changed: bool
+    gateway: str
+    state: str = "recorded"
+    """Or, if the gateway runs on this machine, "serving", or "not served" for a `reason`."""
+    reason: str | None = None
+    portals: tuple[str, ...] = ()
+    luns: tuple[ServedLun, ...] | None = field(default=None, metadata=OMIT_IF_NONE)
+
+    @property
+    def urls(self) -> list[str]:
+        """The iscsi:// URLs at which the local gateway serves the volume."""
+        numbers = [lun.lun for lun in self.luns or () if lun.volume == self.volume]
+        return [f"iscsi://{portal}/{self.iqn}/{lun}" for lun in numbers for portal in self.portals]
+
+
+@dataclass(frozen=True, slots=True)
+class Unexported:
+    """`iqn` is None if the volume was not exported."""
+
+    volume: str
+    iqn: str | None
+    changed: bool
+
+
+@dataclass(frozen=True, slots=True)
+class InitiatorSession:
+    """A connection of an initiator."""
+
+    iqn: str
+    session: int
+    connection: int
+    initiator: str
+    address: str
+
+
+@dataclass(frozen=True, slots=True)
+class RefusedLogin:
+    """A recent login that a target refused."""
+
+    iqn: str
+    time: str
+    initiator: str
+    address: str
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class GatewaySessions:
+    """The sessions of the local gateway. `not_served` names its targets that do not run."""
+
+    gateway: str
+    sessions: tuple[InitiatorSession, ...]
+    not_served: tuple[str, ...]
+    refused: tuple[RefusedLogin, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class TakenOver:
+    """The local gateway is now the active one."""
+
+    volume: str
+    iqn: str
+
+
+@dataclass(frozen=True, slots=True)
+class ExportResized:
+    """The sizes in bytes, and the targets that export the volume."""
+
+    volume: str
+    size: int
+    before: int
+    targets: tuple[str, ...]
+
+
+class Exports:
+    """iSCSI exports. `run_dir` has the sockets of the local gateway, if it is not the default."""
+
+    def __init__(self, session: Session, run_dir: Path | None = None) -> None:
+        self._session = session
+        self._run_dir = run_dir
+
+    def create(
+        self,
+        volume: str,
+        *,
+        gateway: str | None = None,
+        iqn: str | None = None,
+        lun: int | None = None,
+        portals: Sequence[str] | None = None,
+        acl: Sequence[str] | None = None,
+        chap: tuple[str, str] | None = None,
+        mutual_chap: tuple[str, str] | None = None,
+        no_chap: bool = False,
+        block_size: int | None = None,
+        read_only: bool | None = None,
+        timeout: int | str | None = None,
+        group: int | None = None,
+        allow_remote: bool = False,
+        anyone: bool | None = None,
+    ) -> Exported:
+        """Exports a volume or snapshot, or changes its export; omitted settings keep their values.
+
+        `chap` and `mutual_chap` are pairs of user name and secret. An empty `acl` admits any
+        initiator. If the gateway runs on this machine, waits until it has applied the change.
+        """
+        if no_chap and (chap or mutual_chap):
+            raise InvalidArgumentError("--no-chap cannot be combined with --chap or --mutual-chap")
+        if block_size not in (None, *rules.BLOCK_SIZES):
+            raise InvalidArgumentError(f"the block size must be 512 or 4096, not {block_size}")
+        change = records.Change(
+            volume=volume_path(volume),
+            gateway=gateway or self._local_name(),
+            iqn=iqn,
+            lun=lun,
+            block_size=block_size,
+            read_only=read_only,
+            timeout=None if timeout is None else rules.check_timeout(str(timeout)),
+            group=group,
+            portals=tuple(portals) if portals else None,
+            acl=None if acl is None else tuple(acl),
+            chap=_account(chap, "--chap"),
+            no_chap=no_chap,
+            mutual=_account(mutual_chap, "--mutual-chap"),
+            anyone=anyone,
+            allow_remote=allow_remote,
+        )
+        cluster = self._session.cluster
+        if cluster.get(change.volume).is_snapshot and read_only is None:
+            change = replace(change, read_only=True)
+        if gateway is not None:
+            self._check_gateway(gateway)
+        name, revision, changed = put_change(cluster, change)
+        result = Exported(name, change.volume, changed, change.gateway)
+        here = self._local("settle", revision=revision)
+        targets = here["targets"] if here is not None and here["gateway"] == change.gateway else []
+        target = next((target for target in targets if target["iqn"] == name), None)
+        if target is None:
+            return result
+        return replace(
+            result,
+            state="serving" if target["serving"] else "not served",
+            reason=None if target["serving"] else target["reason"],
+            portals=tuple(target["portals"]),
+            luns=tuple(ServedLun(u["lun"], u["volume"], u["problem"]) for u in target["luns"]),
+        )
+
+    def delete(self, volume: str, *, gateway: str | None = None) -> Unexported:
+        """Removes a volume's export, or one gateway of it. Succeeds if there is no export."""
+        path = volume_path(volume)
+        iqn, revision = remove_export(self._session.cluster, path, gateway)
+        if iqn is not None:
+            self._local("settle", revision=revision)
+        return Unexported(path, iqn, iqn is not None)
+
+    def list(self) -> ExportList:
+        """All exports of this owner, with the state of each gateway."""
+        here = self._local("status")
+        cluster = self._session.cluster
+        _, entries = cluster.exports()
+        reports = cluster.gateways()
+        exports = tuple(export_state.describe(cluster, entry, here, reports) for entry in entries)
+        if here is None:
+            return ExportList(None, exports)
+        return ExportList(here["gateway"], exports, here["mds"]["problem"])
+
+    def sessions(self) -> GatewaySessions:
+        """The sessions of the local gateway. Raises UnavailableError if none runs."""
+        here = self._ask("status")
+        targets = here["targets"]
+        return GatewaySessions(
+            here["gateway"],
+            tuple(InitiatorSession(t["iqn"], **c) for t in targets for c in t["sessions"] or []),
+            tuple(t["iqn"] for t in targets if t["sessions"] is None),
+            tuple(RefusedLogin(t["iqn"], **login) for t in targets for login in t["refused"]),
+        )
+
+    def take_over(self, volume: str) -> TakenOver:
+        """Takes a volume over for the local gateway, from another gateway or an NBD client."""
+        path = volume_path(volume)
+        answer = self._ask("take", volume=path)
+        if answer["iqn"] is None:
+            raise NotFoundError(
+                "the local gateway does not serve the volume",
+                context={"volume": path},
+                hint="run `copygate iscsi list` to see the exports",
+            )
+        if answer["reason"]:
+            raise CopygateError(
+                f"the volume was not taken over: {answer['reason']}", context={"volume": path}
+            )
+        return TakenOver(path, answer["iqn"])
+
+    def resize(self, volume: str, size: int | str) -> ExportResized:
+        """Extends a volume. Initiators are notified within a few seconds."""
+        path, cluster = volume_path(volume), self._session.cluster
+        wanted = parse_size(size) if isinstance(size, str) else size
+        before = cluster.get(volume).size
+        if wanted != before:
+            cluster.resize(volume, wanted)
+        found = [entry.record for entry in cluster.exports()[1]]
+        targets = tuple(r.iqn for r in found if any(lun.volume == path for lun in r.luns))
+        return ExportResized(path, wanted, before, targets)
+
+    def connect_script(
+        self, volume: str, system: str, *, addresses: Sequence[str] = ()
+    ) -> ConnectScript:
+        """A script that connects a "windows" or "linux" initiator to the volume's export."""
+        return export_script.generate(self._session.cluster, volume_path(volume), system, addresses)
+
+    def _ask(self, request: str, **fields: object) -> dict[str, Any]:
+        return control.ask(control.folder_to_ask(self._run_dir), ask=request, **fields)
+
+    def _local(self, request: str, **fields: object) -> dict[str, Any] | None:
+        """The local gateway's response, or None if no gateway runs."""
+        try:
+            return self._ask(request, **fields)
+        except UnavailableError:
+            return None
+
+    def _local_name(self) -> str:
+        here = self._local("status")
+        return default_gateway() if here is None else str(here["gateway"])
+
+    def _check_gateway(self, gateway: str) -> None:
+        """Refuses an unknown name if other gateways are known. Waits for one that is starting."""
+        rules.check_gateway(gateway)
+        cluster = self._session.cluster
+        deadline = time.monotonic() + GATEWAY_PATIENCE_S
+        while True:
+            _, entries = cluster.exports()
+            known = {report.gateway for report in cluster.gateways()}
+            known |= {g.gateway for entry in entries for g in entry.record.gateways}
+            if not known or gateway in known or gateway == default_gateway():
+                return
+            if time.monotonic() > deadline:
+                raise NotFoundError(
+                    f"unknown gateway {gateway}; known gateways: {', '.join(sorted(known))}",
+                    hint=f"first run `copygate iscsi serve --gateway {gateway}` on its machine",
+                )
+            time.sleep(0.2)
+
+
+def _account(pair: tuple[str, str] | None, option: str) -> Account | None:
+    if pair is None:
+        return None
+    user, secret = pair
+    rules.check_secret(secret.encode(), option)
+    return Account(rules.check_user(user, option), secret)
