@@ -16,6 +16,7 @@ from gateway.units import format_size
 
 TEXT_MAX = 1 << 20
 SECRET_MAX = 4096
+PASSWORD_VARIABLE = "COPYGATE_ROOT_PASSWORD"  # noqa: S105 - the name of a variable
 
 # UTF-32 comes first, because its little-endian mark begins with that of UTF-16.
 _MARKS = (
@@ -67,8 +68,11 @@ def read_text(source: str | os.PathLike[str] | BinaryIO, what: str, limit: int =
 
 
 def read_secret(source: str | os.PathLike[str] | BinaryIO, what: str) -> str:
-    """Reads a password, without surrounding white space. Raises ConfigError if there is none."""
-    secret = read_text(source, what, SECRET_MAX).strip()
+    """Reads a password: the first line that is not blank, without spaces and tabs around it.
+
+    Raises ConfigError if there is none. csrc/base/secret_file.c follows the same rules.
+    """
+    secret = read_text(source, what, SECRET_MAX).lstrip(" \t\n").partition("\n")[0].rstrip(" \t")
     if not secret:
         raise ConfigError(f"{what} is empty", context=_context(source))
     return secret

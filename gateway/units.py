@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from fractions import Fraction
 
@@ -11,11 +12,13 @@ from gateway.errors import InvalidArgumentError
 _UNITS = {"": 0, "B": 0, "K": 1, "M": 2, "G": 3, "T": 4, "P": 5, "E": 6}
 _PATTERN = re.compile(r"(\d{1,20})(?:\.(\d{1,9}))?\s*([A-Za-z]*)", re.ASCII)
 _MAX = (1 << 63) - 1
+_BLOCK = 4096
 
 
 def parse_size(text: str) -> int:
-    """Returns the bytes that `text` means: ``4096``, ``512M``, ``10G``, ``1TiB``, ``1.5G``.
+    """Returns the bytes that `text` means: ``4096``, ``10G``, ``10Gi``, ``1TiB``, ``1.1G``.
 
+    A fraction that is not a whole number of bytes is rounded up, from M on to a multiple of 4 KiB.
     Raises InvalidArgumentError for anything else, among it ``10GB``, which some take for 10^10.
     """
     match = _PATTERN.fullmatch(text.strip())
@@ -24,15 +27,19 @@ def parse_size(text: str) -> int:
             f"'{text}' is not a size", hint="write it as 4096, 512M, 10G or 1TiB (powers of two)"
         )
     whole, fraction, unit = match.groups()
-    prefix = unit.upper().removesuffix("IB") if len(unit) == 3 else unit.upper()
+    prefix = re.sub(r"(?<=^[KMGTPE])IB?$", "", unit.upper())
+    number = f"{whole}.{fraction}" if fraction else whole
     if prefix not in _UNITS:
         hint = "units are K, M, G, T, P and KiB, MiB, GiB, TiB, PiB, all powers of two"
         if len(prefix) == 2 and prefix.endswith("B") and prefix[0] in _UNITS:
-            hint = f"write {whole}{prefix[0]} or {whole}{prefix[0]}iB, a power of two"
+            hint = f"write {number}{prefix[0]} or {number}{prefix[0]}iB, a power of two"
         raise InvalidArgumentError(f"'{text}' is not a size: unknown unit '{unit}'", hint=hint)
-    exact = Fraction(f"{whole}.{fraction or 0}") * (1 << 10 * _UNITS[prefix])
+    exact = Fraction(number) * (1 << 10 * _UNITS[prefix])
     if exact.denominator != 1:
-        raise InvalidArgumentError(f"'{text}' is not a whole number of bytes")
+        if _UNITS[prefix] == 0:
+            raise InvalidArgumentError(f"'{text}' is not a whole number of bytes")
+        step = 1 if prefix == "K" else _BLOCK
+        exact = Fraction(math.ceil(exact / step) * step)
     if exact > _MAX:
         raise InvalidArgumentError(
             f"'{text}' is too large", hint="the maximum is 8 EiB minus 1 byte"

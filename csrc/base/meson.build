@@ -15,6 +15,7 @@ base_sources = files(
   'reactor_watch.c',
   'ring.c',
   'sealed_file.c',
+  'secret_file.c',
 )
 
 base_lib = static_library('copygate-base', base_sources,

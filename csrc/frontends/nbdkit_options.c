@@ -3,7 +3,6 @@
 #include "frontends/nbdkit_store.h"
 
 #include <errno.h>
-#include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -13,7 +12,7 @@
 
 #include "copygate.h"
 
-#define PASSWORD_MAX 1024
+#include "base/secret_file.h"
 
 const char nbd_options_help[] =
     "volume=NAME          Volume to serve (default: the client's export name).\n"
@@ -76,54 +75,18 @@ static int set_owner(struct nbd_options *options, const char *value) {
     return set_text(&options->owner, "owner", value);
 }
 
-// Reads the file into `text` and cuts it at the first line's end. Returns the length or -1.
-static ssize_t read_first_line(const char *path, char *text, size_t size) {
-    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY);
-    if (fd == -1) {
-        nbdkit_error("password-file=%s: cannot open: %m", path);
-        return -1;
-    }
-    size_t length = 0;
-    while (length < size) {
-        ssize_t n = read(fd, text + length, size - length);
-        if (n == -1 && errno == EINTR) {
-            continue;
-        }
-        if (n == -1) {
-            nbdkit_error("password-file=%s: cannot read: %m", path);
-            close(fd);
-            return -1;
-        }
-        if (n == 0) {
-            break;
-        }
-        length += (size_t)n;
-    }
-    close(fd);
-    const char *end = memchr(text, '\n', length);
-    return end != NULL ? end - text : (ssize_t)length;
-}
-
 static int set_password_file(struct nbd_options *options, const char *path) {
-    char text[PASSWORD_MAX + 1];
+    char text[CG_SECRET_SIZE];
     if (options->password != NULL) {
         nbdkit_error("password-file= is given twice: give it once");
         return -1;
     }
-    ssize_t length = read_first_line(path, text, sizeof(text));
-    if (length < 0) {
+    int result = cg_secret_read(path, text);
+    if (result != 0) {
+        nbdkit_error("password-file=%s: %s", path, cg_secret_strerror(result));
         return -1;
     }
-    if (length > 0 && text[length - 1] == '\r') {
-        length--;
-    }
-    if (length == 0 || length > PASSWORD_MAX) {
-        nbdkit_error("password-file=%s: the first line %s: it must hold the password, at most %d "
-                     "bytes",
-                     path, length == 0 ? "is empty" : "is too long", PASSWORD_MAX);
-        return -1;
-    }
-    options->password = strndup(text, (size_t)length);
+    options->password = strdup(text);
     explicit_bzero(text, sizeof(text));
     if (options->password == NULL) {
         nbdkit_error("password-file=%s: %m", path);
@@ -207,6 +170,11 @@ int nbd_options_complete(struct nbd_options *options) {
     if (options->password != NULL && !root) {
         nbdkit_error("password-file= requires owner=root, because other owners have no password: "
                      "add owner=root or omit password-file=");
+        return -1;
+    }
+    const char *inherited = root && options->password == NULL ? getenv(CG_PASSWORD_VARIABLE) : NULL;
+    if (inherited != NULL && (options->password = strdup(inherited)) == NULL) {
+        nbdkit_error("cannot store the password: %m");
         return -1;
     }
     if (options->volume != NULL && options->fallback != NULL) {

@@ -13,7 +13,7 @@ from gateway.api import loop
 from gateway.api.cluster import Cluster
 from gateway.rpc.endpoint import parse_endpoint
 from gateway.rpc.sockets import accepts
-from gateway.textfile import read_secret
+from gateway.textfile import PASSWORD_VARIABLE, read_secret
 
 if TYPE_CHECKING:
     from gateway.client.mds import MdsClient
@@ -59,7 +59,7 @@ class Session:
         if self.password is not None:
             return self.password
         if self.root_password_file is None:
-            return os.environ.get("COPYGATE_ROOT_PASSWORD")
+            return os.environ.get(PASSWORD_VARIABLE)
         return read_secret(self.root_password_file, "the root password file")
 
     @property

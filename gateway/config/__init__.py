@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from gateway.errors import ConfigError
+from gateway.textfile import read_text
 
 ENV_PREFIX = "COPYGATE"
 MAX_FILE_BYTES = 1 << 20
@@ -159,18 +160,10 @@ def load(path: Path) -> dict[str, dict[str, Any]]:
     Raises ConfigError when it cannot be read, is not TOML, has a name that is not known or a
     value of the wrong type.
     """
+    text = read_text(path, "the configuration file", MAX_FILE_BYTES)
     try:
-        with path.open("rb") as file:
-            raw = file.read(MAX_FILE_BYTES + 1)
-    except OSError as error:
-        raise ConfigError(
-            f"cannot read the configuration file: {error.strerror}", context={"file": path}
-        ) from error
-    if len(raw) > MAX_FILE_BYTES:
-        raise ConfigError("the configuration file is larger than 1 MiB", context={"file": path})
-    try:
-        data = tomllib.loads(raw.decode("utf-8"))
-    except (UnicodeDecodeError, tomllib.TOMLDecodeError) as error:
+        data = tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
         raise ConfigError(
             f"the configuration file is not valid TOML: {error}", context={"file": path}
         ) from error

@@ -4,15 +4,16 @@
 from __future__ import annotations
 
 import math
+import os
 from dataclasses import dataclass, field
-from pathlib import Path
 
+from gateway import textfile
 from gateway.daemon.run_folder import asked_mds
 from gateway.errors import ConfigError
 
 DEFAULT_OWNER = "copygate"
 NAME_MAX = 4096
-PASSWORD_MAX = 1024
+PASSWORD_MAX = textfile.SECRET_MAX
 TIMEOUT_MAX_S = 3600
 _TRUE = {"1", "true", "t", "yes", "y", "on"}
 _FALSE = {"0", "false", "f", "no", "n", "off"}
@@ -78,6 +79,8 @@ class Options:
                 "password-file= requires owner=root, because other owners have no password: add "
                 "owner=root or omit password-file="
             )
+        if self.password is None and self.owner == "root":
+            self.password = os.environ.get(textfile.PASSWORD_VARIABLE)
         if self.volume is not None and self.default is not None:
             raise ConfigError("default= cannot be combined with volume=: omit one of them")
         self.mds = asked_mds(self.mds or None)
@@ -104,21 +107,7 @@ class Options:
         self.owner = value
 
     def _set_password_file(self, value: str) -> None:
-        try:
-            with Path(value).open("rb") as file:
-                line = file.read(PASSWORD_MAX + 2).split(b"\n", 1)[0].removesuffix(b"\r")
-        except OSError as error:
-            raise ConfigError(f"password-file={value}: cannot open: {error.strerror}") from error
-        if not line or len(line) > PASSWORD_MAX:
-            fault = "is too long" if line else "is empty"
-            raise ConfigError(
-                f"password-file={value}: the first line {fault}: it must hold the password, at "
-                f"most {PASSWORD_MAX} bytes"
-            )
-        try:
-            self.password = line.decode()
-        except UnicodeDecodeError as error:
-            raise ConfigError(f"password-file={value}: the password is not UTF-8") from error
+        self.password = textfile.read_secret(value, f"password-file={value}")
 
     def _set_shared(self, value: str) -> None:
         if value.lower() not in _TRUE | _FALSE:

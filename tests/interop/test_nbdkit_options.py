@@ -32,7 +32,7 @@ BAD = [
     (("owner=root",), "password-file=/nonexistent", ["password-file=/nonexistent", "No such file"]),
     (("owner=root",), "password-file=/", ["password-file=/", "directory"]),
     (("owner=root",), "password-file=/dev/null", ["password-file=/dev/null", "is empty"]),
-    (("owner=root",), "password-file=/dev/zero", ["password-file=/dev/zero", "too long"]),
+    (("owner=root",), "password-file=/dev/zero", ["password-file=/dev/zero", "larger than 4 KiB"]),
     ((), "password-file=/proc/self/comm", ["password-file=", "owner=root"]),
     ((), "shared=perhaps", ["shared=perhaps", "shared=yes or shared=no"]),
     (("shared=yes",), "shared=yes", ["shared= is given twice"]),

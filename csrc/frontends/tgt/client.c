@@ -2,7 +2,6 @@
 #include "frontends/tgt/client.h"
 
 #include <errno.h>
-#include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -12,14 +11,14 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/secret_file.h"
 #include "frontends/tgt/opening.h"
 #include "frontends/tgt/pursuit.h"
 #include "frontends/tgt/reach.h"
 #include "frontends/tgt/task_set.h"
 
-#define PASSWORD_MAX 1024
-#define PUT_OFF_MAX  16U
-#define WATCH_NS     (100 * CG_NS_PER_MS)
+#define PUT_OFF_MAX 16U
+#define WATCH_NS    (100 * CG_NS_PER_MS)
 
 struct bs_client {
     struct cg_list node;
@@ -180,35 +179,8 @@ void bs_client_kick(struct bs_client *client) {
     }
 }
 
-// The first line of the file. Returns its length or -errno.
-static ssize_t read_password(const char *path, char *text, size_t size) {
-    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY);
-    if (fd < 0) {
-        return -errno;
-    }
-    size_t length = 0;
-    ssize_t n = 1;
-    while (length < size && n > 0) {
-        n = read(fd, text + length, size - length);
-        if (n < 0 && errno == EINTR) {
-            n = 1;
-        } else if (n > 0) {
-            length += (size_t)n;
-        }
-    }
-    int problem = n < 0 ? -errno : 0;
-    close(fd);
-    const char *end = memchr(text, '\n', length);
-    length = end != NULL ? (size_t)(end - text) : length;
-    length -= length > 0 && text[length - 1] == '\r';
-    if (problem == 0 && (length == 0 || length == size)) {
-        problem = -EINVAL;
-    }
-    return problem != 0 ? problem : (ssize_t)length;
-}
-
 static int make_core(struct bs_client *client, char *error, size_t error_size) {
-    char password[PASSWORD_MAX + 1] = "";
+    char password[CG_SECRET_SIZE] = "";
     struct cg_client_options options = {
         .struct_size = sizeof(options),
         .mode = CG_CLIENT_FOREIGN_LOOP,
@@ -217,15 +189,15 @@ static int make_core(struct bs_client *client, char *error, size_t error_size) {
         .log = log_line,
     };
     if (client->password_file != NULL) {
-        ssize_t length = read_password(client->password_file, password, PASSWORD_MAX);
-        if (length < 0) {
+        int failure = cg_secret_read(client->password_file, password);
+        if (failure != 0) {
             snprintf(error, error_size, "password-file=%s: %s", client->password_file,
-                     length == -EINVAL ? "its first line must hold the password"
-                                       : strerror((int)-length));
-            return (int)length;
+                     cg_secret_strerror(failure));
+            return failure;
         }
-        password[length] = '\0';
         options.root_password = password;
+    } else if (strcmp(client->owner, "root") == 0) {
+        options.root_password = getenv(CG_PASSWORD_VARIABLE);
     }
     int result = cg_client_create(&options, &client->core);
     explicit_bzero(password, sizeof(password));

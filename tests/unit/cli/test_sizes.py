@@ -23,6 +23,10 @@ from gateway.units import format_rate, format_size, parse_period, parse_size
         ("1.5G", 3 << 29),
         (" 2P ", 2 << 50),
         ("7B", 7),
+        ("10Gi", 10 << 30),
+        ("512mi", 512 << 20),
+        ("1.1G", 288359 * 4096),
+        ("0.1K", 103),
     ],
 )
 def test_sizes_are_powers_of_two(text: str, expected: int) -> None:
@@ -46,6 +50,8 @@ def test_sizes_are_powers_of_two(text: str, expected: int) -> None:
         "8E",
         "9" * 30,
         "1iB",
+        "1i",
+        "1Bi",
     ],
 )
 def test_anything_else_is_refused_and_repeated(text: str) -> None:
@@ -54,10 +60,11 @@ def test_anything_else_is_refused_and_repeated(text: str) -> None:
     assert text in refused.value.message
 
 
-def test_ten_to_the_power_is_refused_with_the_mend() -> None:
+@pytest.mark.parametrize("size", ["10G", "0.5T"])
+def test_ten_to_the_power_is_refused_with_the_mend(size: str) -> None:
     with pytest.raises(InvalidArgumentError) as refused:
-        parse_size("10GB")
-    assert "10G or 10GiB" in refused.value.hint
+        parse_size(f"{size}B")
+    assert f"{size} or {size}iB" in refused.value.hint
 
 
 @given(st.integers(min_value=0, max_value=(1 << 63) - 1))
