@@ -124,9 +124,9 @@ def create(
     next backup, which then reads only the changes. To resume an interrupted backup, run the command
     again.
     """
+    from gateway.api import backup_plan  # noqa: PLC0415
     from gateway.backup.streams import end_at_once, yield_processor  # noqa: PLC0415
     from gateway.backup.write import Writer  # noqa: PLC0415
-    from gateway.cli import backup_plan  # noqa: PLC0415
     from gateway.core import Client  # noqa: PLC0415 - the compiled part
 
     if 0 < rate < RATE_MIN:
@@ -249,7 +249,7 @@ def restore(
     found = repository.backup() if length else find(repository, name)
     with contextlib.nullcontext() if length else held(repository, found):
         if lazy:
-            from gateway.cli.restore_lazy import restore_lazily  # noqa: PLC0415 - the compiled part
+            from gateway.api.restore_lazy import restore_lazily  # noqa: PLC0415 - the compiled part
 
             written = restore_lazily(app, repository, found, new, listen=listen, streams=streams)
         else:

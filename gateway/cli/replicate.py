@@ -19,8 +19,8 @@ from gateway.errors import CopygateError, ExistsError, InvalidArgumentError, Not
 from gateway.units import format_period, format_size
 
 if TYPE_CHECKING:
+    from gateway.api.replication_transfer import Sent
     from gateway.cli.cluster import Cluster
-    from gateway.cli.replica import Sent
     from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 
 log = logging.getLogger(__name__)
@@ -88,7 +88,7 @@ def replicate(
 
 
 def _send(app: App, path: str, target: str, keep: list[SnapshotSchedule.Keep], rate: int) -> Sent:
-    from gateway.cli.replica import Replication, Site  # noqa: PLC0415
+    from gateway.api.replication_transfer import Replication, Site  # noqa: PLC0415
     from gateway.core import Client  # noqa: PLC0415 - the compiled part
 
     other = replace(app, given_mds=target, mds_grpc=None)
@@ -105,7 +105,7 @@ def _send(app: App, path: str, target: str, keep: list[SnapshotSchedule.Keep], r
 
 
 def _tell(app: App, sent: Sent, target: str, seconds: float) -> None:
-    from gateway.cli.replica import taken  # noqa: PLC0415
+    from gateway.api.replication_transfer import taken  # noqa: PLC0415
 
     at = taken(sent.state)
 
@@ -126,7 +126,7 @@ def _tell(app: App, sent: Sent, target: str, seconds: float) -> None:
 
 def _replicas(cluster: Cluster, folder: str) -> list[dict[str, Any]]:
     """Those below a folder, each with its whole states."""
-    from gateway.cli.replica import FOLDER, PART, states, taken  # noqa: PLC0415
+    from gateway.api.replication_transfer import FOLDER, PART, states, taken  # noqa: PLC0415
 
     found: list[dict[str, Any]] = []
     try:
@@ -168,7 +168,7 @@ def replicas(app: App, max_age: int | None) -> int:
 
     The list shows the age of the latest snapshot of each volume.
     """
-    from gateway.cli.replica import FOLDER  # noqa: PLC0415
+    from gateway.api.replication_transfer import FOLDER  # noqa: PLC0415
 
     with connect(app) as cluster:
         found = _replicas(cluster, FOLDER)
@@ -198,7 +198,7 @@ def promote(app: App, volume: str, new: str | None) -> None:
     available immediately. To use an older snapshot, run `copygate clone`. The replica stays and
     continues to receive snapshots, so you can test a promotion at any time.
     """
-    from gateway.cli.replica import replica_path  # noqa: PLC0415
+    from gateway.api.replication_transfer import replica_path  # noqa: PLC0415
 
     path, made = volume_path(volume), volume_path(new or volume)
     with connect(app) as cluster:

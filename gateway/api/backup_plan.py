@@ -14,8 +14,8 @@ from gateway.cli.snapshot import MARK, find, merged
 from gateway.errors import BusyError, CopygateError
 
 if TYPE_CHECKING:
+    from gateway.api.cluster import Cluster
     from gateway.backup.layout import Range
-    from gateway.cli.cluster import Cluster
     from gateway.client.mds import Snapshot
     from gateway.core import Volume
 

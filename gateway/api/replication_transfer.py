@@ -18,10 +18,10 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple
 
+from gateway.api.names import MARK
 from gateway.backup.layout import Range, intersection, union
 from gateway.backup.streams import Rate, parallel
 from gateway.backup.turns import Turns
-from gateway.cli.snapshot import MARK
 from gateway.errors import (
     BusyError,
     CopygateError,
@@ -33,7 +33,7 @@ from gateway.errors import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from gateway.cli.cluster import Cluster
+    from gateway.api.cluster import Cluster
     from gateway.client.mds import Snapshot
     from gateway.core import Client, Volume
     from gateway.proto.nameserver2_pb2 import SnapshotSchedule
