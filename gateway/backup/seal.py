@@ -13,6 +13,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from gateway.errors import ConfigError, StorageError
+from gateway.textfile import decode
 
 KEY_BYTES = 32
 NONCE_BYTES = 12
@@ -98,9 +99,10 @@ def _shrinks(content: bytes | memoryview) -> bool:
 
 
 def read_key(path: Path) -> bytes:
-    """The key in a file: 64 hexadecimal digits."""
+    """The key in a file: 64 hexadecimal digits, in any encoding that gateway.textfile reads."""
+    # Not read_secret: its size limit would refuse padded files that earlier releases accepted.
     try:
-        key = bytes.fromhex(path.read_text(encoding="ascii").strip())
+        key = bytes.fromhex(decode(path.read_bytes()).strip())
     except (OSError, ValueError) as error:
         reason = error.strerror if isinstance(error, OSError) else "the file is not hexadecimal"
         raise ConfigError(
