@@ -9,13 +9,14 @@ import socket
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
+from gateway.api.names import MARK
+from gateway.api.snapshots import find
+from gateway.backup.layout import Range, union
 from gateway.backup.repository import Plan, Repository, new_id
-from gateway.cli.snapshot import MARK, find, merged
 from gateway.errors import BusyError, CopygateError
 
 if TYPE_CHECKING:
     from gateway.api.cluster import Cluster
-    from gateway.backup.layout import Range
     from gateway.client.mds import Snapshot
     from gateway.core import Volume
 
@@ -94,7 +95,7 @@ def changes(
         return []
     if not _is_since(base, plan, _snapshots(cluster, plan.volume)):
         return None
-    found = merged(snapshot.changes(base.snapshot_number, plan.size, 0))
+    found = union(snapshot.changes(base.snapshot_number, plan.size, 0))
     # Its versions may have been forgotten while we asked.
     return found if _is_since(base, plan, _snapshots(cluster, plan.volume)) else None
 

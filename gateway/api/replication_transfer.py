@@ -103,8 +103,9 @@ class Sent:
     """The state from which the other cluster has made a volume of the same name, or ""."""
 
 
-class Replication:
-    """Of one volume to one other cluster. ``keep``: which old states stay there."""
+class Transfer:
+    """Of one volume to one other cluster. ``keep``: which old states stay there. ``sleep`` does
+    the waiting, and can raise to cancel the transfer."""
 
     def __init__(
         self,
@@ -114,10 +115,11 @@ class Replication:
         *,
         rate: int = 0,
         keep: Sequence[SnapshotSchedule.Keep] = (),
+        sleep: Callable[[float], None] = time.sleep,
     ) -> None:
         self._source, self._target = source, target
         self._path, self._replica = path, replica_path(path)
-        self._rate, self._keep = Rate(rate), keep
+        self._rate, self._keep, self._sleep = Rate(rate, sleep), keep, sleep
         ours, theirs = (site.cluster.status().cluster_uuid for site in (source, target))
         if ours == theirs:
             raise InvalidArgumentError(
@@ -197,7 +199,7 @@ class Replication:
                     context={"replica": self._replica, "by": ", ".join(users)},
                     hint="wait, or stop the client; the replica's snapshots are always usable",
                 )
-            time.sleep(0.5)
+            self._sleep(0.5)
 
     def _copy(
         self,

@@ -4,75 +4,93 @@ and writes it where the volume still has nothing."""
 
 from __future__ import annotations
 
-import os
-import time
+import asyncio
+import threading
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
+from gateway.api.names import volume_path
+from gateway.api.timeouts import STORE_TIMEOUT
 from gateway.backup.serve import Content, Server
 from gateway.backup.streams import parallel
-from gateway.cli.app import volume_path
-from gateway.cli.cluster import connect
-from gateway.cli.image import STORE_TIMEOUT, progress
-from gateway.client.mds import MdsClient
-from gateway.core import Client
 from gateway.daemon.run_folder import user_socket
 from gateway.errors import InvalidArgumentError
 from gateway.rpc.endpoint import UNIX_PORT, Endpoint, parse_endpoint
 
 if TYPE_CHECKING:
+    from gateway.api.cluster import Cluster
+    from gateway.api.progress import Monitor
+    from gateway.api.session import Session
     from gateway.backup.layout import Piece, Source
     from gateway.backup.repository import Backup
-    from gateway.cli.app import App
+    from gateway.client.mds import Volume as VolumeRecord
     from gateway.core import Volume
 
 POLL_S = 0.2
 
 
 def restore_lazily(
-    app: App,
+    session: Session,
     repository: Source,
     backup: Backup,
     new: str,
     *,
     listen: str | None,
     streams: int,
+    monitor: Monitor,
+    on_ready: Callable[[], None] | None = None,
 ) -> int:
     """Returns how many bytes were written."""
     path, source = volume_path(new), f"backup {backup.id}"
-    endpoint = _endpoint(app, listen)
+    endpoint = _endpoint(session, listen)
     pieces = repository.pieces(backup.id)
     content = Content(repository, pieces)
+    cluster = session.cluster
 
-    def client() -> MdsClient:
-        return MdsClient(app.grpc_address, owner=app.owner, root_password=app.root_password())
+    def report(done: int) -> None:
+        monitor.report("restore", done, 100, "percent")
 
-    with connect(app) as cluster, Server(content, path, client).serving(endpoint) as bound:
+    with Server(content, path, lambda: _SharedMds(cluster)).serving(endpoint) as bound:
         volume = cluster.restore_volume(
             path, backup.size, source, bound.ip, UNIX_PORT if bound.is_unix else bound.port
         )
-        app.note(f"{path} can be used now; its data is being restored in the background")
+        monitor.notify(f"{path} can be used now; its data is being restored in the background")
+        if on_ready is not None:
+            on_ready()
         with (
-            Client(app.mds, owner=app.owner, root_password=app.root_password()) as core,
+            session.core() as core,
             core.open_volume(path, read_only=True, io_timeout=float(STORE_TIMEOUT)) as opened,
-            progress(app, "restore") as report,
         ):
             written = _fill(content, pieces, opened, streams, report)
         cluster.detach_clone(path, volume.id)
         while cluster.get(path).is_clone:  # who has it open may still ask us
-            time.sleep(POLL_S)
+            monitor.sleep(POLL_S)
     return written
 
 
-def _endpoint(app: App, listen: str | None) -> Endpoint:
+class _SharedMds:
+    """The session's connection, for the server's event loop. gRPC must stay on one loop."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    async def info(self, path: str) -> VolumeRecord:
+        return await asyncio.to_thread(self._cluster.get, path)
+
+    async def close(self) -> None:
+        """The session closes the connection."""
+
+
+def _endpoint(session: Session, listen: str | None) -> Endpoint:
     if listen is not None:
         return parse_endpoint(listen, "--listen", any_port=True)
-    if not all(parse_endpoint(text.strip(), "--mds").is_local for text in app.mds.split(",")):
+    if not all(parse_endpoint(text.strip(), "--mds").is_local for text in session.mds.split(",")):
         raise InvalidArgumentError(
             "remote clients must be able to read from this machine during a lazy restore",
             hint="specify a local address with --listen IP:PORT (port 0: any free port)",
         )
-    return user_socket(f"restore-{os.getpid()}")
+    # Unique on the machine like a process ID, but several threads can each run a restore.
+    return user_socket(f"restore-{threading.get_native_id()}")
 
 
 def _fill(

@@ -9,7 +9,7 @@ import socket
 import threading
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, fields, replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
@@ -135,9 +135,10 @@ def verify(
                 return error.message
         return ""
 
-    found = parallel(problem, pieces.values(), streams)
-    for count, (name, text) in enumerate(zip(pieces, found, strict=True), 1):
-        if text:
-            faults.append(Fault(f"pieces/{name}", text, users[name]))
-        report(100 * count // len(pieces))
+    # Closing stops the threads if `report` raises.
+    with closing(parallel(problem, pieces.values(), streams)) as found:
+        for count, (name, text) in enumerate(zip(pieces, found, strict=True), 1):
+            if text:
+                faults.append(Fault(f"pieces/{name}", text, users[name]))
+            report(100 * count // len(pieces))
     return faults

@@ -27,6 +27,8 @@ ABOUT = "copygate-backups.json"
 FORMAT = 1
 SILENT = timedelta(minutes=10)
 """A backup that has written nothing for so long has ended."""
+_RELEASED = 0
+"""The process ID in the plan of a backup whose writer has stopped."""
 
 _Record = TypeVar("_Record", bound="Plan")
 
@@ -269,6 +271,13 @@ class Repository:
                 self.abandon(name)
         return found
 
+    def release(self, plan: Plan) -> None:
+        """Records that the backup's writer has stopped, so that any process can resume it now.
+        Raises NotFoundError if the backup has finished or was abandoned."""
+        stored = self._record(f"unfinished/{plan.id}/plan", Plan)
+        if (stored.host, stored.pid) == (plan.host, plan.pid):
+            self.begin(replace(stored, pid=_RELEASED))
+
     def _take_over(self, plan: Plan) -> bool:
         """Begins again what was interrupted. False: a pruning gives it up now. That deletes the
         notes before the plan: either they are gone now, or the plan will be when we finish."""
@@ -439,6 +448,8 @@ def _sensible(name: str) -> Iterator[None]:
 def _is_alive(plan: Plan, last: datetime) -> bool:
     """Whether an unfinished backup is still being written, as far as can be told from here. After a
     restart of its machine another process may have its number."""
+    if plan.pid == _RELEASED:
+        return False
     if plan.host == socket.gethostname():
         if plan.pid == os.getpid():
             return False

@@ -12,12 +12,12 @@ import threading
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any
+from typing import Any, Protocol
 
 from google.protobuf.message import Message
 
 from gateway.backup.layout import Part, Piece, Source
-from gateway.client.mds import MdsClient
+from gateway.client.mds import Volume
 from gateway.errors import CopygateError, NotFoundError, StorageError
 from gateway.proto import chunk_pb2, cli2_pb2
 from gateway.rpc.endpoint import Endpoint
@@ -95,15 +95,23 @@ class Content:
         return found.result()
 
 
+class _Mds(Protocol):
+    """The part of MdsClient that the server uses."""
+
+    async def info(self, path: str, /) -> Volume: ...
+
+    async def close(self) -> None: ...
+
+
 class Server:
     """Serves reads of a backup that is restored to a volume. ``connect`` makes a client of the MDS,
     which knows the volume's epoch: who has lost it reads nothing here, as on a chunkserver."""
 
-    def __init__(self, content: Content, path: str, connect: Callable[[], MdsClient]) -> None:
+    def __init__(self, content: Content, path: str, connect: Callable[[], _Mds]) -> None:
         self._content = content
         self._path = path
         self._connect = connect
-        self._mds: MdsClient | None = None
+        self._mds: _Mds | None = None
         self._address = ""
         self._pool = ThreadPoolExecutor(STREAMS)
 
@@ -180,6 +188,8 @@ class Server:
         finally:
             loop.call_soon_threadsafe(loop.stop)
             thread.join(START_S)
+            if not thread.is_alive():
+                loop.close()
             self._pool.shutdown(wait=False, cancel_futures=True)
 
 

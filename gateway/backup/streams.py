@@ -8,7 +8,7 @@ import signal
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import TypeVar
 
@@ -18,7 +18,7 @@ _Result = TypeVar("_Result")
 
 def parallel(
     function: Callable[[_Item], _Result], items: Iterable[_Item], streams: int
-) -> Iterator[_Result]:
+) -> Generator[_Result, None, None]:
     """The function's results, in order; it runs in so many threads, and never far ahead. The first
     error ends it."""
     waiting: deque[Future[_Result]] = deque()
@@ -46,10 +46,12 @@ def end_at_once() -> None:
 
 
 class Rate:
-    """So many bytes a second over all threads; 0: as fast as it goes."""
+    """So many bytes a second over all threads; 0: as fast as it goes. ``sleep`` does the waiting,
+    and can raise to cancel it."""
 
-    def __init__(self, per_second: int) -> None:
+    def __init__(self, per_second: int, sleep: Callable[[float], None] = time.sleep) -> None:
         self._per_second = per_second
+        self._sleep = sleep
         self._lock = threading.Lock()
         self._next = 0.0
 
@@ -60,4 +62,4 @@ class Rate:
         with self._lock:
             begin = max(self._next, time.monotonic())
             self._next = begin + count / self._per_second
-        time.sleep(max(0.0, begin - time.monotonic()))
+        self._sleep(max(0.0, begin - time.monotonic()))

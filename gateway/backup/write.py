@@ -35,13 +35,20 @@ class Writer:
     """Writes one backup, which has begun (Repository.begin). ``volume`` is its snapshot."""
 
     def __init__(
-        self, repository: Repository, plan: Plan, volume: Volume, *, streams: int, rate: int
+        self,
+        repository: Repository,
+        plan: Plan,
+        volume: Volume,
+        *,
+        streams: int,
+        rate: int,
+        sleep: Callable[[float], None] = time.sleep,
     ) -> None:
         self._repository = repository
         self._plan = plan
         self._volume = volume
         self._streams = streams
-        self._rate = Rate(rate)
+        self._rate = Rate(rate, sleep)
         self._turns = Turns(volume)
         self._lock = threading.Lock()
         self._buffers = _buffers(streams)

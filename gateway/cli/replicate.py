@@ -5,23 +5,16 @@ from __future__ import annotations
 
 import logging
 import time
-from dataclasses import asdict, replace
-from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
 
 import click
 
-from gateway.cli.app import PERIOD, SIZE, VOLUME, App, pass_app, table, volume_path
-from gateway.cli.cluster import connect
-from gateway.cli.image import progress
-from gateway.cli.snapshot import MARK, parse_keep
-from gateway.errors import CopygateError, ExistsError, InvalidArgumentError, NotFoundError
+from gateway.api.names import volume_path
+from gateway.api.replication import Replicated, Replication, keep_rules
+from gateway.backup.streams import end_at_once, yield_processor
+from gateway.cli.app import PERIOD, SIZE, VOLUME, App, pass_app, table
+from gateway.cli.progress import progress_bar
+from gateway.errors import CopygateError
 from gateway.units import format_period, format_size
-
-if TYPE_CHECKING:
-    from gateway.api.replication_transfer import Sent
-    from gateway.cli.cluster import Cluster
-    from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 
 log = logging.getLogger(__name__)
 
@@ -61,19 +54,15 @@ def replicate(
     Run `copygate promote` at the destination to create a volume from the latest snapshot. See
     docs/replication.md.
     """
-    from gateway.backup.streams import end_at_once, yield_processor  # noqa: PLC0415
-    from gateway.mds.volumes.schedule import KEEP_MAX  # noqa: PLC0415
-
-    rules = parse_keep(keep) if keep else []
-    if (count := sum(rule.count for rule in rules)) > KEEP_MAX:
-        raise InvalidArgumentError(f"at most {KEEP_MAX} snapshots can be kept, not {count}")
+    keep_rules(keep)  # with --every, invalid rules would be retried forever
     end_at_once()
     yield_processor()
     path, due = volume_path(volume), time.monotonic()
     while True:
         try:
-            sent = _send(app, path, to, rules, rate)
-            _tell(app, sent, to, time.monotonic() - due)
+            with progress_bar(app) as bar:
+                sent = Replication(app).replicate(path, to, keep=keep, rate=rate, progress=bar)
+            _print_sent(app, sent, to)
             wait = every or 0
         except CopygateError as error:
             if every is None:
@@ -82,37 +71,19 @@ def replicate(
             wait = min(every, RETRY_S)
         if every is None:
             return
+        app.close()  # the next run finds the MDS and reads the password again
         now = time.monotonic()
         due = max(due + wait, now)
         time.sleep(due - now)
 
 
-def _send(app: App, path: str, target: str, keep: list[SnapshotSchedule.Keep], rate: int) -> Sent:
-    from gateway.api.replication_transfer import Replication, Site  # noqa: PLC0415
-    from gateway.core import Client  # noqa: PLC0415 - the compiled part
-
-    other = replace(app, given_mds=target, mds_grpc=None)
-    password = app.root_password()
-    with (
-        connect(app) as here,
-        connect(other) as there,
-        Client(app.mds, owner=app.owner, root_password=password) as reader,
-        Client(other.mds, owner=app.owner, root_password=password) as writer,
-        progress(app, "replicate") as report,
-    ):
-        sites = Site(here, reader), Site(there, writer)
-        return Replication(*sites, path, rate=rate, keep=keep).run(report)
-
-
-def _tell(app: App, sent: Sent, target: str, seconds: float) -> None:
-    from gateway.api.replication_transfer import taken  # noqa: PLC0415
-
-    at = taken(sent.state)
+def _print_sent(app: App, sent: Replicated, target: str) -> None:
+    at = sent.taken_at
 
     def human() -> None:
         click.echo(
             f"{sent.path} replicated to {target} as of {at.astimezone():%Y-%m-%d %H:%M:%S}\n"
-            f"  {format_size(sent.copied)} copied in {seconds:.1f} s"
+            f"  {format_size(sent.copied)} copied in {sent.seconds:.1f} s"
         )
         if sent.promoted:
             click.echo(
@@ -121,40 +92,7 @@ def _tell(app: App, sent: Sent, target: str, seconds: float) -> None:
                 err=True,
             )
 
-    app.emit(asdict(sent) | {"taken": at.isoformat(), "seconds": round(seconds, 3)}, human)
-
-
-def _replicas(cluster: Cluster, folder: str) -> list[dict[str, Any]]:
-    """Those below a folder, each with its whole states."""
-    from gateway.api.replication_transfer import FOLDER, PART, states, taken  # noqa: PLC0415
-
-    found: list[dict[str, Any]] = []
-    try:
-        entries = cluster.list(folder)
-    except NotFoundError:
-        return found
-    for entry in entries:
-        path = f"{folder}/{entry.name}"
-        if entry.is_folder:
-            found += _replicas(cluster, path)
-            continue
-        found_there = states(cluster, path)
-        # The sender deletes a snapshot that stays pending, so that one has not arrived yet.
-        whole = [name for name, s in found_there.items() if PART not in name and not s.is_pending]
-        last = whole[-1] if whole else None
-        at = taken(last) if last else None
-        found.append(
-            {
-                "volume": path.removeprefix(FOLDER),
-                "last": f"{path}{MARK}{last}" if last else None,
-                "taken": at and at.isoformat(),
-                "age_s": at and round((datetime.now(UTC) - at).total_seconds()),
-                "states": len(whole),
-                "copying": bool(cluster.sessions(path)),
-                "suspect": last is not None and found_there[last].is_suspect,
-            }
-        )
-    return found
+    app.emit(sent, human)
 
 
 @click.command()
@@ -168,23 +106,19 @@ def replicas(app: App, max_age: int | None) -> int:
 
     The list shows the age of the latest snapshot of each volume.
     """
-    from gateway.api.replication_transfer import FOLDER  # noqa: PLC0415
-
-    with connect(app) as cluster:
-        found = _replicas(cluster, FOLDER)
+    found = Replication(app).list()
     rows = [
         [
-            r["volume"],
-            "none" if r["last"] is None else f"{format_period(max(1, r['age_s']))} ago",
-            r["states"],
-            "being copied" if r["copying"] else "suspect" if r["suspect"] else "",
+            r.volume,
+            "none" if r.age_s is None else f"{format_period(max(1, r.age_s))} ago",
+            r.states,
+            "being copied" if r.copying else "suspect" if r.suspect else "",
         ]
         for r in found
     ]
     columns = ["volume", ">latest", ">snapshots", ""]
     app.emit(found, lambda: table(columns, rows, "no replicas"))
-    late = max_age and any(r["age_s"] is None or r["age_s"] > max_age for r in found)
-    return 1 if late else 0
+    return 1 if max_age and any(r.is_older_than(max_age) for r in found) else 0
 
 
 @click.command()
@@ -198,28 +132,9 @@ def promote(app: App, volume: str, new: str | None) -> None:
     available immediately. To use an older snapshot, run `copygate clone`. The replica stays and
     continues to receive snapshots, so you can test a promotion at any time.
     """
-    from gateway.api.replication_transfer import replica_path  # noqa: PLC0415
-
-    path, made = volume_path(volume), volume_path(new or volume)
-    with connect(app) as cluster:
-        found = [r for r in _replicas(cluster, replica_path(path).rpartition("/")[0])
-                 if r["volume"] == path and r["last"]]  # fmt: skip
-        if not found:
-            raise NotFoundError(
-                "the volume has no complete replicated snapshot in this cluster",
-                context={"volume": path},
-                hint="see `copygate replicas`",
-            )
-        if cluster.find(made) is not None:
-            raise ExistsError(
-                "the volume already exists",
-                context={"volume": made},
-                hint=f"run `copygate promote {volume} NEW-NAME`, or rename the existing volume",
-            )
-        cluster.clone(found[0]["last"], made)
-    if found[0]["suspect"]:
-        click.echo(f"{found[0]['last']} is suspect: some of its data may be missing", err=True)
-    age = format_period(max(1, found[0]["age_s"]))
-    text = f"{made} created from the replica of {path} as of {age} ago"
-    app.emit({"path": made, "state": found[0]["last"], "taken": found[0]["taken"]},
-             lambda: click.echo(text))  # fmt: skip
+    made = Replication(app).promote(volume, new)
+    if made.suspect:
+        click.echo(f"{made.state} is suspect: some of its data may be missing", err=True)
+    age = format_period(max(1, made.age_s))
+    text = f"{made.path} created from the replica of {volume_path(volume)} as of {age} ago"
+    app.emit(made, lambda: click.echo(text))

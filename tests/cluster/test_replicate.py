@@ -15,10 +15,9 @@ from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json, same
 from support.up import Up
 from support.waiting import wait_until
 
-from gateway.cli import replica
-from gateway.cli.app import App
-from gateway.cli.cluster import connect
-from gateway.cli.replica import _differing
+from gateway.api import replication_transfer as replica
+from gateway.api.replication_transfer import _differing
+from gateway.api.session import Session
 from gateway.client.mds import MdsClient
 from gateway.core import Client
 from gateway.errors import CopygateError, NotFoundError
@@ -215,14 +214,14 @@ def test_a_state_that_is_deleted_meanwhile_is_noticed(
 
     monkeypatch.setattr(replica, "_differing", differing)
     with (
-        connect(App(here.mds, here.where[3])) as ours,
-        connect(App(there.mds, there.where[3])) as theirs,
+        Session(here.mds, here.where[3]) as ours,
+        Session(there.mds, there.where[3]) as theirs,
         Client(here.mds) as reader,
         Client(there.mds) as writer,
         pytest.raises(CopygateError, match="deleted"),
     ):
-        source, target = replica.Site(ours, reader), replica.Site(theirs, writer)
-        replica.Replication(source, target, "/vol1").run(lambda _: None)
+        source, target = replica.Site(ours.cluster, reader), replica.Site(theirs.cluster, writer)
+        replica.Transfer(source, target, "/vol1").run(lambda _: None)
 
 
 def test_copies_that_never_begin_leave_one_snapshot(sites: tuple[Site, Site]) -> None:
@@ -234,14 +233,17 @@ def test_copies_that_never_begin_leave_one_snapshot(sites: tuple[Site, Site]) ->
 
     for _ in range(3):
         with (
-            connect(App(here.mds, here.where[3])) as ours,
-            connect(App(there.mds, there.where[3])) as theirs,
+            Session(here.mds, here.where[3]) as ours,
+            Session(there.mds, there.where[3]) as theirs,
             Client(here.mds) as reader,
             Client(there.mds) as writer,
             pytest.raises(_StoppedError),
         ):
-            source, target = replica.Site(ours, reader), replica.Site(theirs, writer)
-            replica.Replication(source, target, "/vol1").run(stop)
+            source, target = (
+                replica.Site(ours.cluster, reader),
+                replica.Site(theirs.cluster, writer),
+            )
+            replica.Transfer(source, target, "/vol1").run(stop)
     assert _kept(here, "vol1") == 1
     refused = here.run("replicate", "vol1", "--to", there.mds, "--keep", "24h,365d", status=2)
     assert "150" in refused.stderr
@@ -260,24 +262,24 @@ def test_an_interrupted_copy_goes_on_where_it_was(
             raise _StoppedError
 
     with (
-        connect(App(here.mds, here.where[3])) as ours,
-        connect(App(there.mds, there.where[3])) as theirs,
+        Session(here.mds, here.where[3]) as ours,
+        Session(there.mds, there.where[3]) as theirs,
         Client(here.mds) as reader,
         Client(there.mds) as writer,
     ):
-        sites_ = replica.Site(ours, reader), replica.Site(theirs, writer)
+        sites_ = replica.Site(ours.cluster, reader), replica.Site(theirs.cluster, writer)
         with pytest.raises(_StoppedError):
-            replica.Replication(*sites_, "/vol1").run(stop)
+            replica.Transfer(*sites_, "/vol1").run(stop)
         (found,) = there.ask("replicas")
         assert found["last"] is None
         there.run("promote", "vol1", status=3)
         there.change(2, 5, "/replicas/vol1")
         here.change(3, 20)  # not a part of the state that was begun
-        sent = replica.Replication(*sites_, "/vol1").run(lambda _: None)
+        sent = replica.Transfer(*sites_, "/vol1").run(lambda _: None)
         assert sent.resumed
         assert sent.copied < 0.7 * SIZE
         assert same(there.read(there.last()), state)
-        assert not replica.Replication(*sites_, "/vol1").run(lambda _: None).resumed
+        assert not replica.Transfer(*sites_, "/vol1").run(lambda _: None).resumed
     assert same(there.read(there.last()), here.content)
     assert all(".part-" not in s["name"] or s["deleting"]
                for s in there.ask("snapshot", "list", "/replicas/vol1"))  # fmt: skip

@@ -14,10 +14,11 @@ from support.tools import copygate, copygate_json, same
 from support.up import Up
 from support.waiting import LIMIT_S
 
+from gateway.api import restore_lazy
+from gateway.api.progress import Monitor
+from gateway.api.session import Session
 from gateway.backup.repository import Repository
 from gateway.backup.target import Target
-from gateway.cli import restore_lazy
-from gateway.cli.app import App
 from gateway.core import Client
 from gateway.errors import CopygateError
 
@@ -29,7 +30,7 @@ class Restore:
     """Restores the last backup to "again", and fills nothing before it is told."""
 
     def __init__(self, up: Up, target: Path) -> None:
-        self.app = App(up.ready["mds"], up.ready["mds_grpc"])
+        self.session = Session(up.ready["mds"], up.ready["mds_grpc"])
         self.repository = Repository(Target(str(target)), None)
         self.go = Event()
         self.fails = False
@@ -48,14 +49,15 @@ class Restore:
                 raise CopygateError("as if it had been killed")
             return fill(*arguments)
 
-        with monkeypatch.context() as patch, ThreadPoolExecutor(1) as pool:
+        with self.session, monkeypatch.context() as patch, ThreadPoolExecutor(1) as pool:
             patch.setattr(restore_lazy, "_fill", held)
             (backup,) = self.repository.backups()
             restoring = pool.submit(
                 restore_lazy.restore_lazily,
-                *(self.app, self.repository, backup, "again"),
+                *(self.session, self.repository, backup, "again"),
                 listen=listen,
                 streams=4,
+                monitor=Monitor(),
             )
             try:
                 assert begun.wait(LIMIT_S)

@@ -7,6 +7,7 @@ import os
 import random
 import socket
 import threading
+from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -162,6 +163,22 @@ def test_another_process_that_has_its_number_now_holds_nobody_up(
     found = target.resume("uuid", "/disk", {"1"}, None)
     assert found is not None
     assert found.id == "a"
+
+
+def test_only_its_writer_releases_a_backup() -> None:
+    target = Repository(MemoryTarget(MemoryStore(), lambda: None), None, create=True)
+    plan = target.begin_from(replace(plan_of("a", "one"), host="elsewhere"), [])
+    target.release(replace(plan, pid=1))
+    with pytest.raises(BusyError):
+        target.resume("one", "/one", {"1"}, None)
+    target.release(plan)
+    resumed = target.resume("one", "/one", {"1"}, None)
+    assert resumed is not None
+    assert (resumed.id, resumed.pid) == ("a", os.getpid())
+    target.abandon("a")
+    with pytest.raises(NotFoundError):
+        target.release(resumed)
+    assert not target.names("unfinished")
 
 
 def test_what_is_being_restored_is_not_pruned() -> None:

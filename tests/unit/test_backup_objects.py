@@ -10,10 +10,10 @@ from random import Random
 
 import pytest
 
+from gateway.api.backup_find import find
 from gateway.backup.repository import ABOUT, Backup, Plan, Repository, in_order
 from gateway.backup.seal import Seal, read_key
 from gateway.backup.target import Target
-from gateway.cli.backup import find
 from gateway.errors import AccessError, ConfigError, InvalidArgumentError, StorageError
 
 KEY = bytes(range(32))
@@ -60,6 +60,41 @@ def test_a_key_is_64_digits(tmp_path: Path) -> None:
             read_key(file)
     with pytest.raises(ConfigError, match="No such file"):
         read_key(tmp_path / "nothing")
+
+
+@pytest.mark.parametrize("line_end", ["", "\n", "\r\n"])
+@pytest.mark.parametrize("mark", ["", "\ufeff"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_key_is_the_same_in_every_encoding(
+    tmp_path: Path, encoding: str, mark: str, line_end: str
+) -> None:
+    (tmp_path / "key").write_bytes((mark + KEY.hex() + line_end).encode(encoding))
+    assert read_key(tmp_path / "key") == KEY
+
+
+def test_key_files_of_earlier_releases_give_the_same_key(tmp_path: Path) -> None:
+    def former(path: Path) -> bytes:
+        return bytes.fromhex(path.read_text(encoding="ascii").strip())
+
+    file, accepted = tmp_path / "key", 0
+    for byte in (bytes([value]) for value in range(256)):
+        digits = KEY.hex().upper().encode()
+        for content in (byte + digits, digits[:2] + byte + digits[2:], digits + byte * (2 << 20)):
+            file.write_bytes(content)
+            try:
+                expected = former(file)
+            except ValueError:
+                continue
+            if len(expected) == len(KEY):
+                assert read_key(file) == expected
+                accepted += 1
+    assert accepted == 26  # ten kinds of white space at either end, and six between the digits
+
+
+def test_binary_key_file_is_refused_without_quoting_it(tmp_path: Path) -> None:
+    (tmp_path / "key").write_bytes(bytes(range(200, 232)))
+    with pytest.raises(ConfigError, match=r"^cannot read the key: the file is not hexadecimal \("):
+        read_key(tmp_path / "key")
 
 
 def test_backups_are_read_with_their_key_only(tmp_path: Path) -> None:

@@ -1,0 +1,108 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""What the operations on a backup target return."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+from gateway.api.results import json_key
+
+if TYPE_CHECKING:
+    from gateway.backup.repository import Backup
+
+
+@dataclass(frozen=True, slots=True)
+class BackupInfo:
+    """A complete backup. Sizes are in bytes."""
+
+    id: str
+    volume: str
+    size: int
+    snapshot: str
+    base: str
+    """The ID of the backup whose objects this one reuses, or ""."""
+    read: int
+    """How much was read from the volume."""
+    added: int
+    """How much was added to the target."""
+    created: str
+    """When the snapshot was taken, in ISO 8601."""
+
+    @property
+    def created_at(self) -> datetime:
+        """`created` as a datetime in UTC."""
+        return datetime.fromisoformat(self.created)
+
+
+def backup_info(record: Backup) -> BackupInfo:
+    """The public part of a backup's record."""
+    return BackupInfo(
+        id=record.id,
+        volume=record.volume,
+        size=record.size,
+        snapshot=record.snapshot,
+        base=record.base,
+        read=record.read,
+        added=record.added,
+        created=record.created.isoformat(),
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class CreatedBackup(BackupInfo):
+    """A backup that was just written."""
+
+    resumed: bool
+    """It completes an interrupted backup, and so holds the state of that earlier time."""
+    seconds: float
+
+
+@dataclass(frozen=True, slots=True)
+class Restored:
+    """A volume that was restored completely."""
+
+    volume: str
+    backup: BackupInfo
+    written: int
+    """Bytes."""
+
+
+@dataclass(frozen=True, slots=True)
+class DamagedObject:
+    """An object that is missing or damaged."""
+
+    object: str
+    problem: str
+    backups: tuple[str, ...]
+    """The IDs of the backups that cannot be restored without it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Verification:
+    """The IDs of the backups that were checked, and what is wrong with them."""
+
+    backups: tuple[str, ...]
+    faults: tuple[DamagedObject, ...]
+
+    @property
+    def ok(self) -> bool:
+        """Whether no fault was found."""
+        return not self.faults
+
+
+@dataclass(frozen=True, slots=True)
+class Pruned:
+    """What `prune` deleted, or what `check` found that it would delete."""
+
+    deleted: tuple[str, ...]
+    """IDs of backups."""
+    orphans: tuple[str, ...]
+    """Names of the objects that no remaining backup needs."""
+    size: int = field(metadata=json_key("bytes"))
+    """The bytes in those objects."""
+    unfinished: tuple[str, ...]
+    """Backups and restores that are in progress or were interrupted."""
+    needed: tuple[str, ...]
+    """Deleted backups that those still use. A later prune frees their space."""

@@ -1,0 +1,207 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Replication of volumes to a second cluster, and promotion of the replicas there."""
+
+from __future__ import annotations
+
+import dataclasses
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING
+
+from gateway.api.names import MARK, volume_path
+from gateway.api.progress import Monitor, ProgressCallback
+from gateway.api.replication_transfer import (
+    FOLDER,
+    PART,
+    Site,
+    Transfer,
+    replica_path,
+    states,
+    taken,
+)
+from gateway.api.results import NOT_IN_JSON
+from gateway.api.retention import parse_keep
+from gateway.errors import ExistsError, InvalidArgumentError, NotFoundError
+from gateway.units import parse_size
+
+if TYPE_CHECKING:
+    from threading import Event
+
+    from gateway.api.cluster import Cluster
+    from gateway.api.session import Session
+    from gateway.proto.nameserver2_pb2 import SnapshotSchedule
+
+
+@dataclass(frozen=True, slots=True)
+class Replicated:
+    """A state of a volume that has arrived in the destination cluster."""
+
+    path: str
+    replica: str
+    """The path of the replica in the destination cluster."""
+    state: str
+    """The name of the snapshot in both clusters."""
+    copied: int
+    """Bytes."""
+    resumed: bool
+    """It completes an interrupted transfer, and so holds the state of that earlier time."""
+    promoted: str
+    """The state from which the destination has promoted a volume of the same name, or ""."""
+    taken: str
+    """When the volume was in this state, in ISO 8601."""
+    seconds: float
+
+    @property
+    def taken_at(self) -> datetime:
+        """`taken` as a datetime in UTC."""
+        return datetime.fromisoformat(self.taken)
+
+
+@dataclass(frozen=True, slots=True)
+class Replica:
+    """A volume that another cluster replicates to this one."""
+
+    volume: str
+    """Its path in the source cluster."""
+    last: str | None
+    """The path of the latest complete snapshot. Without one, this and the next two are None."""
+    taken: str | None
+    """When the volume was in that state, in ISO 8601."""
+    age_s: int | None
+    states: int
+    """The number of complete snapshots."""
+    copying: bool
+    suspect: bool
+    """Some data of the latest snapshot may be missing."""
+
+    def is_older_than(self, seconds: int) -> bool:
+        """Whether the latest snapshot is older than this, or there is none."""
+        return self.age_s is None or self.age_s > seconds
+
+
+@dataclass(frozen=True, slots=True)
+class Promoted:
+    """A volume that was created from a replica."""
+
+    path: str
+    state: str
+    """The path of the snapshot that it is a clone of."""
+    taken: str
+    """When the original volume was in that state, in ISO 8601."""
+    age_s: int = field(metadata=NOT_IN_JSON)
+    suspect: bool = field(metadata=NOT_IN_JSON)
+    """Some data of that snapshot may be missing."""
+
+
+class Replication:
+    """Sends this cluster's volumes to another cluster, and manages the replicas it has received."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def replicate(
+        self,
+        volume: str,
+        to: str,
+        *,
+        keep: str | None = None,
+        rate: int | str = 0,
+        progress: ProgressCallback | None = None,
+        cancel: Event | None = None,
+    ) -> Replicated:
+        """Sends the state of a volume, which can stay in use, to the cluster whose MDS is at `to`.
+
+        The same credentials are used for both clusters. Only the changes since the previous call
+        are copied. `keep="24h,7d"` retains older snapshots at the destination; without it they are
+        deleted. `rate` limits the bytes read per second, and progress is reported in percent. After
+        a failure or cancellation, the next call resumes the transfer.
+        """
+        began, monitor = time.monotonic(), Monitor(progress, cancel)
+        rules, limit = keep_rules(keep), parse_size(str(rate))
+        monitor.check()
+        here = self._session.cluster
+        with (
+            dataclasses.replace(self._session, given_mds=to, mds_grpc=None) as other,
+            self._session.core() as reader,
+            other.core() as writer,
+        ):
+            sites = Site(here, reader), Site(other.cluster, writer)
+            path = volume_path(volume)
+            transfer = Transfer(*sites, path, rate=limit, keep=rules, sleep=monitor.sleep)
+            sent = transfer.run(lambda done: monitor.report("replicate", done, 100, "percent"))
+        return Replicated(
+            **dataclasses.asdict(sent),
+            taken=taken(sent.state).isoformat(),
+            seconds=round(time.monotonic() - began, 3),
+        )
+
+    def list(self) -> tuple[Replica, ...]:
+        """Returns the volumes that other clusters replicate to this one."""
+        return tuple(_replicas(self._session.cluster, FOLDER))
+
+    def promote(self, volume: str, new: str | None = None) -> Promoted:
+        """Creates a volume as a clone of the latest snapshot that was replicated to this cluster.
+
+        It is named `new`, or like the original. Raises NotFoundError if no snapshot has arrived
+        completely, and ExistsError if the name is taken. Test `suspect` in the result.
+        """
+        cluster, path, made = self._session.cluster, volume_path(volume), volume_path(new or volume)
+        replicas = _replicas(cluster, replica_path(path).rpartition("/")[0])
+        found = next((replica for replica in replicas if replica.volume == path), None)
+        if found is None or found.last is None or found.taken is None or found.age_s is None:
+            raise NotFoundError(
+                "the volume has no complete replicated snapshot in this cluster",
+                context={"volume": path},
+                hint="see `copygate replicas`",
+            )
+        if cluster.find(made) is not None:
+            raise ExistsError(
+                "the volume already exists",
+                context={"volume": made},
+                hint=f"run `copygate promote {volume} NEW-NAME`, or rename the existing volume",
+            )
+        cluster.clone(found.last, made)
+        return Promoted(made, found.last, found.taken, found.age_s, found.suspect)
+
+
+def keep_rules(keep: str | None) -> list[SnapshotSchedule.Keep]:
+    """Parses the retention of a replica. Raises InvalidArgumentError if it keeps too many."""
+    from gateway.mds.volumes.schedule import KEEP_MAX  # noqa: PLC0415 - imports much of the MDS
+
+    rules = parse_keep(keep) if keep else []
+    if (count := sum(rule.count for rule in rules)) > KEEP_MAX:
+        raise InvalidArgumentError(f"at most {KEEP_MAX} snapshots can be kept, not {count}")
+    return rules
+
+
+def _replicas(cluster: Cluster, folder: str) -> Iterator[Replica]:
+    """The replicas in a directory and below it."""
+    try:
+        entries = cluster.list(folder)
+    except NotFoundError:
+        return
+    for entry in entries:
+        path = f"{folder}/{entry.name}"
+        if entry.is_folder:
+            yield from _replicas(cluster, path)
+        else:
+            yield _replica(cluster, path)
+
+
+def _replica(cluster: Cluster, path: str) -> Replica:
+    found = states(cluster, path)
+    # The sender deletes a snapshot that stays pending, so that one has not arrived yet.
+    whole = [name for name, state in found.items() if PART not in name and not state.is_pending]
+    last = whole[-1] if whole else None
+    at = taken(last) if last else None
+    return Replica(
+        volume=path.removeprefix(FOLDER),
+        last=f"{path}{MARK}{last}" if last else None,
+        taken=at.isoformat() if at else None,
+        age_s=round((datetime.now(UTC) - at).total_seconds()) if at else None,
+        states=len(whole),
+        copying=bool(cluster.sessions(path)),
+        suspect=last is not None and found[last].is_suspect,
+    )

@@ -1,0 +1,26 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The former location of gateway.api.replication_transfer."""
+
+from gateway.api.replication_transfer import (
+    FOLDER,
+    NAME,
+    NOTE_S,
+    PART,
+    PATIENCE_S,
+    PIECE,
+    SESSION_S,
+    STREAMS,
+    ZEROES,
+    Base,
+    Sent,
+    Site,
+    replica_path,
+    states,
+    taken,
+)
+from gateway.api.replication_transfer import Transfer as Replication
+
+__all__ = [
+    "FOLDER", "NAME", "NOTE_S", "PART", "PATIENCE_S", "PIECE", "SESSION_S", "STREAMS", "ZEROES",
+    "Base", "Replication", "Sent", "Site", "replica_path", "states", "taken",
+]  # fmt: skip
