@@ -1,20 +1,29 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""A clone gets what only its parents have: a client reads it there, and writes it where the clone
-still has nothing. Whoever writes the clone meanwhile is not disturbed."""
+"""Clones: creating them, and flattening them.
+
+To flatten a clone, a client reads the data that only the parents have, and writes it where the
+clone still has nothing. The clone's writer is not disturbed.
+"""
 
 from __future__ import annotations
 
+import dataclasses
+import threading
 import time
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from gateway.backup.streams import Rate, end_at_once, parallel
-from gateway.cli.cluster import connect
-from gateway.cli.image import STORE_TIMEOUT, progress
-from gateway.core import Client
+from gateway.api.names import volume_path
+from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
+from gateway.api.session import Session
+from gateway.api.timeouts import STORE_TIMEOUT
+from gateway.api.volumes import VolumeInfo, volume_info
+from gateway.backup.streams import Rate, parallel
+from gateway.errors import InvalidArgumentError
+from gateway.units import parse_size
 
 if TYPE_CHECKING:
-    from gateway.cli.app import App
     from gateway.core import Volume
 
 PIECE = 1 << 20
@@ -24,29 +33,110 @@ POLL_S = 0.2
 LET_GO_S = 60
 
 
-def copy_missing(app: App, path: str, rate: int | None) -> tuple[int, int]:
+@dataclass(frozen=True)
+class CloneResult(VolumeInfo):
+    """A new clone, as it was when it was created."""
+
+    copied: int | None
+    """The bytes that a full clone copied. None: the clone shares its data with ``parent``."""
+
+
+@dataclass(frozen=True, slots=True)
+class FlattenResult:
+    """The clone ``path`` has all of its data, after ``copied`` bytes were copied."""
+
+    path: str
+    copied: int
+
+
+class Clones:
+    """Writable volumes that begin as a snapshot. ``Volumes`` manages them like other volumes.
+
+    A `rate` limits the bytes copied per second. It is a number, or text such as "100M".
+    """
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def create(
+        self,
+        snapshot: str,
+        name: str,
+        *,
+        full: bool = False,
+        rate: int | str | None = None,
+        progress: ProgressCallback | None = None,
+        cancel: threading.Event | None = None,
+        notice: NoticeCallback | None = None,
+    ) -> CloneResult:
+        """Creates the volume `name` from `snapshot`, "volume@name", without copying data.
+
+        The snapshot cannot be deleted while the clone depends on it. With `full`, the clone is also
+        flattened. If that fails or is cancelled, a usable clone remains, and `flatten` resumes.
+        """
+        monitor, limit = Monitor(progress, cancel, notice), parse_size(str(rate or 0))
+        if limit and not full:
+            raise InvalidArgumentError("rate requires full=True")
+        monitor.check()
+        info = volume_info(self._session.cluster.clone(snapshot, name), volume_path(name))
+        if not full:
+            return CloneResult(**vars(info), copied=None)
+        copied = self._flatten(info.path, limit, monitor)
+        return CloneResult(**vars(dataclasses.replace(info, parent=None)), copied=copied)
+
+    def flatten(
+        self,
+        name: str,
+        *,
+        rate: int | str | None = None,
+        progress: ProgressCallback | None = None,
+        cancel: threading.Event | None = None,
+        notice: NoticeCallback | None = None,
+    ) -> FlattenResult:
+        """Copies the data that a clone shares with its parent. The clone can stay in use.
+
+        To resume after a failure or cancellation, call it again. Earlier snapshots of the clone
+        still depend on the parent. Raises InvalidArgumentError if the volume is not a clone.
+        """
+        path, limit = volume_path(name), parse_size(str(rate or 0))
+        if not self._session.cluster.get(name).is_clone:
+            raise InvalidArgumentError(
+                "the volume is not a clone, or is already flattened", context={"volume": path}
+            )
+        return FlattenResult(path, self._flatten(path, limit, Monitor(progress, cancel, notice)))
+
+    def _flatten(self, path: str, rate: int, monitor: Monitor) -> int:
+        copied, volume_id = copy_missing(self._session, path, rate, monitor)
+        let_go(self._session, path, volume_id, monitor)
+        return copied
+
+
+def copy_missing(session: Session, path: str, rate: int, monitor: Monitor) -> tuple[int, int]:
     """Returns how many bytes were copied, and the id of the volume that has them now."""
-    end_at_once()
-    pace = Rate(rate or 0)
+    pace = Rate(rate, monitor.sleep)
     with (
-        Client(app.mds, owner=app.owner, root_password=app.root_password()) as client,
+        session.core() as client,
         client.open_volume(path, read_only=True, io_timeout=float(STORE_TIMEOUT)) as volume,
-        progress(app, "flatten") as report,
     ):
-        size = volume.info().size
-        copied = 0
+        info = volume.info()
+
+        def pieces() -> Iterator[tuple[int, int]]:
+            for start in range(0, info.size, info.segment_size):
+                monitor.report("flatten", start, info.size)
+                end = min(start + info.segment_size, info.size)
+                for offset, length in _missing(volume, start, end - start):
+                    pace.take(length)
+                    monitor.report("flatten", offset, info.size)
+                    yield offset, length
 
         def copy(piece: tuple[int, int]) -> int:
             offset, length = piece
-            pace.take(length)
             volume.write_missing(volume.pread(length, offset), offset)
             return length
 
-        for start in range(0, size, volume.info().segment_size):
-            length = min(volume.info().segment_size, size - start)
-            copied += sum(parallel(copy, _missing(volume, start, length), PARALLEL))
-            report(100 * (start + length) // size)
-        return copied, volume.info().volume_id
+        copied = sum(parallel(copy, pieces(), PARALLEL))
+        monitor.report("flatten", info.size, info.size)
+        return copied, info.volume_id
 
 
 def _missing(volume: Volume, start: int, length: int) -> Iterator[tuple[int, int]]:
@@ -56,18 +146,18 @@ def _missing(volume: Volume, start: int, length: int) -> Iterator[tuple[int, int
             yield offset, min(PIECE, end - offset)
 
 
-def let_go(app: App, path: str, volume_id: int) -> None:
+def let_go(session: Session, path: str, volume_id: int, monitor: Monitor) -> None:
     """Tells that the clone has all its data, and waits until all who use it know: some seconds.
     Another one may have its name by now: that one is refused."""
-    with connect(app) as cluster:
-        volume = cluster.get(path)
-        cluster.detach_clone(path, volume_id)
-        deadline = time.monotonic() + LET_GO_S
-        while cluster.get(path).is_clone:
-            if time.monotonic() > deadline:
-                app.note(
-                    f"{volume.parent} cannot be deleted yet: the client that writes {path} does "
-                    "not respond to the MDS; wait until it responds or another client takes over"
-                )
-                break
-            time.sleep(POLL_S)
+    cluster = session.cluster
+    volume = cluster.get(path)
+    cluster.detach_clone(path, volume_id)
+    deadline = time.monotonic() + LET_GO_S
+    while cluster.get(path).is_clone:
+        if time.monotonic() > deadline:
+            monitor.notify(
+                f"{volume.parent} cannot be deleted yet: the client that writes {path} does "
+                "not respond to the MDS; wait until it responds or another client takes over"
+            )
+            break
+        monitor.sleep(POLL_S)

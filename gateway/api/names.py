@@ -1,10 +1,31 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Names of volumes and snapshots."""
 
+from gateway.api.loop import wait
+
 MARK = "@"
 """Separates the name of a snapshot from that of its volume."""
+SNAPSHOTS_OF = 20
+"""Volumes whose snapshots are asked for, at most."""
 
 
 def volume_path(name: str) -> str:
     """The full path of a volume: "vol1" is "/vol1"."""
     return name if name.startswith("/") else f"/{name}"
+
+
+def matching_names(address: str, prefix: str, timeout_s: float, *, snapshots: bool) -> list[str]:
+    """The volumes or snapshots that begin with `prefix`, from the MDS at this gRPC address."""
+    from gateway.client.mds import MdsClient  # noqa: PLC0415 - imports gRPC
+
+    async def ask() -> list[str]:
+        async with MdsClient(address, timeout_s=timeout_s) as client:
+            volume, mark, _ = prefix.partition(MARK)
+            found = [volume] if mark else [v.name for v in await client.list()]
+            found = [name for name in found if name.startswith(volume)]
+            if snapshots or mark:
+                several = [await client.list_snapshots(name) for name in found[:SNAPSHOTS_OF]]
+                found = [s.path.lstrip("/") for of_volume in several for s in of_volume]
+            return [name for name in found if name.startswith(prefix)]
+
+    return wait(ask())

@@ -4,24 +4,20 @@ volume has changed since, and writes what differs."""
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-import click
-
-from gateway.backup.layout import Range, intersection
+from gateway.api.timeouts import STORE_TIMEOUT
+from gateway.backup.layout import Range, intersection, union
 from gateway.backup.streams import parallel
-from gateway.cli.image import STORE_TIMEOUT, progress
-from gateway.cli.snapshot import merged
-from gateway.core import Client
 from gateway.errors import NoSpaceError
 from gateway.units import format_size
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from gateway.cli.app import App
-    from gateway.cli.cluster import Cluster
+    from gateway.api.cluster import Cluster
+    from gateway.api.progress import Monitor
+    from gateway.api.session import Session
     from gateway.client.mds import Snapshot
     from gateway.core import Volume
 
@@ -33,32 +29,33 @@ ZEROS = bytes(BLOCK)
 
 
 def roll_back(
-    app: App, cluster: Cluster, snapshot: Snapshot, path: str, *, keep: bool
+    session: Session, snapshot: Snapshot, path: str, monitor: Monitor, *, keep: bool
 ) -> tuple[int, Snapshot | None]:
     """Returns how many bytes were written; and the snapshot of before, which is taken to ``keep``
-    that. Raises NoSpaceError before anything is changed if there is not enough for both."""
-    patience = float(STORE_TIMEOUT)
+    that. Raises NoSpaceError before anything is changed if there is not enough for both. Once
+    writing has begun, any exception carries a note that says how to resume or undo."""
+    cluster, patience = session.cluster, float(STORE_TIMEOUT)
+    monitor.check()  # opening the volume fences its client
     with (
-        Client(app.mds, owner=app.owner, root_password=app.root_password()) as client,
+        session.core() as client,
         client.open_volume(snapshot.path, read_only=True, io_timeout=patience) as old,
         client.open_volume(path, io_timeout=patience) as volume,
     ):
-        changed = merged(volume.changes(snapshot.number, snapshot.size, 0))
+        changed = union(volume.changes(snapshot.number, snapshot.size, 0))
+        monitor.check()
         kept = None
         if keep:
             _check_space(cluster, old, changed)
             kept = cluster.create_snapshot(path)
-            app.note(f"current state of {path} saved as {kept.path}")
+            monitor.notify(f"current state of {path} saved as {kept.path}")
         try:
-            with progress(app, "rollback") as report:
-                written = _write(old, volume, changed, report)
-        except BaseException:
+            written = _write(old, volume, changed, monitor)
+        except BaseException as error:
             command = "copygate snapshot rollback {} --no-snapshot"
-            click.echo(
+            error.add_note(
                 f"{path} is partially rolled back; do not use it in this state\n  to resume: "
                 + command.format(snapshot.path)
-                + (f"\n  to undo: {command.format(kept.path)}" if kept else ""),
-                err=True,
+                + (f"\n  to undo: {command.format(kept.path)}" if kept else "")
             )
             raise
     return written, kept
@@ -78,13 +75,16 @@ def _check_space(cluster: Cluster, old: Volume, changed: list[Range]) -> None:
         )
 
 
-def _write(old: Volume, volume: Volume, changed: list[Range], report: Callable[[int], None]) -> int:
+def _write(old: Volume, volume: Volume, changed: list[Range], monitor: Monitor) -> int:
     pieces = list(_pieces(changed))
-    written = 0
+    total = sum(length for _, length in pieces)
+    written = done = 0
     restored = parallel(lambda piece: _restore(old, volume, *piece), pieces, PARALLEL)
-    for done, count in enumerate(restored, 1):
-        written += count
-        report(100 * done // len(pieces))
+    with contextlib.closing(restored):  # stops the threads before the volumes are closed
+        for (_, length), count in zip(pieces, restored, strict=True):
+            written += count
+            done += length
+            monitor.report("rollback", done, total)
     size, then = volume.info().size, old.info().size
     if size > then:  # it has grown since, and cannot shrink
         volume.write_zeroes(size - then, then)

@@ -11,7 +11,7 @@ from gateway.errors import CopygateError, UnavailableError
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from gateway.cli.app import App
+    from gateway.api.session import Session
     from gateway.client.mds import Snapshot
     from gateway.core import Client, Volume
 
@@ -21,16 +21,13 @@ Ranges = list[tuple[int, int]]
 """Offsets and lengths, in order."""
 
 
-def used_bytes(app: App, paths: list[str]) -> dict[str, int | None]:
+def used_bytes(session: Session, paths: list[str]) -> dict[str, int | None]:
     """Path -> the bytes that are written and not trimmed, one replica of them, as the chunkservers
     tell; None where they do not answer. Blocks."""
-    from gateway.core import Client  # noqa: PLC0415 - the compiled part
-
     found: dict[str, int | None] = dict.fromkeys(paths)
     if not paths:
         return found
-    password = app.root_password()
-    with Client(app.mds, owner=app.owner, root_password=password, log_level="error") as client:
+    with session.core(errors_only=True) as client:
         for path in paths:
             try:
                 found[path] = _used(client, path)
@@ -49,15 +46,12 @@ def _used(client: Client, path: str) -> int:
     return sum(extent.length for extent in extents if not (extent.hole or extent.inherited))
 
 
-def held_alone(app: App, volume: str, snapshots: Sequence[Snapshot]) -> list[int]:
+def held_alone(session: Session, volume: str, snapshots: Sequence[Snapshot]) -> list[int]:
     """The bytes that each of a volume's snapshots, given oldest first, needs alone: what comes back
     when it is deleted, of one replica. Raises CopygateError. Blocks."""
-    from gateway.core import Client  # noqa: PLC0415 - the compiled part
-
     paths = [snapshot.path for snapshot in snapshots] + [volume]
     found, older = [], 0
-    password = app.root_password()
-    with Client(app.mds, owner=app.owner, root_password=password, log_level="error") as client:
+    with session.core(errors_only=True) as client:
         opened = client.open_volume(paths[0], read_only=True)
         for snapshot, next_path in zip(snapshots, paths[1:], strict=True):
             following = client.open_volume(next_path, read_only=True)

@@ -3,12 +3,14 @@
 
 from __future__ import annotations
 
+import contextlib
+
 import click
 
+from gateway.api.clones import Clones
+from gateway.backup.streams import end_at_once
 from gateway.cli.app import SIZE, SNAPSHOT, VOLUME, App, pass_app, volume_path
-from gateway.cli.cluster import connect
-from gateway.cli.volume import describe
-from gateway.errors import InvalidArgumentError
+from gateway.cli.progress import progress_bar
 from gateway.units import format_size
 
 _rate = click.option("--rate", type=SIZE, metavar="SIZE", help="Maximum bytes to copy per second.")
@@ -32,15 +34,13 @@ def clone(app: App, *, snapshot: str, name: str, full: bool, rate: int | None) -
     """
     if rate and not full:
         raise click.UsageError("--rate requires --full")
-    with connect(app) as cluster:
-        made = cluster.clone(snapshot, name)
-    path = volume_path(name)
-    copied = _flatten(app, path, rate) if full else None
-    data = describe(made, path) | {"copied": copied}
-    if full:
-        del data["parent"]
-    what = "cloned" if copied is None else f"copied ({format_size(copied)})"
-    app.emit(data, lambda: click.echo(f"{path} is {what} from {volume_path(snapshot)}"))
+    end_at_once()
+    with progress_bar(app) if full else contextlib.nullcontext() as bar:
+        made = Clones(app).create(
+            snapshot, name, full=full, rate=rate, progress=bar, notice=app.note
+        )
+    what = "cloned" if made.copied is None else f"copied ({format_size(made.copied)})"
+    app.emit(made, lambda: click.echo(f"{made.path} is {what} from {volume_path(snapshot)}"))
 
 
 @click.command()
@@ -54,20 +54,7 @@ def flatten(app: App, *, name: str, rate: int | None) -> None:
     resume after an interruption, run the command again. Earlier snapshots of CLONE still depend on
     the parent.
     """
-    path = volume_path(name)
-    with connect(app) as cluster:
-        if not cluster.get(name).is_clone:
-            raise InvalidArgumentError(
-                "the volume is not a clone, or is already flattened", context={"volume": path}
-            )
-    copied = _flatten(app, path, rate)
-    text = f"{path} flattened; {format_size(copied)} copied"
-    app.emit({"path": path, "copied": copied}, lambda: click.echo(text))
-
-
-def _flatten(app: App, path: str, rate: int | None) -> int:
-    from gateway.api.clones import copy_missing, let_go  # noqa: PLC0415 - the compiled part
-
-    copied, volume_id = copy_missing(app, path, rate)
-    let_go(app, path, volume_id)
-    return copied
+    end_at_once()
+    with progress_bar(app) as bar:
+        done = Clones(app).flatten(name, rate=rate, progress=bar, notice=app.note)
+    app.emit(done, lambda: click.echo(f"{done.path} flattened; {format_size(done.copied)} copied"))

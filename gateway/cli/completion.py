@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import Iterator
 
@@ -11,31 +10,17 @@ import click
 from click.shell_completion import get_completion_class
 
 from gateway import config
+from gateway.api.names import SNAPSHOTS_OF as SNAPSHOTS_OF  # noqa: PLC0414 - its former location
+from gateway.api.names import matching_names
 from gateway.cli.app import App
 from gateway.errors import CopygateError
 
 PATIENCE_S = 1.0
 
 
-SNAPSHOTS_OF = 20
-"""Volumes whose snapshots are asked for, at most."""
-
-
 def names(ctx: click.Context, incomplete: str, *, of: str) -> list[str]:
     """The names of volumes that begin so, or of "snapshot"s, for the shell; none if the store does
     not answer at once."""
-    from gateway.client.mds import MdsClient  # noqa: PLC0415
-
-    async def ask(address: str) -> list[str]:
-        async with MdsClient(address, timeout_s=PATIENCE_S) as client:
-            volume, mark, _ = incomplete.partition("@")
-            found = [volume] if mark else [v.name for v in await client.list()]
-            found = [name for name in found if name.startswith(volume)]
-            if of == "snapshot" or mark:
-                several = [await client.list_snapshots(name) for name in found[:SNAPSHOTS_OF]]
-                found = [s.path.lstrip("/") for snapshots in several for s in snapshots]
-            return [name for name in found if name.startswith(incomplete)]
-
     given = next(filter(None, (c.params.get("mds_address") for c in _chain(ctx))), None)
     try:
         file = config.find_file()
@@ -44,7 +29,7 @@ def names(ctx: click.Context, incomplete: str, *, of: str) -> list[str]:
             given_mds=given or os.environ.get("COPYGATE_MDS") or configured.get("mds"),
             mds_grpc=os.environ.get("COPYGATE_MDS_GRPC") or configured.get("mds_grpc"),
         )
-        return asyncio.run(ask(app.grpc_address))
+        return matching_names(app.grpc_address, incomplete, PATIENCE_S, snapshots=of == "snapshot")
     except CopygateError:
         return []  # there is nobody to tell: the line that is being typed would be torn
 

@@ -3,60 +3,31 @@
 
 from __future__ import annotations
 
-import contextlib
-import uuid
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from gateway.api.names import MARK as MARK  # noqa: PLC0414 - its former location
+from gateway.api.results import to_json
 from gateway.api.retention import COUNT_MAX as COUNT_MAX  # noqa: PLC0414
-from gateway.api.retention import parse_keep
-from gateway.api.usage import held_alone
+from gateway.api.retention import parse_keep as parse_keep  # noqa: PLC0414
+from gateway.api.snapshots import SnapshotInfo, Snapshots, SnapshotUsage, snapshot_info
+from gateway.api.snapshots import find as find  # noqa: PLC0414
+from gateway.backup.layout import union
 from gateway.cli.app import PERIOD, SNAPSHOT, VOLUME, App, pass_app, table, volume_path
-from gateway.cli.cluster import Cluster, connect
-from gateway.cli.volume import walk
-from gateway.errors import InvalidArgumentError, NotFoundError
+from gateway.cli.progress import progress_bar
+from gateway.cli.rollback import printed_notes
 from gateway.units import format_size
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from gateway.client.mds import Snapshot
 
-MARK = "@"
+merged = union
 
 
 def describe(found: Snapshot) -> dict[str, Any]:
     """A snapshot for --json."""
-    return {
-        "path": found.path,
-        "volume": found.path.rpartition(MARK)[0],
-        "name": found.name,
-        "number": found.number,
-        "size": found.size,
-        "created": found.created.isoformat(),
-        "uuid": str(uuid.UUID(bytes=found.uuid)),
-        "protected": found.is_protected,
-        "pending": found.is_pending,
-        "deleting": found.is_being_deleted,
-        "suspect": found.is_suspect,
-    }
-
-
-def find(cluster: Cluster, name: str) -> Snapshot:
-    """The snapshot "volume@name"."""
-    path = volume_path(name)
-    volume, mark, own = path.rpartition(MARK)
-    if not mark:
-        raise InvalidArgumentError(
-            "expected a snapshot, not a volume",
-            context={"path": path},
-            hint=f"specify the snapshot as {path}@NAME",
-        )
-    found = [s for s in cluster.snapshots(volume) if s.name == own and not s.is_being_deleted]
-    if not found:
-        cluster.get(path)  # says that it is not there
-    return found[0]
+    return dict(to_json(snapshot_info(found)), created=found.created.isoformat())
 
 
 @click.group()
@@ -86,23 +57,19 @@ def create(app: App, name: str, group: tuple[str, ...]) -> None:
 
     If NAME is omitted, the snapshot's number is used as its name.
     """
-    _, mark, own = name.rpartition(MARK)
-    names = [name, *(other if MARK in other or not mark else other + mark + own for other in group)]
-    with connect(app) as cluster:
-        taken = cluster.create_snapshots(names)
-    made = taken[0]
+    taken = Snapshots(app).create_group(name, *group)
 
     def human() -> None:
         for one in taken:
             click.echo(f"{one.path} created ({format_size(one.size)})")
-        if made.is_pending:
+        if taken[0].pending:
             click.echo(
                 "the snapshot is pending: earlier writes are still in flight, or the volume's\n"
                 "writer does not respond. Until it is final, it may receive further writes",
                 err=True,
             )
 
-    app.emit([describe(one) for one in taken] if group else describe(made), human)
+    app.emit(taken if group else taken[0], human)
 
 
 @snapshot.command("list")
@@ -121,61 +88,26 @@ def list_snapshots(app: App, volume: str | None, used: bool) -> None:
     Deleting a snapshot frees the space that only this snapshot uses. Space that several snapshots
     share is freed when the last of them is deleted.
     """
-    with connect(app) as cluster:
-        if volume is None:
-            by_volume = _all_snapshots(cluster)
-        else:
-            by_volume = {volume_path(volume): cluster.snapshots(volume)}
-    found = [s for snapshots in by_volume.values() for s in snapshots]
-    held = _exclusive_bytes(app, by_volume) if used else {}
-    columns = ["snapshot", ">size", "created", "state"]
-    rows = [
-        [s.path, format_size(s.size), f"{s.created.astimezone():%Y-%m-%d %H:%M:%S}", _state(s)]
-        for s in found
-    ]
-    if used:
-        columns.insert(2, ">exclusive")
-        for row, s in zip(rows, found, strict=True):
-            row.insert(2, format_size(held[s.path, s.number]) if (s.path, s.number) in held else "")
-    data = [describe(s) | ({"alone": held.get((s.path, s.number))} if used else {}) for s in found]
-    app.emit(data, lambda: table(columns, rows, "no snapshots"))
+    found = Snapshots(app).usage(volume) if used else Snapshots(app).list(volume)
+    columns = ["snapshot", ">size", *([">exclusive"] if used else []), "created", "state"]
+    app.emit(found, lambda: table(columns, map(_row, found), "no snapshots"))
 
 
-def _all_snapshots(cluster: Cluster) -> dict[str, Sequence[Snapshot]]:
-    """The snapshots of every volume of the caller, by volume path. Omits the recycle bin."""
-    from gateway.rpc.curvebs import RECYCLE_BIN  # noqa: PLC0415
-
-    found = {}
-    for path, item in walk(cluster, "/", recursive=True):
-        if not item.is_folder and not path.startswith(f"/{RECYCLE_BIN}/"):
-            with contextlib.suppress(NotFoundError):  # deleted or renamed since it was listed
-                found[path] = cluster.snapshots(path)
-    return found
+def _row(found: SnapshotInfo) -> list[str]:
+    row = [found.path, format_size(found.size)]
+    if isinstance(found, SnapshotUsage):
+        row.append("" if found.exclusive is None else format_size(found.exclusive))
+    return [*row, f"{found.created.astimezone():%Y-%m-%d %H:%M:%S}", _state(found)]
 
 
-def _exclusive_bytes(
-    app: App, by_volume: dict[str, Sequence[Snapshot]]
-) -> dict[tuple[str, int], int]:
-    """The bytes that only one snapshot uses, by its path and number.
-
-    Numbers repeat across volumes, and a snapshot that is being deleted can share its path.
-    """
-    held = {}
-    for path, snapshots in by_volume.items():
-        if readable := [s for s in snapshots if not s.is_being_deleted]:
-            for s, count in zip(readable, held_alone(app, path, readable), strict=True):
-                held[s.path, s.number] = count
-    return held
-
-
-def _state(found: Snapshot) -> str:
-    if found.is_being_deleted:
+def _state(found: SnapshotInfo) -> str:
+    if found.deleting:
         return "being deleted"
-    if found.is_suspect:
+    if found.suspect:
         return "suspect"
-    if found.is_pending:
+    if found.pending:
         return "pending"
-    return "protected" if found.is_protected else ""
+    return "protected" if found.protected else ""
 
 
 @snapshot.command("delete")
@@ -186,12 +118,10 @@ def delete(app: App, names: tuple[str, ...]) -> None:
 
     Their space is freed in the background.
     """
-    with connect(app) as cluster:
-        for name in names:
-            cluster.delete_snapshot(name)
-            app.note(f"{volume_path(name)} deleted")
-    if app.json:
-        app.emit([{"path": volume_path(name)} for name in names], lambda: None)
+    for name in names:
+        Snapshots(app).delete(name)
+        app.note(f"{volume_path(name)} deleted")
+    app.emit([{"path": volume_path(name)} for name in names], lambda: None)
 
 
 @snapshot.command("protect")
@@ -200,8 +130,7 @@ def delete(app: App, names: tuple[str, ...]) -> None:
 @pass_app
 def protect(app: App, name: str, off: bool) -> None:
     """Protect a snapshot from deletion."""
-    with connect(app) as cluster:
-        cluster.protect_snapshot(name, protected=not off)
+    Snapshots(app).protect(name, protected=not off)
     text = f"{volume_path(name)} is " + ("no longer protected" if off else "protected")
     app.emit({"path": volume_path(name), "protected": not off}, lambda: click.echo(text))
 
@@ -216,53 +145,15 @@ def diff(app: App, older: str, newer: str | None) -> None:
     The command compares the snapshot with its volume or with a later snapshot. Every range that was
     written counts as changed, even if its data is the same.
     """
-    from gateway.core import Client  # noqa: PLC0415 - the compiled part
-
-    with connect(app) as cluster:
-        base = find(cluster, older)
-        volume = base.path.rpartition(MARK)[0]
-        path = volume_path(newer) if newer else volume
-        _check_pair(cluster, base, volume, path)
-    with (
-        Client(app.mds, owner=app.owner, root_password=app.root_password()) as client,
-        client.open_volume(path, read_only=True) as opened,
-    ):
-        found = merged(opened.changes(base.number, opened.info().size, 0))
-    total = sum(length for _, length in found)
-    data = {
-        "from": base.path,
-        "to": path,
-        "changed": total,
-        "ranges": [{"offset": offset, "length": length} for offset, length in found],
-    }
+    found = Snapshots(app).diff(older, newer)
 
     def human() -> None:
-        table([">offset", ">length"], found, "nothing has changed")
-        click.echo(f"{format_size(total)} changed from {base.path} to {path}", err=True)
+        rows = ((r.offset, r.length) for r in found.ranges)
+        table([">offset", ">length"], rows, "nothing has changed")
+        total = format_size(found.changed)
+        click.echo(f"{total} changed from {found.older} to {found.newer}", err=True)
 
-    app.emit(data, human)
-
-
-def _check_pair(cluster: Cluster, base: Snapshot, volume: str, path: str) -> None:
-    if path == volume:
-        return
-    later = find(cluster, path)
-    if later.path.rpartition(MARK)[0] != volume or later.number <= base.number:
-        raise InvalidArgumentError(
-            f"{path} is not a snapshot of {volume} that is newer than {base.path}",
-            hint="specify two snapshots of the same volume, the older one first",
-        )
-
-
-def merged(ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
-    """Ranges in order, those that touch as one."""
-    found: list[tuple[int, int]] = []
-    for offset, length in ranges:
-        if found and sum(found[-1]) == offset:
-            found[-1] = (found[-1][0], found[-1][1] + length)
-        else:
-            found.append((offset, length))
-    return found
+    app.emit(found, human)
 
 
 @snapshot.command("rollback")
@@ -280,16 +171,12 @@ def rollback(app: App, name: str, take_over: bool, no_snapshot: bool) -> None:
     differs. An interrupted rollback leaves a mix of both states in the volume. To resume, run the
     command again with --no-snapshot.
     """
-    from gateway.api.rollback import roll_back  # noqa: PLC0415 - the compiled part
-
-    with connect(app) as cluster:
-        base = find(cluster, name)
-        volume = base.path.rpartition(MARK)[0]
-        cluster.refuse_in_use(volume, take_over=take_over)
-        written, kept = roll_back(app, cluster, base, volume, keep=not no_snapshot)
-    data = {"path": base.path, "volume": volume, "written": written, "kept": kept and kept.path}
-    text = f"{volume} rolled back to {base.path}; {format_size(written)} written"
-    app.emit(data, lambda: click.echo(text))
+    with printed_notes(), progress_bar(app) as bar:
+        done = Snapshots(app).rollback(
+            name, take_over=take_over, keep_current=not no_snapshot, progress=bar, notice=app.note
+        )
+    text = f"{done.volume} rolled back to {done.path}; {format_size(done.written)} written"
+    app.emit(done, lambda: click.echo(text))
 
 
 @snapshot.command("schedule")
@@ -311,34 +198,25 @@ def schedule(app: App, *, volume: str, every: int | None, keep: str | None, off:
     The MDS creates the scheduled snapshots of VOLUME and deletes old scheduled snapshots. Without
     options, the command shows the schedule.
     """
-    from gateway.proto.nameserver2_pb2 import SnapshotSchedule  # noqa: PLC0415
-
     if (every is None) != (keep is None) or (off and every is not None):
         raise click.UsageError("specify both --every and --keep, or only --off, or no options")
-    with connect(app) as cluster:
-        if every is not None and keep is not None:
-            cluster.schedule_snapshots(
-                volume, SnapshotSchedule(everyS=every, keep=parse_keep(keep))
-            )
-        elif off:
-            cluster.schedule_snapshots(volume, None)
-        found = cluster.get(volume).schedule
-        missed = cluster.status().missed_schedules if found else ()
-    path = volume_path(volume)
-    problem = next((m.reason for m in missed if m.volume == path), None)
-    counts = [{"count": k.count, "period_s": k.periodS} for k in found.keep] if found else []
-    data = {"volume": path, "every_s": found and found.everyS, "keep": counts, "problem": problem}
+    snapshots = Snapshots(app)
+    if every is not None and keep is not None:
+        snapshots.set_schedule(volume, every=every, keep=keep)
+    elif off:
+        snapshots.remove_schedule(volume)
+    found = snapshots.get_schedule(volume)
 
     def human() -> None:
-        if found is None:
-            click.echo(f"{path} has no schedule")
+        if found.every_s is None:
+            click.echo(f"{found.volume} has no schedule")
             return
-        kept = ",".join(_short(k.periodS, k.count) for k in found.keep)
-        click.echo(f"{path}: every {_short(found.everyS)}, keeps {kept}")
-        if problem:
-            click.echo(f"  scheduled snapshots are not being created: {problem}")
+        kept = ",".join(_short(rule.period_s, rule.count) for rule in found.keep)
+        click.echo(f"{found.volume}: every {_short(found.every_s)}, keeps {kept}")
+        if found.problem:
+            click.echo(f"  scheduled snapshots are not being created: {found.problem}")
 
-    app.emit(data, human)
+    app.emit(found, human)
 
 
 def _short(period_s: int, count: int = 1) -> str:

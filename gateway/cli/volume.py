@@ -3,69 +3,41 @@
 
 from __future__ import annotations
 
-import datetime
 import shlex
-import uuid
-from collections.abc import Iterator
-from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from gateway.api.usage import used_bytes
+from gateway.api.results import to_json
+from gateway.api.volumes import DEPTH_MAX as DEPTH_MAX  # noqa: PLC0414 - its former location
+from gateway.api.volumes import DirectoryInfo, VolumeInfo, Volumes, entry_info
+from gateway.api.volumes import walk as walk  # noqa: PLC0414 - its former location
 from gateway.cli.app import SIZE, VOLUME, App, pairs, pass_app, table, volume_path
-from gateway.cli.cluster import connect
 from gateway.cli.locate import locate
-from gateway.errors import BusyError, InvalidArgumentError, NotFoundError
 from gateway.units import format_size
 
 if TYPE_CHECKING:
-    from gateway.cli.cluster import Cluster
     from gateway.client.mds import Volume
 
 SHOWN_MAX = 1000
 """Rows for people, if nothing else is said."""
-# What lists a folder must not run for ever in one that contains itself by some defect.
-DEPTH_MAX = 32
 
 
 def describe(volume: Volume, path: str) -> dict[str, Any]:
     """A volume for --json."""
-    data: dict[str, Any] = {"path": path, "id": volume.id, "owner": volume.owner}
-    if volume.is_folder:
-        return data | {"type": "folder", "created": volume.created.isoformat()}
-    data |= {
-        "type": "snapshot" if volume.is_snapshot else "volume",
-        "size": volume.size,
-        "allocated": volume.allocated,
-        "created": volume.created.isoformat(),
-        "epoch": volume.epoch,
-        "stripe_unit": volume.stripe_unit,
-        "stripe_count": volume.stripe_count,
-        "pool": volume.pool or None,
-        "uuid": str(uuid.UUID(bytes=volume.uuid)) if len(volume.uuid) == 16 else None,
-    }
-    if volume.is_clone:
-        data["parent"] = volume.parent
-    if volume.original_path:
-        data |= {"original_path": volume.original_path, "purging": volume.is_being_purged}
-    return data
+    return dict(to_json(entry_info(volume, path)), created=volume.created.isoformat())
 
 
-def _when(moment: datetime.datetime) -> str:
-    return moment.astimezone().strftime("%Y-%m-%d %H:%M")
+def _created(entry: VolumeInfo | DirectoryInfo) -> str:
+    return f"{entry.created.astimezone():%Y-%m-%d %H:%M}"
 
 
-def _size(volume: Volume) -> str:
-    return "directory" if volume.is_folder else format_size(volume.size)
+def _size(entry: VolumeInfo | DirectoryInfo) -> str:
+    return "directory" if entry.type == "folder" else format_size(entry.size)
 
 
 def _used(count: int | None) -> str:
     return "unknown" if count is None else format_size(count)
-
-
-def _allocated(volume: Volume) -> str:
-    return "" if volume.is_folder else format_size(volume.allocated)
 
 
 @click.group()
@@ -110,32 +82,13 @@ def create(
     """
     if folder == (size is not None):
         raise click.UsageError("specify either SIZE or --folder")
-    with connect(app) as cluster:
-        made = (
-            cluster.create(
-                name, size, stripe_unit=stripe_unit, stripe_count=stripe_count, pool=pool
-            )
-            if size is not None
-            else cluster.create_folder(name)
-        )
-    path = volume_path(name)
-    app.emit(describe(made, path), lambda: click.echo(f"{path} created ({_size(made)})"))
-
-
-def walk(
-    cluster: Cluster, folder: str, *, recursive: bool, after: str = "", depth: int = 0
-) -> Iterator[tuple[str, Volume]]:
-    """What a folder has, behind the name ``after``, page by page; each folder before what is in
-    it."""
-    more = True
-    while more:
-        page, after = cluster.list_page(folder, after)
-        more = bool(after)
-        for item in page:
-            path = f"{folder.rstrip('/')}/{item.name}"
-            yield path, item
-            if recursive and item.is_folder and depth < DEPTH_MAX:
-                yield from walk(cluster, path, recursive=True, depth=depth + 1)
+    volumes = Volumes(app)
+    made = (
+        volumes.create(name, size, stripe_unit=stripe_unit, stripe_count=stripe_count, pool=pool)
+        if size is not None
+        else volumes.create_directory(name)
+    )
+    app.emit(made, lambda: click.echo(f"{made.path} created ({_size(made)})"))
 
 
 @volume.command("list")
@@ -171,38 +124,30 @@ def list_volumes(
         raise click.UsageError("--used cannot be combined with --deleted")
     if after is not None and (recursive or deleted):
         raise click.UsageError("--after cannot be combined with --recursive or --deleted")
-    most = limit or (None if app.json else SHOWN_MAX)
-    with connect(app) as cluster:
-        if deleted:
-            found = [(item.original_path or item.name, item) for item in cluster.list_deleted()]
-        else:
-            entries = walk(cluster, volume_path(folder), recursive=recursive, after=after or "")
-            found = list(islice(entries, most and most + 1))
-    more = most is not None and len(found) > most
-    found = found[:most]
-
-    written = used_bytes(app, [p for p, item in found if not item.is_folder]) if used else {}
+    volumes, most = Volumes(app), limit or (None if app.json else SHOWN_MAX)
+    listed = (
+        volumes.list_deleted()
+        if deleted
+        else volumes.list(folder, recursive=recursive, after=after, limit=most and most + 1)
+    )
+    found = listed[:most]
+    written = volumes.used(*(e.path for e in found if e.type != "folder")) if used else {}
 
     def human() -> None:
-        columns = ["volume", ">size", ">allocated", "owner", "created", ">id"]
-        rows: list[list[object]] = [
-            [path, _size(item), _allocated(item), item.owner, _when(item.created), item.id]
-            for path, item in found
-        ]
-        if used:
-            columns.insert(3, ">used")
-            for row, (path, _) in zip(rows, found, strict=True):
-                row.insert(3, _used(written.get(path)) if path in written else "")
-        table(columns, rows, "no deleted volumes" if deleted else "no volumes")
-        if more:
-            last = found[-1][0].rpartition("/")[2]
+        columns = ["volume", ">size", ">allocated", *([">used"] if used else [])]
+        rows = []
+        for e in found:
+            allocated = "" if e.type == "folder" else format_size(e.allocated)
+            usage = [_used(written[e.path]) if e.path in written else ""] if used else []
+            rows.append([e.path, _size(e), allocated, *usage, e.owner, _created(e), e.id])
+        empty = "no deleted volumes" if deleted else "no volumes"
+        table([*columns, "owner", "created", ">id"], rows, empty)
+        if len(listed) > len(found):
+            last = found[-1].path.rpartition("/")[2]
             next_page = "" if recursive or deleted else f"--after {shlex.quote(last)}, or "
             click.echo(f"more entries exist: use {next_page}--limit N", err=True)
 
-    data = [describe(item, path) for path, item in found]
-    for item in data if used else ():
-        item["used"] = written.get(item["path"])
-    app.emit(data, human)
+    app.emit([to_json(e) | {"used": written.get(e.path)} for e in found] if used else found, human)
 
 
 @volume.command("info")
@@ -210,38 +155,23 @@ def list_volumes(
 @pass_app
 def info(app: App, name: str) -> None:
     """Show the size, allocation, epoch and clients of a volume."""
-    with connect(app) as cluster:
-        found = cluster.get(name)
-        sessions = cluster.sessions(name)
-    path = volume_path(name)
-    used = used_bytes(app, [path])[path]
-    data = describe(found, path) | {"used": used, "sessions": sessions}
-
-    def human() -> None:
-        pairs(
-            [
-                ("volume", data["path"]),
-                ("size", f"{format_size(found.size)} ({found.size} bytes)"),
-                ("used", f"{_used(used)}, of {format_size(found.allocated)} allocated"),
-                ("owner", found.owner),
-                ("created", _when(found.created)),
-                ("epoch", found.epoch),
-                ("id", found.id),
-                ("uuid", data["uuid"] or "-"),
-                ("stripes", _stripes(found)),
-                ("pool", found.pool or "-"),
-                *([("clone of", found.parent)] if found.is_clone else []),
-                ("clients", ", ".join(sessions) or "none"),
-            ]
-        )
-
-    app.emit(data, human)
-
-
-def _stripes(found: Volume) -> str:
-    if found.stripe_count <= 1:
-        return "none"
-    return f"{found.stripe_count} of {format_size(found.stripe_unit)}"
+    found = Volumes(app).details(name)
+    stripes = f"{found.stripe_count} of {format_size(found.stripe_unit)}"
+    rows = [
+        ("volume", found.path),
+        ("size", f"{format_size(found.size)} ({found.size} bytes)"),
+        ("used", f"{_used(found.used)}, of {format_size(found.allocated)} allocated"),
+        ("owner", found.owner),
+        ("created", _created(found)),
+        ("epoch", found.epoch),
+        ("id", found.id),
+        ("uuid", found.uuid or "-"),
+        ("stripes", stripes if found.stripe_count > 1 else "none"),
+        ("pool", found.pool or "-"),
+        *([] if found.parent is None else [("clone of", found.parent)]),
+        ("clients", ", ".join(found.clients) or "none"),
+    ]
+    app.emit(found, lambda: pairs(rows))
 
 
 @volume.command("resize")
@@ -258,22 +188,8 @@ def resize(app: App, name: str, size: str, force: bool) -> None:
     SIZE is the new size, and +SIZE is the amount to add. The volume can stay in use. Because a
     volume cannot shrink, the command refuses an implausibly large size unless --force is given.
     """
-    from gateway.units import parse_size  # noqa: PLC0415
-
-    with connect(app) as cluster:
-        before = cluster.get(name)
-        wanted = parse_size(size.removeprefix("+")) + (before.size if size.startswith("+") else 0)
-        if wanted < before.size:
-            raise InvalidArgumentError(
-                f"cannot shrink the volume below its current size of {format_size(before.size)}",
-                context={"volume": volume_path(name), "size": size},
-                hint="create a smaller volume and copy the data to it",
-            )
-        if wanted != before.size:
-            cluster.resize(name, wanted, force=force)
-        after = cluster.get(name)
-    text = f"{volume_path(name)}: {format_size(before.size)} -> {format_size(after.size)}"
-    app.emit(describe(after, volume_path(name)), lambda: click.echo(text))
+    before, after = Volumes(app).get(name), Volumes(app).resize(name, size, force=force)
+    app.emit(after, lambda: click.echo(f"{after.path}: {_size(before)} -> {_size(after)}"))
 
 
 @volume.command("rename")
@@ -285,8 +201,7 @@ def rename(app: App, old: str, new: str) -> None:
 
     No client may have the volume open.
     """
-    with connect(app) as cluster:
-        cluster.rename(old, new)
+    Volumes(app).rename(old, new)
     paths = {"old": volume_path(old), "path": volume_path(new)}
     app.emit(paths, lambda: click.echo(f"{paths['old']} is now {paths['path']}"))
 
@@ -317,15 +232,11 @@ def delete(
     if volume_id is not None and not permanent:
         raise click.UsageError("--id requires --permanent")
     path = volume_path(name)
-    with connect(app) as cluster:
-        cluster.delete(
-            path, permanent=permanent, volume_id=volume_id, with_snapshots=with_snapshots
-        )
-    text = f"{path} deleted" + (
-        "" if permanent else f"; to undo, run: copygate volume recover {path}"
+    Volumes(app).delete(
+        path, permanent=permanent, volume_id=volume_id, with_snapshots=with_snapshots
     )
-    data = {"path": path, "permanent": permanent}
-    app.emit(data, lambda: click.echo(text))
+    undo = "" if permanent else f"; to undo, run: copygate volume recover {path}"
+    app.emit({"path": path, "permanent": permanent}, lambda: click.echo(f"{path} deleted{undo}"))
 
 
 @volume.command("recover")
@@ -340,18 +251,5 @@ def recover(app: App, name: str, volume_id: int | None) -> None:
 
     If several deleted volumes have that name, the most recently deleted volume is recovered.
     """
-    path = volume_path(name)
-    with connect(app) as cluster:
-        if cluster.find(path) is not None:
-            raise BusyError(
-                "the name is already in use",
-                context={"volume": path},
-                hint="rename the existing volume first",
-            )
-        try:
-            cluster.recover(path, volume_id or 0)
-        except NotFoundError as error:
-            error.hint = error.hint or "see: copygate volume list --deleted"
-            raise
-        found = cluster.get(path)
-    app.emit(describe(found, path), lambda: click.echo(f"{path} recovered ({_size(found)})"))
+    found = Volumes(app).recover(name, volume_id=volume_id)
+    app.emit(found, lambda: click.echo(f"{found.path} recovered ({_size(found)})"))

@@ -4,7 +4,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateway.cli.locate import chunk_of
+from gateway.api.volumes import chunk_of
 
 CHUNK = 16 << 20
 

@@ -1,0 +1,292 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Snapshots: creating, listing, comparing, scheduling and rolling back."""
+
+from __future__ import annotations
+
+import builtins
+import contextlib
+import threading
+import uuid
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+from gateway.api.cluster import RECYCLE_BIN, Cluster
+from gateway.api.names import MARK, volume_path
+from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
+from gateway.api.results import json_key
+from gateway.api.retention import parse_keep
+from gateway.api.rollback import roll_back
+from gateway.api.session import Session
+from gateway.api.usage import held_alone
+from gateway.api.volumes import Timestamp, walk
+from gateway.backup.layout import union
+from gateway.errors import InvalidArgumentError, NotFoundError
+from gateway.units import parse_period
+
+if TYPE_CHECKING:
+    from gateway.client.mds import Snapshot
+
+
+@dataclass(frozen=True)
+class SnapshotInfo:
+    """A snapshot. Its ``path`` is "/volume@name", and its ``size`` is in bytes."""
+
+    path: str
+    volume: str
+    name: str
+    number: int
+    size: int
+    created: datetime
+    uuid: str
+    protected: bool
+    pending: bool
+    """The volume's writer has not confirmed the snapshot, which may still receive writes."""
+    deleting: bool
+    suspect: bool
+    """Some of its data may be lost, and the changes since it are not known."""
+
+
+@dataclass(frozen=True)
+class SnapshotUsage(SnapshotInfo):
+    """A snapshot and the space that it uses."""
+
+    exclusive: int | None = field(metadata=json_key("alone"))
+    """The bytes that deleting it frees on each replica. None: it is being deleted."""
+
+
+@dataclass(frozen=True, slots=True)
+class ByteRange:
+    """A part of a volume."""
+
+    offset: int
+    length: int
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotDiff:
+    """What was written between a snapshot and a later state of its volume."""
+
+    older: str = field(metadata=json_key("from"))
+    newer: str = field(metadata=json_key("to"))
+    changed: int
+    """The total length of the ranges."""
+    ranges: tuple[ByteRange, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class RollbackResult:
+    """``volume`` has the content of the snapshot ``path`` again."""
+
+    path: str
+    volume: str
+    written: int
+    """Bytes."""
+    kept: str | None
+    """The snapshot of the state before the rollback."""
+
+
+@dataclass(frozen=True, slots=True)
+class KeepRule:
+    """Keeps the last snapshot of each of ``count`` periods."""
+
+    count: int
+    period_s: int
+
+
+@dataclass(frozen=True, slots=True)
+class Schedule:
+    """The snapshots that the MDS creates of a volume."""
+
+    volume: str
+    every_s: int | None
+    """None: the volume has no schedule."""
+    keep: tuple[KeepRule, ...]
+    problem: str | None
+    """Why scheduled snapshots are not being created."""
+
+
+class Snapshots:
+    """The snapshots of a cluster. A snapshot's name is "volume@name"."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def create(self, name: str) -> SnapshotInfo:
+        """Creates a crash-consistent snapshot of a volume, which can stay in use.
+
+        If `name` is only a volume, the snapshot's number becomes its name. The result is
+        ``pending`` if the volume's writer does not respond.
+        """
+        return snapshot_info(self._session.cluster.create_snapshot(name))
+
+    def create_group(self, name: str, *others: str) -> builtins.list[SnapshotInfo]:
+        """Creates snapshots of several volumes at the same point in time, or none at all.
+
+        Each of `others` that is only a volume gets the snapshot name of `name`, as in
+        ``create_group("data@monday", "log")``.
+        """
+        _, mark, own = name.rpartition(MARK)
+        names = [name, *(o if MARK in o or not mark else o + mark + own for o in others)]
+        return [snapshot_info(s) for s in self._session.cluster.create_snapshots(names)]
+
+    def get(self, name: str) -> SnapshotInfo:
+        """Returns a snapshot. Raises NotFoundError."""
+        return snapshot_info(find(self._session.cluster, name))
+
+    def list(self, volume: str | None = None) -> builtins.list[SnapshotInfo]:
+        """Lists the snapshots of one volume or of all volumes, oldest first for each volume."""
+        return [snapshot_info(s) for found in self._by_volume(volume).values() for s in found]
+
+    def usage(self, volume: str | None = None) -> builtins.list[SnapshotUsage]:
+        """Like `list`, but also queries the chunkservers for the space of each snapshot."""
+        usages = []
+        for path, found in self._by_volume(volume).items():
+            readable = [s for s in found if not s.is_being_deleted]
+            counts = held_alone(self._session, path, readable) if readable else []
+            held = {s.number: count for s, count in zip(readable, counts, strict=True)}
+            for s in found:
+                usages.append(SnapshotUsage(**vars(snapshot_info(s)), exclusive=held.get(s.number)))
+        return usages
+
+    def delete(self, name: str) -> None:
+        """Deletes a snapshot. Its space is freed in the background.
+
+        Raises BusyError if the snapshot is protected or a clone depends on it.
+        """
+        self._session.cluster.delete_snapshot(name)
+
+    def protect(self, name: str, *, protected: bool = True) -> None:
+        """Protects a snapshot from deletion, or removes the protection."""
+        self._session.cluster.protect_snapshot(name, protected=protected)
+
+    def diff(self, older: str, newer: str | None = None) -> SnapshotDiff:
+        """Compares the snapshot `older` with a later snapshot, or by default with its volume.
+
+        Every range that was written counts as changed, even if its data is the same.
+        """
+        cluster = self._session.cluster
+        base = find(cluster, older)
+        volume = base.path.rpartition(MARK)[0]
+        path = volume_path(newer) if newer else volume
+        _check_pair(cluster, base, volume, path)
+        with self._session.core() as client, client.open_volume(path, read_only=True) as opened:
+            changed = union(opened.changes(base.number, opened.info().size, 0))
+        ranges = tuple(ByteRange(offset, length) for offset, length in changed)
+        return SnapshotDiff(base.path, path, sum(r.length for r in ranges), ranges)
+
+    def rollback(
+        self,
+        name: str,
+        *,
+        take_over: bool = False,
+        keep_current: bool = True,
+        progress: ProgressCallback | None = None,
+        cancel: threading.Event | None = None,
+        notice: NoticeCallback | None = None,
+    ) -> RollbackResult:
+        """Rolls a volume back to its snapshot `name`.
+
+        With `keep_current`, it first saves the current state as another snapshot, and raises
+        NoSpaceError if both states may not fit. Raises BusyError if the volume is in use, unless
+        `take_over` allows fencing that client.
+
+        A failed or cancelled rollback can leave a mix of both states, and a note on the exception
+        says so. To resume, call it again with ``keep_current=False``.
+        """
+        cluster = self._session.cluster
+        base = find(cluster, name)
+        volume = base.path.rpartition(MARK)[0]
+        cluster.refuse_in_use(volume, take_over=take_over)
+        monitor = Monitor(progress, cancel, notice)
+        written, kept = roll_back(self._session, base, volume, monitor, keep=keep_current)
+        return RollbackResult(base.path, volume, written, kept.path if kept else None)
+
+    def get_schedule(self, volume: str) -> Schedule:
+        """Returns the snapshot schedule of a volume."""
+        cluster, path = self._session.cluster, volume_path(volume)
+        found = cluster.get(volume).schedule
+        if found is None:
+            return Schedule(path, None, (), None)
+        keep = tuple(KeepRule(rule.count, rule.periodS) for rule in found.keep)
+        missed = cluster.status().missed_schedules
+        problem = next((m.reason for m in missed if m.volume == path), None)
+        return Schedule(path, found.everyS, keep, problem)
+
+    def set_schedule(self, volume: str, *, every: int | str, keep: str) -> None:
+        """Has the MDS create snapshots of a volume and delete the old ones.
+
+        `every` is in seconds, or text such as "1h". A `keep` of "24h,7d" keeps the last snapshot of
+        each of 24 hours and 7 days.
+        """
+        from gateway.proto.nameserver2_pb2 import SnapshotSchedule  # noqa: PLC0415 - slow import
+
+        every_s = parse_period(every if isinstance(every, str) else f"{every}s")
+        schedule = SnapshotSchedule(everyS=every_s, keep=parse_keep(keep))
+        self._session.cluster.schedule_snapshots(volume, schedule)
+
+    def remove_schedule(self, volume: str) -> None:
+        """Removes the schedule of a volume. Existing snapshots are kept."""
+        self._session.cluster.schedule_snapshots(volume, None)
+
+    def _by_volume(self, volume: str | None) -> dict[str, Sequence[Snapshot]]:
+        cluster = self._session.cluster
+        if volume is None:
+            return _all_snapshots(cluster)
+        return {volume_path(volume): cluster.snapshots(volume)}
+
+
+def snapshot_info(found: Snapshot) -> SnapshotInfo:
+    """Converts the MDS client's record."""
+    return SnapshotInfo(
+        path=found.path,
+        volume=found.path.rpartition(MARK)[0],
+        name=found.name,
+        number=found.number,
+        size=found.size,
+        created=Timestamp.of(found.created),
+        uuid=str(uuid.UUID(bytes=found.uuid)),
+        protected=found.is_protected,
+        pending=found.is_pending,
+        deleting=found.is_being_deleted,
+        suspect=found.is_suspect,
+    )
+
+
+def find(cluster: Cluster, name: str) -> Snapshot:
+    """The snapshot "volume@name"."""
+    path = volume_path(name)
+    volume, mark, own = path.rpartition(MARK)
+    if not mark:
+        raise InvalidArgumentError(
+            "expected a snapshot, not a volume",
+            context={"path": path},
+            hint=f"specify the snapshot as {path}@NAME",
+        )
+    found = [s for s in cluster.snapshots(volume) if s.name == own and not s.is_being_deleted]
+    if not found:
+        cluster.get(path)  # raises the MDS's own error, unless the snapshot was created just now
+        raise NotFoundError(f"snapshot {path} does not exist")
+    return found[0]
+
+
+def _all_snapshots(cluster: Cluster) -> dict[str, Sequence[Snapshot]]:
+    """The snapshots of every volume of the caller, by volume path. Omits the recycle bin."""
+    found = {}
+    for path, item in walk(cluster, "/", recursive=True):
+        if not item.is_folder and not path.startswith(f"/{RECYCLE_BIN}/"):
+            with contextlib.suppress(NotFoundError):  # deleted or renamed since it was listed
+                found[path] = cluster.snapshots(path)
+    return found
+
+
+def _check_pair(cluster: Cluster, base: Snapshot, volume: str, path: str) -> None:
+    if path == volume:
+        return
+    later = find(cluster, path)
+    if later.path.rpartition(MARK)[0] != volume or later.number <= base.number:
+        raise InvalidArgumentError(
+            f"{path} is not a snapshot of {volume} that is newer than {base.path}",
+            hint="specify two snapshots of the same volume, the older one first",
+        )

@@ -1,0 +1,339 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Volumes and directories: the namespace of the MDS."""
+
+from __future__ import annotations
+
+import builtins
+import uuid
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from datetime import datetime
+from itertools import islice
+from typing import TYPE_CHECKING, Literal, Self
+
+from gateway.api import copysets
+from gateway.api.cluster import Cluster
+from gateway.api.names import MARK, volume_path
+from gateway.api.results import OMIT_IF_NONE, json_key
+from gateway.api.session import Session
+from gateway.api.timeouts import STORE_TIMEOUT
+from gateway.api.usage import used_bytes
+from gateway.api.volume_file import VolumeFile
+from gateway.errors import BusyError, InvalidArgumentError, NotFoundError
+from gateway.units import format_size, parse_size
+
+if TYPE_CHECKING:
+    from gateway.client.mds import Volume
+
+# What lists a folder must not run for ever in one that contains itself by some defect.
+DEPTH_MAX = 32
+
+
+class Timestamp(datetime):
+    """A datetime whose text is ISO 8601, as in ``--json``."""
+
+    @classmethod
+    def of(cls, moment: datetime) -> Self:
+        return cls.combine(moment.date(), moment.timetz())
+
+    def __str__(self) -> str:
+        return self.isoformat()
+
+
+@dataclass(frozen=True)
+class DirectoryInfo:
+    """A directory of volumes."""
+
+    path: str
+    id: int
+    owner: str
+    type: Literal["folder"]
+    created: datetime
+
+
+@dataclass(frozen=True)
+class VolumeInfo:
+    """A volume, or a snapshot seen as a read-only volume. Sizes are in bytes."""
+
+    path: str
+    id: int
+    owner: str
+    type: Literal["volume", "snapshot"]
+    size: int
+    allocated: int
+    """Space is allocated in segments of 1 GiB, but only written data uses disk space."""
+    created: datetime
+    epoch: int
+    stripe_unit: int
+    stripe_count: int
+    pool: str | None
+    uuid: str | None
+    parent: str | None = field(metadata=OMIT_IF_NONE)
+    """For a clone: the snapshot that it depends on."""
+    original_path: str | None = field(metadata=OMIT_IF_NONE)
+    """For a deleted volume: its path before the deletion."""
+    purging: bool | None = field(metadata=OMIT_IF_NONE)
+    """For a deleted volume: whether it is being deleted permanently."""
+
+
+@dataclass(frozen=True)
+class VolumeDetails(VolumeInfo):
+    """A volume, its data and its clients."""
+
+    used: int | None
+    """Bytes written and not trimmed, on one replica. None: the chunkservers do not respond."""
+    clients: tuple[str, ...] = field(metadata=json_key("sessions"))
+    """The clients that have the volume open."""
+
+
+@dataclass(frozen=True, slots=True)
+class Location:
+    """Where a byte of a volume is stored."""
+
+    path: str
+    offset: int
+    chunk: int | None
+    """The chunk's ID. None: no chunk is allocated at this offset."""
+    chunk_offset: int
+    pool: str | None
+    copyset: copysets.Copyset | None
+
+
+class Volumes:
+    """The volumes of a cluster. A name is a path, with or without the first slash.
+
+    A size is a number of bytes, or text such as "10G".
+    """
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def create(
+        self,
+        name: str,
+        size: int | str,
+        *,
+        stripe_unit: int | str = 0,
+        stripe_count: int = 0,
+        pool: str | None = None,
+    ) -> VolumeInfo:
+        """Creates a volume, which uses no space until it is written. Raises ExistsError.
+
+        A striped volume needs both `stripe_unit` and `stripe_count`.
+        """
+        length, unit = parse_size(str(size)), parse_size(str(stripe_unit))
+        created = self._session.cluster.create(
+            name, length, stripe_unit=unit, stripe_count=stripe_count, pool=pool
+        )
+        return volume_info(created, volume_path(name))
+
+    def create_directory(self, name: str) -> DirectoryInfo:
+        """Creates a directory in an existing directory. Raises ExistsError."""
+        return _directory_info(self._session.cluster.create_folder(name), volume_path(name))
+
+    def get(self, name: str) -> VolumeInfo:
+        """Returns a volume or a snapshot. Raises NotFoundError."""
+        return volume_info(self._session.cluster.get(name), volume_path(name))
+
+    def details(self, name: str) -> VolumeDetails:
+        """Like `get`, but also returns the volume's clients and queries the chunkservers."""
+        info, clients = self.get(name), tuple(self._session.cluster.sessions(name))
+        return VolumeDetails(**vars(info), used=self.used(name)[info.path], clients=clients)
+
+    def list(
+        self,
+        directory: str = "/",
+        *,
+        recursive: bool = False,
+        after: str | None = None,
+        limit: int | None = None,
+    ) -> builtins.list[VolumeInfo | DirectoryInfo]:
+        """Lists a directory by name. With `recursive`, its contents follow each subdirectory.
+
+        To list in pages, pass a `limit`, and as `after` the last name of the previous page, without
+        its directory. `after` cannot be combined with `recursive`.
+        """
+        if after and recursive:
+            raise InvalidArgumentError("after cannot be combined with recursive")
+        cluster = self._session.cluster
+        entries = walk(cluster, volume_path(directory), recursive=recursive, after=after or "")
+        return [entry_info(item, path) for path, item in islice(entries, limit)]
+
+    def list_deleted(self) -> builtins.list[VolumeInfo]:
+        """Lists the volumes in the recycle bin, under their original paths."""
+        deleted = self._session.cluster.list_deleted()
+        return [volume_info(item, item.original_path or item.name) for item in deleted]
+
+    def used(self, *names: str) -> dict[str, int | None]:
+        """Queries the chunkservers for the bytes written to each volume, on one replica.
+
+        The keys are full paths. A value is None if the volume cannot be read.
+        """
+        return used_bytes(self._session, [volume_path(name) for name in names])
+
+    def resize(self, name: str, size: int | str, *, force: bool = False) -> VolumeInfo:
+        """Extends a volume to `size`, or by it if the text begins with "+". It can stay in use.
+
+        A volume cannot shrink, so a size of many times the cluster's capacity requires `force`.
+        """
+        current, text = self.get(name).size, str(size)
+        wanted = parse_size(text.removeprefix("+")) + (current if text.startswith("+") else 0)
+        if wanted < current:
+            raise InvalidArgumentError(
+                f"cannot shrink the volume below its current size of {format_size(current)}",
+                context={"volume": volume_path(name), "size": size},
+                hint="create a smaller volume and copy the data to it",
+            )
+        if wanted != current:
+            self._session.cluster.resize(name, wanted, force=force)
+        return self.get(name)
+
+    def rename(self, old: str, new: str) -> None:
+        """Renames a volume. Raises BusyError if a client has it open."""
+        self._session.cluster.rename(old, new)
+
+    def delete(
+        self,
+        name: str,
+        *,
+        permanent: bool = False,
+        with_snapshots: bool = False,
+        volume_id: int | None = None,
+    ) -> None:
+        """Moves a volume to the recycle bin, or removes an empty directory.
+
+        `permanent` bypasses the recycle bin; with `volume_id`, it deletes a volume that is already
+        there. Raises BusyError if the volume is in use, or has snapshots and `with_snapshots` is
+        not set.
+        """
+        if volume_id is not None and not (permanent and volume_id > 0):
+            # Otherwise the live volume of that name would be deleted.
+            raise InvalidArgumentError(
+                "volume_id must be the ID of a deleted volume, and requires permanent=True"
+            )
+        self._session.cluster.delete(
+            name, permanent=permanent, volume_id=volume_id, with_snapshots=with_snapshots
+        )
+
+    def recover(self, name: str, *, volume_id: int | None = None) -> VolumeInfo:
+        """Recovers a deleted volume under its original name, which must be free.
+
+        If several deleted volumes have that name, `volume_id` selects one. The default is the most
+        recently deleted volume.
+        """
+        cluster, path = self._session.cluster, volume_path(name)
+        if cluster.find(path) is not None:
+            raise BusyError(
+                "the name is already in use",
+                context={"volume": path},
+                hint="rename the existing volume first",
+            )
+        try:
+            cluster.recover(path, volume_id or 0)
+        except NotFoundError as error:
+            error.hint = error.hint or "see: copygate volume list --deleted"
+            raise
+        return self.get(path)
+
+    def locate(self, name: str, offset: int | str) -> Location:
+        """Returns the chunk that contains the byte at `offset`, and the chunk's replicas."""
+        cluster, at = self._session.cluster, parse_size(str(offset))
+        found = cluster.get(name)
+        if at >= found.size:
+            raise InvalidArgumentError(
+                "the offset is beyond the end of the volume",
+                context={"offset": at, "size": found.size},
+            )
+        number, inside = chunk_of(at, found.chunk_size, found.stripe_unit, found.stripe_count)
+        chunk = cluster.chunk(name, number, found)
+        return Location(
+            path=volume_path(name),
+            offset=at,
+            chunk=chunk[2] if chunk else None,
+            chunk_offset=inside,
+            pool=found.pool or None,
+            copyset=copysets.Copysets(self._session).get(chunk[:2]) if chunk else None,
+        )
+
+    def open(
+        self, name: str, mode: Literal["rb", "r+b"] = "rb", *, take_over: bool = False
+    ) -> VolumeFile:
+        """Opens a volume or a snapshot as a binary file, which the caller closes.
+
+        Mode "rb" reads and does not affect other clients. Mode "r+b" also writes. It raises
+        BusyError if the volume is in use, unless `take_over` allows fencing that client.
+        """
+        if mode not in ("rb", "r+b"):
+            raise InvalidArgumentError(f'the mode must be "rb" or "r+b", not {mode!r}')
+        path = volume_path(name)
+        if mode == "r+b":
+            if self.get(path).type == "snapshot":
+                raise InvalidArgumentError(
+                    "a snapshot is read-only",
+                    context={"snapshot": path},
+                    hint=f"write to a clone of it, or to the volume {path.rpartition(MARK)[0]}",
+                )
+            self._session.cluster.refuse_in_use(path, take_over=take_over)
+        client = self._session.core()
+        try:
+            timeout = float(STORE_TIMEOUT)
+            return VolumeFile(client.open_volume(path, read_only=mode == "rb", io_timeout=timeout))
+        except BaseException:
+            client.close()
+            raise
+
+
+def volume_info(volume: Volume, path: str) -> VolumeInfo:
+    """Converts the MDS client's record of a volume."""
+    return VolumeInfo(
+        path=path,
+        id=volume.id,
+        owner=volume.owner,
+        type="snapshot" if volume.is_snapshot else "volume",
+        size=volume.size,
+        allocated=volume.allocated,
+        created=Timestamp.of(volume.created),
+        epoch=volume.epoch,
+        stripe_unit=volume.stripe_unit,
+        stripe_count=volume.stripe_count,
+        pool=volume.pool or None,
+        uuid=str(uuid.UUID(bytes=volume.uuid)) if len(volume.uuid) == 16 else None,
+        parent=volume.parent if volume.is_clone else None,
+        original_path=volume.original_path or None,
+        purging=volume.is_being_purged if volume.original_path else None,
+    )
+
+
+def entry_info(item: Volume, path: str) -> VolumeInfo | DirectoryInfo:
+    """Converts the MDS client's record of a volume or directory."""
+    return _directory_info(item, path) if item.is_folder else volume_info(item, path)
+
+
+def _directory_info(item: Volume, path: str) -> DirectoryInfo:
+    return DirectoryInfo(path, item.id, item.owner, "folder", Timestamp.of(item.created))
+
+
+def walk(
+    cluster: Cluster, folder: str, *, recursive: bool, after: str = "", depth: int = 0
+) -> Iterator[tuple[str, Volume]]:
+    """What a folder has, behind the name ``after``, page by page; each folder before what is in
+    it."""
+    more = True
+    while more:
+        page, after = cluster.list_page(folder, after)
+        more = bool(after)
+        for item in page:
+            path = f"{folder.rstrip('/')}/{item.name}"
+            yield path, item
+            if recursive and item.is_folder and depth < DEPTH_MAX:
+                yield from walk(cluster, path, recursive=True, depth=depth + 1)
+
+
+def chunk_of(offset: int, chunk_size: int, stripe_unit: int, stripe_count: int) -> tuple[int, int]:
+    """The number of the chunk in its volume that has the byte at ``offset``, and where in it."""
+    if not stripe_unit or stripe_count <= 1:
+        return divmod(offset, chunk_size)
+    block, inside = divmod(offset, stripe_unit)
+    stripe, column = divmod(block, stripe_count)
+    row, place = divmod(stripe, chunk_size // stripe_unit)
+    return row * stripe_count + column, place * stripe_unit + inside

@@ -1,0 +1,40 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The output of a rollback, and the former location of gateway.api.rollback."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+import click
+
+from gateway.api import rollback
+from gateway.api.progress import Monitor
+from gateway.api.rollback import BLOCK, PARALLEL, PIECE, ZEROS
+from gateway.cli.app import App
+from gateway.cli.progress import progress_bar
+
+if TYPE_CHECKING:
+    from gateway.api.cluster import Cluster
+    from gateway.client.mds import Snapshot
+
+__all__ = ["BLOCK", "PARALLEL", "PIECE", "ZEROS", "printed_notes", "roll_back"]
+
+
+@contextlib.contextmanager
+def printed_notes() -> Iterator[None]:
+    """Prints the notes of an exception, Ctrl-C included, to standard error."""
+    try:
+        yield
+    except BaseException as error:
+        for note in getattr(error, "__notes__", ()):
+            click.echo(note, err=True)
+        raise
+
+
+def roll_back(
+    app: App, cluster: Cluster, snapshot: Snapshot, path: str, *, keep: bool
+) -> tuple[int, Snapshot | None]:
+    with printed_notes(), progress_bar(app) as bar:
+        return rollback.roll_back(app, snapshot, path, Monitor(bar, notice=app.note), keep=keep)
