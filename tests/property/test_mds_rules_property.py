@@ -26,6 +26,17 @@ NAMES = st.from_regex(r"[A-Za-z0-9._@:=,~+][A-Za-z0-9._@:=,~+-]{0,20}", fullmatc
 TIMES = st.integers(min_value=0, max_value=1 << 62)
 
 
+def test_hint_for_a_bad_name_lists_only_characters_that_new_names_may_have():
+    with pytest.raises(RefusalError) as refusal:
+        rules.check_name("my disk")
+    advised = str(refusal.value).partition("digits and ")[2].partition(" (")[0].split()
+    assert "_" in advised
+    for character in advised:
+        rules.check_name(f"my{character}disk")
+        rules.check_new_name(f"my{character}disk")
+        rules.check_snapshot_name("disk", f"my{character}snapshot")
+
+
 @given(st.lists(NAMES, max_size=20))
 def test_path_of_good_names_is_split_into_them(names):
     assert rules.split_path(rules.join_path(tuple(names))) == tuple(names)

@@ -63,9 +63,10 @@ def check_name(name: str, limit: int = NAME_MAX) -> None:
     if len(name) > limit:
         raise _bad(f"the name {_quote(name)} is longer than {limit} characters")
     if not _NAME.fullmatch(name):
+        # The hint leaves out SNAPSHOT_MARK, which is valid in a path but not in a new name.
         raise _bad(
-            f"the name {_quote(name)} has a character that is not allowed; use letters, digits "
-            "and . _ - @ : = , ~ + (no - at the start)"
+            f"the name {_quote(name)} has a character that is not allowed; use ASCII letters, "
+            "digits and . _ - : = , ~ + (no - at the start)"
         )
 
 
