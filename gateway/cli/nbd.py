@@ -7,12 +7,13 @@ import socket
 
 import click
 
-from gateway.cli import nbdkit
 from gateway.cli.app import VOLUME, App, pass_app, timeout_option
 from gateway.cli.daemons import METRICS, metrics_endpoint
-from gateway.cli.nbdkit import Export, exec_nbdkit, nbd_uri, parse_nbd, plugin_options
+from gateway.cli.nbdkit import plugin_options
 from gateway.daemon.lifecycle import run_daemon, take_notify_socket, tell_ready
 from gateway.daemon.run_folder import for_user_and_group, user_socket
+from gateway.nbd import nbdkit
+from gateway.nbd.nbdkit import Export, exec_nbdkit, nbd_uri, parse_nbd
 from gateway.rpc.endpoint import Endpoint
 
 
@@ -115,13 +116,16 @@ def _bind(
 
 
 def _serve_here(app: App, export: Export, endpoint: Endpoint, group: str | None) -> None:
-    from gateway.cli import nbd_server, nbd_upgrade  # noqa: PLC0415 - the compiled part
+    from gateway.nbd import host  # noqa: PLC0415 - the compiled part
+    from gateway.nbd.upgrade import has_predecessor, hold_requests  # noqa: PLC0415
 
-    nbd_upgrade.hold_requests()  # from here on clients, and who asks for an upgrade, find us
+    hold_requests()  # from here on clients, and who asks for an upgrade, find us
     sock = None
-    if not nbd_upgrade.has_predecessor():
+    if not has_predecessor():
         sock, endpoint = _bind(app, export, endpoint, group)
-    run_daemon(lambda stopper: nbd_server.serve(app, export, sock, endpoint, stopper))
+    run_daemon(
+        lambda stopper: host.serve(app, export, sock, endpoint, stopper, log_level=app.log_level)
+    )
 
 
 @nbd.command("upgrade")
@@ -137,7 +141,7 @@ def upgrade(app: App, *, volume: str | None, listen: str | None) -> None:
     The new process takes over the socket, the client connections and the volumes of `copygate nbd
     serve`. Clients see a short pause. If the takeover fails, the old process continues to serve.
     """
-    from gateway.cli.nbd_upgrade import request_upgrade  # noqa: PLC0415 - the compiled part
+    from gateway.nbd.upgrade import request_upgrade  # noqa: PLC0415 - the compiled part
 
     endpoint = _endpoint(volume, listen, allow_remote=True)
     old, new = request_upgrade(endpoint)
@@ -162,11 +166,5 @@ def _tell(bound: Endpoint, volume: str | None) -> None:
 
 def _check(app: App, volume: str) -> None:
     """Raises what is wrong with a volume, or its MDS: nbdkit knows one exit status."""
-    from gateway.core import Client  # noqa: PLC0415 - the compiled part
-
-    password = app.root_password()
-    with (
-        Client(app.mds, owner=app.owner, root_password=password, log_level="error") as client,
-        client.open_volume(volume, read_only=True),
-    ):
+    with app.core(errors_only=True) as client, client.open_volume(volume, read_only=True):
         pass

@@ -1,2 +1,3 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The nbdkit plugin in Python; docs/nbdkit.md is its manual, plugin.py what nbdkit loads."""
+"""NBD: the built-in server (host.py), nbdkit as a child process (nbdkit.py), and the Python plugin
+that nbdkit loads (plugin.py; docs/nbdkit.md is its manual)."""

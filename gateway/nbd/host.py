@@ -9,7 +9,7 @@ import signal
 import socket
 from pathlib import Path
 
-from gateway.cli.app import App
+from gateway.api.session import Session
 from gateway.daemon.child import IO_METRICS
 from gateway.daemon.lifecycle import Stopper
 from gateway.nbd.nbdkit import BACKLOG, Export
@@ -19,16 +19,17 @@ from gateway.rpc.endpoint import Endpoint
 
 
 def start_server(
-    app: App,
+    session: Session,
     export: Export,
     sock: socket.socket,
     *,
+    log_level: str,
     home: object = None,
     legacy: Legacy | None = None,
 ) -> Server:
     """Serves at `sock` from now on. `home`: a chunkserver's of this process, for the server to live
     with; it has to stop first. `legacy`: what a predecessor has passed on."""
-    set_log(app.log_level)
+    set_log(log_level)
     if export.metrics is not None:
         os.environ[IO_METRICS] = str(export.metrics)  # the core serves them
     forever = export.timeout in {None, "forever"}
@@ -36,7 +37,7 @@ def start_server(
         [sock.fileno()],
         mds=export.mds,
         owner=export.owner,
-        root_password=app.root_password(),
+        root_password=session.root_password(),
         volume=export.volume,
         default=export.default,
         read_only=export.read_only,
@@ -69,7 +70,13 @@ async def _upgraded(
 
 
 async def serve(
-    app: App, export: Export, sock: socket.socket | None, endpoint: Endpoint, stopper: Stopper
+    session: Session,
+    export: Export,
+    sock: socket.socket | None,
+    endpoint: Endpoint,
+    stopper: Stopper,
+    *,
+    log_level: str,
 ) -> None:
     """Serves until a signal comes; UPGRADE has the installed version take over. Without `sock` this
     is the one that does."""
@@ -77,9 +84,9 @@ async def serve(
     take_requests(asked)
     legacy = None
     if sock is None:
-        app.root_password()  # what is missing is said while the old server can still go on
+        session.root_password()  # what is missing is said while the old server can still go on
         sock, legacy = inherit()
-    server = start_server(app, export, sock, legacy=legacy)
+    server = start_server(session, export, sock, log_level=log_level, legacy=legacy)
     for descriptor in legacy[1] if legacy is not None else ():
         os.close(descriptor)
     sock.listen(BACKLOG)  # again: the kernel tells clients, and `nbd upgrade`, who did it last

@@ -14,7 +14,7 @@ from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json, run
 from support.up import Up
 from support.waiting import wait_until
 
-from gateway.cli.nbdkit import find_plugin, plugin_environment
+from gateway.nbd.nbdkit import find_plugin, plugin_environment
 
 pytestmark = pytest.mark.timeout(120)
 

@@ -260,7 +260,7 @@ def _nbdkit_command(daemon: Daemon) -> list[str]:
 
 
 def _plugin_environment(plugin: str) -> dict[str, str]:
-    from gateway.cli.nbdkit import plugin_environment
+    from gateway.nbd.nbdkit import plugin_environment
 
     return plugin_environment(plugin) if plugin == "python" else {}
 

@@ -20,7 +20,7 @@ from support.process import Daemon, says
 from support.tools import CLEAN_ENV, COPYGATE, run
 from support.user_program import build, values
 
-from gateway.cli.nbdkit import find_plugin
+from gateway.nbd.nbdkit import find_plugin
 
 pytestmark = pytest.mark.skipif(bool(isolation.missing()), reason=isolation.missing() or "")
 

@@ -17,7 +17,7 @@ from support.stack import Stack
 from support.tools import CLEAN_ENV, COPYGATE, ROOT, run
 from support.waiting import LIMIT_S, wait_until
 
-from gateway.cli.nbdkit import find_plugin
+from gateway.nbd.nbdkit import find_plugin
 
 pytestmark = pytest.mark.timeout(180)
 

@@ -4,7 +4,7 @@
 import subprocess
 from collections.abc import Sequence
 
-from gateway.cli.nbdkit import find_plugin
+from gateway.nbd.nbdkit import find_plugin
 from support.tools import CLEAN_ENV
 from support.waiting import LIMIT_S
 

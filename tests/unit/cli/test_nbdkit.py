@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 from support.waiting import LIMIT_S, eventually, wait_until
 
-from gateway.cli import nbdkit
-from gateway.cli.nbdkit import Export, listen, nbd_uri, parse_nbd, plugin_environment, supervise
 from gateway.daemon.child import Supervisor, end_orphan
 from gateway.errors import BusyError, ConfigError, CopygateError, InvalidArgumentError
+from gateway.nbd import nbdkit
+from gateway.nbd.nbdkit import Export, listen, nbd_uri, parse_nbd, plugin_environment, supervise
 from gateway.rpc.endpoint import Endpoint
 
 

@@ -1,0 +1,31 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The options that choose nbdkit, and the former location of gateway.nbd.nbdkit."""
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+import click
+
+from gateway.nbd.nbdkit import *  # noqa: F403
+from gateway.nbd.nbdkit import DEFAULT_THREADS, PLUGINS
+
+_Function = TypeVar("_Function", bound=Callable[..., Any])
+
+
+def plugin_options(function: _Function) -> _Function:
+    """--plugin and --threads, the same for all that serve volumes over NBD."""
+    options = [
+        click.option(
+            "--plugin", type=click.Choice(PLUGINS),
+            help="Serve through nbdkit with this Copygate plugin instead of the built-in NBD "
+            "server.",
+        ),
+        click.option(
+            "--threads", type=click.IntRange(1, 256), default=DEFAULT_THREADS, show_default=True,
+            help="With --plugin: number of requests per connection that nbdkit handles "
+            "concurrently.",
+        ),
+    ]  # fmt: skip
+    for option in reversed(options):
+        function = option(function)
+    return function
