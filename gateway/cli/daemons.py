@@ -3,30 +3,19 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
-import logging
 import os
 from pathlib import Path
 from typing import Any
 
 import click
 
-from gateway.cli.app import (
-    PERIOD,
-    SIZE,
-    App,
-    pass_app,
-    setup_log,
-)
+from gateway.cli.app import PERIOD, SIZE, App, pass_app, setup_log
 from gateway.daemon.folder import make_folder
 from gateway.daemon.lifecycle import Stopper, run_daemon, stop_with_parent
-from gateway.daemon.run_folder import chunkserver_socket, find_store, run_folder
 from gateway.rpc.endpoint import Endpoint, parse_endpoint, parse_listen
+from gateway.standalone.single_chunkserver import POLL_S, log, start  # noqa: F401 - moved names
 
-log = logging.getLogger("gateway.cli")
-
-POLL_S = 0.5
 REMOTE_HELP = (
     "Allow addresses other than loopback. This removes the only protection: any client that can "
     "connect can read and write every volume."
@@ -162,7 +151,7 @@ def chunkserver(
     """
     del pidfile  # only to be found by it
     setup_log(app.log_level)
-    for address in listen.split(",") if listen else ():
+    for address in () if listen is None else listen.split(","):
         parse_listen(address, "--listen", allow_remote=allow_remote)
     if advertise is not None:
         parse_endpoint(advertise, "--advertise")
@@ -172,48 +161,31 @@ def chunkserver(
     async def run(stopper: Stopper) -> None:
         if child:
             stop_with_parent(stopper)
-        from gateway.chunkserver.host import (  # noqa: PLC0415
-            SCRUB_PERIOD_S,
-            SCRUB_RATE,
-            Host,
-            Settings,
-            open_engine,
-        )
-        from gateway.daemon.metrics import Page, reached, serving  # noqa: PLC0415
+        from gateway.chunkserver.host import SCRUB_PERIOD_S, SCRUB_RATE, Settings  # noqa: PLC0415
 
+        settings = Settings(
+            folder=folder,
+            listen=listen or "",
+            mds_grpc="",
+            advertise=advertise,
+            zone=zone,
+            server=server,
+            pool=pool,
+            wal_bytes=wal_size or 0,
+            backlog=backlog,
+            chunk_cache_bytes=chunk_cache or 0,
+            memory_bytes=memory or 0,
+            inflight_max=inflight_max or 0,
+            reserve_bytes=reserve or 0,
+            scrub_rate=SCRUB_RATE if scrub_rate is None else scrub_rate,
+            scrub_period_s=scrub_period or SCRUB_PERIOD_S,
+            copy_rate=copy_rate or 0,
+            backend=BACKENDS[backend],
+            log_level=app.log_level,
+            group=group,
+        )
         async with contextlib.AsyncExitStack() as stack:
-            where = listen
-            if where is None:
-                where = chunkserver_socket(stack.enter_context(run_folder(folder, group)))
-            page = Page()
-            bound = await stack.enter_async_context(serving(metrics_at, page))
-            settings = Settings(
-                folder=folder,
-                listen=where,
-                mds_grpc=await _mds_grpc(app),
-                advertise=advertise,
-                zone=zone,
-                server=server,
-                pool=pool,
-                wal_bytes=wal_size or 0,
-                backlog=backlog,
-                chunk_cache_bytes=chunk_cache or 0,
-                memory_bytes=memory or 0,
-                inflight_max=inflight_max or 0,
-                reserve_bytes=reserve or 0,
-                scrub_rate=SCRUB_RATE if scrub_rate is None else scrub_rate,
-                scrub_period_s=scrub_period or SCRUB_PERIOD_S,
-                copy_rate=copy_rate or 0,
-                backend=BACKENDS[backend],
-                log_level=app.log_level,
-                group=group,
-                metrics=reached(bound),
-            )
-            opened = await asyncio.to_thread(open_engine, settings)
-            page.add("chunkserver", lambda: asyncio.to_thread(opened.metrics))
-            host = Host(settings, opened)
-            stack.push_async_callback(host.stop)
-            await host.start()
+            host = await start(app, settings, metrics_at, stack)
             ready = {"chunkserver": host.address, "id": host.id, "pid": os.getpid()}
             app.emit(ready, lambda: _tell(ready))
             await stopper.wait()
@@ -230,14 +202,3 @@ def _tell(ready: dict[str, Any]) -> None:
     click.echo(f"chunkserver {ready['id']} ready at {ready['chunkserver']}")
     if not ready["chunkserver"].startswith("unix:"):
         click.echo(f"  {REACHED.format(ready['chunkserver'])}")
-
-
-async def _mds_grpc(app: App) -> str:
-    """Where the MDS is; without --mds that of this machine is waited for."""
-    told = False
-    while app.given_mds is None and app.mds_grpc is None and find_store() is None:
-        if not told:
-            log.info("waiting for a metadata server on this machine (use --mds for a remote one)")
-            told = True
-        await asyncio.sleep(POLL_S)
-    return app.grpc_address

@@ -4,57 +4,26 @@
 from __future__ import annotations
 
 import shlex
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from gateway.api.results import to_json
 from gateway.cli.daemons import REACHED
-from gateway.cli.nbdkit import nbd_uri
+from gateway.standalone.ready import Disk as Disk  # noqa: PLC0414 - its former location
+from gateway.standalone.ready import describe as describe_servers
 
 if TYPE_CHECKING:
-    from gateway.cli.up import Plan
     from gateway.mds.server import MdsServer
     from gateway.rpc.endpoint import Endpoint
-
-
-@dataclass(frozen=True)
-class Disk:
-    """A chunkserver that serves."""
-
-    address: str
-    pid: int | None
-    home: object = None
-    """Of one in this process: where the NBD server lives."""
+    from gateway.standalone.plan import Plan
 
 
 def describe(
     plan: Plan, mds: MdsServer, disks: list[Disk], endpoint: Endpoint | None
 ) -> dict[str, Any]:
-    names = [name.lstrip("/") for name, _ in plan.volumes]
-    return {
-        "data": str(plan.folder),
-        "mds": mds.address,
-        "mds_grpc": mds.grpc_address,
-        "tcp": _over_tcp(mds, disks, endpoint),
-        "group": plan.group,
-        "replicas": mds.replicas,
-        "chunkserver": disks[0].address,
-        "chunkservers": [{"address": disk.address, "pid": disk.pid} for disk in disks],
-        "nbd": nbd_uri(endpoint) if endpoint else None,
-        "nbd_of_name": nbd_uri(endpoint, "NAME") if endpoint else None,
-        "volumes": {name: nbd_uri(endpoint, name) if endpoint else None for name in names},
-        "iscsi": None,
-        "read_only": plan.read_only,
-        "plugin": plan.plugin,
-    }
-
-
-def _over_tcp(mds: MdsServer, disks: list[Disk], nbd: Endpoint | None) -> list[str]:
-    """What others than this user reach."""
-    bound = [*mds.addresses, *mds.grpc_addresses, *([nbd] if nbd else [])]
-    found = [str(endpoint) for endpoint in bound if not endpoint.is_unix]
-    return found + [disk.address for disk in disks if not disk.address.startswith("unix:")]
+    """The former form of gateway.standalone.ready.describe."""
+    return dict(to_json(describe_servers(plan, mds, disks, endpoint)))
 
 
 def tell(ready: dict[str, Any]) -> None:

@@ -12,9 +12,9 @@ from gateway.rpc.endpoint import Endpoint, parse_endpoint
 if TYPE_CHECKING:
     from contextlib import AsyncExitStack
 
-    from gateway.cli.up_ready import Disk
     from gateway.daemon.metrics import Page
     from gateway.daemon.run_folder import RunFolder
+    from gateway.standalone.ready import Disk
 
 
 def add_chunkservers(page: Page, disks: list[Disk]) -> None:

@@ -1,0 +1,121 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The settings of a single-machine cluster, and their checks."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from gateway.daemon.folder import exclusive, make_folder
+from gateway.errors import InvalidArgumentError
+from gateway.nbd.nbdkit import parse_nbd
+from gateway.rpc.endpoint import Endpoint, parse_listen
+from gateway.standalone import chunkservers
+from gateway.units import parse_size
+
+
+@dataclass(frozen=True)
+class Plan:
+    """The options of `copygate up`. `claim` checks them."""
+
+    folder: Path
+    volumes: tuple[tuple[str, int | None], ...]
+    nbd: str | None
+    """"": its own socket; None: it is not served."""
+    iscsi: str | None
+    """The first portal. "": the default portal; None: iSCSI is not served."""
+    run_folder: Path | None
+    read_only: bool
+    plugin: str | None
+    threads: int
+    timeout: str | None
+    replicas: int | None
+    wal_bytes: int
+    backlog: str
+    chunk_cache_bytes: int
+    scrub_rate: int | None
+    mds_listen: str | None
+    grpc_listen: str | None
+    chunkserver_listen: str | None
+    allow_remote: bool
+    group: str | None
+    metrics: Endpoint | None
+    log_level: str = "info"
+
+
+def default_folder() -> Path:
+    """Where the data goes when nothing is said: the system's place for root, else the user's."""
+    if os.geteuid() == 0:
+        return Path("/var/lib/copygate")
+    home = os.environ.get("XDG_DATA_HOME") or "~/.local/share"
+    return Path(home).expanduser() / "copygate"
+
+
+def parse_volume(text: str) -> tuple[str, int | None]:
+    """Reads NAME:SIZE, or NAME for a volume that exists already."""
+    name, colon, size = text.rpartition(":")
+    if not colon:
+        return text, None
+    if not name or not size:
+        raise InvalidArgumentError(
+            f"--volume {text} is not NAME:SIZE", hint="write it as --volume vol1:10G"
+        )
+    return name, parse_size(size)
+
+
+@contextlib.contextmanager
+def claim(plan: Plan) -> Iterator[Plan]:
+    """Checks the plan, then creates and locks its data directory. An invalid plan creates nothing.
+
+    Yields the plan with an absolute directory and a normalized portal.
+    """
+    folder = plan.folder.expanduser().absolute()
+    _check_volumes(plan.volumes, is_new=not (folder / "mds").exists())
+    for option, address in (
+        ("--mds-listen", plan.mds_listen),
+        ("--grpc-listen", plan.grpc_listen),
+        ("--chunkserver-listen", plan.chunkserver_listen),
+    ):
+        if address is not None:
+            parse_listen(address, option, allow_remote=plan.allow_remote)
+    if plan.replicas is not None and plan.chunkserver_listen is not None:
+        chunkservers.addresses(plan.chunkserver_listen, plan.replicas)
+    portal = None if plan.iscsi is None else _check_iscsi(plan.iscsi, plan.allow_remote)
+    if plan.nbd:
+        parse_nbd(plan.nbd, "--nbd", allow_remote=plan.allow_remote)
+    with exclusive(make_folder(folder, "the data directory"), "the data directory"):
+        yield replace(plan, folder=folder, iscsi=portal)
+
+
+def _check_volumes(volumes: tuple[tuple[str, int | None], ...], *, is_new: bool) -> None:
+    names = [name for name, _ in volumes]
+    if doubled := sorted({name for name in names if names.count(name) > 1}):
+        raise InvalidArgumentError(f"--volume {doubled[0]} is given twice", hint="give it once")
+    for name, size in volumes:
+        if size is None and is_new:
+            raise no_size(name)
+
+
+def _check_iscsi(text: str, allow_remote: bool) -> str:
+    """Checks --iscsi before anything is started; "" stands for the default portal."""
+    from gateway.iscsi import rules  # noqa: PLC0415
+    from gateway.iscsi.target import find_module, find_tgtd  # noqa: PLC0415
+
+    find_tgtd()
+    find_module()
+    if not text:
+        return text
+    portal = rules.check_portal(text)
+    parse_listen(portal, "--iscsi", allow_remote=allow_remote)
+    return portal
+
+
+def no_size(name: str) -> InvalidArgumentError:
+    """The error for a volume that does not exist and has no size in the plan."""
+    return InvalidArgumentError(
+        f"--volume {name}: the volume does not exist",
+        hint=f"to create it, give its size: --volume {name}:10G",
+    )

@@ -1,0 +1,97 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The addresses and processes of a single-machine cluster that has started."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from gateway.api.results import NOT_IN_JSON
+from gateway.nbd.nbdkit import nbd_uri
+
+if TYPE_CHECKING:
+    from gateway.mds.server import MdsServer
+    from gateway.rpc.endpoint import Endpoint
+    from gateway.standalone.plan import Plan
+
+
+@dataclass(frozen=True)
+class Disk:
+    """A chunkserver that serves."""
+
+    address: str
+    pid: int | None
+    home: object = field(default=None, metadata=NOT_IN_JSON)
+    """Of one in this process: where the NBD server lives."""
+
+
+@dataclass(frozen=True)
+class IscsiVolume:
+    """Where initiators find a volume."""
+
+    iqn: str
+    portals: tuple[str, ...]
+    lun: int
+    uri: str
+    reason: str | None
+    """Why the volume is not served; None if it is."""
+
+
+@dataclass(frozen=True)
+class Ready:
+    """The result of `copygate up --json`."""
+
+    data: str
+    mds: str
+    mds_grpc: str
+    tcp: tuple[str, ...]
+    """The addresses that other users can reach."""
+    group: str | None
+    replicas: int
+    chunkserver: str
+    chunkservers: tuple[Disk, ...]
+    nbd: str | None
+    nbd_of_name: str | None
+    """An NBD URI with NAME in place of the volume."""
+    volumes: Mapping[str, str | None]
+    """The NBD URI of each volume of the plan."""
+    iscsi: Mapping[str, IscsiVolume] | None
+    read_only: bool
+    plugin: str | None
+    metrics: str | None
+    pid: int
+    nbdkit_pid: int | None = None
+    seconds: float = 0.0
+    """How long the start took."""
+
+
+def describe(plan: Plan, mds: MdsServer, disks: list[Disk], endpoint: Endpoint | None) -> Ready:
+    """Describes the servers. The caller adds `iscsi`, `nbdkit_pid` and `seconds`."""
+    names = [name.lstrip("/") for name, _ in plan.volumes]
+    return Ready(
+        data=str(plan.folder),
+        mds=mds.address,
+        mds_grpc=mds.grpc_address,
+        tcp=tuple(_over_tcp(mds, disks, endpoint)),
+        group=plan.group,
+        replicas=mds.replicas,
+        chunkserver=disks[0].address,
+        chunkservers=tuple(disks),
+        nbd=nbd_uri(endpoint) if endpoint else None,
+        nbd_of_name=nbd_uri(endpoint, "NAME") if endpoint else None,
+        volumes={name: nbd_uri(endpoint, name) if endpoint else None for name in names},
+        iscsi=None,
+        read_only=plan.read_only,
+        plugin=plan.plugin,
+        metrics=str(mds.metrics) if mds.metrics is not None else None,
+        pid=os.getpid(),
+    )
+
+
+def _over_tcp(mds: MdsServer, disks: list[Disk], nbd: Endpoint | None) -> list[str]:
+    """What others than this user reach."""
+    bound = [*mds.addresses, *mds.grpc_addresses, *([nbd] if nbd else [])]
+    found = [str(endpoint) for endpoint in bound if not endpoint.is_unix]
+    return found + [disk.address for disk in disks if not disk.address.startswith("unix:")]

@@ -1,0 +1,183 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Starts a single-machine cluster: the MDS, the chunkservers, and the NBD and iSCSI front ends."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import socket
+import time
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from gateway.api.session import Session
+from gateway.daemon.child import end_orphan
+from gateway.daemon.folder import make_folder
+from gateway.daemon.run_folder import (
+    CHUNKSERVER,
+    RunFolder,
+    chunkserver_socket,
+    for_user_and_group,
+    run_folder,
+)
+from gateway.nbd.nbdkit import Export, listen, parse_nbd, supervise
+from gateway.rpc.endpoint import UNIX_PATH_MAX, Endpoint
+from gateway.standalone import chunkservers, metrics
+from gateway.standalone.plan import Plan
+from gateway.standalone.ready import Disk, Ready, describe
+from gateway.standalone.volumes import ensure_volumes, serve_iscsi
+
+if TYPE_CHECKING:
+    from gateway.mds.server import MdsServer
+
+FORM_TIMEOUT_S = 300.0  # logs are replayed meanwhile
+
+
+async def start(session: Session, plan: Plan, stack: contextlib.AsyncExitStack) -> Ready:
+    """Starts the servers of a claimed plan. Closing `stack` stops them in the reverse order.
+
+    `session` supplies the owner of the volumes and the root password.
+    """
+    began = time.monotonic()
+    # Imported here: a start that fails for an option should not wait for gRPC.
+    from gateway.mds.config import MdsConfig  # noqa: PLC0415
+    from gateway.mds.server import MdsServer  # noqa: PLC0415
+
+    sockets = stack.enter_context(run_folder(plan.folder, plan.group))
+    sock = endpoint = None
+    pidfile = plan.folder / "nbdkit.pid"
+    # nbdkit was told to end when we were killed, but waits for its clients, maybe for ever.
+    end_orphan(pidfile, "nbdkit")
+    if plan.nbd is not None:
+        sock, endpoint = listen(_nbd_endpoint(plan, sockets))
+        stack.callback(_close_socket, sock, endpoint)
+        for_user_and_group(endpoint, plan.group)
+    mds_folder = make_folder(plan.folder / "mds", "the MDS's data directory")
+    addresses, grpc_addresses = sockets.mds(plan.mds_listen, plan.grpc_listen)
+    mds = MdsServer(
+        MdsConfig(
+            store=mds_folder / "metadata.sqlite",
+            listen=addresses,
+            grpc_listen=grpc_addresses,
+            allow_remote=plan.allow_remote,
+            root_password=session.root_password(),
+            replicas=plan.replicas,
+            metrics=plan.metrics,
+        )
+    )
+    await mds.start()
+    stack.push_async_callback(mds.stop)
+    for bound in (*mds.addresses, *mds.grpc_addresses):
+        for_user_and_group(bound, plan.group)
+    start_disks = _start_disk if mds.replicas == 1 else _start_chunkservers
+    disks = await start_disks(plan, sockets, mds, stack)
+    metrics.add_chunkservers(mds.page, disks)
+    local = replace(session, given_mds=mds.address, mds_grpc=mds.grpc_address)
+    await ensure_volumes(local, plan)
+    nbdkit_pid = None
+    if sock is not None and plan.plugin is None:
+        from gateway.nbd.host import start_server  # noqa: PLC0415 - the compiled part
+
+        export = _export(local, plan, None)
+        server = start_server(local, export, sock, log_level=plan.log_level, home=disks[0].home)
+        stack.push_async_callback(asyncio.to_thread, server.stop)
+        mds.page.add("nbd", partial(asyncio.to_thread, server.metrics))
+    elif sock is not None:
+        core = metrics.add_nbd(mds.page, sockets, stack) if mds.metrics is not None else None
+        supervisor = supervise(_export(local, plan, core), sock, pidfile)
+        stack.callback(pidfile.unlink, missing_ok=True)
+        await supervisor.start()
+        stack.push_async_callback(supervisor.stop)
+        nbdkit_pid = supervisor.pid
+    iscsi = await serve_iscsi(local, plan, stack, mds) if plan.iscsi is not None else None
+    seconds = round(time.monotonic() - began, 3)
+    ready = describe(plan, mds, disks, endpoint)
+    return replace(ready, iscsi=iscsi, nbdkit_pid=nbdkit_pid, seconds=seconds)
+
+
+async def _start_disk(
+    plan: Plan, sockets: RunFolder, mds: MdsServer, stack: contextlib.AsyncExitStack
+) -> list[Disk]:
+    """One chunkserver in this process."""
+    from gateway.chunkserver import engine  # noqa: PLC0415
+    from gateway.chunkserver.host import SCRUB_RATE, Host, Settings, open_engine  # noqa: PLC0415
+
+    settings = Settings(
+        folder=plan.folder / "chunkserver",
+        listen=plan.chunkserver_listen or chunkserver_socket(sockets),
+        mds_grpc=mds.grpc_address,
+        wal_bytes=plan.wal_bytes,
+        backlog=plan.backlog,
+        chunk_cache_bytes=plan.chunk_cache_bytes,
+        scrub_rate=SCRUB_RATE if plan.scrub_rate is None else plan.scrub_rate,
+        log_level="warning" if plan.log_level == "info" else plan.log_level,
+        group=plan.group,
+    )
+    opened = await asyncio.to_thread(open_engine, settings)
+    host = Host(settings, opened)
+    stack.push_async_callback(host.stop)
+    await host.start()
+    engine.set_log(plan.log_level)
+    return [Disk(host.address, os.getpid(), opened.home)]
+
+
+async def _start_chunkservers(
+    plan: Plan, sockets: RunFolder, mds: MdsServer, stack: contextlib.AsyncExitStack
+) -> list[Disk]:
+    """As many chunkservers as there are replicas, in processes of their own."""
+    from gateway.client.mds import MdsClient  # noqa: PLC0415
+
+    client = await stack.enter_async_context(MdsClient(mds.grpc_address))
+    settings = chunkservers.Settings(
+        folder=plan.folder,
+        count=mds.replicas,
+        listen=plan.chunkserver_listen or chunkserver_socket(sockets, f"{CHUNKSERVER}-1")[:-2],
+        mds=mds.address,
+        mds_grpc=mds.grpc_address,
+        wal_bytes=plan.wal_bytes,
+        backlog=plan.backlog,
+        chunk_cache_bytes=plan.chunk_cache_bytes,
+        scrub_rate=plan.scrub_rate,
+        log_level=plan.log_level,
+        allow_remote=plan.allow_remote,
+        group=plan.group,
+    )
+    children = chunkservers.Chunkservers(settings, client)
+    stack.push_async_callback(children.stop)
+    return [Disk(address, pid) for address, pid in await children.start(FORM_TIMEOUT_S)]
+
+
+def _nbd_endpoint(plan: Plan, sockets: RunFolder) -> Endpoint:
+    """Where --nbd says, else in the data folder; beside the other sockets if that is for its user
+    alone, or its path too long."""
+    if plan.nbd:
+        return parse_nbd(plan.nbd, "--nbd", allow_remote=plan.allow_remote)
+    path = plan.folder / "nbd.sock"
+    if plan.group is not None or len(os.fsencode(path)) > UNIX_PATH_MAX:
+        return sockets.endpoint("nbd")
+    return Endpoint(path=str(path))
+
+
+def _close_socket(sock: socket.socket, endpoint: Endpoint) -> None:
+    sock.close()
+    if endpoint.is_unix:
+        Path(endpoint.path).unlink(missing_ok=True)
+
+
+def _export(session: Session, plan: Plan, core_metrics: Endpoint | None) -> Export:
+    # All volumes are served, also those that are made later. With one it is the default export.
+    only = plan.volumes[0][0] if len(plan.volumes) == 1 else None
+    return Export(
+        mds=session.mds,
+        owner=session.owner,
+        default=only,
+        read_only=plan.read_only,
+        plugin=plan.plugin or "c",
+        threads=plan.threads,
+        password_file=session.root_password_file,
+        timeout=plan.timeout,
+        metrics=core_metrics,
+    )
