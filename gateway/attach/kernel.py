@@ -77,14 +77,19 @@ class Kernel:
         try:
             self._bind()
         except NetlinkError:
-            subprocess.run(["modprobe", "nbd"], check=False)
+            subprocess.run(["modprobe", "nbd"], check=False, capture_output=True)
             try:
                 self._bind()
             except NetlinkError as error:
+                self.close()
                 raise UnavailableError(
                     "this kernel has no NBD driver",
                     hint="run `modprobe nbd` to see the cause; Debian's cloud kernels lack it",
                 ) from error
+
+    def close(self) -> None:
+        """Closes the netlink socket. Devices stay attached."""
+        self._netlink.close()
 
     def _bind(self) -> None:
         self._netlink.bind("nbd", _Message)

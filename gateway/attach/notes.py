@@ -9,6 +9,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 from gateway.attach.device import Device
+from gateway.daemon.folder import make_folder
 
 FOLDER = Path("/run/copygate-attach")
 """Root's: the other run folders are of the daemons' user, who shall not choose what root writes."""
@@ -26,6 +27,11 @@ def folder_of(volume: str) -> Path:
     name = quote(volume, safe="")
     # A path may be longer than a file's name can be.
     return FOLDER / (name if len(name) <= NAME_MAX else sha256(name.encode()).hexdigest())
+
+
+def make_folder_of(volume: str) -> Path:
+    """Creates `folder_of(volume)` if it does not exist."""
+    return make_folder(folder_of(volume), "the supervisor's directory", option=None)
 
 
 def _write(file: Path, text: str) -> None:

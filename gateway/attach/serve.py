@@ -17,7 +17,6 @@ from gateway.attach.notes import Seen, folder_of, note_trouble
 from gateway.attach.supervisor import Trouble
 from gateway.attach.ublk import Driver, State
 from gateway.attach.ublk_server import Server
-from gateway.core import Client
 from gateway.errors import CopygateError, FencedError
 
 log = logging.getLogger("gateway.attach")
@@ -40,14 +39,6 @@ class Served:
     read_only: bool = False
     timeout_s: int | None = None
     """After so long a request fails; None: never."""
-
-    def check(self) -> None:
-        """Raises what is wrong with the volume; disturbs nobody."""
-        with (
-            Client(self.mds, owner=self.owner, root_password=self.root_password) as client,
-            client.open_volume(self.volume, read_only=True),
-        ):
-            pass
 
     def open(self, *, seen: bytes = b"", lost: bool = False) -> Server:
         """Takes the volume over, unless it is read-only. `seen`: by the device's last server;

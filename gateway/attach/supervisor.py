@@ -17,9 +17,9 @@ from pathlib import Path
 
 from gateway.attach.device import Device, find, whole_blocks
 from gateway.attach.kernel import Kernel, take_name
-from gateway.attach.notes import Seen, folder_of, note_trouble, writes_of
+from gateway.attach.notes import Seen, folder_of, make_folder_of, note_trouble, writes_of
 from gateway.daemon.backoff import Backoff
-from gateway.daemon.folder import HOLDER_MAX, make_folder
+from gateway.daemon.folder import HOLDER_MAX
 from gateway.errors import BusyError, CopygateError, FencedError, UnavailableError
 from gateway.nbd.client import READ_ONLY, Connection
 from gateway.rpc.endpoint import Endpoint
@@ -101,8 +101,7 @@ def attach(kernel: Kernel, wanted: Attachment) -> Device:
 @contextlib.contextmanager
 def _alone(volume: str) -> Iterator[None]:
     """Others who attach the volume in this moment wait: it would get two devices."""
-    folder = make_folder(folder_of(volume), "the supervisor's directory")
-    with (folder / "attaching").open("w") as file:
+    with (make_folder_of(volume) / "attaching").open("w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         yield
 

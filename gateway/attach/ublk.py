@@ -101,7 +101,7 @@ class Driver:
         need_root()
         check_kernel(platform.release())
         if not Path("/dev/ublk-control").exists():
-            subprocess.run(["modprobe", "ublk_drv"], check=False)
+            subprocess.run(["modprobe", "ublk_drv"], check=False, capture_output=True)
         if not Path("/dev/ublk-control").exists():
             raise UnavailableError(
                 "this kernel has no ublk driver",

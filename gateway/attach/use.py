@@ -29,15 +29,20 @@ def mounted_at(device: Device) -> list[str]:
     return [words[4] for words in mounts if words[2] in numbers]
 
 
+def _is_inherited(file: Path) -> bool:
+    """Whether /proc/PID/fd/N is a descriptor that this process got from its parent, such as a
+    shell. Descriptors that a Python program opens itself are not inheritable."""
+    return int(file.parts[2]) == os.getpid() and os.get_inheritable(int(file.name))
+
+
 def _opened_by(device: Device) -> list[str]:
     numbers = _numbers(device)
     found = set()
     for file in Path("/proc").glob("[0-9]*/fd/*"):
         with contextlib.suppress(OSError):
             number = file.stat().st_rdev
-            if f"{os.major(number)}:{os.minor(number)}" in numbers:
+            if f"{os.major(number)}:{os.minor(number)}" in numbers and not _is_inherited(file):
                 found.add(int(file.parts[2]))
-    found -= {os.getpid()}  # it may have it from its shell
     names = {}
     for pid in sorted(found):
         with contextlib.suppress(OSError):

@@ -15,8 +15,9 @@ HOLDER_MAX = 32
 """Bytes of the lock file: its holder's pid."""
 
 
-def make_folder(path: Path, what: str, option: str = "--data") -> Path:
-    """Makes a folder for this user alone, if it is not there; returns its absolute path."""
+def make_folder(path: Path, what: str, option: str | None = "--data") -> Path:
+    """Makes a folder for this user alone, if it is not there; returns its absolute path. `option`
+    chooses the path, for the hints of errors; None: the path is fixed."""
     path = path.expanduser().absolute()
     try:
         path.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -24,18 +25,24 @@ def make_folder(path: Path, what: str, option: str = "--data") -> Path:
         raise InvalidArgumentError(
             f"{what} is not a directory",
             context={"path": path},
-            hint=f"choose another path with {option}",
+            hint=f"choose another path with {option}" if option else "remove the file in its path",
         ) from error
     except OSError as error:
         raise InvalidArgumentError(
             f"cannot create {what}: {error.strerror}",
             context={"path": path},
-            hint=f"choose a writable directory with {option}",
+            hint=_writable_hint(option),
         ) from error
     return path
 
 
-def hold(folder: Path, what: str, option: str = "--data") -> int:
+def _writable_hint(option: str | None) -> str:
+    if option is None:
+        return "make the path writable for this user"
+    return f"choose a writable directory with {option}"
+
+
+def hold(folder: Path, what: str, option: str | None = "--data") -> int:
     """Takes a folder for this process: a second daemon on it is refused (BusyError).
 
     The lock is the returned descriptor's: close it to give the folder back. The kernel does when we
@@ -47,17 +54,18 @@ def hold(folder: Path, what: str, option: str = "--data") -> int:
         raise InvalidArgumentError(
             f"cannot write to {what}: {error.strerror}",
             context={"path": folder},
-            hint=f"choose a writable directory with {option}",
+            hint=_writable_hint(option),
         ) from error
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError as error:
         holder = os.read(descriptor, HOLDER_MAX).decode(errors="replace").strip()
         os.close(descriptor)
+        alternative = f", or choose another directory with {option}" if option else ""
         raise BusyError(
             f"{what} is in use by another copygate process",
             context={"path": folder, "pid": holder or "unknown"},
-            hint=f"stop that process, or choose another directory with {option}",
+            hint=f"stop that process{alternative}",
         ) from error
     except OSError:
         os.close(descriptor)

@@ -86,6 +86,11 @@ class Stopper:
         await self._asked.wait()
 
 
+def unblock_stop_signals() -> None:
+    """A process inherits the signal mask of the thread that started it, which can block SIGTERM."""
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT, signal.SIGTERM})
+
+
 def take_notify_socket() -> str:
     """Where systemd wants to hear that we are ready, if it does: Type=notify, sd_notify(3)."""
     return os.environ.pop("NOTIFY_SOCKET", "")

@@ -13,7 +13,7 @@ from support.tools import RUN_FOLDER, copygate
 from support.up import Up
 from support.waiting import LIMIT_S, wait_until
 
-from gateway.cli.attach import find_server
+from gateway.attach.request import find_server
 from gateway.errors import FencedError, NotFoundError, UnavailableError
 from gateway.nbd.client import READ_ONLY, Connection
 from gateway.rpc.endpoint import Endpoint

@@ -25,6 +25,7 @@ cp {root}/udev/60-copygate.rules /run/udev/rules.d/
 udevadm control --reload
 modprobe ext4
 fails() {{ if "$@"; then return 1; fi; }}
+program() {{ $(dirname {copygate})/python {root}/tests/vm/attach_from_program.py "$@"; }}
 """
 
 SCRIPT = """
@@ -78,6 +79,8 @@ refused() {{
     fails copygate "${{@:2}}" 2>/tmp/refusal
     grep -F "$1" /tmp/refusal
 }}
+
+program nbd tcp:{host}:{one}
 
 # Two at once: there is one device.
 copygate attach $server one & first=$!
@@ -217,6 +220,8 @@ copygate detach one
 udevadm settle
 [ ! -e $device ]
 [ ! -e /dev/ublkc0 ]
+
+program ublk {host}:{mds}
 """
 
 

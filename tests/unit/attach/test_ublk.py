@@ -8,10 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateway.attach import device, ublk
+from gateway.attach import device, foreground, manager, ublk
 from gateway.attach.device import Device, format_name, parse_name
-from gateway.cli import attach
-from gateway.cli.app import App
 from gateway.errors import UnavailableError
 
 
@@ -57,12 +55,11 @@ def test_who_serves_a_device_is_in_its_name() -> None:
 def test_a_server_that_nobody_has_waited_for_serves(monkeypatch: pytest.MonkeyPatch) -> None:
     """Who starts one reads from a pipe when it is ready, unless they were interrupted."""
 
-    def tell(_app: App, _device: Device) -> None:
+    def tell(_attached: manager.Attached) -> None:
         raise BrokenPipeError
 
-    monkeypatch.setattr(attach, "_tell", tell)
-    monkeypatch.setattr(attach, "LINK_TIMEOUT_S", 0)
-    attach._tell_all(App(), Device("ublkb99", "one", 0, False))
+    monkeypatch.setattr(manager, "LINK_TIMEOUT_S", 0)
+    foreground._announce(Device("ublkb99", "one", 0, False), tell)
 
 
 def test_the_name_of_a_disk_that_comes_meanwhile_stays(

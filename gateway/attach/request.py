@@ -1,0 +1,122 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The options for attaching a volume, their checks, and the choice of driver and NBD server."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+
+from gateway.attach.device import Device, Way, find
+from gateway.attach.supervisor import Attachment
+from gateway.daemon.run_folder import folders, socket_name, stores
+from gateway.errors import (
+    BusyError,
+    CopygateError,
+    InvalidArgumentError,
+    NotFoundError,
+    UnavailableError,
+)
+from gateway.nbd.client import Connection
+from gateway.nbd.nbdkit import parse_nbd
+from gateway.nbd.options import TIMEOUT_MAX_S
+from gateway.rpc.endpoint import Endpoint
+from gateway.rpc.sockets import accepts
+
+WAYS: tuple[Way, ...] = ("nbd", "ublk")
+"""The first one is for who does not say. See docs/internals/decisions/0044-ublk.md."""
+
+LOG_LEVELS = ("debug", "info", "warning", "error")
+
+
+@dataclass(frozen=True)
+class Request:
+    """The arguments of `manager.attach`, checked."""
+
+    volume: str
+    """Without the first slash."""
+    by: Way
+    server: str | None
+    read_only: bool
+    timeout_s: int | None
+    log_level: str
+    device: Device | None
+    """The volume's device, if it is already attached."""
+
+    @staticmethod
+    def checked(
+        volume: str,
+        *,
+        by: Way | None = None,
+        server: str | None = None,
+        read_only: bool = False,
+        timeout_s: int | None = None,
+        log_level: str = "info",
+    ) -> Request:
+        """Raises InvalidArgumentError, or BusyError if the volume is attached by the other driver.
+
+        The background process starts after an NBD device exists, so it must not reject an option.
+        """
+        _check_choice("by", by or WAYS[0], WAYS)
+        _check_choice("log_level", log_level, LOG_LEVELS)
+        if timeout_s is not None and not (
+            type(timeout_s) is int and 1 <= timeout_s <= TIMEOUT_MAX_S
+        ):
+            raise InvalidArgumentError(
+                f"timeout_s must be an integer from 1 to {TIMEOUT_MAX_S}, not {timeout_s!r}",
+                hint="use None to wait forever",
+            )
+        name = volume.strip("/")
+        device = find(name)
+        by = by or (WAYS[0] if device is None else device.by)
+        if device is not None and device.by != by:
+            raise BusyError(
+                f"volume {name} is already attached with --by {device.by}",
+                context={"device": device.path},
+                hint=f"run `copygate detach {name}`, then attach it again",
+            )
+        if by == "ublk" and server:
+            raise InvalidArgumentError(
+                "--server requires --by nbd", hint="with --by ublk, select the cluster with --mds"
+            )
+        return Request(name, by, server, read_only, timeout_s, log_level, device)
+
+    def for_nbd(self) -> Attachment:
+        """Resolves the NBD server. Raises as `find_server`."""
+        if self.server:
+            server = parse_nbd(self.server, "--server", allow_remote=True)
+        else:
+            server = find_server(self.volume)
+        return Attachment(self.volume, server, self.read_only, self.timeout_s)
+
+
+def _check_choice(name: str, value: str, choices: tuple[str, ...]) -> None:
+    if value not in choices:
+        raise InvalidArgumentError(f"{name} must be one of {', '.join(choices)}, not {value!r}")
+
+
+def find_server(volume: str) -> Endpoint:
+    """This machine's server that has the volume. Raises UnavailableError if there is none."""
+    units = Path("/run/copygate-nbd")
+    places = [units / volume / "nbd.sock"]
+    places += [base / socket_name(f"nbd-{name}") for base in folders() for name in (volume, "all")]
+    for store in stores():
+        places += [Path(store.data) / "nbd.sock", Path(store.mds.path).with_name("nbd")]
+    places += sorted(units.glob("*/nbd.sock"))  # a unit's name may be another than its volume's
+    trouble: CopygateError | None = None
+    for place in dict.fromkeys(places):
+        server = Endpoint(path=str(place))
+        if not accepts(server):
+            continue
+        try:
+            with Connection(server) as connection:
+                connection.info(volume)
+        except NotFoundError:
+            continue
+        except CopygateError as error:
+            trouble = trouble or error
+        else:
+            return server
+    raise trouble or UnavailableError(
+        f"no NBD server on this machine exports volume {volume}",
+        hint=f"run `copygate nbd serve {volume}`, or specify a server with --server",
+    )
