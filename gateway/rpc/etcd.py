@@ -16,6 +16,7 @@ import grpc
 import grpc.aio
 from google.protobuf.message import Message
 
+from gateway import textfile
 from gateway.errors import (
     AccessError,
     ConfigError,
@@ -107,12 +108,14 @@ class EtcdConfig:
 
 
 def _read(path: Path | None) -> bytes | None:
+    """Reads a PEM file, which may have been saved on Windows."""
+    if path is None:
+        return None
+    raw = textfile.read_bytes(path, "the certificate for etcd", textfile.TEXT_MAX)
     try:
-        return path.read_bytes() if path is not None else None
-    except OSError as error:
-        raise ConfigError(
-            f"cannot read the certificate for etcd: {error.strerror}", context={"file": path}
-        ) from error
+        return textfile.decode(raw).encode()
+    except ValueError:
+        return raw  # PEM allows comments in any encoding
 
 
 def after(prefix: bytes) -> bytes:

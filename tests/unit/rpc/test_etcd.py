@@ -2,11 +2,13 @@
 """The client of etcd, with a real one: certificates, wrong addresses, lost members."""
 
 import asyncio
+import contextlib
 import socket
 
 import grpc.aio
 import pytest
 from support.etcd import Etcd, make_certificates
+from support.waiting import eventually
 
 from gateway.errors import ConfigError, UnavailableError
 from gateway.proto import etcd_pb2 as et
@@ -56,6 +58,35 @@ async def test_certificates_are_checked_on_both_sides(certificates, tmp_path):
             assert "certificates" in caught.value.hint
             await client.close()
     finally:
+        etcd.stop()
+
+
+@pytest.mark.parametrize(
+    ("encoding", "comment"), [("utf-8-sig", ""), ("utf-16", ""), ("latin-1", "Zürich\n")]
+)
+async def test_certificates_saved_on_windows_are_accepted(
+    certificates, tmp_path, encoding, comment
+):
+    files = [tmp_path / name for name in ("good-ca.crt", "good.crt", "good.key")]
+    for file in files:
+        text = comment + (certificates / file.name).read_text()
+        file.write_text(text, encoding=encoding, newline="\r\n")
+    etcd = Etcd(
+        tmp_path, 1, "--client-cert-auth", f"--trusted-ca-file={certificates}/good-ca.crt",
+        f"--cert-file={certificates}/good.crt", f"--key-file={certificates}/good.key",
+        scheme="https",
+    )  # fmt: skip
+    client = EtcdClient(EtcdConfig(etcd.endpoints, *files))
+    etcd.members[0].start()
+
+    async def revision():
+        with contextlib.suppress(UnavailableError):
+            return await client.revision()
+
+    try:
+        assert await eventually(revision, "etcd to accept the certificate") > 0
+    finally:
+        await client.close()
         etcd.stop()
 
 
