@@ -3,46 +3,29 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-import os
-import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
-from gateway.cli.app import (
-    PERIOD,
-    App,
-    pass_app,
-    setup_log,
-)
-from gateway.cli.daemons import (
-    GROUP,
-    METRICS,
-    REACHED,
-    REMOTE_HELP,
-    REPLICAS,
-    metrics_endpoint,
-)
-from gateway.daemon.folder import exclusive, make_folder
+from gateway.api import recovery
+from gateway.cli.app import PERIOD, App, pass_app, setup_log
+from gateway.cli.daemons import GROUP, METRICS, REACHED, REMOTE_HELP, REPLICAS, metrics_endpoint
+from gateway.daemon.folder import make_folder
 from gateway.daemon.lifecycle import Stopper, run_daemon
-from gateway.daemon.run_folder import for_user_and_group, run_folder
-from gateway.errors import ConfigError, ExistsError, NotFoundError
+from gateway.mds.store import directory
 from gateway.rpc.endpoint import parse_listen
 
 if TYPE_CHECKING:
+    from gateway.mds.server import Ready
     from gateway.rpc.etcd import EtcdConfig
 
 REPLICAS_HELP = (
     "Number of replicas of each chunk, each in a different zone (default: 1). The number is set "
     "when the cluster is created and cannot be changed."
 )
-FOLDER = "the MDS's data directory"
 FILE = click.Path(path_type=Path, dir_okay=False, exists=True)
-POLL_S = 0.5
-SHOWN = 8
+FOLDER, POLL_S, SHOWN = directory.FOLDER, recovery.POLL_S, recovery.SHOWN  # formerly defined here
 
 
 @click.group("mds", invoke_without_command=True)
@@ -107,7 +90,6 @@ def mds(
     app: App,
     ctx: click.Context,
     *,
-    data: Path | None,
     listen: str | None,
     grpc_listen: str | None,
     replicas: int | None,
@@ -115,15 +97,13 @@ def mds(
     keep_deleted: int,
     etcd: str | None,
     etcd_prefix: str,
-    etcd_ca: Path | None,
-    etcd_cert: Path | None,
-    etcd_key: Path | None,
     leader_lease: int,
     unstable_after: int,
     offline_after: int,
     allow_remote: bool,
     metrics: str | None,
     group: str | None,
+    **_read_from_context: object,
 ) -> None:
     """Run a metadata server (MDS), or manage its data.
 
@@ -139,80 +119,39 @@ def mds(
     for option, address in (("--listen", listen), ("--grpc-listen", grpc_listen)):
         if address is not None:
             parse_listen(address, option, allow_remote=allow_remote)
-    folder = make_folder(_needed(ctx), FOLDER)
+    folder = make_folder(_needed(ctx), directory.FOLDER)
     metrics_at = metrics_endpoint(metrics)
 
     async def run(stopper: Stopper) -> None:
         from gateway.mds.config import MdsConfig  # noqa: PLC0415
-        from gateway.mds.server import MdsServer  # noqa: PLC0415
+        from gateway.mds.server import running  # noqa: PLC0415
 
-        shared = _etcd(ctx)
-        store = _store_of(folder, shared=shared is not None)
-        async with contextlib.AsyncExitStack() as stack:
-            sockets = stack.enter_context(run_folder(folder, group))
-            addresses, grpc_addresses = sockets.mds(listen, grpc_listen)
-            server = MdsServer(
-                MdsConfig(
-                    store=store,
-                    listen=addresses,
-                    grpc_listen=grpc_addresses,
-                    allow_remote=allow_remote,
-                    root_password=app.root_password(),
-                    replicas=replicas,
-                    copysets_per_chunkserver=copysets,
-                    keep_deleted_h=max(1, keep_deleted // 3600),
-                    metrics=metrics_at,
-                    etcd=shared,
-                    etcd_prefix=etcd_prefix,
-                    leader_lease_s=leader_lease,
-                    unstable_after_s=unstable_after,
-                    offline_after_s=offline_after,
-                )
-            )
-            await server.start()
-            stack.push_async_callback(server.stop)
-            for endpoint in (*server.addresses, *server.grpc_addresses):
-                for_user_and_group(endpoint, group)
-            ready = {
-                "mds": server.address,
-                "mds_grpc": server.grpc_address,
-                "addresses": [str(address) for address in server.addresses],
-                "metrics": str(server.metrics) if server.metrics is not None else None,
-                "replicas": server.replicas,
-                "etcd": list(shared.endpoints) if shared is not None else [],
-                "pid": os.getpid(),
-            }
-            app.emit(ready, lambda: _tell(ready))
+        config = MdsConfig(
+            store=directory.store_of(folder, shared=bool(etcd)),
+            allow_remote=allow_remote,
+            root_password=app.root_password(),
+            replicas=replicas,
+            copysets_per_chunkserver=copysets,
+            keep_deleted_h=max(1, keep_deleted // 3600),
+            metrics=metrics_at,
+            etcd=_etcd(ctx),
+            etcd_prefix=etcd_prefix,
+            leader_lease_s=leader_lease,
+            unstable_after_s=unstable_after,
+            offline_after_s=offline_after,
+        )
+        async with running(config, listen, grpc_listen, group) as ready:
+            app.emit(ready, lambda: _show_ready(ready))
             await stopper.wait()
 
     run_daemon(run)  # the server holds its folder itself
 
 
-def _tell(ready: dict[str, Any]) -> None:
-    what = "metadata in etcd" if ready["etcd"] else f"replicas: {ready['replicas']}"
-    click.echo(f"MDS ready at {' and '.join(ready['addresses'])}, {what}")
-    for address in ready["addresses"][1:]:
+def _show_ready(ready: Ready) -> None:
+    what = "metadata in etcd" if ready.etcd else f"replicas: {ready.replicas}"
+    click.echo(f"MDS ready at {' and '.join(ready.addresses)}, {what}")
+    for address in ready.addresses[1:]:
         click.echo(f"  {REACHED.format(address)}")
-
-
-def _store_of(folder: Path, *, shared: bool) -> Path:
-    """The server's file. Raises ConfigError if the folder is of the other kind."""
-    from gateway.mds.store import backup as backups  # noqa: PLC0415
-
-    own, copy = folder / backups.STORE, folder / backups.COPY
-    if shared and own.exists():
-        raise ConfigError(
-            "the data directory contains metadata that is not in etcd",
-            context={"folder": folder},
-            hint="move it with `copygate mds ... migrate --to-etcd`, or use another --data",
-        )
-    if not shared and copy.exists() and not own.exists():
-        raise ConfigError(
-            "the data directory contains a copy of metadata that is stored in etcd",
-            context={"folder": folder},
-            hint="specify the etcd members with --etcd, or use another --data",
-        )
-    return copy if shared else own
 
 
 def _group_of(ctx: click.Context) -> click.Context:
@@ -261,16 +200,11 @@ def backup(ctx: click.Context, app: App, *, target: Path, keep: int | None) -> N
     Only the metadata records which chunks belong to a volume, so keep copies on another machine.
     The backups contain the secrets of iSCSI exports.
     """
-    from gateway.mds.store import backup as backups  # noqa: PLC0415
-
     if keep is not None and not target.is_dir():
         raise click.UsageError(f"--keep needs a directory, but {target} is not one", ctx)
-    made = backups.save(_needed(ctx), target)
-    removed = backups.prune(target, keep) if keep is not None else []
-    app.emit(
-        {"file": str(made), "size": made.stat().st_size, "removed": [str(p) for p in removed]},
-        lambda: click.echo(f"created and verified {made}; removed {len(removed)} older backups"),
-    )
+    made = directory.back_up(_needed(ctx), target, keep=keep)
+    text = f"created and verified {made.file}; removed {len(made.removed)} older backups"
+    app.emit(made, lambda: click.echo(text))
 
 
 @mds.command("restore")
@@ -290,25 +224,16 @@ def restore(ctx: click.Context, app: App, *, file: Path, set_aside: bool) -> Non
     If the cluster has changed since the backup, the MDS reports this when it starts. It then serves
     no requests until you run `copygate mds recover`.
     """
-    from gateway.mds.store import backup as backups  # noqa: PLC0415
-
-    etcd, prefix = _etcd(ctx), _group_of(ctx).params["etcd_prefix"]
-    if etcd is not None:
-        from gateway.mds.store import migration  # noqa: PLC0415
-
-        count = asyncio.run(migration.to_etcd(file, etcd, prefix, replace=set_aside))
+    if (etcd := _etcd(ctx)) is not None:
+        prefix = _group_of(ctx).params["etcd_prefix"]
+        count = directory.restore_to_etcd(file, etcd, prefix, replace=set_aside)
         app.emit({"records": count}, lambda: click.echo(f"restored to etcd: {count} records"))
         return
-    folder = make_folder(_needed(ctx), FOLDER)
-    with exclusive(folder, FOLDER):
-        aside = backups.restore(file, folder, set_aside=set_aside)
-    app.emit(
-        {"folder": str(folder), "set_aside": str(aside) if aside else None},
-        lambda: click.echo(
-            f"restored to {folder}"
-            + (f"; renamed the previous metadata to {aside.name}" if aside else "")
-        ),
-    )
+    restored = directory.restore(file, _needed(ctx), set_aside=set_aside)
+    text = f"restored to {restored.folder}"
+    if restored.set_aside:
+        text += f"; renamed the previous metadata to {restored.set_aside.name}"
+    app.emit(restored, lambda: click.echo(text))
 
 
 @mds.command("migrate")
@@ -329,32 +254,18 @@ def migrate(ctx: click.Context, app: App, *, direction: str | None) -> None:
     Gateways and chunkservers can keep running. The command verifies the copy. If it is interrupted,
     run it again.
     """
-    from gateway.mds.store import backup as backups  # noqa: PLC0415
-    from gateway.mds.store import migration  # noqa: PLC0415
-
     etcd, prefix = _etcd(ctx), _group_of(ctx).params["etcd_prefix"]
     if direction is None or etcd is None:
         raise click.UsageError(
             "specify --etcd before `migrate`, and --to-etcd or --to-sqlite after it", ctx
         )
-    folder = make_folder(_needed(ctx), FOLDER)
-    own = folder / backups.STORE
-    with exclusive(folder, FOLDER):
-        if direction == "etcd":
-            if not own.exists():
-                raise NotFoundError("the metadata store does not exist", context={"file": own})
-            count = asyncio.run(migration.to_etcd(own, etcd, prefix))
-            told = f"moved {count} records to etcd; renamed the file to {backups.rename(own).name}"
-        else:
-            if own.exists():
-                raise ExistsError("the metadata store already exists", context={"file": own})
-            new = own.with_name(f"{own.name}.new")
-            count = asyncio.run(migration.to_file(etcd, prefix, new))
-            new.replace(own)
-            if (folder / backups.COPY).exists():
-                backups.rename(folder / backups.COPY)
-            told = f"copied {count} records to {own}"
-    app.emit({"records": count}, lambda: click.echo(told))
+    if direction == "etcd":
+        copied = directory.move_to_etcd(_needed(ctx), etcd, prefix)
+        text = f"moved {copied.records} records to etcd; renamed the file to {copied.file.name}"
+    else:
+        copied = directory.move_to_sqlite(_needed(ctx), etcd, prefix)
+        text = f"copied {copied.records} records to {copied.file}"
+    app.emit({"records": copied.records}, lambda: click.echo(text))
 
 
 @mds.command("recover")
@@ -381,36 +292,20 @@ def recover(app: App, *, dry_run: bool, incomplete: bool, cluster: str | None) -
     Start all chunkservers first. No client can open a volume during the recovery, which takes 30
     seconds or more. You can interrupt the command and run it again.
     """
-    from gateway.cli.cluster import connect  # noqa: PLC0415
-
-    with connect(app) as connection:
-        told = ""
-        while True:
-            step = connection.recover_metadata(
-                look=dry_run, incomplete=incomplete, cluster_uuid=cluster
-            )
-            if step.finished:
-                break
-            text = step.stage
-            if step.missing:
-                text += f"; waiting for the leaders of {', '.join(step.missing[:SHOWN])}"
-            if text != told and not app.json:
-                click.echo(text, err=True)
-            told = text
-            time.sleep(POLL_S)
-    data = {"changed": not dry_run, "done": list(step.done), "unknown": list(step.unknown)}
-    app.emit(data, lambda: _show(data, dry_run=dry_run))
+    notice = None if app.json else lambda stage: click.echo(stage, err=True)
+    result = recovery.recover_metadata(
+        app, dry_run=dry_run, incomplete=incomplete, cluster_uuid=cluster, notice=notice
+    )
+    app.emit(result, lambda: _show_recovery(result))
 
 
-def _show(data: dict[str, Any], *, dry_run: bool) -> None:
+def _show_recovery(result: recovery.Recovery) -> None:
     # The MDS words each change in the imperative, so only the heading depends on the dry run.
-    verb = "would be" if dry_run else "was"
+    verb = "was" if result.changed else "would be"
     click.echo(f"the metadata {verb} brought up to date with these changes:")
-    for line in data["done"] or ["none: the metadata already matched the chunkservers"]:
+    for line in result.done or ["none: the metadata already matched the chunkservers"]:
         click.echo(f"  {line}")
-    if data["unknown"]:
-        click.echo("could not be determined:")
-        for line in data["unknown"]:
-            click.echo(f"  {line}")
-    verb = "would be" if dry_run else "are"
+    if result.unknown:
+        click.echo("\n  ".join(["could not be determined:", *result.unknown]))
+    verb = "are" if result.changed else "would be"
     click.echo(f"names, owners, deletions and iSCSI exports {verb} those of the backup, if any")

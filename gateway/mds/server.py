@@ -8,13 +8,15 @@ import contextlib
 import gc
 import json
 import logging
+import os
 import sys
-from collections.abc import Callable
-from dataclasses import replace
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass, replace
 from importlib import metadata
 
 from gateway.daemon import background
 from gateway.daemon.metrics import JSON, Page, reached, serving
+from gateway.daemon.run_folder import for_user_and_group, run_folder
 from gateway.errors import ConfigError
 from gateway.mds import metrics, targets
 from gateway.mds.config import MdsConfig
@@ -220,6 +222,46 @@ class MdsServer:
         if term is not None:
             await term.end()
             gc.unfreeze()
+
+
+@dataclass(frozen=True, slots=True)
+class Ready:
+    """Where a running server can be reached."""
+
+    mds: str
+    mds_grpc: str
+    addresses: tuple[str, ...]
+    metrics: str | None
+    replicas: int
+    etcd: tuple[str, ...]
+    pid: int
+
+
+@contextlib.asynccontextmanager
+async def running(
+    config: MdsConfig, listen: str | None, grpc_listen: str | None, group: str | None
+) -> AsyncIterator[Ready]:
+    """Runs a server on the Unix sockets of its run directory, which `group` may also use.
+
+    It also listens at `listen` and `grpc_listen`. The addresses in `config` are not used.
+    """
+    async with contextlib.AsyncExitStack() as stack:
+        sockets = stack.enter_context(run_folder(config.store.parent, group))
+        addresses, grpc_addresses = sockets.mds(listen, grpc_listen)
+        server = MdsServer(replace(config, listen=addresses, grpc_listen=grpc_addresses))
+        await server.start()
+        stack.push_async_callback(server.stop)
+        for endpoint in (*server.addresses, *server.grpc_addresses):
+            for_user_and_group(endpoint, group)
+        yield Ready(
+            mds=server.address,
+            mds_grpc=server.grpc_address,
+            addresses=tuple(map(str, server.addresses)),
+            metrics=str(server.metrics) if server.metrics is not None else None,
+            replicas=server.replicas,
+            etcd=config.etcd.endpoints if config.etcd is not None else (),
+            pid=os.getpid(),
+        )
 
 
 def _version() -> str:

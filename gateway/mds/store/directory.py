@@ -1,0 +1,114 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Operations on the data directory of a metadata server: backup, restore and migration.
+
+They block, and those that use etcd run their own event loop. All except back_up() require that the
+server is stopped, and raise BusyError otherwise.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from gateway.daemon.folder import exclusive, make_folder
+from gateway.errors import ConfigError, ExistsError, NotFoundError
+from gateway.mds.store import backup
+
+if TYPE_CHECKING:
+    from gateway.rpc.etcd import EtcdConfig
+
+FOLDER = "the MDS's data directory"
+
+
+@dataclass(frozen=True, slots=True)
+class Saved:
+    """A verified backup, its size in bytes, and the older backups that were removed."""
+
+    file: Path
+    size: int
+    removed: tuple[Path, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Restored:
+    """A restored data directory, and the new name of the store that it had before."""
+
+    folder: Path
+    set_aside: Path | None
+
+
+@dataclass(frozen=True, slots=True)
+class Migrated:
+    """The number of records that were copied, and the SQLite file that has them."""
+
+    records: int
+    file: Path
+
+
+def store_of(folder: Path, *, shared: bool) -> Path:
+    """The server's file. Raises ConfigError if the folder is of the other kind."""
+    own, copy = folder / backup.STORE, folder / backup.COPY
+    if shared and own.exists():
+        raise ConfigError(
+            "the data directory contains metadata that is not in etcd",
+            context={"folder": folder},
+            hint="move it with `copygate mds ... migrate --to-etcd`, or use another --data",
+        )
+    if not shared and copy.exists() and not own.exists():
+        raise ConfigError(
+            "the data directory contains a copy of metadata that is stored in etcd",
+            context={"folder": folder},
+            hint="specify the etcd members with --etcd, or use another --data",
+        )
+    return copy if shared else own
+
+
+def back_up(folder: Path, target: Path, *, keep: int | None = None) -> Saved:
+    """Copies the metadata to a file or into a directory, which keeps the newest `keep` backups."""
+    made = backup.save(folder, target)
+    removed = backup.prune(target, keep) if keep is not None else []
+    return Saved(made, made.stat().st_size, tuple(removed))
+
+
+def restore(file: Path, folder: Path, *, set_aside: bool = False) -> Restored:
+    """Restores a backup into a data directory. `set_aside` renames the existing metadata."""
+    folder = make_folder(folder, FOLDER)
+    with exclusive(folder, FOLDER):
+        return Restored(folder, backup.restore(file, folder, set_aside=set_aside))
+
+
+def restore_to_etcd(file: Path, etcd: EtcdConfig, prefix: str, *, replace: bool = False) -> int:
+    """Restores a backup into etcd and returns the number of records."""
+    from gateway.mds.store import migration  # noqa: PLC0415 - imports gRPC
+
+    return asyncio.run(migration.to_etcd(file, etcd, prefix, replace=replace))
+
+
+def move_to_etcd(folder: Path, etcd: EtcdConfig, prefix: str) -> Migrated:
+    """Copies the directory's store to etcd, then renames the store so that no server uses it."""
+    folder = make_folder(folder, FOLDER)
+    own = folder / backup.STORE
+    with exclusive(folder, FOLDER):
+        if not own.exists():
+            raise NotFoundError("the metadata store does not exist", context={"file": own})
+        count = restore_to_etcd(own, etcd, prefix)
+        return Migrated(count, backup.rename(own))
+
+
+def move_to_sqlite(folder: Path, etcd: EtcdConfig, prefix: str) -> Migrated:
+    """Copies the metadata from etcd to a new store in the directory."""
+    from gateway.mds.store import migration  # noqa: PLC0415 - imports gRPC
+
+    folder = make_folder(folder, FOLDER)
+    own = folder / backup.STORE
+    with exclusive(folder, FOLDER):
+        if own.exists():
+            raise ExistsError("the metadata store already exists", context={"file": own})
+        new = own.with_name(f"{own.name}.new")
+        count = asyncio.run(migration.to_file(etcd, prefix, new))
+        new.replace(own)
+        if (folder / backup.COPY).exists():
+            backup.rename(folder / backup.COPY)
+    return Migrated(count, own)
