@@ -1,6 +1,18 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The former location of gateway.api.advice."""
+"""The former location of gateway.api.advice, whose functions took the status as a dictionary."""
 
-from gateway.api.advice import SHOWN, headline, keepers_away, severity, steps
+from collections.abc import Callable
+from typing import Any
 
-__all__ = ["SHOWN", "headline", "keepers_away", "severity", "steps"]
+from gateway.api import advice
+from gateway.api.from_json import from_json
+from gateway.api.status import Status
+
+
+def _adapt(function: Callable[[Status], Any]) -> Callable[[dict[str, Any]], Any]:
+    return lambda data: function(from_json(Status, data))
+
+
+SHOWN = advice.SHOWN
+severity, headline = _adapt(advice.severity), _adapt(advice.headline)
+steps, keepers_away = _adapt(advice.steps), _adapt(advice.keepers_away)

@@ -1,22 +1,19 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""`copygate copyset` and `copygate retire`: who has the replicas, who leads, and other places for
-them."""
+"""`copygate copyset` and `copygate retire`: the placement of replicas and leaders."""
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable
-from datetime import UTC, datetime
 from typing import Any
 
 import click
 
+from gateway.api import copysets as api
+from gateway.api.copysets import Copysets
+from gateway.api.results import to_json
 from gateway.cli.app import App, pairs, pass_app, table
-from gateway.cli.cluster import Cluster, connect
-from gateway.errors import DeadlineError, NotFoundError
+from gateway.errors import InvalidArgumentError
 
-POLL_S = 0.2
-TRANSFER_TIMEOUT_S = 10.0
+POLL_S, TRANSFER_TIMEOUT_S = api.POLL_S, api.TRANSFER_TIMEOUT_S  # formerly defined here
 
 Copyset = tuple[int, int]
 
@@ -29,89 +26,15 @@ class CopysetType(click.ParamType):  # type: ignore[type-arg]  # generic from cl
     def convert(
         self, value: object, param: click.Parameter | None, ctx: click.Context | None
     ) -> Copyset:
-        if isinstance(value, tuple):
-            return value
-        pool, dash, number = str(value).partition("-")
-        if not dash or not pool.isascii() or not number.isascii():
-            self.fail(f"'{value}' is not a copyset ID: use POOL-NUMBER, such as 1-4", param, ctx)
         try:
-            found = int(pool), int(number)
-        except ValueError:
-            self.fail(f"'{value}' is not a copyset ID: use POOL-NUMBER, such as 1-4", param, ctx)
-        if not all(0 <= part < 1 << 32 for part in found):
-            self.fail(f"'{value}' is not a copyset ID: the numbers are too large", param, ctx)
-        return found
+            return api.parse_id(value if isinstance(value, tuple) else str(value))
+        except InvalidArgumentError as error:
+            self.fail(error.message, param, ctx)
 
 
 COPYSET = CopysetType()
 CHUNKSERVER = click.IntRange(1, (1 << 32) - 1)
-
-
-_REASONS = ("asked for", "lost", "too few or too many", "retiring", "balance")
-"""By the number in ChangeStatus.Reason."""
-
-
-def describe(status: Any) -> dict[str, Any]:
-    """A copyset for --json."""
-    from gateway.proto import cluster_pb2 as cl  # noqa: PLC0415
-
-    change = None
-    if status.HasField("change"):
-        change = {
-            "from": status.change.remove or None,
-            "to": status.change.add or None,
-            "stage": cl.ChangeStatus.Stage.Name(status.change.stage).lower(),
-            "reason": _REASONS[status.change.reason],
-            "asked": datetime.fromtimestamp(status.change.asked_s, UTC).isoformat(),
-        }
-    return {
-        "copyset": f"{status.logical_pool_id}-{status.copyset_id}",
-        "state": cl.CopysetStatus.State.Name(status.state).lower().replace("_", " "),
-        "leader": next((m.chunkserver_id for m in status.members if m.leader), None),
-        "epoch": status.configuration_epoch,
-        "term": status.term if status.HasField("term") else None,
-        "last_index": status.last_index if status.HasField("last_index") else None,
-        "applied_index": status.applied_index if status.HasField("applied_index") else None,
-        "change": change,
-        "members": [
-            {
-                "chunkserver": m.chunkserver_id,
-                "member": m.member_id,
-                "address": m.address or None,
-                "zone": m.zone,
-                "role": "leader" if m.leader else "learner" if m.learner else "voter",
-                "online": m.online,
-                "behind": m.behind if m.HasField("behind") else None,
-                "copying": m.copying,
-                "lagging": m.lagging,
-            }
-            for m in status.members
-        ],
-    }
-
-
-def tell_change(change: dict[str, Any] | None) -> str:
-    """A change in a few words."""
-    if change is None:
-        return ""
-    if change["stage"] == "forcing":
-        return "forcing the surviving replica"
-    stages = {
-        "queued": "waiting for other moves",
-        "waiting": "waiting for a leader",
-        "creating": "creating the replica",
-    }
-    stage = stages.get(change["stage"], change["stage"])
-    if change["from"] is None:
-        return f"add {change['to']}: {stage}"
-    if change["to"] is None:
-        return f"remove {change['from']}: {stage}"
-    return f"{change['from']} -> {change['to']}: {stage}"
-
-
-def _member(member: dict[str, Any]) -> str:
-    marks = {"leader": "*", "learner": "+"}.get(member["role"], "")
-    return f"{member['chunkserver']}{marks}{'' if member['online'] else '!'}"
+WAIT = click.option("--wait", is_flag=True, help="Wait for completion and show the progress.")
 
 
 @click.group()
@@ -131,29 +54,22 @@ def list_copysets(app: App, chunkserver: int | None, unhealthy: bool) -> None:
 
     Leaders are marked with *, learners with + and offline members with !.
     """
-    with connect(app) as cluster:
-        found = [describe(c) for c in cluster.copysets(chunkserver=chunkserver)]
+    found = Copysets(app).list(chunkserver=chunkserver)
     none = f"all {len(found)} copysets are healthy" if unhealthy and found else "no copysets"
     if unhealthy:
-        found = [c for c in found if c["state"] != "healthy" or c["change"]]
-    app.emit(
-        found,
-        lambda: table(
-            ("copyset", "state", "members", ">term", ">log", "change"),
-            [
-                (
-                    c["copyset"],
-                    c["state"],
-                    " ".join(_member(m) for m in c["members"]),
-                    "-" if c["term"] is None else c["term"],
-                    "-" if c["last_index"] is None else c["last_index"],
-                    tell_change(c["change"]),
-                )
-                for c in found
-            ],
-            none,
-        ),
-    )
+        found = [c for c in found if c.state != "healthy" or c.change]
+    columns = ("copyset", "state", "members", ">term", ">log", "change")
+    app.emit(found, lambda: table(columns, map(_row, found), none))
+
+
+def _row(c: api.Copyset) -> tuple[object, ...]:
+    marks = {"leader": "*", "learner": "+"}
+    ids = (f"{m.chunkserver}{marks.get(m.role, '')}{'' if m.online else '!'}" for m in c.members)
+    return c.copyset, c.state, " ".join(ids), _dash(c.term), _dash(c.last_index), c.change or ""
+
+
+def _dash(number: int | None) -> object:
+    return "-" if number is None else number
 
 
 @copyset.command("show")
@@ -164,49 +80,30 @@ def show(app: App, copyset: Copyset) -> None:
 
     COPYSET is an ID such as 1-4.
     """
-    with connect(app) as cluster:
-        data = _get(cluster, copyset)
-    app.emit(data, lambda: _show(data))
+    found = Copysets(app).get(copyset)
+    app.emit(found, lambda: _show(found))
 
 
-def _show(data: dict[str, Any]) -> None:
+def _show(found: api.Copyset) -> None:
     pairs(
         [
-            ("copyset", data["copyset"]),
-            ("state", data["state"]),
-            ("leader", data["leader"] or "none"),
-            ("term", "-" if data["term"] is None else data["term"]),
-            ("last entry", "-" if data["last_index"] is None else data["last_index"]),
-            ("change", tell_change(data["change"]) or "none"),
+            ("copyset", found.copyset),
+            ("state", found.state),
+            ("leader", found.leader or "none"),
+            ("term", _dash(found.term)),
+            ("last entry", _dash(found.last_index)),
+            ("change", found.change or "none"),
         ]
     )
     click.echo()
-    table(
-        ("chunkserver", "zone", "role", "state", ">behind", ">member", "address"),
-        [
-            (
-                m["chunkserver"],
-                m["zone"],
-                m["role"],
-                "copying" if m["copying"] else "online" if m["online"] else "offline",
-                "-" if m["behind"] is None else m["behind"],
-                m["member"],
-                "" if (m["address"] or "").startswith("unix:") else m["address"] or "unknown",
-            )
-            for m in data["members"]
-        ],
-        "no members",
-    )
+    columns = ("chunkserver", "zone", "role", "state", ">behind", ">member", "address")
+    table(columns, map(_member_row, found.members), "no members")
 
 
-def _get(cluster: Cluster, wanted: Copyset) -> dict[str, Any]:
-    found = cluster.copysets(copyset=wanted)
-    if not found:
-        raise NotFoundError(f"there is no copyset {wanted[0]}-{wanted[1]}")
-    return describe(found[0])
-
-
-WAIT = click.option("--wait", is_flag=True, help="Wait for completion and show the progress.")
+def _member_row(m: api.Member) -> tuple[object, ...]:
+    state = "copying" if m.copying else "online" if m.online else "offline"
+    address = "" if (m.address or "").startswith("unix:") else m.address or "unknown"
+    return m.chunkserver, m.zone, m.role, state, _dash(m.behind), m.member, address
 
 
 @copyset.command("move")
@@ -228,30 +125,11 @@ def move(app: App, copyset: Copyset, *, source: int, target: int, wait: bool) ->
     removed. I/O continues during the move, and the move survives a restart of any process. Run
     `copygate copyset show` to see the progress.
     """
-    with connect(app) as cluster:
-        done = cluster.move_replica(copyset, source, target)
-        if wait and not done:
-            _follow(app, lambda: [c for c in [_get(cluster, copyset)] if c["change"]])
-        data = _get(cluster, copyset)
-    app.emit(data, lambda: click.echo(_moved(data, target)))
-
-
-def _moved(data: dict[str, Any], target: int) -> str:
-    if data["change"] is None:
-        return f"copyset {data['copyset']} is on chunkserver {target}"
-    return f"copyset {data['copyset']} is moving; see: copygate copyset show {data['copyset']}"
-
-
-def _follow(app: App, left: Callable[[], list[dict[str, Any]]]) -> None:
-    """Waits until no copyset is left, and tells each new stage."""
-    told: dict[str, str] = {}
-    while changing := left():
-        for c in changing:
-            text = f"copyset {c['copyset']}, {tell_change(c['change'])}"
-            if told.get(c["copyset"]) != text:
-                told[c["copyset"]] = text
-                app.note(text)
-        time.sleep(POLL_S)
+    found = Copysets(app).move(copyset, source, target, wait=wait, notice=app.note)
+    state = f"is on chunkserver {target}"
+    if found.change:
+        state = f"is moving; see: copygate copyset show {found.copyset}"
+    app.emit(found, lambda: click.echo(f"copyset {found.copyset} {state}"))
 
 
 @copyset.command("cancel")
@@ -262,10 +140,8 @@ def cancel(app: App, copyset: Copyset) -> None:
 
     The new replica of COPYSET is removed, and the old replica stays.
     """
-    with connect(app) as cluster:
-        cluster.cancel_change(copyset)
-        data = _get(cluster, copyset)
-    app.emit(data, lambda: click.echo(f"cancelled the move of copyset {data['copyset']}"))
+    found = Copysets(app).cancel_move(copyset)
+    app.emit(found, lambda: click.echo(f"cancelled the move of copyset {found.copyset}"))
 
 
 @copyset.command("transfer")
@@ -280,19 +156,8 @@ def transfer(app: App, copyset: Copyset, *, target: int) -> None:
 
     I/O does not pause. The command waits until the transfer is complete.
     """
-    with connect(app) as cluster:
-        deadline = time.monotonic() + TRANSFER_TIMEOUT_S
-        cluster.transfer_leader(copyset, target)
-        while (data := _get(cluster, copyset))["leader"] != target:
-            if time.monotonic() > deadline:
-                raise DeadlineError(
-                    f"chunkserver {target} is not the leader of copyset {data['copyset']} after "
-                    f"{TRANSFER_TIMEOUT_S:.0f} s",
-                    context={"leader": data["leader"] or "none"},
-                    hint=f"check whether it is lagging: copygate copyset show {data['copyset']}",
-                )
-            time.sleep(POLL_S)
-    app.emit(data, lambda: click.echo(f"chunkserver {target} leads copyset {data['copyset']}"))
+    found = Copysets(app).transfer_leader(copyset, target)
+    app.emit(found, lambda: click.echo(f"chunkserver {target} leads copyset {found.copyset}"))
 
 
 @copyset.command("force")
@@ -314,58 +179,17 @@ def force(app: App, copysets: tuple[Copyset, ...], *, every: bool, yes: bool, wa
     """
     if every == bool(copysets):
         raise click.UsageError("specify either copysets or --all")
-    with connect(app) as cluster:
-        if every:
-            stuck = [c for c in cluster.copysets() if describe(c)["state"] == "no majority"]
-            copysets = tuple((c.logical_pool_id, c.copyset_id) for c in stuck)
-        found = [_describe_loss(c, cluster.force_copyset(c, look=True)) for c in copysets]
-        for loss in found:
-            app.note(_tell_loss(loss))
-        if found and not yes:
-            app.confirm("Continue without the lost replicas?")
-        for c in copysets:
-            cluster.force_copyset(c)
-        if wait:
-            names = {loss["copyset"] for loss in found}
-            _follow(app, lambda: _changing(cluster, names))
-    app.emit(found, lambda: click.echo(_forced(len(found))))
-
-
-def _describe_loss(copyset: Copyset, response: Any) -> dict[str, Any]:
-    return {
-        "copyset": f"{copyset[0]}-{copyset[1]}",
-        "survivor": response.survivor,
-        "lost": list(response.lost),
-        "missing_entries": response.missing if response.HasField("missing") else None,
-    }
-
-
-def _tell_loss(loss: dict[str, Any]) -> str:
-    missing = loss["missing_entries"]
-    if missing is None:
-        lacks = "the number of missing writes is unknown"
-    elif missing:
-        lacks = f"at least the last {missing} writes are missing"
-    else:
-        lacks = "only writes of the last second before the loss may be missing"
-    others = ", ".join(map(str, loss["lost"]))
-    return (
-        f"copyset {loss['copyset']}: chunkserver {others} lost, {loss['survivor']} survives; "
-        f"{lacks}"
-    )
-
-
-def _changing(cluster: Cluster, names: set[str]) -> list[dict[str, Any]]:
-    return [c for c in map(describe, cluster.copysets()) if c["copyset"] in names and c["change"]]
-
-
-def _forced(count: int) -> str:
-    if not count:
-        return "every copyset has a majority"
-    return (
-        f"{count} copysets continue with one replica until new replicas are created\n"
+    losses = Copysets(app).losses(None if every else copysets)
+    for loss in losses:
+        app.note(str(loss))
+    if losses and not yes:
+        app.confirm("Continue without the lost replicas?")
+    Copysets(app).force([loss.copyset for loss in losses], wait=wait, notice=app.note)
+    text = (
+        f"{len(losses)} copysets continue with one replica until new replicas are created\n"
         "see: copygate copyset list"
     )
+    app.emit(losses, lambda: click.echo(text if losses else "every copyset has a majority"))
 
 
 @click.command()
@@ -399,31 +223,27 @@ def retire(
         raise click.UsageError(
             f"--{'cancel' if cancel else 'forget'} cannot be used with other options"
         )
-    with connect(app) as cluster:
-        moving = cluster.retire_chunkserver(
-            chunkserver, target=target, cancel=cancel, forget=forget
-        )
-        if wait:
-            _follow(app, lambda: _leaving(cluster, chunkserver))
-            moving = 0
-    data = {"chunkserver": chunkserver, "retiring": not cancel, "copysets": moving}
-    said = f"removed chunkserver {chunkserver} from the list" if forget else ""
-    app.emit(data, lambda: click.echo(said or _retired(chunkserver, moving, cancel)))
-
-
-def _leaving(cluster: Cluster, chunkserver: int) -> list[dict[str, Any]]:
-    return [describe(c) for c in cluster.copysets(chunkserver=chunkserver)]
-
-
-def _retired(chunkserver: int, moving: int, cancel: bool) -> str:
+    name = f"chunkserver {chunkserver}"
     if cancel:
-        return f"cancelled the retirement of chunkserver {chunkserver}"
-    if moving:
-        return (
-            f"moving {moving} replicas off chunkserver {chunkserver}; see: "
-            f"copygate copyset list --chunkserver {chunkserver}"
-        )
-    return (
-        f"chunkserver {chunkserver} is empty; after you remove it, run: "
-        f"copygate retire {chunkserver} --forget"
-    )
+        result = Copysets(app).cancel_retirement(chunkserver)
+        text = f"cancelled the retirement of {name}"
+    elif forget:
+        result = Copysets(app).forget(chunkserver)
+        text = f"removed {name} from the list"
+    else:
+        result = Copysets(app).retire(chunkserver, target=target, wait=wait, notice=app.note)
+        text = f"{name} is empty; after you remove it, run: copygate retire {chunkserver} --forget"
+        if result.copysets:
+            see = f"copygate copyset list --chunkserver {chunkserver}"
+            text = f"moving {result.copysets} replicas off {name}; see: {see}"
+    app.emit(result, lambda: click.echo(text))
+
+
+def describe(status: Any) -> Any:
+    """The former interface of gateway.api.copysets.describe(), which returns a dictionary."""
+    return to_json(api.describe(status))
+
+
+def tell_change(change: dict[str, Any] | None) -> str:
+    """The former interface of str(gateway.api.copysets.Change), which takes a dictionary."""
+    return str(api.Change(change["from"], change["to"], change["stage"], "", "")) if change else ""

@@ -1,9 +1,15 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What `copygate status` says of a cluster that is not well."""
 
+import json
+from dataclasses import replace
 from typing import Any
 
-from gateway.cli import advice, status
+from gateway.api import advice, health
+from gateway.api.from_json import from_json
+from gateway.api.results import to_json
+from gateway.cli import advice as former_advice
+from gateway.cli import status
 from gateway.proto import cluster_pb2 as cl
 
 
@@ -12,7 +18,7 @@ def described(
     counted: dict[str, int],
     seen: dict[str, str] | None = None,
     **more: Any,
-) -> dict[str, Any]:
+) -> health.Status:
     """The status of a cluster with three replicas; ``seen`` are its metadata servers."""
     summary = {"copysets": 8, "leaderless": 0, "without_majority": 0, "degraded": 0, "changing": 0}
     response = cl.ClusterStatusResponse(
@@ -29,21 +35,21 @@ def described(
             "zone": "", "retiring": False, "lagging": 0,
         }  # fmt: skip
         response.chunkservers.add(**(server | given))
-    return status.describe(response, "", seen or {})
+    return health.describe(response, "", seen or {})
 
 
 def test_one_that_is_well_needs_nothing() -> None:
     data = described(counted={})
-    assert (data["state"], data["since"], data["next"]) == ("healthy", None, [])
+    assert (data.state, data.since, data.next) == ("healthy", None, ())
     assert advice.headline(data) == "healthy"
 
 
 def test_degraded_is_told_from_unavailable_and_since_when(capsys: Any) -> None:
     one = described({"online": False}, counted={"degraded": 8, "degraded_since_s": 3600})
-    assert (one["state"], one["since"]) == ("degraded", "1970-01-01T01:00:00+00:00")
-    assert one["next"][0] == "start chunkserver 1: /srv/disk at 10.0.0.1:6710"
-    assert "retire 1 --to" in one["next"][1]
-    assert not any("force" in step for step in one["next"])
+    assert (one.state, one.since) == ("degraded", "1970-01-01T01:00:00+00:00")
+    assert one.next[0] == "start chunkserver 1: /srv/disk at 10.0.0.1:6710"
+    assert "retire 1 --to" in one.next[1]
+    assert not any("force" in step for step in one.next)
     status._show(one)
     assert (
         "DEGRADED: IO continues, but the cluster needs attention, since 1970-01-01 01:00 UTC"
@@ -51,32 +57,46 @@ def test_degraded_is_told_from_unavailable_and_since_when(capsys: Any) -> None:
     )
     gone = {"leaderless": 8, "without_majority": 8, "unavailable_since_s": 7200}
     two = described({"online": False}, {"online": False}, counted=gone)
-    assert two["state"] == "unavailable"
+    assert two.state == "unavailable"
     assert advice.headline(two) == "UNAVAILABLE: IO to 8 of 8 copysets is blocked"
-    assert any("copyset force --all" in step for step in two["next"])
+    assert any("copyset force --all" in step for step in two.next)
 
 
 def test_each_trouble_has_its_step() -> None:
     refused = {"online": False, "refused": "it is older", "data_directory": "/srv/my disk"}
     broken = {"disk_error": "Input/output error"}
     data = described(refused, broken, counted={"degraded": 8})
-    assert "copygate rejoin '/srv/my disk'" in data["next"][0]
-    assert "replace the disk of chunkserver 2: Input/output error" in data["next"]
+    assert "copygate rejoin '/srv/my disk'" in data.next[0]
+    assert "replace the disk of chunkserver 2: Input/output error" in data.next
     unfit = described(counted={}, not_fit="the data are older", zones_missing=1)
-    assert (unfit["state"], len(unfit["next"])) == ("unavailable", 1)
+    assert (unfit.state, len(unfit.next)) == ("unavailable", 1)
     waits = described(counted={"degraded": 1})
-    assert "wait for the replicas to catch up" in waits["next"][0]
+    assert "wait for the replicas to catch up" in waits.next[0]
 
 
 def test_a_metadata_server_may_be_away_while_all_else_is_well() -> None:
     data = described(counted={}, seen={"a:6701": "leads", "b:6701": "connection refused"})
-    assert data["state"] == "degraded"
-    assert data["next"] == ["start the metadata server at b:6701: connection refused"]
+    assert data.state == "degraded"
+    assert data.next == ("start the metadata server at b:6701: connection refused",)
 
 
 def test_many_that_are_away_are_not_all_named() -> None:
     data = described(counted={"degraded": 1})
-    data["chunkservers"] = [
-        data["chunkservers"][0] | {"id": number, "online": False} for number in range(100)
-    ]
-    assert len(advice.steps(data)) < 10
+    away = [replace(data.chunkservers[0], id=number, online=False) for number in range(100)]
+    assert len(advice.steps(replace(data, chunkservers=tuple(away)))) < 10
+
+
+def test_former_functions_still_take_dictionaries(capsys: Any) -> None:
+    bad = {"logical_pool_id": 1, "copyset_id": 2, "chunk_id": 3, "file_id": 4}
+    scrub = {"rate": 1, "running": True, "checked_blocks": 1, "bad_blocks": 1, "bad": [bad]}
+    found = described({"online": False, "scrub": scrub}, counted={}, seen={"a:1": "refused"})
+    data = json.loads(json.dumps(to_json(found)))
+    assert from_json(health.Status, data) == found
+    assert former_advice.severity(data) == "degraded"
+    assert former_advice.headline(data).startswith("DEGRADED")
+    assert former_advice.steps(data) == data["next"]
+    assert list(former_advice.keepers_away(data)) == [("the metadata server at a:1", "refused")]
+    scrubs = [server["scrub"] for server in data["chunkservers"]]
+    assert list(map(status.scrub_state, scrubs)) == ["running, 4 KiB", "-", "-"]
+    status.show_bad(scrubs)
+    assert capsys.readouterr().out.split()[-6:] == ["id", "4", "-", "1-2", "3", "metadata"]

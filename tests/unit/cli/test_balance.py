@@ -1,19 +1,21 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What `copygate cluster check` says of chunkservers."""
 
-from gateway.cli import balance
+from gateway.api import health, problems
+from gateway.proto import cluster_pb2 as cl
 
 
 def server(number, machine="m1", state="online", **changes):
     fields = {
-        "id": number, "server": machine, "state": state, "online": state == "online",
-        "address": f"10.0.0.1:{number}", "data": f"/d/{number}", "copysets": 3, "retiring": False,
+        "id": number, "server": machine, "state": state.upper(), "online": state == "online",
+        "address": f"10.0.0.1:{number}", "data_directory": f"/d/{number}", "copysets": 3,
     }  # fmt: skip
     return fields | changes
 
 
 def said(*servers):
-    return [problem["what"] for problem in balance._silent(servers)]
+    status = health.describe(cl.ClusterStatusResponse(chunkservers=servers), "", {})
+    return [problem.what for problem in problems._silent(status.chunkservers)]
 
 
 def test_a_machine_that_is_silent_is_told_from_a_single_chunkserver():

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from gateway.cli import rejoin
+from gateway.api import rejoin
 from gateway.errors import InvalidArgumentError
 from gateway.proto import cluster_pb2 as cl
 

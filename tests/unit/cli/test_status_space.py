@@ -5,8 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from gateway.api import advice, health
 from gateway.chunkserver.reports import space_report
-from gateway.cli import advice, status
+from gateway.cli import status
 from gateway.proto import cluster_pb2 as cl
 
 GIB = 1 << 30
@@ -50,20 +51,20 @@ def described(*spaces: cl.SpaceReport, full: int = 0, metadata_full: str = ""):
             lagging=0,
             space=report,
         )
-    return status.describe(response, "", {})
+    return health.describe(response, "", {})
 
 
 def test_nearly_full_is_a_warning_and_no_fault(capsys):
     data = described(space(room=9 * GIB), space())
-    assert data["healthy"]
-    assert data["warnings"] == ["the disk of chunkserver 1 is nearly full: 9 GiB left"]
+    assert data.healthy
+    assert data.warnings == ("the disk of chunkserver 1 is nearly full: 9 GiB left",)
     status._show(data)
     assert "online, nearly full" in capsys.readouterr().out
 
 
 def test_few_inodes_are_nearly_full():
     data = described(space(inodes=1000, free=99), space(inodes=1000, free=100))
-    assert [s["space"]["nearly_full"] for s in data["chunkservers"]] == [True, False]
+    assert [s.space.nearly_full for s in data.chunkservers] == [True, False]
 
 
 @pytest.mark.parametrize(
@@ -71,9 +72,9 @@ def test_few_inodes_are_nearly_full():
 )
 def test_a_disk_without_room_is_not_healthy_and_says_what_lacks(shortage, name, text):
     data = described(space(room=0, shortage=shortage), space(), space())
-    assert not data["healthy"]
-    assert data["chunkservers"][0]["space"]["shortage"] == name
-    assert data["chunkservers"][0]["space"]["state"] == text
+    assert not data.healthy
+    assert data.chunkservers[0].space.shortage == name
+    assert data.chunkservers[0].space.state == text
     assert advice.headline(data).startswith("DEGRADED")
 
 
@@ -81,10 +82,10 @@ def test_refused_data_is_the_headline():
     full = space(room=0, shortage=1)
     data = described(full, full, space(), full=2)
     assert advice.headline(data).startswith("FULL")
-    assert "2 full: new data is refused" in status._copysets(data)
+    assert "2 full: new data is refused" in advice.copyset_summary(data)
 
 
 def test_a_full_metadata_store_is_not_healthy():
     data = described(space(), metadata_full="the disk of the metadata store is full")
-    assert not data["healthy"]
+    assert not data.healthy
     assert advice.headline(data).startswith("FULL")

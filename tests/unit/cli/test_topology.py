@@ -6,7 +6,8 @@ from gateway.proto.cluster_pb2 import Topology
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateway.cli.topology import EXAMPLE, parse, render
+from gateway.api.topology import parse, render
+from gateway.cli.topology import EXAMPLE
 from gateway.errors import ConfigError
 
 TEXT = st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_size=8)

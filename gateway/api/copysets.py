@@ -1,0 +1,322 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Copysets: their members, and moving replicas and leaders between chunkservers."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, TypeAlias
+
+from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
+from gateway.api.results import json_key
+from gateway.api.session import Session
+from gateway.errors import DeadlineError, InvalidArgumentError, NotFoundError
+
+if TYPE_CHECKING:
+    from gateway.proto.cluster_pb2 import ChangeStatus, CopysetStatus, MemberStatus
+
+POLL_S = 0.2
+TRANSFER_TIMEOUT_S = 10.0
+
+CopysetId: TypeAlias = str | tuple[int, int]
+"""Text such as "1-4", or the pool and the number."""
+
+_REASONS = ("asked for", "lost", "too few or too many", "retiring", "balance")
+"""By the number in ChangeStatus.Reason."""
+_STAGES = {
+    "queued": "waiting for other moves",
+    "waiting": "waiting for a leader",
+    "creating": "creating the replica",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """A change of a copyset's members that is in progress. ``str()`` describes it."""
+
+    source: int | None = field(metadata=json_key("from"))
+    """The chunkserver that loses its replica."""
+    target: int | None = field(metadata=json_key("to"))
+    """The chunkserver that receives a replica."""
+    stage: str
+    reason: str
+    asked: str
+    """When the change was requested, in ISO 8601."""
+
+    @property
+    def age(self) -> timedelta:
+        """The time since the change was requested."""
+        return max(timedelta(0), datetime.now(UTC) - datetime.fromisoformat(self.asked))
+
+    def __str__(self) -> str:
+        if self.stage == "forcing":
+            return "forcing the surviving replica"
+        stage = _STAGES.get(self.stage, self.stage)
+        if self.source is None:
+            return f"add {self.target}: {stage}"
+        if self.target is None:
+            return f"remove {self.source}: {stage}"
+        return f"{self.source} -> {self.target}: {stage}"
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """One replica of a copyset."""
+
+    chunkserver: int
+    member: int
+    address: str | None
+    zone: str
+    role: str
+    """One of leader, voter and learner."""
+    online: bool
+    behind: int | None
+    """Log entries that the replica lacks. None: not known."""
+    copying: bool
+    lagging: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Copyset:
+    """A group of replicas that store the same chunks."""
+
+    copyset: str
+    """The ID, such as "1-4"."""
+    state: str
+    """One of healthy, degraded, leaderless and "no majority"."""
+    leader: int | None
+    epoch: int
+    term: int | None
+    last_index: int | None
+    applied_index: int | None
+    change: Change | None
+    members: tuple[Member, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Loss:
+    """What forcing a copyset gives up. ``str()`` describes it."""
+
+    copyset: str
+    survivor: int
+    lost: tuple[int, ...]
+    missing_entries: int | None
+    """Log entries that the survivor is known to lack. None: not known."""
+
+    def __str__(self) -> str:
+        if self.missing_entries is None:
+            lacks = "the number of missing writes is unknown"
+        elif self.missing_entries:
+            lacks = f"at least the last {self.missing_entries} writes are missing"
+        else:
+            lacks = "only writes of the last second before the loss may be missing"
+        lost = ", ".join(map(str, self.lost))
+        return f"copyset {self.copyset}: chunkserver {lost} lost, {self.survivor} survives; {lacks}"
+
+
+@dataclass(frozen=True, slots=True)
+class Retirement:
+    """The state of a chunkserver's retirement."""
+
+    chunkserver: int
+    retiring: bool
+    copysets: int
+    """Replicas that still have to move."""
+
+
+def parse_id(copyset: CopysetId) -> tuple[int, int]:
+    """Returns the pool and the number of a copyset. Raises InvalidArgumentError."""
+    text = copyset if isinstance(copyset, str) else "-".join(map(str, copyset))
+    try:
+        pool, _, number = text.encode("ascii").partition(b"-")
+        found = int(pool), int(number)
+    except ValueError:
+        raise InvalidArgumentError(
+            f"'{text}' is not a copyset ID: use POOL-NUMBER, such as 1-4"
+        ) from None
+    if not all(0 <= part < 1 << 32 for part in found):
+        raise InvalidArgumentError(f"'{text}' is not a copyset ID: the numbers are too large")
+    return found
+
+
+def describe(status: CopysetStatus) -> Copyset:
+    """Converts the MDS's report of a copyset."""
+    return Copyset(
+        copyset=f"{status.logical_pool_id}-{status.copyset_id}",
+        state=status.State.Name(status.state).lower().replace("_", " "),
+        leader=next((m.chunkserver_id for m in status.members if m.leader), None),
+        epoch=status.configuration_epoch,
+        term=status.term if status.HasField("term") else None,
+        last_index=status.last_index if status.HasField("last_index") else None,
+        applied_index=status.applied_index if status.HasField("applied_index") else None,
+        change=_change(status.change) if status.HasField("change") else None,
+        members=tuple(map(_member, status.members)),
+    )
+
+
+def _change(change: ChangeStatus) -> Change:
+    return Change(
+        source=change.remove or None,
+        target=change.add or None,
+        stage=change.Stage.Name(change.stage).lower(),
+        reason=_REASONS[change.reason],
+        asked=datetime.fromtimestamp(change.asked_s, UTC).isoformat(),
+    )
+
+
+def _member(member: MemberStatus) -> Member:
+    return Member(
+        chunkserver=member.chunkserver_id,
+        member=member.member_id,
+        address=member.address or None,
+        zone=member.zone,
+        role="leader" if member.leader else "learner" if member.learner else "voter",
+        online=member.online,
+        behind=member.behind if member.HasField("behind") else None,
+        copying=member.copying,
+        lagging=member.lagging,
+    )
+
+
+class Copysets:
+    """The copysets of a cluster.
+
+    The MDS carries out each change. With ``wait``, a method returns when the change is complete
+    and passes each new stage to ``notice``. ``cancel`` ends only the wait; the change continues.
+    """
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def list(self, *, chunkserver: int | None = None, changing: bool = False) -> Sequence[Copyset]:
+        """Returns all copysets, those of one chunkserver, or those whose members are changing."""
+        found = self._session.cluster.copysets(chunkserver=chunkserver, changing=changing)
+        return [describe(status) for status in found]
+
+    def get(self, copyset: CopysetId) -> Copyset:
+        """Returns one copyset. Raises NotFoundError."""
+        pool, number = parse_id(copyset)
+        found = self._session.cluster.copysets(copyset=(pool, number))
+        if not found:
+            raise NotFoundError(f"there is no copyset {pool}-{number}")
+        return describe(found[0])
+
+    def move(
+        self,
+        copyset: CopysetId,
+        source: int,
+        target: int,
+        *,
+        wait: bool = False,
+        progress: ProgressCallback | None = None,
+        cancel: threading.Event | None = None,
+        notice: NoticeCallback | None = None,
+    ) -> Copyset:
+        """Moves a replica from chunkserver `source` to chunkserver `target`. I/O continues."""
+        monitor = Monitor(progress, cancel, notice)
+        monitor.check()
+        done = self._session.cluster.move_replica(parse_id(copyset), source, target)
+        if wait and not done:
+            _follow(monitor, lambda: [c for c in [self.get(copyset)] if c.change])
+        return self.get(copyset)
+
+    def cancel_move(self, copyset: CopysetId) -> Copyset:
+        """Cancels a move in progress. The new replica is removed and the old replica stays."""
+        self._session.cluster.cancel_change(parse_id(copyset))
+        return self.get(copyset)
+
+    def transfer_leader(self, copyset: CopysetId, target: int) -> Copyset:
+        """Makes chunkserver `target` the leader. Raises DeadlineError after ten seconds."""
+        cluster = self._session.cluster
+        deadline = time.monotonic() + TRANSFER_TIMEOUT_S
+        cluster.transfer_leader(parse_id(copyset), target)
+        while (found := self.get(copyset)).leader != target:
+            if time.monotonic() > deadline:
+                raise DeadlineError(
+                    f"chunkserver {target} is not the leader of copyset {found.copyset} after "
+                    f"{TRANSFER_TIMEOUT_S:.0f} s",
+                    context={"leader": found.leader or "none"},
+                    hint=f"check whether it is lagging: copygate copyset show {found.copyset}",
+                )
+            time.sleep(POLL_S)
+        return found
+
+    def losses(self, copysets: Iterable[CopysetId] | None = None) -> Sequence[Loss]:
+        """Returns what force() would give up, by default for all copysets without a majority."""
+        if copysets is None:
+            copysets = [c.copyset for c in self.list() if c.state == "no majority"]
+        found = []
+        for pool, number in map(parse_id, copysets):
+            reply = self._session.cluster.force_copyset((pool, number), look=True)
+            missing = reply.missing if reply.HasField("missing") else None
+            found.append(Loss(f"{pool}-{number}", reply.survivor, tuple(reply.lost), missing))
+        return found
+
+    def force(
+        self,
+        copysets: Iterable[CopysetId],
+        *,
+        wait: bool = False,
+        progress: ProgressCallback | None = None,
+        cancel: threading.Event | None = None,
+        notice: NoticeCallback | None = None,
+    ) -> Sequence[Loss]:
+        """Makes the surviving replica the only member of each copyset that has lost its majority.
+
+        This can lose acknowledged writes; see losses(). All copysets are checked before the first
+        one is forced.
+        """
+        monitor = Monitor(progress, cancel, notice)
+        found = self.losses(tuple(copysets))
+        monitor.check()
+        for loss in found:
+            self._session.cluster.force_copyset(parse_id(loss.copyset))
+        if wait:
+            names = {loss.copyset for loss in found}
+            _follow(monitor, lambda: [c for c in self.list(changing=True) if c.copyset in names])
+        return found
+
+    def retire(
+        self,
+        chunkserver: int,
+        *,
+        target: int | None = None,
+        wait: bool = False,
+        progress: ProgressCallback | None = None,
+        cancel: threading.Event | None = None,
+        notice: NoticeCallback | None = None,
+    ) -> Retirement:
+        """Moves all replicas off a chunkserver, to `target` or to chunkservers chosen by load."""
+        monitor = Monitor(progress, cancel, notice)
+        monitor.check()
+        moving = self._session.cluster.retire_chunkserver(chunkserver, target=target)
+        if wait:
+            _follow(monitor, lambda: self.list(chunkserver=chunkserver))
+        return Retirement(chunkserver, retiring=True, copysets=0 if wait else moving)
+
+    def cancel_retirement(self, chunkserver: int) -> Retirement:
+        """Cancels a retirement. Replicas that have not moved yet stay on the chunkserver."""
+        moving = self._session.cluster.retire_chunkserver(chunkserver, cancel=True)
+        return Retirement(chunkserver, retiring=False, copysets=moving)
+
+    def forget(self, chunkserver: int) -> Retirement:
+        """Removes a chunkserver that is empty and permanently gone from the status."""
+        moving = self._session.cluster.retire_chunkserver(chunkserver, forget=True)
+        return Retirement(chunkserver, retiring=True, copysets=moving)
+
+
+def _follow(monitor: Monitor, remaining: Callable[[], Sequence[Copyset]]) -> None:
+    """Waits until no copyset remains, and reports each new stage."""
+    reported: dict[str, str] = {}
+    while changing := remaining():
+        for found in changing:
+            text = f"copyset {found.copyset}, {found.change or ''}"
+            if reported.get(found.copyset) != text:
+                reported[found.copyset] = text
+                monitor.notify(text)
+        monitor.report("waiting", len(reported) - len(changing), len(reported), "copysets")
+        monitor.sleep(POLL_S)
+    monitor.report("waiting", len(reported), len(reported), "copysets")

@@ -1,0 +1,24 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Rebuilds a result from what ``--json`` prints, for functions that accept dictionaries."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping
+from typing import Any, TypeVar, get_args, get_type_hints
+
+_T = TypeVar("_T")
+
+
+def from_json(kind: type[_T], data: Mapping[str, Any]) -> _T:
+    """Returns the dataclass `kind`, whose field names must equal its keys. Ignores other keys."""
+    hints = get_type_hints(kind)
+    return kind(**{name: _value(hints[name], data[name]) for name in hints if name in data})
+
+
+def _value(hint: Any, value: Any) -> Any:
+    if isinstance(value, list):
+        return tuple(_value(get_args(hint)[0], item) for item in value)
+    if isinstance(value, Mapping):
+        return from_json(hint if dataclasses.is_dataclass(hint) else get_args(hint)[0], value)
+    return value

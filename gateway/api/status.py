@@ -1,0 +1,161 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The types that describe a cluster's status. Sizes are in bytes and times in ISO 8601."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from gateway.api.scrub import Scrub
+from gateway.units import format_period
+
+
+@dataclass(frozen=True, slots=True)
+class Space:
+    """The space that a chunkserver's disk has for new data."""
+
+    shortage: str | None
+    """Why new data is refused: "space" or "inodes"."""
+    nearly_full: bool
+    room: int
+    free_inodes: int | None
+    state: str
+    """The shortage in words. Empty if there is none."""
+
+
+@dataclass(frozen=True, slots=True)
+class Chunkserver:
+    """A chunkserver as of its last heartbeat."""
+
+    id: int
+    address: str
+    data: str
+    """The data directory."""
+    online: bool
+    state: str
+    """One of online, unstable, offline and retired."""
+    capacity: int
+    used: int
+    copysets: int
+    leaders: int
+    pool: str | None
+    zone: str
+    server: str
+    """The machine."""
+    retiring: bool
+    lagging: int
+    """Replicas that are far behind their leader."""
+    disk_error: str | None
+    refused: str | None
+    """Why the MDS recently refused to admit this chunkserver."""
+    scrub: Scrub | None
+    space: Space | None
+    last_heartbeat_ms_ago: int | None
+
+    @property
+    def needed(self) -> bool:
+        """False once the chunkserver is retired and empty, so that it can be removed."""
+        return bool(self.copysets) or not self.retiring
+
+    @property
+    def condition(self) -> str:
+        """The state and any problems in a few words, such as "online, nearly full"."""
+        if self.disk_error:
+            return f"retired: {self.disk_error}"
+        parts = ["online" if self.online else "offline"]
+        if self.state == "unstable":
+            silent_ms = self.last_heartbeat_ms_ago
+            silence = "a while" if silent_ms is None else format_period(silent_ms // 1000)
+            parts = [f"unstable: unreachable for {silence}"]
+        if self.retiring:
+            parts.append("retiring" if self.copysets else "retired")
+        if self.lagging:
+            parts.append(f"{self.lagging} replicas lagging")
+        if self.space and self.space.state:
+            parts.append(self.space.state)
+        if self.scrub and self.scrub.bad_blocks:
+            more = " or more" if self.scrub.bad_blocks_more else ""
+            parts.append(f"{self.scrub.bad_blocks}{more} bad blocks")
+        return ", ".join(parts)
+
+
+@dataclass(frozen=True, slots=True)
+class ClientSession:
+    """A client that has a volume open. CurveBS's clients report no host, program or PID."""
+
+    volume: str
+    session: str
+    client: str
+    host: str | None
+    program: str | None
+    pid: int | None
+    writes: bool
+    opened: str | None
+    expires_in_ms: int
+
+    @property
+    def process(self) -> str:
+        """The client's process in a few words."""
+        return f"{self.program} (pid {self.pid}) on {self.host}" if self.program else "unknown"
+
+
+@dataclass(frozen=True, slots=True)
+class CopysetCounts:
+    """The number of copysets, in total and with each problem."""
+
+    count: int
+    leaderless: int
+    """Includes those without a majority."""
+    without_majority: int
+    degraded: int
+    changing: int
+    full: int
+
+
+@dataclass(frozen=True, slots=True)
+class MetadataServer:
+    """A metadata server at one of the addresses that the caller gave."""
+
+    address: str
+    state: str
+    """One of leads, follows and away."""
+    problem: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class EtcdMember:
+    """A member of the etcd cluster that stores the metadata."""
+
+    address: str
+    problem: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class Status:
+    """The health, capacity and servers of a cluster."""
+
+    healthy: bool
+    metadata_full: str | None
+    """Why the metadata store accepts no new records."""
+    warnings: tuple[str, ...]
+    not_fit: str | None
+    """Why the MDS serves no requests."""
+    cluster: str | None
+    """The UUID."""
+    mds_grpc: str
+    metadata_servers: tuple[MetadataServer, ...]
+    etcd: tuple[EtcdMember, ...]
+    version: str
+    volumes: int
+    allocated: int
+    replicas: int
+    zones_missing: int
+    copysets: CopysetCounts
+    damaged_records: tuple[str, ...]
+    chunkservers: tuple[Chunkserver, ...]
+    sessions: tuple[ClientSession, ...]
+    state: str = "healthy"
+    """One of healthy, degraded, full and unavailable."""
+    since: str | None = None
+    """When the cluster became degraded or unavailable."""
+    next: tuple[str, ...] = ()
+    """What the operator should do, the most urgent step first."""
