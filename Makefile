@@ -33,7 +33,7 @@ STORE_SEEDS ?= 2000
 export PATH := $(abspath $(BIN)):$(PATH)
 export MESON_NUM_PROCESSES := $(JOBS)
 
-SOURCES := $(shell find csrc gateway -type f ! -name '*.pyc' 2>/dev/null) \
+SOURCES := $(shell find csrc gateway packaging/copygate -type f ! -name '*.pyc' 2>/dev/null) \
 	meson.build meson_options.txt pyproject.toml
 C_ONLY := -Dwerror=true -Dpython=false -Dtests=true
 
@@ -158,6 +158,7 @@ lint: $(VENV)/.built $(BUILD)/c/build.ninja ## ruff, clang-format, mypy on gatew
 	cd $(VENV) && $(abspath $(BIN))/mypy --config-file $(CURDIR)/pyproject.toml -p gateway
 	$(BIN)/clang-format --dry-run -Werror $(C_FILES)
 	$(BIN)/python packaging/check_rooms.py
+	$(BIN)/python packaging/check_imports.py
 	$(BIN)/python -P packaging/check_installed.py
 	meson compile -C $(BUILD)/c
 	for script in packaging/*.sh .ci/run; do bash -n $$script || exit; done
@@ -221,7 +222,7 @@ check-tgt-abi: ## Compare the tgtd module's own header with tgt's source (TGT=DI
 	packaging/check-tgt-abi.sh $(TGT)
 
 install-plugin: $(VENV)/.built ## Copy the C plugin to nbdkit's plugin directory: nbdkit copygate volume=NAME
-	install -m 0644 $$($(BIN)/python -c 'from gateway.cli.nbdkit import find_plugin; print(find_plugin("c")[0])') \
+	install -m 0644 $$($(BIN)/python -c 'from gateway.nbd.nbdkit import find_plugin; print(find_plugin("c")[0])') \
 		$$(nbdkit --dump-config | sed -n 's/^plugindir=//p')/nbdkit-copygate-plugin.so
 
 clean: ## Remove the build output (keeps .venv)

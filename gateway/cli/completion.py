@@ -12,7 +12,7 @@ from click.shell_completion import get_completion_class
 from gateway import config
 from gateway.api.names import SNAPSHOTS_OF as SNAPSHOTS_OF  # noqa: PLC0414 - its former location
 from gateway.api.names import matching_names
-from gateway.cli.app import App
+from gateway.api.session import Session
 from gateway.errors import CopygateError
 
 PATIENCE_S = 1.0
@@ -25,11 +25,13 @@ def names(ctx: click.Context, incomplete: str, *, of: str) -> list[str]:
     try:
         file = config.find_file()
         configured = config.load(file).get("client", {}) if file else {}
-        app = App(
+        session = Session(
             given_mds=given or os.environ.get("COPYGATE_MDS") or configured.get("mds"),
             mds_grpc=os.environ.get("COPYGATE_MDS_GRPC") or configured.get("mds_grpc"),
         )
-        return matching_names(app.grpc_address, incomplete, PATIENCE_S, snapshots=of == "snapshot")
+        return matching_names(
+            session.grpc_address, incomplete, PATIENCE_S, snapshots=of == "snapshot"
+        )
     except CopygateError:
         return []  # there is nobody to tell: the line that is being typed would be torn
 
