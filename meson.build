@@ -47,6 +47,8 @@ subdir('gateway/proto')
 subdir('csrc')
 if get_option('python')
   subdir('gateway')
+  py.install_sources(['packaging/copygate/__init__.py', 'packaging/copygate/py.typed'],
+    subdir: 'copygate')
 endif
 if get_option('tests')
   subdir('tests/c')

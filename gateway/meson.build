@@ -16,6 +16,7 @@ py.extension_module('core', 'core.pyx',
   install: true,
   subdir: 'gateway')
 
-foreach folder : ['api', 'attach', 'backup', 'chunkserver', 'cli', 'client', 'config', 'daemon', 'iscsi', 'mds', 'nbd', 'rpc']
+foreach folder : ['api', 'attach', 'backup', 'chunkserver', 'cli', 'client', 'config', 'daemon', 'images',
+    'iscsi', 'mds', 'nbd', 'rpc', 'standalone']
   subdir(folder)
 endforeach

@@ -1,6 +1,19 @@
 py.install_sources(
-  ['__init__.py', 'device.py', 'kernel.py', 'notes.py', 'serve.py', 'supervisor.py', 'ublk.py', 'ublk_server.pyi',
-    'use.py'],
+  [
+    '__init__.py',
+    'device.py',
+    'foreground.py',
+    'kernel.py',
+    'launch.py',
+    'manager.py',
+    'notes.py',
+    'request.py',
+    'serve.py',
+    'supervisor.py',
+    'ublk.py',
+    'ublk_server.pyi',
+    'use.py',
+  ],
   subdir: 'gateway/attach')
 
 py.extension_module('ublk_server', 'ublk_server.pyx',

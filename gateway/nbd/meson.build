@@ -1,5 +1,16 @@
 py.install_sources(
-  ['__init__.py', 'callbacks.pyi', 'client.py', 'exports.py', 'options.py', 'plugin.py', 'server.pyi'],
+  [
+    '__init__.py',
+    'callbacks.pyi',
+    'client.py',
+    'exports.py',
+    'host.py',
+    'nbdkit.py',
+    'options.py',
+    'plugin.py',
+    'server.pyi',
+    'upgrade.py',
+  ],
   subdir: 'gateway/nbd')
 
 py.extension_module('callbacks', 'callbacks.pyx',

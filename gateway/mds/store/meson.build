@@ -2,6 +2,7 @@ py.install_sources(
   [
     '__init__.py',
     'backup.py',
+    'directory.py',
     'disk_space.py',
     'etcd_journal.py',
     'file.py',

@@ -22,6 +22,7 @@ import gateway
 
 # A package includes its modules.
 PUBLIC = (
+    "copygate",
     "gateway.backup",
     "gateway.client",
     "gateway.config",

@@ -1,0 +1,78 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The library's entry point: ``connect()``."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Self
+
+from gateway.api import health
+from gateway.api.backups import Backups
+from gateway.api.clones import Clones
+from gateway.api.exports import Exports
+from gateway.api.images import Images
+from gateway.api.replication import Replication
+from gateway.api.session import Session
+from gateway.api.snapshots import Snapshots
+from gateway.api.volumes import Volumes
+
+
+class Connection:
+    """A connection to one cluster. Its methods block, and threads can share it."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self.volumes = Volumes(session)
+        self.snapshots = Snapshots(session)
+        self.clones = Clones(session)
+        self.images = Images(session)
+        self.exports = Exports(session)
+        self.replication = Replication(session)
+
+    def backups(
+        self,
+        target: str | os.PathLike[str],
+        *,
+        key_file: str | os.PathLike[str] | None = None,
+        endpoint: str | None = None,
+        region: str | None = None,
+    ) -> Backups:
+        """The backups in a directory or an S3 bucket. `key_file` encrypts and decrypts them."""
+        return Backups(self._session, os.fspath(target), key_file, endpoint=endpoint, region=region)
+
+    def status(self) -> health.Status:
+        """The health, capacity and servers of the cluster."""
+        return health.status(self._session)
+
+    def close(self) -> None:
+        """Closes the connection to the MDS. Open volumes stay open."""
+        self._session.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+def connect(
+    mds: str | None = None,
+    *,
+    mds_grpc: str | None = None,
+    owner: str = "copygate",
+    root_password: str | None = None,
+    root_password_file: str | os.PathLike[str] | None = None,
+) -> Connection:
+    """Returns a connection to the MDS at `mds`: HOST:PORT or unix:PATH, or several with commas.
+
+    Without `mds`, it uses COPYGATE_MDS or the cluster that runs on this machine. The first
+    operation contacts the MDS.
+    """
+    address = mds or os.environ.get("COPYGATE_MDS") or None
+    password_file = _path(root_password_file)
+    return Connection(Session(address, mds_grpc, owner, password_file, password=root_password))
+
+
+def _path(path: str | os.PathLike[str] | None) -> Path | None:
+    return None if path is None else Path(path)

@@ -1,0 +1,88 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The names that ``import copygate`` offers."""
+
+from gateway.api.backup_results import BackupInfo, CreatedBackup, Pruned, Restored, Verification
+from gateway.api.backups import Backups
+from gateway.api.clones import CloneResult, Clones, FlattenResult
+from gateway.api.connection import Connection, connect
+from gateway.api.export_script import ConnectScript
+from gateway.api.export_state import Export, ExportList
+from gateway.api.exports import Exported, Exports
+from gateway.api.images import Images
+from gateway.api.progress import Progress
+from gateway.api.replication import Promoted, Replica, Replicated, Replication
+from gateway.api.results import to_json
+from gateway.api.snapshots import RollbackResult, Schedule, SnapshotDiff, SnapshotInfo, Snapshots
+from gateway.api.status import Status
+from gateway.api.volume_file import EndOfVolumeError, VolumeFile
+from gateway.api.volumes import DirectoryInfo, VolumeDetails, VolumeInfo, Volumes
+from gateway.errors import (
+    AccessError,
+    BusyError,
+    ConfigError,
+    CopygateError,
+    DeadlineError,
+    ExistsError,
+    FencedError,
+    InvalidArgumentError,
+    NoSpaceError,
+    NotFoundError,
+    OperationCancelledError,
+    ProtocolError,
+    StorageError,
+    UnavailableError,
+    UnsupportedError,
+)
+
+__all__ = [
+    "AccessError",
+    "BackupInfo",
+    "Backups",
+    "BusyError",
+    "CloneResult",
+    "Clones",
+    "ConfigError",
+    "ConnectScript",
+    "Connection",
+    "CopygateError",
+    "CreatedBackup",
+    "DeadlineError",
+    "DirectoryInfo",
+    "EndOfVolumeError",
+    "ExistsError",
+    "Export",
+    "ExportList",
+    "Exported",
+    "Exports",
+    "FencedError",
+    "FlattenResult",
+    "Images",
+    "InvalidArgumentError",
+    "NoSpaceError",
+    "NotFoundError",
+    "OperationCancelledError",
+    "Progress",
+    "Promoted",
+    "ProtocolError",
+    "Pruned",
+    "Replica",
+    "Replicated",
+    "Replication",
+    "Restored",
+    "RollbackResult",
+    "Schedule",
+    "SnapshotDiff",
+    "SnapshotInfo",
+    "Snapshots",
+    "Status",
+    "StorageError",
+    "UnavailableError",
+    "UnsupportedError",
+    "Verification",
+    "VolumeDetails",
+    "VolumeFile",
+    "VolumeInfo",
+    "Volumes",
+    "connect",
+    "to_json",
+]

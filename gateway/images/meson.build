@@ -1,0 +1,20 @@
+py.install_sources(
+  [
+    '__init__.py',
+    'archives.py',
+    'compression.py',
+    'containers.py',
+    'disk.py',
+    'errors.py',
+    'formats.py',
+    'outputs.py',
+    'qcow.py',
+    'qemu.py',
+    'source.py',
+    'streams.py',
+    'target.py',
+    'vhdx.py',
+    'vmdk.py',
+    'volume.py',
+  ],
+  subdir: 'gateway/images')
