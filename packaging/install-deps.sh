@@ -14,16 +14,16 @@ set -euo pipefail
 declare -A packages=(
     [build]="gcc libc6-dev make pkg-config protobuf-compiler protobuf-compiler-grpc nanopb libnanopb-dev liburing-dev
              libisal-dev nettle-dev python3 python3-dev python3-venv nbdkit-plugin-dev"
-    [run]="nbdkit nbdkit-plugin-python libnbd-bin qemu-utils fio e2fsprogs tgt"
+    [run]="nbdkit nbdkit-plugin-python libnbd0 libnbd-bin qemu-utils fio e2fsprogs tgt"
     [test]="libcmocka-dev python3-libnbd libiscsi-dev libiscsi-bin qemu-block-extra iproute2 g++
-            groff-base"
+            groff-base zstd xz-utils bzip2 fdisk"
     [integration]="xfsprogs nftables etcd-server etcd-client openssl prometheus postgresql
                    python3-swift systemd git"
     [fuzz]="clang libclang-rt-dev libcmocka-dev"
     [vm]="qemu-system-x86 qemu-block-extra linux-image-amd64 busybox-static file nbd-client iproute2 kmod
           e2fsprogs mmdebstrap
           xfsprogs fio open-iscsi multipath-tools sg3-utils"
-    [bench]="strace tgt libiscsi-dev"
+    [bench]="zstd strace tgt libiscsi-dev"
 )
 
 # Debian's packages of these start a daemon of their own, at the usual port, and again at each boot. We run our

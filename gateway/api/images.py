@@ -1,0 +1,304 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Import and export of disk images."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import secrets
+import threading
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, TypeAlias
+
+from gateway.api.names import MARK, volume_path
+from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
+from gateway.api.results import OMIT_IF_NONE
+from gateway.api.session import Session
+from gateway.api.timeouts import STORE_TIMEOUT
+from gateway.errors import CopygateError, ExistsError, InvalidArgumentError, NoSpaceError
+from gateway.images import formats, target
+from gateway.images import volume as volume_io
+from gateway.images.disk import Disk, data_runs
+from gateway.images.errors import naming
+from gateway.images.source import check_source, open_source
+from gateway.units import format_size
+
+if TYPE_CHECKING:
+    from gateway import core
+    from gateway.client.mds import Volume
+
+ImageFile: TypeAlias = str | os.PathLike[str] | IO[bytes]
+
+_PART_NAME_MAX = 180
+"""Leaves room for the suffix of a temporary volume in a name of 200 characters."""
+
+
+@dataclass(frozen=True, slots=True)
+class ImageCopy:
+    """The result of an import or export."""
+
+    volume: str
+    image: str
+    """The path, or "-" for a file object."""
+    format: str
+    size: int
+    """Of the virtual disk, in bytes."""
+    data_bytes: int
+    """The part of `size` that is not holes."""
+    seconds: float
+    created: bool | None = field(default=None, metadata=OMIT_IF_NONE)
+    """Whether an import created the volume. None for an export."""
+    compression: str | None = field(default=None, metadata=OMIT_IF_NONE)
+    """One of gzip, xz, zstd and bzip2."""
+    member: str | None = field(default=None, metadata=OMIT_IF_NONE)
+    """The name of the disk in an archive."""
+
+
+class Images:
+    """Copies disk images to and from volumes, preserving holes. docs/volumes.md has the formats."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def import_image(
+        self,
+        image: ImageFile,
+        volume: str,
+        *,
+        format: str | None = None,  # noqa: A002 - as --format
+        overwrite: bool = False,
+        take_over: bool = False,
+        allow_backing_file: bool = False,
+        threads: int = 8,
+        progress: ProgressCallback | None = None,
+        notice: NoticeCallback | None = None,
+        cancel: threading.Event | None = None,
+    ) -> ImageCopy:
+        """Imports a file, block device, pipe or binary file object into `volume`.
+
+        The content determines the format, also inside compression and archives. `format="raw"`
+        copies the bytes as they are. A new volume gets its name only when it is complete.
+
+        An existing volume requires `overwrite`, and `take_over` if a client has it open. It changes
+        only after the whole image is known to be readable and to fit. `allow_backing_file` lets the
+        image name other files to be read: use it only for images that you trust.
+
+        Raises InvalidArgumentError if the image is damaged, incomplete or of an unsupported format.
+        """
+        began, monitor = time.monotonic(), Monitor(progress, cancel, notice)
+        wanted = formats.parse(format, formats.READABLE) if format else None
+        file, name = _file_and_name(image)
+        job = _Import(self._session, volume_path(volume), _threads(threads), take_over, monitor)
+        with naming(name):
+            check_source(file)
+            existing = job.check_volume(overwrite=overwrite)
+            with open_source(file, wanted, monitor, allow_backing=allow_backing_file) as source:
+                size, data_bytes = job.run(source.content, existing)
+        return ImageCopy(
+            job.path, name, source.format, size, data_bytes, _since(began),
+            created=existing is None, compression=source.compression, member=source.member,
+        )  # fmt: skip
+
+    def export_image(
+        self,
+        volume: str,
+        image: ImageFile,
+        *,
+        format: str | None = None,  # noqa: A002 - as --format
+        overwrite: bool = False,
+        threads: int = 8,
+        progress: ProgressCallback | None = None,
+        notice: NoticeCallback | None = None,
+        cancel: threading.Event | None = None,
+    ) -> ImageCopy:
+        """Exports a volume or snapshot to a file, block device, pipe or binary file object.
+
+        `format` is a name such as "vhdx" or "raw.zst". The default is the format in the suffix of
+        the file name, or raw. An existing file or device requires `overwrite`. A file appears or is
+        replaced only when the image is complete. A file object is flushed and stays open.
+
+        The volume can change while it is read. Export a snapshot for a point-in-time image.
+        """
+        began, monitor = time.monotonic(), Monitor(progress, cancel, notice)
+        wanted = formats.parse(format, formats.WRITABLE) if format else None
+        file, name = _file_and_name(image)
+        path, threads = volume_path(volume), _threads(threads)
+        with naming(name):
+            chosen = target.choose_format(file, wanted, monitor)
+            target.check_target(file, overwrite=overwrite)
+            self._session.cluster.get(path)
+            with self._session.core() as client, _open(client, path, read_only=True) as opened:
+                disk = volume_io.as_disk(opened, monitor)
+                data_bytes = disk.data_bytes()
+                chunks = volume_io.read_chunks(disk, threads, monitor, "export")
+                with contextlib.closing(chunks):
+                    target.write_image(
+                        file, chosen, chunks, monitor,
+                        size=disk.size, data_bytes=data_bytes, overwrite=overwrite,
+                    )  # fmt: skip
+        seconds, packed = _since(began), chosen.compression
+        return ImageCopy(path, name, chosen.disk, disk.size, data_bytes, seconds, None, packed)
+
+
+@dataclass(frozen=True)
+class _Import:
+    """The side of an import that concerns the cluster."""
+
+    session: Session
+    path: str
+    threads: int
+    take_over: bool
+    monitor: Monitor
+
+    def check_volume(self, *, overwrite: bool) -> Volume | None:
+        """Returns the volume if it exists and may be overwritten."""
+        if MARK in self.path:
+            raise InvalidArgumentError(
+                f"cannot import into a snapshot: a volume name must not contain {MARK}",
+                context={"volume": self.path},
+            )
+        existing = self.session.cluster.find(self.path)
+        if existing is not None:
+            if not overwrite:
+                raise ExistsError(
+                    "the volume already exists",
+                    context={"volume": self.path},
+                    hint="add --overwrite to replace its contents",
+                )
+            self.session.cluster.refuse_in_use(self.path, take_over=self.take_over)
+        return existing
+
+    def run(self, content: Disk | Iterator[bytes], existing: Volume | None) -> tuple[int, int]:
+        """Returns the size of the disk and of its data."""
+        with self.session.core() as client:
+            if not isinstance(content, Disk):
+                return self._from_stream(client, content, existing)
+            if existing is None:
+                self._check_space(content, 0)
+                with self._part(content.size, None) as part, _open(client, part) as volume:
+                    volume_io.write_disk(content, volume, self.threads, self.monitor)
+            else:
+                self._check_fits(content.size, existing)
+                self._check_space(content, existing.allocated)
+                if content.compressed:
+                    for _ in volume_io.read_chunks(content, self.threads, self.monitor, "verify"):
+                        pass
+                self._overwrite(client, content, existing)
+            return content.size, content.data_bytes()
+
+    def _from_stream(
+        self, client: core.Client, pieces: Iterator[bytes], existing: Volume | None
+    ) -> tuple[int, int]:
+        """A stream can fail at its very end, so it never goes directly to an existing volume."""
+        if existing is not None:
+            pieces = self._limited(pieces, existing)
+        with self._part(formats.SIZE_MIN, existing) as part:
+
+            def open_at(size: int) -> core.Volume:
+                self.session.cluster.resize(part, size, force=True)
+                return _open(client, part)
+
+            result = volume_io.write_stream(pieces, open_at, self.threads, self.monitor)
+            if existing is not None:
+                with _open(client, part, read_only=True) as staged:
+                    disk = volume_io.as_disk(staged, self.monitor)
+                    self._check_space(disk, existing.allocated)
+                    self._overwrite(client, disk, existing)
+        return result
+
+    @contextlib.contextmanager
+    def _part(self, size: int, existing: Volume | None) -> Iterator[str]:
+        """A temporary volume. On success it gets the final name, unless that is `existing`."""
+        cluster = self.session.cluster
+        folder, _, name = self.path.rpartition("/")
+        part = f"{folder}/{name[:_PART_NAME_MAX]}.part-{secrets.token_hex(4)}"
+        cluster.create(part, size, pool=existing.pool or None if existing else None)
+        renamed = False
+        try:
+            yield part
+            if existing is None:
+                cluster.rename(part, self.path)
+                renamed = True
+        finally:
+            try:
+                if not renamed:
+                    cluster.delete(part, permanent=True)
+            except CopygateError as error:
+                self.monitor.notify(f"cannot delete the temporary volume {part}: {error}")
+
+    def _overwrite(self, client: core.Client, disk: Disk, existing: Volume) -> None:
+        # Reading the image may have taken long.
+        if self.session.cluster.get(self.path).id != existing.id:
+            raise ExistsError(
+                "another volume took the name during the import", context={"volume": self.path}
+            )
+        self.session.cluster.refuse_in_use(self.path, take_over=self.take_over)
+        self.monitor.check()
+        with _open(client, self.path) as volume:
+            try:
+                volume_io.erase(volume, self.monitor)
+                volume_io.write_disk(disk, volume, self.threads, self.monitor)
+            except BaseException:
+                self.monitor.notify(f"{self.path} is partly overwritten; repeat the import")
+                raise
+
+    def _limited(self, pieces: Iterator[bytes], existing: Volume) -> Iterator[bytes]:
+        size = 0
+        for data in pieces:
+            size += len(data)
+            if size > existing.size:
+                raise InvalidArgumentError(
+                    f"the image is larger than the volume of {format_size(existing.size)}",
+                    context={"volume": self.path},
+                    hint="resize the volume, or import into a new one",
+                )
+            yield data
+
+    def _check_fits(self, size: int, existing: Volume) -> None:
+        if existing.size < size:
+            raise InvalidArgumentError(
+                f"the image is larger than the volume: image {format_size(size)}, "
+                f"volume {format_size(existing.size)}",
+                context={"volume": self.path},
+                hint=f"run `copygate volume resize {self.path} {size}`",
+            )
+
+    def _check_space(self, disk: Disk, reusable: int) -> None:
+        free, needed = self.session.cluster.free_bytes(), disk.data_bytes() - reusable
+        if free is None or needed <= free:
+            return
+        # A preallocated image can be mostly zeros, which take no space.
+        left = free + reusable
+        chunks = volume_io.read_chunks(disk, self.threads, self.monitor, "measure")
+        with contextlib.closing(chunks):
+            for offset, data in chunks:
+                left -= sum(len(run) for _, run in data_runs(data, offset))
+                if left < 0:
+                    raise NoSpaceError(
+                        f"not enough free space in the cluster: {format_size(needed)} needed, "
+                        f"{format_size(free)} free",
+                        hint="add a disk, or delete volumes",
+                    )
+
+
+def _open(client: core.Client, path: str, *, read_only: bool = False) -> core.Volume:
+    return client.open_volume(path, read_only=read_only, io_timeout=float(STORE_TIMEOUT))
+
+
+def _file_and_name(image: ImageFile) -> tuple[Path | IO[bytes], str]:
+    if isinstance(image, str | os.PathLike):
+        return Path(image), str(Path(image))
+    return image, "-"
+
+
+def _threads(count: int) -> int:
+    if not 1 <= count <= 64:
+        raise InvalidArgumentError(f"threads must be between 1 and 64, not {count}")
+    return count
+
+
+def _since(began: float) -> float:
+    return round(time.monotonic() - began, 3)

@@ -1,0 +1,6 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Reads and writes disk images for gateway.api.images.
+
+source.py opens an image for import and target.py writes one for export. QEMU converts the
+container formats (qemu.py), after containers.py has checked that a file is safe and complete.
+"""

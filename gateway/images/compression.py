@@ -1,0 +1,129 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""gzip, xz, zstd and bzip2 as streams, in bounded memory.
+
+The libraries' file objects are not strict enough. LZMAFile and BZ2File take a damaged second
+member for the end of the file, and zstandard's reader accepts a truncated frame.
+"""
+
+from __future__ import annotations
+
+import bz2
+import lzma
+import os
+import zlib
+from collections.abc import Iterator
+from typing import Protocol
+
+import zstandard
+
+from gateway.images import formats
+from gateway.images.disk import CHUNK
+from gateway.images.errors import damaged
+from gateway.images.streams import Stream
+
+_INPUT_BYTES = 64 << 10
+_GZIP_WINDOW = 16 + zlib.MAX_WBITS
+_ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
+_ZSTD_HEADER_MAX = 18
+_ZSTD_WINDOW_MAX = 1 << 31  # zstd --long=31
+
+
+class Compressor(Protocol):
+    """What the compressors of all four libraries have in common."""
+
+    def compress(self, data: bytes, /) -> bytes: ...
+
+    def flush(self) -> bytes: ...
+
+
+def compressor(kind: str, size: int) -> Compressor:
+    """A compressor for exactly `size` bytes, which writes a checksum."""
+    if kind == "gzip":
+        return zlib.compressobj(wbits=_GZIP_WINDOW)
+    if kind == "xz":
+        return lzma.LZMACompressor(preset=1)  # the default takes hours for a disk
+    if kind == "bzip2":
+        return bz2.BZ2Compressor()
+    threads = min(4, os.cpu_count() or 1)
+    return zstandard.ZstdCompressor(write_checksum=True, threads=threads).compressobj(size)
+
+
+def decompress(kind: str, source: Stream) -> Iterator[bytes]:
+    """The contents of all members. Raises ImageError if unknown data follows the last one."""
+    while True:
+        try:
+            yield from _zstd_frame(source) if kind == "zstd" else _member(kind, source)
+        except EOFError:
+            raise damaged(f"the {kind} data ends early") from None
+        except (zlib.error, lzma.LZMAError, zstandard.ZstdError) as error:
+            raise damaged(f"the {kind} data is invalid ({error})") from error
+        if not source.skip_zeros():
+            return
+        if formats.by_head(source.peek(16)) != kind:
+            if _is_openwrt_metadata(source):
+                return
+            raise damaged(
+                f"other data follows the {kind} data",
+                hint=f"if that is intended, run `{kind} -dc IMAGE | copygate import - VOLUME`; "
+                "for a raw disk, add --format raw",
+            )
+
+
+def _is_openwrt_metadata(source: Stream) -> bool:
+    """OpenWrt appends a description and a signature to its compressed images."""
+    rest = source.peek(_INPUT_BYTES)
+    return len(rest) < _INPUT_BYTES and rest[-16:-12] == b"FWx0"
+
+
+def _member(kind: str, source: Stream) -> Iterator[bytes]:
+    if kind == "gzip":
+        inflater = zlib.decompressobj(_GZIP_WINDOW)
+        while not inflater.eof:
+            # The trailer follows the data, so input remains for as long as output does.
+            yield inflater.decompress(inflater.unconsumed_tail or _more(source), CHUNK)
+        source.unread(inflater.unused_data)
+        return
+    decoder = lzma.LZMADecompressor(lzma.FORMAT_XZ) if kind == "xz" else bz2.BZ2Decompressor()
+    while not decoder.eof:
+        packed = _more(source) if decoder.needs_input else b""
+        try:
+            data = decoder.decompress(packed, CHUNK)
+        except OSError as error:  # bz2 has no exception of its own
+            raise damaged(f"the {kind} data is invalid") from error
+        yield data
+    source.unread(decoder.unused_data)
+
+
+def _zstd_frame(source: Stream) -> Iterator[bytes]:
+    """Feeds the decoder one block (RFC 8878) at a time, because its output has no other limit."""
+    head = source.peek(_ZSTD_HEADER_MAX)
+    if not head.startswith(_ZSTD_MAGIC):
+        skip = int.from_bytes(_exactly(source, 8)[4:], "little")
+        while skip:
+            skip -= len(_exactly(source, min(skip, CHUNK)))
+        return
+    decoder = zstandard.ZstdDecompressor(max_window_size=_ZSTD_WINDOW_MAX).decompressobj()
+    decoder.decompress(_exactly(source, zstandard.frame_header_size(head)))
+    last = False
+    while not last:
+        header = _exactly(source, 3)
+        fields = int.from_bytes(header, "little")
+        last, repeats_one_byte = bool(fields & 1), fields >> 1 & 3 == 1
+        yield decoder.decompress(header + _exactly(source, 1 if repeats_one_byte else fields >> 3))
+    if head[4] & 4:  # a checksum follows
+        yield decoder.decompress(_exactly(source, 4))
+    if not decoder.eof:
+        raise EOFError
+
+
+def _more(source: Stream) -> bytes:
+    if data := source.read_some(_INPUT_BYTES):
+        return data
+    raise EOFError
+
+
+def _exactly(source: Stream, length: int) -> bytes:
+    data = source.read(length)
+    if len(data) != length:
+        raise EOFError
+    return data

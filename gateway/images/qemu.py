@@ -1,0 +1,214 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Runs qemu-img, and reads and writes containers through qemu-nbd and libnbd."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import errno
+import functools
+import json
+import os
+import shutil
+import socket
+import subprocess
+import tempfile
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import IO, Any
+
+from gateway.errors import ConfigError
+from gateway.images.errors import ImageError, damaged
+from gateway.images.formats import FIXED_VHD
+from gateway.nbd.nbdkit import launch_command
+
+_DRIVERS = {"vhd": "vpc", FIXED_VHD: "vpc"}
+# Without force_size, QEMU rounds the size of a VHD to a disk geometry.
+_CREATE_OPTIONS = {"vhd": "force_size=on", FIXED_VHD: "force_size=on,subformat=fixed"}
+_CHECK_PASSED = (0, 3, 63)  # consistent; only leaked space; the format has no check
+_FILE_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EACCES, errno.EROFS)
+
+
+def tool(name: str, package: str) -> str:
+    """The path of a program; says which package has it when it is missing."""
+    found = shutil.which(name)
+    if found is None:
+        raise ConfigError(f"{name} is not installed", hint=f"run `apt-get install {package}`")
+    return found
+
+
+def run_json(command: Sequence[str], what: str) -> Any:
+    """Runs a tool that answers in JSON; a failure carries its message."""
+    result = _run(command)
+    if result.returncode != 0:
+        raise ImageError(f"{what}: {_message(result.stderr)}")
+    return json.loads(result.stdout)
+
+
+def _run(command: Sequence[str]) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        command, stdin=subprocess.DEVNULL, capture_output=True, errors="replace", check=False
+    )
+
+
+def _message(text: str) -> str:
+    """The last error of a QEMU tool, with the lines of advice that follow it."""
+    last = ("\n" + text).rsplit("\nqemu-", 1)[-1].removeprefix("img: ").removeprefix("nbd: ")
+    return " ".join(last.split("': ", 1)[-1].split())[:400] or "no error message"
+
+
+def _image(path: Path, disk_format: str) -> list[str]:
+    """The arguments that name an image. QEMU never guesses its format."""
+    driver = _DRIVERS.get(disk_format, disk_format)
+    exact_size = ",force_size_calc=current_size" if driver == "vpc" else ""
+    name = str(path.absolute()).replace(",", ",,")
+    return ["--image-opts", f"driver={driver}{exact_size},file.filename={name}"]
+
+
+def _qemu_img(*arguments: str) -> list[str]:
+    return [tool("qemu-img", "qemu-utils"), *arguments]
+
+
+def chain(path: Path, disk_format: str) -> list[dict[str, Any]]:
+    """`qemu-img info` of an image and its backing files. It opens every file that they name."""
+    command = _qemu_img("info", "--output=json", "--backing-chain", *_image(path, disk_format))
+    return list(run_json(command, f"cannot read the {disk_format} image"))
+
+
+def extents(path: Path, disk_format: str) -> list[dict[str, Any]]:
+    """`qemu-img map` of an image."""
+    command = _qemu_img("map", "--output=json", *_image(path, disk_format))
+    return list(run_json(command, f"cannot read the {disk_format} image"))
+
+
+def check(path: Path, disk_format: str) -> None:
+    """Raises ImageError if `qemu-img check` finds an error."""
+    result = _run(_qemu_img("check", *_image(path, disk_format)))
+    if result.returncode not in _CHECK_PASSED:
+        first = (result.stderr or result.stdout).strip().partition("\n")[0]
+        raise damaged(
+            f"qemu-img check reports: {first}",
+            hint="copy the image again, or repair a copy with `qemu-img check -r all`",
+        )
+
+
+def create(path: Path, disk_format: str, size: int) -> None:
+    """Creates an image that reads as zeros."""
+    options = ["-o", _CREATE_OPTIONS[disk_format]] if disk_format in _CREATE_OPTIONS else []
+    driver = _DRIVERS.get(disk_format, disk_format)
+    result = _run(_qemu_img("create", "-q", "-f", driver, *options, str(path), str(size)))
+    if result.returncode != 0:
+        for number in _FILE_ERRORS:
+            if os.strerror(number) in result.stderr:
+                raise OSError(number, os.strerror(number))
+        reason = _message(result.stderr).removeprefix(f"{path}: ")
+        raise ImageError(f"cannot create the {disk_format} image: {reason}")
+
+
+@functools.cache
+def _libnbd() -> ctypes.CDLL:
+    """libnbd's own Python binding is not available in a virtual environment."""
+    try:
+        library = ctypes.CDLL("libnbd.so.0")
+    except OSError as error:
+        raise ConfigError(
+            "libnbd is not installed", hint="run `apt-get install libnbd0`"
+        ) from error
+    handle, flags = ctypes.c_void_p, ctypes.c_uint32
+    transfer = (handle, ctypes.c_char_p, ctypes.c_size_t, ctypes.c_uint64, flags)
+    library.nbd_create.restype = handle
+    library.nbd_connect_socket.argtypes = (handle, ctypes.c_int)
+    library.nbd_get_size.argtypes, library.nbd_get_size.restype = (handle,), ctypes.c_int64
+    library.nbd_pread.argtypes = library.nbd_pwrite.argtypes = transfer
+    library.nbd_flush.argtypes = library.nbd_shutdown.argtypes = (handle, flags)
+    library.nbd_close.argtypes, library.nbd_close.restype = (handle,), None
+    library.nbd_get_error.restype = ctypes.c_char_p
+    return library
+
+
+class OpenImage:
+    """The virtual disk of a container. libnbd serialises the calls of several threads."""
+
+    def __init__(self, handle: int, log: IO[bytes]) -> None:
+        self._handle = handle
+        self._log = log
+
+    def connect(self, connection: socket.socket) -> None:
+        """Negotiates with the server. libnbd takes over the socket."""
+        if _libnbd().nbd_connect_socket(self._handle, connection.detach()) < 0:
+            raise ImageError(f"qemu-nbd cannot open the image: {self._reason()}")
+
+    @property
+    def size(self) -> int:
+        """In bytes."""
+        return int(_libnbd().nbd_get_size(self._handle))
+
+    def read(self, length: int, offset: int) -> bytes:
+        """Raises ImageError if QEMU cannot decode the range."""
+        buffer = ctypes.create_string_buffer(length)
+        if _libnbd().nbd_pread(self._handle, buffer, length, offset, 0) < 0:
+            raise damaged(f"cannot read the disk at byte {offset} ({self._reason()})")
+        return buffer.raw
+
+    def write(self, data: memoryview, offset: int) -> None:
+        """Raises OSError."""
+        self._check(_libnbd().nbd_pwrite(self._handle, bytes(data), len(data), offset, 0))
+
+    def flush(self) -> None:
+        """Makes QEMU write its cached metadata. Raises OSError."""
+        self._check(_libnbd().nbd_flush(self._handle, 0))
+
+    def _check(self, result: int) -> None:
+        if result < 0:
+            number = _libnbd().nbd_get_errno()
+            # A closed socket must not pass for a closed standard output.
+            number = errno.EIO if number == errno.EPIPE else number
+            raise OSError(number, f"cannot write the image: {self._reason()}")
+
+    def _reason(self) -> str:
+        said = os.pread(self._log.fileno(), 1 << 16, 0) or _libnbd().nbd_get_error() or b""
+        return _message(said.decode(errors="replace"))
+
+
+@contextlib.contextmanager
+def open_image(path: Path, disk_format: str, *, writable: bool = False) -> Iterator[OpenImage]:
+    """Starts a qemu-nbd for this process alone. It exits when the connection closes."""
+    library = _libnbd()
+    mode = "--cache=writeback" if writable else "--read-only"
+    command = launch_command([tool("qemu-nbd", "qemu-utils"), mode, *_image(path, disk_format)])
+    with contextlib.ExitStack() as stack:
+        log = stack.enter_context(tempfile.TemporaryFile())
+        connection = stack.enter_context(socket.socket(socket.AF_UNIX))
+        with _listener(connection) as listener:
+            server = subprocess.Popen(command, stdin=listener.fileno(), stdout=log, stderr=log)
+        stack.callback(server.wait)
+        stack.callback(server.kill)
+        handle = library.nbd_create()
+        if not handle:
+            raise MemoryError
+        stack.callback(library.nbd_close, handle)
+        image = OpenImage(handle, log)
+        image.connect(connection)
+        yield image
+        if writable:
+            image.flush()
+            # QEMU marks some formats as cleanly closed only when it exits.
+            library.nbd_shutdown(handle, 0)
+            if server.wait() != 0:
+                raise OSError(errno.EIO, f"qemu-nbd exited with status {server.returncode}")
+
+
+@contextlib.contextmanager
+def _listener(client: socket.socket) -> Iterator[socket.socket]:
+    """A listening socket that `client` is connected to, and that has no name for others."""
+    with socket.socket(socket.AF_UNIX) as listener:
+        with tempfile.TemporaryDirectory() as folder:
+            descriptor = os.open(folder, os.O_PATH)
+            try:
+                address = f"/proc/self/fd/{descriptor}/nbd"  # TMPDIR can be too long for a socket
+                listener.bind(address)
+                listener.listen(1)
+                client.connect(address)
+            finally:
+                os.close(descriptor)
+        yield listener

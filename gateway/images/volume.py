@@ -1,0 +1,127 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Copies between disks and volumes."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Generator, Iterable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from itertools import chain, dropwhile, takewhile
+from typing import TYPE_CHECKING
+
+from gateway.api.progress import Monitor
+from gateway.backup.streams import parallel
+from gateway.images.disk import CHUNK, ZEROS, Disk, Range, data_runs
+
+if TYPE_CHECKING:
+    from gateway.core import Volume
+
+_GIB = 1 << 30
+_BATCH_CHUNKS = 32
+"""A stream's volume grows once for this many chunks of data. Two batches are in memory."""
+
+
+def as_disk(volume: Volume, monitor: Monitor) -> Disk:
+    """An open volume as the source of a copy."""
+    size = volume.info().size
+
+    def ranges() -> Iterator[Range]:
+        for offset in range(0, size, _GIB):
+            monitor.check()
+            extents = volume.block_status(min(_GIB, size - offset), offset)
+            yield from ((extent.offset, extent.length) for extent in extents if not extent.zero)
+
+    return Disk(size, ranges, volume.pread)
+
+
+def read_chunks(
+    disk: Disk, threads: int, monitor: Monitor, step: str
+) -> Generator[tuple[int, bytes], None, None]:
+    """The offset and data of each allocated chunk, in order."""
+
+    def read(chunk: Range) -> tuple[int, bytes]:
+        return chunk[0], disk.read(chunk[1], chunk[0])
+
+    total, done = sum(length for _, length in disk.chunks()), 0
+    monitor.report(step, done, total)
+    with contextlib.closing(parallel(read, disk.chunks(), threads)) as results:
+        for offset, data in results:
+            yield offset, data
+            done += len(data)
+            monitor.report(step, done, max(done, total))
+
+
+def erase(volume: Volume, monitor: Monitor) -> None:
+    """Makes the whole volume read as zeros."""
+    size = volume.info().size
+    for offset in range(0, size, _GIB):
+        volume.write_zeroes(min(_GIB, size - offset), offset)
+        monitor.check()
+
+
+def write_disk(disk: Disk, volume: Volume, threads: int, monitor: Monitor) -> None:
+    """Copies a disk to a volume that reads as zeros.
+
+    The first chunk is written last, so an incomplete copy has no partition table or superblock.
+    """
+
+    def copy(chunk: Range) -> int:
+        offset, length = chunk
+        _write(volume, disk.read(length, offset), offset)
+        return length
+
+    def is_first(chunk: Range) -> bool:
+        return chunk[0] < CHUNK
+
+    total, done = sum(length for _, length in disk.chunks()), 0
+    monitor.report("import", done, total)
+    others = parallel(copy, dropwhile(is_first, disk.chunks()), threads)
+    with contextlib.closing(others):
+        for length in chain(others, map(copy, takewhile(is_first, disk.chunks()))):
+            done += length
+            monitor.report("import", done, total)
+    volume.flush()
+
+
+def write_stream(
+    pieces: Iterable[bytes], open_at: Callable[[int], Volume], threads: int, monitor: Monitor
+) -> tuple[int, int]:
+    """Writes a stream of unknown length to a new volume. Returns its size and the bytes written.
+
+    `open_at` grows the volume to a size and opens it. A volume cannot shrink, so it grows only as
+    far as the stream was read. It is opened again each time, because an open volume would learn its
+    new size only after seconds.
+    """
+    size = written = 0
+    writes: list[Future[int]] = []
+    with contextlib.ExitStack() as opened, ThreadPoolExecutor(threads) as pool:
+        try:
+            for size, batch in _batches(pieces, monitor):
+                written += sum(write.result() for write in writes)
+                opened.close()
+                volume = opened.enter_context(open_at(size))
+                writes = [pool.submit(_write, volume, data, offset) for offset, data in batch]
+            written += sum(write.result() for write in writes)
+        finally:
+            pool.shutdown(cancel_futures=True)
+    return size, written
+
+
+def _batches(
+    pieces: Iterable[bytes], monitor: Monitor
+) -> Iterator[tuple[int, list[tuple[int, bytes]]]]:
+    """Yields the number of bytes read so far, and the new pieces that are not all zeros."""
+    size, batch = 0, []
+    for data in pieces:
+        monitor.check()
+        if not ZEROS.startswith(data):
+            batch.append((size, data))
+        size += len(data)
+        if len(batch) == _BATCH_CHUNKS:
+            yield size, batch
+            batch = []
+    yield size, batch
+
+
+def _write(volume: Volume, data: bytes, offset: int) -> int:
+    return sum(volume.pwrite(run, start) for start, run in data_runs(data, offset))

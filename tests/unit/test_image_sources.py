@@ -1,0 +1,390 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""An image is read as exactly the disk in it, or refused."""
+
+import io
+import os
+import random
+import struct
+import tarfile
+import tracemalloc
+import zipfile
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from support import images
+from support.images import MIB, convert, make_disk, pipe_through, write
+from support.tools import run, same
+
+from gateway.api.progress import Monitor
+from gateway.images import formats
+from gateway.images.disk import BLOCK, CHUNK, Disk, data_runs
+from gateway.images.errors import ImageError
+from gateway.images.source import open_source
+
+DISK = make_disk()
+FIXED = ("vpc", "-o", "force_size=on,subformat=fixed")
+STREAM_OPTIMIZED = ("vmdk", "-o", "subformat=streamOptimized")
+CONTAINERS = {
+    "qcow": ("qcow",),
+    "qcow2": ("qcow2",),
+    "qcow2 version 2": ("qcow2", "-o", "compat=0.10"),
+    "qcow2 deflate": ("qcow2", "-c"),
+    "qcow2 zstd": ("qcow2", "-c", "-o", "compression_type=zstd"),
+    "qcow2 subclusters": ("qcow2", "-o", "extended_l2=on"),
+    "qcow2 preallocated": ("qcow2", "-o", "preallocation=metadata"),
+    "qed": ("qed",),
+    "vhdx": ("vhdx", "-o", "block_size=1M"),
+    "vhdx fixed": ("vhdx", "-o", "subformat=fixed"),
+    "vhd": ("vpc", "-o", "force_size=on"),
+    "vhd fixed": FIXED,
+    "vmdk": ("vmdk",),
+    "vmdk stream": STREAM_OPTIMIZED,
+    "vdi": ("vdi",),
+    "vdi static": ("vdi", "-o", "static=on"),
+    "parallels": ("parallels",),
+}
+BUILT_HERE = {"dmg": images.dmg, "cloop": images.cloop, "bochs": images.bochs}
+COMPRESSORS = ("gzip", "xz", "zstd", "bzip2")
+
+
+def read(image, wanted=None, *, allow_backing=False, notice=None):
+    """The disk in a path, or in bytes that arrive as a stream, and its format."""
+    image = io.BytesIO(image) if isinstance(image, bytes) else image
+    wanted = wanted and formats.parse(wanted, formats.READABLE)
+    with open_source(image, wanted, Monitor(notice=notice), allow_backing=allow_backing) as source:
+        if not isinstance(source.content, Disk):
+            return b"".join(source.content), source.format
+        disk = bytearray(source.content.size)
+        for offset, length in source.content.chunks():
+            disk[offset : offset + length] = source.content.read(length, offset)
+        return bytes(disk), source.format
+
+
+def holds(image, expected=DISK, **options):
+    return same(read(image, **options)[0], expected)
+
+
+def container(kind: str, folder: Path) -> Path:
+    path = folder / f"image.{kind.split(maxsplit=1)[0]}"
+    if kind in BUILT_HERE:
+        return write(path, BUILT_HERE[kind](DISK))
+    return convert(DISK, path, *CONTAINERS[kind])
+
+
+def tar(*members: tuple[str, bytes]) -> bytes:
+    """Without the padding that follows the end marker."""
+    parts = []
+    for name, content in members:
+        info = tarfile.TarInfo(name)
+        info.size = len(content)
+        parts += [info.tobuf(tarfile.USTAR_FORMAT), content, bytes(-len(content) % 512)]
+    return b"".join(parts) + bytes(1024)
+
+
+def zipped(*members: tuple[str, bytes], method: int = zipfile.ZIP_DEFLATED) -> bytes:
+    buffer = io.BytesIO()
+    with zipfile.ZipFile(buffer, "w", method) as archive:
+        for name, content in members:
+            archive.writestr(name, content)
+    return buffer.getvalue()
+
+
+@pytest.mark.parametrize("kind", [*CONTAINERS, *BUILT_HERE])
+def test_container_is_detected_by_content(kind, tmp_path):
+    path = container(kind, tmp_path).rename(tmp_path / "a, b: 'c'.img")
+    disk, found = read(path)
+    assert same(disk, DISK)
+    assert found == kind.split()[0]
+    packed = pipe_through(path.read_bytes(), "zstd")
+    assert holds(packed, wanted="dmg" if kind == "dmg" else None)
+
+
+@pytest.mark.parametrize("kind", [*CONTAINERS, *BUILT_HERE])
+def test_truncated_container_never_gives_other_data(kind, tmp_path):
+    path = container(kind, tmp_path)
+    size, refused = path.stat().st_size, 0
+    for length in (size - 1, size - 700, size - 4096, size - 65536, size // 2, 5000, 100):
+        os.truncate(path, min(length, path.stat().st_size))
+        try:
+            assert holds(path), f"cut to {length} of {size} bytes"  # only padding was lost
+        except ImageError:
+            refused += 1
+    assert refused >= 2
+
+
+def test_qcow2_cut_inside_its_last_compressed_cluster_is_refused(tmp_path):
+    path = convert(DISK[: 3 * 65536], tmp_path / "a", "qcow2", "-c")
+    whole = path.read_bytes().rstrip(b"\0")
+    assert holds(write(path, whole + b"\0"), DISK[: 3 * 65536])
+    with pytest.raises(ImageError, match="compressed cluster"):
+        read(write(path, whole[:-2000]))
+
+
+def test_qcow2_that_fails_the_check_is_refused(tmp_path):
+    content = bytearray(container("qcow2", tmp_path).read_bytes())
+    [first] = struct.unpack_from(">Q", content, 40)
+    table = struct.unpack_from(">Q", content, first)[0] & ~(1 << 63)
+    content[table + 8 : table + 16] = content[table : table + 8]
+    with pytest.raises(ImageError, match="qemu-img check"):
+        read(write(tmp_path / "twice", content))
+
+
+def test_vhdx_blocks_beyond_the_first_sector_bitmap_are_found(tmp_path):
+    path, offsets = tmp_path / "a", [0, (4 << 30) - MIB, 4 << 30, (9 << 30) - MIB]
+    run("qemu-img", "create", "-f", "vhdx", "-o", "block_size=1M,block_state_zero=on", path, "9G")
+    run("qemu-io", "-f", "vhdx", *(f"-cwrite -P 7 {offset} 512" for offset in offsets), path)
+    with open_source(path, None, Monitor(), allow_backing=False) as source:
+        assert list(source.content.chunks()) == [(offset, MIB) for offset in offsets]
+        assert all(source.content.read(512, offset) == b"\7" * 512 for offset in offsets)
+
+
+def test_vhd_size_comes_from_the_footer_and_not_the_geometry(tmp_path):
+    path = container("vhd", tmp_path)
+    images.patch_vhd(path, 28, b"vpc ")
+    images.patch_vhd(path, 56, struct.pack(">HBB", 180, 4, 17))
+    assert holds(path)
+
+
+def test_differencing_disks_are_refused(tmp_path):
+    vhd, vhdx = container("vhd", tmp_path), container("vhdx", tmp_path)
+    images.patch_vhd(vhd, 60, struct.pack(">I", 4))
+    parameters = struct.pack("<IIQ", MIB, 0, len(DISK))
+    write(vhdx, vhdx.read_bytes().replace(parameters, struct.pack("<IIQ", MIB, 2, len(DISK))))
+    for path in (vhd, vhdx):
+        with pytest.raises(ImageError, match="differencing"):
+            read(path, allow_backing=True)
+
+
+def test_luks_is_raw_data_and_encrypted_qcow2_is_refused(tmp_path):
+    luks = b"LUKS\xba\xbe\0\1" + DISK[8:]
+    assert holds(write(tmp_path / "luks", luks), luks)
+    secret = ("--object", "secret,id=s,data=word", "-o", "encrypt.format=aes,encrypt.key-secret=s")
+    with pytest.raises(ImageError, match="encrypted"):
+        read(convert(DISK, tmp_path / "a", "qcow2", *secret))
+
+
+def referring(kind: str, folder: Path) -> tuple[Path, Path]:
+    """An image, and the other file that holds its data."""
+    path = folder / "top.vmdk"
+    if kind == "data file":
+        return convert(DISK, path, "qcow2", "-o", f"data_file={folder}/data"), folder / "data"
+    if kind in ("monolithicFlat", "twoGbMaxExtentFlat", "twoGbMaxExtentSparse"):
+        return convert(DISK, path, "vmdk", "-o", f"subformat={kind}"), next(folder.glob("top-*"))
+    base = convert(DISK, folder / "base", kind)
+    run("qemu-img", "create", "-f", kind, "-b", "base", "-F", kind, path)
+    return path, base
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [
+        *("qcow", "qcow2", "qed", "vmdk", "data file"),
+        *("monolithicFlat", "twoGbMaxExtentFlat", "twoGbMaxExtentSparse"),
+    ],
+)
+def test_other_files_are_read_only_when_allowed_and_complete(kind, tmp_path):
+    path, other = referring(kind, tmp_path)
+    assert holds(path, allow_backing=True)
+    with pytest.raises(ImageError, match="refers to"):
+        read(pipe_through(path.read_bytes(), "gzip"), allow_backing=True)
+    os.truncate(other, other.stat().st_size - 1000)
+    with pytest.raises(ImageError, match="incomplete"):
+        read(path, allow_backing=True)
+    other.unlink()  # so the message below shows that nothing tried to open it
+    with pytest.raises(ImageError, match=f"refers to .*{other.name}") as refusal:
+        read(path)
+    assert "--allow-backing-file" in refusal.value.hint
+
+
+def test_vmdk_with_parts_that_qemu_would_omit_is_refused(tmp_path):
+    path, extent = referring("twoGbMaxExtentSparse", tmp_path)
+    with pytest.raises(ImageError, match="only one extent"):
+        read(extent)
+    path.write_text(path.read_text().replace("RW ", "RW 2048 ZERO\nRW "))
+    with pytest.raises(ImageError, match="RW ZERO"):
+        read(path, allow_backing=True)
+
+
+@pytest.mark.parametrize("program", COMPRESSORS)
+def test_all_members_of_a_compressed_file_are_read(program, tmp_path):
+    parts = [pipe_through(part, program) for part in (DISK[:1001], b"", DISK[1001:])]
+    assert holds(write(tmp_path / "a", b"".join(parts)))
+    assert holds(b"".join(parts) + bytes(512))
+
+
+@pytest.mark.parametrize("program", COMPRESSORS)
+def test_damaged_compressed_data_is_refused(program):
+    first, second = (pipe_through(part, program) for part in (DISK[:MIB], DISK[MIB:]))
+    whole = first + second
+    flipped = bytearray(whole)
+    flipped[len(first) + len(second) // 2] ^= 1
+    cuts = (len(first) // 2, len(first) + 1, len(first) + 5, len(first) + 12, -5, -1)
+    for bad in (
+        *(whole[:cut] for cut in cuts),
+        bytes(flipped),
+        first + b"X" + second[1:],
+        whole + bytes(100) + b"garbage",
+    ):
+        with pytest.raises(ImageError, match="damaged or incomplete"):
+            read(bad)
+
+
+def test_metadata_beside_compressed_data_is_skipped():
+    skippable = struct.pack("<II", 0x184D2A50, 3) + b"abc"
+    assert holds(skippable + pipe_through(DISK, "zstd", "--long=28") + skippable)
+    openwrt = b"# fake certificateFWx0" + struct.pack(">III", 0x765AEEB8, 0, 34)
+    assert holds(pipe_through(DISK, "gzip") + openwrt)
+
+
+@pytest.mark.parametrize("program", COMPRESSORS)
+def test_zeros_are_decompressed_in_bounded_memory(program):
+    packed = io.BytesIO(pipe_through(bytes(64 * MIB), program, "-1"))
+    tracemalloc.start()
+    try:
+        with open_source(packed, None, Monitor(), allow_backing=False) as source:
+            assert sum(map(len, source.content)) == 64 * MIB
+        assert tracemalloc.get_traced_memory()[1] < 16 * MIB
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("pack", [tar, zipped])
+def test_the_one_disk_of_an_archive_is_read(pack, tmp_path):
+    vmdk = container("vmdk stream", tmp_path).read_bytes()
+    others = [("a.ovf", b"<Envelope/>"), ("._a.vmdk", b"x"), ("tools.iso", DISK)]
+    for members in (
+        [*others, ("a.vmdk", vmdk), ("a.mf", b"")],
+        [*others, ("a.vmdk.gz", pipe_through(vmdk, "gzip"))],
+        [("README", b"text"), ("images/a.img", DISK)],
+        [("sda", DISK)],
+    ):
+        assert holds(pack(*members))
+        assert holds(write(tmp_path / "archive", pack(*members)))
+
+
+@pytest.mark.parametrize("pack", [tar, zipped])
+@pytest.mark.parametrize(
+    ("members", "message"),
+    [
+        ([("a.img", DISK), ("b.vmdk", b"small")], "several disks: 'a.img', 'b.vmdk'"),
+        ([("README", b"text")], "no file"),
+        ([("bin/sh", DISK), ("etc/passwd", b"root")], "no file"),
+        ([("boot/initrd.img", DISK), *((f"etc/{n}", b"") for n in range(40))], "entries"),
+    ],
+)
+def test_archive_without_exactly_one_disk_is_refused(pack, members, message, tmp_path):
+    for image in (pack(*members), write(tmp_path / "archive", pack(*members))):
+        with pytest.raises(ImageError, match=message):
+            read(image)
+
+
+@pytest.mark.parametrize("style", ["v7", "oldgnu", "posix"])
+def test_archives_of_gnu_tar_are_read(style, tmp_path):
+    run("fallocate", "--dig-holes", write(tmp_path / "disk.raw", DISK))
+    sparse = () if style == "v7" else ("--sparse",)
+    run("tar", f"--format={style}", *sparse, "-C", tmp_path, "-czf", tmp_path / "a", "disk.raw")
+    assert holds(tmp_path / "a")
+
+
+def test_damaged_archive_is_refused():
+    ovf = ("a.ovf", b'<File ovf:href="a.img"/>')
+    assert holds(tar(ovf, ("a.img", DISK))[:-1024]), "an OVA needs no end marker"
+    two = tar(("a.ovf", ovf[1] + b'<File ovf:href="b.img"/>'), ("a.img", DISK))
+    one, stored = tar(("a.img", DISK)), zipped(("a.img", DISK), method=zipfile.ZIP_STORED)
+    for bad in (
+        *(two[:-1024], one[:-1024], one[:-1000], one[:MIB], one + one),
+        pipe_through(one, "gzip")[:-4],
+        *(stored[:-30], stored[:MIB] + b"x" + stored[MIB + 1 :]),
+    ):
+        with pytest.raises(ImageError, match="damaged or incomplete"):
+            read(bad)
+
+
+@pytest.mark.parametrize(
+    ("head", "name"),
+    [
+        (b"7z\xbc\xaf\x27\x1c", "7z"),
+        (b"Rar!\x1a\x07\x01", "RAR"),
+        (b"\x04\x22\x4d\x18", "lz4"),
+        (pipe_through(b"data", "xz", "--format=lzma"), "lzma"),
+        (b"\n<!DOCTYPE html>", "HTML"),
+        (b'<?xml version="1.0"?>', "OVF"),
+    ],
+)
+def test_other_formats_are_refused_by_name_unless_raw_is_forced(head, name):
+    with pytest.raises(ImageError, match=name):
+        read(head + DISK)
+    assert holds(head + DISK, head + DISK, wanted="RAW")
+
+
+def test_raw_disk_that_looks_like_a_container_needs_a_format(tmp_path):
+    guest = container("qcow2", tmp_path).read_bytes().ljust(len(DISK), b"\0")
+    packed = write(tmp_path / "a.raw.gz", pipe_through(guest, "gzip"))
+    for path, wanted in ((write(tmp_path / "a.RAW", guest), "raw"), (packed, "raw.gz")):
+        with pytest.raises(ImageError, match="looks like another format") as refusal:
+            read(path)
+        assert f"--format {wanted} " in refusal.value.hint
+        assert holds(path, guest, wanted=wanted)
+        assert holds(path, wanted="qcow2")
+
+
+@pytest.mark.parametrize("kind", ["vhd fixed", "vhd", "dmg"])
+def test_image_file_at_the_end_of_a_raw_disk_is_data(kind, tmp_path):
+    disk = DISK + container(kind, tmp_path).read_bytes()
+    assert holds(disk, disk)
+    assert holds(write(tmp_path / "a", disk), disk)
+
+
+def test_fixed_vhd_is_not_mistaken_for_the_data_at_its_start(tmp_path):
+    disk = b"QFI\xfb" + DISK[4:]
+    path = convert(disk, tmp_path / "a", *FIXED)
+    assert holds(path, disk)
+    assert holds(path.read_bytes(), disk)
+
+
+def test_wrong_format_is_refused_and_wrong_suffix_is_reported(tmp_path):
+    for image, wanted in ((DISK, "vhd"), (DISK, "raw.xz"), (container("vdi", tmp_path), "qcow2")):
+        with pytest.raises(ImageError, match="the image is not"):
+            read(image, wanted)
+    notices = []
+    assert holds(write(tmp_path / "a.qcow2", DISK), notice=notices.append)
+    assert notices == ["a.qcow2 has no qcow2 header, so it is read as raw"]
+
+
+@pytest.mark.parametrize("label", ["dos", "gpt"])
+def test_raw_disk_that_ends_inside_a_partition_is_refused(label, tmp_path):
+    path = write(tmp_path / "a", bytes(8 * MIB))
+    run("sfdisk", path, stdin=f"label: {label}\n2048,8192\n".encode())
+    disk = path.read_bytes()[: 5 * MIB]
+    assert holds(disk, disk)
+    for cut in (disk[:-512], write(path, disk[:-512])):
+        with pytest.raises(ImageError, match=f"partitions end at byte {5 * MIB}"):
+            read(cut)
+    assert holds(path, disk[:-512], wanted="raw")
+
+
+@given(st.lists(st.integers(0, 5 * CHUNK + 77), unique=True, max_size=12).map(sorted))
+def test_chunks_cover_all_ranges_once(edges):
+    size = 5 * CHUNK + 77
+    ranges = [(start, end - start) for start, end in zip(edges[::2], edges[1::2], strict=False)]
+    chunks = list(Disk(size, lambda: ranges, lambda *_: b"").chunks())
+    numbers = [offset // CHUNK for offset, _ in chunks]
+    assert numbers == sorted(set(numbers)) == [(o + length - 1) // CHUNK for o, length in chunks]
+    assert all(offset + length <= size for offset, length in chunks)
+    for start, length in ranges:
+        overlaps = (min(o + n, start + length) - max(o, start) for o, n in chunks)
+        assert sum(max(0, overlap) for overlap in overlaps) == length
+
+
+@given(st.lists(st.booleans(), max_size=8), st.integers(0, BLOCK - 1))
+def test_data_runs_omit_exactly_the_zero_blocks(used, cut):
+    blocks = [bytearray(BLOCK) for _ in used]
+    for block, has_data in zip(blocks, used, strict=True):
+        block[random.Random(cut).randrange(BLOCK)] = has_data
+    data = b"".join(blocks)[: len(used) * BLOCK - cut]
+    runs = list(data_runs(data, 0))
+    kept = [at for offset, part in runs for at in range(offset, offset + len(part), BLOCK)]
+    assert kept == [at for at in range(0, len(data), BLOCK) if any(data[at : at + BLOCK])]
+    assert all(part == data[offset : offset + len(part)] for offset, part in runs)
