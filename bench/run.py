@@ -24,6 +24,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 
 from daily import measure_up
+from images import judge_images, measure_images
 from iscsi import IscsiLoads
 from loads import Loads
 from measure import split_nanoseconds
@@ -36,7 +37,7 @@ from targets import Target, judge, print_details, print_targets
 from windows import judge_windows, measure_windows
 
 _PARTS = ("nbd", "large", "random", "sequential", "iscsi", "up", "split", "snapshots", "replicas")
-_PARTS += ("windows",)
+_PARTS += ("windows", "images")
 _PARTS += (
     "replica-loads",
     "replica-pauses",
@@ -121,7 +122,7 @@ def disturbance(details: dict[str, Any]) -> float:
     rows = [
         row
         for name, found in loads.items()
-        if name not in {"up", "split", "snapshots", "replicas", "windows", *EVENTS}
+        if name not in {"up", "split", "snapshots", "replicas", "windows", "images", *EVENTS}
         for kind, row in found.items()
         if kind != "system calls"
     ]
@@ -168,6 +169,8 @@ def main() -> int:
                 details |= iscsi.measure()
         if not only or "windows" in only:
             details["windows"] = measure_windows(folder)
+        if not only or "images" in only:
+            details["images"] = measure_images(folder, arguments.rounds)
         if (not only or "split" in only) and (split := split_nanoseconds(arguments.build)):
             details["split"] = split
         if not only or "up" in only:
@@ -180,6 +183,7 @@ def main() -> int:
         targets = judge(details) + judge_replicas(details.get("replicas", {}))
         targets += judge_snapshots(details.get("snapshots", {}))
         targets += judge_windows(details.get("windows", {}))
+        targets += judge_images(details.get("images", {}))
     finally:
         shutil.rmtree(folder, ignore_errors=True)
     print_details(details)

@@ -1,0 +1,96 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The import of a large, sparse, compressed image: memory, temporary files and time."""
+
+import os
+import random
+import shutil
+import statistics
+import subprocess
+import time
+from pathlib import Path
+
+from loads import say
+from support.stack import Stack
+from support.tools import COPYGATE, run
+from targets import Target
+
+SIZE = 20 << 30
+_RUNS = 64
+_RUN_BYTES = 16 << 20
+_LIMIT_S = 1800
+
+
+def _make_image(raw: Path) -> Path:
+    """1 GiB of data that compresses to half, spread over the disk."""
+    pick = random.Random(1)  # noqa: S311 - test data
+    with raw.open("wb") as file:
+        file.truncate(SIZE)
+        for number in range(_RUNS):
+            file.seek(number * (SIZE // _RUNS))
+            file.write(pick.randbytes(_RUN_BYTES // 2).hex().encode())
+    run("zstd", "-q", raw, timeout=_LIMIT_S)
+    return raw.with_name(f"{raw.name}.zst")
+
+
+def _import(stack: Stack, image: Path) -> tuple[float, int, int]:
+    """Seconds, peak resident bytes, and bytes written to files, of the command and its children."""
+    where = ("--mds", stack.mds_address, "--mds-grpc", f"127.0.0.1:{stack.grpc_port}")
+    command = [COPYGATE, *where, "import", str(image), "ours"]
+    began = time.monotonic()
+    with subprocess.Popen(command, env=stack.env, stdout=subprocess.DEVNULL) as process:
+        _, status, usage = os.wait4(process.pid, 0)
+    if status != 0:
+        raise RuntimeError(f"the import ended with wait status {status}")
+    return time.monotonic() - began, usage.ru_maxrss << 10, usage.ru_oublock * 512
+
+
+def _pipeline(stack: Stack, image: Path) -> float:
+    stack.create_volume("theirs", str(SIZE))
+    gateway = stack.gateway("theirs")
+    script = 'zstd -dc "$0" | nbdcopy --flush --destination-is-zero - "$1"'
+    began = time.monotonic()
+    run("bash", "-o", "pipefail", "-c", script, image, gateway.uri, timeout=_LIMIT_S)
+    seconds = time.monotonic() - began
+    gateway.daemon.stop()
+    return seconds
+
+
+def measure_images(folder: Path, rounds: int) -> dict[str, float]:
+    """Alternates between `copygate import` and `zstd -dc | nbdcopy`, and verifies the import."""
+    say("images: a 20 GiB sparse .raw.zst")
+    ours, theirs = [], []
+    with Stack(folder / "images") as stack:
+        raw = stack.folder / "disk.raw"
+        image = _make_image(raw)
+        for number in range(rounds):
+            ours.append(_import(stack, image))
+            if number == 0:
+                gateway = stack.gateway("ours")
+                compare = ("qemu-img", "compare", "-f", "raw", "-F", "raw")
+                run(*compare, raw, gateway.uri, timeout=_LIMIT_S)
+                gateway.daemon.stop()
+            stack.copygate("volume", "delete", "ours", "--permanent", "--yes")
+            theirs.append(_pipeline(stack, image))
+            stack.copygate("volume", "delete", "theirs", "--permanent", "--yes")
+    shutil.rmtree(stack.folder)
+    seconds, memory, written = zip(*ours, strict=True)
+    return {
+        "import_s": statistics.median(seconds),
+        "pipeline_s": statistics.median(theirs),
+        "memory_mib": max(memory) / (1 << 20),
+        "files_mib": max(written) / (1 << 20),
+    }
+
+
+def judge_images(found: dict[str, float]) -> list[Target]:
+    """The targets, if they were measured."""
+    if not found:
+        return []
+    what = "import of a 20 GiB sparse .raw.zst"
+    ours, theirs = found["import_s"], found["pipeline_s"]
+    times = f"{ours:.1f} s / {theirs:.1f} s"
+    return [
+        Target(f"{what}, peak memory", 300, found["memory_mib"], False, "MiB", ""),
+        Target(f"{what}, written to local files", 1, found["files_mib"], False, "MiB", ""),
+        Target(f"{what}, time / zstd -dc | nbdcopy", 1.0, ours / theirs, False, "x", times),
+    ]
