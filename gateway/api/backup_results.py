@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from gateway.api.results import json_key
+from gateway.api.volumes import Timestamp
 
 if TYPE_CHECKING:
     from gateway.backup.repository import Backup
@@ -27,13 +28,8 @@ class BackupInfo:
     """How much was read from the volume."""
     added: int
     """How much was added to the target."""
-    created: str
-    """When the snapshot was taken, in ISO 8601."""
-
-    @property
-    def created_at(self) -> datetime:
-        """`created` as a datetime in UTC."""
-        return datetime.fromisoformat(self.created)
+    created: datetime
+    """When the snapshot was taken."""
 
 
 def backup_info(record: Backup) -> BackupInfo:
@@ -46,7 +42,7 @@ def backup_info(record: Backup) -> BackupInfo:
         base=record.base,
         read=record.read,
         added=record.added,
-        created=record.created.isoformat(),
+        created=Timestamp.of(record.created),
     )
 
 

@@ -23,6 +23,7 @@ from gateway.api.replication_transfer import (
 )
 from gateway.api.results import NOT_IN_JSON
 from gateway.api.retention import parse_keep
+from gateway.api.volumes import Timestamp
 from gateway.errors import ExistsError, InvalidArgumentError, NotFoundError
 from gateway.units import parse_size
 
@@ -49,14 +50,9 @@ class Replicated:
     """It completes an interrupted transfer, and so holds the state of that earlier time."""
     promoted: str
     """The state from which the destination has promoted a volume of the same name, or ""."""
-    taken: str
-    """When the volume was in this state, in ISO 8601."""
+    taken: datetime
+    """When the volume was in this state."""
     seconds: float
-
-    @property
-    def taken_at(self) -> datetime:
-        """`taken` as a datetime in UTC."""
-        return datetime.fromisoformat(self.taken)
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,8 +63,8 @@ class Replica:
     """Its path in the source cluster."""
     last: str | None
     """The path of the latest complete snapshot. Without one, this and the next two are None."""
-    taken: str | None
-    """When the volume was in that state, in ISO 8601."""
+    taken: datetime | None
+    """When the volume was in that state."""
     age_s: int | None
     states: int
     """The number of complete snapshots."""
@@ -88,8 +84,8 @@ class Promoted:
     path: str
     state: str
     """The path of the snapshot that it is a clone of."""
-    taken: str
-    """When the original volume was in that state, in ISO 8601."""
+    taken: datetime
+    """When the original volume was in that state."""
     age_s: int = field(metadata=NOT_IN_JSON)
     suspect: bool = field(metadata=NOT_IN_JSON)
     """Some data of that snapshot may be missing."""
@@ -133,7 +129,7 @@ class Replication:
             sent = transfer.run(lambda done: monitor.report("replicate", done, 100, "percent"))
         return Replicated(
             **dataclasses.asdict(sent),
-            taken=taken(sent.state).isoformat(),
+            taken=Timestamp.of(taken(sent.state)),
             seconds=round(time.monotonic() - began, 3),
         )
 
@@ -199,7 +195,7 @@ def _replica(cluster: Cluster, path: str) -> Replica:
     return Replica(
         volume=path.removeprefix(FOLDER),
         last=f"{path}{MARK}{last}" if last else None,
-        taken=at.isoformat() if at else None,
+        taken=Timestamp.of(at) if at else None,
         age_s=round((datetime.now(UTC) - at).total_seconds()) if at else None,
         states=len(whole),
         copying=bool(cluster.sessions(path)),

@@ -63,7 +63,7 @@ _streams = click.option(
 
 def describe(found: Backup) -> dict[str, Any]:
     """A backup for --json."""
-    return dict(to_json(backup_info(found)))
+    return dict(to_json(backup_info(found)), created=found.created.isoformat())
 
 
 @click.group()
@@ -92,7 +92,6 @@ def create(app: App, *, volume: str, backups: Backups, streams: int, rate: int) 
     next backup, which then reads only the changes. To resume an interrupted backup, run the command
     again.
     """
-
     end_at_once()
     yield_processor()
     with progress_bar(app) as bar:
@@ -113,7 +112,7 @@ def list_backups(app: App, *, backups: Backups) -> None:
     columns = ["backup", "volume", "created", ">size", ">read", ">added"]
     rows = [
         [
-            *(b.id, b.volume, f"{b.created_at.astimezone():%Y-%m-%d %H:%M:%S}"),
+            *(b.id, b.volume, f"{b.created.astimezone():%Y-%m-%d %H:%M:%S}"),
             *map(format_size, (b.size, b.read, b.added)),
         ]
         for b in found
@@ -167,7 +166,7 @@ def restore(
         done = run(
             name, new, lazy=lazy, listen=listen, streams=streams, progress=bar, notice=app.note
         )
-    when = f"{done.backup.created_at.astimezone():%Y-%m-%d %H:%M:%S}"
+    when = f"{done.backup.created.astimezone():%Y-%m-%d %H:%M:%S}"
     text = f"{done.volume} restored from {done.backup.volume} as of {when}"
     app.emit(done, lambda: click.echo(f"{text}; {format_size(done.written)} written"))
 

@@ -78,11 +78,11 @@ def replicate(
 
 
 def _print_sent(app: App, sent: Replicated, target: str) -> None:
-    at = sent.taken_at
+    when = f"{sent.taken.astimezone():%Y-%m-%d %H:%M:%S}"
 
     def human() -> None:
         click.echo(
-            f"{sent.path} replicated to {target} as of {at.astimezone():%Y-%m-%d %H:%M:%S}\n"
+            f"{sent.path} replicated to {target} as of {when}\n"
             f"  {format_size(sent.copied)} copied in {sent.seconds:.1f} s"
         )
         if sent.promoted:
