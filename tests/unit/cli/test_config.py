@@ -45,7 +45,7 @@ def test_a_file_is_read(tmp_path: Path) -> None:
         ("[up]\nvolume = 'v:1G'\n", "must be a list of strings", ""),
         ("[up]\nwal_size = 1.5\n", "must be a size", ""),
         ("not toml [", "is not valid TOML", ""),
-        ("\0", "is not valid TOML", ""),
+        ("\0", "is not a text file", ""),
     ],
 )
 def test_what_is_wrong_is_named(tmp_path: Path, text: str, message: str, hint: str) -> None:
