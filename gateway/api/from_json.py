@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Mapping
 from typing import Any, TypeVar, get_args, get_type_hints
 
@@ -20,5 +19,5 @@ def _value(hint: Any, value: Any) -> Any:
     if isinstance(value, list):
         return tuple(_value(get_args(hint)[0], item) for item in value)
     if isinstance(value, Mapping):
-        return from_json(hint if dataclasses.is_dataclass(hint) else get_args(hint)[0], value)
+        return from_json(get_args(hint)[0] if get_args(hint) else hint, value)
     return value

@@ -51,8 +51,8 @@ def _problems(session: Session, status: Status) -> Iterator[Problem]:
         yield Problem(status.metadata_full)
     for record in status.damaged_records:
         yield Problem(f"the metadata record of {record} is damaged", "run: copygate mds recover")
-    for server, problem in advice.keepers_away(status):
-        yield Problem(f"{server} is unreachable: {problem}")
+    for name, problem in advice.keepers_away(status):
+        yield Problem(f"{name} is unreachable: {problem}")
     if status.zones_missing:
         yield Problem(f"chunkservers in {status.zones_missing} more zones are needed")
     yield from _silent(status.chunkservers)

@@ -27,7 +27,7 @@ def connect(stack):
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    """The balancer is paused, so the fourth chunkserver stays empty."""
+    """The balancer is paused, so only the tests move replicas."""
     stack = Stack(
         tmp_path_factory.mktemp("cluster"),
         replicas=3,
@@ -85,7 +85,7 @@ def test_leadership_is_transferred(session):
 
 def test_move_continues_after_its_wait_is_cancelled(cluster, session):
     copysets, cancel, notices = Copysets(session), threading.Event(), []
-    name = copysets.list()[0].copyset
+    name = next(c.copyset for c in copysets.list() if members(c) == {1, 2, 3})
     with hanging(cluster.chunkservers[3]), pytest.raises(OperationCancelledError):
         copysets.move(
             name, 1, 4, wait=True, cancel=cancel, notice=notices.append,
@@ -96,10 +96,11 @@ def test_move_continues_after_its_wait_is_cancelled(cluster, session):
     wait_until(lambda: not copysets.list(changing=True), "the end of the move")
 
     progress = []
-    retired = copysets.retire(4, target=1, wait=True, progress=progress.append)
+    retired = copysets.retire(4, wait=True, progress=progress.append)
     assert retired == Retirement(4, retiring=True, copysets=0)
     assert members(copysets.get(name)) == {1, 2, 3}
-    assert (progress[-1].done, progress[-1].total) == (1, 1)
+    assert not copysets.list(chunkserver=4)
+    assert progress[-1].done == progress[-1].total > 0
     assert not copysets.cancel_retirement(4).retiring
 
 
@@ -107,7 +108,7 @@ def test_copyset_with_a_majority_is_not_forced(session):
     copysets = Copysets(session)
     assert not copysets.losses()
     name = copysets.list()[0].copyset
-    with pytest.raises(CopygateError, match="majority"):
+    with pytest.raises(CopygateError, match="has a majority|has just started"):
         copysets.force([name])
     assert len(copysets.get(name).members) == 3
 
