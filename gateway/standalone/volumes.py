@@ -32,7 +32,7 @@ class _ClientInThisLoop:
     """Runs an MdsClient's calls in the event loop that created it, whichever loop awaits them.
 
     The daemon's loop serves gRPC. If the library's background loop used gRPC too, both loops would
-    wake for every later event, and the slower one would log an error.
+    wake for every gRPC event for as long as the daemon runs.
     """
 
     def __init__(self, client: MdsClient) -> None:
