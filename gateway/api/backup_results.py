@@ -8,7 +8,6 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from gateway.api.results import json_key
-from gateway.api.volumes import Timestamp
 
 if TYPE_CHECKING:
     from gateway.backup.repository import Backup
@@ -42,7 +41,7 @@ def backup_info(record: Backup) -> BackupInfo:
         base=record.base,
         read=record.read,
         added=record.added,
-        created=Timestamp.of(record.created),
+        created=record.created,
     )
 
 

@@ -23,7 +23,6 @@ from gateway.api.replication_transfer import (
 )
 from gateway.api.results import NOT_IN_JSON
 from gateway.api.retention import parse_keep
-from gateway.api.volumes import Timestamp
 from gateway.errors import ExistsError, InvalidArgumentError, NotFoundError
 from gateway.units import parse_size
 
@@ -129,7 +128,7 @@ class Replication:
             sent = transfer.run(lambda done: monitor.report("replicate", done, 100, "percent"))
         return Replicated(
             **dataclasses.asdict(sent),
-            taken=Timestamp.of(taken(sent.state)),
+            taken=taken(sent.state),
             seconds=round(time.monotonic() - began, 3),
         )
 
@@ -195,7 +194,7 @@ def _replica(cluster: Cluster, path: str) -> Replica:
     return Replica(
         volume=path.removeprefix(FOLDER),
         last=f"{path}{MARK}{last}" if last else None,
-        taken=Timestamp.of(at) if at else None,
+        taken=at,
         age_s=round((datetime.now(UTC) - at).total_seconds()) if at else None,
         states=len(whole),
         copying=bool(cluster.sessions(path)),

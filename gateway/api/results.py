@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Mapping
+from datetime import datetime
 from typing import Any
 
 OMIT_IF_NONE: Mapping[str, object] = {"omit_if_none": True}
@@ -19,7 +20,7 @@ def json_key(key: str) -> Mapping[str, object]:
 
 
 def to_json(value: object) -> Any:
-    """Returns dataclasses as dictionaries and tuples as lists, at any depth."""
+    """Returns dataclasses as dictionaries, tuples as lists and times as ISO 8601, at any depth."""
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         converted = {}
         for field in dataclasses.fields(value):
@@ -31,4 +32,6 @@ def to_json(value: object) -> Any:
         return {key: to_json(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
         return [to_json(item) for item in value]
+    if isinstance(value, datetime):
+        return value.isoformat()
     return value

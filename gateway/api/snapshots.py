@@ -20,7 +20,7 @@ from gateway.api.retention import parse_keep
 from gateway.api.rollback import roll_back
 from gateway.api.session import Session
 from gateway.api.usage import held_alone
-from gateway.api.volumes import Timestamp, walk
+from gateway.api.volumes import walk
 from gateway.backup.layout import union
 from gateway.errors import InvalidArgumentError, NotFoundError
 from gateway.units import parse_period
@@ -245,7 +245,7 @@ def snapshot_info(found: Snapshot) -> SnapshotInfo:
         name=found.name,
         number=found.number,
         size=found.size,
-        created=Timestamp.of(found.created),
+        created=found.created,
         uuid=str(uuid.UUID(bytes=found.uuid)),
         protected=found.is_protected,
         pending=found.is_pending,

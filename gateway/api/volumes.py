@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import islice
-from typing import TYPE_CHECKING, Literal, Self
+from typing import TYPE_CHECKING, Literal
 
 from gateway.api import copysets
 from gateway.api.cluster import Cluster
@@ -27,17 +27,6 @@ if TYPE_CHECKING:
 
 # What lists a folder must not run for ever in one that contains itself by some defect.
 DEPTH_MAX = 32
-
-
-class Timestamp(datetime):
-    """A datetime whose text is ISO 8601, as in ``--json``."""
-
-    @classmethod
-    def of(cls, moment: datetime) -> Self:
-        return cls.combine(moment.date(), moment.timetz())
-
-    def __str__(self) -> str:
-        return self.isoformat()
 
 
 @dataclass(frozen=True)
@@ -292,7 +281,7 @@ def volume_info(volume: Volume, path: str) -> VolumeInfo:
         type="snapshot" if volume.is_snapshot else "volume",
         size=volume.size,
         allocated=volume.allocated,
-        created=Timestamp.of(volume.created),
+        created=volume.created,
         epoch=volume.epoch,
         stripe_unit=volume.stripe_unit,
         stripe_count=volume.stripe_count,
@@ -310,7 +299,7 @@ def entry_info(item: Volume, path: str) -> VolumeInfo | DirectoryInfo:
 
 
 def _directory_info(item: Volume, path: str) -> DirectoryInfo:
-    return DirectoryInfo(path, item.id, item.owner, "folder", Timestamp.of(item.created))
+    return DirectoryInfo(path, item.id, item.owner, "folder", item.created)
 
 
 def walk(

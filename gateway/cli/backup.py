@@ -63,7 +63,7 @@ _streams = click.option(
 
 def describe(found: Backup) -> dict[str, Any]:
     """A backup for --json."""
-    return dict(to_json(backup_info(found)), created=found.created.isoformat())
+    return dict(to_json(backup_info(found)))
 
 
 @click.group()

@@ -27,7 +27,7 @@ merged = union
 
 def describe(found: Snapshot) -> dict[str, Any]:
     """A snapshot for --json."""
-    return dict(to_json(snapshot_info(found)), created=found.created.isoformat())
+    return dict(to_json(snapshot_info(found)))
 
 
 @click.group()

@@ -25,7 +25,7 @@ SHOWN_MAX = 1000
 
 def describe(volume: Volume, path: str) -> dict[str, Any]:
     """A volume for --json."""
-    return dict(to_json(entry_info(volume, path)), created=volume.created.isoformat())
+    return dict(to_json(entry_info(volume, path)))
 
 
 def _created(entry: VolumeInfo | DirectoryInfo) -> str:
