@@ -108,7 +108,7 @@ def test_copyset_with_a_majority_is_not_forced(session):
     copysets = Copysets(session)
     assert not copysets.losses()
     name = copysets.list()[0].copyset
-    with pytest.raises(CopygateError, match="has a majority|has just started"):
+    with pytest.raises(CopygateError, match=r"has a majority|has just started"):
         copysets.force([name])
     assert len(copysets.get(name).members) == 3
 
