@@ -83,6 +83,7 @@ def keep_data(
     """Lets a cluster with one replica continue with outdated data. All later writes are lost."""
     path, monitor = Path(folder).resolve(), Monitor(cancel=cancel)
     with _held(path, monitor):
+        directory.disk_of(path)  # refuses any other directory
         warning = (
             f"If no other replica exists, the cluster will continue with the data in {path}. "
             "All writes that are newer than this data will be lost."

@@ -154,6 +154,11 @@ def test_rejoin_stops_waiting_for_a_running_chunkserver_when_cancelled(cluster, 
     assert (cluster.data / "format").exists()
 
 
+def test_keeping_data_refuses_a_directory_of_something_else(tmp_path):
+    with pytest.raises(InvalidArgumentError, match="not a chunkserver's"):
+        rejoin.keep_data(tmp_path)
+
+
 def test_only_replica_is_deleted_only_if_declared_lost_and_confirmed(stack):
     stack.chunkserver.stop()
     with connect(stack) as session:
