@@ -337,7 +337,9 @@ class _Connection:
 
     async def _call(self, head: frame.Request, message: bytes, attachment: bytes) -> None:
         try:
-            self._writer.write(await self._answer(head, message, attachment))
+            reply = await self._answer(head, message, attachment)
+            if not self._writer.is_closing():  # asyncio warns about writes to a lost connection
+                self._writer.write(reply)
             async with asyncio.timeout(self._limits.reply_timeout_s):
                 await self._writer.drain()
         except TimeoutError:

@@ -2,7 +2,6 @@
 """Backups and replication through the library, on real clusters."""
 
 import itertools
-import logging
 import os
 import random
 import threading
@@ -202,7 +201,7 @@ def test_concurrent_lazy_restores_serve_their_volumes(
     with ThreadPoolExecutor(2) as pool:
         assert list(pool.map(restore, (f"{volume}-a", f"{volume}-b"))) == [len(CONTENT)] * 2
     # gRPC logs errors if the servers use it from event loops of their own.
-    assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
+    assert not caplog.records
 
 
 def test_verify_and_prune_need_no_cluster(volume: str, backups: Backups, tmp_path: Path) -> None:
