@@ -55,6 +55,8 @@ class Change:
         if self.stage == "forcing":
             return "forcing the surviving replica"
         stage = _STAGES.get(self.stage, self.stage)
+        if self.source is None and self.target is None:
+            return stage
         if self.source is None:
             return f"add {self.target}: {stage}"
         if self.target is None:
