@@ -107,10 +107,15 @@ def export_image(
     if piped and app.json:
         raise InvalidArgumentError("--json cannot be used when the image goes to standard output")
     target = sys.stdout.buffer if piped else image
-    with progress_bar(app) as bar:
-        done = Images(app).export_image(
-            volume, target, format=image_format, progress=bar, notice=_warn, **options
-        )
+    try:
+        with progress_bar(app) as bar:
+            done = Images(app).export_image(
+                volume, target, format=image_format, progress=bar, notice=_warn, **options
+            )
+    except BrokenPipeError as error:
+        if piped:
+            sys.exit(141)  # click would turn the error into status 1
+        raise CopygateError("the reader closed the pipe", context={"image": image}) from error
     line = _line(done, f"volume {done.volume} -> {Path(image)}")
     app.emit(done, lambda: click.echo(line, err=piped))
 

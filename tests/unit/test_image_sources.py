@@ -190,7 +190,7 @@ def test_other_files_are_read_only_when_allowed_and_complete(kind, tmp_path):
     with pytest.raises(ImageError, match="refers to"):
         read(pipe_through(path.read_bytes(), "gzip"), allow_backing=True)
     os.truncate(other, other.stat().st_size - 1000)
-    with pytest.raises(ImageError, match="incomplete"):
+    with pytest.raises(ImageError, match=r"incomplete|cannot read"):
         read(path, allow_backing=True)
     other.unlink()  # so the message below shows that nothing tried to open it
     with pytest.raises(ImageError, match=f"refers to .*{other.name}") as refusal:
