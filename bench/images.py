@@ -9,6 +9,7 @@ import subprocess
 import time
 from pathlib import Path
 
+import zstandard
 from loads import say
 from support.stack import Stack
 from support.tools import COPYGATE, run
@@ -23,13 +24,17 @@ _LIMIT_S = 1800
 def _make_image(raw: Path) -> Path:
     """1 GiB of data that compresses to half, spread over the disk."""
     pick = random.Random(1)  # noqa: S311 - test data
-    with raw.open("wb") as file:
+    image, zeros = raw.with_name(f"{raw.name}.zst"), bytes(1 << 20)
+    compressor = zstandard.ZstdCompressor(level=1, write_checksum=True)
+    with raw.open("wb") as file, compressor.stream_writer(image.open("wb")) as packed:
         file.truncate(SIZE)
         for number in range(_RUNS):
-            file.seek(number * (SIZE // _RUNS))
-            file.write(pick.randbytes(_RUN_BYTES // 2).hex().encode())
-    run("zstd", "-q", raw, timeout=_LIMIT_S)
-    return raw.with_name(f"{raw.name}.zst")
+            data = pick.randbytes(_RUN_BYTES // 2).hex().encode()
+            os.pwrite(file.fileno(), data, number * (SIZE // _RUNS))
+            packed.write(data)
+            for _ in range((SIZE // _RUNS - _RUN_BYTES) // len(zeros)):
+                packed.write(zeros)
+    return image
 
 
 def _import(stack: Stack, image: Path) -> tuple[float, int, int]:
@@ -69,9 +74,9 @@ def measure_images(folder: Path, rounds: int) -> dict[str, float]:
                 compare = ("qemu-img", "compare", "-f", "raw", "-F", "raw")
                 run(*compare, raw, gateway.uri, timeout=_LIMIT_S)
                 gateway.daemon.stop()
-            stack.copygate("volume", "delete", "ours", "--permanent", "--yes")
+            stack.copygate("volume", "delete", "ours", "--permanent")
             theirs.append(_pipeline(stack, image))
-            stack.copygate("volume", "delete", "theirs", "--permanent", "--yes")
+            stack.copygate("volume", "delete", "theirs", "--permanent")
     shutil.rmtree(stack.folder)
     seconds, memory, written = zip(*ours, strict=True)
     return {
