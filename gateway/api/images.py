@@ -88,13 +88,14 @@ class Images:
 
         Raises InvalidArgumentError if the image is damaged, incomplete or of an unsupported format.
         """
-        began, monitor = time.monotonic(), Monitor(progress, cancel, notice)
+        monitor = Monitor(progress, cancel, notice)
         wanted = formats.parse(format, formats.READABLE) if format else None
         file, name = _file_and_name(image)
         job = _Import(self._session, volume_path(volume), _threads(threads), take_over, monitor)
         with naming(name):
             check_source(file)
             existing = job.check_volume(overwrite=overwrite)
+            began = time.monotonic()
             with open_source(file, wanted, monitor, allow_backing=allow_backing_file) as source:
                 size, data_bytes = job.run(source.content, existing)
         return ImageCopy(
@@ -122,7 +123,7 @@ class Images:
 
         The volume can change while it is read. Export a snapshot for a point-in-time image.
         """
-        began, monitor = time.monotonic(), Monitor(progress, cancel, notice)
+        monitor = Monitor(progress, cancel, notice)
         wanted = formats.parse(format, formats.WRITABLE) if format else None
         file, name = _file_and_name(image)
         path, threads = volume_path(volume), _threads(threads)
@@ -130,6 +131,7 @@ class Images:
             chosen = target.choose_format(file, wanted, monitor)
             target.check_target(file, overwrite=overwrite)
             self._session.cluster.get(path)
+            began = time.monotonic()
             with self._session.core() as client, _open(client, path, read_only=True) as opened:
                 disk = volume_io.as_disk(opened, monitor)
                 data_bytes = disk.data_bytes()
