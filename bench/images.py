@@ -16,23 +16,25 @@ from support.tools import COPYGATE, run
 from targets import Target
 
 SIZE = 20 << 30
-_RUNS = 64
+SMALL_SIZE = SIZE // 16
+"""For the comparison: nbdcopy writes all zeros from a pipe, which takes minutes for SIZE."""
+_RUN_DISTANCE = 320 << 20
 _RUN_BYTES = 16 << 20
 _LIMIT_S = 1800
 
 
-def _make_image(raw: Path) -> Path:
-    """1 GiB of data that compresses to half, spread over the disk."""
+def _make_image(raw: Path, size: int) -> Path:
+    """5 % of the disk is data, which compresses to half."""
     pick = random.Random(1)  # noqa: S311 - test data
     image, zeros = raw.with_name(f"{raw.name}.zst"), bytes(1 << 20)
     compressor = zstandard.ZstdCompressor(level=1, write_checksum=True)
     with raw.open("wb") as file, compressor.stream_writer(image.open("wb")) as packed:
-        file.truncate(SIZE)
-        for number in range(_RUNS):
+        file.truncate(size)
+        for offset in range(0, size, _RUN_DISTANCE):
             data = pick.randbytes(_RUN_BYTES // 2).hex().encode()
-            os.pwrite(file.fileno(), data, number * (SIZE // _RUNS))
+            os.pwrite(file.fileno(), data, offset)
             packed.write(data)
-            for _ in range((SIZE // _RUNS - _RUN_BYTES) // len(zeros)):
+            for _ in range((_RUN_DISTANCE - _RUN_BYTES) // len(zeros)):
                 packed.write(zeros)
     return image
 
@@ -50,7 +52,7 @@ def _import(stack: Stack, image: Path) -> tuple[float, int, int]:
 
 
 def _pipeline(stack: Stack, image: Path) -> float:
-    stack.create_volume("theirs", str(SIZE))
+    stack.create_volume("theirs", str(SMALL_SIZE))
     gateway = stack.gateway("theirs")
     script = 'zstd -dc "$0" | nbdcopy --flush --destination-is-zero - "$1"'
     began = time.monotonic()
@@ -61,29 +63,28 @@ def _pipeline(stack: Stack, image: Path) -> float:
 
 
 def measure_images(folder: Path, rounds: int) -> dict[str, float]:
-    """Alternates between `copygate import` and `zstd -dc | nbdcopy`, and verifies the import."""
+    """Imports and verifies the large image, then alternates with the pipeline on the small one."""
     say("images: a 20 GiB sparse .raw.zst")
     ours, theirs = [], []
     with Stack(folder / "images") as stack:
-        raw = stack.folder / "disk.raw"
-        image = _make_image(raw)
-        for number in range(rounds):
-            ours.append(_import(stack, image))
-            if number == 0:
-                gateway = stack.gateway("ours")
-                compare = ("qemu-img", "compare", "-f", "raw", "-F", "raw")
-                run(*compare, raw, gateway.uri, timeout=_LIMIT_S)
-                gateway.daemon.stop()
+        raw = stack.folder / "large.raw"
+        seconds, memory, written = _import(stack, _make_image(raw, SIZE))
+        gateway = stack.gateway("ours")
+        run("qemu-img", "compare", "-f", "raw", "-F", "raw", raw, gateway.uri, timeout=_LIMIT_S)
+        gateway.daemon.stop()
+        image = _make_image(stack.folder / "small.raw", SMALL_SIZE)
+        for _ in range(rounds):
             stack.copygate("volume", "delete", "ours", "--permanent")
+            ours.append(_import(stack, image)[0])
             theirs.append(_pipeline(stack, image))
             stack.copygate("volume", "delete", "theirs", "--permanent")
     shutil.rmtree(stack.folder)
-    seconds, memory, written = zip(*ours, strict=True)
     return {
-        "import_s": statistics.median(seconds),
+        "large_s": seconds,
+        "memory_mib": memory / (1 << 20),
+        "files_mib": written / (1 << 20),
+        "import_s": statistics.median(ours),
         "pipeline_s": statistics.median(theirs),
-        "memory_mib": max(memory) / (1 << 20),
-        "files_mib": max(written) / (1 << 20),
     }
 
 
@@ -93,9 +94,12 @@ def judge_images(found: dict[str, float]) -> list[Target]:
         return []
     what = "import of a 20 GiB sparse .raw.zst"
     ours, theirs = found["import_s"], found["pipeline_s"]
+    took = f"in {found['large_s']:.1f} s"
     times = f"{ours:.1f} s / {theirs:.1f} s"
     return [
-        Target(f"{what}, peak memory", 300, found["memory_mib"], False, "MiB", ""),
+        Target(f"{what}, peak memory", 300, found["memory_mib"], False, "MiB", took),
         Target(f"{what}, written to local files", 1, found["files_mib"], False, "MiB", ""),
-        Target(f"{what}, time / zstd -dc | nbdcopy", 1.0, ours / theirs, False, "x", times),
+        Target(
+            "import of 1.25 GiB, time / zstd -dc | nbdcopy", 1.0, ours / theirs, False, "x", times
+        ),
     ]
