@@ -11,15 +11,14 @@ from __future__ import annotations
 
 import time
 from dataclasses import asdict
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from gateway.api.backup_find import find
+from gateway.api.backup_restoring import STREAMS, STREAMS_MAX, Restoring, check_start
 from gateway.api.backup_results import (
     BackupInfo,
     CreatedBackup,
     Pruned,
-    Restored,
     Verification,
     backup_info,
 )
@@ -30,23 +29,16 @@ from gateway.errors import InvalidArgumentError
 from gateway.units import format_size, parse_period, parse_size
 
 if TYPE_CHECKING:
-    import os
-    from collections.abc import Callable
     from threading import Event
 
-    from gateway.api.session import Session
-    from gateway.backup.layout import Source
-    from gateway.backup.repository import Backup, Repository
-    from gateway.backup.target import Target
+__all__ = ["DAY_S", "RATE_MIN", "STREAMS", "STREAMS_MAX", "Backups"]
 
 DAY_S = 86_400
 RATE_MIN = 64 << 10
 """With less an interrupted backup could not be told from a slow one."""
-STREAMS = 8
-STREAMS_MAX = 64
 
 
-class Backups:
+class Backups(Restoring):
     """The backups in `target`: a directory or s3://BUCKET/PREFIX.
 
     `key_file` holds the encryption key as 64 hexadecimal digits. S3 credentials come from the
@@ -54,21 +46,6 @@ class Backups:
     the cluster. `streams` is the number of objects that are copied concurrently, and progress is
     reported in percent.
     """
-
-    def __init__(
-        self,
-        session: Session,
-        target: str,
-        key_file: str | os.PathLike[str] | None = None,
-        *,
-        endpoint: str | None = None,
-        region: str | None = None,
-    ) -> None:
-        self._session = session
-        self._url = target
-        self._key_file = None if key_file is None else Path(key_file)
-        self._endpoint = endpoint
-        self._region = region
 
     def create(
         self,
@@ -94,7 +71,7 @@ class Backups:
             raise InvalidArgumentError(
                 f"--rate must be at least {format_size(RATE_MIN)} per second"
             )
-        _check_start(streams, monitor)
+        check_start(streams, monitor)
         self._session.cluster.get(volume)  # before a target is made for nothing
         repository = self._repository(create=True)
         if repository.is_new:  # the directory may be where a file system should be mounted
@@ -117,69 +94,6 @@ class Backups:
         """Returns the complete backups, oldest first. Raises NotFoundError if it is no target."""
         return tuple(map(backup_info, self._repository().backups()))
 
-    def restore(
-        self,
-        name: str,
-        new: str,
-        *,
-        lazy: bool = False,
-        listen: str | None = None,
-        on_ready: Callable[[], None] | None = None,
-        streams: int = STREAMS,
-        progress: ProgressCallback | None = None,
-        cancel: Event | None = None,
-        notice: NoticeCallback | None = None,
-    ) -> Restored:
-        """Restores the backup `name` (see `get`) to the new volume `new`.
-
-        The call returns when all data is restored. It calls `on_ready` as soon as the volume can be
-        used. A failure or cancellation leaves no volume. Raises ExistsError if `new` exists.
-
-        With `lazy`, the volume can be used from the start, and this call serves the missing data
-        to clients. In a cluster of several machines, give an address for that as `listen`
-        ("IP:PORT"). After a failure or cancellation the volume stays, and reads of missing data
-        wait until the restore is run again.
-        """
-        from gateway.backup.read import held
-
-        monitor = Monitor(progress, cancel, notice)
-        _check_restore(lazy, listen, streams, monitor)
-        repository = self._repository()
-        backup = find(repository, name)
-        with held(repository, backup):
-            return self._restore(
-                repository, backup, new,
-                lazy=lazy, listen=listen, on_ready=on_ready, streams=streams, monitor=monitor,
-            )  # fmt: skip
-
-    def restore_curvebs(
-        self,
-        snapshot: str,
-        new: str,
-        size: int | str,
-        *,
-        lazy: bool = False,
-        listen: str | None = None,
-        on_ready: Callable[[], None] | None = None,
-        streams: int = STREAMS,
-        progress: ProgressCallback | None = None,
-        cancel: Event | None = None,
-        notice: NoticeCallback | None = None,
-    ) -> Restored:
-        """Like `restore`, for a snapshot ("VOLUME@NUMBER") that CurveBS stored in the target.
-
-        `size` is the size of the original volume, which CurveBS does not store there.
-        """
-        from gateway.backup.curvebs import CurveSnapshot
-
-        monitor = Monitor(progress, cancel, notice)
-        _check_restore(lazy, listen, streams, monitor)
-        source = CurveSnapshot(self._target(rooted=True), snapshot, parse_size(str(size)))
-        return self._restore(
-            source, source.backup(), new,
-            lazy=lazy, listen=listen, on_ready=on_ready, streams=streams, monitor=monitor,
-        )  # fmt: skip
-
     def verify(
         self,
         name: str | None = None,
@@ -197,7 +111,7 @@ class Backups:
         from gateway.api.backup_verify import verify
 
         monitor = Monitor(progress, cancel)
-        _check_start(streams, monitor)
+        check_start(streams, monitor)
         return verify(self._repository(), name, deep=deep, streams=streams, monitor=monitor)
 
     def prune(self, *ids: str, keep: str | None = None, give_up: int | str = DAY_S) -> Pruned:
@@ -218,58 +132,3 @@ class Backups:
         from gateway.api.backup_prune import check
 
         return check(self._repository(), DAY_S)
-
-    def _restore(
-        self,
-        source: Source,
-        backup: Backup,
-        new: str,
-        *,
-        lazy: bool,
-        listen: str | None,
-        on_ready: Callable[[], None] | None,
-        streams: int,
-        monitor: Monitor,
-    ) -> Restored:
-        if lazy:
-            from gateway.api.restore_lazy import restore_lazily
-
-            written = restore_lazily(
-                self._session, source, backup, new,
-                listen=listen, streams=streams, monitor=monitor, on_ready=on_ready,
-            )  # fmt: skip
-        else:
-            from gateway.api.restore import restore_whole
-
-            written = restore_whole(
-                self._session, source, backup, new, streams=streams, monitor=monitor
-            )
-            if on_ready is not None:
-                on_ready()
-        return Restored(volume_path(new), backup_info(backup), written)
-
-    def _target(self, *, create: bool = False, rooted: bool = False) -> Target:
-        from gateway.backup.target import Target
-
-        return Target(
-            self._url, endpoint=self._endpoint, region=self._region, create=create, rooted=rooted
-        )
-
-    def _repository(self, *, create: bool = False) -> Repository:
-        from gateway.backup.repository import Repository
-        from gateway.backup.seal import read_key
-
-        key = None if self._key_file is None else read_key(self._key_file)
-        return Repository(self._target(create=create), key, create=create)
-
-
-def _check_start(streams: int, monitor: Monitor) -> None:
-    if not 1 <= streams <= STREAMS_MAX:
-        raise InvalidArgumentError(f"streams must be between 1 and {STREAMS_MAX}, not {streams}")
-    monitor.check()
-
-
-def _check_restore(lazy: bool, listen: str | None, streams: int, monitor: Monitor) -> None:
-    if listen and not lazy:
-        raise InvalidArgumentError("only a lazy restore listens on an address")
-    _check_start(streams, monitor)

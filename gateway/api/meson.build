@@ -6,6 +6,7 @@ py.install_sources(
     'backup_find.py',
     'backup_plan.py',
     'backup_prune.py',
+    'backup_restoring.py',
     'backup_results.py',
     'backup_verify.py',
     'backups.py',

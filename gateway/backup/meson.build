@@ -2,6 +2,7 @@ py.install_sources(
   [
     '__init__.py',
     'curvebs.py',
+    'hold.py',
     'layout.py',
     'read.py',
     'repository.py',

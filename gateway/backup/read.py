@@ -3,65 +3,22 @@
 
 from __future__ import annotations
 
-import logging
-import os
-import socket
-import threading
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass, fields, replace
-from datetime import UTC, datetime
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from gateway.backup.hold import REPEAT_S, held
 from gateway.backup.layout import Piece, Source
-from gateway.backup.repository import Backup, Plan, Repository, new_id
+from gateway.backup.repository import Backup, Repository
 from gateway.backup.streams import parallel
-from gateway.errors import CopygateError, NotFoundError, StorageError
+from gateway.errors import NotFoundError, StorageError
 
 if TYPE_CHECKING:
     from gateway.core import Volume
 
-log = logging.getLogger(__name__)
-
-REPEAT_S = 3600
-"""A hold that nobody has repeated for long is given up, as an interrupted backup is."""
-
-
-@contextmanager
-def held(repository: Repository, backup: Backup) -> Iterator[None]:
-    """Meanwhile nobody deletes what the backup needs: for whoever prunes it looks as if another one
-    were being built on it. Raises NotFoundError if it is being deleted already."""
-    plan = Plan(**{field.name: getattr(backup, field.name) for field in fields(Plan)})
-    # Of no volume: the next backup of that would wait for this one.
-    plan = replace(plan, id=new_id(datetime.now(UTC)), volume_uuid="", base="")
-    plan = replace(plan, host=socket.gethostname(), pid=os.getpid())
-    over = threading.Event()
-
-    def repeat() -> None:
-        while not over.wait(REPEAT_S):
-            with suppress(CopygateError):
-                repository.begin(plan)
-
-    try:
-        plan = repository.begin_from(plan, [backup.id])
-    except CopygateError as error:  # it may be full, or read-only
-        log.warning("cannot lock the backup, so do not prune it during the restore: %s", error)
-        yield
-        return
-    try:
-        if not plan.base:
-            raise NotFoundError("the backup is being deleted", context={"backup": backup.id})
-        thread = threading.Thread(target=repeat, name="hold", daemon=True)
-        thread.start()
-        try:
-            yield
-        finally:
-            over.set()
-            thread.join()
-    finally:
-        with suppress(CopygateError):
-            repository.forget(plan.id)
+__all__ = ["REPEAT_S", "Fault", "held", "restore", "verify"]
 
 
 def restore(
@@ -71,11 +28,21 @@ def restore(
     *,
     streams: int,
     report: Callable[[int], None],
+    on_damage: Callable[[Piece, NotFoundError | StorageError], None] | None = None,
 ) -> int:
-    """Writes a backup to a volume that is all zeros; returns how many bytes."""
+    """Writes a backup to a volume that is all zeros; returns how many bytes.
+
+    With `on_damage`, a missing or damaged piece is passed to it, from any thread, and skipped.
+    """
 
     def write(piece: Piece) -> int:
-        content = memoryview(repository.content(piece))
+        try:
+            content = memoryview(repository.content(piece))
+        except (NotFoundError, StorageError) as error:
+            if on_damage is None:
+                raise
+            on_damage(piece, error)
+            return 0
         for part in piece.parts:
             volume.pwrite(content[part.start : part.start + part.length], part.offset)
         return sum(part.length for part in piece.parts)

@@ -3,19 +3,18 @@
 
 from __future__ import annotations
 
-import functools
-from collections.abc import Callable
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from gateway.api.backup_find import find
 from gateway.api.backup_results import Pruned, backup_info
-from gateway.api.backups import DAY_S, RATE_MIN, STREAMS, STREAMS_MAX, Backups
+from gateway.api.backups import DAY_S, RATE_MIN, Backups
 from gateway.api.results import to_json
 from gateway.backup.streams import end_at_once, yield_processor
+from gateway.cli import backup_restore
 from gateway.cli.app import PERIOD, SIZE, VOLUME, App, pass_app, table
+from gateway.cli.backup_options import on_target, streams_option
 from gateway.cli.progress import progress_bar
 from gateway.errors import StorageError
 from gateway.units import format_size
@@ -24,41 +23,6 @@ if TYPE_CHECKING:
     from gateway.backup.repository import Backup
 
 __all__ = ["DAY_S", "RATE_MIN", "backup", "describe", "find"]
-
-
-def _on_target(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Adds TARGET and what is needed to use it. The command gets them as `backups`."""
-
-    @click.argument("target", type=click.Path())
-    @click.option(
-        "--key-file", type=click.Path(path_type=Path, dir_okay=False),
-        help="File with the key that encrypts the backups (64 hexadecimal digits).",
-    )  # fmt: skip
-    @click.option(
-        "--endpoint", metavar="URL",
-        help="S3 endpoint (default: AWS_ENDPOINT_URL, or Amazon S3).",
-    )  # fmt: skip
-    @click.option("--region", help="S3 region (default: AWS_REGION).")
-    @functools.wraps(function)
-    def wrapper(
-        *args: Any,
-        target: str,
-        key_file: Path | None,
-        endpoint: str | None,
-        region: str | None,
-        **kwargs: Any,
-    ) -> Any:
-        app = click.get_current_context().ensure_object(App)
-        backups = Backups(app, target, key_file, endpoint=endpoint, region=region)
-        return function(*args, backups=backups, **kwargs)
-
-    return wrapper
-
-
-_streams = click.option(
-    "--streams", type=click.IntRange(1, STREAMS_MAX), default=STREAMS, show_default=True,
-    help="Number of backup objects to copy concurrently.",
-)  # fmt: skip
 
 
 def describe(found: Backup) -> dict[str, Any]:
@@ -76,10 +40,14 @@ def backup() -> None:
     """
 
 
+for _command in backup_restore.COMMANDS:
+    backup.add_command(_command)
+
+
 @backup.command("create")
 @click.argument("volume", metavar="VOLUME[@NAME]", type=VOLUME)
-@_on_target
-@_streams
+@on_target
+@streams_option
 @click.option(
     "--rate", type=SIZE, default=0,
     help="Maximum bytes to read per second, for example 50M.",
@@ -104,7 +72,7 @@ def create(app: App, *, volume: str, backups: Backups, streams: int, rate: int) 
 
 
 @backup.command("list")
-@_on_target
+@on_target
 @pass_app
 def list_backups(app: App, *, backups: Backups) -> None:
     """List the backups, oldest first."""
@@ -120,62 +88,11 @@ def list_backups(app: App, *, backups: Backups) -> None:
     app.emit(found, lambda: table(columns, rows, "no backups"))
 
 
-@backup.command("restore")
-@_on_target
-@click.argument("name", metavar="BACKUP|VOLUME")
-@click.argument("new", metavar="NEW-VOLUME", type=VOLUME)
-@_streams
-@click.option(
-    "--lazy", is_flag=True,
-    help="Make NEW-VOLUME usable immediately and copy its data in the background.",
-)  # fmt: skip
-@click.option(
-    "--curvebs", "length", type=SIZE, metavar="SIZE",
-    help="Restore a CurveBS snapshot. TARGET is the location of the CurveBS snapshots, and SIZE "
-    "is the size of the original volume. Name the snapshot as VOLUME@NUMBER.",
-)  # fmt: skip
-@click.option(
-    "--listen", metavar="IP:PORT",
-    help="With --lazy: address from which clients read data that is not restored yet (default: a "
-    "Unix socket, if the MDS is on this machine).",
-)  # fmt: skip
-@pass_app
-def restore(
-    app: App,
-    *,
-    backups: Backups,
-    name: str,
-    new: str,
-    streams: int,
-    lazy: bool,
-    length: int | None,
-    listen: str | None,
-) -> None:
-    """Restore a backup to a new volume.
-
-    A volume name selects the latest backup of that volume. The new volume is named
-    NEW-VOLUME.part-NUMBER until the restore is complete.
-
-    With --lazy, the volume gets its final name immediately. Data that is not restored yet is
-    readable only while this command runs. To resume an interrupted restore, run the command again.
-    """
-    if listen and not lazy:
-        raise click.UsageError("--listen requires --lazy")
-    run = functools.partial(backups.restore_curvebs, size=length) if length else backups.restore
-    with progress_bar(app) as bar:
-        done = run(
-            name, new, lazy=lazy, listen=listen, streams=streams, progress=bar, notice=app.note
-        )
-    when = f"{done.backup.created.astimezone():%Y-%m-%d %H:%M:%S}"
-    text = f"{done.volume} restored from {done.backup.volume} as of {when}"
-    app.emit(done, lambda: click.echo(f"{text}; {format_size(done.written)} written"))
-
-
 @backup.command("verify")
-@_on_target
+@on_target
 @click.argument("name", metavar="[BACKUP|VOLUME]", required=False)
 @click.option("--deep", is_flag=True, help="Also read all data and compare the checksums.")
-@_streams
+@streams_option
 @pass_app
 def verify(app: App, *, backups: Backups, name: str | None, deep: bool, streams: int) -> int:
     """Verify that backups are complete.
@@ -192,7 +109,7 @@ def verify(app: App, *, backups: Backups, name: str | None, deep: bool, streams:
 
 
 @backup.command("prune")
-@_on_target
+@on_target
 @click.argument("names", metavar="[BACKUP...]", nargs=-1)
 @click.option(
     "--keep", metavar="COUNT[,COUNT...]",
@@ -218,7 +135,7 @@ def prune(
 
 
 @backup.command("check")
-@_on_target
+@on_target
 @pass_app
 def check(app: App, *, backups: Backups) -> None:
     """Report the objects that no backup needs.
