@@ -47,21 +47,28 @@ def parse_size(text: str) -> int:
     return int(exact)
 
 
-_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 7 * 86400}
+MONTH_S = 2_629_746
+YEAR_S = 12 * MONTH_S
+"""The mean Gregorian month and year. A retention rule with one of these periods follows the
+calendar; a release that does not know this still applies nearly the same rule."""
+
+_DAYS = {"d": 1, "w": 7, "mo": 30, "y": 365}
+_SECONDS = {"s": 1, "m": 60, "min": 60, "h": 3600} | {u: n * 86400 for u, n in _DAYS.items()}
 _PERIOD_MAX = 10 * 365 * 86400
 
 
 def parse_period(text: str) -> int:
-    """Returns the seconds that `text` means: ``30m``, ``12h``, ``7d``, ``2w``.
+    """Returns the seconds that `text` means: ``30min`` or ``30m``, ``12h``, ``7d``, ``2w``.
 
-    Raises InvalidArgumentError for anything else, and for less than a second or more than ten
-    years.
+    ``1mo`` is 30 days and ``1y`` is 365 days. Raises InvalidArgumentError for anything else, and
+    for less than a second or more than ten years.
     """
-    match = re.fullmatch(r"(\d{1,12})([smhdw])", text.strip(), re.ASCII)
-    seconds = int(match[1]) * _SECONDS[match[2]] if match else 0
+    match = re.fullmatch(r"(\d{1,12})([a-z]+)", text.strip(), re.ASCII)
+    seconds = int(match[1]) * _SECONDS.get(match[2], 0) if match else 0
     if not 1 <= seconds <= _PERIOD_MAX:
         raise InvalidArgumentError(
-            f"'{text}' is not a period", hint="write it as 30m, 12h, 7d or 2w; at most ten years"
+            f"'{text}' is not a period",
+            hint="write it as 30min, 12h, 7d, 2w, 6mo or 1y; at most ten years",
         )
     return seconds
 

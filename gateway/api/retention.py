@@ -1,30 +1,62 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Retention rules of snapshots and backups."""
+"""Retention rules of snapshots, replicas and backups."""
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING
 
 from gateway.errors import InvalidArgumentError
-from gateway.units import parse_period
+from gateway.units import MONTH_S, YEAR_S
 
 if TYPE_CHECKING:
     from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 
 COUNT_MAX = 1000
+_UNITS = {"s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800, "mo": MONTH_S, "y": YEAR_S}
 
 
-def parse_keep(text: str) -> list[SnapshotSchedule.Keep]:
-    """What "24h,7d" means."""
+def parse_keep(text: str, every_s: int | None = None) -> list[SnapshotSchedule.Keep]:
+    """Parses rules such as "24h,7d,6mo". `every_s` is the interval of the schedule, if any.
+
+    A bare "m" means minutes. Raises InvalidArgumentError where it could be meant as months.
+    """
     from gateway.proto.nameserver2_pb2 import SnapshotSchedule  # noqa: PLC0415
 
-    found = []
-    for part in text.split(","):
-        count, unit = part[:-1], part[-1:]
-        if not (count.isascii() and count.isdigit() and 1 <= int(count) <= COUNT_MAX):
+    rules = [_split(part.strip()) for part in text.split(",")]
+    periods = [_UNITS["min" if unit == "m" else unit] for _, unit in rules]
+    for index, (count, unit) in enumerate(rules):
+        if unit == "m" and (
+            _suggests_months(periods[:index], periods[index + 1 :]) or count * 60 < (every_s or 0)
+        ):
             raise InvalidArgumentError(
-                f"'{part}' is not a valid --keep rule",
-                hint=f"use a count from 1 to {COUNT_MAX} and a unit, as in 24h,7d,4w",
+                f"'{count}m' is ambiguous in the retention rules '{text}'",
+                hint=f"write {count}mo for months or {count}min for minutes",
             )
-        found.append(SnapshotSchedule.Keep(count=int(count), periodS=parse_period(f"1{unit}")))
-    return found
+    return [
+        SnapshotSchedule.Keep(count=count, periodS=period)
+        for (count, _), period in zip(rules, periods, strict=True)
+    ]
+
+
+def format_rule(count: int, period_s: int) -> str:
+    """Returns a rule as `parse_keep` takes it: "24h"."""
+    unit = next(unit for unit in reversed(_UNITS) if period_s % _UNITS[unit] == 0)
+    return f"{count * period_s // _UNITS[unit]}{unit}"
+
+
+def _split(rule: str) -> tuple[int, str]:
+    match = re.fullmatch(r"(\d{1,9})([a-z]+)", rule, re.ASCII)
+    if not match or match[2] not in {*_UNITS, "m"} or not 1 <= int(match[1]) <= COUNT_MAX:
+        raise InvalidArgumentError(
+            f"'{rule}' is not a valid --keep rule",
+            hint=f"use a count from 1 to {COUNT_MAX} and one of the units {', '.join(_UNITS)}, "
+            "as in 24h,7d,6mo",
+        )
+    return int(match[1]), match[2]
+
+
+def _suggests_months(before: list[int], after: list[int]) -> bool:
+    """Whether months would fit between these periods: "7d,3m", "6m,2y" or "6m,4w,7d"."""
+    descending = len(set(after)) > 1 and after == sorted(after, reverse=True)
+    return max(before, default=0) > 60 or after[:1] == [YEAR_S] or descending

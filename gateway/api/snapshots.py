@@ -223,7 +223,7 @@ class Snapshots:
         from gateway.proto.nameserver2_pb2 import SnapshotSchedule  # noqa: PLC0415 - slow import
 
         every_s = parse_period(every if isinstance(every, str) else f"{every}s")
-        schedule = SnapshotSchedule(everyS=every_s, keep=parse_keep(keep))
+        schedule = SnapshotSchedule(everyS=every_s, keep=parse_keep(keep, every_s))
         self._session.cluster.schedule_snapshots(volume, schedule)
 
     def remove_schedule(self, volume: str) -> None:

@@ -10,6 +10,7 @@ import click
 from gateway.api.names import MARK as MARK  # noqa: PLC0414 - its former location
 from gateway.api.results import to_json
 from gateway.api.retention import COUNT_MAX as COUNT_MAX  # noqa: PLC0414
+from gateway.api.retention import format_rule
 from gateway.api.retention import parse_keep as parse_keep  # noqa: PLC0414
 from gateway.api.snapshots import SnapshotInfo, Snapshots, SnapshotUsage, snapshot_info
 from gateway.api.snapshots import find as find  # noqa: PLC0414
@@ -187,8 +188,8 @@ def rollback(app: App, name: str, take_over: bool, no_snapshot: bool) -> None:
 )  # fmt: skip
 @click.option(
     "--keep", metavar="COUNT[,COUNT...]",
-    help="Snapshots to keep. For example, 24h,7d,4w keeps the last snapshot of each of 24 hours, "
-    "7 days and 4 weeks.",
+    help="Snapshots to keep. For example, 24h,7d,6mo keeps the last snapshot of each of 24 hours, "
+    "7 days and 6 months. The units are min, h, d, w, mo and y.",
 )  # fmt: skip
 @click.option("--off", is_flag=True, help="Remove the schedule. Existing snapshots are kept.")
 @pass_app
@@ -211,7 +212,7 @@ def schedule(app: App, *, volume: str, every: int | None, keep: str | None, off:
         if found.every_s is None:
             click.echo(f"{found.volume} has no schedule")
             return
-        kept = ",".join(_short(rule.period_s, rule.count) for rule in found.keep)
+        kept = ",".join(format_rule(rule.count, rule.period_s) for rule in found.keep)
         click.echo(f"{found.volume}: every {_short(found.every_s)}, keeps {kept}")
         if found.problem:
             click.echo(f"  scheduled snapshots are not being created: {found.problem}")
@@ -219,9 +220,9 @@ def schedule(app: App, *, volume: str, every: int | None, keep: str | None, off:
     app.emit(found, human)
 
 
-def _short(period_s: int, count: int = 1) -> str:
+def _short(period_s: int) -> str:
     """As the options have it: 24h."""
     for unit, length in (("w", 604_800), ("d", 86_400), ("h", 3600), ("m", 60)):
         if period_s % length == 0:
-            return f"{count * period_s // length}{unit}"
-    return f"{count * period_s}s"
+            return f"{period_s // length}{unit}"
+    return f"{period_s}s"

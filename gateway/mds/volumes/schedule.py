@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 
@@ -14,6 +15,7 @@ from gateway.mds.volumes import exported, leases, parents, rules, snapshots, tre
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
+from gateway.units import MONTH_S, YEAR_S
 
 EVERY_MIN_S = 60
 EVERY_MAX_S = 366 * 86_400
@@ -61,10 +63,18 @@ def expired(taken_us: Sequence[int], keep: Iterable[ns.SnapshotSchedule.Keep]) -
     kept, for so many periods that have any. Pure."""
     kept = set()
     for rule in keep:
-        periods = [(time_us // 1_000_000 + MONDAY_S) // rule.periodS for time_us in taken_us]
+        periods = [_period(time_us // 1_000_000, rule.periodS) for time_us in taken_us]
         ends = [i for i, period in enumerate(periods) if periods[i + 1 : i + 2] != [period]]
         kept.update(ends[-rule.count :])
     return set(range(len(taken_us))) - kept
+
+
+def _period(time_s: int, period_s: int) -> int:
+    """The number of the period that contains a time. Months and years follow the UTC calendar."""
+    if period_s not in (MONTH_S, YEAR_S):
+        return (time_s + MONDAY_S) // period_s
+    date = time.gmtime(time_s)
+    return date.tm_year if period_s == YEAR_S else 12 * date.tm_year + date.tm_mon
 
 
 def due(txn: Transaction, clock: leases.Clock, after: bytes) -> tuple[list[bytes], bytes | None]:
