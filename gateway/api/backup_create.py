@@ -1,18 +1,22 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Writes a backup, or completes an interrupted one."""
+"""Writes backups, and completes interrupted ones."""
 
 from __future__ import annotations
 
 import contextlib
 import os
 import threading
-from collections.abc import Iterator
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict, dataclass
 
 from gateway.api import backup_plan
+from gateway.api.backup_results import CreatedBackup, backup_info
 from gateway.api.names import MARK
 from gateway.api.progress import Monitor
 from gateway.api.session import Session
 from gateway.api.timeouts import STORE_TIMEOUT
+from gateway.backup.history import next_origin
 from gateway.backup.repository import Backup, Plan, Repository
 from gateway.backup.target import UnansweredError
 from gateway.backup.write import Writer
@@ -23,45 +27,82 @@ _running: set[tuple[str, str]] = set()
 """The target's ID and the volume's UUID of each backup that this process is writing."""
 
 
-def create(
-    session: Session,
-    repository: Repository,
-    path: str,
-    *,
-    streams: int,
-    rate: int,
-    monitor: Monitor,
-) -> tuple[Backup, bool]:
-    """Backs up "/volume" or "/volume@snapshot". Also returns whether the backup was resumed."""
-    cluster = session.cluster
-    volume = path.rpartition(MARK)[0] or path
-    with _only_thread(repository, volume, cluster.get(volume).uuid.hex()):
-        plan, resumed = backup_plan.begin(cluster, repository, path)
-        with _released_on_error(repository, plan):
+@dataclass(frozen=True, slots=True)
+class Job:
+    """Writes backups to one target with the same options."""
+
+    session: Session
+    repository: Repository
+    streams: int
+    rate: int
+    full: bool
+    monitor: Monitor
+
+    def back_up_snapshot(self, path: str) -> CreatedBackup:
+        """Backs up "/volume@snapshot"."""
+        cluster, began = self.session.cluster, time.monotonic()
+        with self._exclusive(path.rpartition(MARK)[0]):
+            plan, resumed = backup_plan.begin(cluster, self.repository, path, full=self.full)
+            return _result(self._write(plan, resumed=resumed), began, resumed=resumed)
+
+    def back_up_volumes(self, volumes: Sequence[str]) -> tuple[CreatedBackup, ...]:
+        """Backs up the current state of the volumes, from snapshots of one moment.
+
+        Interrupted backups are completed first. They hold an earlier state, but the new backups
+        build on them, so their data is not copied again.
+        """
+        cluster, repository = self.session.cluster, self.repository
+        began, made = time.monotonic(), []
+        with contextlib.ExitStack() as stack:
+            for volume in volumes:
+                stack.enter_context(self._exclusive(volume))
+            resumed = {volume for volume in volumes if self._resume(volume)}
+            waiting = stack.enter_context(backup_plan.new_snapshots(cluster, repository, volumes))
+            for volume in volumes:
+                self.monitor.check()
+                full = self.full and volume not in resumed  # only a full backup was resumed
+                plan = backup_plan.start(cluster, repository, waiting[0], full=full)
+                del waiting[0]
+                made.append(_result(self._write(plan), began, resumed=volume in resumed))
+                began = time.monotonic()
+        return tuple(made)
+
+    def _exclusive(self, volume: str) -> contextlib.AbstractContextManager[None]:
+        return _only_thread(self.repository, volume, self.session.cluster.get(volume).uuid.hex())
+
+    def _resume(self, volume: str) -> bool:
+        cluster = self.session.cluster
+        plan = backup_plan.interrupted(cluster, self.repository, volume, full=self.full)
+        if plan is not None:
+            self._write(plan, resumed=True)
+        return plan is not None
+
+    def _write(self, plan: Plan, *, resumed: bool = False) -> Backup:
+        cluster, repository, monitor = self.session.cluster, self.repository, self.monitor
+        timeout_s = float(STORE_TIMEOUT)
+        with (
+            _released_on_error(repository, plan),
+            self.session.core() as core,
+            core.open_volume(plan.snapshot, read_only=True, io_timeout=timeout_s) as opened,
+        ):
             if resumed:
-                monitor.notify(f"resuming interrupted backup {plan.id}")
-            backup = _write(session, repository, plan, streams=streams, rate=rate, monitor=monitor)
+                then = ", then backing up the current state" if plan.taken else ""
+                monitor.notify(f"resuming interrupted backup {plan.id}{then}")
+            origin = next_origin(repository.backups(), plan, cluster.status().cluster_uuid)
+            changed = backup_plan.changes(cluster, repository, plan, opened)
+            writer = Writer(
+                repository, plan, opened,
+                streams=self.streams, rate=self.rate, sleep=monitor.sleep, origin=origin,
+            )  # fmt: skip
+            backup = writer.run(changed, lambda n: monitor.report("backup", n, 100, "percent"))
         if plan.taken:
             backup_plan.delete_older(cluster, repository, plan)
-    return backup, resumed
+        return backup
 
 
-def _write(
-    session: Session,
-    repository: Repository,
-    plan: Plan,
-    *,
-    streams: int,
-    rate: int,
-    monitor: Monitor,
-) -> Backup:
-    with (
-        session.core() as core,
-        core.open_volume(plan.snapshot, read_only=True, io_timeout=float(STORE_TIMEOUT)) as opened,
-    ):
-        changed = backup_plan.changes(session.cluster, repository, plan, opened)
-        writer = Writer(repository, plan, opened, streams=streams, rate=rate, sleep=monitor.sleep)
-        return writer.run(changed, lambda done: monitor.report("backup", done, 100, "percent"))
+def _result(backup: Backup, began: float, *, resumed: bool) -> CreatedBackup:
+    seconds = round(time.monotonic() - began, 3)
+    return CreatedBackup(**asdict(backup_info(backup)), resumed=resumed, seconds=seconds)
 
 
 @contextlib.contextmanager

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Selects a backup by its ID or by the name of its volume."""
+"""Selects backups by ID, volume, cluster or age."""
 
 from __future__ import annotations
 
@@ -9,7 +9,13 @@ from gateway.api.names import volume_path
 from gateway.errors import InvalidArgumentError, NotFoundError
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from datetime import datetime
+
     from gateway.backup.repository import Backup, Repository
+
+CLOCK_SKEW_S = 300
+"""A backup that is dated further ahead says nothing about its age."""
 
 
 def find(repository: Repository, name: str) -> Backup:
@@ -21,14 +27,50 @@ def find(repository: Repository, name: str) -> Backup:
             context={"target": repository.target.url},
             hint="see `copygate backup list`",
         )
-    # A new volume may have the name of an old one. But where backups of several come in turn they
-    # are of different clusters, and the last of all need not be what is meant.
-    first = next(i for i, b in enumerate(found) if b.volume_uuid == found[-1].volume_uuid)
-    last = {b.volume_uuid: f"{b.id} from {b.host}" for b in found[first:]}
+    refuse_ambiguous(found, name, "specify a backup ID")
+    return found[-1]
+
+
+def refuse_ambiguous(backups: Sequence[Backup], name: str, advice: str) -> None:
+    """Raises InvalidArgumentError unless the backups are of one volume or from one cluster."""
+    last = {_source(backup): backup for backup in backups}
     if len(last) > 1:
+        choices = (
+            f"{b.id} from {b.host} (cluster {b.origin.cluster[:8] or 'unknown'})"
+            for b in last.values()
+        )
         raise InvalidArgumentError(
             f"{len(last)} different volumes were backed up as {volume_path(name)}",
-            context={"target": repository.target.url},
-            hint=f"specify a backup ID; the latest of each volume: {', '.join(last.values())}",
+            hint=f"{advice}; the latest of each volume: {', '.join(choices)}",
         )
-    return found[-1]
+
+
+def select(backups: Sequence[Backup], volume: str | None, cluster: str | None) -> list[Backup]:
+    """The backups of a volume, also under its former names, and of a cluster. None selects all.
+
+    `cluster` is a UUID or its beginning.
+    """
+    if cluster is not None:
+        backups = [b for b in backups if cluster and b.origin.cluster.startswith(cluster)]
+        if len({backup.origin.cluster for backup in backups}) > 1:
+            raise InvalidArgumentError(f"the IDs of several clusters begin with '{cluster}'")
+    if volume is None:
+        return list(backups)
+    names = {backup.volume_uuid: backup.volume for backup in backups}
+    return [b for b in backups if volume_path(volume) in (b.volume, names[b.volume_uuid])]
+
+
+def overdue(backups: Sequence[Backup], max_age_s: int, now: datetime) -> list[Backup]:
+    """The latest backup of each volume, if it is too old or dated in the future."""
+    names = {backup.volume_uuid: backup.volume for backup in backups}
+    last = {(_source(backup), names[backup.volume_uuid]): backup for backup in backups}
+    return [
+        backup
+        for backup in last.values()
+        if not -CLOCK_SKEW_S <= (now - backup.created).total_seconds() <= max_age_s
+    ]
+
+
+def _source(backup: Backup) -> str:
+    """Within a known cluster, a new volume succeeds the one whose name it takes."""
+    return backup.origin.cluster or backup.volume_uuid

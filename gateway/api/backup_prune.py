@@ -4,54 +4,123 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from gateway.api.backup_results import Pruned
+from gateway.api.backup_find import refuse_ambiguous, select
+from gateway.api.backup_results import Pruned, backup_info
+from gateway.api.names import volume_path
 from gateway.backup.repository import Backup, Orphans, Repository
-from gateway.errors import NotFoundError
+from gateway.backup.target import Found
+from gateway.errors import InvalidArgumentError, NoSpaceError, NotFoundError, StorageError
 from gateway.mds.volumes.schedule import expired
 from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 
 
+@dataclass(frozen=True, slots=True)
+class Policy:
+    """Which backups to keep, and which volumes that applies to. The default keeps all."""
+
+    rules: Sequence[SnapshotSchedule.Keep] = ()
+    last: int = 0
+    volumes: Sequence[str] = ()
+    cluster: str | None = None
+
+    def kept(self, backups: Sequence[Backup]) -> set[str]:
+        """The IDs to keep of one volume's backups, which are given oldest first."""
+        if not self.rules and not self.last:
+            return {backup.id for backup in backups}
+        old = expired([backup.created_us for backup in backups], self.rules)
+        first = len(backups) - self.last
+        return {b.id for place, b in enumerate(backups) if place not in old or place >= first}
+
+
 def prune(
-    repository: Repository,
-    ids: Sequence[str],
-    rules: Sequence[SnapshotSchedule.Keep],
-    give_up_s: int,
+    repository: Repository, ids: Sequence[str], policy: Policy, give_up_s: int, *, dry_run: bool
 ) -> Pruned:
-    """Deletes the backups `ids` and, if there are `rules`, those that the rules do not keep."""
+    """Deletes the backups `ids` and those that the policy does not keep."""
     unknown = sorted(set(ids) - set(repository.ids()))
     if unknown:
         raise NotFoundError(
             f"there is no backup {unknown[0]}", context={"target": repository.target.url}
         )
-    old = _expired(repository.backups(), rules) if rules else []
-    deleted = sorted({*ids, *old})
-    repository.mark_deleted(deleted)
-    return _result(deleted, repository.sweep(timedelta(seconds=give_up_s)))
-
-
-def check(repository: Repository, give_up_s: int) -> Pruned:
-    """Finds what `prune` would delete without IDs and rules."""
-    return _result([], repository.sweep(timedelta(seconds=give_up_s), look=True))
-
-
-def _expired(backups: list[Backup], rules: Sequence[SnapshotSchedule.Keep]) -> Iterator[str]:
-    """Which are not kept, of each volume by itself."""
-    volumes: dict[str, list[Backup]] = defaultdict(list)
-    for found in backups:
-        volumes[found.volume_uuid].append(found)
-    for those in volumes.values():
-        for place in expired([backup.created_us for backup in those], rules):
-            yield those[place].id
-
-
-def _result(deleted: Sequence[str], found: Orphans) -> Pruned:
+    backups = repository.backups()
+    selected = _selected(backups, policy)
+    outside = sorted(set(ids) & {backup.id for backup in backups} - selected)
+    if outside:
+        raise InvalidArgumentError(f"backup {outside[0]} is not of the given volumes or cluster")
+    # A backup that is deleted by its ID must not take the place of one that the policy keeps.
+    others = [backup for backup in backups if backup.id not in ids]
+    deleted = sorted({*ids, *(selected & _expired(repository, others, policy))})
+    silent = timedelta(seconds=give_up_s)
+    if dry_run:
+        found = repository.sweep(silent, look=True, deleting=deleted)
+    else:
+        found = _delete(repository, deleted, silent)
     return Pruned(
         deleted=tuple(deleted),
         orphans=tuple(orphan.name for orphan in found.objects),
         size=sum(orphan.size for orphan in found.objects),
         unfinished=tuple(found.unfinished),
         needed=tuple(found.needed),
+        backups=tuple(backup_info(backup) for backup in backups if backup.id in deleted),
     )
+
+
+def _selected(backups: Sequence[Backup], policy: Policy) -> set[str]:
+    selected = set()
+    for volume in policy.volumes or [None]:
+        found = select(backups, volume, policy.cluster)
+        if not found and (volume, policy.cluster) != (None, None):
+            of = "" if volume is None else f" of {volume_path(volume)}"
+            source = "" if policy.cluster is None else f" from cluster {policy.cluster}"
+            raise NotFoundError(
+                f"there is no backup{of}{source}", hint="see `copygate backup list`"
+            )
+        if volume is not None:
+            refuse_ambiguous(found, volume, "use --cluster, or specify backup IDs")
+        selected |= {backup.id for backup in found}
+    return selected
+
+
+def _expired(repository: Repository, backups: Sequence[Backup], policy: Policy) -> set[str]:
+    """Which are not kept, of each volume by itself. Damaged backups do not displace intact ones."""
+    volumes: dict[str, list[Backup]] = defaultdict(list)
+    for backup in backups:
+        volumes[backup.volume_uuid].append(backup)
+    damaged = repository.damage.pieces()
+    old = {backup.id for backup in backups}
+    for those in volumes.values():
+        old -= policy.kept(those)
+        if damaged:
+            old -= policy.kept([b for b in those if _is_intact(repository, b, damaged)])
+    return old
+
+
+def _is_intact(repository: Repository, backup: Backup, damaged: set[str]) -> bool:
+    try:
+        return damaged.isdisjoint(piece.name for piece in repository.pieces(backup.id))
+    except (NotFoundError, StorageError):
+        return False
+
+
+def _delete(repository: Repository, ids: Sequence[str], silent: timedelta) -> Orphans:
+    """Marks the backups and sweeps. If there is no space for the marks, frees some first."""
+    freed: list[Found] = []
+    while True:
+        try:
+            repository.mark_deleted(ids)
+            break
+        except NoSpaceError as error:
+            more = repository.delete_records(ids) + repository.sweep(silent).objects
+            ids = sorted(set(ids) & set(repository.ids()))
+            if ids and not more:
+                raise NoSpaceError(
+                    f"the target is full, and an unfinished backup or restore uses {ids[0]}",
+                    context={"target": repository.target.url},
+                    hint="delete another backup, or discard interrupted ones with --give-up 1s",
+                ) from error
+            freed += more
+    found = repository.sweep(silent)
+    return replace(found, objects=freed + found.objects)

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from gateway.api.results import json_key
+from gateway.api.results import NOT_IN_JSON, json_key
 
 if TYPE_CHECKING:
     from gateway.backup.repository import Backup
@@ -29,6 +29,10 @@ class BackupInfo:
     """How much was added to the target."""
     created: datetime
     """When the snapshot was taken."""
+    cluster: str = field(default="", kw_only=True)
+    """The UUID of the volume's cluster, or "" if the backup does not record it."""
+    host: str = field(default="", kw_only=True)
+    """The machine that wrote the backup."""
 
 
 def backup_info(record: Backup) -> BackupInfo:
@@ -42,6 +46,8 @@ def backup_info(record: Backup) -> BackupInfo:
         read=record.read,
         added=record.added,
         created=record.created,
+        cluster=record.origin.cluster,
+        host=record.host,
     )
 
 
@@ -50,7 +56,7 @@ class CreatedBackup(BackupInfo):
     """A backup that was just written."""
 
     resumed: bool
-    """It completes an interrupted backup, and so holds the state of that earlier time."""
+    """An interrupted backup of the volume was completed first."""
     seconds: float
 
 
@@ -101,3 +107,5 @@ class Pruned:
     """Backups and restores that are in progress or were interrupted."""
     needed: tuple[str, ...]
     """Deleted backups that those still use. A later prune frees their space."""
+    backups: tuple[BackupInfo, ...] = field(default=(), metadata=NOT_IN_JSON)
+    """The backups in `deleted` whose records were readable, oldest first."""

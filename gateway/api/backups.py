@@ -9,11 +9,10 @@ object stores and encryption are large.
 
 from __future__ import annotations
 
-import time
-from dataclasses import asdict
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
-from gateway.api.backup_find import find
+from gateway.api.backup_find import find, overdue, select
 from gateway.api.backup_restoring import STREAMS, STREAMS_MAX, Restoring, check_start
 from gateway.api.backup_results import (
     BackupInfo,
@@ -22,14 +21,17 @@ from gateway.api.backup_results import (
     Verification,
     backup_info,
 )
-from gateway.api.names import volume_path
+from gateway.api.names import MARK, volume_path
 from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.api.retention import parse_keep
 from gateway.errors import InvalidArgumentError
 from gateway.units import format_size, parse_period, parse_size
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
     from threading import Event
+
+    from gateway.api.backup_create import Job
 
 __all__ = ["DAY_S", "RATE_MIN", "STREAMS", "STREAMS_MAX", "Backups"]
 
@@ -51,6 +53,7 @@ class Backups(Restoring):
         self,
         volume: str,
         *,
+        full: bool = False,
         streams: int = STREAMS,
         rate: int | str = 0,
         progress: ProgressCallback | None = None,
@@ -59,29 +62,37 @@ class Backups(Restoring):
     ) -> CreatedBackup:
         """Backs up a volume, which can stay in use, or a snapshot ("vol1@monday").
 
-        The first backup initializes the target, and later ones read only the changes. `rate` limits
-        the bytes read per second. After a failure or cancellation, the next call resumes the same
-        backup. Raises BusyError if another backup of the volume to this target is in progress.
+        The first backup initializes the target, and later ones read only the changes. A `full`
+        backup reuses nothing at the target. `rate` limits the bytes read per second. After a
+        failure or cancellation, the next call completes that backup and then backs up the changes
+        since. Raises BusyError if another backup of the volume to this target is in progress.
         """
-        from gateway.api.backup_create import create
+        job = self._job([volume], streams, rate, full, Monitor(progress, cancel, notice))
+        if MARK in volume:
+            return job.back_up_snapshot(volume_path(volume))
+        return job.back_up_volumes([volume_path(volume)])[0]
 
-        began, monitor = time.monotonic(), Monitor(progress, cancel, notice)
-        limit = parse_size(str(rate))
-        if 0 < limit < RATE_MIN:
-            raise InvalidArgumentError(
-                f"--rate must be at least {format_size(RATE_MIN)} per second"
-            )
-        check_start(streams, monitor)
-        self._session.cluster.get(volume)  # before a target is made for nothing
-        repository = self._repository(create=True)
-        if repository.is_new:  # the directory may be where a file system should be mounted
-            monitor.notify(f"{self._url} contains no backups: initialized as a new target")
-        path = volume_path(volume)
-        backup, resumed = create(
-            self._session, repository, path, streams=streams, rate=limit, monitor=monitor
-        )
-        seconds = round(time.monotonic() - began, 3)
-        return CreatedBackup(**asdict(backup_info(backup)), resumed=resumed, seconds=seconds)
+    def create_group(
+        self,
+        volumes: Sequence[str],
+        *,
+        full: bool = False,
+        streams: int = STREAMS,
+        rate: int | str = 0,
+        progress: ProgressCallback | None = None,
+        cancel: Event | None = None,
+        notice: NoticeCallback | None = None,
+    ) -> tuple[CreatedBackup, ...]:
+        """Like `create`, for several volumes as of one moment. Returns one backup for each.
+
+        The snapshots of a group have the same name. If the call fails, some volumes may already
+        have their backup. The next call writes a complete new group.
+        """
+        paths = [volume_path(volume) for volume in _names(volumes)]
+        if not paths or any(MARK in path for path in paths) or len(set(paths)) < len(paths):
+            raise InvalidArgumentError("a group needs one or more distinct volumes, not snapshots")
+        job = self._job(paths, streams, rate, full, Monitor(progress, cancel, notice))
+        return job.back_up_volumes(paths)
 
     def get(self, name: str) -> BackupInfo:
         """Returns the backup with this ID, or the latest backup of the volume with this name.
@@ -90,9 +101,26 @@ class Backups(Restoring):
         """
         return backup_info(find(self._repository(), name))
 
-    def list(self) -> tuple[BackupInfo, ...]:
-        """Returns the complete backups, oldest first. Raises NotFoundError if it is no target."""
-        return tuple(map(backup_info, self._repository().backups()))
+    def list(
+        self, volume: str | None = None, *, cluster: str | None = None
+    ) -> tuple[BackupInfo, ...]:
+        """Returns the complete backups, oldest first. Raises NotFoundError if it is no target.
+
+        `volume` also selects the backups under the volume's former names. `cluster` is a UUID or
+        its beginning.
+        """
+        return tuple(map(backup_info, select(self._repository().backups(), volume, cluster)))
+
+    def overdue(
+        self, max_age: int | str, volume: str | None = None, *, cluster: str | None = None
+    ) -> tuple[BackupInfo, ...]:
+        """Returns each volume's latest backup if it is older than `max_age` or dated in the future.
+
+        `max_age` is in seconds, or text such as "26h". A volume without backups is not reported:
+        use `list`, which takes the same filters.
+        """
+        found = select(self._repository().backups(), volume, cluster)
+        return tuple(map(backup_info, overdue(found, _seconds(max_age), datetime.now(UTC))))
 
     def verify(
         self,
@@ -106,7 +134,7 @@ class Backups(Restoring):
         """Checks that the objects of one backup (see `get`), or of all, exist and have their size.
 
         `deep` also reads all data and compares the checksums. Damage does not raise an error: test
-        `ok` in the result.
+        `ok` in the result. It is recorded at the target, so that new backups do not inherit it.
         """
         from gateway.api.backup_verify import verify
 
@@ -114,21 +142,59 @@ class Backups(Restoring):
         check_start(streams, monitor)
         return verify(self._repository(), name, deep=deep, streams=streams, monitor=monitor)
 
-    def prune(self, *ids: str, keep: str | None = None, give_up: int | str = DAY_S) -> Pruned:
-        """Deletes the backups `ids`, those that `keep` does not retain, and unreferenced objects.
+    def prune(
+        self,
+        *ids: str,
+        keep: str | None = None,
+        keep_last: int | None = None,
+        volumes: Sequence[str] = (),
+        cluster: str | None = None,
+        dry_run: bool = False,
+        give_up: int | str = DAY_S,
+    ) -> Pruned:
+        """Deletes the backups `ids`, those that are not retained, and unreferenced objects.
 
-        `keep="24h,7d"` retains each volume's last backup of each of 24 hours and 7 days.
-        Interrupted backups that are older than `give_up` (seconds, or text such as "12h") are
-        discarded. Raises NotFoundError, and deletes nothing, if an ID is unknown.
+        `keep="24h,7d"` retains each volume's last backup of each of 24 hours and 7 days, and
+        `keep_last` its latest backups. `volumes` and `cluster` (see `list`) limit which backups are
+        deleted. Interrupted backups that are older than `give_up` (seconds, or text such as "12h")
+        are discarded. With `dry_run`, nothing changes. Raises NotFoundError if an ID or volume is
+        unknown, and InvalidArgumentError if a volume name is ambiguous; nothing is deleted then.
         """
-        from gateway.api.backup_prune import prune
+        from gateway.api.backup_prune import Policy, prune
 
-        rules = parse_keep(keep) if keep else []
-        give_up_s = parse_period(give_up if isinstance(give_up, str) else f"{give_up}s")
-        return prune(self._repository(), ids, rules, give_up_s)
+        if keep_last is not None and keep_last < 1:
+            raise InvalidArgumentError(f"--keep-last must be at least 1, not {keep_last}")
+        policy = Policy(parse_keep(keep) if keep else (), keep_last or 0, _names(volumes), cluster)
+        give_up_s = _seconds(give_up)
+        return prune(self._repository(), ids, policy, give_up_s, dry_run=dry_run)
 
     def check(self) -> Pruned:
         """Returns what `prune()` without arguments would delete, and changes nothing."""
-        from gateway.api.backup_prune import check
+        return self.prune(dry_run=True)
 
-        return check(self._repository(), DAY_S)
+    def _job(
+        self, names: Sequence[str], streams: int, rate: int | str, full: bool, monitor: Monitor
+    ) -> Job:
+        from gateway.api.backup_create import Job
+
+        limit = parse_size(str(rate))
+        if 0 < limit < RATE_MIN:
+            raise InvalidArgumentError(
+                f"--rate must be at least {format_size(RATE_MIN)} per second"
+            )
+        check_start(streams, monitor)
+        for name in names:  # before a target is made for nothing
+            self._session.cluster.get(name)
+        repository = self._repository(create=True)
+        if repository.is_new:  # the directory may be where a file system should be mounted
+            monitor.notify(f"{self._url} contains no backups: initialized as a new target")
+        return Job(self._session, repository, streams, limit, full, monitor)
+
+
+def _names(volumes: Sequence[str]) -> Sequence[str]:
+    """A string is one name, not a sequence of letters."""
+    return [volumes] if isinstance(volumes, str) else tuple(volumes)
+
+
+def _seconds(period: int | str) -> int:
+    return parse_period(period if isinstance(period, str) else f"{period}s")

@@ -73,7 +73,10 @@ def verify(
     streams: int,
     report: Callable[[int], None],
 ) -> list[Fault]:
-    """Looks whether all objects are there and have their sizes; ``deep``: and their contents."""
+    """Looks whether all objects are there and have their sizes; ``deep``: and their contents.
+
+    Pieces that are known to be damaged are always read. The findings are recorded at the target.
+    """
     faults = []
     pieces: dict[str, Piece] = {}
     users: dict[str, list[str]] = defaultdict(list)
@@ -88,6 +91,7 @@ def verify(
         for name in needed:
             users[name].append(backup)
     sizes = {found.name: found.size for found in repository.target.list("pieces")}
+    damaged = repository.damage.pieces()
 
     def problem(piece: Piece) -> str:
         size = sizes.get(f"pieces/{piece.name}")
@@ -95,7 +99,7 @@ def verify(
             return "the object is missing"
         if size != piece.stored:
             return f"the object has {size} bytes, expected {piece.stored}"
-        if deep:
+        if deep or piece.name in damaged:
             try:
                 repository.content(piece)
             except (NotFoundError, StorageError) as error:
@@ -107,5 +111,8 @@ def verify(
         for count, (name, text) in enumerate(zip(pieces, found, strict=True), 1):
             if text:
                 faults.append(Fault(f"pieces/{name}", text, users[name]))
+                repository.damage.record(name)
+            elif name in damaged:
+                repository.damage.clear(name)
             report(100 * count // len(pieces))
     return faults

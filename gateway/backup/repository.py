@@ -5,7 +5,6 @@ for the other's mark after it has set its own (docs/internals/backup-format.md).
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import json
 import logging
 import os
@@ -16,76 +15,28 @@ from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import TypeVar
 
-from gateway.backup import layout
+from gateway.backup import history, layout
+from gateway.backup.about import ABOUT, FORMAT, open_target
+from gateway.backup.damage import Damage
+from gateway.backup.history import in_order
+from gateway.backup.names import is_ours, new_id, ours, owner
+from gateway.backup.records import Backup, Plan
 from gateway.backup.seal import Seal
 from gateway.backup.target import Found, Target
-from gateway.errors import AccessError, BusyError, NotFoundError, StorageError
+from gateway.errors import BusyError, InvalidArgumentError, NotFoundError, StorageError
+
+__all__ = [
+    "ABOUT", "FORMAT", "SILENT", "Backup", "Orphans", "Plan", "Repository", "in_order", "new_id",
+]  # fmt: skip
 
 log = logging.getLogger(__name__)
 
-ABOUT = "copygate-backups.json"
-FORMAT = 1
 SILENT = timedelta(minutes=10)
 """A backup that has written nothing for so long has ended."""
 _RELEASED = 0
 """The process ID in the plan of a backup whose writer has stopped."""
 
 _Record = TypeVar("_Record", bound="Plan")
-
-
-@dataclass(frozen=True, slots=True)
-class Plan:
-    """A backup that is being written, or was when its process ended."""
-
-    id: str
-    volume: str
-    volume_uuid: str
-    size: int
-    snapshot: str
-    snapshot_uuid: str
-    snapshot_number: int
-    taken: bool
-    """The snapshot was taken for it."""
-    base: str
-    """The backup that it takes unchanged pieces from, or ""."""
-    created_us: int
-    host: str
-    pid: int
-
-
-@dataclass(frozen=True, slots=True)
-class Backup(Plan):
-    """A backup that is there."""
-
-    read: int
-    """Bytes that were read of the volume."""
-    added: int
-    """Bytes that it added to the target."""
-
-    @property
-    def created(self) -> datetime:
-        """When its snapshot was taken."""
-        return datetime.fromtimestamp(self.created_us / 1e6, UTC)
-
-
-def in_order(backups: Sequence[Backup], now: datetime) -> list[Backup]:
-    """Oldest first. One of a time to come was taken while a clock was wrong: it is older than
-    those of its volume whose snapshots have higher numbers. Pure."""
-    now_us = int(now.timestamp() * 1e6)
-    times: dict[str, int] = {}
-    later: dict[str, int] = {}
-    for backup in sorted(backups, key=lambda b: b.snapshot_number, reverse=True):
-        time_us = backup.created_us
-        if time_us > now_us:
-            time_us = min(time_us, later.get(backup.volume_uuid, time_us))
-        times[backup.id] = time_us
-        later[backup.volume_uuid] = min(time_us, later.get(backup.volume_uuid, time_us))
-    return sorted(backups, key=lambda b: (times[b.id], b.snapshot_number))
-
-
-def new_id(now: datetime) -> str:
-    """The name of a backup, in the order of time."""
-    return f"{now:%Y%m%dT%H%M%SZ}-{secrets.token_hex(3)}"
 
 
 class Repository:
@@ -95,52 +46,8 @@ class Repository:
     def __init__(self, target: Target, key: bytes | None, *, create: bool = False) -> None:
         self.target = target
         self.seal = Seal(key)
-        self.is_new = False
-        """There were no backups, and no key."""
-        self.id = self._open(create=create)
-
-    def _open(self, *, create: bool = False) -> str:
-        """Looks whether we know the format and have the key; returns the target's id."""
-        try:
-            about = json.loads(self.target.get(ABOUT, first=True))
-        except NotFoundError as error:
-            if not create:
-                raise NotFoundError(
-                    "there are no backups at the target", context={"target": self.target.url}
-                ) from error
-            self._make()
-            return self._open()
-        except ValueError as error:
-            raise StorageError(
-                f"{ABOUT} is damaged: {error}", context={"target": self.target.url}
-            ) from error
-        if about["format"] != FORMAT:
-            raise StorageError(
-                f"the backups have format {about['format']}, but this version reads {FORMAT}",
-                context={"target": self.target.url},
-                hint="upgrade Copygate",
-            )
-        if about["key"] != self.seal.check:
-            wrong = (
-                "they were encrypted with another key" if about["key"] else "they are not encrypted"
-            )
-            if about["key"] and not self.seal.check:
-                wrong = "they are encrypted"
-            raise AccessError(
-                f"the key does not match the backups: {wrong}",
-                context={"target": self.target.url},
-                hint="use the same --key-file setting as for the first backup to this target",
-            )
-        return str(about["id"])
-
-    def _make(self) -> None:
-        """Somebody else may do the same now: one of them makes it, and the others take that. Where
-        the store cannot tell who was first, all write the same; but for the key: see finish."""
-        self.is_new = True
-        about = {"format": FORMAT, "id": secrets.token_hex(4), "key": self.seal.check}
-        if not self.target.put_first(ABOUT, json.dumps(about).encode()):
-            about["id"] = hashlib.sha256(self.target.place.encode()).hexdigest()[:8]
-            self.target.put(ABOUT, json.dumps(about).encode())
+        self.damage = Damage(target)
+        self.id, self.is_new = open_target(target, self.seal, create=create)
 
     def read(self, name: str) -> bytes:
         """The content of an object."""
@@ -178,10 +85,11 @@ class Repository:
                 found.append(self._parsed(record, sealed, Backup))
             except StorageError as error:
                 log.warning("skipping backup %s: %s", name, error)
-        return in_order(found, datetime.now(UTC))
+        origins = [one.name for one in ours(self.target, "history")]
+        return in_order(history.with_origins(found, origins), datetime.now(UTC))
 
     def backup(self, name: str) -> Backup:
-        """A backup by its name. Raises NotFoundError."""
+        """A backup by its name, without its origin. Raises NotFoundError."""
         return self._record(f"backups/{name}", Backup)
 
     def pieces(self, name: str) -> list[layout.Piece]:
@@ -189,21 +97,37 @@ class Repository:
         return self._listed(f"maps/{name}")
 
     def lost(self, pieces: Sequence[layout.Piece]) -> set[str]:
-        """The names of those that somebody has deleted, or that are not whole."""
+        """The names of those that somebody has deleted, or that are known to be damaged."""
         writers = {piece.name.partition("/")[0] for piece in pieces}
-        sizes = {f.name: f.size for name in writers for f in self.target.list(f"pieces/{name}")}
-        return {p.name for p in pieces if sizes.get(f"pieces/{p.name}") != p.stored}
+        sizes = {f.name: f.size for name in writers for f in ours(self.target, f"pieces/{name}")}
+        lost = {p.name for p in pieces if sizes.get(f"pieces/{p.name}") != p.stored}
+        return lost | (self.damage.pieces() & {piece.name for piece in pieces})
 
     def content(self, piece: layout.Piece) -> bytes:
-        """What is in a piece. Raises StorageError if that is not what was written."""
+        """What is in a piece. If it is damaged, records that and raises StorageError."""
         name = f"pieces/{piece.name}"
-        content = self.seal.open(name, self.target.get(name), layout.PIECE)
-        if piece.name.rpartition("/")[2] != self.seal.digest(content):
-            raise StorageError(
-                "a backup object is damaged: its content does not match the hash in its name",
-                context={"object": name},
-            )
-        return content
+        try:
+            content = self.seal.open(name, self.target.get(name), layout.PIECE)
+            if piece.name.rpartition("/")[2] == self.seal.digest(content):
+                return content
+        except StorageError:
+            self.damage.record(piece.name)
+            raise
+        self.damage.record(piece.name)
+        raise StorageError(
+            "a backup object is damaged: its content does not match the hash in its name",
+            context={"object": name},
+        )
+
+    def repair(self, piece: layout.Piece, content: bytes | memoryview) -> bool:
+        """Writes a lost piece again. False: it would not have the size that the maps state."""
+        name = f"pieces/{piece.name}"
+        sealed = self.seal.close(name, content, checksum=False)
+        if len(sealed) != piece.stored:
+            return False
+        self.target.put(name, sealed)
+        self.damage.clear(piece.name)
+        return True
 
     def is_kept(self, name: str) -> bool:
         """Whether a backup is there and is not marked as deleted."""
@@ -212,7 +136,7 @@ class Repository:
 
     def names(self, folder: str) -> set[str]:
         """The names in "backups", "deleted" or "unfinished"."""
-        return {_owner(found) for found in self.target.list(folder)}
+        return set(self._by_id(folder))
 
     def _record(self, name: str, kind: type[_Record]) -> _Record:
         return self._parsed(name, self.target.get(name), kind)
@@ -229,6 +153,8 @@ class Repository:
 
     def begin(self, plan: Plan) -> None:
         """From now on nobody deletes what the backup writes, or its base's pieces."""
+        if not is_ours(f"backups/{plan.id}"):
+            raise InvalidArgumentError(f"'{plan.id}' is not a backup ID", hint="use new_id()")
         self.write(f"unfinished/{plan.id}/plan", json.dumps(asdict(plan)).encode())
 
     def begin_from(self, plan: Plan, bases: Iterable[str]) -> Plan:
@@ -286,14 +212,14 @@ class Repository:
         return bool(notes) and notes <= self._notes(plan.id)
 
     def _notes(self, name: str) -> set[str]:
-        found = {found.name for found in self.target.list(f"unfinished/{name}")}
+        found = {found.name for found in ours(self.target, f"unfinished/{name}")}
         return found - {f"unfinished/{name}/plan"}
 
     def unfinished(self) -> dict[str, tuple[Plan, datetime]]:
         """By name; and when each has written last."""
         last: dict[str, datetime] = {}
-        for found in self.target.list("unfinished"):
-            name = _owner(found)
+        for found in ours(self.target, "unfinished"):
+            name = owner(found.name)
             last[name] = max(found.modified, last.get(name, found.modified))
         plans = {}
         for name, modified in last.items():
@@ -334,9 +260,13 @@ class Repository:
             raise given_up from error
         if (plan.host, plan.pid) != (backup.host, backup.pid):
             raise given_up
-        self._open()  # somebody else may have made the target at the same moment, with another key
+        # Somebody else may have made the target at the same moment, with another key.
+        open_target(self.target, self.seal, create=True)
         self.write(f"maps/{backup.id}", layout.encode(pieces))
-        self.write(f"backups/{backup.id}", json.dumps(asdict(backup)).encode())
+        record = asdict(backup)
+        if any(record.pop("origin").values()):
+            self.target.put(history.object_name(backup.id, backup.origin), b"")
+        self.write(f"backups/{backup.id}", json.dumps(record).encode())
         if not self.target.has(f"unfinished/{backup.id}/plan"):
             self.target.delete([f"backups/{backup.id}", f"maps/{backup.id}"])
             raise given_up
@@ -350,7 +280,7 @@ class Repository:
 
     def abandon(self, name: str) -> None:
         """Deletes what an interrupted backup had written: nobody else can need it."""
-        self.target.delete([found.name for found in self.target.list(f"pieces/{name}")])
+        self.target.delete([found.name for found in ours(self.target, f"pieces/{name}")])
         self.target.delete([f"maps/{name}"])
         self.forget(name)
 
@@ -361,35 +291,62 @@ class Repository:
         for name in backups:
             self.target.put(f"deleted/{name}", b"")
 
-    def sweep(self, silent: timedelta, *, look: bool = False) -> Orphans:
+    def delete_records(self, backups: Container[str]) -> list[Found]:
+        """Replaces mark_deleted on a full target. Skips the backups that are in use."""
+        used = {plan.base for plan, _ in self.unfinished().values()}
+        records = [
+            found
+            for name, found in self._by_id("backups").items()
+            if name in backups and name not in used
+        ]
+        self.target.delete([found.name for found in records])
+        return records
+
+    def sweep(
+        self, silent: timedelta, *, look: bool = False, deleting: Iterable[str] = ()
+    ) -> Orphans:
         """Deletes what no backup needs, or with ``look`` only tells. Unfinished backups that have
-        written nothing for ``silent`` are given up."""
+        written nothing for ``silent`` are given up. With ``look``, ``deleting`` count as marked."""
         # In this order: a backup that begins now sees the marks, and what it writes is not among
         # the objects; one that ends now is in one of the later lists.
-        marks = {_owner(found): found for found in self.target.list("deleted")}
-        objects = {f.name: f for kind in ("pieces", "maps") for f in self.target.list(kind)}
-        notes = list(self.target.list("unfinished"))
+        marks = self._by_id("deleted")
+        marked = marks.keys() | set(deleting if look else ())
+        kinds = ("pieces", "damaged", "maps", "history", "unfinished")
+        objects = {f.name: f for kind in kinds for f in ours(self.target, kind)}
+        before = self.names("backups")
         working = self._working(silent, look=look)
-        backups = {_owner(found): found for found in self.target.list("backups")}
-        gone = (backups.keys() & marks) - {plan.base for plan in working.values()}
-        for name in backups.keys() - gone:
-            objects.pop(f"maps/{name}", None)
+        backups = self._by_id("backups")
+        if before - backups.keys():  # see delete_records: a plan that we missed may build on it
+            return self.sweep(silent, look=look, deleting=deleting)
+        bases = {plan.base for plan in working.values()} - {""}
+        gone = (backups.keys() & marked) - bases
+        staying = (backups.keys() - gone) | bases
+        for name in staying:
             needed = self._needed(name)
-            if needed is None:
+            if needed is None and name in backups:
                 # One that is being written may have built on it: begin again, with what is now.
-                return self.sweep(silent, look=look)
-            for piece in needed:
+                return self.sweep(silent, look=look, deleting=deleting)
+            for piece in needed or ():
                 objects.pop(f"pieces/{piece.name}", None)
-        unused = [f for f in (*objects.values(), *notes) if _owner(f) not in working]
+                objects.pop(f"damaged/{piece.name}", None)
+        unused = [
+            found
+            for name, found in objects.items()
+            if owner(name) not in working
+            and not (name.startswith(("maps/", "history/")) and owner(name) in staying)
+        ]
         records = [backups[name] for name in sorted(gone)]
-        ended = [marks[name] for name in sorted((marks.keys() - backups.keys()) | gone)]
+        ended = [marks[name] for name in sorted(marks.keys() - (backups.keys() - gone))]
         if not look:
             # A backup goes before what it needs, and its mark last.
             for found in (records, unused, ended):
                 self.target.delete([one.name for one in found])
             self.target.delete_parts(silent)
-        kept = sorted((backups.keys() & marks) - gone)
+        kept = sorted((backups.keys() & marked) - gone)
         return Orphans([*records, *unused, *ended], sorted(working), kept)
+
+    def _by_id(self, folder: str) -> dict[str, Found]:
+        return {owner(found.name): found for found in ours(self.target, folder)}
 
     def _needed(self, name: str) -> list[layout.Piece] | None:
         """The pieces of a backup; None: somebody else has deleted it."""
@@ -407,7 +364,7 @@ class Repository:
     def _working(self, silent: timedelta, *, look: bool) -> dict[str, Plan]:
         """The unfinished backups that are not given up."""
         now = datetime.now(UTC)
-        ended = {_owner(f): f.modified for f in self.target.list("backups")}
+        ended = {owner(f.name): f.modified for f in ours(self.target, "backups")}
         working = {}
         for name, (plan, last) in self.unfinished().items():
             # One that is there may be about to look whether it was given up: see finish.
@@ -428,11 +385,6 @@ class Orphans:
     """Backups that are being written, or can be gone on with."""
     needed: list[str]
     """Deleted backups that one of these still needs."""
-
-
-def _owner(found: Found) -> str:
-    """The backup that an object is of."""
-    return found.name.split("/")[1]
 
 
 @contextlib.contextmanager

@@ -15,10 +15,11 @@ from typing import TYPE_CHECKING
 
 from gateway.backup import layout
 from gateway.backup.layout import Part, Piece, Range
-from gateway.backup.repository import Backup, Plan, Repository
+from gateway.backup.records import Backup, Origin, Plan
+from gateway.backup.repository import Repository
 from gateway.backup.streams import Rate, parallel
 from gateway.backup.turns import Turns
-from gateway.errors import NotFoundError, StorageError
+from gateway.errors import AccessError, NotFoundError, StorageError
 
 if TYPE_CHECKING:
     from gateway.core import Volume
@@ -43,9 +44,11 @@ class Writer:
         streams: int,
         rate: int,
         sleep: Callable[[float], None] = time.sleep,
+        origin: Origin | None = None,
     ) -> None:
         self._repository = repository
         self._plan = plan
+        self._origin = origin or Origin()
         self._volume = volume
         self._streams = streams
         self._rate = Rate(rate, sleep)
@@ -54,6 +57,8 @@ class Writer:
         self._buffers = _buffers(streams)
         self._known: dict[str, Piece] = {}
         """By digest: pieces that need not be written again."""
+        self._lost: dict[str, Piece] = {}
+        """By digest: pieces of older backups that can be repaired if their content turns up."""
 
     def run(self, changed: list[Range] | None, report: Callable[[int], None]) -> Backup:
         """``changed`` since the base, None: all is read. ``report`` is told percentages."""
@@ -63,11 +68,12 @@ class Writer:
         lost = repository.lost(there)
         if lost or base is None:
             log.warning(
-                "%s has lost objects that older backups need; this backup writes the data again. "
-                "Run `copygate backup verify` to see which backups can still be restored",
+                "%s has lost or damaged objects that older backups need; this backup writes the "
+                "data again. Run `copygate backup verify` to see which backups can be restored",
                 repository.target.url,
             )
         self._known |= {_digest(piece): piece for piece in there if piece.name not in lost}
+        self._lost = {_digest(piece): piece for piece in there if piece.name in lost}
         kept: list[Piece] = []
         wanted: list[Range] = [(0, plan.size)]
         if changed is not None and base is not None:
@@ -81,11 +87,18 @@ class Writer:
         left = [parts for parts in cuts if parts not in done]
         written += self._write(left, len(cuts), report)
         pieces = kept + written
+        if (repository.damage.pieces() - lost) & {piece.name for piece in pieces}:
+            raise StorageError(
+                "an object that this backup reuses was found to be damaged in the meantime",
+                context={"backup": plan.id},
+                hint="run the backup again",
+            )
         own = {piece.name: piece.stored for piece in written if piece.name.startswith(plan.id)}
         backup = Backup(
             **asdict(plan),
             read=sum(part.length for parts in cuts for part in parts),
             added=sum(own.values()),
+            origin=self._origin,
         )
         repository.finish(backup, pieces)
         return backup
@@ -133,6 +146,9 @@ class Writer:
         digest = self._repository.seal.digest(content)
         with self._lock:
             known = self._known.get(digest)
+        lost = self._lost.get(digest)
+        if known is None and lost is not None and self._repaired(lost, content):
+            known = lost
         if known is not None:
             return Piece(known.name, known.stored, known.length, parts)
         name = f"{self._plan.id}/{digest}"
@@ -141,6 +157,12 @@ class Writer:
         with self._lock:
             self._known[digest] = piece
         return piece
+
+    def _repaired(self, piece: Piece, content: memoryview) -> bool:
+        try:
+            return self._repository.repair(piece, content)
+        except (AccessError, StorageError):  # the target may forbid overwriting
+            return False
 
 
 def _is_zero(content: memoryview) -> bool:

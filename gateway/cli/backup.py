@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from gateway.api.backup_find import find
-from gateway.api.backup_results import Pruned, backup_info
+from gateway.api.backup_results import BackupInfo, Pruned, backup_info
 from gateway.api.backups import DAY_S, RATE_MIN, Backups
 from gateway.api.results import to_json
 from gateway.backup.streams import end_at_once, yield_processor
@@ -20,9 +20,13 @@ from gateway.errors import StorageError
 from gateway.units import format_size
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from gateway.backup.repository import Backup
 
 __all__ = ["DAY_S", "RATE_MIN", "backup", "describe", "find"]
+
+_cluster = click.option("--cluster", metavar="ID", help="Only the backups from this cluster.")
 
 
 def describe(found: Backup) -> dict[str, Any]:
@@ -52,18 +56,21 @@ for _command in backup_restore.COMMANDS:
     "--rate", type=SIZE, default=0,
     help="Maximum bytes to read per second, for example 50M.",
 )  # fmt: skip
+@click.option("--full", is_flag=True, help="Copy all data and reuse nothing from older backups.")
 @pass_app
-def create(app: App, *, volume: str, backups: Backups, streams: int, rate: int) -> None:
+def create(app: App, *, volume: str, backups: Backups, streams: int, rate: int, full: bool) -> None:
     """Back up a volume or a snapshot.
 
     The volume can stay in use. The command creates a snapshot of the volume and keeps it until the
-    next backup, which then reads only the changes. To resume an interrupted backup, run the command
-    again.
+    next backup, which then reads only the changes. After an interruption, run the command again: it
+    completes that backup and then backs up the changes since.
     """
     end_at_once()
     yield_processor()
     with progress_bar(app) as bar:
-        made = backups.create(volume, streams=streams, rate=rate, progress=bar, notice=app.note)
+        made = backups.create(
+            volume, full=full, streams=streams, rate=rate, progress=bar, notice=app.note
+        )
     text = (
         f"backup {made.id} of {made.volume}: {format_size(made.read)} read, "
         f"{format_size(made.added)} added, in {made.seconds:.1f} s"
@@ -73,19 +80,40 @@ def create(app: App, *, volume: str, backups: Backups, streams: int, rate: int) 
 
 @backup.command("list")
 @on_target
+@click.option("--volume", type=VOLUME, help="Only the backups of this volume.")
+@_cluster
+@click.option(
+    "--max-age", type=PERIOD, metavar="PERIOD",
+    help="Exit with status 1 if there is no backup, or if a volume's latest backup is older than "
+    "PERIOD or dated in the future.",
+)  # fmt: skip
 @pass_app
-def list_backups(app: App, *, backups: Backups) -> None:
+def list_backups(
+    app: App, *, backups: Backups, volume: str | None, cluster: str | None, max_age: int | None
+) -> int:
     """List the backups, oldest first."""
-    found = backups.list()
-    columns = ["backup", "volume", "created", ">size", ">read", ">added"]
+    found = backups.list(volume, cluster=cluster)
+    app.emit(found, lambda: _print_backups(found, "no backups"))
+    late = backups.overdue(max_age, volume, cluster=cluster) if max_age else ()
+    for b in late:
+        click.echo(f"{b.volume} has no current backup: {b.id} is dated {_when(b)}", err=True)
+    return 1 if max_age and (late or not found) else 0
+
+
+def _when(found: BackupInfo) -> str:
+    return f"{found.created.astimezone():%Y-%m-%d %H:%M:%S}"
+
+
+def _print_backups(found: Sequence[BackupInfo], empty: str) -> None:
+    columns = ["backup", "volume", "created", ">size", ">read", ">added", "cluster", "host"]
     rows = [
         [
-            *(b.id, b.volume, f"{b.created.astimezone():%Y-%m-%d %H:%M:%S}"),
-            *map(format_size, (b.size, b.read, b.added)),
+            *(b.id, b.volume, _when(b), *map(format_size, (b.size, b.read, b.added))),
+            *(b.cluster[:8] or "unknown", b.host),
         ]
         for b in found
     ]
-    app.emit(found, lambda: table(columns, rows, "no backups"))
+    table(columns, rows, empty)
 
 
 @backup.command("verify")
@@ -114,24 +142,30 @@ def verify(app: App, *, backups: Backups, name: str | None, deep: bool, streams:
 @click.option(
     "--keep", metavar="COUNT[,COUNT...]",
     help="Backups to keep for each volume. For example, 24h,7d,4w keeps the last backup of each "
-    "of 24 hours, 7 days and 4 weeks. Without this option, only the named backups are "
-    "deleted.",
+    "of 24 hours, 7 days and 4 weeks. Units: min, h, d, w, mo, y. Without this option or "
+    "--keep-last, only the named backups are deleted.",
 )  # fmt: skip
+@click.option("--keep-last", type=int, metavar="N", help="Keep each volume's N latest backups.")
+@click.option(
+    "--volume", "volumes", type=VOLUME, multiple=True,
+    help="Only the backups of this volume. Can be repeated.",
+)  # fmt: skip
+@_cluster
+@click.option("--dry-run", is_flag=True, help="Show what would be deleted, and change nothing.")
 @click.option(
     "--give-up", type=PERIOD, default=DAY_S, metavar="PERIOD",
     help="Discard interrupted backups that are older than PERIOD (default: 1d).",
 )  # fmt: skip
 @pass_app
-def prune(
-    app: App, *, backups: Backups, names: tuple[str, ...], keep: str | None, give_up: int
-) -> None:
+def prune(app: App, *, backups: Backups, names: tuple[str, ...], **options: Any) -> None:
     """Delete old backups and unreferenced objects.
 
     Other backups can be written while this command runs.
     """
-    done = backups.prune(*names, keep=keep, give_up=give_up)
-    summary = f"{len(done.deleted)} backups deleted, {format_size(done.size)} freed"
-    app.emit(done, lambda: _print_pruned(done, summary, "will be"))
+    done = backups.prune(*names, **options)
+    would = "would be " if options["dry_run"] else ""
+    summary = f"{len(done.deleted)} backups {would}deleted, {format_size(done.size)} {would}freed"
+    app.emit(done, lambda: _print_pruned(done, summary, would.strip() or "will be"))
 
 
 @backup.command("check")
@@ -148,6 +182,10 @@ def check(app: App, *, backups: Backups) -> None:
 
 
 def _print_pruned(found: Pruned, summary: str, verb: str) -> None:
+    if found.backups:
+        _print_backups(found.backups, "")
+    for name in sorted(set(found.deleted) - {b.id for b in found.backups}):
+        click.echo(f"{name} (unreadable)")
     click.echo(summary)
     for name in found.unfinished:
         click.echo(f"{name} is being written or restored, or was interrupted")
