@@ -29,6 +29,11 @@ def new_id(now: datetime) -> str:
     return f"{now:%Y%m%dT%H%M%SZ}-{secrets.token_hex(3)}"
 
 
+def is_id(text: str) -> bool:
+    """Whether `new_id` could have returned this."""
+    return re.fullmatch(_ID, text, re.ASCII) is not None
+
+
 def owner(name: str) -> str:
     """Returns the ID of the backup that an object belongs to, or "" for a foreign object."""
     folder, _, rest = name.partition("/")

@@ -19,7 +19,7 @@ from gateway.backup import history, layout
 from gateway.backup.about import ABOUT, FORMAT, open_target
 from gateway.backup.damage import Damage
 from gateway.backup.history import in_order
-from gateway.backup.names import is_ours, new_id, ours, owner
+from gateway.backup.names import is_id, new_id, ours, owner
 from gateway.backup.records import Backup, Plan
 from gateway.backup.seal import Seal
 from gateway.backup.target import Found, Target
@@ -153,7 +153,7 @@ class Repository:
 
     def begin(self, plan: Plan) -> None:
         """From now on nobody deletes what the backup writes, or its base's pieces."""
-        if not is_ours(f"backups/{plan.id}"):
+        if not is_id(plan.id):
             raise InvalidArgumentError(f"'{plan.id}' is not a backup ID", hint="use new_id()")
         self.write(f"unfinished/{plan.id}/plan", json.dumps(asdict(plan)).encode())
 
