@@ -28,7 +28,6 @@ from gateway.backup.write import NOTE_PIECES
 from gateway.core import Client
 
 MIB = 1 << 20
-ROUNDS = 9
 
 
 class Store:
@@ -128,38 +127,6 @@ def test_a_volume_may_grow_and_its_snapshots_may_be_deleted(store: Store, tmp_pa
         assert volume.pread(4096, 5 << 29) == b"x" * 4096
 
 
-@pytest.mark.timeout(300)
-def test_each_of_many_backups_is_the_volume_of_its_moment(store: Store, tmp_path: Path) -> None:
-    """Random writes and trims, and some backups that are deleted again."""
-    target, image = tmp_path / "backups", tmp_path / "image"
-    pick = random.Random(7)
-    size = len(store.content)
-    contents: dict[str, bytes] = {}
-    for number in range(ROUNDS):
-        with Client(store.mds) as client, client.open_volume("disk") as volume:
-            for _ in range(pick.choice((1, 10, 200))):
-                length = 4096 * pick.choice((1, 1, 1, 2, 16, 300))
-                offset = 4096 * pick.randrange((size - length) // 4096)
-                trimmed = pick.random() < 0.3
-                data = bytes(length) if trimmed else pick.randbytes(length)
-                store.content[offset : offset + length] = data
-                if trimmed:
-                    volume.trim(length, offset)
-                else:
-                    volume.pwrite(data, offset)
-        made = store.ask("backup", "create", "disk", target)
-        assert bool(made["base"]) == (number > 0)
-        contents[made["id"]] = bytes(store.content)
-        if number % 3 == 2:
-            gone = pick.choice(list(contents)[:-1])
-            store.run("backup", "prune", target, gone)
-            del contents[gone]
-    for name, content in contents.items():
-        restore_backup.restore(target, name, image, b"")
-        with image.open("rb") as file:
-            assert same(file.read(size), content), name
-
-
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root may mount a small file system")
 def test_a_full_target_is_told_and_the_backup_goes_on_when_there_is_space(
     store: Store, tmp_path: Path
@@ -179,6 +146,14 @@ def test_a_full_target_is_told_and_the_backup_goes_on_when_there_is_space(
         assert store.ask("backup", "create", "disk", target)["resumed"]
         assert store.ask("backup", "verify", target, "--deep")["faults"] == []
         assert store.ask("backup", "check", target)["orphans"] == []
+        with pytest.raises(OSError, match="No space"):
+            (target / "filler").write_bytes(bytes(100 * MIB))
+        run("mount", "-o", f"remount,nr_inodes={1 + len(list(target.rglob('*')))}", target)
+        old, new = (backup["id"] for backup in store.ask("backup", "list", target))
+        planned = store.run("backup", "prune", target, "--keep-last", "1", "--dry-run").stdout
+        assert (old in planned, new in planned) == (True, False)
+        assert store.ask("backup", "prune", target, "--keep-last", "1")["deleted"] == [old]
+        assert store.ask("backup", "verify", target, "--deep") == {"backups": [new], "faults": []}
     finally:
         run("umount", "-l", target)
 

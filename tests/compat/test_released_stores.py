@@ -141,10 +141,11 @@ def test_released_backups_restore_every_byte_in_new_cluster(
     target = (data_folder / "backups", *(("--key-file", key_file) if encrypted else ()))
     backups: dict[str, Model] = {}
 
-    def back_up(cluster: Cluster, snapshot: str) -> None:
+    def back_up(cluster: Cluster, snapshot: str) -> Any:
         cluster.snapshot(snapshot)
         backup = cluster.command("backup", "create", snapshot, *target)
         backups[backup["id"]] = cluster.models[snapshot]
+        return backup
 
     def restore_all(cluster: Cluster, prefix: str) -> None:
         for number, (backup, model) in enumerate(backups.items()):
@@ -159,11 +160,21 @@ def test_released_backups_restore_every_byte_in_new_cluster(
         old.stop()
     # The current build adds an incremental backup to those of the release.
     with Cluster(CURRENT, data_folder / "old", 1, old.models) as upgraded:
+        released = list(backups)
+        assert [b["id"] for b in upgraded.command("backup", "list", *target)] == released
+        assert upgraded.command("backup", "verify", *target, "--deep")["backups"] == released
         upgraded.write(2)
-        back_up(upgraded, "plain@phase2")
+        added = back_up(upgraded, "plain@phase2")
+        assert added["base"] == released[-1]
+        listed = upgraded.command("backup", "list", *target, "--volume", "plain")
+        assert [(b["id"], b["cluster"]) for b in listed] == [(b, added["cluster"]) for b in backups]
+        assert upgraded.command("backup", "prune", *target)["orphans"] == []
         upgraded.stop()
     with Cluster(CURRENT, data_folder / "new", 1, {}) as new:
         new.command("backup", "verify", *target, "--deep")
         restore_all(new, "restored")
         new.stop()
     assert len(backups) == 3
+    # The release still reads everything, including the new backup.
+    verified = run(release.copygate, "--json", "backup", "verify", *target, "--deep")
+    assert json.loads(verified.stdout) == {"backups": sorted(backups), "faults": []}

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from obstore.store import MemoryStore
+from support.backup_records import backup_id
 from support.memory_target import MemoryTarget
 
 from gateway.backup.layout import Part, Piece
@@ -79,7 +80,8 @@ class Turns:
 def back_up(repository: Repository, number: int) -> None:
     """A backup that needs half of the last one's pieces, and a new one."""
     plan = Plan(
-        **{"id": f"{number:04}", "volume": "/disk", "volume_uuid": "", "size": 0, "snapshot": ""},
+        id=backup_id(number),
+        **{"volume": "/disk", "volume_uuid": "uuid", "size": 0, "snapshot": ""},
         **{"snapshot_uuid": "", "snapshot_number": number, "taken": True, "base": ""},
         **{"created_us": number, "host": "", "pid": os.getpid()},
     )
@@ -152,3 +154,16 @@ def test_who_was_given_up_says_so_and_loses_only_its_own_backup() -> None:
         check_all(repository)
         assert repository.ids(), f"seed {seed}"
     assert given_up
+
+
+def test_no_piece_is_lost_when_a_full_target_is_pruned_without_marks() -> None:
+    for seed in range(200):
+        turns, repository = two_backups(seed)
+        turns.run(
+            [
+                partial(back_up, repository, 3),
+                partial(repository.delete_records, repository.ids()),
+                partial(several, (repository.sweep, DAY), (repository.sweep, DAY)),
+            ]
+        )
+        check_all(repository)

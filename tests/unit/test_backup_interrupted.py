@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 from obstore.store import MemoryStore
+from support.backup_records import backup_id
 from support.memory_target import MemoryTarget, MemoryVolume
 
 from gateway.backup import read
@@ -26,6 +27,7 @@ from gateway.errors import BusyError, NotFoundError
 BLOCK = 256 << 10
 """Large enough for a piece of its own."""
 SIZE = 4 * NOTE_PIECES * BLOCK
+A, B = backup_id(10), backup_id(11)
 
 
 class DeadError(Exception):
@@ -57,7 +59,7 @@ def back_up(
     plan = repository.resume("uuid", "/disk", {str(number)}, None)
     if plan is None:
         plan = Plan(
-            **{"id": f"{len(repository.ids())}-{next(_PLAN_NUMBERS)}", "volume": "/disk"},
+            **{"id": backup_id(next(_PLAN_NUMBERS)), "volume": "/disk"},
             **{"volume_uuid": "uuid", "size": SIZE, "snapshot": f"/disk@{number}", "base": ""},
             **{"snapshot_uuid": str(number), "snapshot_number": number, "taken": True},
             **{"created_us": number, "host": socket.gethostname(), "pid": os.getpid()},
@@ -151,31 +153,31 @@ def test_another_process_that_has_its_number_now_holds_nobody_up(
     target = Repository(MemoryTarget(MemoryStore(), lambda: None), None, create=True)
     target.begin(
         Plan(
-            **{"id": "a", "volume": "/disk", "volume_uuid": "uuid", "size": SIZE, "base": ""},
+            **{"id": A, "volume": "/disk", "volume_uuid": "uuid", "size": SIZE, "base": ""},
             **{"snapshot": "/disk@1", "snapshot_uuid": "1", "snapshot_number": 1, "taken": True},
             **{"created_us": 1, "host": socket.gethostname(), "pid": os.getppid()},
         )
     )
-    target.note("a", [])
+    target.note(A, [])
     with pytest.raises(BusyError):
         target.resume("uuid", "/disk", {"1"}, None)
     monkeypatch.setattr("gateway.backup.repository.SILENT", timedelta(0))
     found = target.resume("uuid", "/disk", {"1"}, None)
     assert found is not None
-    assert found.id == "a"
+    assert found.id == A
 
 
 def test_only_its_writer_releases_a_backup() -> None:
     target = Repository(MemoryTarget(MemoryStore(), lambda: None), None, create=True)
-    plan = target.begin_from(replace(plan_of("a", "one"), host="elsewhere"), [])
+    plan = target.begin_from(replace(plan_of(A, "one"), host="elsewhere"), [])
     target.release(replace(plan, pid=1))
     with pytest.raises(BusyError):
         target.resume("one", "/one", {"1"}, None)
     target.release(plan)
     resumed = target.resume("one", "/one", {"1"}, None)
     assert resumed is not None
-    assert (resumed.id, resumed.pid) == ("a", os.getpid())
-    target.abandon("a")
+    assert (resumed.id, resumed.pid) == (A, os.getpid())
+    target.abandon(A)
     with pytest.raises(NotFoundError):
         target.release(resumed)
     assert not target.names("unfinished")
@@ -210,14 +212,14 @@ def plan_of(name: str, volume: str) -> Plan:
 
 def test_what_a_power_failure_left_empty_stands_in_nobody_s_way(tmp_path: Path) -> None:
     repository = Repository(Target(str(tmp_path)), None, create=True)
-    repository.begin(plan_of("a", "one"))
-    repository.note("a", [])
-    (tmp_path / "unfinished/a/plan").write_bytes(b"")
+    repository.begin(plan_of(A, "one"))
+    repository.note(A, [])
+    (tmp_path / f"unfinished/{A}/plan").write_bytes(b"")
     assert repository.resume("two", "/two", {"1"}, None) is None
     repository.sweep(timedelta(0))
-    repository.begin(plan_of("b", "one"))
-    repository.note("b", [])
-    note = next(p for p in (tmp_path / "unfinished/b").iterdir() if p.name != "plan")
+    repository.begin(plan_of(B, "one"))
+    repository.note(B, [])
+    note = next(p for p in (tmp_path / f"unfinished/{B}").iterdir() if p.name != "plan")
     note.write_bytes(b"")
     found = repository.resume("one", "/one", {"1"}, None)
     assert found is not None
@@ -230,8 +232,8 @@ def test_pruning_leaves_what_is_not_ours_alone(tmp_path: Path) -> None:
     (tmp_path / "letters").mkdir()
     letter = tmp_path / "letters/invoice #12.pdf"
     letter.touch()
-    rest = tmp_path / "pieces/a#1"
-    rest.parent.mkdir(exist_ok=True)
+    rest = tmp_path / f"pieces/{A}/{64 * '0'}#1"
+    rest.parent.mkdir(parents=True)
     rest.touch()
     for path in (tmp_path / "#recycle", letter, rest):
         os.utime(path, (1, 1))

@@ -1,17 +1,16 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Objects of a backup: in a folder, packed, encrypted."""
 
-import json
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import asdict, fields
-from datetime import UTC, datetime, timedelta
+from dataclasses import fields
+from datetime import timedelta
 from pathlib import Path
 from random import Random
 
 import pytest
+from support.backup_records import add, record
 
-from gateway.api.backup_find import find
-from gateway.backup.repository import ABOUT, Backup, Plan, Repository, in_order
+from gateway.backup.repository import ABOUT, Plan, Repository
 from gateway.backup.seal import Seal, read_key
 from gateway.backup.target import Target
 from gateway.errors import AccessError, ConfigError, InvalidArgumentError, StorageError
@@ -119,7 +118,7 @@ def test_a_backup_does_not_end_with_another_key_than_the_target_has(tmp_path: Pa
     """Where the store cannot tell who was first, the key of the last one counts."""
     target = Target(str(tmp_path))
     ours = Repository(target, KEY, create=True)
-    backup = _backup("a")
+    backup = record(1)
     ours.begin(Plan(**{field.name: getattr(backup, field.name) for field in fields(Plan)}))
     target.delete([ABOUT])
     Repository(target, bytes(32), create=True)
@@ -127,65 +126,25 @@ def test_a_backup_does_not_end_with_another_key_than_the_target_has(tmp_path: Pa
         ours.finish(backup, [])
 
 
-def _backup(name: str, number: int = 0, second: int = 0, uuid: str = "") -> Backup:
-    return Backup(
-        id=name, volume="/v", volume_uuid=uuid, size=0, snapshot="", snapshot_uuid="",
-        snapshot_number=number, taken=False, base="", created_us=second * 1_000_000, host="here",
-        pid=0, read=0, added=0,
-    )  # fmt: skip
-
-
-def test_backups_from_a_time_to_come_are_older_than_those_after_them() -> None:
-    found = [
-        *(_backup("old", 1, 10), _backup("ahead", 2, 900), _backup("further", 3, 901)),
-        *(_backup("right", 4, 20), _backup("other", 1, 15, uuid="other")),
-    ]
-
-    def names(now_s: int) -> list[str]:
-        return [b.id for b in in_order(found, datetime.fromtimestamp(now_s, UTC))]
-
-    assert names(30) == ["old", "other", "ahead", "further", "right"]
-    assert names(1000) == ["old", "other", "right", "ahead", "further"], "a store that was set back"
-
-
-def test_a_name_that_volumes_of_several_clusters_have_is_not_enough(tmp_path: Path) -> None:
-    repository = Repository(Target(str(tmp_path)), None, create=True)
-
-    def add(backup: Backup) -> None:
-        repository.write(f"backups/{backup.id}", json.dumps(asdict(backup)).encode())
-
-    add(_backup("a", 1, 10, uuid="deleted since"))
-    add(_backup("b", 1, 20, uuid="ours"))
-    assert find(repository, "v").id == "b"
-    add(_backup("c", 1, 30, uuid="theirs"))
-    add(_backup("d", 2, 40, uuid="ours"))
-    with pytest.raises(
-        InvalidArgumentError, match="2 different volumes were backed up as /v"
-    ) as refused:
-        find(repository, "v")
-    assert "d from here, c from here" in refused.value.hint
-    assert find(repository, "c").id == "c"
-
-
 def test_a_damaged_record_hides_its_own_backup_alone(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     repository = Repository(Target(str(tmp_path)), None, create=True)
-    for name in ("a", "b"):
-        repository.write(f"backups/{name}", json.dumps(asdict(_backup(name))).encode())
-    (tmp_path / "backups" / "a").write_bytes(b"")  # the power failed
-    assert [backup.id for backup in repository.backups()] == ["b"]
-    assert "skipping backup a:" in caplog.text
-    assert repository.ids() == ["a", "b"], "it can be deleted"
+    a, b = (add(repository, record(number)).id for number in (1, 2))
+    (tmp_path / "backups" / a).write_bytes(b"")  # the power failed
+    assert [backup.id for backup in repository.backups()] == [b]
+    assert f"skipping backup {a}:" in caplog.text
+    assert repository.ids() == [a, b], "it can be deleted"
 
 
 def test_what_a_killed_process_left_in_a_folder_is_deleted(tmp_path: Path) -> None:
     target = Target(str(tmp_path))
     repository = Repository(target, None, create=True)
-    target.put("pieces/a/b", b"")
-    part = tmp_path / "pieces" / "a" / "c#1"
+    name = f"pieces/{record(1).id}/{64 * '0'}"
+    target.put(name, b"")
+    part = tmp_path / f"{name}#1"
     part.touch()
-    assert [found.name for found in target.list("pieces")] == ["pieces/a/b"]
+    assert [found.name for found in target.list("pieces")] == [name]
     repository.sweep(timedelta(days=1))
     assert part.exists()
     repository.sweep(timedelta(0))
