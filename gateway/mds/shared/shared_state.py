@@ -111,7 +111,7 @@ def replace(
     if record.revision > 0 and record.token == request.token:
         return record
     if request.epoch:
-        epochs.check(found.info, request.epoch, exactly=True)
+        epochs.check(txn, found.info, request.epoch, exactly=True)
     if record.revision != request.expected_revision:
         return None
     record.revision += 1

@@ -21,7 +21,7 @@ from gateway.mds.store import (
     u64,
 )
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes.tree import put
+from gateway.mds.volumes.tree import full_path, put
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
 
@@ -126,14 +126,14 @@ def announce_all(txn: Transaction) -> None:
             _announce(txn, info)
 
 
-def check(info: ns.FileInfo, epoch: int, *, exactly: bool = False) -> None:
+def check(txn: Transaction, info: ns.FileInfo, epoch: int, *, exactly: bool = False) -> None:
     """Refuses (kEpochTooOld) a client that someone else has taken over from. ``exactly`` refuses
     an epoch that the volume never had, too."""
     if info.epoch > epoch or (exactly and info.epoch != epoch):
         raise RefusalError(
             ns.kEpochTooOld,
-            f"/{info.fileName} was opened by another client: the volume has epoch {info.epoch}, "
-            f"but the request has epoch {epoch}",
+            f"{full_path(txn, info)} was opened by another client: the volume has epoch "
+            f"{info.epoch}, but the request has epoch {epoch}",
         )
 
 

@@ -80,7 +80,7 @@ def scheduled(txn: Transaction, key: bytes, sessions: snapshots.Sessions) -> lis
     writers = sharers(txn, info, sessions) if info is not None else {}
     if info is None or not writers:
         return []
-    return [Member(info, f"/{info.fileName}", writers)]
+    return [Member(info, tree.full_path(txn, info), writers)]
 
 
 def take_scheduled(

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from gateway.mds.store import Space, Transaction, get_record, parse, put_record, u64
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import epochs
-from gateway.mds.volumes.tree import Found, is_snapshot
+from gateway.mds.volumes.tree import Found, full_path, is_snapshot
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
 
@@ -301,15 +301,16 @@ def take_over(txn: Transaction, info: ns.FileInfo, request: ns.IncreaseFileEpoch
         return  # the answer was lost
     if goes_on and request.since != info.epoch:
         raise RefusalError(
-            ns.kEpochTooOld, f"another client has written to /{info.fileName} in the meantime"
+            ns.kEpochTooOld, f"another client has written to {full_path(txn, info)} in the meantime"
         )
     if not request.numbered:
         epochs.raise_epoch(txn, info, writers=writers)
     elif record is None:
-        raise _unknown(session_id, f"/{info.fileName}")
+        raise _unknown(session_id, full_path(txn, info))
     elif record.number <= info.epoch:
         raise RefusalError(
-            ns.kEpochTooOld, f"/{info.fileName} is being written by a client that opened it later"
+            ns.kEpochTooOld,
+            f"{full_path(txn, info)} is being written by a client that opened it later",
         )
     else:
         epochs.raise_epoch(txn, info, record.number, writers)
@@ -334,7 +335,7 @@ def refuse_readers(txn: Transaction, info: ns.FileInfo) -> None:
     readers = [r for r in of_file(txn, info.id) if not r.epoch and not r.closed]
     if readers:
         raise RefusalError(
-            ns.kFileOccupied, f"/{info.fileName} is being read at {readers[0].client}"
+            ns.kFileOccupied, f"{full_path(txn, info)} is being read at {readers[0].client}"
         )
 
 

@@ -82,8 +82,8 @@ def lineage(txn: Transaction, info: ns.FileInfo) -> Iterator[Place]:
             return  # a backup, and no clone of anything
         if record is None:
             raise StorageError(
-                f"/{info.fileName} is a clone, but the record of its parent snapshot is missing "
-                "from the metadata store",
+                f"{tree.full_path(txn, info)} is a clone, but the record of its parent "
+                "snapshot is missing from the metadata store",
                 hint="restore the metadata from a backup: copygate mds restore --help",
             )
         place, inherits = (record.file_id, record.snapshot), record.inherits
@@ -102,7 +102,9 @@ def refuse_cloned(txn: Transaction, info: ns.FileInfo, snapshot: int | None = No
     if not users:
         return
     names = sorted(path for path, _ in tree.by_id(txn, users).values())
-    what = f"/{info.fileName}" + (" has snapshots that" if snapshot is None else "'s snapshot")
+    what = tree.full_path(txn, info) + (
+        " has snapshots that" if snapshot is None else "'s snapshot"
+    )
     raise RefusalError(
         ns.kDeleteFileBeingCloned,
         f"{what} {'are' if snapshot is None else 'is'} needed by {', '.join(names[:4])}, cloned "
@@ -173,9 +175,9 @@ def check_depth(txn: Transaction, info: ns.FileInfo) -> None:
     """Refuses (kNotSupported) one clone of a clone too many."""
     depth = 1 + sum(1 for _ in lineage(txn, info))
     if depth > DEPTH_MAX:
-        volume = info.fileName.rpartition(rules.SNAPSHOT_MARK)[0]
+        volume = tree.full_path(txn, info).rpartition(rules.SNAPSHOT_MARK)[0]
         raise RefusalError(
             ns.kNotSupported,
-            f"/{info.fileName} is at the end of a chain of {depth} clones, which is the limit; "
-            f"run copygate flatten {volume}, then create a new snapshot and clone it",
+            f"{tree.full_path(txn, info)} is at the end of a chain of {depth} clones, which is "
+            f"the limit; run copygate flatten {volume}, then create a new snapshot and clone it",
         )

@@ -121,7 +121,7 @@ def get_or_allocate(
     find = tree.find_open_to_io if request.allocateIfNotExist else tree.find_open_to_reads
     info = find(txn, request.fileName, caller).info
     if request.allocateIfNotExist and request.HasField("epoch"):
-        epochs.check(info, request.epoch)
+        epochs.check(txn, info, request.epoch)
     rules.check_segment_offset(request.offset, info.length)
     segment = get(txn, info, request.offset)
     from_parents = inherited(txn, info, request.offset)
@@ -153,8 +153,8 @@ def _check_complete(txn: Transaction, info: ns.FileInfo) -> None:
     known = sum(tree.allocated(txn, info.id).values())
     if found != known:
         raise StorageError(
-            f"the metadata store has records of {found} allocated bytes of /{info.fileName} "
-            f"instead of {known}: some records are damaged",
+            f"the metadata store has records of {found} allocated bytes of "
+            f"{tree.full_path(txn, info)} instead of {known}: some records are damaged",
             hint="run: copygate mds recover",
         )
 
@@ -199,15 +199,17 @@ def deallocate(txn: Transaction, caller: Caller, request: ns.DeAllocateSegmentRe
     info = tree.find_open_to_io(txn, request.fileName, caller).info
     if info.newestSnapshot:
         raise RefusalError(
-            ns.kFileUnderSnapShot, f"/{info.fileName} has snapshots, which may need the segment"
+            ns.kFileUnderSnapShot,
+            f"{tree.full_path(txn, info)} has snapshots, which may need the segment",
         )
     if info.clone:
         raise RefusalError(
             ns.kFileUnderSnapShot,
-            f"/{info.fileName} is a clone: deallocating the segment would expose its parent's data",
+            f"{tree.full_path(txn, info)} is a clone: deallocating the segment would expose "
+            "its parent's data",
         )
     if request.HasField("epoch"):
-        epochs.check(info, request.epoch, exactly=True)
+        epochs.check(txn, info, request.epoch, exactly=True)
     if request.sessionID:
         leases.refuse_readers(txn, info)
     rules.check_segment_offset(request.offset, info.length)

@@ -186,15 +186,15 @@ def prepare(
     if count >= SNAPSHOTS_MAX:
         raise RefusalError(
             ns.kNotSupported,
-            f"/{info.fileName} has {count} snapshots, and the limit is {SNAPSHOTS_MAX}; delete "
-            "some (a snapshot counts until its deletion completes)",
+            f"{tree.full_path(txn, info)} has {count} snapshots, and the limit is "
+            f"{SNAPSHOTS_MAX}; delete some (a snapshot counts until its deletion completes)",
         )
     left_us = sessions.awaited.get(info.id, 0) - sessions.clock.now_us
     if left_us > 0:
         raise RefusalError(
             ns.kFileOccupied,
             "the metadata server has just been recovered and may not know all writers of "
-            f"/{info.fileName} yet; try again in {-(-left_us // 1_000_000)} s",
+            f"{tree.full_path(txn, info)} yet; try again in {-(-left_us // 1_000_000)} s",
         )
     txn.require_space()
     if txn.get(Space.SNAPSHOTS, _key(info.id, info.seqNum)) is not None:
@@ -219,7 +219,8 @@ def _inherit(txn: Transaction, info: ns.FileInfo, made: st.SnapshotRecord) -> No
     if parent is not None and sources.get(txn, parent[0]) is not None:
         raise RefusalError(
             ns.kFileUnderSnapShot,
-            f"/{info.fileName} is being restored; create the snapshot after the restore completes",
+            f"{tree.full_path(txn, info)} is being restored; create the snapshot after the "
+            "restore completes",
         )
     if parent is not None:
         made.clone = True
@@ -387,7 +388,7 @@ def delete(txn: Transaction, caller: Caller, path: str, number: int, clock: leas
     """Begins to delete a snapshot, which cannot be read any more. Refuses one that is protected,
     open or cloned, and kSnapshotDeleting."""
     volume, record = find(txn, caller, path, number)
-    name = f"/{volume.fileName}{rules.SNAPSHOT_MARK}{record.name}"
+    name = f"{tree.full_path(txn, volume)}{rules.SNAPSHOT_MARK}{record.name}"
     if record.deleting:
         raise RefusalError(ns.kSnapshotDeleting, f"{name} is already being deleted")
     if record.protected:

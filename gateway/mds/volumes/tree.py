@@ -187,6 +187,12 @@ def by_id(txn: Transaction, file_ids: Iterable[int]) -> dict[int, tuple[str, ns.
     return {i: (path(files[i]), files[i]) for i in wanted if i in files}
 
 
+def full_path(txn: Transaction, info: ns.FileInfo) -> str:
+    """The path of a volume or snapshot, for messages."""
+    folder = by_id(txn, [info.parentId]).get(info.parentId) if info.parentId != ROOT_ID else None
+    return f"{folder[0] if folder else ''}/{info.fileName}"
+
+
 def _look_up(txn: Transaction, file_id: int, files: dict[int, ns.FileInfo]) -> bool:
     """Adds the file and the folders that it is in to ``files``; False: one is not to be found."""
     with contextlib.suppress(DamagedRecordError):
