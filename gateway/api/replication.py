@@ -33,6 +33,9 @@ if TYPE_CHECKING:
     from gateway.api.session import Session
     from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 
+CLOCK_SKEW_S = 300
+"""How far the source's clock may be ahead before the date of a snapshot counts as wrong."""
+
 
 @dataclass(frozen=True, slots=True)
 class Replicated:
@@ -52,6 +55,8 @@ class Replicated:
     taken: datetime
     """When the volume was in this state."""
     seconds: float
+    deleted: tuple[str, ...] = ()
+    """The names of the older snapshots that were deleted in the destination cluster."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,10 +75,13 @@ class Replica:
     copying: bool
     suspect: bool
     """Some data of the latest snapshot may be missing."""
+    postdated: bool = False
+    """The latest snapshot is dated later than its arrival. One of the sites has a wrong clock, and
+    `age_s` counts only from the arrival."""
 
     def is_older_than(self, seconds: int) -> bool:
-        """Whether the latest snapshot is older than this, or there is none."""
-        return self.age_s is None or self.age_s > seconds
+        """Whether the latest snapshot is older than this, has an unknown age, or is missing."""
+        return self.age_s is None or self.postdated or self.age_s > seconds
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,12 +117,13 @@ class Replication:
         """Sends the state of a volume, which can stay in use, to the cluster whose MDS is at `to`.
 
         The same credentials are used for both clusters. Only the changes since the previous call
-        are copied. `keep="24h,7d"` retains older snapshots at the destination; without it they are
-        deleted. `rate` limits the bytes read per second, and progress is reported in percent. After
-        a failure or cancellation, the next call resumes the transfer.
+        are copied. `keep="24h,7d"` retains older snapshots at the destination, and `keep="none"`
+        deletes them all. Without `keep`, the snapshots that earlier rules retained stay. `rate`
+        limits the bytes read per second, and progress is reported in percent. After a failure or
+        cancellation, the next call resumes the transfer.
         """
         began, monitor = time.monotonic(), Monitor(progress, cancel)
-        rules, limit = keep_rules(keep), parse_size(str(rate))
+        rules, limit = keep_rules(keep) if keep else None, parse_size(str(rate))
         monitor.check()
         here = self._session.cluster
         with (
@@ -132,9 +141,16 @@ class Replication:
             seconds=round(time.monotonic() - began, 3),
         )
 
-    def list(self) -> tuple[Replica, ...]:
-        """Returns the volumes that other clusters replicate to this one."""
-        return tuple(_replicas(self._session.cluster, FOLDER))
+    def list(self, *volumes: str) -> tuple[Replica, ...]:
+        """Returns the volumes that other clusters replicate to this one, or only `volumes`.
+
+        A named volume of which nothing has arrived is returned without snapshots.
+        """
+        found = {replica.volume: replica for replica in _replicas(self._session.cluster, FOLDER)}
+        return tuple(
+            found.get(path) or Replica(path, None, None, None, 0, copying=False, suspect=False)
+            for path in map(volume_path, volumes or found)
+        )
 
     def promote(self, volume: str, new: str | None = None) -> Promoted:
         """Creates a volume as a clone of the latest snapshot that was replicated to this cluster.
@@ -161,11 +177,11 @@ class Replication:
         return Promoted(made, found.last, found.taken, found.age_s, found.suspect)
 
 
-def keep_rules(keep: str | None) -> list[SnapshotSchedule.Keep]:
+def keep_rules(keep: str | None, every_s: int | None = None) -> list[SnapshotSchedule.Keep]:
     """Parses the retention of a replica. Raises InvalidArgumentError if it keeps too many."""
     from gateway.mds.volumes.schedule import KEEP_MAX  # noqa: PLC0415 - imports much of the MDS
 
-    rules = parse_keep(keep) if keep else []
+    rules = parse_keep(keep, every_s) if keep and keep != "none" else []
     if (count := sum(rule.count for rule in rules)) > KEEP_MAX:
         raise InvalidArgumentError(f"at most {KEEP_MAX} snapshots can be kept, not {count}")
     return rules
@@ -190,13 +206,16 @@ def _replica(cluster: Cluster, path: str) -> Replica:
     # The sender deletes a snapshot that stays pending, so that one has not arrived yet.
     whole = [name for name, state in found.items() if PART not in name and not state.is_pending]
     last = whole[-1] if whole else None
+    now = datetime.now(UTC)
     at = taken(last) if last else None
+    arrived = min(found[last].created, now) if last else now
     return Replica(
         volume=path.removeprefix(FOLDER),
         last=f"{path}{MARK}{last}" if last else None,
         taken=at,
-        age_s=round((datetime.now(UTC) - at).total_seconds()) if at else None,
+        age_s=round((now - min(at, arrived)).total_seconds()) if at else None,
         states=len(whole),
         copying=bool(cluster.sessions(path)),
         suspect=last is not None and found[last].is_suspect,
+        postdated=at is not None and (at - arrived).total_seconds() > CLOCK_SKEW_S,
     )

@@ -10,6 +10,7 @@ snapshot, by whomever, is copied again.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import re
 import secrets
 import time
@@ -40,6 +41,8 @@ if TYPE_CHECKING:
 
 FOLDER = "/replicas"
 PART = ".part-"
+KEEP, LAST = "-keep", "-last"
+"""The endings of the names of states that were sent with and without retention rules."""
 NAME = re.compile(r"replica-\w+-\d{8}T\d{6}Z-")
 PIECE = 1 << 20
 """Bytes that are read and written at a time."""
@@ -101,11 +104,13 @@ class Sent:
     resumed: bool
     promoted: str
     """The state from which the other cluster has made a volume of the same name, or ""."""
+    deleted: tuple[str, ...] = ()
+    """The older states that were deleted there."""
 
 
 class Transfer:
-    """Of one volume to one other cluster. ``keep``: which old states stay there. ``sleep`` does
-    the waiting, and can raise to cancel the transfer."""
+    """Of one volume to one other cluster. ``keep``: which old states stay there; None leaves
+    those that were sent with rules. ``sleep`` does the waiting, and can raise to cancel."""
 
     def __init__(
         self,
@@ -114,7 +119,7 @@ class Transfer:
         path: str,
         *,
         rate: int = 0,
-        keep: Sequence[SnapshotSchedule.Keep] = (),
+        keep: Sequence[SnapshotSchedule.Keep] | None = None,
         sleep: Callable[[float], None] = time.sleep,
     ) -> None:
         self._source, self._target = source, target
@@ -148,11 +153,12 @@ class Transfer:
                     with contextlib.suppress(CopygateError):
                         self._source.cluster.delete_snapshot(here.pop(name).path)
             last = f"{self._prefix}{datetime.now(UTC):%Y%m%dT%H%M%SZ}-{secrets.token_hex(3)}"
+            last += KEEP if self._keep else LAST
             here[last] = _take(self._source.cluster, f"{self._path}{MARK}{last}")
         part = max((there[name] for name in noted), key=lambda s: s.number, default=None)
         copied = self._copy(here[last], base, part, report)
-        promoted = self._clean(last)
-        return Sent(self._path, self._replica, last, copied, part is not None, promoted)
+        promoted, deleted = self._clean(last)
+        return Sent(self._path, self._replica, last, copied, part is not None, promoted, deleted)
 
     def _states(self) -> tuple[dict[str, Snapshot], dict[str, Snapshot]]:
         source, target = self._source.cluster, self._target.cluster
@@ -275,25 +281,41 @@ class Transfer:
             if PART in old.name and old.name != name:
                 target.delete_snapshot(old.path)
 
-    def _clean(self, last: str) -> str:
-        """Deletes states that are not needed any more. Returns which the other cluster uses."""
-        from gateway.mds.volumes.schedule import expired  # noqa: PLC0415
-
+    def _clean(self, last: str) -> tuple[str, tuple[str, ...]]:
+        """Deletes old states. Returns which one the destination uses, and which it has lost."""
         here, there = self._states()
         volume = self._target.cluster.find(self._path)
         origin = volume.parent if volume is not None else ""
         promoted = origin.rpartition(MARK)[2] if origin.startswith(self._replica + MARK) else ""
-        older = [name for name in there if name != last]
-        places = expired([int(taken(name).timestamp() * 1e6) for name in older], self._keep)
-        old = {older[place] for place in places}
-        for cluster, found, names in (
-            (self._source.cluster, here, here.keys() - {last, promoted}),
-            (self._target.cluster, there, old - {promoted}),
-        ):
-            for name in names:
-                with contextlib.suppress(CopygateError):  # protected, open or cloned: next time
-                    cluster.delete_snapshot(found[name].path)
-        return promoted
+        old = obsolete([name for name in there if name != last], self._keep)
+        _delete(self._source.cluster, [here[name] for name in here.keys() - {last, promoted}])
+        deleted = _delete(self._target.cluster, [there[name] for name in old if name != promoted])
+        return promoted, deleted
+
+
+def obsolete(older: Sequence[str], keep: Sequence[SnapshotSchedule.Keep] | None) -> list[str]:
+    """Which of the states before the latest one, given oldest first, are to be deleted.
+
+    Without rules, these are only the states that no run with rules has decided to keep.
+    """
+    from gateway.mds.volumes.schedule import expired  # noqa: PLC0415
+
+    if keep is not None:
+        places = expired([int(taken(name).timestamp() * 1e6) for name in older], keep)
+        return [older[place] for place in sorted(places)]
+    if len(older) == 1 and not older[0].endswith(KEEP):
+        return list(older)  # earlier releases wrote no ending, and a single state is no history
+    return list(itertools.takewhile(lambda name: name.endswith(LAST), reversed(older)))[::-1]
+
+
+def _delete(cluster: Cluster, snapshots: Iterable[Snapshot]) -> tuple[str, ...]:
+    """Returns the names of the snapshots that could be deleted."""
+    deleted = []
+    for snapshot in snapshots:
+        with contextlib.suppress(CopygateError):  # protected, open or cloned: next time
+            cluster.delete_snapshot(snapshot.path)
+            deleted.append(snapshot.name)
+    return tuple(deleted)
 
 
 def _take(cluster: Cluster, path: str) -> Snapshot:

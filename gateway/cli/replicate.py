@@ -35,7 +35,8 @@ RETRY_S = 30
 @click.option(
     "--keep", metavar="COUNT[,COUNT...]",
     help="Older snapshots to keep at the destination. For example, 24h,7d keeps the last snapshot "
-    "of each of 24 hours and 7 days (default: none).",
+    "of each of 24 hours and 7 days. The units are min, h, d, w, mo and y. 'none' deletes all "
+    "older snapshots (default: leave those that earlier runs with --keep have kept).",
 )  # fmt: skip
 @click.option(
     "--rate", type=SIZE, default=0,
@@ -54,7 +55,7 @@ def replicate(
     Run `copygate promote` at the destination to create a volume from the latest snapshot. See
     docs/replication.md.
     """
-    keep_rules(keep)  # with --every, invalid rules would be retried forever
+    keep_rules(keep, every)  # with --every, invalid rules would be retried forever
     end_at_once()
     yield_processor()
     path, due = volume_path(volume), time.monotonic()
@@ -85,6 +86,8 @@ def _print_sent(app: App, sent: Replicated, target: str) -> None:
             f"{sent.path} replicated to {target} as of {when}\n"
             f"  {format_size(sent.copied)} copied in {sent.seconds:.1f} s"
         )
+        for name in sent.deleted:
+            click.echo(f"  deleted {sent.replica}@{name}")
         if sent.promoted:
             click.echo(
                 f"the destination also has a volume {sent.path}, promoted from an older snapshot\n"
@@ -96,17 +99,20 @@ def _print_sent(app: App, sent: Replicated, target: str) -> None:
 
 
 @click.command()
+@click.argument("volumes", metavar="[VOLUME...]", type=VOLUME, nargs=-1)
 @click.option(
     "--max-age", type=PERIOD, metavar="PERIOD",
-    help="Exit with status 1 if a latest snapshot is older than PERIOD, or if there is none.",
+    help="Exit with status 1 if a latest snapshot is older than PERIOD, is dated in the "
+    "future, or is missing, or if there is no replica.",
 )  # fmt: skip
 @pass_app
-def replicas(app: App, max_age: int | None) -> int:
+def replicas(app: App, volumes: tuple[str, ...], max_age: int | None) -> int:
     """List the volumes replicated from other clusters.
 
-    The list shows the age of the latest snapshot of each volume.
+    The list shows the age of the latest snapshot of each volume. Name the volumes that you expect,
+    so that --max-age also detects a volume that has never arrived.
     """
-    found = Replication(app).list()
+    found = Replication(app).list(*volumes)
     rows = [
         [
             r.volume,
@@ -118,7 +124,10 @@ def replicas(app: App, max_age: int | None) -> int:
     ]
     columns = ["volume", ">latest", ">snapshots", ""]
     app.emit(found, lambda: table(columns, rows, "no replicas"))
-    return 1 if max_age and any(r.is_older_than(max_age) for r in found) else 0
+    for replica in found:
+        if replica.postdated:
+            click.echo(f"{replica.last} is dated in the future: check the clocks", err=True)
+    return 1 if max_age and (not found or any(r.is_older_than(max_age) for r in found)) else 0
 
 
 @click.command()

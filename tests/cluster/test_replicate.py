@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A second cluster has the states of a volume, whatever is lost, and gives them back."""
 
+import functools
 import random
 import subprocess
 import time
@@ -16,6 +17,7 @@ from support.up import Up
 from support.waiting import wait_until
 
 from gateway.api import replication_transfer as replica
+from gateway.api.replication import Replication
 from gateway.api.replication_transfer import _differing
 from gateway.api.session import Session
 from gateway.client.mds import MdsClient
@@ -94,6 +96,31 @@ def test_the_last_state_is_the_last_that_came(tmp_path: Path) -> None:
         assert site.last().endswith("-20260102T000000Z-abcdef")
         site.run("promote", "vol1")
         assert same(site.read("vol1"), last)
+
+
+def test_max_age_fails_for_a_missing_or_postdated_replica(sites: tuple[Site, Site]) -> None:
+    here, there = sites
+    there.run("replicas", "--max-age", "1h", status=1)
+    here.run("replicate", "vol1", "--to", there.mds)
+    there.run("replicas", "--max-age", "1h", "vol1")
+    listed = there.ask("replicas", "--max-age", "1h", "vol1", "vol2", status=1)
+    assert [(r["volume"], r["states"]) for r in listed] == [("/vol1", 1), ("/vol2", 0)]
+    there.run("snapshot", "create", "replicas/vol1@replica-0123abcd-20991231T000000Z-abcdef")
+    assert "in the future" in there.run("replicas", "--max-age", "1h", status=1).stderr
+
+
+def test_run_without_rules_leaves_the_kept_states(sites: tuple[Site, Site]) -> None:
+    here, there = sites
+    with Session(here.mds) as session:
+        send = functools.partial(Replication(session).replicate, "vol1", there.mds)
+        kept = [send(keep="9h").state for _ in range(2)]
+        manual = send()
+        assert manual.deleted == ()
+        latest = send()
+    assert latest.deleted == (manual.state,)
+    printed = here.run("replicate", "vol1", "--to", there.mds, "--keep", "none").stdout
+    assert all(f"deleted /replicas/vol1@{name}" in printed for name in (*kept, latest.state))
+    assert there.ask("replicas")[0]["states"] == 1
 
 
 async def test_pending_snapshot_is_not_reported_as_a_state(long_lease: None, stack: Stack) -> None:

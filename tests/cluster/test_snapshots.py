@@ -169,6 +169,8 @@ def test_snapshots_are_protected_and_taken_by_a_schedule(tmp_path: Path) -> None
         wait_until(lambda: store.names() == [], interval=0.2)
         wrong = store.run("snapshot", "schedule", "disk", "--every", "1h", "--keep", "x", status=2)
         assert "24h,7d,4w" in wrong.stderr
+        wrong = store.run("snapshot", "schedule", "disk", "--every=1d", "--keep=12m", status=2)
+        assert "ambiguous" in wrong.stderr
         store.run("snapshot", "schedule", "disk", "--every", "1h", "--keep", "24h,7d,4w")
         wait_until(lambda: len(store.names()) == 1, interval=0.2)
         assert store.names()[0].startswith("auto-")

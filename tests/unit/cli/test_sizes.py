@@ -95,7 +95,10 @@ def test_format_rate(rate: float, text: str) -> None:
 
 @pytest.mark.parametrize(
     ("text", "seconds"),
-    [("30s", 30), ("90m", 5400), ("12h", 43200), ("7d", 604800), ("2w", 1209600)],
+    [
+        *(("30s", 30), ("90m", 5400), ("12h", 43200), ("7d", 604800), ("2w", 1209600)),
+        *(("90min", 5400), ("1mo", 30 * 86400), ("10y", 3650 * 86400)),
+    ],
 )
 def test_parse_period(text: str, seconds: int) -> None:
     assert parse_period(text) == seconds
