@@ -50,9 +50,6 @@ EXIT_CODES = {
     141: "The reader of standard output closed the pipe.",
 }
 
-# These tables of the configuration file apply to the `serve` subcommand of the group.
-SERVE_TABLES = ("nbd", "iscsi")
-
 # Command -> module:function. A command's module is imported when the command runs.
 COMMANDS = {
     "up": "gateway.cli.up:up",
@@ -158,8 +155,8 @@ def _load_config(ctx: click.Context, _param: click.Parameter, value: Path | None
     if "mds" in defaults:
         defaults["mds_address"] = defaults.pop("mds")
     for command, values in tables.items():
-        if command in SERVE_TABLES:
-            defaults[command] = {"serve": values}
+        if command in config.SUBCOMMANDS:
+            defaults[command] = {config.SUBCOMMANDS[command]: values}
         else:
             defaults[command] = values
     ctx.default_map = defaults

@@ -8,6 +8,7 @@ py.install_sources(
     'backup_options.py',
     'backup_plan.py',
     'backup_restore.py',
+    'backup_schedule.py',
     'balance.py',
     'bench.py',
     'chunkservers.py',

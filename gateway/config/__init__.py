@@ -111,6 +111,22 @@ SCHEMA: Mapping[str, Mapping[str, str]] = {
         "metrics": "text",
         "group": "text",
     },
+    "backup": {
+        "target": "text",
+        "volumes": "list",
+        "groups": "groups",
+        "all_volumes": "boolean",
+        "exclude": "list",
+        "key_file": "text",
+        "endpoint": "text",
+        "region": "text",
+        "keep": "text",
+        "keep_last": "integer",
+        "streams": "integer",
+        "rate": "size",
+        "metrics_file": "text",
+        "max_age": "text",
+    },
     "replicate": {
         "to": "addresses",
         "every": "text",
@@ -125,6 +141,9 @@ SCHEMA: Mapping[str, Mapping[str, str]] = {
     },
 }
 
+SUBCOMMANDS: Mapping[str, str] = {"nbd": "serve", "iscsi": "serve", "backup": "run"}
+"""These tables apply to one subcommand of the command with their name."""
+
 _EXPECTED = {
     "text": "a string",
     "boolean": "true or false",
@@ -132,6 +151,7 @@ _EXPECTED = {
     "size": 'a size such as "10G"',
     "timeout": 'a number of seconds or "forever"',
     "list": "a list of strings",
+    "groups": 'a list of lists of volumes, such as [["db", "log"]]',
     "addresses": "a string or a list of strings",
 }
 
@@ -202,6 +222,12 @@ def _suggest_home(key: str) -> str:
     return _suggest_table(key)
 
 
+def _is_group(value: object) -> bool:
+    return isinstance(value, list) and all(
+        isinstance(name, str) and name.split() == [name] for name in value
+    )
+
+
 def _value(table: str, key: str, value: object, source: str) -> object:
     keys = SCHEMA[table]
     if key not in keys:
@@ -218,6 +244,7 @@ def _value(table: str, key: str, value: object, source: str) -> object:
         "size": number_or_text,
         "timeout": number_or_text,
         "list": texts,
+        "groups": isinstance(value, list) and all(map(_is_group, value)),
         "addresses": texts or isinstance(value, str),
     }[kind]
     if not fits:
@@ -227,4 +254,6 @@ def _value(table: str, key: str, value: object, source: str) -> object:
         )
     if kind == "addresses" and isinstance(value, list):
         return ",".join(value)
+    if kind == "groups" and isinstance(value, list):
+        return [" ".join(group) for group in value]
     return str(value) if kind in ("size", "timeout") else value

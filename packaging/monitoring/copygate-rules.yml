@@ -147,3 +147,33 @@ groups:
         annotations:
           summary: "{{ $labels.target }} is not served at {{ $labels.instance }}"
           action: "Run `copygate iscsi list` to see the cause."
+
+  # From the file that `copygate backup run` writes for the node exporter. See docs/monitoring.md.
+  - name: copygate-backups
+    rules:
+      - record: copygate:backup_age_seconds
+        expr: time() - copygate_backup_last_timestamp_seconds
+      - alert: CopygateBackupLate
+        # A volume without a backup has the timestamp 0. A date in the future hides the real age.
+        expr: >
+          copygate:backup_age_seconds > ignoring (volume) group_left copygate_backup_max_age_seconds
+          or copygate:backup_age_seconds < -600
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.volume }} has no current backup in {{ $labels.target }}"
+          action: Check `journalctl -u copygate-backup`, `systemctl list-timers copygate-backup.timer` and the clock.
+      - alert: CopygateBackupFailed
+        expr: copygate_backup_run_failed > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The latest backup run to {{ $labels.target }} failed at {{ $labels.instance }}"
+          action: See `journalctl -u copygate-backup` for the cause, then run `systemctl start copygate-backup`.
+      - alert: CopygateBackupNotReporting
+        expr: up{job="copygate-backup"} unless on (job, instance) copygate_backup_run_timestamp_seconds
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports no backup metrics; backups may never have run"
+          action: Check copygate-backup.timer, the node exporter and its link to the metrics file.

@@ -8,6 +8,11 @@ rule_files:
   - copygate-rules.yml
 
 scrape_configs:
+  # For scheduled backups, enable this job and name the node exporter of the machine that runs them.
+  # - job_name: copygate-backup
+  #   params: {"collect[]": [textfile]}
+  #   static_configs:
+  #     - targets: ["127.0.0.1:9100"]
   - job_name: copygate
     # About nine series for each replica: too many in a large cluster. Remove this rule to keep them.
     metric_relabel_configs:

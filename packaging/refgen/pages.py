@@ -2,7 +2,7 @@
 """The content of the reference pages and of the man pages."""
 
 from gateway import config
-from gateway.cli.main import EXIT_CODES, SERVE_TABLES, TOPICS
+from gateway.cli.main import EXIT_CODES, TOPICS
 from refgen import commands
 from refgen.commands import Command, Option
 from refgen.document import Block, Heading, Link, Page, Paragraph, Table, Verbatim
@@ -40,6 +40,7 @@ TYPES = {
     "size": 'A number of bytes, or a string with a binary unit, such as `"10G"`.',
     "timeout": 'A number of seconds, or `"forever"`.',
     "list": 'An array of strings, such as `["a:10G", "b:1T"]`.',
+    "groups": 'An array of arrays of volumes, such as `[["db", "log"]]`.',
     "addresses": "A string of comma-separated addresses, or an array of addresses.",
 }
 
@@ -156,8 +157,8 @@ def _configuration(root: Command) -> list[Block]:
     ]
     for table, keys in config.SCHEMA.items():
         command = root if table == "client" else root.subcommands[table]
-        if table in SERVE_TABLES:
-            command = command.subcommands["serve"]
+        if table in config.SUBCOMMANDS:
+            command = command.subcommands[config.SUBCOMMANDS[table]]
         options = {option.name: option for option in command.options}
         rows: list[tuple[str | Link, ...]] = []
         for key, kind in keys.items():

@@ -128,7 +128,8 @@ def test_every_query_of_the_dashboard_finds_something(prometheus: Prometheus) ->
 def test_every_metric_of_the_alerts_is_there(prometheus: Prometheus) -> None:
     named = set(METRIC.findall((FOLDER / "copygate-rules.yml").read_text()))
     assert len(named) > 15
-    for name in sorted(named):
+    # test_backup_schedule.py checks those of backups, which no daemon serves.
+    for name in sorted(name for name in named if not name.startswith("copygate_backup_")):
         wait_until(lambda n=name: n in prometheus.ask("label/__name__/values"), name, interval=0.2)
 
 

@@ -64,6 +64,18 @@ copygate status
 # The backup is for nobody else.
 systemctl start copygate-mds-backup
 test "$(stat -c %a /var/lib/copygate/mds-backups/*)" = 600
+
+# Scheduled backups of volumes. Every user can read their metrics.
+install -d -o copygate -g copygate /srv/backups
+printf '[backup]\\ntarget = "/srv/backups"\\nall_volumes = true\\n' >> /etc/copygate/copygate.toml
+mkdir /run/systemd/system/copygate-backup.service.d
+cd /run/systemd/system/copygate-backup.service.d
+printf '[Service]\\nReadWritePaths=/srv/backups\\n' > target.conf
+systemctl daemon-reload
+systemctl enable --now copygate-backup.timer
+systemctl start copygate-backup
+copygate backup list /srv/backups | grep /projects/disk1
+runuser -u nobody -- grep 'run_failed{{.*}} 0' /var/lib/copygate-backup/copygate-backup.prom
 """
 
 

@@ -13,6 +13,7 @@ from support.waiting import LIMIT_S
 from gateway.cli.main import COMMANDS
 
 UNITS = sorted((ROOT / "systemd").glob("*.service"))
+TIMERS = sorted((ROOT / "systemd").glob("*.timer"))
 HARDENED = [
     *("NoNewPrivileges=yes", "CapabilityBoundingSet=", "ProtectSystem=strict", "ProtectHome=yes"),
     *("PrivateTmp=yes", "PrivateDevices=yes", "ProtectProc=invisible", "RestrictNamespaces=yes"),
@@ -62,3 +63,15 @@ def test_systemd_finds_no_fault(unit: Path, tmp_path: Path) -> None:
     )
     complaints = [line for line in done.stderr.splitlines() if unit.name.split("@")[0] in line]
     assert complaints == []
+
+
+@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd-analyze")
+@pytest.mark.parametrize("timer", TIMERS, ids=lambda timer: timer.name)
+def test_timer_is_valid_and_has_its_service(timer: Path, tmp_path: Path) -> None:
+    for unit in (timer, timer.with_suffix(".service")):
+        text = unit.read_text().replace("/opt/copygate/bin/copygate", "/bin/true")
+        (tmp_path / unit.name).write_text(text)
+    command = ["systemd-analyze", "verify", "--man=no", str(tmp_path / timer.name)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=LIMIT_S)
+    assert [line for line in done.stderr.splitlines() if timer.stem in line] == []
+    assert "Persistent=true" in timer.read_text().splitlines()

@@ -50,6 +50,7 @@ COMMANDS = (
     "backup verify backups --deep",
     "backup restore backups imported restored",
     "backup prune backups --keep 7d",
+    "backup run --target backups --volume imported --keep 7d",
     "replicas",
     "iscsi list --run-dir {run}",
     "iscsi sessions --run-dir {run}",

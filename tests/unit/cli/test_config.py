@@ -80,8 +80,8 @@ def command(name: str) -> click.Command:
     module, _, attribute = COMMANDS[name].partition(":")
     found = getattr(importlib.import_module(module), attribute)
     assert isinstance(found, click.Command)
-    if isinstance(found, click.Group) and "serve" in found.commands:
-        return found.commands["serve"]
+    if isinstance(found, click.Group) and name in config.SUBCOMMANDS:
+        return found.commands[config.SUBCOMMANDS[name]]
     return found
 
 

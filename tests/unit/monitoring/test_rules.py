@@ -19,8 +19,19 @@ WAL = f"copygate_chunkserver_wal_write_duration_seconds_bucket{{{DISK},"
 COMMIT = 'copygate_mds_commit_duration_seconds_bucket{instance="a:6790",'
 ETCD_USED = "etcd_mvcc_db_total_size_in_use_in_bytes"
 IO = 'copygate_volume_operation_duration_seconds_bucket{volume="/a",operation="write",'
+JOB = 'job="copygate-backup",instance="a:9100"'
+TARGET = f'{JOB},target="/mnt/backups"'
+LAST_BACKUP = f'copygate_backup_last_timestamp_seconds{{{TARGET},volume="/a"}}'
+BACKUP_RUN = f"copygate_backup_run_timestamp_seconds{{{TARGET}}}"
+BACKUP_FAILED = f"copygate_backup_run_failed{{{TARGET}}}"
 
 WELL = {
+    f"up{{{JOB}}}": "1x60",
+    LAST_BACKUP: "0+60x60",
+    LAST_BACKUP.replace('"/a"', '"/b"'): "0+60x60",
+    f"copygate_backup_max_age_seconds{{{TARGET}}}": "1200x60",
+    BACKUP_RUN: "0+60x60",
+    BACKUP_FAILED: "0x60",
     'copygate_mds_copysets{state="unavailable"}': "0x60",
     'copygate_mds_copysets{state="degraded"}': "0x60",
     "copygate_mds_fit": "1x60",
@@ -53,6 +64,9 @@ WELL = {
 """Samples a minute apart, as promtool writes them."""
 
 CASES = {
+    "CopygateBackupLate": {LAST_BACKUP: "0+60x10 600x50"},
+    "CopygateBackupFailed": {BACKUP_FAILED: "0x30 1x30"},
+    "CopygateBackupNotReporting": {BACKUP_RUN: "_x61"},
     "CopygateUnavailable": {'copygate_mds_copysets{state="unavailable"}': "0x30 3x30"},
     "CopygateDegraded": {'copygate_mds_copysets{state="degraded"}': "0x30 3x30"},
     "CopygateNoMetadataServer": {"copygate_mds_fit": "1x30 0x30"},
@@ -110,6 +124,22 @@ def test_no_alert_of_a_cluster_that_is_well(tmp_path: Path) -> None:
 def test_alert_fires(name: str, tmp_path: Path) -> None:
     assert CASES[name].keys() <= WELL.keys()
     alerts(WELL | CASES[name], [name], tmp_path)
+
+
+@pytest.mark.parametrize(
+    "changed",
+    [
+        pytest.param({LAST_BACKUP: "0x60"}, id="never backed up"),
+        pytest.param({LAST_BACKUP: "600x60", BACKUP_RUN: "600x60"}, id="timer stopped"),
+        pytest.param({LAST_BACKUP: "90000x60"}, id="dated tomorrow"),
+    ],
+)
+def test_backup_is_late_although_no_run_failed(changed: dict[str, str], tmp_path: Path) -> None:
+    alerts(WELL | changed, ["CopygateBackupLate"], tmp_path)
+
+
+def test_no_alert_without_scheduled_backups(tmp_path: Path) -> None:
+    alerts({name: values for name, values in WELL.items() if JOB not in name}, [], tmp_path)
 
 
 def test_each_alert_is_tested() -> None:

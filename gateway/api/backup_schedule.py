@@ -1,0 +1,259 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""One run of scheduled backups: backs up a selection of volumes, prunes, and writes metrics."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from gateway.api.backup_results import CreatedBackup
+from gateway.api.backups import STREAMS, Backups
+from gateway.api.names import MARK, volume_path
+from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
+from gateway.api.retention import parse_keep
+from gateway.api.volumes import walk
+from gateway.errors import (
+    CopygateError,
+    InvalidArgumentError,
+    NotFoundError,
+    OperationCancelledError,
+    UnavailableError,
+)
+from gateway.rpc.curvebs import RECYCLE_BIN
+from gateway.units import format_size, parse_period
+
+if TYPE_CHECKING:
+    from datetime import datetime
+    from threading import Event
+
+    from gateway.api.session import Session
+
+MAX_AGE = "36h"
+_INTERVAL_S = 3600
+"""The timer's interval is unknown here. This one is assumed to detect an ambiguous "m"."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupJob:
+    """What a run does. The fields are the keys of the [backup] table of the configuration."""
+
+    target: str
+    volumes: Sequence[str] = ()
+    groups: Sequence[Sequence[str]] = ()
+    """The volumes of each group are backed up as of the same point in time."""
+    all_volumes: bool = False
+    """Also every other volume, except replicas and those in the recycle bin."""
+    exclude: Sequence[str] = ()
+    """Shell patterns of paths that `all_volumes` omits. A directory stands for all below it."""
+    key_file: str | os.PathLike[str] | None = None
+    endpoint: str | None = None
+    region: str | None = None
+    keep: str | None = None
+    keep_last: int | None = None
+    streams: int = STREAMS
+    rate: int | str = 0
+    metrics_file: str | os.PathLike[str] | None = None
+    max_age: int | str = MAX_AGE
+    """The age at which the alert reports a backup as late: seconds, or text such as "36h"."""
+
+
+@dataclass(frozen=True, slots=True)
+class BackupFailure:
+    """A step of a run that failed."""
+
+    step: str
+    """One of "backup", "list", "prune" and "metrics"."""
+    volumes: tuple[str, ...]
+    message: str
+    hint: str
+
+
+@dataclass(frozen=True, slots=True)
+class BackupRun:
+    """The outcome of a run."""
+
+    created: tuple[CreatedBackup, ...]
+    deleted: tuple[str, ...]
+    """The IDs of the backups that the retention rules no longer keep."""
+    failures: tuple[BackupFailure, ...]
+
+    @property
+    def ok(self) -> bool:
+        """Whether every step succeeded."""
+        return not self.failures
+
+
+def run_backups(
+    session: Session,
+    job: BackupJob,
+    *,
+    progress: ProgressCallback | None = None,
+    cancel: Event | None = None,
+    notice: NoticeCallback | None = None,
+) -> BackupRun:
+    """Backs up the volumes of `job`, then applies its retention rules to their backups.
+
+    A volume or group that fails does not stop the others: test `ok` in the result. Raises
+    InvalidArgumentError for an invalid job, and UnavailableError if the cluster or the target is
+    unreachable at the start.
+    """
+    return _Run(session, job, Monitor(progress, cancel, notice)).run()
+
+
+def _named_groups(job: BackupJob) -> list[tuple[str, ...]]:
+    """Checks the selection. Returns the groups, and each other named volume as a group of one."""
+    if any(isinstance(names, str) for names in (job.volumes, job.exclude, *job.groups)):
+        raise InvalidArgumentError("volumes, exclude and each group must be lists of names")
+    groups = [tuple(map(volume_path, group)) for group in job.groups]
+    members = Counter(path for group in groups for path in group)
+    if any(len(group) < 2 for group in groups):
+        raise InvalidArgumentError(
+            "a group needs at least two volumes", hint='write it as groups = [["db", "log"]]'
+        )
+    if repeated := [path for path, count in members.items() if count > 1]:
+        raise InvalidArgumentError(
+            f"{repeated[0]} is named more than once in the groups", hint="merge those groups"
+        )
+    if job.exclude and not job.all_volumes:
+        raise InvalidArgumentError("exclude applies only together with all_volumes")
+    paths = dict.fromkeys(map(volume_path, job.volumes))
+    if snapshots := [path for path in (*paths, *members) if MARK in path]:
+        raise InvalidArgumentError(f"{snapshots[0]} is a snapshot", hint="name its volume instead")
+    if not (groups or paths or job.all_volumes):
+        raise InvalidArgumentError(
+            "no volumes are selected for backup",
+            hint="set volumes, groups or all_volumes in the [backup] table of the configuration",
+        )
+    return groups + [(path,) for path in paths if path not in members]
+
+
+class _Run:
+    def __init__(self, session: Session, job: BackupJob, monitor: Monitor) -> None:
+        from gateway.api.backup_metrics import MetricsFile  # noqa: PLC0415 - slow import
+
+        self._session, self._job, self._monitor = session, job, monitor
+        self._groups = _named_groups(job)
+        if job.keep is not None:
+            parse_keep(job.keep, _INTERVAL_S)
+        if job.keep_last is not None and job.keep_last < 1:
+            raise InvalidArgumentError(f"keep_last must be at least 1, not {job.keep_last}")
+        max_age_s = parse_period(job.max_age if isinstance(job.max_age, str) else f"{job.max_age}s")
+        path = None if job.metrics_file is None else Path(job.metrics_file)
+        self._metrics = MetricsFile(path, job.target, max_age_s)
+        self._backups = Backups(
+            session, job.target, job.key_file, endpoint=job.endpoint, region=job.region
+        )
+        self._failures: list[BackupFailure] = []
+
+    def run(self) -> BackupRun:
+        created: list[CreatedBackup] = []
+        completed = False
+        try:
+            self._select()
+            self._write_metrics()
+            cluster_id = self._session.cluster.status().cluster_uuid
+            self._read_last_backups(cluster_id)
+            for group in self._groups:
+                self._write_metrics()  # before each step that may hang or be killed
+                with self._step("backup", group):
+                    created += self._back_up(group)
+            self._write_metrics()
+            deleted = self._prune(cluster_id)
+            completed = True
+        finally:
+            self._metrics.failed = not completed or bool(self._failures)
+            self._write_metrics()
+        return BackupRun(tuple(created), deleted, tuple(self._failures))
+
+    @contextlib.contextmanager
+    def _step(self, step: str, volumes: tuple[str, ...] = ()) -> Iterator[None]:
+        """Records a failure and lets the run continue."""
+        try:
+            yield
+        except (CopygateError, OSError) as error:
+            unreachable = step == "list" and isinstance(error, UnavailableError)
+            if unreachable or isinstance(error, OperationCancelledError):
+                raise
+            hint = error.hint if isinstance(error, CopygateError) else ""
+            self._failures.append(BackupFailure(step, volumes, str(error), hint))
+
+    def _paths(self) -> list[str]:
+        return [path for group in self._groups for path in group]
+
+    def _select(self) -> None:
+        """Completes the groups, and gives exactly the selected volumes a metric."""
+        last, named = self._metrics.last_backup, set(self._paths())
+        last.update(dict.fromkeys(named - last.keys(), 0.0))
+        if self._job.all_volumes:
+            self._groups += [(path,) for path in self._all_volumes() if path not in named]
+        self._metrics.last_backup = {path: last.get(path, 0.0) for path in self._paths()}
+        if not self._groups:
+            raise NotFoundError(
+                "there are no volumes to back up", hint="check the owner and the exclude patterns"
+            )
+
+    def _all_volumes(self) -> list[str]:
+        from gateway.api.replication_transfer import FOLDER  # noqa: PLC0415 - slow import
+
+        cluster = self._session.cluster
+        paths = [
+            path
+            for path, item in walk(cluster, "/", recursive=True)
+            if not item.is_folder and not path.startswith(f"/{RECYCLE_BIN}/")
+        ]
+        if (hidden := cluster.status().volumes - len(paths)) > 0:
+            self._monitor.notify(
+                f"{hidden} volumes of other owners are not backed up: run as owner root"
+            )
+        omitted = [FOLDER, *(volume_path(pattern).rstrip("/") for pattern in self._job.exclude)]
+        patterns = [*omitted, *(f"{pattern}/*" for pattern in omitted)]
+        return [path for path in paths if not any(fnmatchcase(path, p) for p in patterns)]
+
+    def _read_last_backups(self, cluster_id: str) -> None:
+        """Backups of another cluster, or of an earlier volume of the same name, do not count."""
+        cluster, found = self._session.cluster, dict.fromkeys(self._paths(), 0.0)
+        with self._step("list"):
+            latest: dict[str, datetime] = {}
+            with contextlib.suppress(NotFoundError):  # the first backup initializes the target
+                latest = {b.volume: b.created for b in self._backups.list(cluster=cluster_id)}
+            for path in found.keys() & latest.keys():
+                volume = cluster.find(path)
+                if volume is not None and latest[path] >= volume.created:
+                    found[path] = latest[path].timestamp()
+            self._metrics.last_backup = found
+
+    def _back_up(self, group: tuple[str, ...]) -> Sequence[CreatedBackup]:
+        job, monitor = self._job, self._monitor
+        created = self._backups.create_group(
+            group, streams=job.streams, rate=job.rate,
+            progress=monitor.progress, cancel=monitor.cancel, notice=monitor.notice,
+        )  # fmt: skip
+        for path, backup in zip(group, created, strict=True):
+            self._metrics.last_backup[path] = backup.created.timestamp()
+            monitor.notify(f"backup {backup.id} of {path}: {format_size(backup.added)} added")
+        return created
+
+    def _prune(self, cluster_id: str) -> tuple[str, ...]:
+        """Includes the volumes that failed, because a full target needs the space."""
+        job = self._job
+        volumes = [path for path, when in self._metrics.last_backup.items() if when]
+        if volumes and (job.keep or job.keep_last):
+            with self._step("prune"):
+                pruned = self._backups.prune(
+                    keep=job.keep, keep_last=job.keep_last, volumes=volumes, cluster=cluster_id
+                )
+                for backup in pruned.backups:
+                    self._monitor.notify(f"deleted backup {backup.id} of {backup.volume}")
+                return pruned.deleted
+        return ()
+
+    def _write_metrics(self) -> None:
+        if not any(failure.step == "metrics" for failure in self._failures):
+            with self._step("metrics"):
+                self._metrics.write()
