@@ -70,9 +70,10 @@ def prune(
 
 def _selected(backups: Sequence[Backup], policy: Policy) -> set[str]:
     selected = set()
-    for volume in policy.volumes or [None]:
+    volumes: Sequence[str | None] = policy.volumes or (None,)
+    for volume in volumes:
         found = select(backups, volume, policy.cluster)
-        if not found and (volume, policy.cluster) != (None, None):
+        if not found and (volume is not None or policy.cluster is not None):
             of = "" if volume is None else f" of {volume_path(volume)}"
             source = "" if policy.cluster is None else f" from cluster {policy.cluster}"
             raise NotFoundError(
