@@ -6,12 +6,13 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import click
 
 from gateway.api.backups import STREAMS, STREAMS_MAX, Backups
 from gateway.cli.app import App
+from gateway.config.environment import check_backup_variables
 
 
 def on_target(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -37,10 +38,27 @@ def on_target(function: Callable[..., Any]) -> Callable[..., Any]:
         **kwargs: Any,
     ) -> Any:
         app = click.get_current_context().ensure_object(App)
+        check_variables(has_key=key_file is not None)
         backups = Backups(app, target, key_file, endpoint=endpoint, region=region)
         return function(*args, backups=backups, **kwargs)
 
     return wrapper
+
+
+def check_variables(*, has_key: bool) -> None:
+    """Warns of misspelt variables, and refuses one that would leave a new backup unencrypted."""
+    ctx = click.get_current_context()
+    group = cast("click.Group", (ctx.parent or ctx).command)
+    known = {
+        f"COPYGATE_BACKUP_{name}_{option.name}".upper()
+        for name, command in group.commands.items()
+        for option in command.params
+        if isinstance(option, click.Option)
+    }
+    at_risk = not has_key and ctx.info_name in ("create", "run")
+    key_variable = f"{ctx.auto_envvar_prefix}_KEY_FILE" if at_risk else None
+    for warning in check_backup_variables(known, key_variable):
+        click.echo(f"copygate: warning: {warning}", err=True)
 
 
 streams_option = click.option(

@@ -1,1 +1,1 @@
-py.install_sources(['__init__.py'], subdir: 'gateway/config')
+py.install_sources(['__init__.py', 'environment.py'], subdir: 'gateway/config')

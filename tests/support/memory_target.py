@@ -6,6 +6,7 @@ from typing import Any
 
 from obstore.store import MemoryStore
 
+from gateway.backup.s3 import Bucket
 from gateway.backup.target import Target
 from gateway.core import Extent, VolumeStats
 
@@ -15,10 +16,7 @@ class MemoryTarget(Target):
 
     def __init__(self, store: MemoryStore, before: Callable[[], None]) -> None:
         self.url = self.place = "memory"
-        self._folder = None
-        self._store: Any = store
-        self._first: Any = store
-        self._impatient: Any = store
+        self._store = Bucket(self.url, lambda *_, **__: store)
         self._before = before
 
     def put(self, name: str, data: bytes) -> None:

@@ -154,15 +154,15 @@ def test_what_a_killed_process_left_in_a_folder_is_deleted(tmp_path: Path) -> No
 def test_only_the_folder_itself_is_touched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Others above it may not be readable for us."""
     synced: list[Path] = []
-    monkeypatch.setattr("gateway.backup.target._sync", synced.append)
+    monkeypatch.setattr("gateway.backup.directory._sync", synced.append)
     target = Target(str(tmp_path))
     for name in ("about", "pieces/a/b", "pieces/a/c"):
         target.put(name, b"")
     a = tmp_path / "pieces" / "a"
     assert synced == [
-        *(tmp_path / "about", tmp_path),
-        *(a / "b", a, tmp_path / "pieces", tmp_path),
-        *(a / "c", a),
+        *(tmp_path,),
+        *(a, tmp_path / "pieces", tmp_path),
+        *(a,),
     ]
 
 
