@@ -5,24 +5,41 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 from pathlib import Path
-from typing import TYPE_CHECKING
+from threading import get_native_id
+from typing import IO, TYPE_CHECKING
 
+from gateway.api import restore_state
 from gateway.api.backup_find import find
-from gateway.api.backup_results import Restored, backup_info
+from gateway.api.backup_results import (
+    ExportedBackup,
+    LostRange,
+    Restored,
+    ServedBackup,
+    backup_info,
+)
 from gateway.api.names import volume_path
 from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
-from gateway.errors import InvalidArgumentError
+from gateway.errors import (
+    BusyError,
+    CopygateError,
+    ExistsError,
+    InvalidArgumentError,
+    NotFoundError,
+    OperationCancelledError,
+)
 from gateway.units import parse_size
 
 if TYPE_CHECKING:
-    import os
     from collections.abc import Callable
     from threading import Event
 
     from gateway.api.session import Session
     from gateway.backup.layout import Source
     from gateway.backup.repository import Backup, Repository
+    from gateway.backup.salvage import Salvage
     from gateway.backup.target import Target
 
 STREAMS = 8
@@ -53,6 +70,7 @@ class Restoring:
         new: str,
         *,
         lazy: bool = False,
+        skip_damaged: bool = False,
         listen: str | None = None,
         on_ready: Callable[[], None] | None = None,
         streams: int = STREAMS,
@@ -63,7 +81,11 @@ class Restoring:
         """Restores the backup `name` (see `get`) to the new volume `new`.
 
         The call returns when all data is restored. It calls `on_ready` as soon as the volume can be
-        used. A failure or cancellation leaves no volume. Raises ExistsError if `new` exists.
+        used. Raises ExistsError if `new` exists. After an interruption, the same call resumes the
+        restore from the same backup, also if the volume has a newer one by then.
+
+        With `skip_damaged`, damaged objects do not raise an error. Their ranges become zeros and
+        are listed in `lost` of the result.
 
         With `lazy`, the volume can be used from the start, and this call serves the missing data
         to clients. In a cluster of several machines, give an address for that as `listen`
@@ -71,14 +93,28 @@ class Restoring:
         wait until the restore is run again.
         """
         from gateway.backup.hold import held
+        from gateway.backup.salvage import Salvage
 
         monitor = Monitor(progress, cancel, notice)
         _check_restore(lazy, listen, streams, monitor)
-        repository = self._repository()
-        backup = find(repository, name)
-        with held(repository, backup):
+        repository, cluster = self._repository(), self._session.cluster
+        begun = restore_state.unfinished(cluster, new)
+        backup = find(repository, name) if begun is None else _resumed(repository, name, begun)
+        holder = f"{cluster.status().cluster_uuid} {volume_path(new)}"
+
+        def outlasts(error: BaseException) -> bool:
+            """Whether a volume may still need the backup. A signal does not wait for the MDS."""
+            if not isinstance(error, CopygateError):
+                return True
+            try:
+                return restore_state.unfinished(cluster, new) is not None
+            except CopygateError as failure:
+                return not isinstance(failure, ExistsError)
+
+        salvage = Salvage(lambda: repository.backup(backup.id)) if skip_damaged else None
+        with held(repository, backup, holder=holder, resuming=bool(begun), outlasts=outlasts):
             return self._restore(
-                repository, backup, new,
+                repository, backup, new, begun=begun, salvage=salvage,
                 lazy=lazy, listen=listen, on_ready=on_ready, streams=streams, monitor=monitor,
             )  # fmt: skip
 
@@ -89,6 +125,7 @@ class Restoring:
         size: int | str,
         *,
         lazy: bool = False,
+        skip_damaged: bool = False,
         listen: str | None = None,
         on_ready: Callable[[], None] | None = None,
         streams: int = STREAMS,
@@ -101,14 +138,97 @@ class Restoring:
         `size` is the size of the original volume, which CurveBS does not store there.
         """
         from gateway.backup.curvebs import CurveSnapshot
+        from gateway.backup.salvage import Salvage
 
         monitor = Monitor(progress, cancel, notice)
         _check_restore(lazy, listen, streams, monitor)
         source = CurveSnapshot(self._target(rooted=True), snapshot, parse_size(str(size)))
+        backup, begun = source.backup(), restore_state.unfinished(self._session.cluster, new)
+        if begun is not None and begun.backup != backup.id:
+            raise _other_backup(begun)
+        salvage = Salvage(lambda: source.pieces(backup.id)) if skip_damaged else None
         return self._restore(
-            source, source.backup(), new,
+            source, backup, new, begun=begun, salvage=salvage,
             lazy=lazy, listen=listen, on_ready=on_ready, streams=streams, monitor=monitor,
         )  # fmt: skip
+
+    def export_image(
+        self,
+        name: str,
+        image: str | os.PathLike[str] | IO[bytes],
+        *,
+        format: str | None = None,  # noqa: A002 - as --format
+        overwrite: bool = False,
+        skip_damaged: bool = False,
+        streams: int = STREAMS,
+        progress: ProgressCallback | None = None,
+        cancel: Event | None = None,
+        notice: NoticeCallback | None = None,
+    ) -> ExportedBackup:
+        """Writes the backup `name` (see `get`) to a disk image. It needs no cluster.
+
+        `image`, `format` and `overwrite` are as in `Images.export_image`, and `skip_damaged` is as
+        in `restore`.
+        """
+        from gateway.api.backup_export import write_image
+        from gateway.backup.hold import held
+        from gateway.backup.salvage import Salvage, ZeroFilled
+        from gateway.images import formats, target
+        from gateway.images.errors import naming
+
+        monitor = Monitor(progress, cancel, notice)
+        check_start(streams, monitor)
+        wanted = formats.parse(format, formats.WRITABLE) if format else None
+        file = Path(image) if isinstance(image, str | os.PathLike) else image
+        shown = str(file) if isinstance(file, Path) else "-"
+        repository = self._repository()
+        backup = find(repository, name)
+        salvage = Salvage(lambda: repository.backup(backup.id))
+        source = ZeroFilled(repository, salvage) if skip_damaged else repository
+        with naming(shown):
+            chosen = target.choose_format(file, wanted, monitor)
+            target.check_target(file, overwrite=overwrite)
+            with held(repository, backup):
+                data_bytes = write_image(
+                    source, backup, file, chosen,
+                    overwrite=overwrite, streams=streams, monitor=monitor,
+                )  # fmt: skip
+        info = backup_info(backup)
+        return ExportedBackup(shown, chosen.disk, info, data_bytes, _lost(salvage))
+
+    def serve(
+        self,
+        name: str,
+        *,
+        on_ready: Callable[[ServedBackup], None],
+        listen: str | None = None,
+        allow_remote: bool = False,
+        cancel: Event | None = None,
+        notice: NoticeCallback | None = None,
+    ) -> None:
+        """Exports the backup `name` (see `get`) read-only over NBD until `cancel` is set.
+
+        It needs no cluster. `on_ready` gets the URI when clients can connect. `listen` is
+        "unix:PATH" or "HOST:PORT"; the default is a Unix socket for this user. An address that
+        other machines reach requires `allow_remote`. A read of damaged data fails with EIO.
+        """
+        from gateway.api.backup_serve import serve
+        from gateway.backup.hold import held
+        from gateway.daemon.run_folder import user_socket
+        from gateway.nbd.nbdkit import parse_nbd
+
+        endpoint = parse_nbd(listen, "--listen", allow_remote=allow_remote) if listen else None
+        repository = self._repository()
+        backup = find(repository, name)
+        endpoint = endpoint or user_socket(f"backup-{get_native_id()}")
+        where = {"target": self._url, "endpoint": self._endpoint, "region": self._region}
+        with held(repository, backup), contextlib.suppress(OperationCancelledError):
+            repository.pieces(backup.id)  # the plugin could not explain a damaged list
+            serve(
+                where | {"backup": backup.id}, repository.seal.key, endpoint,
+                lambda uri: on_ready(ServedBackup(uri, backup_info(backup))),
+                Monitor(None, cancel, notice),
+            )  # fmt: skip
 
     def _restore(
         self,
@@ -116,28 +236,44 @@ class Restoring:
         backup: Backup,
         new: str,
         *,
+        begun: restore_state.Unfinished | None,
+        salvage: Salvage | None,
         lazy: bool,
         listen: str | None,
         on_ready: Callable[[], None] | None,
         streams: int,
         monitor: Monitor,
     ) -> Restored:
-        if lazy:
-            from gateway.api.restore_lazy import restore_lazily
+        from gateway.api.restore import restore_whole
+        from gateway.api.restore_lazy import lazy_endpoint, restore_lazily
 
+        cluster, path = self._session.cluster, volume_path(new)
+        if begun is not None:
+            if begun.path == path:
+                lazy = True  # clients may be using the volume
+            elif all(w.volume != begun.path for w in restore_state.waiting(cluster.status())):
+                raise BusyError(
+                    "another process is restoring the volume",
+                    context={"volume": path},
+                    hint="if that process was killed, try again in a few seconds",
+                )
+            elif lazy:
+                lazy_endpoint(self._session, listen)  # a bad address changes nothing
+                cluster.rename(begun.path, path)
+            monitor.notify(f"resuming the restore of {path} from backup {backup.id}")
+        if lazy:
             written = restore_lazily(
                 self._session, source, backup, new,
-                listen=listen, streams=streams, monitor=monitor, on_ready=on_ready,
+                listen=listen, streams=streams, monitor=monitor, on_ready=on_ready, salvage=salvage,
             )  # fmt: skip
         else:
-            from gateway.api.restore import restore_whole
-
             written = restore_whole(
-                self._session, source, backup, new, streams=streams, monitor=monitor
-            )
+                self._session, source, backup, new,
+                streams=streams, monitor=monitor, salvage=salvage,
+            )  # fmt: skip
             if on_ready is not None:
                 on_ready()
-        return Restored(volume_path(new), backup_info(backup), written)
+        return Restored(path, backup_info(backup), written, begun is not None, _lost(salvage))
 
     def _target(self, *, create: bool = False, rooted: bool = False) -> Target:
         from gateway.backup.target import Target
@@ -165,3 +301,30 @@ def _check_restore(lazy: bool, listen: str | None, streams: int, monitor: Monito
     if listen and not lazy:
         raise InvalidArgumentError("only a lazy restore listens on an address")
     check_start(streams, monitor)
+
+
+def _resumed(repository: Repository, name: str, begun: restore_state.Unfinished) -> Backup:
+    """The backup of an interrupted restore. Prune may have marked it as deleted since."""
+    try:
+        backup = repository.backup(begun.backup)
+    except NotFoundError as error:
+        raise NotFoundError(
+            "the backup of the interrupted restore is not at this target",
+            context={"volume": begun.path, "backup": begun.backup},
+            hint=f"give the original target, or delete {begun.path} and restore another backup",
+        ) from error
+    if name != backup.id and volume_path(name) != backup.volume:
+        raise _other_backup(begun)
+    return backup
+
+
+def _other_backup(begun: restore_state.Unfinished) -> ExistsError:
+    return ExistsError(
+        f"the volume already exists, and is being restored from backup {begun.backup}",
+        context={"volume": begun.path},
+        hint=f"give that backup to resume the restore, or delete {begun.path}",
+    )
+
+
+def _lost(salvage: Salvage | None) -> tuple[LostRange, ...]:
+    return tuple(LostRange(*one) for one in salvage.lost()) if salvage else ()

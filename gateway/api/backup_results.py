@@ -61,13 +61,45 @@ class CreatedBackup(BackupInfo):
 
 
 @dataclass(frozen=True, slots=True)
+class LostRange:
+    """Bytes of a volume that were in a damaged object, and are zeros now."""
+
+    offset: int
+    length: int
+
+
+@dataclass(frozen=True, slots=True)
 class Restored:
-    """A volume that was restored completely."""
+    """A volume whose restore has finished."""
 
     volume: str
     backup: BackupInfo
     written: int
-    """Bytes."""
+    """Bytes, without those of an earlier, interrupted run."""
+    resumed: bool = False
+    lost: tuple[LostRange, ...] = ()
+    """Empty unless `skip_damaged` was given."""
+
+
+@dataclass(frozen=True, slots=True)
+class ExportedBackup:
+    """A disk image that was written from a backup."""
+
+    image: str
+    """The path, or "-" for a file object."""
+    format: str
+    backup: BackupInfo
+    data_bytes: int
+    """The part of the disk that is not holes."""
+    lost: tuple[LostRange, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ServedBackup:
+    """A backup that NBD clients can read at `uri`."""
+
+    uri: str
+    backup: BackupInfo
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from gateway.api import advice, scrub
+from gateway.api import advice, restore_state, scrub
 from gateway.api.session import Session
 from gateway.api.status import (
     Chunkserver,
@@ -38,10 +38,12 @@ def describe(
     """Converts the report of the MDS at `address`. `servers_seen` is from MdsClient.servers()."""
     servers = tuple(map(_chunkserver, report.chunkservers))
     counts = report.copysets
+    restores = restore_state.waiting(report)
+    resume = ("; ".join(restore_state.describe(restore)) for restore in restores)
     found = Status(
         healthy=False,
         metadata_full=report.metadata_full or None,
-        warnings=(*_nearly_full(servers), *_missed(report.missed_schedules)),
+        warnings=(*_nearly_full(servers), *_missed(report.missed_schedules), *resume),
         not_fit=report.not_fit or None,
         cluster=report.cluster_uuid or None,
         mds_grpc=address,
@@ -63,6 +65,7 @@ def describe(
         damaged_records=tuple(report.damaged_records),
         chunkservers=servers,
         sessions=tuple(map(_session, report.sessions)),
+        waiting_restores=restores,
     )
     if _healthy(found):
         return replace(found, healthy=True)

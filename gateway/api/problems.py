@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from datetime import timedelta
 
-from gateway.api import advice, balance, health
+from gateway.api import advice, balance, health, restore_state
 from gateway.api.copysets import Copysets
 from gateway.api.results import json_key
 from gateway.api.session import Session
@@ -51,8 +51,8 @@ def _problems(session: Session, status: Status) -> Iterator[Problem]:
         yield Problem(status.metadata_full)
     for record in status.damaged_records:
         yield Problem(f"the metadata record of {record} is damaged", "run: copygate mds recover")
-    for name, problem in advice.keepers_away(status):
-        yield Problem(f"{name} is unreachable: {problem}")
+    for keeper, problem in advice.keepers_away(status):
+        yield Problem(f"{keeper} is unreachable: {problem}")
     if status.zones_missing:
         yield Problem(f"chunkservers in {status.zones_missing} more zones are needed")
     yield from _silent(status.chunkservers)
@@ -60,6 +60,8 @@ def _problems(session: Session, status: Status) -> Iterator[Problem]:
         yield from _disk(server)
     if status.copysets.leaderless or status.copysets.degraded or status.copysets.full:
         yield from _copysets(session)
+    for restore in status.waiting_restores:
+        yield Problem(*restore_state.describe(restore), serious=False)
     yield from _slow_changes(session)
     yield from _balance(session)
 

@@ -4,39 +4,45 @@
 from __future__ import annotations
 
 import contextlib
-import secrets
+from typing import TYPE_CHECKING
 
+from gateway.api import restore_lazy
 from gateway.api.names import volume_path
-from gateway.api.progress import Monitor
-from gateway.api.session import Session
-from gateway.api.timeouts import STORE_TIMEOUT
-from gateway.backup import read
-from gateway.backup.layout import Source
-from gateway.backup.repository import Backup
-from gateway.errors import CopygateError, ExistsError
+from gateway.api.restore_state import part_path
+from gateway.errors import CopygateError, NoSpaceError, NotFoundError, StorageError
+
+if TYPE_CHECKING:
+    from gateway.api.progress import Monitor
+    from gateway.api.session import Session
+    from gateway.backup.layout import Source
+    from gateway.backup.repository import Backup
+    from gateway.backup.salvage import Salvage
 
 
 def restore_whole(
-    session: Session, source: Source, backup: Backup, new: str, *, streams: int, monitor: Monitor
+    session: Session,
+    source: Source,
+    backup: Backup,
+    new: str,
+    *,
+    streams: int,
+    monitor: Monitor,
+    salvage: Salvage | None = None,
 ) -> int:
-    """Returns how many bytes were written. A failure deletes the incomplete volume."""
+    """Returns how many bytes were written. The next call resumes an interrupted restore.
 
-    def report(done: int) -> None:
-        monitor.report("restore", done, 100, "percent")
-
-    cluster, part = session.cluster, f"{new}.part-{secrets.token_hex(4)}"
-    if cluster.find(new) is not None:
-        raise ExistsError("the volume already exists", context={"volume": volume_path(new)})
-    cluster.create(part, backup.size)
+    A damaged backup or a full cluster deletes the incomplete volume, if this call created it.
+    """
+    cluster, part = session.cluster, part_path(new)
+    is_fresh = cluster.find(part) is None
     try:
-        with (
-            session.core() as core,
-            core.open_volume(part, io_timeout=float(STORE_TIMEOUT)) as volume,
-        ):
-            written = read.restore(source, backup, volume, streams=streams, report=report)
-        cluster.rename(part, new)
-    except BaseException:
-        with contextlib.suppress(CopygateError):
-            cluster.delete(part, permanent=True)
+        return restore_lazy.copy_missing(
+            session, source, backup, part, final=volume_path(new),
+            endpoint=restore_lazy.local_endpoint(), streams=streams, monitor=monitor,
+            salvage=salvage,
+        )  # fmt: skip
+    except (NoSpaceError, NotFoundError, StorageError):
+        if is_fresh:
+            with contextlib.suppress(CopygateError):
+                cluster.delete(part, permanent=True)
         raise
-    return written

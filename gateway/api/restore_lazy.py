@@ -5,16 +5,18 @@ and writes it where the volume still has nothing."""
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import threading
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from gateway.api.names import volume_path
+from gateway.api.restore_state import SOURCE
 from gateway.api.timeouts import STORE_TIMEOUT
 from gateway.backup.serve import Content, Server
 from gateway.backup.streams import parallel
 from gateway.daemon.run_folder import user_socket
-from gateway.errors import InvalidArgumentError
+from gateway.errors import InvalidArgumentError, NotFoundError, StorageError
 from gateway.rpc.endpoint import UNIX_PORT, Endpoint, parse_endpoint
 
 if TYPE_CHECKING:
@@ -23,6 +25,7 @@ if TYPE_CHECKING:
     from gateway.api.session import Session
     from gateway.backup.layout import Piece, Source
     from gateway.backup.repository import Backup
+    from gateway.backup.salvage import Salvage
     from gateway.client.mds import Volume as VolumeRecord
     from gateway.core import Volume
 
@@ -39,31 +42,58 @@ def restore_lazily(
     streams: int,
     monitor: Monitor,
     on_ready: Callable[[], None] | None = None,
+    salvage: Salvage | None = None,
 ) -> int:
     """Returns how many bytes were written."""
-    path, source = volume_path(new), f"backup {backup.id}"
-    endpoint = _endpoint(session, listen)
-    pieces = repository.pieces(backup.id)
-    content = Content(repository, pieces)
+    path = volume_path(new)
+
+    def ready() -> None:
+        monitor.notify(f"{path} can be used now; its data is being restored in the background")
+        if on_ready is not None:
+            on_ready()
+
+    return copy_missing(
+        session, repository, backup, path, final=path, endpoint=lazy_endpoint(session, listen),
+        streams=streams, monitor=monitor, salvage=salvage, on_open=ready,
+    )  # fmt: skip
+
+
+def copy_missing(
+    session: Session,
+    source: Source,
+    backup: Backup,
+    path: str,
+    *,
+    final: str,
+    endpoint: Endpoint,
+    streams: int,
+    monitor: Monitor,
+    salvage: Salvage | None,
+    on_open: Callable[[], None] | None = None,
+) -> int:
+    """Creates or continues `path` as a clone of the backup, fills it and names it `final`."""
+    pieces = source.pieces(backup.id)
+    content = Content(source, pieces)
     cluster = session.cluster
 
     def report(done: int) -> None:
         monitor.report("restore", done, 100, "percent")
 
     with Server(content, path, lambda: _SharedMds(cluster)).serving(endpoint) as bound:
-        volume = cluster.restore_volume(
-            path, backup.size, source, bound.ip, UNIX_PORT if bound.is_unix else bound.port
-        )
-        monitor.notify(f"{path} can be used now; its data is being restored in the background")
-        if on_ready is not None:
-            on_ready()
+        port = UNIX_PORT if bound.is_unix else bound.port
+        volume = cluster.restore_volume(path, backup.size, SOURCE + backup.id, bound.ip, port)
         with (
             session.core() as core,
             core.open_volume(path, read_only=True, io_timeout=float(STORE_TIMEOUT)) as opened,
         ):
-            written = _fill(content, pieces, opened, streams, report)
-        cluster.detach_clone(path, volume.id)
-        while cluster.get(path).is_clone:  # who has it open may still ask us
+            if on_open is not None:
+                on_open()
+            written = _fill(content, pieces, opened, streams, report, salvage)
+        # Renamed first, because a detached volume no longer records its backup.
+        if final != path:
+            cluster.rename(path, final)
+        cluster.detach_clone(final, volume.id)
+        while cluster.get(final).is_clone:  # clients that have it open may still read from here
             monitor.sleep(POLL_S)
     return written
 
@@ -81,38 +111,56 @@ class _SharedMds:
         """The session closes the connection."""
 
 
-def _endpoint(session: Session, listen: str | None) -> Endpoint:
+def lazy_endpoint(session: Session, listen: str | None) -> Endpoint:
+    """An address at which all clients of the cluster can read the missing data."""
     if listen is not None:
         return parse_endpoint(listen, "--listen", any_port=True)
     if not all(parse_endpoint(text.strip(), "--mds").is_local for text in session.mds.split(",")):
         raise InvalidArgumentError(
             "remote clients must be able to read from this machine during a lazy restore",
-            hint="specify a local address with --listen IP:PORT (port 0: any free port)",
+            hint="specify a local address with --lazy --listen IP:PORT (port 0: any free port)",
         )
+    return local_endpoint()
+
+
+def local_endpoint() -> Endpoint:
+    """An address that only this machine reaches."""
     # Unique on the machine like a process ID, but several threads can each run a restore.
     return user_socket(f"restore-{threading.get_native_id()}")
 
 
-def _fill(
+def _fill(  # noqa: PLR0917
     content: Content,
     pieces: Sequence[Piece],
     volume: Volume,
     streams: int,
     report: Callable[[int], None],
+    salvage: Salvage | None,
 ) -> int:
     def write(piece: Piece) -> int:
-        written = 0
-        for part in piece.parts:
-            for extent in volume.block_status(part.length, part.offset):
-                if extent.inherited:
-                    start = part.start + extent.offset - part.offset
-                    data = memoryview(content.piece(piece))[start : start + extent.length]
-                    volume.write_missing(data, extent.offset)
-                    written += extent.length
-        return written
+        missing = [
+            (extent.offset, extent.length, part.start + extent.offset - part.offset)
+            for part in piece.parts
+            for extent in volume.block_status(part.length, part.offset)
+            if extent.inherited
+        ]
+        try:
+            data = memoryview(content.piece(piece) if missing else b"")
+        except (NotFoundError, StorageError) as error:
+            if salvage is None:
+                error.hint = "restore another backup, or add --skip-damaged to restore the rest"
+                raise
+            # The ranges stay missing, so a resumed restore reports them too.
+            salvage.skip((offset, length) for offset, length, _ in missing)
+            return 0
+        for offset, length, start in missing:
+            volume.write_missing(data[start : start + length], offset)
+        return sum(length for _, length, _ in missing)
 
     written = 0
-    for count, length in enumerate(parallel(write, pieces, streams), 1):
-        written += length
-        report(100 * count // len(pieces))
+    # Closing stops the threads before the volume is closed.
+    with contextlib.closing(parallel(write, pieces, streams)) as lengths:
+        for count, length in enumerate(lengths, 1):
+            written += length
+            report(100 * count // len(pieces))
     return written

@@ -130,6 +130,15 @@ class EtcdMember:
 
 
 @dataclass(frozen=True, slots=True)
+class WaitingRestore:
+    """A volume that lacks data because its restore was interrupted."""
+
+    volume: str
+    backup: str
+    """The ID of the backup."""
+
+
+@dataclass(frozen=True, slots=True)
 class Status:
     """The health, capacity and servers of a cluster."""
 
@@ -159,3 +168,4 @@ class Status:
     """When the cluster became degraded or unavailable."""
     next: tuple[str, ...] = ()
     """What the operator should do, the most urgent step first."""
+    waiting_restores: tuple[WaitingRestore, ...] = ()

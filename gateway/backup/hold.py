@@ -3,11 +3,12 @@
 
 from __future__ import annotations
 
+import hashlib
 import logging
 import os
 import socket
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import fields, replace
 from datetime import UTC, datetime
@@ -18,40 +19,71 @@ from gateway.errors import CopygateError, NotFoundError
 log = logging.getLogger(__name__)
 
 REPEAT_S = 3600
-"""A hold that nobody has repeated for long is given up, as an interrupted backup is."""
+"""A hold is renewed at this interval, because prune discards old ones."""
 
 
 @contextmanager
-def held(repository: Repository, backup: Backup) -> Iterator[None]:
-    """Meanwhile nobody deletes what the backup needs: for whoever prunes it looks as if another one
-    were being built on it. Raises NotFoundError if it is being deleted already."""
+def held(
+    repository: Repository,
+    backup: Backup,
+    *,
+    holder: str | None = None,
+    resuming: bool = False,
+    outlasts: Callable[[BaseException], bool] | None = None,
+) -> Iterator[None]:
+    """Protects the backup's objects: to prune, a hold looks like a backup that builds on them.
+
+    A hold stays after an exception if `outlasts` returns True for it. The next hold of the same
+    `holder` replaces it. Raises NotFoundError if the backup is marked as deleted, unless the
+    holder is `resuming`.
+    """
     plan = Plan(**{field.name: getattr(backup, field.name) for field in fields(Plan)})
-    # Of no volume: the next backup of that would wait for this one.
-    plan = replace(plan, id=new_id(datetime.now(UTC)), volume_uuid="", base="")
+    # Without a volume, because the next backup of that volume would wait for this plan.
+    plan = replace(plan, id=_hold_id(backup, holder), volume_uuid="", base=backup.id)
     plan = replace(plan, host=socket.gethostname(), pid=os.getpid())
+    try:
+        repository.begin(plan)
+    except CopygateError as error:  # the target may be full or read-only
+        log.warning("cannot lock the backup, so do not prune it while it is read: %s", error)
+        is_locked = False
+    else:
+        is_locked = True
+    keep = False
+    try:
+        if is_locked and not (resuming or repository.is_kept(backup.id)):
+            raise NotFoundError("the backup is being deleted", context={"backup": backup.id})
+        with _renewed(repository, plan):
+            yield
+    except BaseException as error:
+        keep = True  # also if a second signal interrupts `outlasts`
+        keep = outlasts is not None and outlasts(error)
+        raise
+    finally:
+        if is_locked and not keep:
+            with suppress(CopygateError):
+                repository.forget(plan.id)
+
+
+def _hold_id(backup: Backup, holder: str | None) -> str:
+    if holder is None:
+        return new_id(datetime.now(UTC))
+    digest = hashlib.sha256(f"{backup.id} {holder}".encode()).hexdigest()
+    return f"{backup.id.partition('-')[0]}-{digest[:6]}"
+
+
+@contextmanager
+def _renewed(repository: Repository, plan: Plan) -> Iterator[None]:
     over = threading.Event()
 
-    def repeat() -> None:
+    def renew() -> None:
         while not over.wait(REPEAT_S):
             with suppress(CopygateError):
                 repository.begin(plan)
 
+    thread = threading.Thread(target=renew, name="hold", daemon=True)
+    thread.start()
     try:
-        plan = repository.begin_from(plan, [backup.id])
-    except CopygateError as error:  # it may be full, or read-only
-        log.warning("cannot lock the backup, so do not prune it during the restore: %s", error)
         yield
-        return
-    try:
-        if not plan.base:
-            raise NotFoundError("the backup is being deleted", context={"backup": backup.id})
-        thread = threading.Thread(target=repeat, name="hold", daemon=True)
-        thread.start()
-        try:
-            yield
-        finally:
-            over.set()
-            thread.join()
     finally:
-        with suppress(CopygateError):
-            repository.forget(plan.id)
+        over.set()
+        thread.join()

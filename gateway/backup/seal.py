@@ -39,6 +39,11 @@ class Seal:
         self._key = key or b""
 
     @property
+    def key(self) -> bytes | None:
+        """The key, or None."""
+        return self._key or None
+
+    @property
     def check(self) -> str:
         """By which a target knows its key; "" without one."""
         return self._derived(b"", b"copygate check").hex() if self._key else ""

@@ -16,7 +16,7 @@ from typing import Any, Protocol
 
 from google.protobuf.message import Message
 
-from gateway.backup.layout import Part, Piece, Source
+from gateway.backup.layout import Part, Piece, Range, Source
 from gateway.client.mds import Volume
 from gateway.errors import CopygateError, NotFoundError, StorageError
 from gateway.proto import chunk_pb2, cli2_pb2
@@ -49,6 +49,12 @@ class Content:
         for part, piece in self._parts[first : bisect.bisect_left(self._offsets, end)]:
             if part.offset + part.length > offset:
                 yield part, piece
+
+    def ranges(self, offset: int, length: int) -> Iterator[Range]:
+        """The parts of a range that have data, in order."""
+        for part, _ in self._between(offset, offset + length):
+            start = max(offset, part.offset)
+            yield start, min(offset + length, part.offset + part.length) - start
 
     def runs(self, offset: int, length: int) -> list[int]:
         """The blocks from ``offset`` on that have data and those that have none, as a chunkserver

@@ -4,21 +4,34 @@
 from __future__ import annotations
 
 import functools
+import sys
+from typing import Any
 
 import click
 
+from gateway.api.backup_results import ExportedBackup, Restored, ServedBackup
 from gateway.api.backups import Backups
 from gateway.cli.app import SIZE, VOLUME, App, pass_app
 from gateway.cli.backup_options import on_target, streams_option
+from gateway.cli.image import format_option, image_argument, is_standard_output
 from gateway.cli.progress import progress_bar
+from gateway.errors import InvalidArgumentError, StorageError
+from gateway.images.formats import WRITABLE
 from gateway.units import format_size
+
+_name = click.argument("name", metavar="BACKUP|VOLUME")
+_skip_damaged = click.option(
+    "--skip-damaged", is_flag=True,
+    help="Replace damaged data with zeros, list the lost ranges, and then exit with status 10.",
+)  # fmt: skip
 
 
 @click.command("restore")
 @on_target
-@click.argument("name", metavar="BACKUP|VOLUME")
+@_name
 @click.argument("new", metavar="NEW-VOLUME", type=VOLUME)
 @streams_option
+@_skip_damaged
 @click.option(
     "--lazy", is_flag=True,
     help="Make NEW-VOLUME usable immediately and copy its data in the background.",
@@ -35,34 +48,83 @@ from gateway.units import format_size
 )  # fmt: skip
 @pass_app
 def restore(
-    app: App,
-    *,
-    backups: Backups,
-    name: str,
-    new: str,
-    streams: int,
-    lazy: bool,
-    length: int | None,
-    listen: str | None,
-) -> None:
+    app: App, *, backups: Backups, name: str, new: str, length: int | None, **options: Any
+) -> int:
     """Restore a backup to a new volume.
 
     A volume name selects the latest backup of that volume. The new volume is named
-    NEW-VOLUME.part-NUMBER until the restore is complete.
+    NEW-VOLUME.part-NUMBER until the restore is complete. To resume an interrupted restore, run the
+    command again.
 
     With --lazy, the volume gets its final name immediately. Data that is not restored yet is
-    readable only while this command runs. To resume an interrupted restore, run the command again.
+    readable only while this command runs.
     """
-    if listen and not lazy:
+    if options["listen"] and not options["lazy"]:
         raise click.UsageError("--listen requires --lazy")
     run = functools.partial(backups.restore_curvebs, size=length) if length else backups.restore
     with progress_bar(app) as bar:
-        done = run(
-            name, new, lazy=lazy, listen=listen, streams=streams, progress=bar, notice=app.note
-        )
+        done = run(name, new, progress=bar, notice=app.note, **options)
+    return _report(app, done, f"{done.volume} restored", done.written)
+
+
+@click.command("export")
+@on_target
+@_name
+@image_argument
+@format_option(WRITABLE, "from the suffix of IMAGE, otherwise raw")
+@click.option("--overwrite", is_flag=True, help="Replace an existing file, or write to a device.")
+@_skip_damaged
+@streams_option
+@pass_app
+def export(app: App, *, backups: Backups, image: str, image_format: str, **options: Any) -> int:
+    """Write a backup to a disk image, without a cluster.
+
+    IMAGE is a file, block device or pipe, or - for standard output.
+    """
+    piped = is_standard_output(image)
+    if piped and app.json:
+        raise InvalidArgumentError("--json cannot be used when the image goes to standard output")
+    options |= {"image": sys.stdout.buffer if piped else image, "format": image_format}
+    with progress_bar(app) as bar:
+        done = backups.export_image(progress=bar, notice=_note, **options)
+    return _report(app, done, f"{done.image} exported", done.data_bytes, err=piped)
+
+
+@click.command("serve")
+@on_target
+@_name
+@click.option(
+    "--listen", metavar="HOST:PORT|unix:PATH",
+    help="Address for NBD clients (default: a Unix socket that only this user can open).",
+)  # fmt: skip
+@click.option("--allow-remote", is_flag=True, help="Allow an address that other machines reach.")
+@pass_app
+def serve(app: App, *, backups: Backups, **options: Any) -> None:
+    """Export a backup read-only over NBD, without a cluster.
+
+    The command prints the NBD URI and runs until it is stopped.
+    """
+
+    def ready(served: ServedBackup) -> None:
+        _note(f"serving backup {served.backup.id} of {served.backup.volume} read-only")
+        app.emit(served, lambda: click.echo(served.uri))
+        sys.stdout.flush()
+
+    backups.serve(on_ready=ready, notice=_note, **options)
+
+
+def _note(text: str) -> None:
+    click.echo(text, err=True)
+
+
+def _report(
+    app: App, done: Restored | ExportedBackup, what: str, size: int, *, err: bool = False
+) -> int:
     when = f"{done.backup.created.astimezone():%Y-%m-%d %H:%M:%S}"
-    text = f"{done.volume} restored from {done.backup.volume} as of {when}"
-    app.emit(done, lambda: click.echo(f"{text}; {format_size(done.written)} written"))
+    lines = [f"{what} from {done.backup.volume} as of {when}; {format_size(size)} written"]
+    lines += [f"lost, now zeros: {r.length} bytes at offset {r.offset}" for r in done.lost]
+    app.emit(done, lambda: click.echo("\n".join(lines), err=err))
+    return StorageError.exit_code if done.lost else 0
 
 
-COMMANDS = (restore,)
+COMMANDS = (restore, export, serve)

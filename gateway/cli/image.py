@@ -33,14 +33,15 @@ if TYPE_CHECKING:
     from gateway.client.mds import Volume
 
 # A string, because Path would turn the file "./-" into "-".
-_image = click.argument("image", type=click.Path(readable=False, allow_dash=True))
+image_argument = click.argument("image", type=click.Path(readable=False, allow_dash=True))
 _threads = click.option(
     "--threads", type=click.IntRange(1, 64), default=8, hidden=True,
     help="Number of threads that copy data.",
 )  # fmt: skip
 
 
-def _format(disks: tuple[str, ...], default: str) -> Callable[[Any], Any]:
+def format_option(disks: tuple[str, ...], default: str) -> Callable[[Any], Any]:
+    """The --format option for these disk formats."""
     choices = formats.choices(disks)
     return click.option(
         "--format", "image_format", type=click.Choice(choices, case_sensitive=False),
@@ -49,9 +50,9 @@ def _format(disks: tuple[str, ...], default: str) -> Callable[[Any], Any]:
 
 
 @click.command("import")
-@_image
+@image_argument
 @click.argument("volume", type=VOLUME)
-@_format(formats.READABLE, "detected from the content")
+@format_option(formats.READABLE, "detected from the content")
 @click.option(
     "--allow-backing-file", is_flag=True,
     help="Read the other files that the image names: backing files, data files and VMDK extents.",
@@ -85,8 +86,8 @@ def import_image(
 
 @click.command("export")
 @click.argument("volume", type=VOLUME)
-@_image
-@_format(formats.WRITABLE, "from the suffix of IMAGE, otherwise raw")
+@image_argument
+@format_option(formats.WRITABLE, "from the suffix of IMAGE, otherwise raw")
 @click.option("--overwrite", is_flag=True, help="Replace an existing file, or write to a device.")
 @_threads
 @pass_app
@@ -103,7 +104,7 @@ def export_image(
     """
     from gateway.api.images import Images  # noqa: PLC0415 - compression libraries
 
-    piped = _is_standard_output(image)
+    piped = is_standard_output(image)
     if piped and app.json:
         raise InvalidArgumentError("--json cannot be used when the image goes to standard output")
     target = sys.stdout.buffer if piped else image
@@ -120,7 +121,8 @@ def export_image(
     app.emit(done, lambda: click.echo(line, err=piped))
 
 
-def _is_standard_output(image: str) -> bool:
+def is_standard_output(image: str) -> bool:
+    """Whether IMAGE names this process's standard output."""
     with contextlib.suppress(OSError):
         path = Path(image)
         if not path.is_char_device() and os.path.samestat(path.stat(), os.fstat(1)):

@@ -19,7 +19,7 @@ from gateway.mds.schedulers.scheduler import ALL_LEADERS, Scheduler
 from gateway.mds.shared.groups import Groups
 from gateway.mds.store import Transaction, seal
 from gateway.mds.store.refusal import ClusterRefusalError
-from gateway.mds.volumes import leases, snapshots, tree
+from gateway.mds.volumes import leases, restores, snapshots, tree
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import store_pb2 as st
 from gateway.rpc.service import Handler, Peer, Reply
@@ -84,7 +84,7 @@ class Operators:
 
     async def status(self, *, locate: bool = False) -> cl.ClusterStatusResponse:
         """The cluster, and who has which volume open. With ``locate`` also in which volumes bad
-        blocks are, for which all volumes are read if there are some."""
+        blocks are, for which all volumes are read if there are some, and the restores."""
         context = self._context
         clock, now_ms = context.clock(), context.now_ms()
 
@@ -92,6 +92,7 @@ class Operators:
             response = status.status(txn, context.liveness, now_ms, context.table)
             if locate:
                 status.locate_bad_blocks(txn, response)
+                response.restores.extend(restores.incomplete(txn))
             damaged = context.store.damage.current(txn)
             response.damaged_records.extend(seal.describe(*record) for record in damaged)
             missed = dict(islice(self._groups.missed.items(), MISSED_TOLD))

@@ -166,15 +166,6 @@ def test_second_backup_of_a_volume_is_refused_in_the_same_process(
     assert backups.create(volume).base == made.id
 
 
-def test_cancelled_restore_leaves_no_volume(
-    session: Session, volume: str, backups: Backups
-) -> None:
-    backups.create(volume)
-    cancelled(backups.restore, volume, f"{volume}-new")
-    assert [v.name for v in session.cluster.list("/") if v.name.startswith(volume)] == [volume]
-    assert backups.check().unfinished == ()
-
-
 def test_cancelled_lazy_restore_is_resumed(session: Session, volume: str, backups: Backups) -> None:
     backups.create(volume)
     new = f"{volume}-new"

@@ -158,7 +158,7 @@ def test_a_full_target_is_told_and_the_backup_goes_on_when_there_is_space(
         run("umount", "-l", target)
 
 
-def test_what_is_terminated_ends_and_leaves_no_volume(tmp_path: Path) -> None:
+def test_terminated_commands_exit_and_the_restore_resumes(tmp_path: Path) -> None:
     with Stack(tmp_path / "stack") as stack:
         stack.create_volume("disk", "1G")
         with Client(stack.mds_address) as client, client.open_volume("disk") as volume:
@@ -182,7 +182,10 @@ def test_what_is_terminated_ends_and_leaves_no_volume(tmp_path: Path) -> None:
             restoring.terminate()
             stack.chunkserver.send_signal(signal.SIGCONT)
         assert restoring.returncode == -signal.SIGTERM
-        assert volumes() == ["/disk"]
+        assert "/again" not in volumes()
+        done = stack.copygate_json("backup", "restore", tmp_path / "backups", "disk", "again")
+        assert done["resumed"]
+        assert volumes() == ["/again", "/disk"]
 
 
 def test_damage_is_found_and_a_wrong_key_is_refused(store: Store, tmp_path: Path) -> None:

@@ -13,6 +13,7 @@ py.install_sources(
     'prune.py',
     'reclaim.py',
     'recycle.py',
+    'restores.py',
     'rules.py',
     'schedule.py',
     'segments.py',

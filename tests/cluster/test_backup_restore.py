@@ -1,0 +1,115 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Interrupted restores, salvage, and reading a backup without a cluster."""
+
+import random
+import subprocess
+import threading
+
+import pytest
+from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json, run, same, which
+from support.up import Up
+from support.waiting import wait_until
+
+from gateway.api import health
+from gateway.api.backups import Backups
+from gateway.api.images import Images
+from gateway.api.session import Session
+from gateway.errors import ExistsError, NotFoundError, OperationCancelledError, StorageError
+
+MIB = 1 << 20
+CONTENT = random.Random(1).randbytes(32 * MIB)
+
+
+@pytest.fixture(scope="module")
+def session(tmp_path_factory):
+    with Up(tmp_path_factory.mktemp("up")) as up:  # noqa: SIM117
+        with Session(up.ready["mds"], up.ready["mds_grpc"]) as opened:
+            yield opened
+
+
+def write(session, name, data):
+    if session.cluster.find(name) is None:
+        session.cluster.create(name, 64 * MIB)
+    with session.core() as core, core.open_volume(name) as volume:
+        volume.pwrite(data, 0)
+
+
+def read(session, name):
+    with session.core() as core, core.open_volume(name, read_only=True) as volume:
+        return volume.pread(len(CONTENT), 0)
+
+
+@pytest.mark.parametrize("lazy", [(False, False), (False, True), (True, False), (True, True)])
+def test_restore_resumes_from_its_backup_after_prune(session, tmp_path, lazy):
+    old = f"v{lazy[0]}{lazy[1]}"
+    new, backups, cancel = f"{old}-new", Backups(session, str(tmp_path)), threading.Event()
+    write(session, old, CONTENT)
+    first = backups.create(old)
+
+    def stop(_):
+        assert health.status(session).waiting_restores == ()
+        cancel.set()
+
+    with pytest.raises(OperationCancelledError):
+        backups.restore(old, new, lazy=lazy[0], streams=1, cancel=cancel, progress=stop)
+    status = health.status(session)
+    assert [waiting.backup for waiting in status.waiting_restores] == [first.id]
+    assert f"{first.id} /{new}" in status.warnings[-1]
+    write(session, old, CONTENT[::-1])
+    second = backups.create(old)
+    assert backups.prune(keep_last=1).needed == (first.id,)
+    with pytest.raises(ExistsError, match=first.id):
+        backups.restore(second.id, new)
+
+    done = backups.restore(old, new, lazy=lazy[1])
+    assert (done.resumed, done.backup.id) == (True, first.id)
+    assert done.written < len(CONTENT)
+    assert same(read(session, new), CONTENT)
+    assert health.status(session).waiting_restores == ()
+    assert backups.check().unfinished == ()
+
+
+def test_skip_damaged_restores_the_rest_and_lists_the_lost_ranges(session, tmp_path):
+    backups = Backups(session, str(tmp_path / "target"))
+    write(session, "rotten", CONTENT)
+    missing, short, *_ = (tmp_path / "target/pieces" / backups.create("rotten").id).iterdir()
+    missing.unlink()
+    short.write_bytes(b"short")
+    with pytest.raises((NotFoundError, StorageError)):
+        backups.restore("rotten", "salvaged")
+    lost = backups.restore("rotten", "salvaged", skip_damaged=True).lost
+    assert sum(one.length for one in lost) == 8 * MIB
+    expected = bytearray(CONTENT)
+    for one in lost:
+        expected[one.offset : one.offset + one.length] = bytes(one.length)
+    assert same(read(session, "salvaged"), expected)
+
+    export = ("backup", "export", tmp_path / "target", "rotten", tmp_path / "disk.raw")
+    assert len(copygate_json(*export, "--skip-damaged", status=10)["lost"]) == len(lost)
+    assert same((tmp_path / "disk.raw").read_bytes(), expected + bytes(32 * MIB))
+
+
+def test_file_is_read_from_a_served_ext4_backup(session, tmp_path):
+    (tmp_path / "files").mkdir()
+    (tmp_path / "files/letter").write_text("the only copy")
+    image, key, target = tmp_path / "ext4.raw", tmp_path / "key", tmp_path / "target"
+    run(which("mkfs.ext4"), "-q", "-d", tmp_path / "files", image, "32M")
+    key.write_text("5a" * 32)
+    Images(session).import_image(image, "ext4")
+    backups = Backups(session, str(target), key)
+    backups.create("ext4")
+
+    backup = (target, "ext4", "--key-file", key, "--mds", f"unix:{tmp_path}/none")
+    command = [COPYGATE, "backup", "serve", *backup]
+    with subprocess.Popen(command, env=CLEAN_ENV, stdout=subprocess.PIPE, text=True) as server:
+        try:
+            uri = server.stdout.readline().strip()
+            run("nbdinfo", "--is", "read-only", uri)
+            run("nbdcopy", uri, tmp_path / "served.raw")
+        finally:
+            server.terminate()
+    found = run(which("debugfs"), "-R", "cat /letter", tmp_path / "served.raw")
+    assert found.stdout == "the only copy"
+    wait_until(lambda: not backups.check().unfinished, "the release of the hold")
+    copygate("backup", "export", *backup, tmp_path / "disk.qcow2")
+    run("qemu-img", "compare", "-F", "raw", tmp_path / "disk.qcow2", image)
