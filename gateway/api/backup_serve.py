@@ -33,7 +33,7 @@ def serve(
     on_ready: Callable[[str], None],
     monitor: Monitor,
 ) -> None:
-    """Serves until an exception occurs. `parameters` are those of gateway.backup.nbd_plugin."""
+    """Serves until an exception occurs. `parameters` are those of gateway.nbd.backup_plugin."""
     program = shutil.which("nbdkit")
     if program is None:
         raise ConfigError(
@@ -47,7 +47,7 @@ def serve(
         pidfile = Path(directory, "pid")
         command = [
             *(program, "--foreground", "--exit-with-parent", "--readonly"),
-            *("--pidfile", str(pidfile), "python", str(package_folder() / "backup/nbd_plugin.py")),
+            *("--pidfile", str(pidfile), "python", str(package_folder() / "nbd/backup_plugin.py")),
             *(f"{key}={value}" for key, value in parameters.items() if value is not None),
         ]
         if key is not None:  # the user's key file may be a pipe, which can be read only once

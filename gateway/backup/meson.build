@@ -10,7 +10,6 @@ py.install_sources(
     'layout.py',
     'location.py',
     'names.py',
-    'nbd_plugin.py',
     'read.py',
     'records.py',
     'repository.py',

@@ -1,6 +1,7 @@
 py.install_sources(
   [
     '__init__.py',
+    'backup_plugin.py',
     'callbacks.pyi',
     'client.py',
     'exports.py',

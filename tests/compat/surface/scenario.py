@@ -49,6 +49,7 @@ COMMANDS = (
     "backup check backups",
     "backup verify backups --deep",
     "backup restore backups imported restored",
+    "backup export backups imported from-backup.raw",
     "backup prune backups --keep 7d",
     "backup run --target backups --volume imported --keep 7d",
     "replicas",
@@ -82,7 +83,7 @@ NEEDS = {
 
 # The commands whose --json output is not listed, by reason.
 NOT_RUN = {
-    "is a daemon": ("chunkserver", "iscsi serve", "nbd serve"),
+    "is a daemon": ("backup serve", "chunkserver", "iscsi serve", "nbd serve"),
     "prints no JSON": ("completion",),
     "needs a block device driver of the kernel": ("attach", "attached", "detach"),
     "needs a separate NBD server": ("nbd upgrade",),
