@@ -12,7 +12,7 @@ from gateway.api.backup_results import BackupInfo, Pruned, backup_info
 from gateway.api.backups import DAY_S, RATE_MIN, Backups
 from gateway.api.results import to_json
 from gateway.backup.streams import end_at_once, yield_processor
-from gateway.cli import backup_restore
+from gateway.cli import backup_restore, backup_schedule
 from gateway.cli.app import PERIOD, SIZE, VOLUME, App, pass_app, table
 from gateway.cli.backup_options import on_target, streams_option
 from gateway.cli.progress import progress_bar
@@ -44,7 +44,7 @@ def backup() -> None:
     """
 
 
-for _command in backup_restore.COMMANDS:
+for _command in (*backup_restore.COMMANDS, *backup_schedule.COMMANDS):
     backup.add_command(_command)
 
 
