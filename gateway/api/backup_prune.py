@@ -4,9 +4,10 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from functools import partial
 
 from gateway.api.backup_find import refuse_ambiguous, select
 from gateway.api.backup_results import Pruned, backup_info
@@ -37,7 +38,13 @@ class Policy:
 
 
 def prune(
-    repository: Repository, ids: Sequence[str], policy: Policy, give_up_s: int, *, dry_run: bool
+    repository: Repository,
+    ids: Sequence[str],
+    policy: Policy,
+    give_up_s: int,
+    *,
+    restores: bool,
+    dry_run: bool,
 ) -> Pruned:
     """Deletes the backups `ids` and those that the policy does not keep."""
     unknown = sorted(set(ids) - set(repository.ids()))
@@ -53,11 +60,11 @@ def prune(
     # A backup that is deleted by its ID must not take the place of one that the policy keeps.
     others = [backup for backup in backups if backup.id not in ids]
     deleted = sorted({*ids, *(selected & _expired(repository, others, policy))})
-    silent = timedelta(seconds=give_up_s)
+    sweep = partial(repository.sweep, timedelta(seconds=give_up_s), restores=restores)
     if dry_run:
-        found = repository.sweep(silent, look=True, deleting=deleted)
+        found = sweep(look=True, deleting=deleted)
     else:
-        found = _delete(repository, deleted, silent)
+        found = _delete(repository, deleted, sweep)
     return Pruned(
         deleted=tuple(deleted),
         orphans=tuple(orphan.name for orphan in found.objects),
@@ -106,7 +113,7 @@ def _is_intact(repository: Repository, backup: Backup, damaged: set[str]) -> boo
         return False
 
 
-def _delete(repository: Repository, ids: Sequence[str], silent: timedelta) -> Orphans:
+def _delete(repository: Repository, ids: Sequence[str], sweep: Callable[[], Orphans]) -> Orphans:
     """Marks the backups and sweeps. If there is no space for the marks, frees some first."""
     freed: list[Found] = []
     while True:
@@ -114,14 +121,15 @@ def _delete(repository: Repository, ids: Sequence[str], silent: timedelta) -> Or
             repository.mark_deleted(ids)
             break
         except NoSpaceError as error:
-            more = repository.delete_records(ids) + repository.sweep(silent).objects
+            more = repository.delete_records(ids) + sweep().objects
             ids = sorted(set(ids) & set(repository.ids()))
             if ids and not more:
                 raise NoSpaceError(
                     f"the target is full, and an unfinished backup or restore uses {ids[0]}",
                     context={"target": repository.target.url},
-                    hint="delete another backup, or discard interrupted ones with --give-up 1s",
+                    hint="delete another backup, or discard interrupted work with "
+                    "--give-up 1s --give-up-restores",
                 ) from error
             freed += more
-    found = repository.sweep(silent)
+    found = sweep()
     return replace(found, objects=freed + found.objects)

@@ -151,14 +151,17 @@ class Backups(Restoring):
         cluster: str | None = None,
         dry_run: bool = False,
         give_up: int | str = DAY_S,
+        give_up_restores: bool = False,
     ) -> Pruned:
         """Deletes the backups `ids`, those that are not retained, and unreferenced objects.
 
         `keep="24h,7d"` retains each volume's last backup of each of 24 hours and 7 days, and
         `keep_last` its latest backups. `volumes` and `cluster` (see `list`) limit which backups are
         deleted. Interrupted backups that are older than `give_up` (seconds, or text such as "12h")
-        are discarded. With `dry_run`, nothing changes. Raises NotFoundError if an ID or volume is
-        unknown, and InvalidArgumentError if a volume name is ambiguous; nothing is deleted then.
+        are discarded. An interrupted restore keeps its backup, unless it is that old too and
+        `give_up_restores` is set. With `dry_run`, nothing changes. Raises NotFoundError if an ID or
+        volume is unknown, and InvalidArgumentError if a volume name is ambiguous; nothing is
+        deleted then.
         """
         from gateway.api.backup_prune import Policy, prune
 
@@ -166,7 +169,9 @@ class Backups(Restoring):
             raise InvalidArgumentError(f"--keep-last must be at least 1, not {keep_last}")
         policy = Policy(parse_keep(keep) if keep else (), keep_last or 0, _names(volumes), cluster)
         give_up_s = _seconds(give_up)
-        return prune(self._repository(), ids, policy, give_up_s, dry_run=dry_run)
+        return prune(
+            self._repository(), ids, policy, give_up_s, restores=give_up_restores, dry_run=dry_run
+        )
 
     def check(self) -> Pruned:
         """Returns what `prune()` without arguments would delete, and changes nothing."""

@@ -13,6 +13,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import fields, replace
 from datetime import UTC, datetime
 
+from gateway.backup.records import RESTORE
 from gateway.backup.repository import Backup, Plan, Repository, new_id
 from gateway.errors import CopygateError, NotFoundError
 
@@ -34,13 +35,15 @@ def held(
     """Protects the backup's objects: to prune, a hold looks like a backup that builds on them.
 
     A hold stays after an exception if `outlasts` returns True for it. The next hold of the same
-    `holder` replaces it. Raises NotFoundError if the backup is marked as deleted, unless the
-    holder is `resuming`.
+    `holder` replaces it, and until then it does not expire. Raises NotFoundError if the backup is
+    marked as deleted, unless the holder is `resuming`.
     """
     plan = Plan(**{field.name: getattr(backup, field.name) for field in fields(Plan)})
     # Without a volume, because the next backup of that volume would wait for this plan.
     plan = replace(plan, id=_hold_id(backup, holder), volume_uuid="", base=backup.id)
     plan = replace(plan, host=socket.gethostname(), pid=os.getpid())
+    if holder is not None:
+        plan = replace(plan, snapshot_uuid=RESTORE)
     try:
         repository.begin(plan)
     except CopygateError as error:  # the target may be full or read-only

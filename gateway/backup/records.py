@@ -6,6 +6,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
+RESTORE = "restore"
+"""The `snapshot_uuid` in the hold of a restore."""
+
 
 @dataclass(frozen=True, slots=True)
 class Plan:
@@ -25,6 +28,11 @@ class Plan:
     created_us: int
     host: str
     pid: int
+
+    @property
+    def is_restore(self) -> bool:
+        """Whether this is the hold of a restore, which a volume needs until it is complete."""
+        return not self.volume_uuid and self.snapshot_uuid == RESTORE
 
 
 @dataclass(frozen=True, slots=True, order=True)

@@ -303,10 +303,16 @@ class Repository:
         return records
 
     def sweep(
-        self, silent: timedelta, *, look: bool = False, deleting: Iterable[str] = ()
+        self,
+        silent: timedelta,
+        *,
+        look: bool = False,
+        deleting: Iterable[str] = (),
+        restores: bool = False,
     ) -> Orphans:
         """Deletes what no backup needs, or with ``look`` only tells. Unfinished backups that have
-        written nothing for ``silent`` are given up. With ``look``, ``deleting`` count as marked."""
+        written nothing for ``silent`` are given up, and with ``restores`` so are such restores.
+        With ``look``, ``deleting`` count as marked."""
         # In this order: a backup that begins now sees the marks, and what it writes is not among
         # the objects; one that ends now is in one of the later lists.
         marks = self._by_id("deleted")
@@ -314,10 +320,10 @@ class Repository:
         kinds = ("pieces", "damaged", "maps", "history", "unfinished")
         objects = {f.name: f for kind in kinds for f in ours(self.target, kind)}
         before = self.names("backups")
-        working = self._working(silent, look=look)
+        working = self._working(silent, look=look, restores=restores)
         backups = self._by_id("backups")
         if before - backups.keys():  # see delete_records: a plan that we missed may build on it
-            return self.sweep(silent, look=look, deleting=deleting)
+            return self.sweep(silent, look=look, deleting=deleting, restores=restores)
         bases = {plan.base for plan in working.values()} - {""}
         gone = (backups.keys() & marked) - bases
         staying = (backups.keys() - gone) | bases
@@ -325,7 +331,7 @@ class Repository:
             needed = self._needed(name)
             if needed is None and name in backups:
                 # One that is being written may have built on it: begin again, with what is now.
-                return self.sweep(silent, look=look, deleting=deleting)
+                return self.sweep(silent, look=look, deleting=deleting, restores=restores)
             for piece in needed or ():
                 objects.pop(f"pieces/{piece.name}", None)
                 objects.pop(f"damaged/{piece.name}", None)
@@ -361,7 +367,7 @@ class Repository:
                 hint=f"delete this unrestorable backup with `copygate backup prune TARGET {name}`",
             ) from error
 
-    def _working(self, silent: timedelta, *, look: bool) -> dict[str, Plan]:
+    def _working(self, silent: timedelta, *, look: bool, restores: bool) -> dict[str, Plan]:
         """The unfinished backups that are not given up."""
         now = datetime.now(UTC)
         ended = {owner(f.name): f.modified for f in ours(self.target, "backups")}
@@ -369,7 +375,8 @@ class Repository:
         for name, (plan, last) in self.unfinished().items():
             # One that is there may be about to look whether it was given up: see finish.
             end = ended.get(name)
-            if now - end < SILENT if end else now - last < silent:
+            is_recent = now - end < SILENT if end else now - last < silent
+            if is_recent or (plan.is_restore and not restores):
                 working[name] = plan
             elif not look:
                 self.forget(name)

@@ -156,6 +156,10 @@ def verify(app: App, *, backups: Backups, name: str | None, deep: bool, streams:
     "--give-up", type=PERIOD, default=DAY_S, metavar="PERIOD",
     help="Discard interrupted backups that are older than PERIOD (default: 1d).",
 )  # fmt: skip
+@click.option(
+    "--give-up-restores", is_flag=True,
+    help="Apply --give-up to interrupted restores too. Their volumes may never be completed.",
+)  # fmt: skip
 @pass_app
 def prune(app: App, *, backups: Backups, names: tuple[str, ...], **options: Any) -> None:
     """Delete old backups and unreferenced objects.

@@ -57,7 +57,7 @@ def test_restore_resumes_from_its_backup_after_prune(session, tmp_path, lazy):
     assert f"{first.id} /{new}" in status.warnings[-1]
     write(session, old, CONTENT[::-1])
     second = backups.create(old)
-    assert backups.prune(keep_last=1).needed == (first.id,)
+    assert backups.prune(keep_last=1, give_up=0).needed == (first.id,)
     with pytest.raises(ExistsError, match=first.id):
         backups.restore(second.id, new)
 
@@ -67,6 +67,22 @@ def test_restore_resumes_from_its_backup_after_prune(session, tmp_path, lazy):
     assert same(read(session, new), CONTENT)
     assert health.status(session).waiting_restores == ()
     assert backups.check().unfinished == ()
+
+
+def test_abandoned_restore_is_released_only_on_request(session, tmp_path):
+    backups, cancel = Backups(session, str(tmp_path)), threading.Event()
+    write(session, "abandoned", CONTENT)
+    made = backups.create("abandoned")
+    with pytest.raises(OperationCancelledError):
+        backups.restore(made.id, "never", streams=1, cancel=cancel, progress=lambda _: cancel.set())
+    (waiting,) = health.status(session).waiting_restores
+    session.cluster.delete(waiting.volume)
+
+    assert backups.prune(made.id, give_up=0).needed == (made.id,)
+    assert backups.prune(give_up_restores=True).needed == (made.id,)
+    released = backups.prune(give_up=0, give_up_restores=True)
+    assert (released.needed, released.unfinished) == ((), ())
+    assert released.size >= len(CONTENT)
 
 
 def test_skip_damaged_restores_the_rest_and_lists_the_lost_ranges(session, tmp_path):
