@@ -5,13 +5,16 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
+from threading import Event
 from typing import Self
 
 from gateway.api import health
+from gateway.api.backup_schedule import BackupJob, BackupRun, run_backups
 from gateway.api.backups import Backups
 from gateway.api.clones import Clones
 from gateway.api.exports import Exports
 from gateway.api.images import Images
+from gateway.api.progress import NoticeCallback, ProgressCallback
 from gateway.api.replication import Replication
 from gateway.api.session import Session
 from gateway.api.snapshots import Snapshots
@@ -40,6 +43,17 @@ class Connection:
     ) -> Backups:
         """The backups in a directory or an S3 bucket. `key_file` encrypts and decrypts them."""
         return Backups(self._session, os.fspath(target), key_file, endpoint=endpoint, region=region)
+
+    def run_backups(
+        self,
+        job: BackupJob,
+        *,
+        progress: ProgressCallback | None = None,
+        cancel: Event | None = None,
+        notice: NoticeCallback | None = None,
+    ) -> BackupRun:
+        """Backs up and prunes as `copygate backup run` does. Test `ok` in the result."""
+        return run_backups(self._session, job, progress=progress, cancel=cancel, notice=notice)
 
     def status(self) -> health.Status:
         """The health, capacity and servers of the cluster."""

@@ -1,14 +1,24 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The names that ``import copygate`` offers."""
 
-from gateway.api.backup_results import BackupInfo, CreatedBackup, Pruned, Restored, Verification
+from gateway.api.backup_results import (
+    BackupInfo,
+    CreatedBackup,
+    ExportedBackup,
+    LostRange,
+    Pruned,
+    Restored,
+    ServedBackup,
+    Verification,
+)
+from gateway.api.backup_schedule import BackupFailure, BackupJob, BackupRun
 from gateway.api.backups import Backups
 from gateway.api.clones import CloneResult, Clones, FlattenResult
 from gateway.api.connection import Connection, connect
 from gateway.api.export_script import ConnectScript
 from gateway.api.export_state import Export, ExportList
 from gateway.api.exports import Exported, Exports
-from gateway.api.images import Images
+from gateway.api.images import ImageCopy, Images
 from gateway.api.progress import Progress
 from gateway.api.replication import Promoted, Replica, Replicated, Replication
 from gateway.api.results import to_json
@@ -36,7 +46,10 @@ from gateway.errors import (
 
 __all__ = [
     "AccessError",
+    "BackupFailure",
     "BackupInfo",
+    "BackupJob",
+    "BackupRun",
     "Backups",
     "BusyError",
     "CloneResult",
@@ -53,11 +66,14 @@ __all__ = [
     "Export",
     "ExportList",
     "Exported",
+    "ExportedBackup",
     "Exports",
     "FencedError",
     "FlattenResult",
+    "ImageCopy",
     "Images",
     "InvalidArgumentError",
+    "LostRange",
     "NoSpaceError",
     "NotFoundError",
     "OperationCancelledError",
@@ -71,6 +87,7 @@ __all__ = [
     "Restored",
     "RollbackResult",
     "Schedule",
+    "ServedBackup",
     "SnapshotDiff",
     "SnapshotInfo",
     "Snapshots",
