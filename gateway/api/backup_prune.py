@@ -61,10 +61,7 @@ def prune(
     others = [backup for backup in backups if backup.id not in ids]
     deleted = sorted({*ids, *(selected & _expired(repository, others, policy))})
     sweep = partial(repository.sweep, timedelta(seconds=give_up_s), restores=restores)
-    if dry_run:
-        found = sweep(look=True, deleting=deleted)
-    else:
-        found = _delete(repository, deleted, sweep)
+    found = sweep(look=True, deleting=deleted) if dry_run else _delete(repository, deleted, sweep)
     return Pruned(
         deleted=tuple(deleted),
         orphans=tuple(orphan.name for orphan in found.objects),
