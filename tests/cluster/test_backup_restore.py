@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Interrupted restores, salvage, and reading a backup without a cluster."""
 
+import os
 import random
 import subprocess
 import threading
@@ -39,6 +40,11 @@ def read(session, name):
         return volume.pread(len(CONTENT), 0)
 
 
+def backdate_holds(target):
+    for path in target.glob("unfinished/*/*"):
+        os.utime(path, (1, 1))
+
+
 @pytest.mark.parametrize("lazy", [(False, False), (False, True), (True, False), (True, True)])
 def test_restore_resumes_from_its_backup_after_prune(session, tmp_path, lazy):
     old = f"v{lazy[0]}{lazy[1]}"
@@ -57,7 +63,8 @@ def test_restore_resumes_from_its_backup_after_prune(session, tmp_path, lazy):
     assert f"{first.id} /{new}" in status.warnings[-1]
     write(session, old, CONTENT[::-1])
     second = backups.create(old)
-    assert backups.prune(keep_last=1, give_up=0).needed == (first.id,)
+    backdate_holds(tmp_path)
+    assert backups.prune(keep_last=1).needed == (first.id,)
     with pytest.raises(ExistsError, match=first.id):
         backups.restore(second.id, new)
 
@@ -78,9 +85,10 @@ def test_abandoned_restore_is_released_only_on_request(session, tmp_path):
     (waiting,) = health.status(session).waiting_restores
     session.cluster.delete(waiting.volume)
 
-    assert backups.prune(made.id, give_up=0).needed == (made.id,)
-    assert backups.prune(give_up_restores=True).needed == (made.id,)
-    released = backups.prune(give_up=0, give_up_restores=True)
+    assert backups.prune(made.id, give_up_restores=True).needed == (made.id,)
+    backdate_holds(tmp_path)
+    assert backups.prune().needed == (made.id,)
+    released = backups.prune(give_up_restores=True)
     assert (released.needed, released.unfinished) == ((), ())
     assert released.size >= len(CONTENT)
 

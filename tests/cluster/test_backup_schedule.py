@@ -128,7 +128,7 @@ def test_killed_first_run_reports_no_backup(session: Session, tmp_path: Path) ->
     command += ["--volume", "slow", "--rate", "64K", "--metrics-file", str(metrics)]
     with subprocess.Popen(command, env=CLEAN_ENV) as process:
         try:
-            wait_until(lambda: any(target.glob("unfinished/*Z-??????")), "the plan is written")
+            wait_until(lambda: any(target.glob("unfinished/*/plan")), "the plan is written")
         finally:
             process.kill()
     assert last_backups(metrics)["/slow"] == 0
