@@ -128,7 +128,8 @@ def test_killed_first_run_reports_no_backup(session: Session, tmp_path: Path) ->
     command += ["--volume", "slow", "--rate", "64K", "--metrics-file", str(metrics)]
     with subprocess.Popen(command, env=CLEAN_ENV) as process:
         try:
-            wait_until(lambda: any(target.glob("unfinished/*/plan")), "the plan is written")
+            # A backup can be resumed once it has a progress record, whose name has 16 digits.
+            wait_until(lambda: any(target.glob("unfinished/*/" + "[0-9a-f]" * 16)))
         finally:
             process.kill()
     assert last_backups(metrics)["/slow"] == 0
