@@ -302,6 +302,9 @@ def unchanged(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Iscsi]:
             yield gateway
 
 
+SHORT_SECRET = "/proc/sys/kernel/ostype"  # noqa: S105 - the file contains "Linux"
+
+
 @pytest.mark.parametrize(
     ("words", "status", "message"),
     [
@@ -312,10 +315,11 @@ def unchanged(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Iscsi]:
         (["a", "--portal", "192.0.2.1", "--allow-remote"], 2, "no access control"),
         (["a", "--chap", "u"], 2, "must be given together"),
         (["a", "--chap", "u", "--chap-secret-file", "/nowhere"], 2, "/nowhere"),
-        (["a", "--chap", "u", "--chap-secret-file", "/dev/null"], 2, "12 to 16"),
+        (["a", "--chap", "u", "--chap-secret-file", "/dev/null"], 2, "is empty"),
+        (["a", "--chap", "u", "--chap-secret-file", SHORT_SECRET], 2, "12 to 16"),
         (["a", "--acl", "x y"], 2, "not a valid initiator"),
         (
-            ["a", "--no-chap", "--chap", "u", "--chap-secret-file", "/dev/null"],
+            ["a", "--no-chap", "--chap", "u", "--chap-secret-file", SHORT_SECRET],
             2,
             "--no-chap cannot be combined",
         ),

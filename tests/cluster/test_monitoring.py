@@ -137,7 +137,7 @@ def test_no_alert_fires_for_a_store_that_is_well(prometheus: Prometheus) -> None
     """But for the one of nearly full disks, where this one may be."""
     rules = [rule for group in prometheus.ask("rules")["groups"] for rule in group["rules"]]
     assert {rule["health"] for rule in rules} == {"ok"}
-    firing = {rule["name"] for rule in rules if rule["state"] != "inactive"}
+    firing = {rule["name"] for rule in rules if rule.get("state") in {"pending", "firing"}}
     disk = shutil.disk_usage(tempfile.gettempdir())
     if disk.free < disk.total / 4:
         firing.discard("CopygateDiskNearlyFull")

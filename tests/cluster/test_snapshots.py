@@ -168,7 +168,7 @@ def test_snapshots_are_protected_and_taken_by_a_schedule(tmp_path: Path) -> None
         store.run("snapshot", "delete", "disk@a")
         wait_until(lambda: store.names() == [], interval=0.2)
         wrong = store.run("snapshot", "schedule", "disk", "--every", "1h", "--keep", "x", status=2)
-        assert "24h,7d,4w" in wrong.stderr
+        assert "24h,7d,6mo" in wrong.stderr
         wrong = store.run("snapshot", "schedule", "disk", "--every=1d", "--keep=12m", status=2)
         assert "ambiguous" in wrong.stderr
         store.run("snapshot", "schedule", "disk", "--every", "1h", "--keep", "24h,7d,4w")

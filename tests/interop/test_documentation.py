@@ -55,6 +55,10 @@ ELSEWHERE = {
     "nbd-client": "tests/vm/test_kernel_client.py",
     "mkfs.ext4 /dev/nbd0": "tests/vm/test_kernel_client.py",
     "copygate backup create vol1 s3://": "tests/cluster/test_backup.py",
+    **dict.fromkeys(
+        ("copygate backup serve", "mkdir disk", "nbdfuse", "debugfs", "umount disk"),
+        "tests/cluster/test_backup_restore.py",
+    ),
     "copygate --mds 10.0.0.1:6666": "tests/unit/cli/test_curvebs.py",
     "copygate backup restore s3://curve": "tests/cluster/test_backup.py",
     "copygate up --data /srv/copygate --mds-listen": "tests/cluster/test_local_users.py",
