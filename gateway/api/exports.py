@@ -145,8 +145,7 @@ class Exports:
         `chap` and `mutual_chap` are pairs of user name and secret. An empty `acl` admits any
         initiator. If the gateway runs on this machine, waits until it has applied the change.
         """
-        if no_chap and (chap or mutual_chap):
-            raise InvalidArgumentError("--no-chap cannot be combined with --chap or --mutual-chap")
+        rules.check_chap_choice(disable=no_chap, enable=bool(chap or mutual_chap))
         if block_size not in (None, *rules.BLOCK_SIZES):
             raise InvalidArgumentError(f"the block size must be 512 or 4096, not {block_size}")
         change = records.Change(

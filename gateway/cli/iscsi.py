@@ -137,7 +137,9 @@ def export(
     allowed initiators, use `--acl any`.
     """
     from gateway.cli.iscsi_change import account  # noqa: PLC0415 - imports protobuf
+    from gateway.iscsi.rules import check_chap_choice  # noqa: PLC0415
 
+    check_chap_choice(disable=settings["no_chap"], enable=bool(chap or mutual_chap))
     incoming = account(chap, chap_secret_file, "--chap")
     outgoing = account(mutual_chap, mutual_chap_secret_file, "--mutual-chap")
     result = _exports(app, run_dir).create(

@@ -112,6 +112,12 @@ def overlap(one: str, other: str) -> bool:
     return first == second or first.is_unspecified or second.is_unspecified
 
 
+def check_chap_choice(*, disable: bool, enable: bool) -> None:
+    """Raises InvalidArgumentError if CHAP is both disabled and given an account."""
+    if disable and enable:
+        raise InvalidArgumentError("--no-chap cannot be combined with --chap or --mutual-chap")
+
+
 def check_user(name: str, option: str) -> str:
     """Checks the name of an account."""
     if not 1 <= len(name) <= USER_MAX or not _USER.fullmatch(name):
