@@ -33,6 +33,7 @@ MDS_LEVEL = levels("""
     config
     doors
     status upgrade metrics targets
+    pools
     heartbeat operators
     housekeeping election
     service

@@ -332,6 +332,12 @@ class Cluster:
         """The pools, and where chunkservers are."""
         return wait(self._client.topology())
 
+    def set_pool_replicas(
+        self, request: pools_pb2.SetPoolReplicasRequest
+    ) -> pools_pb2.SetPoolReplicasResponse:
+        """Changes a pool's number of replicas."""
+        return wait(self._client.set_pool_replicas(request))
+
     def apply_topology(self, wanted: Topology, *, look: bool = False) -> Sequence[str]:
         """Makes everything as it is declared, or tells what would be changed."""
         return wait(self._client.apply_topology(wanted, look=look))

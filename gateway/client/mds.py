@@ -32,6 +32,7 @@ from gateway.proto import cluster_pb2 as cl
 from gateway.proto import export_pb2 as ex
 from gateway.proto import iscsi_pb2
 from gateway.proto import nameserver2_pb2 as ns
+from gateway.proto import pools_pb2
 from gateway.proto import shared_state_pb2 as ss
 from gateway.rpc.curvebs import RECYCLE_BIN, ROOT_OWNER, sign
 
@@ -650,6 +651,12 @@ class MdsClient:
             "GetTopology", cl.GetTopologyRequest(), cl.GetTopologyResponse
         )
         return response.topology
+
+    async def set_pool_replicas(
+        self, request: pools_pb2.SetPoolReplicasRequest
+    ) -> pools_pb2.SetPoolReplicasResponse:
+        """Changes a pool's number of replicas. The scheduler then adds or removes them."""
+        return await self._cluster("SetPoolReplicas", request, pools_pb2.SetPoolReplicasResponse)
 
     async def apply_topology(self, wanted: cl.Topology, *, look: bool = False) -> Sequence[str]:
         """Makes everything as it is declared, or with ``look`` only tells what would be changed."""

@@ -8,6 +8,7 @@ py.install_sources(
     'housekeeping.py',
     'metrics.py',
     'operators.py',
+    'pools.py',
     'server.py',
     'service.py',
     'status.py',

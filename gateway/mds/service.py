@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+from gateway.mds import pools
 from gateway.mds.doors import namespace, sizes, topology
 from gateway.mds.doors.context import Context
 from gateway.mds.doors.shared import Shared
@@ -55,5 +56,6 @@ class MetadataService:
     def grpc_methods(self) -> list[Method]:
         """ClusterService and ExportService."""
         handlers = self.heartbeats.handlers() | self.operators.handlers()
+        handlers |= pools.handlers(self.context)
         service = cl.DESCRIPTOR.services_by_name["ClusterService"]
         return methods_of(service, handlers.__getitem__) + self.shared.export_methods()
