@@ -5,6 +5,8 @@ from __future__ import annotations
 
 import ipaddress
 import os
+import re
+import socket
 from dataclasses import dataclass
 
 from gateway.errors import InvalidArgumentError
@@ -13,6 +15,10 @@ UNIX_PATH_MAX = 107
 """Bytes that a unix socket's path may have (sun_path less its NUL)."""
 PORT_MAX = 65535
 UNIX_PORT = 1
+HOST_NAME_MAX = 253
+ANYWHERE = ("0.0.0.0", "::")  # noqa: S104 - nothing is bound here
+
+_HOST_NAME = re.compile(r"([\w-]{1,63}\.)*[\w-]{1,63}\.?", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,12 +36,26 @@ class Endpoint:
     @property
     def is_local(self) -> bool:
         """Whether only this machine reaches it."""
-        if self.is_unix or self.host == "localhost":
+        if self.is_unix or self.host.lower() in ("localhost", "localhost."):
             return True
         try:
             return ipaddress.ip_address(self.host).is_loopback
         except ValueError:
             return False
+
+    @property
+    def is_wildcard(self) -> bool:
+        """Whether it stands for all addresses of a machine. No client can connect to it."""
+        return self.host in ANYWHERE
+
+    @property
+    def is_name(self) -> bool:
+        """Whether the host has to be looked up (gateway.rpc.resolve)."""
+        try:
+            ipaddress.ip_address(self.host)
+        except ValueError:
+            return not self.is_unix
+        return False
 
     @property
     def ip(self) -> str:
@@ -61,9 +81,6 @@ class Endpoint:
         return f"{host}:{self.port}"
 
 
-ANYWHERE = ("0.0.0.0", "::")  # noqa: S104 - nothing is bound here
-
-
 def reached_at(told: str, peer: str) -> str:
     """Where others find what a program says to serve at ``told``; ``peer`` is where it called from.
     "": they do not reach it."""
@@ -71,8 +88,8 @@ def reached_at(told: str, peer: str) -> str:
         endpoint = parse_endpoint(told)
     except InvalidArgumentError:
         return ""
-    if endpoint.host in ANYWHERE:
-        host = peer.rpartition(":")[0].strip("[]")
+    if endpoint.is_wildcard:
+        host = host_of(peer)
         return str(Endpoint(host=host, port=endpoint.port)) if host else ""
     return "" if endpoint.is_unix else str(endpoint)
 
@@ -80,7 +97,19 @@ def reached_at(told: str, peer: str) -> str:
 def written(ip: str, port: int) -> str:
     """A chunkserver's address from the fields of CurveBS's messages, which know ip and port alone:
     that of a unix socket is "unix:/path" and UNIX_PORT."""
-    return ip if ip.startswith("unix:") else f"{ip}:{port}"
+    return ip if ip.startswith("unix:") else str(Endpoint(ip, port))
+
+
+def host_of(address: str) -> str:
+    """The host of "host:port", without brackets; "" if there is none, as for a Unix socket."""
+    return "" if address.startswith("unix:") else address.rpartition(":")[0].strip("[]")
+
+
+def canonical_ip(text: str) -> str:
+    """The one spelling of an IP address, which is IPv4 for ``::ffff:a.b.c.d``. Raises ValueError
+    if ``text`` is not an IP address."""
+    address = ipaddress.ip_address(text)
+    return str(getattr(address, "ipv4_mapped", None) or address)
 
 
 def parse_endpoint(text: str, what: str = "the address", *, any_port: bool = False) -> Endpoint:
@@ -105,7 +134,24 @@ def parse_endpoint(text: str, what: str = "the address", *, any_port: bool = Fal
             f"{what} is not a valid address: '{text}'",
             hint="write HOST:PORT, as in 127.0.0.1:6700, or unix:/path",
         )
-    return Endpoint(host=host, port=port)
+    try:
+        return Endpoint(host=_parse_host(host), port=port)
+    except (ValueError, OSError):
+        raise InvalidArgumentError(
+            f"{what} is not a valid address: '{text}'",
+            hint="the host must be a name, an IPv4 address or an IPv6 address in brackets",
+        ) from None
+
+
+def _parse_host(host: str) -> str:
+    if ":" in host:
+        return canonical_ip(host)
+    if re.fullmatch(r"[0-9.]+", host):  # as the resolver reads it: "0" is 0.0.0.0
+        return socket.inet_ntoa(socket.inet_aton(host))
+    name = host if host.isascii() else host.encode("idna").decode()
+    if len(name.removesuffix(".")) > HOST_NAME_MAX or not _HOST_NAME.fullmatch(name):
+        raise ValueError(host)
+    return name
 
 
 def _parse_unix(text: str, what: str) -> Endpoint:

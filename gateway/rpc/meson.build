@@ -7,6 +7,7 @@ py.install_sources(
     'etcd.py',
     'frame.py',
     'grpc_errors.py',
+    'resolve.py',
     'server.py',
     'service.py',
     'sockets.py',

@@ -13,6 +13,7 @@ from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 
 from gateway.errors import ProtocolError
+from gateway.rpc.endpoint import written
 
 M = TypeVar("M", bound=Message)
 
@@ -26,7 +27,7 @@ class Peer:
     transport: str = ""
 
     def __str__(self) -> str:
-        return f"{self.ip}:{self.port}" if self.ip else self.transport or "local"
+        return written(self.ip, self.port) if self.ip else self.transport or "local"
 
 
 @dataclass(frozen=True, slots=True)

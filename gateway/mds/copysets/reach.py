@@ -8,16 +8,40 @@ client on another machine, and a chunkserver there, would wait for it for ever.
 from __future__ import annotations
 
 import ipaddress
-import socket
 from collections.abc import Iterable
 
 from gateway.mds.store.refusal import ClusterRefusalError
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import store_pb2 as st
-from gateway.rpc.endpoint import Endpoint, written
+from gateway.rpc.endpoint import PORT_MAX, Endpoint, canonical_ip, written
+from gateway.rpc.resolve import is_own
 from gateway.rpc.service import Peer
 
-MEND = "start it with --allow-remote and its machine's address as --listen or --advertise IP:PORT"
+MEND = "start it with --allow-remote and its machine's address as --listen or --advertise HOST:PORT"
+
+
+def check_address(ip: str, port: int) -> None:
+    """Refuses (INVALID_ARGUMENT) an address that no client can connect to. A chunkserver resolves
+    its own host name and registers the IP address, so that no IO waits for a name lookup."""
+    if ip.startswith("unix:/") and port:
+        return
+    try:
+        address = ipaddress.ip_address(ip)
+    except ValueError as error:
+        raise ClusterRefusalError(
+            "INVALID_ARGUMENT", f"{ip[:64]!r} is not an IPv4 or IPv6 address"
+        ) from error
+    one_link = address.version == 6 and (address.is_link_local or "%" in ip)
+    if address.is_unspecified or address.is_multicast or one_link:
+        raise ClusterRefusalError(
+            "INVALID_ARGUMENT", f"clients cannot reach {ip[:64]}; advertise the real address"
+        )
+    if ip != canonical_ip(ip):  # addresses are compared as text
+        raise ClusterRefusalError(
+            "INVALID_ARGUMENT", f"the address {ip} must be written as {canonical_ip(ip)}"
+        )
+    if not 1 <= port <= PORT_MAX:
+        raise ClusterRefusalError("INVALID_ARGUMENT", f"{port} is not a valid port")
 
 
 def check(
@@ -52,12 +76,4 @@ def _is_local(ip: str) -> bool:
 
 def _is_here(ip: str) -> bool:
     """Whether an address is one of this machine's; a unix socket's peer has none."""
-    if not ip or _is_local(ip):
-        return True
-    family = socket.AF_INET6 if ipaddress.ip_address(ip).version == 6 else socket.AF_INET
-    with socket.socket(family, socket.SOCK_DGRAM) as probe:
-        try:
-            probe.bind((ip, 0))
-        except OSError:
-            return False
-    return True
+    return not ip or _is_local(ip) or is_own(ip)
