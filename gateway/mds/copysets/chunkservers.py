@@ -3,12 +3,11 @@
 
 from __future__ import annotations
 
-import ipaddress
 import uuid as uuids
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import islice
 
-from gateway.mds.copysets import changes, copysets, identity, pool, topology
+from gateway.mds.copysets import changes, copysets, identity, pool, reach, topology
 from gateway.mds.copysets.changes import NO_PORT, pool_of
 from gateway.mds.copysets.liveness import Liveness
 from gateway.mds.store import (
@@ -211,20 +210,7 @@ def _check_registration(request: cl.RegisterChunkserverRequest) -> str:
         raise ClusterRefusalError(
             "INVALID_ARGUMENT", "the data directory path, zone or server name is too long"
         )
-    if request.ip.startswith("unix:/") and request.port:
-        return disk
-    try:
-        address = ipaddress.IPv4Address(request.ip)
-    except ValueError as error:
-        raise ClusterRefusalError(
-            "INVALID_ARGUMENT", f"{request.ip[:64]!r} is not a dotted IPv4 address"
-        ) from error
-    if address.is_unspecified or address.is_multicast:
-        raise ClusterRefusalError(
-            "INVALID_ARGUMENT", f"clients cannot reach {address}; advertise the real address"
-        )
-    if not 1 <= request.port <= 65535:
-        raise ClusterRefusalError("INVALID_ARGUMENT", f"{request.port} is not a valid port")
+    reach.check_address(request.ip, request.port)
     return disk
 
 

@@ -90,7 +90,7 @@ async def test_address_of_another_that_reports_is_refused(mds, beat):
 @pytest.mark.parametrize(
     "changes",
     [
-        {"uuid": "no uuid"}, {"uuid": ""}, {"ip": "::1"}, {"ip": "localhost"}, {"ip": ""},
+        {"uuid": "no uuid"}, {"uuid": ""}, {"ip": "::"}, {"ip": "localhost"}, {"ip": ""},
         {"ip": "0.0.0.0"}, {"ip": "224.0.0.1"}, {"port": 0}, {"port": 65536},  # noqa: S104
         {"data_directory": "x" * 5000}, {"zone": "x" * 5000},
     ],
