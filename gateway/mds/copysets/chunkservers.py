@@ -65,7 +65,7 @@ def register(
     if known:
         record = known[0]
         heard = heard or identity.Heard(living=reporting)
-        identity.admit(record, request, heard, alone=pool.replicas(txn, pool_of(record)) == 1)
+        identity.admit(record, request, heard, alone=_is_alone(txn, record))
         _take_address(txn, request, disk, reporting)
     else:
         identity.check_stranger(request)
@@ -85,6 +85,16 @@ def register(
     if copysets_per_chunkserver:
         make_copysets(txn, pool_of(record), reporting | {record.id}, copysets_per_chunkserver)
     return int(record.id)
+
+
+def _is_alone(txn: Transaction, record: st.ChunkserverRecord) -> bool:
+    """Whether no other chunkserver has its data. That can also be so in a pool whose number of
+    replicas has just been raised."""
+    if pool.replicas(txn, pool_of(record)) == 1:
+        return True
+    voters = map(copysets.voters_of, copysets.scan(txn, pool_of(record)))
+    sole = (len(members) == 1 for members in voters if record.id in members)
+    return next(sole, False) and all(sole)
 
 
 def readmit(txn: Transaction, request: cl.RegisterChunkserverRequest, now_us: int) -> int:
@@ -326,12 +336,13 @@ def location(record: st.ChunkserverRecord) -> topo.ChunkServerLocation:
 
 
 def epoch_holders(
-    txn: Transaction, pool_id: int, held: Collection[int]
+    txn: Transaction, pool_id: int, held: Collection[int], fewest: int | None = None
 ) -> tuple[list[topo.ChunkServerLocation], int]:
     """Of the chunkservers that hold copysets of a pool those that can be asked, and how many have
     to miss a new epoch before a copyset may: fewer than this and each has it on one of its members,
-    so in its log."""
+    so in its log. ``fewest`` is the number of voters in the smallest copyset."""
     there = [c for c in scan(txn) if c.id in held and c.port != NO_PORT]
     # One that cannot be asked counts as one that missed it.
     missing = len(held) - len(there)
-    return [location(c) for c in there], max(1, pool.replicas(txn, pool_id) - missing)
+    voters = pool.replicas(txn, pool_id) if fewest is None else fewest
+    return [location(c) for c in there], max(1, voters - missing)

@@ -71,6 +71,8 @@ class CopysetTable:
         """By pool: the chunkservers that have a vote in each copyset."""
         self.miscounted: set[bytes] = set()
         """Copysets with too few voters, or too many."""
+        self._sizes: defaultdict[int, Counter[int]] = defaultdict(Counter)
+        """By pool: how many copysets have each number of voters."""
         self._copysets: dict[bytes, Copyset] = {}
         self._held: defaultdict[int, set[bytes]] = defaultdict(set)
         self.version = 0
@@ -118,8 +120,13 @@ class CopysetTable:
     def pools_changed(self, records: Mapping[bytes, bytes | None]) -> None:
         """Follows Space.POOLS."""
         for key, value in records.items():
-            if value is not None:
-                self.pools[int.from_bytes(key, "big")] = parse(st.PoolRecord, value)
+            if value is None:
+                continue
+            pool_id = int.from_bytes(key, "big")
+            self.pools[pool_id] = record = parse(st.PoolRecord, value)
+            voters = self.voters[pool_id]
+            self.miscounted -= voters.keys()
+            self.miscounted |= {k for k, ids in voters.items() if len(ids) != record.replicas}
 
     def counters_changed(self, counters: Mapping[bytes, bytes | None]) -> None:
         """Follows Space.COUNTERS."""
@@ -146,7 +153,9 @@ class CopysetTable:
             before = self._copysets.pop(key, None)
             for chunkserver_id in before.chunkservers if before is not None else ():
                 self._held[chunkserver_id].discard(key)
-            self.voters[int.from_bytes(key[:4], "big")].pop(key, None)
+            if before is not None:
+                pool_id = int.from_bytes(key[:4], "big")
+                self._sizes[pool_id][len(self.voters[pool_id].pop(key))] -= 1
             self.miscounted.discard(key)
             if value is not None:
                 self._add(key, parse(st.CopysetRecord, value))
@@ -162,6 +171,7 @@ class CopysetTable:
                 voters.append(chunkserver_id)
                 added.append(revision)
         self.voters[record.logical_pool_id][key] = copyset_voters = tuple(voters)
+        self._sizes[record.logical_pool_id][len(voters)] += 1
         if len(voters) != self.replicas(key):
             self.miscounted.add(key)
         self._copysets[key] = Copyset(
@@ -231,9 +241,15 @@ class CopysetTable:
             if held and i in self.servers and pool_of(self.servers[i]) == pool_id
         }
 
+    def fewest_voters(self, pool_id: int) -> int:
+        """The number of voters that every copyset of a pool has at least. It is below the pool's
+        number of replicas until the schedulers have followed an increase."""
+        sizes = (size for size, count in self._sizes[pool_id].items() if size and count)
+        return min((self.pools[pool_id].replicas, *sizes))
+
     def spread(self, pools: Iterable[int]) -> list[tuple[Collection[int], int]]:
         """Of each of these: the chunkservers that hold its copysets, and how many hold one."""
-        return [(self.holders(i), self.pools[i].replicas) for i in pools if i in self.pools]
+        return [(self.holders(i), self.fewest_voters(i)) for i in pools if i in self.pools]
 
     def news(self, reports: Iterable[cl.CopysetReport]) -> list[cl.CopysetReport]:
         """Those of leaders whose copysets may have other members than is known."""
