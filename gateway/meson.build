@@ -1,6 +1,14 @@
 # The Python package. Each folder lists its own files.
 py.install_sources(
-  ['__init__.py', '_tuples.py', 'errors.py', 'py.typed', 'textfile.py', 'units.py'],
+  [
+    '__init__.py',
+    '_tuples.py',
+    'errors.py',
+    'py.typed',
+    'redundancy.py',
+    'textfile.py',
+    'units.py',
+  ],
   subdir: 'gateway')
 
 # Generated C is not held to the warnings of ours; -I lets an extension cimport another's .pxd.

@@ -3,18 +3,30 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass
 
 from gateway.errors import NoSpaceError
-from gateway.mds.copysets import changes, chunkservers, copysets, identity, placement, pool
+from gateway.mds.copysets import (
+    changes,
+    chunkservers,
+    copysets,
+    identity,
+    placement,
+    pool,
+    pool_report,
+)
 from gateway.mds.copysets.liveness import Leader, Liveness, State
 from gateway.mds.copysets.table import CopysetTable
 from gateway.mds.store import Space, Transaction, get_record
-from gateway.mds.volumes import segments, tree
+from gateway.mds.volumes import provisioned, segments, tree
 from gateway.proto import cluster_pb2 as cl
+from gateway.proto import pools_pb2
 from gateway.proto import store_pb2 as st
+
+UNUSED_STEPS = 10
+"""How many steps of provisioned.count_some() a status spends on a pool without chunkservers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,17 +37,35 @@ class _View:
     replicas: Mapping[int, int]
     """By pool."""
     online: frozenset[int]
+    awaited: frozenset[int]
     leaders: Mapping[tuple[int, int], Leader]
     starting: bool
     """Nobody is known to be offline yet."""
 
 
+def _servers(txn: Transaction, liveness: Liveness, now_ms: int) -> changes.Servers:
+    """A chunkserver is shown as down after three missed heartbeats. The scheduler waits longer."""
+    timeout_ms = min(liveness.timeout_ms, liveness.leader_timeout_ms)
+    return chunkservers.servers(txn, liveness.reporting(now_ms, timeout_ms))
+
+
+def _awaited(servers: changes.Servers, liveness: Liveness, now_ms: int) -> frozenset[int]:
+    """The chunkservers that count towards a majority, including those that only just fell silent.
+    A copyset without a majority is one that an operator may force."""
+    return frozenset(
+        i
+        for i in liveness.reporting(now_ms).intersection(servers.records)
+        if servers.records[i].port != changes.NO_PORT and not servers.records[i].disk_error
+    )
+
+
 def _view(txn: Transaction, liveness: Liveness, now_ms: int) -> _View:
-    servers = chunkservers.servers(txn, liveness.reporting(now_ms))
+    servers = _servers(txn, liveness, now_ms)
     return _View(
         servers,
         {p.logical_pool_id: p.replicas for p in pool.scan(txn)},
         servers.reporting,
+        _awaited(servers, liveness, now_ms),
         liveness.leaders(now_ms),
         starting=liveness.unknown_ms(now_ms) > 0,
     )
@@ -134,9 +164,10 @@ def _state(
     members: list[cl.MemberStatus], view: _View, replicas: int, report: cl.CopysetReport | None
 ) -> cl.CopysetStatus.State.ValueType:
     voters = [m for m in members if not m.learner]
-    if not view.starting and sum(m.online for m in voters) < copysets.majority(voters):
+    majority = copysets.majority(voters)
+    if not view.starting and sum(m.chunkserver_id in view.awaited for m in voters) < majority:
         return cl.CopysetStatus.NO_MAJORITY
-    if report is None:
+    if report is None or sum(m.online for m in voters) < majority:
         return cl.CopysetStatus.LEADERLESS
     if len(voters) < replicas or any(not m.online or m.lagging for m in voters):
         return cl.CopysetStatus.DEGRADED
@@ -150,6 +181,8 @@ class _Counts:
     summary: cl.CopysetSummary
     leading: Mapping[int, int]
     lagging: Counter[int]
+    pools: Mapping[int, Counter[str]]
+    """The numbers of the summary, by pool."""
 
 
 def _count(
@@ -171,9 +204,10 @@ def _count(
     led = sum(map(len, leads.values()))
     leaderless = () if led == len(table) else table.without(set().union(*leads.values()))
     lagging: Counter[int] = Counter()
-    numbers = Counter(copysets=len(table))
-    orphans = frozenset(leaderless)
+    pools: defaultdict[int, Counter[str]] = defaultdict(Counter)
+    orphans, awaited = frozenset(leaderless), _awaited(servers, liveness, now_ms)
     for key, copyset in table.doubtful(away | full, (*orphans, *late)):
+        numbers = pools[pool_report.pool_of_key(key)]
         behind = late.get(key, ())
         lagging.update(i for i in behind if i in copyset.chunkservers)
         voters = copyset.voters
@@ -182,7 +216,7 @@ def _count(
         numbers["full"] += sum(i not in full for i in voters) < majority
         if there < majority or key in orphans:
             numbers["leaderless"] += 1
-            numbers["without_majority"] += there < majority
+            numbers["without_majority"] += sum(i in awaited for i in voters) < majority
         elif (
             there < len(voters)
             or len(voters) < table.replicas(key)
@@ -190,8 +224,9 @@ def _count(
         ):
             numbers["degraded"] += 1
     names = ("copysets", "leaderless", "without_majority", "degraded", "full")
-    summary = cl.CopysetSummary(changing=0, **{name: numbers[name] for name in names})
-    return _Counts(summary, {i: len(places) for i, places in leads.items()}, lagging)
+    total = sum(pools.values(), Counter(copysets=len(table)))
+    summary = cl.CopysetSummary(changing=0, **{name: total[name] for name in names})
+    return _Counts(summary, {i: len(places) for i, places in leads.items()}, lagging, pools)
 
 
 class Since:
@@ -221,7 +256,7 @@ def summary(
     txn: Transaction, liveness: Liveness, now_ms: int, table: CopysetTable
 ) -> cl.CopysetSummary:
     """How the copysets are."""
-    servers = chunkservers.servers(txn, liveness.reporting(now_ms))
+    servers = _servers(txn, liveness, now_ms)
     return _count(servers, liveness, now_ms, table).summary
 
 
@@ -230,16 +265,16 @@ def status(
 ) -> cl.ClusterStatusResponse:
     """The whole cluster; sessions and version are added by the caller."""
     volumes, allocated = tree.totals(txn)
-    servers = chunkservers.servers(txn, liveness.reporting(now_ms))
+    servers = _servers(txn, liveness, now_ms)
     replicas = pool.replicas(txn)
     counts, held = _count(servers, liveness, now_ms, table), table.held()
     counts.summary.changing = txn.count(Space.CHANGES)
     names = {p.logical_pool_id: pool.name_of(p) for p in pool.scan(txn)}
-    zones = [
+    zones = {
         zone
         for i, zone in servers.takers().items()
         if changes.pool_of(servers.records[i]) == pool.POOL_ID
-    ]
+    }
     response = cl.ClusterStatusResponse(
         volumes=volumes,
         allocated_bytes=allocated,
@@ -247,6 +282,7 @@ def status(
         replicas=replicas,
         copysets=counts.summary,
         zones_missing=0 if counts.summary.copysets else placement.missing_zones(zones, replicas),
+        pools=_pools(txn, pool_report.reports(table, liveness, now_ms), counts),
         cluster_uuid=identity.cluster_uuid(txn),
     )
     try:
@@ -257,6 +293,9 @@ def status(
         if record.forgotten:
             continue
         presence = liveness.seen.get(record.id)
+        state = liveness.state(record.id, now_ms)
+        if state is State.ONLINE and record.id not in servers.reporting:
+            state = State.UNSTABLE
         line = response.chunkservers.add(
             id=record.id,
             address=chunkservers.address(record),
@@ -272,7 +311,7 @@ def status(
             retiring=record.retiring,
             lagging=counts.lagging[record.id],
             uuid=record.uuid,
-            state=_standing(record, record.id in held, liveness.state(record.id, now_ms)),
+            state=_standing(record, bool(held.get(record.id)), state),
         )
         if record.disk_error:
             line.disk_error = record.disk_error
@@ -289,13 +328,35 @@ def status(
     return response
 
 
+def _pools(
+    txn: Transaction, reports: Mapping[int, pools_pb2.PoolReport], counts: _Counts
+) -> list[pools_pb2.PoolReport]:
+    for pool_id, report in reports.items():
+        numbers = counts.pools.get(pool_id, Counter())
+        report.leaderless, report.degraded = numbers["leaderless"], numbers["degraded"]
+        report.full = numbers["full"]
+    empty = [report for report in reports.values() if not (report.chunkservers or report.copysets)]
+    used = _pools_with_volumes(txn) if empty else set()
+    for report in empty:
+        report.unused = report.name not in used
+    return list(reports.values())
+
+
+def _pools_with_volumes(txn: Transaction) -> set[str]:
+    found: set[str] = set()
+    after: bytes | None = b""
+    for _ in range(UNUSED_STEPS):
+        if after is not None:
+            some, after = provisioned.count_some(txn, after)
+            found.update(some.volumes)
+    return found
+
+
 def _standing(
     record: st.ChunkserverRecord, holds: bool, state: State
 ) -> cl.ChunkserverStatus.State.ValueType:
     if record.disk_error or (record.retiring and not holds):
         return cl.ChunkserverStatus.RETIRED
-    if record.port == changes.NO_PORT and state is State.ONLINE:
-        state = State.UNSTABLE
     return cl.ChunkserverStatus.State.Value(state.name)
 
 

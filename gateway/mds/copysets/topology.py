@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 
@@ -48,7 +48,7 @@ def place(txn: Transaction, record: st.ChunkserverRecord, wanted_pool: str = "")
         return
     found = pool.find(txn, pool_name or wanted_pool)
     if found is None:
-        raise _no_pool(wanted_pool, pool.scan(txn))
+        raise pool.not_found(txn, wanted_pool)
     if found.logical_pool_id != changes.pool_of(record) and not _holds(txn, record.id):
         record.pool = found.logical_pool_id
 
@@ -66,13 +66,6 @@ def _place_of(server: cl.Topology.Server, data: str) -> tuple[str, str]:
 
 def _holds(txn: Transaction, chunkserver_id: int) -> bool:
     return any(chunkserver_id in copysets.chunkservers_of(c) for c in copysets.scan(txn))
-
-
-def _no_pool(name: str, there: Iterable[st.PoolRecord]) -> ClusterRefusalError:
-    names = ", ".join(map(pool.name_of, there))
-    return ClusterRefusalError(
-        "NOT_FOUND", f"there is no pool {name[:64]!r}; available pools: {names}"
-    )
 
 
 def show(txn: Transaction) -> cl.Topology:
@@ -214,8 +207,9 @@ def _compare_pool(
         return
     if declared.HasField("replicas") and declared.replicas != record.replicas:
         raise _refuse(
-            f"pool {declared.name} was created with {record.replicas} replicas, which cannot be "
-            f"changed to {declared.replicas}; create another pool"
+            f"pool {declared.name} has {record.replicas} replicas, not {declared.replicas}; "
+            f"correct the file, or run: copygate pool set {declared.name} "
+            f"--replicas {declared.replicas}"
         )
     for field, title, named in (
         ("copysets", "copysets", declared.HasField("copysets")),

@@ -10,6 +10,7 @@ py.install_sources(
     'layout.py',
     'leases.py',
     'parents.py',
+    'provisioned.py',
     'prune.py',
     'reclaim.py',
     'recycle.py',

@@ -107,7 +107,7 @@ async def test_volumes_are_kept_in_their_pools(mds):
             InvalidArgumentError,
             "replicas must be between 1 and 7, not 0",
         ),
-        ({"pools": [{"name": "default", "replicas": 2}]}, InvalidArgumentError, "created with 3"),
+        ({"pools": [{"name": "default", "replicas": 2}]}, InvalidArgumentError, "pool set default"),
         ({"servers": [{"name": "a", "pool": "b"}]}, InvalidArgumentError, "there is no pool 'b'"),
         (
             {"servers": [{"name": "a", "disks": [Topology.Disk(data="x")]}]},

@@ -1,0 +1,108 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Checks and stores a pool's new number of replicas.
+
+Only the pool's record changes here. The scheduler compares each copyset with that record and adds
+or removes members, so the change continues after a restart of any process.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from gateway.mds.copysets import changes, pool, pool_report
+from gateway.mds.copysets.liveness import Liveness, State
+from gateway.mds.copysets.table import CopysetTable
+from gateway.mds.store import Transaction
+from gateway.mds.store.refusal import ClusterRefusalError
+from gateway.proto import pools_pb2
+from gateway.proto import store_pb2 as st
+from gateway.rpc.endpoint import Endpoint, written
+
+
+def change(
+    txn: Transaction,
+    request: pools_pb2.SetPoolReplicasRequest,
+    table: CopysetTable,
+    liveness: Liveness,
+    now_ms: int,
+) -> int:
+    """Returns the previous number. Refuses NOT_FOUND, INVALID_ARGUMENT and FAILED_PRECONDITION."""
+    record = pool.find(txn, request.pool)
+    if record is None:
+        raise pool.not_found(txn, request.pool)
+    previous, wanted = record.replicas, request.replicas
+    if not 1 <= wanted <= pool.REPLICAS_MAX:
+        raise ClusterRefusalError(
+            "INVALID_ARGUMENT",
+            f"the number of replicas must be between 1 and {pool.REPLICAS_MAX}, not {wanted}",
+        )
+    if wanted == previous:
+        return previous
+    if wanted < previous and not request.reduce:
+        raise ClusterRefusalError(
+            "INVALID_ARGUMENT",
+            f"pool {pool.name_of(record)} has {previous} replicas; going down to {wanted} deletes "
+            "copies of its data and must be confirmed",
+        )
+    pool_id = record.logical_pool_id
+    servers = [s for s in table.servers.values() if changes.pool_of(s) == pool_id]
+    if wanted < previous:
+        holders = table.holders(pool_id)
+        problem = _unsafe_to_remove([s for s in servers if s.id in holders], liveness, now_ms)
+    elif table.voters[pool_id]:
+        staying = [s for s in servers if pool_report.stays(s, liveness, now_ms)]
+        problem = _too_few_zones(staying, wanted) or _unreachable(staying)
+    else:
+        problem = None  # like a new pool, it waits for its zones
+    if problem is not None:
+        raise ClusterRefusalError(
+            "FAILED_PRECONDITION",
+            f"cannot change pool {pool.name_of(record)} from {previous} to {wanted} replicas: "
+            f"{problem}",
+        )
+    pool.set_replicas(txn, record, wanted)
+    return previous
+
+
+def _too_few_zones(servers: Sequence[st.ChunkserverRecord], wanted: int) -> str | None:
+    zones = sorted({changes.zone_of(server) for server in servers})
+    if len(zones) >= wanted:
+        return None
+    return (
+        f"each replica needs its own zone, but the pool's chunkservers are in only {len(zones)} "
+        f"({', '.join(zones) or 'none'}); start chunkservers on other machines or with another "
+        "--zone first"
+    )
+
+
+def _unreachable(servers: Sequence[st.ChunkserverRecord]) -> str | None:
+    """Replicas connect to each other, so a local address cannot be mixed with remote ones."""
+    local = [s for s in servers if s.ip.startswith("unix:") or Endpoint(host=s.ip).is_local]
+    if len(local) in (0, len(servers)):
+        return None
+    return (
+        f"chunkserver {local[0].id} listens at {written(local[0].ip, local[0].port)}, which other "
+        "machines cannot reach; restart it with --allow-remote and its machine's address as "
+        "--listen (--chunkserver-listen of copygate up)"
+    )
+
+
+def _unsafe_to_remove(
+    holders: Sequence[st.ChunkserverRecord], liveness: Liveness, now_ms: int
+) -> str | None:
+    """Why the scheduler might remove a good replica and keep a bad one."""
+    responding = liveness.reporting(now_ms, liveness.leader_timeout_ms)
+    for server in holders:
+        presence = liveness.seen.get(server.id)
+        if server.id not in responding:
+            if liveness.state(server.id, now_ms) is State.ONLINE:
+                return (
+                    f"chunkserver {server.id} has just stopped responding; start it, or try again "
+                    f"in {liveness.timeout_ms // 1000} s"
+                )
+        elif presence is not None and presence.scrub is not None and presence.scrub.bad_blocks:
+            return (
+                f"chunkserver {server.id} has bad blocks, which need the other replicas for their "
+                "repair; see: copygate status"
+            )
+    return None

@@ -1,0 +1,30 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""What a number of replicas costs and what it protects against. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+
+def tolerated_failures(replicas: int) -> int:
+    """How many zones can fail while IO continues. A copyset needs a majority of its replicas."""
+    return max(0, replicas - 1) // 2
+
+
+def two_replicas_warning(pool: str, replicas: int) -> str | None:
+    """The warning for a pool with two replicas; None for any other number."""
+    if replicas != 2:
+        return None
+    return (
+        f"pool {pool} has two replicas and tolerates no failure: IO stops while either replica is "
+        "down; use three replicas"
+    )
+
+
+def usable_bytes(zone_bytes: Iterable[int], replicas: int) -> int:
+    """How much volume data fits into zones of these sizes.
+
+    A zone holds at most one replica of a chunk, so the excess of a very large zone is unusable.
+    """
+    sizes = sorted(zone_bytes, reverse=True)
+    return min(sum(sizes[large:]) // (replicas - large) for large in range(replicas))
