@@ -5,6 +5,7 @@ py.install_sources(
     'context.py',
     'gate.py',
     'grpc_server.py',
+    'moves.py',
     'namespace.py',
     'shared.py',
     'sizes.py',

@@ -21,6 +21,7 @@ from gateway.mds.volumes import (
     files,
     holes,
     leases,
+    moving,
     prune,
     recycle,
     rules,
@@ -194,6 +195,7 @@ def _open_file(txn: Transaction, call: Call, request: ns.OpenFileRequest) -> ns.
         process=_process(request.process, call.peer),
         watches=request.watches,
     )
+    moving.note_session(txn, found.info, record)
     return ns.OpenFileResponse(
         statusCode=ns.kOK, protoSession=_session(record), fileInfo=found.info
     )
@@ -224,6 +226,8 @@ def _refresh_session(
         process=_process(request.process, call.peer),
         watches=request.watches,
     )
+    if request.numbered or not request.sessionID:  # both are like opening the volume
+        moving.note_session(txn, found.info, record)
     return ns.ReFreshSessionResponse(
         statusCode=ns.kOK,
         sessionID=request.sessionID,
@@ -238,7 +242,9 @@ def _increase_file_epoch(
     info = tree.find_open_to_io(txn, request.fileName, call.caller(request)).info
     leases.take_over(txn, info, request)
     pool_id = tree.pool_of(txn, info)
-    holders, enough = chunkservers.epoch_holders(txn, pool_id, call.table.holders(pool_id))
+    holders, enough = chunkservers.epoch_holders(
+        txn, pool_id, call.table.holders(pool_id), call.table.fewest_voters(pool_id)
+    )
     return ns.IncreaseFileEpochResponse(
         statusCode=ns.kOK, fileInfo=info, csLocs=holders, replicas=enough
     )
@@ -342,7 +348,9 @@ def _refuse_clones(call: Call) -> None:
 def _clone_file(txn: Transaction, call: Call, request: ns.CloneFileRequest) -> ns.CloneFileResponse:
     _refuse_clones(call)
     caller, now_us = call.caller(request), call.clock.date_us
-    info = clones.make(txn, caller, request.fileName, request.newFileName, now_us)
+    info = clones.make(
+        txn, caller, request.fileName, request.newFileName, now_us, pool=request.poolset
+    )
     return ns.CloneFileResponse(statusCode=ns.kOK, fileInfo=info)
 
 
@@ -386,7 +394,7 @@ def _restore_file(
         name=request.source, length=request.fileLength, ip=request.ip, port=request.port
     )
     caller, now_us = call.caller(request), call.clock.date_us
-    info = clones.restore(txn, caller, request.fileName, source, now_us)
+    info = clones.restore(txn, caller, request.fileName, source, now_us, pool=request.poolset)
     return ns.RestoreFileResponse(statusCode=ns.kOK, fileInfo=info)
 
 

@@ -7,16 +7,20 @@ from collections.abc import Collection, Mapping
 
 from gateway.mds.store import Transaction, next_ids
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import epochs, files, leases, parents, snapshots, sources, tree
+from gateway.mds.volumes import epochs, files, leases, moving, parents, snapshots, sources, tree
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
 
 
-def make(txn: Transaction, caller: Caller, path: str, new_path: str, now_us: int) -> ns.FileInfo:
+def make(
+    txn: Transaction, caller: Caller, path: str, new_path: str, now_us: int, *, pool: str = ""
+) -> ns.FileInfo:
     """Makes a volume at ``new_path`` that has what the snapshot at ``path`` shows. Refuses as
-    files.create does, and a snapshot that may still change, or is of a deleted volume."""
+    files.create does, and a snapshot that may still change, or is of a deleted volume. Its own
+    data goes to ``pool``, or to the pool of the snapshot's volume."""
     found = tree.find_open_to_reads(txn, path, caller)
+    moving.refuse_copy(found)
     volume, record = snapshots.find(txn, caller, path)
     if record.pending:
         raise RefusalError(
@@ -31,7 +35,7 @@ def make(txn: Transaction, caller: Caller, path: str, new_path: str, now_us: int
         length=record.length,
         stripe_unit=volume.stripeUnit,
         stripe_count=volume.stripeCount,
-        poolset=volume.poolset,
+        poolset=pool or volume.poolset,
     )
     info = files.create(txn, caller, new, now_us)
     info.clone = True
@@ -82,7 +86,13 @@ def set_status(txn: Transaction, found: tree.Found, status: ns.FileStatus.ValueT
 
 
 def restore(
-    txn: Transaction, caller: Caller, path: str, source: st.SourceRecord, now_us: int
+    txn: Transaction,
+    caller: Caller,
+    path: str,
+    source: st.SourceRecord,
+    now_us: int,
+    *,
+    pool: str = "",
 ) -> ns.FileInfo:
     """Makes a volume whose data are with ``source``, or notes where that is now. Refuses as
     files.create does."""
@@ -95,7 +105,7 @@ def restore(
             raise RefusalError(ns.kFileExists, f"{place.path} already exists")
         sources.put(txn, parent[0], source)
         return info
-    new = files.NewFile(path=path, kind=ns.INODE_PAGEFILE, length=source.length)
+    new = files.NewFile(path=path, kind=ns.INODE_PAGEFILE, length=source.length, poolset=pool)
     info = files.create(txn, caller, new, now_us)
     info.clone = True
     info.cloneSource = source.name

@@ -14,6 +14,7 @@ from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import epochs, exported, leases, recycle, rules, tree
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
+from gateway.proto import store_pb2 as st
 from gateway.rpc.curvebs import RECYCLE_BIN
 
 SIZES_STEP = 250
@@ -42,12 +43,7 @@ def create(txn: Transaction, caller: Caller, new: NewFile, now_us: int) -> ns.Fi
     if new.kind == ns.INODE_PAGEFILE:
         rules.check_length(new.length)
         rules.check_stripes(new.stripe_unit, new.stripe_count)
-        if pool.find(txn, new.poolset) is None:
-            names = ", ".join(map(pool.name_of, pool.scan(txn)))
-            raise RefusalError(
-                ns.kPoolsetNotExist,
-                f"there is no pool {new.poolset[:64]!r}; available pools: {names}",
-            )
+        find_pool(txn, new.poolset)
     place = tree.locate(txn, new.path, caller)
     if place.info is not None:
         raise RefusalError(ns.kFileExists, f"{place.path} already exists")
@@ -67,6 +63,17 @@ def create(txn: Transaction, caller: Caller, new: NewFile, now_us: int) -> ns.Fi
         add_u64(txn, Space.COUNTERS, tree.VOLUMES, 1)
     tree.insert(txn, info)
     return info
+
+
+def find_pool(txn: Transaction, name: str) -> st.PoolRecord:
+    """The pool with this name, or the default one for "". Refuses kPoolsetNotExist."""
+    found = pool.find(txn, name)
+    if found is None:
+        names = ", ".join(map(pool.name_of, pool.scan(txn)))
+        raise RefusalError(
+            ns.kPoolsetNotExist, f"there is no pool {name[:64]!r}; available pools: {names}"
+        )
+    return found
 
 
 def new_volume(name: str, file_id: int, owner: str, now_us: int) -> ns.FileInfo:

@@ -9,6 +9,8 @@ py.install_sources(
     'holes.py',
     'layout.py',
     'leases.py',
+    'moves.py',
+    'moving.py',
     'parents.py',
     'provisioned.py',
     'prune.py',

@@ -12,6 +12,7 @@ from gateway.mds.volumes import (
     epochs,
     exported,
     leases,
+    moving,
     parents,
     rules,
     segments,
@@ -72,7 +73,7 @@ def delete_path(
     if found.info.fileStatus == ns.kFileDeleting:
         raise RefusalError(ns.kFileUnderDeleting, f"{found.path} is already being purged")
     parents.refuse_cloned(txn, found.info)
-    _begin_purge(txn, found.info)
+    begin_purge(txn, found.info)
     return True
 
 
@@ -91,7 +92,7 @@ def expire(txn: Transaction, keep_h: int, after: bytes = b"") -> tuple[bool, byt
         # In older metadata that were restored a volume may be in the bin that was cloned since.
         needed = txn.count(Space.CLONES, u64(info.id)) > 0
         if add_u64(txn, Space.COUNTERS, _age_key(info), 1) > keep_h and not needed:
-            _begin_purge(txn, info)
+            begin_purge(txn, info)
             due = True
     return due, found[-1][0] if found else None
 
@@ -101,7 +102,8 @@ def _age_key(info: ns.FileInfo) -> bytes:
     return b"deleted_h:%d" % info.id
 
 
-def _begin_purge(txn: Transaction, info: ns.FileInfo) -> None:
+def begin_purge(txn: Transaction, info: ns.FileInfo) -> None:
+    """Begins to destroy a volume in the recycle bin."""
     info.fileStatus = ns.kFileDeleting
     tree.put(txn, info)
     txn.put(Space.PURGES, u64(info.id), tree.file_key(info.parentId, info.fileName))
@@ -114,7 +116,7 @@ def purge_again(txn: Transaction, path: str, info: ns.FileInfo, now_us: int) -> 
         info.originalFullPathName = path
         name = rules.recycled_name(info.fileName, info.id, now_us // 1_000_000)
         tree.move(txn, info, tree.RECYCLE_BIN_ID, name)
-    _begin_purge(txn, info)
+    begin_purge(txn, info)
 
 
 def delete(txn: Transaction, found: tree.Found, clock: leases.Clock) -> None:
@@ -123,6 +125,7 @@ def delete(txn: Transaction, found: tree.Found, clock: leases.Clock) -> None:
     leases.refuse_open(txn, found, clock)
     exported.refuse_exported(txn, found.info)
     parents.refuse_cloned(txn, found.info)
+    moving.before_deletion(txn, found)
     epochs.raise_epoch(txn, found.info)
     leases.end_all(txn, found.info.id)
     found.info.originalFullPathName = found.path

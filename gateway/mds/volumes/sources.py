@@ -12,6 +12,7 @@ from gateway.mds.store.refusal import RefusalError
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
 from gateway.proto import topology_pb2 as topo
+from gateway.rpc.endpoint import written
 
 POOL_ID = 0xFFFF_FFFF
 NUMBER = 1
@@ -32,7 +33,8 @@ def put(txn: Transaction, source_id: int, source: st.SourceRecord) -> None:
         or len(source.name) > NAME_MAX
     ):
         raise RefusalError(
-            ns.kParaError, f"{source.ip}:{source.port} is not a valid restore source address"
+            ns.kParaError,
+            f"{written(source.ip, source.port)} is not a valid restore source address",
         )
     record = st.ParentRecord(file_id=0, snapshot=0, source=source)
     put_record(txn, Space.PARENTS, _key(source_id), record)
