@@ -10,12 +10,13 @@ import time
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
 
-from gateway.api import backup_plan
+from gateway.api import backup_plan, volume_pools
 from gateway.api.backup_results import CreatedBackup, backup_info
-from gateway.api.names import MARK
+from gateway.api.names import MARK, torn_warning
 from gateway.api.progress import Monitor
 from gateway.api.session import Session
 from gateway.api.timeouts import STORE_TIMEOUT
+from gateway.backup import placement
 from gateway.backup.history import next_origin
 from gateway.backup.repository import Backup, Plan, Repository
 from gateway.backup.target import UnansweredError
@@ -88,6 +89,11 @@ class Job:
             if resumed:
                 then = ", then backing up the current state" if plan.taken else ""
                 monitor.notify(f"resuming interrupted backup {plan.id}{then}")
+            snapshot = cluster.get(plan.snapshot)
+            if snapshot.may_be_torn:
+                monitor.notify(torn_warning(plan.snapshot))
+            if (placed := volume_pools.placement_of(cluster, snapshot)) is not None:
+                placement.write(repository, plan.id, placed)
             origin = next_origin(repository.backups(), plan, cluster.status().cluster_uuid)
             changed = backup_plan.changes(cluster, repository, plan, opened)
             writer = Writer(

@@ -11,7 +11,7 @@ from pathlib import Path
 from threading import get_native_id
 from typing import IO, TYPE_CHECKING
 
-from gateway.api import restore_state
+from gateway.api import restore_state, volume_pools
 from gateway.api.backup_find import find
 from gateway.api.backup_results import (
     ExportedBackup,
@@ -23,6 +23,7 @@ from gateway.api.backup_results import (
 from gateway.api.names import volume_path
 from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.errors import (
+    AccessError,
     BusyError,
     CopygateError,
     ExistsError,
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
 
     from gateway.api.session import Session
     from gateway.backup.layout import Source
+    from gateway.backup.records import Placement
     from gateway.backup.repository import Backup, Repository
     from gateway.backup.salvage import Salvage
     from gateway.backup.target import Target
@@ -69,6 +71,7 @@ class Restoring:
         name: str,
         new: str,
         *,
+        pool: str | None = None,
         lazy: bool = False,
         skip_damaged: bool = False,
         listen: str | None = None,
@@ -84,12 +87,15 @@ class Restoring:
         used. Raises ExistsError if `new` exists. After an interruption, the same call resumes the
         restore from the same backup, also if the volume has a newer one by then.
 
+        The volume is stored in `pool`. The default is a pool with at least as many replicas as the
+        original volume had, preferably of the same name. If there is none, `notice` gets a warning.
+
         With `skip_damaged`, damaged objects do not raise an error. Their ranges become zeros and
         are listed in `lost` of the result.
 
         With `lazy`, the volume can be used from the start, and this call serves the missing data
         to clients. In a cluster of several machines, give an address for that as `listen`
-        ("IP:PORT"). After a failure or cancellation the volume stays, and reads of missing data
+        ("HOST:PORT"). After a failure or cancellation the volume stays, and reads of missing data
         wait until the restore is run again.
         """
         from gateway.backup.hold import held
@@ -100,6 +106,7 @@ class Restoring:
         repository, cluster = self._repository(), self._session.cluster
         begun = restore_state.unfinished(cluster, new)
         backup = find(repository, name) if begun is None else _resumed(repository, name, begun)
+        pool = self._pool(new, pool, begun, lambda: self._original(repository, backup), notice)
         holder = f"{cluster.status().cluster_uuid} {volume_path(new)}"
 
         def outlasts(error: BaseException) -> bool:
@@ -114,7 +121,7 @@ class Restoring:
         salvage = Salvage(lambda: repository.backup(backup.id)) if skip_damaged else None
         with held(repository, backup, holder=holder, resuming=bool(begun), outlasts=outlasts):
             return self._restore(
-                repository, backup, new, begun=begun, salvage=salvage,
+                repository, backup, new, begun=begun, salvage=salvage, pool=pool,
                 lazy=lazy, listen=listen, on_ready=on_ready, streams=streams, monitor=monitor,
             )  # fmt: skip
 
@@ -124,6 +131,7 @@ class Restoring:
         new: str,
         size: int | str,
         *,
+        pool: str | None = None,
         lazy: bool = False,
         skip_damaged: bool = False,
         listen: str | None = None,
@@ -146,9 +154,10 @@ class Restoring:
         backup, begun = source.backup(), restore_state.unfinished(self._session.cluster, new)
         if begun is not None and begun.backup != backup.id:
             raise _other_backup(begun)
+        pool = self._pool(new, pool, begun, lambda: None, notice)
         salvage = Salvage(lambda: source.pieces(backup.id)) if skip_damaged else None
         return self._restore(
-            source, backup, new, begun=begun, salvage=salvage,
+            source, backup, new, begun=begun, salvage=salvage, pool=pool,
             lazy=lazy, listen=listen, on_ready=on_ready, streams=streams, monitor=monitor,
         )  # fmt: skip
 
@@ -230,6 +239,34 @@ class Restoring:
                 Monitor(None, cancel, notice),
             )  # fmt: skip
 
+    def _pool(
+        self,
+        new: str,
+        wanted: str | None,
+        begun: restore_state.Unfinished | None,
+        original: Callable[[], Placement | None],
+        notice: NoticeCallback | None,
+    ) -> str | None:
+        """The pool of the restored volume. An interrupted restore has one already."""
+        cluster = self._session.cluster
+        if begun is None:
+            return volume_pools.choose(cluster, volume_path(new), wanted, original(), notice)
+        hint = f"omit --pool to resume the restore, or delete {begun.path}"
+        volume_pools.check_unchanged(cluster.get(begun.path), begun.path, wanted, hint=hint)
+        return None
+
+    def _original(self, repository: Repository, backup: Backup) -> Placement | None:
+        """The placement in the backup. Without one, that of its volume, if this cluster has it."""
+        from gateway.backup import placement
+
+        cluster, stored = self._session.cluster, placement.read(repository, backup.id)
+        if stored is None:
+            with contextlib.suppress(AccessError, InvalidArgumentError):
+                volume = cluster.find(backup.volume)
+                if volume is not None and volume.uuid.hex() == backup.volume_uuid:
+                    return volume_pools.placement_of(cluster, volume)
+        return stored
+
     def _restore(
         self,
         source: Source,
@@ -238,6 +275,7 @@ class Restoring:
         *,
         begun: restore_state.Unfinished | None,
         salvage: Salvage | None,
+        pool: str | None,
         lazy: bool,
         listen: str | None,
         on_ready: Callable[[], None] | None,
@@ -263,12 +301,12 @@ class Restoring:
             monitor.notify(f"resuming the restore of {path} from backup {backup.id}")
         if lazy:
             written = restore_lazily(
-                self._session, source, backup, new,
+                self._session, source, backup, new, pool=pool,
                 listen=listen, streams=streams, monitor=monitor, on_ready=on_ready, salvage=salvage,
             )  # fmt: skip
         else:
             written = restore_whole(
-                self._session, source, backup, new,
+                self._session, source, backup, new, pool=pool,
                 streams=streams, monitor=monitor, salvage=salvage,
             )  # fmt: skip
             if on_ready is not None:

@@ -202,12 +202,13 @@ class _Run:
         from gateway.api.replication_transfer import FOLDER  # noqa: PLC0415 - slow import
 
         cluster = self._session.cluster
-        paths = [
-            path
+        found = {
+            path: item
             for path, item in walk(cluster, "/", recursive=True)
             if not item.is_folder and not path.startswith(f"/{RECYCLE_BIN}/")
-        ]
-        if (hidden := cluster.status().volumes - len(paths)) > 0:
+        }
+        paths = [path for path, item in found.items() if not item.is_move_copy]
+        if (hidden := cluster.status().volumes - len(found)) > 0:
             self._monitor.notify(
                 f"{hidden} volumes of other owners are not backed up: run as owner root"
             )

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from gateway.api.names import volume_path
+from gateway.api.names import torn_warning, volume_path
 from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.api.session import Session
 from gateway.api.timeouts import STORE_TIMEOUT
@@ -64,6 +64,7 @@ class Clones:
         name: str,
         *,
         full: bool = False,
+        pool: str | None = None,
         rate: int | str | None = None,
         progress: ProgressCallback | None = None,
         cancel: threading.Event | None = None,
@@ -73,12 +74,18 @@ class Clones:
 
         The snapshot cannot be deleted while the clone depends on it. With `full`, the clone is also
         flattened. If that fails or is cancelled, a usable clone remains, and `flatten` resumes.
+
+        The clone's own data is stored in `pool`, by default in the pool of the snapshot's volume.
+        Shared data stays in that pool until the clone is flattened.
         """
         monitor, limit = Monitor(progress, cancel, notice), parse_size(str(rate or 0))
         if limit and not full:
             raise InvalidArgumentError("rate requires full=True")
         monitor.check()
-        info = volume_info(self._session.cluster.clone(snapshot, name), volume_path(name))
+        cluster = self._session.cluster
+        info = volume_info(cluster.clone(snapshot, name, pool=pool), volume_path(name))
+        if notice is not None and cluster.get(snapshot).may_be_torn:
+            notice(torn_warning(volume_path(snapshot)))
         if not full:
             return CloneResult(**vars(info), copied=None)
         copied = self._flatten(info.path, limit, monitor)

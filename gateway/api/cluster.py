@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -13,6 +14,7 @@ from gateway.units import format_size
 
 if TYPE_CHECKING:
     from gateway.client.mds import MdsClient, Snapshot, Volume, Volumes
+    from gateway.proto import pools_pb2
     from gateway.proto.cluster_pb2 import (
         ClusterStatusResponse,
         CopysetStatus,
@@ -24,9 +26,11 @@ if TYPE_CHECKING:
     )
     from gateway.proto.export_pb2 import ExportEntry, GatewayReport
     from gateway.proto.iscsi_pb2 import ExportRecord
+    from gateway.proto.moves_pb2 import MoveResponse
     from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 
 RECYCLE_BIN = "RecycleBin"
+DEFAULT_POOL = "default"
 OVERCOMMIT_MAX = 20
 
 
@@ -90,12 +94,12 @@ class Cluster:
 
     def resize(self, name: str, size: int, *, force: bool = False) -> None:
         """Makes a volume longer. That cannot be undone: more than OVERCOMMIT_MAX times what the
-        store can hold takes `force`."""
-        capacity = None if force else self.capacity_bytes()
+        pool can hold takes `force`."""
+        capacity = None if force else self.capacity_bytes(self.get(name).pool)
         if capacity and size > OVERCOMMIT_MAX * capacity:
             raise InvalidArgumentError(
-                f"{format_size(size)} is {size // capacity} times the cluster's capacity, and a "
-                "volume cannot shrink",
+                f"{format_size(size)} is {size // capacity} times the capacity of its pool, and "
+                "a volume cannot shrink",
                 context={"volume": volume_path(name)},
                 hint=f"to resize it anyway, run: copygate volume resize {name} {size} --force",
             )
@@ -105,13 +109,30 @@ class Cluster:
         """Gives a volume another name."""
         wait(self._client.rename(old, new))
 
-    def clone(self, snapshot: str, name: str) -> Volume:
-        """Makes a volume that has what a snapshot shows."""
-        return wait(self._client.clone(snapshot, name))
+    def clone(self, snapshot: str, name: str, *, pool: str | None = None) -> Volume:
+        """Makes a volume that has what a snapshot shows, by default in the same pool."""
+        return self._in_pool(wait(self._client.clone(snapshot, name, pool=pool)), name, pool)
 
-    def restore_volume(self, name: str, size: int, source: str, ip: str, port: int) -> Volume:
+    def restore_volume(
+        self, name: str, size: int, source: str, ip: str, port: int, *, pool: str | None = None
+    ) -> Volume:
         """Makes a volume whose data are with whoever restores ``source``, at this address."""
-        return wait(self._client.restore_volume(name, size, source, ip, port))
+        made = wait(self._client.restore_volume(name, size, source, ip, port, pool=pool))
+        return self._in_pool(made, name, pool)
+
+    def _in_pool(self, made: Volume, name: str, pool: str | None) -> Volume:
+        """Deletes a new volume again if an MDS of an earlier release has ignored its pool."""
+        if pool and made.pool != pool:
+            self.delete(name, permanent=True)
+            raise UnsupportedError(
+                f"the metadata server is too old to create this volume in pool {pool}",
+                hint=f"upgrade the metadata server, or use --pool {made.pool}",
+            )
+        return made
+
+    def move_step(self, method: str, name: str, **fields: int | str) -> MoveResponse:
+        """Calls a method of MoveService for a volume; `fields` are those of MoveRequest."""
+        return wait(self._client.move_step(method, name, **fields))
 
     def detach_clone(self, name: str, volume_id: int) -> None:
         """A clone has all of its data."""
@@ -332,6 +353,10 @@ class Cluster:
         """The pools, and where chunkservers are."""
         return wait(self._client.topology())
 
+    def list_pools(self) -> Sequence[pools_pb2.PoolReport]:
+        """The pools with their capacity and the space that their volumes use."""
+        return wait(self._client.list_pools())
+
     def set_pool_replicas(
         self, request: pools_pb2.SetPoolReplicasRequest
     ) -> pools_pb2.SetPoolReplicasResponse:
@@ -342,25 +367,43 @@ class Cluster:
         """Makes everything as it is declared, or tells what would be changed."""
         return wait(self._client.apply_topology(wanted, look=look))
 
-    def capacity_bytes(self) -> int | None:
-        """How much of volumes the disks hold when they are empty; None: CurveBS does not tell."""
-        try:
-            status = self.status()
-        except UnsupportedError:
-            return None
-        return sum(s.capacity_bytes for s in status.chunkservers) // max(1, status.replicas)
+    def pool_replicas(self) -> dict[str, int]:
+        """The number of replicas of each pool. Empty for CurveBS, which does not tell."""
+        with contextlib.suppress(UnsupportedError):
+            return {pool.name: pool.replicas for pool in self.topology().pools}
+        return {}
 
-    def free_bytes(self) -> int | None:
-        """How much more of volumes the disks hold that are online; None: not all of them have told,
-        or CurveBS, which does not."""
+    def pools_with_chunkservers(self) -> set[str]:
+        """The pools that have a chunkserver that is not being retired."""
+        return {s.pool or DEFAULT_POOL for s in self.status().chunkservers if not s.retiring}
+
+    def _space(self, pool: str | None) -> tuple[int | None, int | None]:
+        """The capacity and the free space of a pool, as `capacity_bytes` and `free_bytes`."""
+        name = pool or DEFAULT_POOL
         try:
             status = self.status()
         except UnsupportedError:
-            return None
-        servers = [server for server in status.chunkservers if server.online]
-        if not all(server.HasField("space") for server in servers):
-            return None
-        return sum(server.space.room_bytes for server in servers) // max(1, status.replicas)
+            return None, None
+        servers = [s for s in status.chunkservers if (s.pool or DEFAULT_POOL) == name]
+        online = [server for server in servers if server.online]
+        is_known = all(server.HasField("space") for server in online)
+        report = next((report for report in status.pools if report.name == name), None)
+        if report is not None:
+            return report.usable_bytes, report.free_bytes if is_known else None
+        # An MDS of an earlier release does not report pools.
+        replicas = self.pool_replicas().get(name) or max(1, status.replicas)
+        free = sum(server.space.room_bytes for server in online) // replicas
+        return sum(s.capacity_bytes for s in servers) // replicas, free if is_known else None
+
+    def capacity_bytes(self, pool: str | None = None) -> int | None:
+        """How much of volumes the disks of a pool hold when they are empty; None: CurveBS does not
+        tell."""
+        return self._space(pool)[0]
+
+    def free_bytes(self, pool: str | None = None) -> int | None:
+        """How much more of volumes the disks of a pool hold that are online; None: not all of them
+        have told, or CurveBS, which does not."""
+        return self._space(pool)[1]
 
     def sessions(self, name: str) -> Sequence[str]:
         """Who has the volume open."""

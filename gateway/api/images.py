@@ -13,6 +13,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, TypeAlias
 
+from gateway.api import volume_pools
+from gateway.api.cluster import DEFAULT_POOL
 from gateway.api.names import MARK, volume_path
 from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.api.results import OMIT_IF_NONE
@@ -69,6 +71,7 @@ class Images:
         volume: str,
         *,
         format: str | None = None,  # noqa: A002 - as --format
+        pool: str | None = None,
         overwrite: bool = False,
         take_over: bool = False,
         allow_backing_file: bool = False,
@@ -80,7 +83,8 @@ class Images:
         """Imports a file, block device, pipe or binary file object into `volume`.
 
         The content determines the format, also inside compression and archives. `format="raw"`
-        copies the bytes as they are. A new volume gets its name only when it is complete.
+        copies the bytes as they are. A new volume gets its name only when it is complete. It is
+        stored in `pool`, by default in the pool "default". An existing volume stays in its pool.
 
         An existing volume requires `overwrite`, and `take_over` if a client has it open. It changes
         only after the whole image is known to be readable and to fit. `allow_backing_file` lets the
@@ -91,7 +95,9 @@ class Images:
         monitor = Monitor(progress, cancel, notice)
         wanted = formats.parse(format, formats.READABLE) if format else None
         file, name = _file_and_name(image)
-        job = _Import(self._session, volume_path(volume), _threads(threads), take_over, monitor)
+        job = _Import(
+            self._session, volume_path(volume), _threads(threads), take_over, monitor, pool
+        )
         with naming(name):
             check_source(file)
             existing = job.check_volume(overwrite=overwrite)
@@ -154,6 +160,7 @@ class _Import:
     threads: int
     take_over: bool
     monitor: Monitor
+    pool: str | None
 
     def check_volume(self, *, overwrite: bool) -> Volume | None:
         """Returns the volume if it exists and may be overwritten."""
@@ -162,6 +169,8 @@ class _Import:
                 f"cannot import into a snapshot: a volume name must not contain {MARK}",
                 context={"volume": self.path},
             )
+        if self.pool is not None:
+            volume_pools.check_exists(self.session.cluster, self.pool)
         existing = self.session.cluster.find(self.path)
         if existing is not None:
             if not overwrite:
@@ -170,6 +179,7 @@ class _Import:
                     context={"volume": self.path},
                     hint="add --overwrite to replace its contents",
                 )
+            volume_pools.check_unchanged(existing, self.path, self.pool)
             self.session.cluster.refuse_in_use(self.path, take_over=self.take_over)
         return existing
 
@@ -179,12 +189,12 @@ class _Import:
             if not isinstance(content, Disk):
                 return self._from_stream(client, content, existing)
             if existing is None:
-                self._check_space(content, 0)
+                self._check_space(content, None)
                 with self._part(content.size, None) as part, _open(client, part) as volume:
                     volume_io.write_disk(content, volume, self.threads, self.monitor)
             else:
                 self._check_fits(content.size, existing)
-                self._check_space(content, existing.allocated)
+                self._check_space(content, existing)
                 if content.compressed:
                     for _ in volume_io.read_chunks(content, self.threads, self.monitor, "verify"):
                         pass
@@ -207,7 +217,7 @@ class _Import:
             if existing is not None:
                 with _open(client, part, read_only=True) as staged:
                     disk = volume_io.as_disk(staged, self.monitor)
-                    self._check_space(disk, existing.allocated)
+                    self._check_space(disk, existing)
                     self._overwrite(client, disk, existing)
         return result
 
@@ -217,7 +227,7 @@ class _Import:
         cluster = self.session.cluster
         folder, _, name = self.path.rpartition("/")
         part = f"{folder}/{name[:_PART_NAME_MAX]}.part-{secrets.token_hex(4)}"
-        cluster.create(part, size, pool=existing.pool or None if existing else None)
+        cluster.create(part, size, pool=existing.pool or None if existing else self.pool)
         renamed = False
         try:
             yield part
@@ -268,8 +278,10 @@ class _Import:
                 hint=f"run `copygate volume resize {self.path} {size}`",
             )
 
-    def _check_space(self, disk: Disk, reusable: int) -> None:
-        free, needed = self.session.cluster.free_bytes(), disk.data_bytes() - reusable
+    def _check_space(self, disk: Disk, existing: Volume | None) -> None:
+        pool = (existing.pool if existing else self.pool) or DEFAULT_POOL
+        reusable = existing.allocated if existing else 0
+        free, needed = self.session.cluster.free_bytes(pool), disk.data_bytes() - reusable
         if free is None or needed <= free:
             return
         # A preallocated image can be mostly zeros, which take no space.
@@ -281,7 +293,7 @@ class _Import:
                 if left < 0:
                     raise NoSpaceError(
                         f"not enough free space in the cluster: {format_size(needed)} needed, "
-                        f"{format_size(free)} free",
+                        f"{format_size(free)} free in pool {pool}",
                         hint="add a disk, or delete volumes",
                     )
 

@@ -28,6 +28,9 @@ py.install_sources(
     'images.py',
     'iscsi_gateway.py',
     'loop.py',
+    'move.py',
+    'move_copy.py',
+    'move_result.py',
     'names.py',
     'problems.py',
     'progress.py',
@@ -50,6 +53,7 @@ py.install_sources(
     'topology.py',
     'usage.py',
     'volume_file.py',
+    'volume_pools.py',
     'volumes.py',
   ],
   subdir: 'gateway/api')

@@ -14,6 +14,11 @@ def volume_path(name: str) -> str:
     return name if name.startswith("/") else f"/{name}"
 
 
+def torn_warning(snapshot: str) -> str:
+    """What users are told when they create something from a snapshot that may be torn."""
+    return f"{snapshot} may be torn: a client that writes the volume could not be paused"
+
+
 def matching_names(address: str, prefix: str, timeout_s: float, *, snapshots: bool) -> list[str]:
     """The volumes or snapshots that begin with `prefix`, from the MDS at this gRPC address."""
     from gateway.client.mds import MdsClient  # noqa: PLC0415 - imports gRPC

@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from gateway.api.names import MARK, volume_path
-from gateway.api.progress import Monitor, ProgressCallback
+from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.api.replication_transfer import (
     FOLDER,
     PART,
@@ -111,8 +111,10 @@ class Replication:
         *,
         keep: str | None = None,
         rate: int | str = 0,
+        pool: str | None = None,
         progress: ProgressCallback | None = None,
         cancel: Event | None = None,
+        notice: NoticeCallback | None = None,
     ) -> Replicated:
         """Sends the state of a volume, which can stay in use, to the cluster whose MDS is at `to`.
 
@@ -121,6 +123,10 @@ class Replication:
         deletes them all. Without `keep`, the snapshots that earlier rules retained stay. `rate`
         limits the bytes read per second, and progress is reported in percent. After a failure or
         cancellation, the next call resumes the transfer.
+
+        The first call creates the replica in `pool` of the destination. The default is a pool with
+        at least as many replicas as the volume has, preferably of the same name. If there is none,
+        `notice` gets a warning.
         """
         began, monitor = time.monotonic(), Monitor(progress, cancel)
         rules, limit = keep_rules(keep) if keep else None, parse_size(str(rate))
@@ -133,7 +139,9 @@ class Replication:
         ):
             sites = Site(here, reader), Site(other.cluster, writer)
             path = volume_path(volume)
-            transfer = Transfer(*sites, path, rate=limit, keep=rules, sleep=monitor.sleep)
+            transfer = Transfer(
+                *sites, path, rate=limit, keep=rules, sleep=monitor.sleep, pool=pool, notice=notice
+            )
             sent = transfer.run(lambda done: monitor.report("replicate", done, 100, "percent"))
         return Replicated(
             **dataclasses.asdict(sent),
@@ -152,11 +160,12 @@ class Replication:
             for path in map(volume_path, volumes or found)
         )
 
-    def promote(self, volume: str, new: str | None = None) -> Promoted:
+    def promote(self, volume: str, new: str | None = None, *, pool: str | None = None) -> Promoted:
         """Creates a volume as a clone of the latest snapshot that was replicated to this cluster.
 
         It is named `new`, or like the original. Raises NotFoundError if no snapshot has arrived
-        completely, and ExistsError if the name is taken. Test `suspect` in the result.
+        completely, and ExistsError if the name is taken. Test `suspect` in the result. New data
+        is stored in `pool`, by default in the pool of the replica.
         """
         cluster, path, made = self._session.cluster, volume_path(volume), volume_path(new or volume)
         replicas = _replicas(cluster, replica_path(path).rpartition("/")[0])
@@ -173,7 +182,7 @@ class Replication:
                 context={"volume": made},
                 hint=f"run `copygate promote {volume} NEW-NAME`, or rename the existing volume",
             )
-        cluster.clone(found.last, made)
+        cluster.clone(found.last, made, pool=pool)
         return Promoted(made, found.last, found.taken, found.age_s, found.suspect)
 
 
@@ -197,7 +206,7 @@ def _replicas(cluster: Cluster, folder: str) -> Iterator[Replica]:
         path = f"{folder}/{entry.name}"
         if entry.is_folder:
             yield from _replicas(cluster, path)
-        else:
+        elif not entry.is_move_copy:
             yield _replica(cluster, path)
 
 

@@ -15,11 +15,12 @@ import re
 import secrets
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple
 
-from gateway.api.names import MARK
+from gateway.api import volume_pools
+from gateway.api.names import MARK, torn_warning
 from gateway.backup.layout import Range, intersection, union
 from gateway.backup.streams import Rate, parallel
 from gateway.backup.turns import Turns
@@ -35,7 +36,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from gateway.api.cluster import Cluster
+    from gateway.api.progress import NoticeCallback
     from gateway.client.mds import Snapshot
+    from gateway.client.mds import Volume as VolumeRecord
     from gateway.core import Client, Volume
     from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 
@@ -110,7 +113,8 @@ class Sent:
 
 class Transfer:
     """Of one volume to one other cluster. ``keep``: which old states stay there; None leaves
-    those that were sent with rules. ``sleep`` does the waiting, and can raise to cancel."""
+    those that were sent with rules. ``sleep`` does the waiting, and can raise to cancel. ``pool``
+    is that of a new replica; None keeps the redundancy of the volume."""
 
     def __init__(
         self,
@@ -121,7 +125,10 @@ class Transfer:
         rate: int = 0,
         keep: Sequence[SnapshotSchedule.Keep] | None = None,
         sleep: Callable[[float], None] = time.sleep,
+        pool: str | None = None,
+        notice: NoticeCallback | None = None,
     ) -> None:
+        self._pool, self._notice = pool, notice
         self._source, self._target = source, target
         self._path, self._replica = path, replica_path(path)
         self._rate, self._keep, self._sleep = Rate(rate, sleep), keep, sleep
@@ -155,6 +162,8 @@ class Transfer:
             last = f"{self._prefix}{datetime.now(UTC):%Y%m%dT%H%M%SZ}-{secrets.token_hex(3)}"
             last += KEEP if self._keep else LAST
             here[last] = _take(self._source.cluster, f"{self._path}{MARK}{last}")
+        if here[last].may_be_torn and self._notice is not None:
+            self._notice(torn_warning(here[last].path))
         part = max((there[name] for name in noted), key=lambda s: s.number, default=None)
         copied = self._copy(here[last], base, part, report)
         promoted, deleted = self._clean(last)
@@ -171,11 +180,8 @@ class Transfer:
         # A volume that was made from a replica, and is to go back to where it came from.
         origin = volume.parent.removeprefix(FOLDER) if volume.parent.startswith(FOLDER) else ""
         if replica is None:
-            _make_folders(target, self._replica)
-            if origin and _has(target, origin):
-                replica = target.clone(origin, self._replica)
-            else:
-                replica = target.create(self._replica, volume.size)
+            replica = self._create_replica(volume, origin)
+        volume_pools.check_unchanged(replica, self._replica, self._pool)
         here, there = self._states()
         common = [name for name in here if name in there]
         if common:
@@ -195,6 +201,18 @@ class Transfer:
                 hint="to start again, rename or delete the replica in the destination cluster",
             )
         return None
+
+    def _create_replica(self, volume: VolumeRecord, origin: str) -> VolumeRecord:
+        target = self._target.cluster
+        placement = volume_pools.placement_of(self._source.cluster, volume)
+        is_return = bool(origin) and _has(target, origin)
+        if is_return and placement is not None:
+            placement = replace(placement, pool=target.get(origin).pool)
+        pool = volume_pools.choose(target, self._replica, self._pool, placement, self._notice)
+        _make_folders(target, self._replica)
+        if is_return:
+            return target.clone(origin, self._replica, pool=pool)
+        return target.create(self._replica, volume.size, pool=pool)
 
     def _wait_for_others(self) -> None:
         deadline = time.monotonic() + SESSION_S
@@ -235,24 +253,24 @@ class Transfer:
                 done = int(part.name.rpartition("-")[2])
                 again = there.changes(part.number, done, 0) if done else []
                 wanted = union([*again, *intersection(wanted, [(done, state.size - done)])])
-            steps = list(_steps(here, wanted, state.size))
+            planned = list(steps(here, wanted, state.size))
             copied, noted = 0, time.monotonic()
-            for count, length in enumerate(self._write(here, there, steps), 1):
+            for count, length in enumerate(self._write(here, there, planned), 1):
                 copied += length
-                report(100 * count // len(steps))
-                at = steps[count].offset if count < len(steps) else 0
+                report(100 * count // len(planned))
+                at = planned[count].offset if count < len(planned) else 0
                 if at > done and time.monotonic() - noted > NOTE_S:
                     self._note(there, f"{state.name}{PART}{at}")
                     noted = time.monotonic()
             self._note(there, state.name)
         return copied
 
-    def _write(self, here: Volume, there: Volume, steps: Iterable[_Step]) -> Iterator[int]:
+    def _write(self, here: Volume, there: Volume, planned: Iterable[Step]) -> Iterator[int]:
         """Tells how many bytes each step has copied."""
 
         turns = Turns(here)
 
-        def copy(step: _Step) -> int:
+        def copy(step: Step) -> int:
             if step.zero:
                 for extent in there.block_status(step.length, step.offset):
                     if not extent.zero:
@@ -263,7 +281,7 @@ class Transfer:
                 there.pwrite(here.pread(step.length, step.offset), step.offset)
             return step.length
 
-        return parallel(copy, steps, STREAMS)
+        return parallel(copy, planned, STREAMS)
 
     def _note(self, there: Volume, name: str) -> None:
         """Takes a snapshot of the replica. Raises FencedError if somebody else may have written."""
@@ -356,22 +374,24 @@ def _differing(here: Volume, there: Volume, base: Base | None) -> list[Range]:
     return union([*here.changes(base.here, size, 0), *there.changes(base.there, size, 0)])
 
 
-class _Step(NamedTuple):
+class Step(NamedTuple):
+    """A range to copy, or to make zero."""
+
     offset: int
     length: int
     zero: bool
 
 
-def _steps(here: Volume, wanted: Iterable[Range], size: int) -> Iterator[_Step]:
+def steps(here: Volume, wanted: Iterable[Range], size: int) -> Iterator[Step]:
     """The ranges in order, in pieces with data or without."""
     ranges = list(wanted)
     extents = here.block_status(size, 0) if ranges else []
     found = [
-        _Step(*part, zero)
+        Step(*part, zero)
         for zero in (False, True)
         for part in intersection(ranges, ((e.offset, e.length) for e in extents if e.zero == zero))
     ]
     for step in sorted(found):
         limit = ZEROES if step.zero else PIECE
         for offset in range(step.offset, step.offset + step.length, limit):
-            yield _Step(offset, min(limit, step.offset + step.length - offset), step.zero)
+            yield Step(offset, min(limit, step.offset + step.length - offset), step.zero)

@@ -28,6 +28,7 @@ def restore_whole(
     streams: int,
     monitor: Monitor,
     salvage: Salvage | None = None,
+    pool: str | None = None,
 ) -> int:
     """Returns how many bytes were written. The next call resumes an interrupted restore.
 
@@ -39,7 +40,7 @@ def restore_whole(
         return restore_lazy.copy_missing(
             session, source, backup, part, final=volume_path(new),
             endpoint=restore_lazy.local_endpoint(), streams=streams, monitor=monitor,
-            salvage=salvage,
+            salvage=salvage, pool=pool,
         )  # fmt: skip
     except (NoSpaceError, NotFoundError, StorageError):
         if is_fresh:

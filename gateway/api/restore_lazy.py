@@ -18,6 +18,7 @@ from gateway.backup.streams import parallel
 from gateway.daemon.run_folder import user_socket
 from gateway.errors import InvalidArgumentError, NotFoundError, StorageError
 from gateway.rpc.endpoint import UNIX_PORT, Endpoint, parse_endpoint
+from gateway.rpc.resolve import published
 
 if TYPE_CHECKING:
     from gateway.api.cluster import Cluster
@@ -43,6 +44,7 @@ def restore_lazily(
     monitor: Monitor,
     on_ready: Callable[[], None] | None = None,
     salvage: Salvage | None = None,
+    pool: str | None = None,
 ) -> int:
     """Returns how many bytes were written."""
     path = volume_path(new)
@@ -54,7 +56,7 @@ def restore_lazily(
 
     return copy_missing(
         session, repository, backup, path, final=path, endpoint=lazy_endpoint(session, listen),
-        streams=streams, monitor=monitor, salvage=salvage, on_open=ready,
+        streams=streams, monitor=monitor, salvage=salvage, on_open=ready, pool=pool,
     )  # fmt: skip
 
 
@@ -70,6 +72,7 @@ def copy_missing(
     monitor: Monitor,
     salvage: Salvage | None,
     on_open: Callable[[], None] | None = None,
+    pool: str | None = None,
 ) -> int:
     """Creates or continues `path` as a clone of the backup, fills it and names it `final`."""
     pieces = source.pieces(backup.id)
@@ -81,7 +84,9 @@ def copy_missing(
 
     with Server(content, path, lambda: _SharedMds(cluster)).serving(endpoint) as bound:
         port = UNIX_PORT if bound.is_unix else bound.port
-        volume = cluster.restore_volume(path, backup.size, SOURCE + backup.id, bound.ip, port)
+        volume = cluster.restore_volume(
+            path, backup.size, SOURCE + backup.id, bound.ip, port, pool=pool
+        )
         with (
             session.core() as core,
             core.open_volume(path, read_only=True, io_timeout=float(STORE_TIMEOUT)) as opened,
@@ -114,11 +119,11 @@ class _SharedMds:
 def lazy_endpoint(session: Session, listen: str | None) -> Endpoint:
     """An address at which all clients of the cluster can read the missing data."""
     if listen is not None:
-        return parse_endpoint(listen, "--listen", any_port=True)
+        return published(parse_endpoint(listen, "--listen", any_port=True), "--listen")
     if not all(parse_endpoint(text.strip(), "--mds").is_local for text in session.mds.split(",")):
         raise InvalidArgumentError(
             "remote clients must be able to read from this machine during a lazy restore",
-            hint="specify a local address with --lazy --listen IP:PORT (port 0: any free port)",
+            hint="specify a local address with --lazy --listen HOST:PORT (port 0: any free port)",
         )
     return local_endpoint()
 

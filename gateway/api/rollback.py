@@ -8,6 +8,7 @@ import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from gateway.api.names import torn_warning
 from gateway.api.timeouts import STORE_TIMEOUT
 from gateway.backup.layout import Range, intersection, union
 from gateway.backup.streams import parallel
@@ -15,7 +16,6 @@ from gateway.errors import NoSpaceError
 from gateway.units import format_size
 
 if TYPE_CHECKING:
-    from gateway.api.cluster import Cluster
     from gateway.api.progress import Monitor
     from gateway.api.session import Session
     from gateway.client.mds import Snapshot
@@ -35,6 +35,8 @@ def roll_back(
     that. Raises NoSpaceError before anything is changed if there is not enough for both. Once
     writing has begun, any exception carries a note that says how to resume or undo."""
     cluster, patience = session.cluster, float(STORE_TIMEOUT)
+    if snapshot.may_be_torn:
+        monitor.notify(torn_warning(snapshot.path))
     monitor.check()  # opening the volume fences its client
     with (
         session.core() as client,
@@ -45,7 +47,7 @@ def roll_back(
         monitor.check()
         kept = None
         if keep:
-            _check_space(cluster, old, changed)
+            _check_space(cluster.free_bytes(cluster.get(path).pool), old, changed)
             kept = cluster.create_snapshot(path)
             monitor.notify(f"current state of {path} saved as {kept.path}")
         try:
@@ -61,15 +63,15 @@ def roll_back(
     return written, kept
 
 
-def _check_space(cluster: Cluster, old: Volume, changed: list[Range]) -> None:
+def _check_space(free: int | None, old: Volume, changed: list[Range]) -> None:
     """What is written while another snapshot has what was there takes space."""
     extents = old.block_status(old.info().size, 0) if changed else []
     data = ((extent.offset, extent.length) for extent in extents if not extent.zero)
-    needed, free = sum(length for _, length in intersection(changed, data)), cluster.free_bytes()
+    needed = sum(length for _, length in intersection(changed, data))
     if free is not None and free < needed:
         raise NoSpaceError(
             f"not enough free space in the cluster: up to {format_size(needed)} needed, "
-            f"{format_size(free)} free",
+            f"{format_size(free)} free in the volume's pool",
             hint="free up space, or use --no-snapshot, which needs no extra space if the volume "
             "has no later snapshot",
         )
@@ -79,7 +81,7 @@ def _write(old: Volume, volume: Volume, changed: list[Range], monitor: Monitor) 
     pieces = list(_pieces(changed))
     total = sum(length for _, length in pieces)
     written = done = 0
-    restored = parallel(lambda piece: _restore(old, volume, *piece), pieces, PARALLEL)
+    restored = parallel(lambda piece: write_differences(old, volume, *piece), pieces, PARALLEL)
     with contextlib.closing(restored):  # stops the threads before the volumes are closed
         for (_, length), count in zip(pieces, restored, strict=True):
             written += count
@@ -98,7 +100,7 @@ def _pieces(ranges: list[Range]) -> Iterator[Range]:
             yield start, min(PIECE, offset + length - start)
 
 
-def _restore(old: Volume, volume: Volume, offset: int, length: int) -> int:
+def write_differences(old: Volume, volume: Volume, offset: int, length: int) -> int:
     """Writes what differs in a range, as few times as possible; returns the bytes written."""
     wanted, present = old.pread(length, offset), volume.pread(length, offset)
     if wanted == present:

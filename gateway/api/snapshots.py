@@ -46,6 +46,9 @@ class SnapshotInfo:
     deleting: bool
     suspect: bool
     """Some of its data may be lost, and the changes since it are not known."""
+    may_be_torn: bool = field(default=False, kw_only=True)
+    """A writer could not be paused, so it may hold a write without an earlier one of another
+    client."""
 
 
 @dataclass(frozen=True)
@@ -251,6 +254,7 @@ def snapshot_info(found: Snapshot) -> SnapshotInfo:
         pending=found.is_pending,
         deleting=found.is_being_deleted,
         suspect=found.is_suspect,
+        may_be_torn=found.may_be_torn,
     )
 
 

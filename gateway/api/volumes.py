@@ -13,7 +13,9 @@ from typing import TYPE_CHECKING, Literal
 
 from gateway.api import copysets
 from gateway.api.cluster import Cluster
+from gateway.api.move_result import MoveResult
 from gateway.api.names import MARK, volume_path
+from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.api.results import OMIT_IF_NONE, json_key
 from gateway.api.session import Session
 from gateway.api.timeouts import STORE_TIMEOUT
@@ -23,6 +25,8 @@ from gateway.errors import BusyError, InvalidArgumentError, NotFoundError
 from gateway.units import format_size, parse_size
 
 if TYPE_CHECKING:
+    from threading import Event
+
     from gateway.client.mds import Volume
 
 # What lists a folder must not run for ever in one that contains itself by some defect.
@@ -63,6 +67,8 @@ class VolumeInfo:
     """For a deleted volume: its path before the deletion."""
     purging: bool | None = field(metadata=OMIT_IF_NONE)
     """For a deleted volume: whether it is being deleted permanently."""
+    moving_to: str | None = field(default=None, kw_only=True, metadata=OMIT_IF_NONE)
+    """The pool of a move that is in progress or was interrupted."""
 
 
 @dataclass(frozen=True)
@@ -163,7 +169,7 @@ class Volumes:
     def resize(self, name: str, size: int | str, *, force: bool = False) -> VolumeInfo:
         """Extends a volume to `size`, or by it if the text begins with "+". It can stay in use.
 
-        A volume cannot shrink, so a size of many times the cluster's capacity requires `force`.
+        A volume cannot shrink, so a size of many times its pool's capacity requires `force`.
         """
         current, text = self.get(name).size, str(size)
         wanted = parse_size(text.removeprefix("+")) + (current if text.startswith("+") else 0)
@@ -180,6 +186,42 @@ class Volumes:
     def rename(self, old: str, new: str) -> None:
         """Renames a volume. Raises BusyError if a client has it open."""
         self._session.cluster.rename(old, new)
+
+    def move(
+        self,
+        name: str,
+        pool: str,
+        *,
+        wait: bool = False,
+        rate: int | str | None = None,
+        progress: ProgressCallback | None = None,
+        cancel: Event | None = None,
+        notice: NoticeCallback | None = None,
+    ) -> MoveResult:
+        """Moves a volume with its snapshots to another pool.
+
+        The volume can stay in use while its data is copied, but must be closed for the final
+        switch. If it stays open, this raises BusyError, or with `wait` keeps copying its changes
+        until it is closed. `rate` limits the bytes copied per second before the switch.
+
+        After a failure or cancellation the volume is unchanged, and the same call resumes. Raises
+        BusyError if clones depend on the volume, and NoSpaceError if it does not fit the pool.
+        """
+        from gateway.api.move import Move  # noqa: PLC0415 - slow import
+
+        if not pool:
+            raise InvalidArgumentError("the name of the pool is empty")
+        monitor, limit = Monitor(progress, cancel, notice), parse_size(str(rate or 0))
+        monitor.check()
+        return Move(self._session, volume_path(name), monitor, rate=limit, wait=wait).run(pool)
+
+    def cancel_move(self, name: str) -> VolumeInfo:
+        """Gives up a move and frees the space that it uses. Does nothing if there is no move."""
+        from gateway.api.move import delete_own_snapshots  # noqa: PLC0415 - slow import
+
+        cluster, path = self._session.cluster, volume_path(name)
+        delete_own_snapshots(cluster, path, cluster.move_step("CancelMove", path))
+        return self.get(path)
 
     def delete(
         self,
@@ -290,6 +332,7 @@ def volume_info(volume: Volume, path: str) -> VolumeInfo:
         parent=volume.parent if volume.is_clone else None,
         original_path=volume.original_path or None,
         purging=volume.is_being_purged if volume.original_path else None,
+        moving_to=None if volume.is_snapshot else volume.moving_to or None,
     )
 
 

@@ -10,6 +10,7 @@ py.install_sources(
     'layout.py',
     'location.py',
     'names.py',
+    'placement.py',
     'read.py',
     'records.py',
     'repository.py',

@@ -16,6 +16,7 @@ _ID = r"(\d{8}T\d{6}Z-[0-9a-f]{6})"
 _NAMES = {
     "backups": _ID,
     "maps": _ID,
+    "pools": _ID,
     "deleted": _ID,
     "pieces": _ID + r"/[0-9a-f]{64}",
     "damaged": _ID + r"/[0-9a-f]{64}",

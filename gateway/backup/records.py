@@ -48,6 +48,14 @@ class Origin:
 
 
 @dataclass(frozen=True, slots=True)
+class Placement:
+    """The pool of a volume, and that pool's number of replicas."""
+
+    pool: str
+    replicas: int
+
+
+@dataclass(frozen=True, slots=True)
 class Backup(Plan):
     """A backup that is there."""
 

@@ -281,7 +281,7 @@ class Repository:
     def abandon(self, name: str) -> None:
         """Deletes what an interrupted backup had written: nobody else can need it."""
         self.target.delete([found.name for found in ours(self.target, f"pieces/{name}")])
-        self.target.delete([f"maps/{name}"])
+        self.target.delete([f"maps/{name}", f"pools/{name}"])
         self.forget(name)
 
     # What nobody needs
@@ -317,7 +317,7 @@ class Repository:
         # the objects; one that ends now is in one of the later lists.
         marks = self._by_id("deleted")
         marked = marks.keys() | set(deleting if look else ())
-        kinds = ("pieces", "damaged", "maps", "history", "unfinished")
+        kinds = ("pieces", "damaged", "maps", "history", "pools", "unfinished")
         objects = {f.name: f for kind in kinds for f in ours(self.target, kind)}
         before = self.names("backups")
         working = self._working(silent, look=look, restores=restores)
@@ -339,7 +339,7 @@ class Repository:
             found
             for name, found in objects.items()
             if owner(name) not in working
-            and not (name.startswith(("maps/", "history/")) and owner(name) in staying)
+            and not (name.startswith(("maps/", "history/", "pools/")) and owner(name) in staying)
         ]
         records = [backups[name] for name in sorted(gone)]
         ended = [marks[name] for name in sorted(marks.keys() - (backups.keys() - gone))]

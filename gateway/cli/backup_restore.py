@@ -30,6 +30,11 @@ _skip_damaged = click.option(
 @on_target
 @_name
 @click.argument("new", metavar="NEW-VOLUME", type=VOLUME)
+@click.option(
+    "--pool",
+    help="Pool that stores NEW-VOLUME (default: the pool of the original volume, or another pool "
+    "with at least as many replicas).",
+)  # fmt: skip
 @streams_option
 @_skip_damaged
 @click.option(
@@ -42,7 +47,7 @@ _skip_damaged = click.option(
     "is the size of the original volume. Name the snapshot as VOLUME@NUMBER.",
 )  # fmt: skip
 @click.option(
-    "--listen", metavar="IP:PORT",
+    "--listen", metavar="HOST:PORT",
     help="With --lazy: address from which clients read data that is not restored yet (default: a "
     "Unix socket, if the MDS is on this machine).",
 )  # fmt: skip
@@ -63,7 +68,7 @@ def restore(
         raise click.UsageError("--listen requires --lazy")
     run = functools.partial(backups.restore_curvebs, size=length) if length else backups.restore
     with progress_bar(app) as bar:
-        done = run(name, new, progress=bar, notice=app.note, **options)
+        done = run(name, new, progress=bar, notice=_note if app.json else app.note, **options)
     return _report(app, done, f"{done.volume} restored", done.written)
 
 

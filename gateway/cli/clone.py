@@ -23,9 +23,16 @@ _rate = click.option("--rate", type=SIZE, metavar="SIZE", help="Maximum bytes to
     "--full", is_flag=True,
     help="Copy all data first, so that the new volume does not depend on the snapshot.",
 )  # fmt: skip
+@click.option(
+    "--pool",
+    help="Pool that stores the clone's own data (default: the pool of VOLUME). Shared data stays "
+    "in the pool of VOLUME until the clone is flattened.",
+)  # fmt: skip
 @_rate
 @pass_app
-def clone(app: App, *, snapshot: str, name: str, full: bool, rate: int | None) -> None:
+def clone(
+    app: App, *, snapshot: str, name: str, full: bool, pool: str | None, rate: int | None
+) -> None:
     """Create a writable volume from a snapshot.
 
     The clone NAME is available immediately, regardless of its size. It shares unchanged data with
@@ -37,7 +44,7 @@ def clone(app: App, *, snapshot: str, name: str, full: bool, rate: int | None) -
     end_at_once()
     with progress_bar(app) if full else contextlib.nullcontext() as bar:
         made = Clones(app).create(
-            snapshot, name, full=full, rate=rate, progress=bar, notice=app.note
+            snapshot, name, full=full, pool=pool, rate=rate, progress=bar, notice=app.note
         )
     what = "cloned" if made.copied is None else f"copied ({format_size(made.copied)})"
     app.emit(made, lambda: click.echo(f"{made.path} is {what} from {volume_path(snapshot)}"))

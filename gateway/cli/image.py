@@ -57,6 +57,7 @@ def format_option(disks: tuple[str, ...], default: str) -> Callable[[Any], Any]:
     "--allow-backing-file", is_flag=True,
     help="Read the other files that the image names: backing files, data files and VMDK extents.",
 )  # fmt: skip
+@click.option("--pool", help='Pool that stores a new volume (default: the pool "default").')
 @click.option("--take-over", is_flag=True, help="Fence a client that has the volume open.")
 @click.option("--overwrite", is_flag=True, help="Overwrite an existing volume.")
 @_threads

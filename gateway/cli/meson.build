@@ -28,6 +28,7 @@ py.install_sources(
     'locate.py',
     'main.py',
     'mds.py',
+    'move.py',
     'nbd.py',
     'nbd_server.py',
     'nbd_upgrade.py',

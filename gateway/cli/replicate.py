@@ -42,9 +42,21 @@ RETRY_S = 30
     "--rate", type=SIZE, default=0,
     help="Maximum bytes to read per second, for example 50M.",
 )  # fmt: skip
+@click.option(
+    "--pool",
+    help="Pool of the destination that stores the replica (default: the pool with the same name as "
+    "that of VOLUME, or another pool with at least as many replicas).",
+)  # fmt: skip
 @pass_app
 def replicate(
-    app: App, *, volume: str, to: str, every: int | None, keep: str | None, rate: int
+    app: App,
+    *,
+    volume: str,
+    to: str,
+    every: int | None,
+    keep: str | None,
+    rate: int,
+    pool: str | None,
 ) -> None:
     """Replicate a volume to another cluster.
 
@@ -62,7 +74,9 @@ def replicate(
     while True:
         try:
             with progress_bar(app) as bar:
-                sent = Replication(app).replicate(path, to, keep=keep, rate=rate, progress=bar)
+                sent = Replication(app).replicate(
+                    path, to, keep=keep, rate=rate, pool=pool, progress=bar, notice=_warn
+                )
             _print_sent(app, sent, to)
             wait = every or 0
         except CopygateError as error:
@@ -76,6 +90,10 @@ def replicate(
         now = time.monotonic()
         due = max(due + wait, now)
         time.sleep(due - now)
+
+
+def _warn(text: str) -> None:
+    click.echo(text, err=True)
 
 
 def _print_sent(app: App, sent: Replicated, target: str) -> None:
@@ -133,15 +151,16 @@ def replicas(app: App, volumes: tuple[str, ...], max_age: int | None) -> int:
 @click.command()
 @click.argument("volume", metavar="VOLUME", type=VOLUME)
 @click.argument("new", metavar="[NEW-VOLUME]", type=VOLUME, required=False)
+@click.option("--pool", help="Pool that stores new data (default: the pool of the replica).")
 @pass_app
-def promote(app: App, volume: str, new: str | None) -> None:
+def promote(app: App, volume: str, new: str | None, pool: str | None = None) -> None:
     """Create a volume from the latest replicated snapshot.
 
     The new volume is a clone of the latest snapshot of VOLUME that another cluster has sent, and is
     available immediately. To use an older snapshot, run `copygate clone`. The replica stays and
     continues to receive snapshots, so you can test a promotion at any time.
     """
-    made = Replication(app).promote(volume, new)
+    made = Replication(app).promote(volume, new, pool=pool)
     if made.suspect:
         click.echo(f"{made.state} is suspect: some of its data may be missing", err=True)
     age = format_period(max(1, made.age_s))

@@ -71,6 +71,12 @@ def create(app: App, name: str, group: tuple[str, ...]) -> None:
             )
 
     app.emit(taken if group else taken[0], human)
+    if any(one.may_be_torn for one in taken):
+        click.echo(
+            "the snapshot may be torn: a client that writes the volume could not be paused, and\n"
+            "may have lost only the MDS. See `copygate volume info` and docs/snapshots.md",
+            err=True,
+        )
 
 
 @snapshot.command("list")
@@ -106,6 +112,8 @@ def _state(found: SnapshotInfo) -> str:
         return "being deleted"
     if found.suspect:
         return "suspect"
+    if found.may_be_torn:
+        return "pending, suspect: may be torn" if found.pending else "suspect: may be torn"
     if found.pending:
         return "pending"
     return "protected" if found.protected else ""

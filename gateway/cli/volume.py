@@ -14,6 +14,7 @@ from gateway.api.volumes import DirectoryInfo, VolumeInfo, Volumes, entry_info
 from gateway.api.volumes import walk as walk  # noqa: PLC0414 - its former location
 from gateway.cli.app import SIZE, VOLUME, App, pairs, pass_app, table, volume_path
 from gateway.cli.locate import locate
+from gateway.cli.move import move
 from gateway.units import format_size
 
 if TYPE_CHECKING:
@@ -36,6 +37,12 @@ def _size(entry: VolumeInfo | DirectoryInfo) -> str:
     return "directory" if entry.type == "folder" else format_size(entry.size)
 
 
+def _pool(entry: VolumeInfo | DirectoryInfo) -> str:
+    if entry.type == "folder":
+        return ""
+    return (entry.pool or "-") + (f" (moving to {entry.moving_to})" if entry.moving_to else "")
+
+
 def _used(count: int | None) -> str:
     return "unknown" if count is None else format_size(count)
 
@@ -46,6 +53,7 @@ def volume() -> None:
 
 
 volume.add_command(locate)
+volume.add_command(move)
 
 
 @volume.command("create")
@@ -139,9 +147,9 @@ def list_volumes(
         for e in found:
             allocated = "" if e.type == "folder" else format_size(e.allocated)
             usage = [_used(written[e.path]) if e.path in written else ""] if used else []
-            rows.append([e.path, _size(e), allocated, *usage, e.owner, _created(e), e.id])
+            rows.append([e.path, _size(e), allocated, *usage, _pool(e), e.owner, _created(e), e.id])
         empty = "no deleted volumes" if deleted else "no volumes"
-        table([*columns, "owner", "created", ">id"], rows, empty)
+        table([*columns, "pool", "owner", "created", ">id"], rows, empty)
         if len(listed) > len(found):
             last = found[-1].path.rpartition("/")[2]
             next_page = "" if recursive or deleted else f"--after {shlex.quote(last)}, or "
@@ -154,7 +162,7 @@ def list_volumes(
 @click.argument("name", type=VOLUME)
 @pass_app
 def info(app: App, name: str) -> None:
-    """Show the size, allocation, epoch and clients of a volume."""
+    """Show the size, allocation, pool, epoch and clients of a volume."""
     found = Volumes(app).details(name)
     stripes = f"{found.stripe_count} of {format_size(found.stripe_unit)}"
     rows = [
@@ -167,7 +175,7 @@ def info(app: App, name: str) -> None:
         ("id", found.id),
         ("uuid", found.uuid or "-"),
         ("stripes", stripes if found.stripe_count > 1 else "none"),
-        ("pool", found.pool or "-"),
+        ("pool", _pool(found)),
         *([] if found.parent is None else [("clone of", found.parent)]),
         ("clients", ", ".join(found.clients) or "none"),
     ]
@@ -179,7 +187,7 @@ def info(app: App, name: str) -> None:
 @click.argument("size")
 @click.option(
     "--force", is_flag=True,
-    help="Allow a size that is many times the capacity of the cluster.",
+    help="Allow a size that is many times the capacity of the volume's pool.",
 )  # fmt: skip
 @pass_app
 def resize(app: App, name: str, size: str, force: bool) -> None:

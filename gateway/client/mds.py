@@ -30,11 +30,12 @@ from gateway.errors import (
 )
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import export_pb2 as ex
-from gateway.proto import iscsi_pb2
+from gateway.proto import iscsi_pb2, pools_pb2
+from gateway.proto import moves_pb2 as mv
 from gateway.proto import nameserver2_pb2 as ns
-from gateway.proto import pools_pb2
 from gateway.proto import shared_state_pb2 as ss
 from gateway.rpc.curvebs import RECYCLE_BIN, ROOT_OWNER, sign
+from gateway.rpc.endpoint import written
 
 M = TypeVar("M", bound=Message)
 
@@ -98,9 +99,16 @@ class Volume:
     """It may lack data that its parent has."""
     parent: str = ""
     """Of a clone: what the snapshot was called from which it was made."""
+    moving_to: str = ""
+    """The pool to which the volume is being moved."""
+    is_move_copy: bool = False
+    """It is the incomplete copy of a volume that is being moved."""
+    may_be_torn: bool = False
+    """Of a snapshot, as in Snapshot."""
 
     @classmethod
     def of(cls, info: ns.FileInfo) -> Volume:
+        move = mv.MoveRecord.FromString(info.move)
         return cls(
             name=info.fileName,
             id=info.id,
@@ -122,6 +130,9 @@ class Volume:
             schedule=info.snapshotSchedule if info.HasField("snapshotSchedule") else None,
             is_clone=info.clone and info.HasField("cloneSource"),
             parent=info.cloneSource if info.clone else "",
+            moving_to=move.pool if move.copy_id else "",
+            is_move_copy=bool(move.source_id),
+            may_be_torn=info.mayBeTorn,
         )
 
 
@@ -142,6 +153,9 @@ class Snapshot:
     is_being_deleted: bool
     is_suspect: bool
     """Some of its data may be gone, and what has changed since cannot be told."""
+    may_be_torn: bool = False
+    """A writer could not be paused, so it may hold a write without an earlier one of another
+    client."""
 
     @classmethod
     def of(cls, info: ns.FileInfo, volume: str) -> Snapshot:
@@ -157,6 +171,7 @@ class Snapshot:
             is_protected=info.isProtected,
             is_being_deleted=info.fileStatus == ns.kFileDeleting,
             is_suspect=info.suspect,
+            may_be_torn=info.mayBeTorn,
         )
 
 
@@ -355,15 +370,20 @@ class MdsClient:
 
     # Clones
 
-    async def clone(self, snapshot: str, path: str) -> Volume:
+    async def clone(self, snapshot: str, path: str, *, pool: str | None = None) -> Volume:
         """Makes a volume at ``path`` that has what "volume@name" shows, at once."""
         request = ns.CloneFileRequest(
-            fileName=_absolute(snapshot), newFileName=_absolute(path), **self._credentials()
+            fileName=_absolute(snapshot),
+            newFileName=_absolute(path),
+            poolset=pool,
+            **self._credentials(),
         )
         response = await self._call("CloneFile", request, ns.CloneFileResponse)
         return Volume.of(response.fileInfo)
 
-    async def restore_volume(self, path: str, size: int, source: str, ip: str, port: int) -> Volume:
+    async def restore_volume(
+        self, path: str, size: int, source: str, ip: str, port: int, *, pool: str | None = None
+    ) -> Volume:
         """Makes a volume whose data are with whoever restores ``source``, at this address; or tells
         that the address is another one now."""
         request = ns.RestoreFileRequest(
@@ -372,6 +392,7 @@ class MdsClient:
             source=source,
             ip=ip,
             port=port,
+            poolset=pool,
             **self._credentials(),
         )
         response = await self._call("RestoreFile", request, ns.RestoreFileResponse)
@@ -384,6 +405,12 @@ class MdsClient:
             fileName=_absolute(path), fileId=volume_id, **self._credentials()
         )
         await self._call("DetachClone", request, ns.DetachCloneResponse)
+
+    async def move_step(self, method: str, path: str, **fields: Any) -> mv.MoveResponse:
+        """Calls a method of MoveService for a volume; ``fields`` are those of MoveRequest."""
+        request = mv.MoveRequest(fileName=_absolute(path), **fields, **self._credentials())
+        name = f"/{mv.DESCRIPTOR.package}.MoveService/{method}"
+        return await self._checked(name, request, mv.MoveResponse)
 
     # Snapshots
 
@@ -652,6 +679,11 @@ class MdsClient:
         )
         return response.topology
 
+    async def list_pools(self) -> Sequence[pools_pb2.PoolReport]:
+        """The pools with their capacity and the space that their volumes use."""
+        request = pools_pb2.ListPoolsRequest()
+        return (await self._cluster("ListPools", request, pools_pb2.ListPoolsResponse)).pools
+
     async def set_pool_replicas(
         self, request: pools_pb2.SetPoolReplicasRequest
     ) -> pools_pb2.SetPoolReplicasResponse:
@@ -702,7 +734,7 @@ class MdsClient:
 
 def describe_client(client: ns.ClientInfo) -> str:
     """Who has a volume open, and from where; CurveBS's clients do not say which program it is."""
-    address = f"{client.ip}:{client.port}" if client.port else client.ip
+    address = written(client.ip, client.port) if client.port else client.ip
     process = client.process
     if not process.program:
         return address
