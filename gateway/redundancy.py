@@ -5,6 +5,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+REPLICAS_MAX = 7
+"""A Raft group has at most 9 members, and a change needs room for one more."""
+
 
 def tolerated_failures(replicas: int) -> int:
     """How many zones can fail while IO continues. A copyset needs a majority of its replicas."""

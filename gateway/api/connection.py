@@ -14,6 +14,7 @@ from gateway.api.backups import Backups
 from gateway.api.clones import Clones
 from gateway.api.exports import Exports
 from gateway.api.images import Images
+from gateway.api.pools import Pools
 from gateway.api.progress import NoticeCallback, ProgressCallback
 from gateway.api.replication import Replication
 from gateway.api.session import Session
@@ -30,6 +31,7 @@ class Connection:
         self.snapshots = Snapshots(session)
         self.clones = Clones(session)
         self.images = Images(session)
+        self.pools = Pools(session)
         self.exports = Exports(session)
         self.replication = Replication(session)
 

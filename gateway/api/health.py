@@ -3,10 +3,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from gateway.api import advice, restore_state, scrub
+from gateway.api import advice, faults, restore_state, scrub
 from gateway.api.session import Session
 from gateway.api.status import (
     Chunkserver,
@@ -14,16 +14,23 @@ from gateway.api.status import (
     CopysetCounts,
     EtcdMember,
     MetadataServer,
+    Pool,
     Space,
     Status,
 )
 from gateway.chunkserver.reports import describe_space
 from gateway.proto import cluster_pb2 as cl
+from gateway.proto import pools_pb2
+from gateway.redundancy import tolerated_failures, two_replicas_warning
+from gateway.rpc.endpoint import host_of
 from gateway.units import format_size
 
-__all__ = ["MISSED_SHOWN", "Status", "describe", "status"]
+__all__ = ["MISSED_SHOWN", "Status", "describe", "describe_pools", "status"]
 
 MISSED_SHOWN = 5
+CRITICAL_BYTES = 16 << 20
+CRITICAL_FRACTION = 0.01
+"""A disk with less than one chunk, or less than this part of its space or inodes, is a fault."""
 
 
 def status(session: Session) -> Status:
@@ -37,13 +44,19 @@ def describe(
 ) -> Status:
     """Converts the report of the MDS at `address`. `servers_seen` is from MdsClient.servers()."""
     servers = tuple(map(_chunkserver, report.chunkservers))
+    pools = describe_pools(report)
     counts = report.copysets
     restores = restore_state.waiting(report)
     resume = ("; ".join(restore_state.describe(restore)) for restore in restores)
     found = Status(
         healthy=False,
         metadata_full=report.metadata_full or None,
-        warnings=(*_nearly_full(servers), *_missed(report.missed_schedules), *resume),
+        warnings=(
+            *_pool_warnings(pools),
+            *_disk_warnings(servers),
+            *_missed(report.missed_schedules),
+            *resume,
+        ),
         not_fit=report.not_fit or None,
         cluster=report.cluster_uuid or None,
         mds_grpc=address,
@@ -66,8 +79,11 @@ def describe(
         chunkservers=servers,
         sessions=tuple(map(_session, report.sessions)),
         waiting_restores=restores,
+        pools=pools,
+        placement_faults=tuple(report.placement_faults),
     )
-    if _healthy(found):
+    found = replace(found, faults=tuple(fault.what for fault in faults.find(found)))
+    if not found.faults:
         return replace(found, healthy=True)
     state = advice.severity(found)
     since_s = {"unavailable": counts.unavailable_since_s, "degraded": counts.degraded_since_s}
@@ -75,24 +91,44 @@ def describe(
     return replace(found, state=state, since=since, next=tuple(advice.steps(found)))
 
 
-def _healthy(found: Status) -> bool:
-    needed = [server for server in found.chunkservers if server.needed]
-    faults = (
-        found.not_fit,
-        found.metadata_full,
-        found.damaged_records,
-        found.zones_missing,
-        found.copysets.leaderless,
-        found.copysets.degraded,
-        list(advice.keepers_away(found)),
+def describe_pools(report: cl.ClusterStatusResponse) -> tuple[Pool, ...]:
+    """Converts the pools of a report. A fault of a chunkserver or replica degrades its pool."""
+    servers = [server for server in map(_chunkserver, report.chunkservers) if server.needed]
+    faulty = {s.pool for s in servers if not s.online or any(faults.of_disk(s))}
+    return tuple(
+        _pool(pool, faulty=pool.name in faulty or pool.misplaced > 0) for pool in report.pools
     )
-    return bool(needed) and all(map(_sound, needed)) and not any(faults)
 
 
-def _sound(server: Chunkserver) -> bool:
-    bad_blocks = server.scrub and server.scrub.bad_blocks
-    full = server.space and server.space.shortage
-    return server.online and not (server.disk_error or bad_blocks or full)
+def _pool(report: pools_pb2.PoolReport, *, faulty: bool) -> Pool:
+    return Pool(
+        name=report.name,
+        id=report.id,
+        state=_pool_state(report, faulty=faulty),
+        replicas=report.replicas,
+        tolerated_failures=tolerated_failures(report.replicas),
+        chunkservers=report.chunkservers,
+        zones=report.zones,
+        copysets=report.copysets,
+        missing_replicas=report.missing_replicas,
+        surplus_replicas=report.surplus_replicas,
+        raw=report.raw_bytes,
+        raw_used=report.raw_used_bytes,
+        usable=report.usable_bytes,
+        used=report.used_bytes,
+        free=report.free_bytes,
+    )
+
+
+def _pool_state(report: pools_pb2.PoolReport, *, faulty: bool) -> str:
+    if report.unused:
+        return "unused"
+    if report.leaderless or not report.copysets:
+        return "unavailable"
+    if report.full:
+        return "full"
+    lacking = report.degraded or report.missing_replicas or report.zones < report.replicas
+    return "degraded" if lacking or faulty else "healthy"
 
 
 def _chunkserver(server: cl.ChunkserverStatus) -> Chunkserver:
@@ -108,27 +144,32 @@ def _chunkserver(server: cl.ChunkserverStatus) -> Chunkserver:
         leaders=server.leaders,
         pool=server.pool or None,
         zone=server.zone,
-        server=server.server or server.address.rpartition(":")[0],
+        server=server.server or host_of(server.address),
         retiring=server.retiring,
         lagging=server.lagging,
         disk_error=server.disk_error or None,
         refused=server.refused or None,
         scrub=scrub.describe(server.scrub) if server.HasField("scrub") else None,
-        space=_space(server.space) if server.HasField("space") else None,
+        space=_space(server.space, server.capacity_bytes) if server.HasField("space") else None,
         last_heartbeat_ms_ago=(
             server.last_heartbeat_ms_ago if server.HasField("last_heartbeat_ms_ago") else None
         ),
     )
 
 
-def _space(space: cl.SpaceReport) -> Space:
+def _space(space: cl.SpaceReport, capacity: int) -> Space:
     shortage = cl.SpaceReport.Shortage.Name(space.shortage).lower()
+    critical = (
+        space.room_bytes < max(CRITICAL_BYTES, CRITICAL_FRACTION * capacity)
+        or space.free_inodes < CRITICAL_FRACTION * space.total_inodes
+    )
     return Space(
         shortage=None if shortage == "none" else shortage,
         nearly_full=space.nearly_full,
         room=space.room_bytes,
         free_inodes=space.free_inodes if space.total_inodes else None,
-        state=describe_space(space),
+        state=describe_space(space) or ("nearly full" if critical else ""),
+        critical=critical,
     )
 
 
@@ -152,12 +193,22 @@ def _metadata_server(address: str, state: str) -> MetadataServer:
     return MetadataServer(address, "away", problem=state)
 
 
-def _nearly_full(servers: Iterable[Chunkserver]) -> list[str]:
-    return [
-        f"the disk of chunkserver {s.id} is nearly full: {format_size(s.space.room)} left"
-        for s in servers
-        if s.needed and s.space and s.space.nearly_full and not s.space.shortage
-    ]
+def _pool_warnings(pools: Iterable[Pool]) -> Iterator[str]:
+    for pool in pools:
+        if pool.state == "unused":
+            yield f"pool {pool.name} has no chunkserver; a volume created in it cannot be written"
+        if warning := two_replicas_warning(pool.name, pool.replicas):
+            yield warning
+
+
+def _disk_warnings(servers: Iterable[Chunkserver]) -> Iterator[str]:
+    for server in (server for server in servers if server.needed):
+        space = server.space
+        if space and space.nearly_full and not (space.shortage or space.critical):
+            left = format_size(space.room)
+            yield f"the disk of chunkserver {server.id} is nearly full: {left} left"
+        if server.refused and server.online:
+            yield f"the MDS refused a second start of chunkserver {server.id}: {server.refused}"
 
 
 def _missed(schedules: Sequence[cl.MissedSchedule]) -> list[str]:

@@ -19,11 +19,12 @@ from gateway.api.export_script import ConnectScript
 from gateway.api.export_state import Export, ExportList
 from gateway.api.exports import Exported, Exports
 from gateway.api.images import ImageCopy, Images
+from gateway.api.pools import Pools, ReplicaChange
 from gateway.api.progress import Progress
 from gateway.api.replication import Promoted, Replica, Replicated, Replication
 from gateway.api.results import to_json
 from gateway.api.snapshots import RollbackResult, Schedule, SnapshotDiff, SnapshotInfo, Snapshots
-from gateway.api.status import Status
+from gateway.api.status import Pool, Status
 from gateway.api.volume_file import EndOfVolumeError, VolumeFile
 from gateway.api.volumes import DirectoryInfo, VolumeDetails, VolumeInfo, Volumes
 from gateway.errors import (
@@ -77,11 +78,14 @@ __all__ = [
     "NoSpaceError",
     "NotFoundError",
     "OperationCancelledError",
+    "Pool",
+    "Pools",
     "Progress",
     "Promoted",
     "ProtocolError",
     "Pruned",
     "Replica",
+    "ReplicaChange",
     "Replicated",
     "Replication",
     "Restored",

@@ -3,8 +3,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
+from gateway.api.results import OMIT_IF_NONE
 from gateway.api.scrub import Scrub
 from gateway.units import format_period
 
@@ -20,6 +21,8 @@ class Space:
     free_inodes: int | None
     state: str
     """The shortage in words. Empty if there is none."""
+    critical: bool = False
+    """So little is left that new data is about to be refused."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +115,59 @@ class CopysetCounts:
 
 
 @dataclass(frozen=True, slots=True)
+class Pool:
+    """A pool. Chunkservers that are offline, failed or being retired do not count."""
+
+    name: str
+    id: int
+    """The first number in the names of its copysets."""
+    state: str
+    """One of healthy, degraded, full, unavailable and unused (no chunkserver and no volume)."""
+    replicas: int
+    tolerated_failures: int
+    """How many zones can fail without blocking IO, while the pool is healthy."""
+    chunkservers: int
+    zones: int
+    copysets: int
+    missing_replicas: int
+    surplus_replicas: int
+    raw: int
+    """The size of the disks."""
+    raw_used: int
+    usable: int
+    """The volume data that the empty disks would hold."""
+    used: int
+    """The volume data that is stored, counting one replica."""
+    free: int
+    """The volume data that still fits."""
+    provisioned: int | None = field(default=None, metadata=OMIT_IF_NONE)
+    """The total size of the volumes. Only Pools.list() sets this and `volumes`."""
+    volumes: int | None = field(default=None, metadata=OMIT_IF_NONE)
+
+    @property
+    def zones_missing(self) -> int:
+        """How many more zones need a chunkserver."""
+        return 0 if self.state == "unused" else max(0, self.replicas - self.zones)
+
+    @property
+    def unwritable(self) -> bool:
+        """Whether the pool is in use but has no copysets yet."""
+        return self.state != "unused" and not self.copysets
+
+    @property
+    def condition(self) -> str:
+        """The state and any change in a few words, such as "degraded, 8 replicas to add"."""
+        parts = [self.state]
+        if self.zones_missing:
+            parts.append("short of zones")
+        if self.missing_replicas:
+            parts.append(f"{self.missing_replicas} replicas to add")
+        if self.surplus_replicas:
+            parts.append(f"{self.surplus_replicas} replicas to remove")
+        return ", ".join(parts)
+
+
+@dataclass(frozen=True, slots=True)
 class MetadataServer:
     """A metadata server at one of the addresses that the caller gave."""
 
@@ -157,6 +213,7 @@ class Status:
     volumes: int
     allocated: int
     replicas: int
+    """Of the pool "default"."""
     zones_missing: int
     copysets: CopysetCounts
     damaged_records: tuple[str, ...]
@@ -169,3 +226,8 @@ class Status:
     next: tuple[str, ...] = ()
     """What the operator should do, the most urgent step first."""
     waiting_restores: tuple[WaitingRestore, ...] = ()
+    pools: tuple[Pool, ...] = ()
+    placement_faults: tuple[str, ...] = ()
+    """Broken placement rules, stalled moves and failed schedulers."""
+    faults: tuple[str, ...] = ()
+    """Every reason why the cluster is not healthy."""

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 from gateway.api.session import Session
 from gateway.errors import ConfigError
+from gateway.redundancy import two_replicas_warning
 from gateway.textfile import read_text
 
 if TYPE_CHECKING:
@@ -36,6 +37,7 @@ class TopologyChanges:
     """The differences between a file and the cluster, one sentence each."""
 
     changes: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
 
 
 def current(session: Session) -> str:
@@ -58,7 +60,14 @@ def apply(
         name = file if isinstance(file, str | os.PathLike) else "-"
         error.context = {"file": name, **error.context}
         raise
-    return TopologyChanges(tuple(session.cluster.apply_topology(wanted, look=dry_run)))
+    existing = {pool.name: pool.replicas for pool in session.cluster.topology().pools}
+    warnings = (
+        two_replicas_warning(pool.name, pool.replicas or existing["default"])
+        for pool in wanted.pools
+        if pool.name not in existing
+    )
+    changes = session.cluster.apply_topology(wanted, look=dry_run)
+    return TopologyChanges(tuple(changes), tuple(filter(None, warnings)))
 
 
 def parse(text: str) -> Topology:

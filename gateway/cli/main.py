@@ -74,6 +74,7 @@ COMMANDS = {
     "status": "gateway.cli.status:status",
     "copyset": "gateway.cli.copyset:copyset",
     "cluster": "gateway.cli.balance:cluster",
+    "pool": "gateway.cli.pool:pool",
     "topology": "gateway.cli.topology:topology",
     "retire": "gateway.cli.copyset:retire",
     "rejoin": "gateway.cli.rejoin:rejoin",
@@ -91,6 +92,7 @@ TOPICS = {
     "Cluster administration": (
         "status",
         "cluster",
+        "pool",
         "topology",
         "copyset",
         "scrub",

@@ -33,6 +33,7 @@ py.install_sources(
     'nbd_server.py',
     'nbd_upgrade.py',
     'nbdkit.py',
+    'pool.py',
     'progress.py',
     'rejoin.py',
     'replica.py',

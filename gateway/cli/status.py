@@ -16,25 +16,26 @@ from gateway.api.results import to_json
 from gateway.api.scrub import Scrub
 from gateway.api.status import Chunkserver, ClientSession, Status
 from gateway.cli.app import App, pairs, pass_app, table
+from gateway.cli.pool import show_pools
 from gateway.units import format_size
 
 FAILING = 1
 DAMAGED_SHOWN = 10
+FAULTS_SHOWN = 10
 COLOURS = {"unavailable": "red", "full": "red", "degraded": "yellow"}
 
 
 @click.command()
 @click.option(
     "--check", is_flag=True,
-    help="Exit with status 1 unless all chunkservers and copysets are healthy, have no bad blocks "
-    "and have space for new data. A nearly full disk (less than 10% free) is only a warning.",
+    help="Exit with status 1 unless every pool can be written and survives the failures that it "
+    "was built for. A disk with less than 10% free is a warning; less than 1% or 16M is a fault.",
 )  # fmt: skip
 @pass_app
 def status(app: App, check: bool) -> int:
     """Show the status of the cluster.
 
-    The output covers the MDS, the chunkservers, the replicas and the clients that have volumes
-    open.
+    The output covers the MDS, the pools, the chunkservers and the clients that have volumes open.
     """
     found = health.status(app)
     app.emit(found, lambda: _show(found))
@@ -47,9 +48,12 @@ def _show(found: Status) -> None:
         servers = [(s.address, s.problem or s.state) for s in found.metadata_servers]
         _section(("metadata server", "state"), servers)
         _section(("etcd member", "state"), [(m.address, m.problem or "online") for m in found.etcd])
+    if found.pools:
+        click.echo()
+        show_pools(found.pools)
     click.echo()
-    columns = ("chunkserver", "state", ">used", ">capacity", ">copysets", ">leaders", "zone")
-    table(columns, map(_row, found.chunkservers), "no chunkservers")
+    columns = ("chunkserver", "state", ">used", ">capacity", ">copysets", ">leaders")
+    table((*columns, "zone", "pool"), map(_row, found.chunkservers), "no chunkservers")
     places = [(s.id, _last_scrub(s.scrub), _place(s)) for s in found.chunkservers]
     _section(("chunkserver", "last scrub", "data directory and address"), places)
     for server in found.chunkservers:
@@ -71,20 +75,28 @@ def _show_summary(found: Status) -> None:
             ("cluster", found.cluster or "unknown"),
             ("MDS", f"{found.version} at {found.mds_grpc}"),
             ("volumes", f"{found.volumes}, {format_size(found.allocated)} allocated"),
-            ("replicas", found.replicas),
+            ("replicas", _replicas(found)),
             ("copysets", advice.copyset_summary(found)),
         ]
     )
+    for fault in found.faults[:FAULTS_SHOWN]:
+        click.echo(f"  fault: {fault}")
+    if len(found.faults) > FAULTS_SHOWN:
+        click.echo(f"  and {len(found.faults) - FAULTS_SHOWN} more; see: copygate cluster check")
     for step in found.next:
         click.echo(f"  next: {step}")
     for warning in found.warnings:
         click.echo(f"warning: {warning}")
-    for reason in filter(None, (found.metadata_full, found.not_fit)):
-        click.echo(f"{reason[0].upper()}{reason[1:]}.")
     for record in found.damaged_records[:DAMAGED_SHOWN]:
         click.echo(f"damaged: the metadata record of {record}")
     if found.damaged_records:
         click.echo("to recover the records from the chunkservers, run: copygate mds recover")
+
+
+def _replicas(found: Status) -> str:
+    if len(found.pools) <= 1:
+        return str(found.replicas)
+    return ", ".join(f"{pool.replicas} in pool {pool.name}" for pool in found.pools)
 
 
 def show_bad_blocks(reports: Iterable[Scrub | None]) -> None:
@@ -111,7 +123,7 @@ def _section(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
 
 def _row(s: Chunkserver) -> tuple[object, ...]:
     used, capacity = format_size(s.used), format_size(s.capacity)
-    return s.id, s.condition, used, capacity, s.copysets, s.leaders, s.zone
+    return s.id, s.condition, used, capacity, s.copysets, s.leaders, s.zone, s.pool or "-"
 
 
 def _place(server: Chunkserver) -> str:

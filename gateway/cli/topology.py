@@ -18,7 +18,7 @@ parse, render = api.parse, api.render  # formerly defined here
 EXAMPLE = """\b
 [[pool]]
 name = "fast"
-replicas = 3             # set when the pool is created; cannot be changed
+replicas = 3             # for a new pool; later: copygate pool set
 copysets = 30            # average number per chunkserver
 scatter-width = 20       # peers that help to rebuild a lost chunkserver
 \b
@@ -79,3 +79,5 @@ def apply(app: App, file: Path) -> None:
 
 def _show(result: api.TopologyChanges, heading: str, none: str) -> None:
     click.echo("\n  ".join([heading, *result.changes]) if result.changes else none)
+    for warning in result.warnings:
+        click.echo(f"warning: {warning}", err=True)

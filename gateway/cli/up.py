@@ -60,8 +60,8 @@ async def run(app: App, plan: Plan, stopper: Stopper) -> None:
 @timeout_option("forever; for iSCSI 25, which is below the timeout of initiators")
 @click.option(
     "--replicas", type=REPLICAS,
-    help="Number of replicas (default: 1). Each replica has its own chunkserver process and data "
-    "directory. The number is set when the cluster is created and cannot be changed.",
+    help="Number of replicas in a new cluster (default: 1). Each replica has its own chunkserver "
+    "process and data directory. To change the number later, use `copygate pool set`.",
 )  # fmt: skip
 @click.option(
     "--wal-size", type=SIZE,

@@ -9,7 +9,7 @@ be more than Prometheus can hold.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from heapq import nlargest
 from operator import itemgetter
@@ -19,12 +19,25 @@ from google.protobuf.message import Message
 from prometheus_client import CollectorRegistry, Histogram
 from prometheus_client.core import GaugeMetricFamily, Metric
 
+from gateway.api import health
+from gateway.api.status import Pool, Status
 from gateway.daemon.metrics import render
 from gateway.proto import cluster_pb2 as cl
 from gateway.rpc.service import Method, Peer, Reply
 
 VOLUMES_SHOWN = 1000
 BUCKETS_S = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 5)
+
+_POOL_METRICS: tuple[tuple[str, str, Callable[[Pool], int]], ...] = (
+    ("healthy", "1 if the pool is healthy or unused.", lambda p: p.state in {"healthy", "unused"}),
+    ("replicas", "Configured number of replicas.", lambda p: p.replicas),
+    ("missing_replicas", "Replicas that the copysets lack.", lambda p: p.missing_replicas),
+    ("missing_zones", "Zones that still need a chunkserver.", lambda p: p.zones_missing),
+    ("raw_bytes", "Total size of the disks.", lambda p: p.raw),
+    ("usable_bytes", "Volume data that the empty disks would hold.", lambda p: p.usable),
+    ("used_bytes", "Volume data that is stored, counting one replica.", lambda p: p.used),
+    ("free_bytes", "Volume data that still fits.", lambda p: p.free),
+)
 
 
 def request_duration(registry: CollectorRegistry) -> Histogram:
@@ -75,9 +88,43 @@ def leads(value: bool) -> str:
 def describe(status: cl.ClusterStatusResponse, schedule: cl.ScheduleResponse) -> str:
     """The cluster's state, as text for Prometheus."""
     volumes, copysets = _volumes(status.sessions), _copysets(status.copysets)
+    verdict = _health(health.describe(status, "", {}))
     return render(
-        [*_totals(status), volumes, copysets, *_chunkservers(status), *_schedulers(schedule)]
+        [
+            *verdict,
+            *_totals(status),
+            volumes,
+            copysets,
+            *_chunkservers(status),
+            *_schedulers(schedule),
+        ]
     )
+
+
+def _health(status: Status) -> list[Metric]:
+    """The verdict of `copygate status`, and the pools."""
+    found: list[Metric] = [
+        GaugeMetricFamily(f"copygate_mds_{name}", text, value)
+        for name, text, value in (
+            ("healthy", "1 if `copygate status --check` would succeed.", int(status.healthy)),
+            (
+                "available",
+                "0 if `copygate status` shows UNAVAILABLE or FULL.",
+                int(status.state in {"healthy", "degraded"}),
+            ),
+            (
+                "placement_faults",
+                "Broken placement rules, stalled moves and failed schedulers.",
+                len(status.placement_faults),
+            ),
+        )
+    ]
+    for name, text, value_of in _POOL_METRICS:
+        metric = GaugeMetricFamily(f"copygate_mds_pool_{name}", text, labels=["pool"])
+        for pool in status.pools:
+            metric.add_metric([pool.name], value_of(pool))
+        found.append(metric)
+    return found
 
 
 def _totals(status: cl.ClusterStatusResponse) -> list[Metric]:

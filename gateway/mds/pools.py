@@ -7,7 +7,6 @@ import logging
 from functools import partial
 from typing import Any
 
-from gateway.mds import status
 from gateway.mds.copysets import pool, replica_count
 from gateway.mds.doors.context import Context
 from gateway.mds.store import Transaction
@@ -36,14 +35,11 @@ async def _list(context: Context, _request: Any, _: bytes, _peer: Peer) -> Reply
         some, after = await context.run(partial(provisioned.count_some, after=after))
         total.volumes.update(some.volumes)
         total.size_bytes.update(some.size_bytes)
-    now_ms = context.now_ms()
-    found = await context.run(
-        lambda txn: status.status(txn, context.liveness, now_ms, context.table)
-    )
-    for report in found.pools:
-        report.volumes = total.volumes[report.name]
-        report.provisioned_bytes = min(total.size_bytes[report.name], UINT64_MAX)
-    return Reply(pools_pb2.ListPoolsResponse(pools=found.pools))
+    response = pools_pb2.ListPoolsResponse()
+    for name in await context.run(lambda txn: list(map(pool.name_of, pool.scan(txn)))):
+        size = min(total.size_bytes[name], UINT64_MAX)
+        response.pools.add(name=name, volumes=total.volumes[name], provisioned_bytes=size)
+    return Reply(response)
 
 
 async def _set_replicas(context: Context, request: Any, _: bytes, peer: Peer) -> Reply:

@@ -72,8 +72,11 @@ async def start(session: Session, plan: Plan, stack: contextlib.AsyncExitStack) 
     stack.push_async_callback(mds.stop)
     for bound in (*mds.addresses, *mds.grpc_addresses):
         for_user_and_group(bound, plan.group)
-    start_disks = _start_disk if mds.replicas == 1 else _start_chunkservers
-    disks = await start_disks(plan, sockets, mds, stack)
+    count = await _own_chunkservers(plan, mds)
+    if count == 1:
+        disks = await _start_disk(plan, sockets, mds, stack)
+    else:
+        disks = await _start_chunkservers(plan, sockets, mds, stack, count)
     metrics.add_chunkservers(mds.page, disks)
     local = replace(session, given_mds=mds.address, mds_grpc=mds.grpc_address)
     await ensure_volumes(local, plan)
@@ -96,6 +99,16 @@ async def start(session: Session, plan: Plan, stack: contextlib.AsyncExitStack) 
     seconds = round(time.monotonic() - began, 3)
     ready = describe(plan, mds, disks, endpoint)
     return replace(ready, iscsi=iscsi, nbdkit_pid=nbdkit_pid, seconds=seconds)
+
+
+async def _own_chunkservers(plan: Plan, mds: MdsServer) -> int:
+    """How many chunkservers this data directory has. `copygate pool set` does not change that."""
+    from gateway.mds.copysets import pool  # noqa: PLC0415
+
+    if (plan.folder / "chunkserver").exists() and not (plan.folder / "chunkserver-1").exists():
+        return 1  # also if recovered metadata does not know how the cluster began
+    assert mds.term is not None  # noqa: S101 - without etcd, it leads from its start
+    return await mds.term.service.context.store.run(pool.initial_replicas)
 
 
 async def _start_disk(
@@ -125,15 +138,15 @@ async def _start_disk(
 
 
 async def _start_chunkservers(
-    plan: Plan, sockets: RunFolder, mds: MdsServer, stack: contextlib.AsyncExitStack
+    plan: Plan, sockets: RunFolder, mds: MdsServer, stack: contextlib.AsyncExitStack, count: int
 ) -> list[Disk]:
-    """As many chunkservers as there are replicas, in processes of their own."""
+    """Several chunkservers, in processes of their own."""
     from gateway.client.mds import MdsClient  # noqa: PLC0415
 
     client = await stack.enter_async_context(MdsClient(mds.grpc_address))
     settings = chunkservers.Settings(
         folder=plan.folder,
-        count=mds.replicas,
+        count=count,
         listen=plan.chunkserver_listen or chunkserver_socket(sockets, f"{CHUNKSERVER}-1")[:-2],
         mds=mds.address,
         mds_grpc=mds.grpc_address,

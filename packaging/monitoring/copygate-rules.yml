@@ -3,6 +3,20 @@
 groups:
   - name: copygate-cluster
     rules:
+      - alert: CopygateUnhealthy
+        expr: min(copygate_mds_healthy) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A pool cannot be written, or would not survive the failures that it was built for
+          action: "Run `copygate cluster check` to see the faults and their remedies."
+      - alert: CopygateNotWritable
+        expr: min(copygate_mds_available) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Some volumes cannot be opened or written
+          action: "Run `copygate status` to see the cause."
       - alert: CopygateUnavailable
         expr: max(copygate_mds_copysets{state="unavailable"}) > 0
         for: 1m

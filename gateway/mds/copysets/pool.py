@@ -10,6 +10,7 @@ from gateway.errors import ConfigError
 from gateway.mds.store import Space, Transaction, get_record, get_u64, parse, put_record, u32, u64
 from gateway.mds.store.refusal import ClusterRefusalError
 from gateway.proto import store_pb2 as st
+from gateway.redundancy import REPLICAS_MAX as REPLICAS_MAX  # noqa: PLC0414 - used through this module
 from gateway.redundancy import two_replicas_warning
 
 log = logging.getLogger(__name__)
@@ -17,12 +18,10 @@ log = logging.getLogger(__name__)
 POOL_ID = 1
 DEFAULT = "default"
 """The name of the pool that there always is."""
-REPLICAS_MAX = 7
-"""A group of the raft core has at most 9 members, and a change needs room for one more."""
 _INITIAL = b"initial_replicas"
-"""Counter: the default pool's number of replicas before it was first changed."""
+"""In Space.CLUSTER: the default pool's number of replicas before it was first changed."""
 _FORMER = b"former_replicas"
-"""Counter: bit N is set if the default pool has had N replicas."""
+"""In Space.CLUSTER: bit N is set if the default pool has had N replicas."""
 
 
 def scan(txn: Transaction) -> Iterator[st.PoolRecord]:
@@ -69,7 +68,7 @@ def put(txn: Transaction, record: st.PoolRecord) -> None:
 def set_replicas(txn: Transaction, record: st.PoolRecord, number: int) -> None:
     """Stores another number of replicas. The scheduler then adds or removes them."""
     if record.logical_pool_id == POOL_ID:
-        txn.put(Space.COUNTERS, _INITIAL, u64(initial_replicas(txn)))
+        txn.put(Space.CLUSTER, _INITIAL, u64(initial_replicas(txn)))
         _remember(txn, record.replicas)
     record.replicas = number
     put(txn, record)
@@ -77,11 +76,11 @@ def set_replicas(txn: Transaction, record: st.PoolRecord, number: int) -> None:
 
 def initial_replicas(txn: Transaction) -> int:
     """The number of replicas with which the cluster was created."""
-    return get_u64(txn, Space.COUNTERS, _INITIAL) or replicas(txn)
+    return get_u64(txn, Space.CLUSTER, _INITIAL) or replicas(txn)
 
 
 def _remember(txn: Transaction, number: int) -> None:
-    txn.put(Space.COUNTERS, _FORMER, u64(get_u64(txn, Space.COUNTERS, _FORMER) | 1 << number))
+    txn.put(Space.CLUSTER, _FORMER, u64(get_u64(txn, Space.CLUSTER, _FORMER) | 1 << number))
 
 
 def check_option(txn: Transaction, wanted: int | None) -> None:
@@ -92,7 +91,7 @@ def check_option(txn: Transaction, wanted: int | None) -> None:
     record = get_record(txn, Space.POOLS, u32(POOL_ID), st.PoolRecord)
     if record is None or wanted is None or wanted == record.replicas:
         return
-    if not get_u64(txn, Space.COUNTERS, _FORMER) >> wanted & 1:
+    if not get_u64(txn, Space.CLUSTER, _FORMER) >> wanted & 1:
         initial = initial_replicas(txn)
         now = "" if initial == record.replicas else f" and now has {record.replicas}"
         raise ConfigError(

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What `copygate cluster check` says of chunkservers."""
 
-from gateway.api import health, problems
+from gateway.api import faults, health
 from gateway.proto import cluster_pb2 as cl
 
 
@@ -15,7 +15,7 @@ def server(number, machine="m1", state="online", **changes):
 
 def said(*servers):
     status = health.describe(cl.ClusterStatusResponse(chunkservers=servers), "", {})
-    return [problem.what for problem in problems._silent(status.chunkservers)]
+    return [problem.what for problem in faults.silent(status.chunkservers)]
 
 
 def test_a_machine_that_is_silent_is_told_from_a_single_chunkserver():

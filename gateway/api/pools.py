@@ -1,0 +1,140 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Lists the pools of a cluster and changes their number of replicas."""
+
+from __future__ import annotations
+
+import builtins
+from dataclasses import dataclass, replace
+from threading import Event
+
+from gateway.api import faults, health
+from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
+from gateway.api.session import Session
+from gateway.api.status import Pool
+from gateway.errors import (
+    BusyError,
+    DeadlineError,
+    InvalidArgumentError,
+    NotFoundError,
+    UnavailableError,
+)
+from gateway.proto import pools_pb2
+from gateway.redundancy import REPLICAS_MAX, two_replicas_warning
+
+POLL_S = 0.5
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicaChange:
+    """The result of Pools.set_replicas()."""
+
+    pool: str
+    previous_replicas: int
+    replicas: int
+    complete: bool
+    """Whether every copyset has the new number of replicas."""
+    warnings: tuple[str, ...]
+
+
+class Pools:
+    """The pools of a cluster."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def list(self) -> builtins.list[Pool]:
+        """Returns all pools. The MDS reads every volume's record to add up their sizes."""
+        cluster = self._session.cluster
+        listed = {report.name: report for report in cluster.list_pools()}
+        return [
+            replace(pool, volumes=report.volumes, provisioned=report.provisioned_bytes)
+            for pool in health.describe_pools(cluster.status())
+            if (report := listed.get(pool.name)) is not None
+        ]
+
+    def set_replicas(
+        self,
+        pool: str,
+        replicas: int,
+        *,
+        allow_fewer: bool = False,
+        wait: bool = True,
+        progress: ProgressCallback | None = None,
+        cancel: Event | None = None,
+        notice: NoticeCallback | None = None,
+    ) -> ReplicaChange:
+        """Changes a pool's number of replicas while its volumes stay in use.
+
+        The cluster completes the change by itself; `cancel` only ends the wait. Call the method
+        again to resume waiting. A lower number deletes copies and needs `allow_fewer`. Raises
+        BusyError if the pool lacks the zones or the space.
+        """
+        if isinstance(replicas, bool) or replicas not in range(1, REPLICAS_MAX + 1):
+            raise InvalidArgumentError(
+                f"the number of replicas must be between 1 and {REPLICAS_MAX}, not {replicas!r}"
+            )
+        if not pool:
+            raise InvalidArgumentError("the pool name is empty", hint="see: copygate pool list")
+        monitor = Monitor(progress, cancel, notice)
+        monitor.check()
+        request = pools_pb2.SetPoolReplicasRequest(pool=pool, replicas=replicas, reduce=allow_fewer)
+        previous = self._session.cluster.set_pool_replicas(request).previous_replicas
+        warnings = tuple(filter(None, [two_replicas_warning(pool, replicas)]))
+        for warning in warnings:
+            monitor.notify(f"warning: {warning}")
+        if wait:
+            self._wait(pool, replicas, monitor)
+        complete = wait or not _remaining(self._look(pool, replicas)[0])
+        return ReplicaChange(pool, previous, replicas, complete, warnings)
+
+    def _wait(self, name: str, replicas: int, monitor: Monitor) -> None:
+        """Reports progress and each new obstacle until all copysets have the number."""
+        reported: set[str] = set()
+        total = 0
+        while True:
+            try:
+                pool, obstacles = self._look(name, replicas)
+            except (UnavailableError, DeadlineError):
+                obstacles = ["the metadata server does not respond"]
+            else:
+                remaining = _remaining(pool)
+                total = max(total, remaining)
+                if total:
+                    monitor.report(f"pool {name}", total - remaining, total, "replicas")
+                if not remaining:
+                    return
+            for obstacle in obstacles:
+                if obstacle not in reported:
+                    monitor.notify(f"still waiting: {obstacle}")
+            reported = set(obstacles)
+            monitor.sleep(POLL_S)
+
+    def _look(self, name: str, replicas: int) -> tuple[Pool, builtins.list[str]]:
+        """Returns the pool, and what may keep its replicas from being copied or removed."""
+        cluster = self._session.cluster
+        status = health.describe(cluster.status(), "", {})
+        pool = next((pool for pool in status.pools if pool.name == name), None)
+        if pool is None:
+            raise NotFoundError(f"the metadata server no longer reports pool {name}")
+        if pool.replicas != replicas:
+            raise BusyError(
+                f"pool {name} was changed to {pool.replicas} replicas in the meantime",
+                hint="see: copygate pool list",
+            )
+        servers = [server for server in status.chunkservers if server.pool == name]
+        obstacles = [problem.what for problem in faults.silent(servers)]
+        obstacles += [
+            f"the disk of chunkserver {server.id} is {server.space.state}"
+            for server in servers
+            if server.space and server.space.state
+        ]
+        if pool.zones_missing:
+            obstacles.append(f"pool {name} is short of zones")
+        obstacles += filter(None, (status.not_fit, status.metadata_full, *status.placement_faults))
+        if not status.not_fit and cluster.schedule().paused:
+            obstacles.append("replica moves are paused; run: copygate cluster balance --resume")
+        return pool, obstacles
+
+
+def _remaining(pool: Pool) -> int:
+    return pool.missing_replicas + pool.surplus_replicas
