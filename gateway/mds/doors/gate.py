@@ -17,6 +17,7 @@ from google.protobuf.message import Message
 from gateway.mds.store.refusal import NotLeaderError
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import export_pb2 as ex
+from gateway.proto import moves_pb2 as mv
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import shared_state_pb2 as ss
 from gateway.proto import topology_pb2 as topo
@@ -57,7 +58,7 @@ class Gate:
 
     def grpc_methods(self) -> list[Method]:
         """What gRPC serves besides."""
-        return self._methods((cl, "ClusterService"), (ex, "ExportService"))
+        return self._methods((cl, "ClusterService"), (ex, "ExportService"), (mv, "MoveService"))
 
     def _methods(self, *services: tuple[Any, str]) -> list[Method]:
         made: list[Method] = []
