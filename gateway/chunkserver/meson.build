@@ -1,6 +1,19 @@
 py.install_sources(
-  ['__init__.py', 'engine.pyi', 'engine_api.py', 'epochs.py', 'files.py', 'host.py', 'identity.py', 'mds_mark.py',
-    'memory.py', 'rejoin.py', 'replicas.py', 'reports.py'],
+  [
+    '__init__.py',
+    'engine.pyi',
+    'engine_api.py',
+    'epochs.py',
+    'files.py',
+    'host.py',
+    'identity.py',
+    'mds_mark.py',
+    'memory.py',
+    'rejoin.py',
+    'replicas.py',
+    'reports.py',
+    'sizes.py',
+  ],
   subdir: 'gateway/chunkserver')
 
 py.extension_module('engine', 'engine.pyx',

@@ -17,7 +17,7 @@ NEARLY_FULL = 0.1
 """Of the disk, or of its inodes, is left."""
 
 
-def copyset_report(copyset: Copyset) -> cl.CopysetReport:
+def copyset_report(copyset: Copyset, stored_bytes: int | None = None) -> cl.CopysetReport:
     """How a replica is; what a leader knows of the others only by one that serves."""
     leads = copyset.role == LEADER and copyset.ready
     report = cl.CopysetReport(
@@ -29,6 +29,7 @@ def copyset_report(copyset: Copyset) -> cl.CopysetReport:
         term=copyset.term,
         last_index=copyset.last_index,
         silent=copyset.role == RETIRED or None,
+        stored_bytes=stored_bytes,
     )
     if not leads:
         return report
