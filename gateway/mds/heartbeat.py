@@ -12,6 +12,7 @@ from typing import Any
 
 from gateway.errors import StorageError
 from gateway.mds.copysets import changes, chunkservers, copysets, identity, moves, reach
+from gateway.mds.copysets.destinations import Destinations
 from gateway.mds.copysets.liveness import Presence
 from gateway.mds.doors.context import Context
 from gateway.mds.schedulers import settings
@@ -215,7 +216,7 @@ class Heartbeats:
                 lambda txn: moves.take_place(
                     txn,
                     chunkservers.servers(txn, reporting),
-                    context.liveness,
+                    Destinations(context.table, context.liveness, context.now_ms()),
                     chunkserver_id,
                     now_us,
                 )

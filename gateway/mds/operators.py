@@ -12,7 +12,8 @@ from typing import Any
 from google.protobuf.message import Message
 
 from gateway.mds import status
-from gateway.mds.copysets import changes, chunkservers, moves, recovery, topology
+from gateway.mds.copysets import changes, chunkservers, copysets, moves, recovery, topology
+from gateway.mds.copysets.destinations import Destinations
 from gateway.mds.doors.context import Context
 from gateway.mds.schedulers import balance_report, settings
 from gateway.mds.schedulers.scheduler import ALL_LEADERS, Scheduler
@@ -90,6 +91,7 @@ class Operators:
 
         def transaction(txn: Transaction) -> cl.ClusterStatusResponse:
             response = status.status(txn, context.liveness, now_ms, context.table)
+            response.placement_faults.extend(self._scheduler.faults())
             if locate:
                 status.locate_bad_blocks(txn, response)
                 response.restores.extend(restores.incomplete(txn))
@@ -129,11 +131,18 @@ class Operators:
     async def _list_copysets(self, request: Any, _: bytes, peer: Peer) -> Reply:
         context = self._context
         now_ms = context.now_ms()
-        return Reply(
-            await context.store.run(
-                lambda txn: status.describe(txn, request, context.liveness, now_ms)
-            )
-        )
+
+        def transaction(txn: Transaction) -> cl.ListCopysetsResponse:
+            response = status.describe(txn, request, context.liveness, now_ms)
+            progress = self._scheduler.progress
+            progress.observe(now_ms)
+            for found in response.copysets:
+                if found.HasField("change"):
+                    key = copysets.key(found.logical_pool_id, found.copyset_id)
+                    progress.describe(key, found.change, now_ms)
+            return response
+
+        return Reply(await context.store.run(transaction))
 
     async def _start_scrub(self, request: Any, _: bytes, peer: Peer) -> Reply:
         context = self._context
@@ -151,11 +160,16 @@ class Operators:
     async def _move_replica(self, request: Any, _: bytes, peer: Peer) -> Reply:
         context = self._context
         reporting, now_us = context.reporting(), context.now_us()
-        return Reply(
-            await context.run(
-                lambda txn: moves.move(txn, chunkservers.servers(txn, reporting), request, now_us)
-            )
-        )
+
+        def transaction(txn: Transaction) -> cl.MoveReplicaResponse:
+            servers = chunkservers.servers(txn, reporting)
+            return moves.move(txn, servers, self._destinations(), request, now_us)
+
+        return Reply(await context.run(transaction))
+
+    def _destinations(self) -> Destinations:
+        context = self._context
+        return Destinations(context.table, context.liveness, context.now_ms())
 
     async def _cancel_change(self, request: Any, _: bytes, peer: Peer) -> Reply:
         await self._context.run(
@@ -220,7 +234,7 @@ class Operators:
             if request.forget:
                 moves.forget(txn, chunkservers.servers(txn, fresh), request.chunkserver_id)
                 return moves.Progress(0, more=False)
-            return moves.retire(txn, servers, context.liveness, request, now_us)
+            return moves.retire(txn, servers, self._destinations(), request, now_us)
 
         more = True
         while more:

@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gateway.mds.copysets import placement
+from gateway.mds.copysets.disks import Chunkserver, Disks, Replica
 
 REPLICAS = st.integers(1, 5)
 WANTED = st.integers(1, 12)
@@ -101,7 +102,8 @@ def test_who_takes_a_place_is_of_another_zone_and_has_the_least_to_do(sizes, dat
     zones = servers(sizes)
     load = {i: data.draw(st.integers(0, 3)) for i in zones}
     stay = data.draw(st.sets(st.sampled_from(sorted(set(zones.values()))), max_size=len(sizes)))
-    found = placement.substitute(zones, load, stay)
+    disks = Disks({i: Chunkserver(zone) for i, zone in zones.items()})
+    found = disks.choose(Replica(1, 0, stay), zones, load.get)
     free = [i for i in zones if zones[i] not in stay]
     assert (found is None) == (not free)
     if found is not None:

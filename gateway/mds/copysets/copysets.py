@@ -8,7 +8,6 @@ to be a member (changes.py); who is one, the copyset's own log says, and ``obser
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from struct import Struct
 
@@ -40,6 +39,8 @@ CREATED_MAX = 64
 
 key = Struct(">II").pack
 """Of a pool and a copyset, in the store."""
+place = Struct(">II").unpack
+"""The pool and the copyset of a key."""
 
 
 def get(txn: Transaction, pool_id: int, copyset_id: int) -> st.CopysetRecord | None:
@@ -105,11 +106,6 @@ def majority(voters: Collection[object]) -> int:
 def held(txn: Transaction, pool_id: int) -> set[int]:
     """The chunkservers that hold copysets of a pool."""
     return {i for record in scan(txn, pool_id) for i in chunkservers_of(record)}
-
-
-def load(txn: Transaction) -> Counter[int]:
-    """How many copysets each chunkserver holds."""
-    return Counter(i for record in scan(txn) for i in chunkservers_of(record))
 
 
 def revision(txn: Transaction) -> int:

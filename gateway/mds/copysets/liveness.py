@@ -55,15 +55,25 @@ class Presence:
     """It tells which blocks they lack."""
     epoch_revision: int = 0
     """Up to there all its copysets have the epochs (volumes/epochs.py)."""
+    _by_copyset: dict[CopysetKey, cl.CopysetReport] | None = field(default=None, init=False)
 
     @property
     def has_room(self) -> bool:
         """For new data; also if it is of a version that does not say."""
         return self.space is None or self.space.shortage == cl.SpaceReport.NONE
 
+    @property
+    def room_bytes(self) -> int:
+        """The free space for new data."""
+        if self.space is None:
+            return max(0, self.capacity_bytes - self.used_bytes)
+        return self.space.room_bytes
+
     def report(self, key: CopysetKey) -> cl.CopysetReport | None:
         """Of its replica of a copyset."""
-        return next((r for r in self.reports if place_of(r) == key), None)
+        if self._by_copyset is None:
+            self._by_copyset = {place_of(report): report for report in self.reports}
+        return self._by_copyset.get(key)
 
 
 @dataclass(frozen=True, slots=True)
@@ -227,6 +237,11 @@ class Liveness:
 
     def online(self, chunkserver_ids: Iterable[int], now_ms: int) -> frozenset[int]:
         return frozenset(i for i in chunkserver_ids if self.is_online(i, now_ms))
+
+    def writable(self, chunkserver_ids: Iterable[int], now_ms: int) -> frozenset[int]:
+        """Those that are online and accept new data."""
+        full = {i for i, presence in list(self.seen.items()) if not presence.has_room}
+        return frozenset(i for i in chunkserver_ids if i not in full and self.is_online(i, now_ms))
 
     def leads(self, now_ms: int) -> dict[int, AbstractSet[CopysetKey]]:
         """By chunkserver: the copysets that it leads. Of two that say so the one with the higher

@@ -8,11 +8,12 @@ of limited size: whoever asked asks again until there is no more.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
-from gateway.mds.copysets import changes, copysets, placement, recovery
+from gateway.mds.copysets import changes, copysets, pool, recovery
+from gateway.mds.copysets.destinations import Destinations
 from gateway.mds.copysets.liveness import Liveness
 from gateway.mds.store import Space, Transaction, put_record, u32
 from gateway.mds.store.refusal import ClusterRefusalError
@@ -31,7 +32,11 @@ class Progress(NamedTuple):
 
 
 def move(
-    txn: Transaction, servers: changes.Servers, request: cl.MoveReplicaRequest, now_us: int
+    txn: Transaction,
+    servers: changes.Servers,
+    destinations: Destinations,
+    request: cl.MoveReplicaRequest,
+    now_us: int,
 ) -> cl.MoveReplicaResponse:
     """Begins to put one chunkserver's replica on another.
 
@@ -42,32 +47,6 @@ def move(
     source, target = request.source, request.target
     for chunkserver_id in (source, target):
         _check_known(servers, chunkserver_id)
-    done = _begin_move(txn, servers, record, (source, target), now_us)
-    return cl.MoveReplicaResponse(done=done)
-
-
-def _begin_move(
-    txn: Transaction,
-    servers: changes.Servers,
-    record: st.CopysetRecord,
-    ends: tuple[int, int],
-    now_us: int,
-) -> bool:
-    """As move, from the first to the second of ``ends``; returns whether it has been done."""
-    if _is_done(txn, servers, record, ends):
-        return True
-    change = changes.get(txn, record)
-    if change is None:
-        source, target = ends
-        changes.begin(txn, record, (target, source), st.ChangeRecord.ASKED, now_us)
-    return False
-
-
-def _is_done(
-    txn: Transaction, servers: changes.Servers, record: st.CopysetRecord, ends: tuple[int, int]
-) -> bool:
-    """Whether the replica has moved already. Refuses what cannot begin and is not under way."""
-    source, target = ends
     if source == target:
         raise ClusterRefusalError(
             "INVALID_ARGUMENT", "the source and the destination are the same chunkserver"
@@ -75,7 +54,7 @@ def _is_done(
     change = changes.get(txn, record)
     if change is not None:
         if changes.ends(change) == (target, source):
-            return False
+            return cl.MoveReplicaResponse(done=False)
         name = copysets.name(record)
         raise ClusterRefusalError(
             "FAILED_PRECONDITION",
@@ -84,14 +63,14 @@ def _is_done(
         )
     voters = copysets.voters_of(record)
     if target in voters and source not in voters:
-        return True
-    _check_move(servers, record, source, target)
-    return False
+        return cl.MoveReplicaResponse(done=True)
+    _check_members(record, source, target)
+    destinations.grant(record, source, target)
+    changes.begin(txn, record, (target, source), st.ChangeRecord.ASKED, now_us)
+    return cl.MoveReplicaResponse(done=False)
 
 
-def _check_move(
-    servers: changes.Servers, record: st.CopysetRecord, source: int, target: int
-) -> None:
+def _check_members(record: st.CopysetRecord, source: int, target: int | None) -> None:
     what = f"copyset {copysets.name(record)}"
     voters = copysets.voters_of(record)
     if source not in voters:
@@ -103,14 +82,6 @@ def _check_move(
         raise ClusterRefusalError(
             "INVALID_ARGUMENT", f"chunkserver {target} already has a replica of {what}"
         )
-    _check_taker(servers, target)
-    for other in copysets.chunkservers_of(record):
-        if other != source and servers.zone(other) == servers.zone(target):
-            raise ClusterRefusalError(
-                "INVALID_ARGUMENT",
-                f"chunkserver {target} is in the same zone ({servers.zone(target)!r}) as "
-                f"chunkserver {other} of {what}: losing that zone would lose two replicas",
-            )
 
 
 def _listed(chunkserver_ids: list[int]) -> str:
@@ -155,7 +126,7 @@ def check_transfer(
 def retire(
     txn: Transaction,
     servers: changes.Servers,
-    liveness: Liveness,
+    destinations: Destinations,
     request: cl.RetireChunkserverRequest,
     now_us: int,
 ) -> Progress:
@@ -175,37 +146,34 @@ def retire(
     record = servers.records[source]
     record.retiring = True
     _put_server(txn, record)
-    load = copysets.load(txn)
-    moving = 0
+    held = [c for c in copysets.scan(txn) if source in copysets.chunkservers_of(c)]
     begin: list[Callable[[], None]] = []
-    for copyset in copysets.scan(txn):
-        if source not in copysets.chunkservers_of(copyset):
-            continue
-        moving += 1
+    # The largest first: the small ones fit into the space that remains.
+    for copyset in sorted(held, key=destinations.size, reverse=True):
         change = changes.get(txn, copyset)
         if change is not None and copysets.chunkserver_of(change.survivor) not in (0, source):
             continue  # the survivor goes on alone: the others are given up
-        survivor = _survivor(servers, liveness, copyset)
+        survivor = _survivor(servers, destinations.liveness, copyset)
         if survivor is not None:
             if change is None or change.survivor != survivor.member_id:
                 begin.append(partial(recovery.begin, txn, copyset, survivor, now_us))
             continue
         if change is not None:
             continue  # asked for before, or it has its turn after that (schedulers/recover.py)
-        to = target if target is not None else _substitute(servers, load, copyset, source)
-        if not _is_done(txn, servers, copyset, (source, to)):
-            leaving = st.ChangeRecord.LEAVING
-            begin.append(partial(changes.begin, txn, copyset, (to, source), leaving, now_us))
-            load[to] += 1
+        if len(copysets.voters_of(copyset)) > pool.replicas(txn, copyset.logical_pool_id):
+            continue  # it has a replica too many, which the scheduler removes first
+        _check_members(copyset, source, target)
+        ends = (destinations.grant(copyset, source, target), source)
+        begin.append(partial(changes.begin, txn, copyset, ends, st.ChangeRecord.LEAVING, now_us))
     for one in begin[:STEP]:
         one()
-    return Progress(moving, len(begin) > STEP)
+    return Progress(len(held), len(begin) > STEP)
 
 
 def take_place(
     txn: Transaction,
     servers: changes.Servers,
-    liveness: Liveness,
+    destinations: Destinations,
     chunkserver_id: int,
     now_us: int,
 ) -> Progress:
@@ -213,7 +181,7 @@ def take_place(
     time. Refuses as retire does."""
     record = servers.records[chunkserver_id]
     request = cl.RetireChunkserverRequest(chunkserver_id=record.replaces, target=chunkserver_id)
-    progress = retire(txn, servers, liveness, request, now_us)
+    progress = retire(txn, servers, destinations, request, now_us)
     if not progress.more:
         record.ClearField("replaces")
         _put_server(txn, record)
@@ -238,22 +206,6 @@ def _survivor(
             f"chunkservers {_listed(list(found.lost))} are lost, and with them the majority of "
             f"copyset {name}; the surviving replica may lack acknowledged writes. To continue "
             f"with it, run: copygate copyset force {name}",
-        )
-    return found
-
-
-def _substitute(
-    servers: changes.Servers, load: Mapping[int, int], record: st.CopysetRecord, source: int
-) -> int:
-    present = copysets.chunkservers_of(record)
-    stay = {servers.zone(i) for i in present if i != source}
-    free = {i: zone for i, zone in servers.takers().items() if i not in present}
-    found = placement.substitute(free, load, stay)
-    if found is None:
-        raise ClusterRefusalError(
-            "FAILED_PRECONDITION",
-            f"chunkserver {source} cannot be emptied: no online chunkserver in a suitable zone "
-            f"can replace it in copyset {copysets.name(record)}; add a chunkserver",
         )
     return found
 
@@ -301,16 +253,3 @@ def _put_server(txn: Transaction, record: st.ChunkserverRecord) -> None:
 def _check_known(servers: changes.Servers, chunkserver_id: int) -> None:
     if chunkserver_id not in servers.records:
         raise ClusterRefusalError("NOT_FOUND", f"there is no chunkserver {chunkserver_id}")
-
-
-def _check_taker(servers: changes.Servers, chunkserver_id: int) -> None:
-    record = servers.records[chunkserver_id]
-    if record.disk_error:
-        why = f"has a disk error: {record.disk_error}"
-    elif record.retiring:
-        why = f"is being retired (to cancel, run: copygate retire {chunkserver_id} --cancel)"
-    elif chunkserver_id not in servers.reporting:
-        why = "is offline"
-    else:
-        return
-    raise ClusterRefusalError("FAILED_PRECONDITION", f"chunkserver {chunkserver_id} {why}")

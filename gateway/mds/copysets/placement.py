@@ -116,12 +116,3 @@ def wider_copysets(
         made.append(tuple(sorted(group)))
         note(group)
     return made
-
-
-def substitute(
-    zones: Mapping[int, str], copysets: Mapping[int, int], stay: Collection[str]
-) -> int | None:
-    """The chunkserver that takes the place of a member: the one with the fewest copysets of those
-    whose zone is not one of ``stay``, the zones of the members that stay. None: there is none."""
-    free = [i for i in sorted(zones) if zones[i] not in stay]
-    return min(free, key=lambda i: copysets.get(i, 0), default=None)

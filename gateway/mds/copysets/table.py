@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from gateway.mds.copysets import copysets, pool
-from gateway.mds.copysets.changes import Pending, pool_of
+from gateway.mds.copysets.changes import Pending, pool_of, zone_of
 from gateway.mds.store import Listener, Space, Transaction, parse
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import store_pb2 as st
@@ -71,6 +71,11 @@ class CopysetTable:
         """By pool: the chunkservers that have a vote in each copyset."""
         self.miscounted: set[bytes] = set()
         """Copysets with too few voters, or too many."""
+        self.misplaced: set[bytes] = set()
+        """Copysets with two voters in one zone, or with a member on a disk of another pool."""
+        self._zones: dict[int, str] = {}
+        self._pool_ids: dict[int, int] = {}
+        """By chunkserver, like the zones."""
         self._sizes: defaultdict[int, Counter[int]] = defaultdict(Counter)
         """By pool: how many copysets have each number of voters."""
         self._copysets: dict[bytes, Copyset] = {}
@@ -95,8 +100,8 @@ class CopysetTable:
         """Reads everything once. Damaged records are left out: nothing new is placed there."""
         self.pools_changed(dict(txn.scan(Space.POOLS, skip_damaged=True)))
         self.pending.changed(dict(txn.scan(Space.CHANGES, skip_damaged=True)))
-        self.copysets_changed(dict(txn.scan(Space.COPYSETS, skip_damaged=True)))
         self.servers_changed(dict(txn.scan(Space.CHUNKSERVERS, skip_damaged=True)))
+        self.copysets_changed(dict(txn.scan(Space.COPYSETS, skip_damaged=True)))
         counters = (copysets.REVISION, copysets.EVERYBODY)
         self.counters_changed({key: txn.get(Space.COUNTERS, key) for key in counters})
 
@@ -141,10 +146,17 @@ class CopysetTable:
         self._takers = None
         for key, value in records.items():
             chunkserver_id = int.from_bytes(key, "big")
+            before = self._zones.pop(chunkserver_id, None), self._pool_ids.pop(chunkserver_id, None)
             if value is None:
                 self.servers.pop(chunkserver_id, None)
             else:
-                self.servers[chunkserver_id] = parse(st.ChunkserverRecord, value)
+                self.servers[chunkserver_id] = record = parse(st.ChunkserverRecord, value)
+                self._zones[chunkserver_id] = zone_of(record)
+                self._pool_ids[chunkserver_id] = pool_of(record)
+            if before != (self._zones.get(chunkserver_id), self._pool_ids.get(chunkserver_id)):
+                for held in self._held.get(chunkserver_id, ()):
+                    self.misplaced.discard(held)
+                    self._check_placement(held, copysets.place(held)[0], self._copysets[held])
 
     def copysets_changed(self, records: Mapping[bytes, bytes | None]) -> None:
         """Follows Space.COPYSETS."""
@@ -157,30 +169,51 @@ class CopysetTable:
                 pool_id = int.from_bytes(key[:4], "big")
                 self._sizes[pool_id][len(self.voters[pool_id].pop(key))] -= 1
             self.miscounted.discard(key)
+            self.misplaced.discard(key)
             if value is not None:
                 self._add(key, parse(st.CopysetRecord, value))
             self._unsure.add(key)
 
     def _add(self, key: bytes, record: st.CopysetRecord) -> None:
-        voters, added = [], []
+        everyone, voters, added = [], [], []
+        pool_id = record.logical_pool_id
         for member in record.members:
             chunkserver_id, revision = copysets.chunkserver_of(member.member_id), member.revision
+            everyone.append(chunkserver_id)
             self._held[chunkserver_id].add(key)
             self._newest[chunkserver_id] = max(revision, self._newest.get(chunkserver_id, 0))
             if not member.learner:
                 voters.append(chunkserver_id)
                 added.append(revision)
-        self.voters[record.logical_pool_id][key] = copyset_voters = tuple(voters)
-        self._sizes[record.logical_pool_id][len(voters)] += 1
-        if len(voters) != self.replicas(key):
+        self.voters[pool_id][key] = copyset_voters = tuple(voters)
+        self._sizes[pool_id][len(voters)] += 1
+        if len(voters) != self.pools[pool_id].replicas:
             self.miscounted.add(key)
-        self._copysets[key] = Copyset(
-            tuple(copysets.chunkservers_of(record)),
+        self._copysets[key] = copyset = Copyset(
+            tuple(everyone),
             copyset_voters,
             tuple(added),
             record.members_index,
             record.revision,
         )
+        self._check_placement(key, pool_id, copyset)
+
+    def _check_placement(self, key: bytes, pool_id: int, copyset: Copyset) -> None:
+        zones, pool_ids = self._zones, self._pool_ids
+        if len({zones.get(i, i) for i in copyset.voters}) < len(copyset.voters):
+            self.misplaced.add(key)
+        for i in copyset.chunkservers:
+            if pool_ids.get(i, pool_id) != pool_id:
+                self.misplaced.add(key)
+
+    def strays(self) -> set[int]:
+        """The chunkservers that hold a copyset of another pool, or whose record is missing."""
+        return {i for i in self._held.keys() - self.servers.keys() if self._held[i]} | {
+            i
+            for key in self.misplaced
+            for i in self._copysets[key].chunkservers
+            if self._pool_ids.get(i) != copysets.place(key)[0]
+        }
 
     def __len__(self) -> int:
         return len(self._copysets)
@@ -219,7 +252,7 @@ class CopysetTable:
         there = len(self.voters[pool_id]) * self.pools[pool_id].replicas
         return 0 if there >= each * self._takers[pool_id] else each
 
-    def held(self) -> Mapping[int, Collection[bytes]]:
+    def held(self) -> Mapping[int, AbstractSet[bytes]]:
         """The copysets that each chunkserver has or is about to get."""
         return self._held
 
@@ -235,11 +268,11 @@ class CopysetTable:
 
     def holders(self, pool_id: int) -> set[int]:
         """The chunkservers that hold copysets of a pool."""
-        return {
-            i
-            for i, held in self._held.items()
-            if held and i in self.servers and pool_of(self.servers[i]) == pool_id
-        }
+        found = {i for i, held in self._held.items() if held and self._pool_ids.get(i) == pool_id}
+        for key in self.misplaced:
+            if copysets.place(key)[0] == pool_id:
+                found.update(self._copysets[key].chunkservers)
+        return found
 
     def fewest_voters(self, pool_id: int) -> int:
         """The number of voters that every copyset of a pool has at least. It is below the pool's

@@ -4,13 +4,14 @@
 Each chunkserver has a goal, its fair load in whole replicas. A replica leaves only who is above its
 goal, for one that is below, so no move is undone later. The exception is a relay, used only when
 zones forbid every such move. Of the replicas that could go, the one goes that leaves the scatter
-widest.
+widest. No move may undo the balance of bytes (usage.py), which comes first.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import islice
 
 from gateway.mds.schedulers.cluster_map import (
@@ -22,6 +23,7 @@ from gateway.mds.schedulers.cluster_map import (
     imbalance,
     whole_loads,
 )
+from gateway.mds.schedulers.usage import UsageGuard
 
 TOLERANCE = 0.05
 """Of the fair load: a smaller difference is not worth copying."""
@@ -31,7 +33,7 @@ CANDIDATES = 32
 
 def balance(cluster: ClusterMap, tolerance: float = TOLERANCE) -> Iterator[Move]:
     """The moves to begin now, each noted in the map; none while all are within ``tolerance``."""
-    staying = {i: c for i, c in cluster.chunkservers.items() if c.stays}
+    staying = cluster.staying
     fair = fair_loads(staying, len(cluster.members), cluster.replicas)
     if imbalance(cluster.load, fair) <= tolerance:
         return
@@ -43,7 +45,8 @@ def balance(cluster: ClusterMap, tolerance: float = TOLERANCE) -> Iterator[Move]
     takers = [i for i in fair if cluster.load[i] < goal[i] and staying[i].takes]
     takers.sort(key=above.__getitem__)
     leaving = Counter(source for _, source in cluster.changing.values())
-    neighbours = _Neighbours(cluster)
+    neighbours, guard = _Neighbours(cluster), UsageGuard(cluster)
+    choose = partial(_choose, cluster, neighbours, guard)
     for source in givers:
         for target in takers:
             if cluster.load[source] <= goal[source] or leaving[source] >= cluster.limit:
@@ -52,12 +55,14 @@ def balance(cluster: ClusterMap, tolerance: float = TOLERANCE) -> Iterator[Move]
                 continue
             if cluster.load[source] - fair[source] + fair[target] - cluster.load[target] <= 1:
                 continue  # it would change nothing for the better
-            key = _choose(cluster, source, target, neighbours)
+            key = choose(source, target)
             if key is not None:
                 leaving[source] += 1
                 yield cluster.begin(Move(key, source, target, Reason.BALANCE))
+                guard.note(source)
+                guard.note(target)
     if idle and not cluster.changing:
-        yield from _relay(cluster, above, givers, takers, neighbours)
+        yield from _relay(cluster, above, givers, takers, choose)
 
 
 def _relay(
@@ -65,7 +70,7 @@ def _relay(
     above: Mapping[int, float],
     givers: Sequence[int],
     takers: Sequence[int],
-    neighbours: _Neighbours,
+    choose: Callable[[int, int], Key | None],
 ) -> Iterator[Move]:
     """One move, when zones forbid every direct move from a giver to a taker.
 
@@ -78,10 +83,8 @@ def _relay(
     for target in takers:
         fuller = [giver for giver in givers if above[giver] - above[target] > 1]
         for source in sources if fuller else ():
-            key = _choose(cluster, source, target, neighbours) if source != target else None
-            if key is not None and any(
-                _choose(cluster, giver, source, neighbours) is not None for giver in fuller
-            ):
+            key = choose(source, target) if source != target else None
+            if key is not None and any(choose(giver, source) is not None for giver in fuller):
                 yield cluster.begin(Move(key, source, target, Reason.BALANCE))
                 return
 
@@ -99,19 +102,17 @@ class _Neighbours(dict[int, Counter[int]]):
 
 
 def _choose(
-    cluster: ClusterMap, source: int, target: int, neighbours: Mapping[int, Counter[int]]
+    cluster: ClusterMap, neighbours: _Neighbours, guard: UsageGuard, source: int, target: int
 ) -> Key | None:
-    """The copyset whose replica moves; None: the zones of the others forbid all."""
-    zone = cluster.chunkservers[target].zone
+    """The copyset whose replica moves; None: the placement rules or the usage forbid all."""
     shared, met = neighbours[source], neighbours[target]
     best, widest = None, 0
     fitting = (
         key
         for key in cluster.held[source]
-        if key not in cluster.changing
-        and zone not in cluster.zones_without(key, source)
-        and cluster.may_copy(key, target)
-        and cluster.works(key)
+        if cluster.disks.obstacle(target, cluster.replica(key, source)) is None
+        and cluster.may_balance(key)
+        and guard.allows(key, source, target)
     )
     for key in islice(fitting, CANDIDATES):
         others = [i for i in cluster.members[key] if i != source]

@@ -6,11 +6,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from gateway.mds.copysets import pool
+from gateway.mds.copysets import pool, survey
 from gateway.mds.copysets.liveness import Liveness
 from gateway.mds.copysets.table import CopysetTable
 from gateway.mds.schedulers import view
-from gateway.mds.schedulers.cluster_map import fair_loads, imbalance, scatter_width
+from gateway.mds.schedulers.cluster_map import ClusterMap, fair_loads, imbalance, scatter_width
 from gateway.mds.store import Store, Transaction
 from gateway.proto import cluster_pb2 as cl
 
@@ -20,12 +20,17 @@ STEP = 20
 
 def pools(table: CopysetTable, liveness: Liveness, now_ms: int) -> list[cl.PoolStatus]:
     """Each pool. To be called where transactions run."""
-    return [_pool(table, liveness, pool_id, now_ms) for pool_id in sorted(table.pools)]
+    disks = survey.chunkservers(table, liveness, now_ms)
+    maps = (view.map_of(table, liveness, pool_id, disks) for pool_id in sorted(table.pools))
+    return [_pool(table, liveness, cluster, now_ms) for cluster in maps]
 
 
-def _pool(table: CopysetTable, liveness: Liveness, pool_id: int, now_ms: int) -> cl.PoolStatus:
-    cluster = view.map_of(table, liveness, pool_id, now_ms, {})
-    staying = {i: c for i, c in cluster.chunkservers.items() if c.stays}
+def _pool(
+    table: CopysetTable, liveness: Liveness, cluster: ClusterMap, now_ms: int
+) -> cl.PoolStatus:
+    pool_id, staying = cluster.pool, cluster.staying
+    online = (liveness.seen[i] for i, disk in staying.items() if disk.online)
+    usages = [presence.used_bytes / max(1, presence.capacity_bytes) for presence in online]
     fair = fair_loads(staying, len(cluster.members), cluster.replicas)
     loads = [cluster.load[i] for i in staying] or [0]
     led = liveness.leads(now_ms)
@@ -42,6 +47,8 @@ def _pool(table: CopysetTable, liveness: Liveness, pool_id: int, now_ms: int) ->
         least_leaders=min(leads),
         most_leaders=max(leads),
         name=pool.name_of(table.pools[pool_id]),
+        least_usage=min(usages, default=None),
+        most_usage=max(usages, default=None),
     )
 
 

@@ -13,6 +13,9 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import TypeVar
 
+from gateway.mds.copysets.disks import Chunkserver, Disks, Replica
+from gateway.mds.copysets.pool import POOL_ID
+
 K = TypeVar("K")
 
 _ROUNDING = 1e-6
@@ -26,33 +29,13 @@ class Reason(enum.Enum):
 
     LOST = enum.auto()  # its chunkserver is
     COUNT = enum.auto()  # the copyset has too few replicas, or too many
+    MISPLACED = enum.auto()  # it shares a zone with another one, or is in another pool
     LEAVING = enum.auto()  # its chunkserver is being retired
-    BALANCE = enum.auto()  # others have fewer
+    BALANCE = enum.auto()  # others have fewer, or more free space
 
 
-@dataclass(frozen=True, slots=True)
-class Chunkserver:
-    """One disk. ``capacity`` is in any unit, the same for all."""
-
-    zone: str
-    capacity: int = 1
-    online: bool = True
-    lost: bool = False
-    """What it had is to be made anew elsewhere."""
-    leaving: bool = False
-    """It is to be emptied."""
-    has_room: bool = True
-
-    @property
-    def takes(self) -> bool:
-        """Whether it may get replicas."""
-        return self.online and self.has_room and not self.lost and not self.leaving
-
-    @property
-    def stays(self) -> bool:
-        """Whether it counts when replicas are spread: also one that is silent for a moment, or else
-        they would move away and back."""
-        return not self.lost and not self.leaving
+Blocked = tuple[Key, int, Reason, bool]
+"""A replica without a destination: copyset, source, reason, and whether only space is lacking."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,12 +66,25 @@ class ClusterMap:
     changing: dict[Key, tuple[int, int]] = field(default_factory=dict)
     leader_of: Callable[[Key], int] = lambda _: 0
     limit: int = 2
+    pool: int = POOL_ID
+    size_of: Callable[[Key], int] = lambda _: 0
+    """The bytes of one replica of a copyset."""
+    is_current: Callable[[Key, int], bool] = lambda _key, _chunkserver: True
+    """Whether a chunkserver's replica keeps up with its leader."""
+    disks: Disks = field(init=False)
+    staying: dict[int, Chunkserver] = field(init=False)
+    """The chunkservers over which the replicas are spread."""
+    blocked: list[Blocked] = field(init=False, default_factory=list)
     load: Counter[int] = field(init=False)
     """How many copysets each has when all that is under way is done."""
     gets: Counter[int] = field(init=False, default_factory=Counter)
     gives: Counter[int] = field(init=False, default_factory=Counter)
 
     def __post_init__(self) -> None:
+        self.disks = Disks(self.chunkservers)
+        self.staying = {
+            i: c for i, c in self.chunkservers.items() if c.stays and c.pool == self.pool
+        }
         self.load = Counter({i: len(self.held.get(i, ())) for i in self.chunkservers})
         for key, (target, source) in self.changing.items():
             self.load[source] -= source != 0
@@ -99,10 +95,14 @@ class ClusterMap:
             self.gets[target] += 1
             self.gives[self.leader_of(key)] += 1
 
-    def may_copy(self, key: Key, target: int) -> bool:
-        """Whether a copy would keep the limits."""
+    def may_give(self, key: Key) -> bool:
+        """Whether the copyset's leader may send another copy."""
         leader = self.leader_of(key)
-        return self.gets[target] < self.limit and (not leader or self.gives[leader] < self.limit)
+        return not leader or self.gives[leader] < self.limit
+
+    def may_balance(self, key: Key) -> bool:
+        """Whether a replica of the copyset may move now although it does not have to."""
+        return key not in self.changing and self.may_give(key) and self.works(key)
 
     def begin(self, move: Move) -> Move:
         """Notes a move that was decided on."""
@@ -111,6 +111,7 @@ class ClusterMap:
         self.load[move.target] += move.target != 0
         self.load[move.source] -= move.source != 0
         self._count(move.copyset, move.target)
+        self.disks.book(move.source, move.target, self.size_of(move.copyset))
         return move
 
     def works(self, key: Key) -> bool:
@@ -122,6 +123,19 @@ class ClusterMap:
     def zones_without(self, key: Key, chunkserver: int) -> set[str]:
         """Where the other members of a copyset are."""
         return {self.chunkservers[i].zone for i in self.members[key] if i != chunkserver}
+
+    def replica(self, key: Key, source: int) -> Replica:
+        """The replica that would leave `source`, or be added if that is 0."""
+        return Replica(self.pool, self.size_of(key), self.zones_without(key, source))
+
+    def misplaced_members(self, key: Key) -> list[int]:
+        """The members of a copyset that are in another pool or share their zone."""
+        return [
+            i
+            for i in self.members[key]
+            if self.chunkservers[i].pool != self.pool
+            or self.chunkservers[i].zone in self.zones_without(key, i)
+        ]
 
     def neighbours(self, chunkserver: int) -> Counter[int]:
         """With whom it shares copysets, and how many."""

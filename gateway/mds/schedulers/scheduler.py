@@ -10,23 +10,28 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field
+from contextlib import contextmanager
+from copy import copy
+from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import islice
 from typing import Protocol, TypeVar
 
 from gateway.errors import NoSpaceError, StorageError
-from gateway.mds.copysets import changes, copysets
+from gateway.mds.copysets import changes, copysets, pool, survey
 from gateway.mds.copysets.liveness import CopysetKey, Liveness, State, Transfers
 from gateway.mds.copysets.table import CopysetTable
-from gateway.mds.schedulers import settings, view, watch
+from gateway.mds.schedulers import faults, settings, view, watch
 from gateway.mds.schedulers.balance import TOLERANCE, balance
-from gateway.mds.schedulers.cluster_map import Move, Reason, imbalance
+from gateway.mds.schedulers.cluster_map import Blocked, ClusterMap, Move, Reason, imbalance
 from gateway.mds.schedulers.leaders import balance_leaders
+from gateway.mds.schedulers.progress import Progress
 from gateway.mds.schedulers.recover import recover
+from gateway.mds.schedulers.usage import balance_usage
 from gateway.mds.store import Space, Transaction, get_record
-from gateway.mds.store.refusal import NotFitError
+from gateway.mds.store.refusal import NotFitError, NotLeaderError
 from gateway.proto import store_pb2 as st
 
 log = logging.getLogger(__name__)
@@ -45,6 +50,9 @@ LEADERS_AT_ONCE = 2
 ALL_LEADERS = 1 << 32
 URGENT = (st.ChangeRecord.LOST, st.ChangeRecord.COUNT)
 
+_Planned = tuple[Move, tuple[int, ...]]
+"""A move, and the voters that its copyset had when the move was decided."""
+
 
 class Run(Protocol):
     """Runs a transaction."""
@@ -62,11 +70,20 @@ class Scheduler:
     transfers: Transfers
     now_ms: Callable[[], int]
     now_us: Callable[[], int]
+    progress: Progress = field(init=False)
     _watch: watch.Watch = field(init=False, default_factory=lambda: watch.Watch(STUCK_MS))
     _distrusted: dict[int, int] = field(init=False, default_factory=dict)
     """Until when some chunkservers get nothing."""
-    _wide: dict[int, tuple[int, frozenset[int]]] = field(init=False, default_factory=dict)
-    """By pool: the scatter width, and the chunkservers that have it."""
+    _wide: dict[int, tuple[int, int, frozenset[int]]] = field(init=False, default_factory=dict)
+    """By pool: the scatter width, the number of replicas, and the chunkservers that have both."""
+    _blocked: dict[int, list[Blocked]] = field(init=False, default_factory=dict)
+    """By pool: the replicas for which the last round found no destination."""
+    _failures: dict[str, str] = field(init=False, default_factory=dict)
+    """By task: the exception that ended its last attempt."""
+    _rounds: int = field(init=False, default=0)
+
+    def __post_init__(self) -> None:
+        self.progress = Progress(self.table, self.liveness)
 
     async def run_always(self, interval_s: float) -> None:
         """Rounds without end."""
@@ -85,26 +102,74 @@ class Scheduler:
 
     async def round(self) -> None:
         """Begins what has to be done now, as far as the limits allow."""
-        if self.liveness.unknown_ms(self.now_ms()) > 0 or (await self.run(settings.get)).paused:
+        if self.liveness.unknown_ms(self.now_ms()) > 0:
             return
-        while await self.run(self._widen):
-            pass
-        await self.run(self._give_up)
-        await self.run(self._drop_silent)
-        begun = STEP
-        while begun == STEP:
-            begun = await self.run(self._begin)
-        await self.spread_leaders(LEADERS_AT_ONCE)
+        self._rounds += 1
+        with self._contained("checking the moves in progress"):
+            await self.run(self._cancel_forbidden)
+        if (await self.run(settings.get)).paused:
+            self._blocked = {}
+            return
+        with self._contained("creating copysets"):
+            while await self.run(self._widen):
+                pass
+        with self._contained("replacing stalled replicas"):
+            await self.run(self._give_up)
+            await self.run(self._drop_silent)
+        for pool_id, record in list(self.table.pools.items()):
+            with self._contained(f"placing the replicas of pool {pool.name_of(record)}"):
+                plan = await self.run(partial(self._decide, pool_id))
+                for first in range(0, len(plan), STEP):
+                    await self.run(partial(self._begin, plan[first : first + STEP]))
+        with self._contained("spreading the leaders"):
+            await self.spread_leaders(LEADERS_AT_ONCE)
+
+    @contextmanager
+    def _contained(self, task: str) -> Iterator[None]:
+        """A defect in one task must stop neither the other tasks nor the server. The status reports
+        the failure until the task succeeds again."""
+        try:
+            yield
+        except (NotFitError, NotLeaderError, NoSpaceError, StorageError):
+            raise
+        except Exception as error:
+            failure = f"{type(error).__name__}: {error}"
+            if task not in self._failures:
+                log.exception("the scheduler failed while %s; it tries again in each round", task)
+            self._failures[task] = failure
+        else:
+            self._failures.pop(task, None)
+
+    def faults(self) -> list[str]:
+        """Why replicas are not where they should be. To be called where transactions run."""
+        now_ms = self.now_ms()
+        self.progress.observe(now_ms)
+        failed = (
+            f"the scheduler fails while {task} ({failure}); see the log of the metadata server"
+            for task, failure in list(self._failures.items())
+        )
+        return [
+            *faults.misplaced(self.table),
+            *faults.blocked(self.table, self._blocked),
+            *faults.stalled(self.table, self.progress.stalled(now_ms)),
+            *failed,
+        ]
+
+    def _map(self, pool_id: int) -> ClusterMap:
+        now_ms = self.now_ms()
+        disks = survey.chunkservers(self.table, self.liveness, now_ms, pool_id)
+        for i, until_ms in self._distrusted.items():
+            if until_ms > now_ms and i in disks:
+                disks[i] = replace(disks[i], has_room=False)
+        return view.map_of(self.table, self.liveness, pool_id, disks)
 
     def _widen(self, txn: Transaction) -> int:
         """Makes some copysets where a pool's scatter width is not met; returns how many."""
-        now_ms = self.now_ms()
         for pool_id, record in self.table.pools.items():
             if not record.scatter_width:
                 continue
-            cluster = view.map_of(self.table, self.liveness, pool_id, now_ms, {})
-            zones = {i: c.zone for i, c in cluster.chunkservers.items() if c.takes}
-            wanted = (record.scatter_width, frozenset(zones))
+            zones = {i: c.zone for i, c in self._map(pool_id).staying.items() if c.takes}
+            wanted = (record.scatter_width, record.replicas, frozenset(zones))
             if self._wide.get(pool_id) == wanted:
                 continue
             made = copysets.widen(txn, pool_id, zones, record.scatter_width)
@@ -113,38 +178,55 @@ class Scheduler:
             self._wide[pool_id] = wanted
         return 0
 
-    def _begin(self, txn: Transaction) -> int:
-        """Begins some changes; returns how many."""
-        now_ms, begun = self.now_ms(), 0
-        for pool_id in self.table.pools:
-            for move in self._decide(pool_id, now_ms, STEP - begun):
-                begun += self._start(txn, move)
-        return begun
-
-    def _decide(self, pool_id: int, now_ms: int, most: int) -> list[Move]:
-        cluster = view.map_of(self.table, self.liveness, pool_id, now_ms, self._distrusted)
-        urgent = any(c.reason in URGENT for c in self.table.pending.changes.values())
-        miscounted = [key for key in self.table.miscounted if key in cluster.members]
-        moves = list(islice(recover(cluster, miscounted), most))
+    def _decide(self, pool_id: int, _: Transaction) -> list[_Planned]:
+        """Repairs come first, then the balance of bytes, then that of the number of replicas."""
+        table, cluster = self.table, self._map(pool_id)
+        own = cluster.members.keys()
+        moves = list(recover(cluster, own & table.miscounted, own & table.misplaced))
+        self._blocked[pool_id] = cluster.blocked
+        urgent = any(
+            table.pending.changes[key].reason in URGENT
+            for key in own & table.pending.changes.keys()
+        )
         if not moves and not urgent:
-            moves = list(islice(balance(cluster), most))
-        return moves
+            moves = list(balance_usage(cluster, self._rounds)) or list(balance(cluster))
+        return [(move, cluster.members[move.copyset]) for move in moves]
 
-    def _start(self, txn: Transaction, move: Move) -> bool:
-        """Unless something has changed in the same moment."""
-        record = get_record(txn, Space.COPYSETS, move.copyset, st.CopysetRecord)
-        if record is None or changes.get(txn, record) is not None:
-            return False
-        present = copysets.chunkservers_of(record)
-        if move.target in present or (move.source and move.source not in present):
-            return False
-        reason = st.ChangeRecord.Reason.Value(move.reason.name)
-        changes.begin(txn, record, (move.target, move.source), reason, self.now_us())
-        if move.reason is not Reason.BALANCE:
-            change = changes.get(txn, record)
-            assert change is not None  # noqa: S101 - it was just begun
-            log.info("copyset %s: %s", copysets.name(record), changes.tell(change))
-        return True
+    def _begin(self, plan: Sequence[_Planned], txn: Transaction) -> None:
+        """Begins the moves, except those whose copyset or pool has changed since the decision."""
+        for move, voters in plan:
+            record = get_record(txn, Space.COPYSETS, move.copyset, st.CopysetRecord)
+            if record is None or changes.get(txn, record) is not None:
+                continue
+            present = copysets.chunkservers_of(record)
+            if tuple(copysets.voters_of(record)) != voters or move.target in present:
+                continue
+            if not move.target and len(voters) <= pool.replicas(txn, record.logical_pool_id):
+                continue
+            reason = st.ChangeRecord.Reason.Value(move.reason.name)
+            changes.begin(txn, record, (move.target, move.source), reason, self.now_us())
+            if move.reason is not Reason.BALANCE:
+                change = changes.get(txn, record)
+                assert change is not None  # noqa: S101 - it was just begun
+                log.info("copyset %s: %s", copysets.name(record), changes.tell(change))
+
+    def _cancel_forbidden(self, txn: Transaction) -> None:
+        """Cancels the moves that the placement rules no longer allow, also those of operators."""
+        now_ms = self.now_ms()
+        self.progress.observe(now_ms)
+        for key, why in islice(watch.forbidden(self.table, self.liveness, now_ms), STEP):
+            record = get_record(txn, Space.COPYSETS, key, st.CopysetRecord)
+            change = changes.get(txn, record) if record is not None else None
+            if record is None or change is None or change != self.table.pending.changes[key]:
+                continue
+            target = changes.ends(change)[0]
+            if changes.cancel(txn, record, change):
+                log.warning(
+                    "copyset %s: cancelled the move to chunkserver %d, which %s",
+                    copysets.name(record),
+                    target,
+                    why,
+                )
 
     def _drop_silent(self, txn: Transaction) -> None:
         """Replicas that take no part any more go, where the others do without them. Then there are
@@ -176,8 +258,7 @@ class Scheduler:
         pending = self.table.pending.changes
         self._watch.keep(pending.keys())
         for key, change in pending.items():
-            pool, copyset = int.from_bytes(key[:4], "big"), int.from_bytes(key[4:], "big")
-            seen = watch.sign(change, self.liveness.led.get((pool, copyset)))
+            seen = watch.sign(change, self.liveness.led.get(copysets.place(key)))
             stuck = self._watch.is_stuck(key, seen, now_ms)
             target = changes.ends(change)[0]
             if not target or change.reason == st.ChangeRecord.ASKED or given_up == STEP:
@@ -185,7 +266,7 @@ class Scheduler:
             if not stuck and self.liveness.state(target, now_ms) is State.ONLINE:
                 continue
             record = get_record(txn, Space.COPYSETS, key, st.CopysetRecord)
-            if record is None or not changes.cancel(txn, record, change):
+            if record is None or not changes.cancel(txn, record, copy(change)):
                 continue
             given_up += 1
             if stuck:

@@ -3,61 +3,53 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from functools import partial
 
-from gateway.mds.copysets import changes, copysets
-from gateway.mds.copysets.liveness import Liveness, State
+from gateway.mds.copysets import changes, copysets, survey
+from gateway.mds.copysets.disks import Chunkserver
+from gateway.mds.copysets.liveness import Liveness
 from gateway.mds.copysets.table import CopysetTable
-from gateway.mds.schedulers.cluster_map import Chunkserver, ClusterMap
-from gateway.proto import store_pb2 as st
-
-
-def is_lost(record: st.ChunkserverRecord, state: State) -> bool:
-    """Whether what a chunkserver had is to be made anew. A disk that failed has lost it for good,
-    and so has one whose place another disk has taken. One that is only silent probably still has
-    it, the more so if its whole server is: that is waited for until it counts as offline."""
-    if record.disk_error or state is State.OFFLINE:
-        return True
-    return record.port == changes.NO_PORT and state is not State.ONLINE
+from gateway.mds.schedulers.cluster_map import ClusterMap, Key
 
 
 def map_of(
-    table: CopysetTable,
-    liveness: Liveness,
-    pool_id: int,
-    now_ms: int,
-    distrusted: Mapping[int, int],
+    table: CopysetTable, liveness: Liveness, pool_id: int, disks: Mapping[int, Chunkserver]
 ) -> ClusterMap:
-    """A pool as it is now. To be called where transactions run. ``distrusted`` says until when some
-    get nothing."""
-    chunkservers = {}
-    for i, record in table.servers.items():
-        if changes.pool_of(record) != pool_id:
-            continue
-        state, presence = liveness.state(i, now_ms), liveness.seen.get(i)
-        chunkservers[i] = Chunkserver(
-            zone=changes.zone_of(record),
-            capacity=max(1, record.capacity_bytes),
-            online=state is State.ONLINE
-            and i in liveness.seen
-            and not record.disk_error
-            and record.port != changes.NO_PORT,
-            lost=is_lost(record, state),
-            leaving=record.retiring,
-            has_room=(presence is None or presence.has_room) and distrusted.get(i, 0) <= now_ms,
-        )
+    """A pool as it is now; `disks` is a survey of the cluster. To be called where transactions run.
 
-    def leader_of(key: bytes) -> int:
-        pool, copyset = int.from_bytes(key[:4], "big"), int.from_bytes(key[4:], "big")
-        report = liveness.led.get((pool, copyset))
-        return copysets.chunkserver_of(report.member_id) if report is not None else 0
-
-    changing = {key: changes.ends(change) for key, change in table.pending.changes.items()}
+    The map also has the chunkservers of other pools that hold copysets of this one."""
+    members, everything = table.voters[pool_id], table.held()
+    chunkservers = {i: disk for i, disk in disks.items() if disk.pool == pool_id}
+    held: dict[int, Collection[Key]] = {i: everything.get(i, ()) for i in chunkservers}
+    for i in table.strays():
+        own = everything[i] & members.keys()
+        if own or i in chunkservers:
+            held[i] = own
+            # One whose record is damaged is not known to be anywhere.
+            chunkservers[i] = disks.get(i) or Chunkserver(f"unknown {i}", online=False, pool=0)
+    changing = table.pending.changes
     return ClusterMap(
         replicas=table.pools[pool_id].replicas,
         chunkservers=chunkservers,
-        members=table.voters[pool_id],
-        held=table.held(),
-        changing=changing,
-        leader_of=leader_of,
+        members=members,
+        held=held,
+        changing={key: changes.ends(change) for key, change in changing.items() if key in members},
+        leader_of=partial(_leader_of, liveness),
+        pool=pool_id,
+        size_of=partial(survey.size_of, liveness),
+        is_current=partial(_is_current, liveness),
     )
+
+
+def _leader_of(liveness: Liveness, key: Key) -> int:
+    report = liveness.led.get(copysets.place(key))
+    return copysets.chunkserver_of(report.member_id) if report is not None else 0
+
+
+def _is_current(liveness: Liveness, key: Key, chunkserver: int) -> bool:
+    place, own = copysets.place(key), liveness.seen.get(chunkserver)
+    if own is None or place in own.silent:
+        return False
+    leader = liveness.seen.get(_leader_of(liveness, key))
+    return leader is None or chunkserver not in leader.late.get(place, ())
