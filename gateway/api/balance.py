@@ -30,6 +30,9 @@ class PoolBalance:
     """The largest fraction by which a chunkserver's load differs from its fair share."""
     scatter_width: tuple[int, float]
     """The minimum and mean number of peers with which a chunkserver shares copysets."""
+    name: str = ""
+    usage: tuple[float, float] = (0.0, 0.0)
+    """The used fractions of the emptiest and the fullest online disk."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,4 +83,6 @@ def _pool(pool: PoolStatus) -> PoolBalance:
         leaders_each=(pool.least_leaders, pool.most_leaders),
         imbalance=round(pool.imbalance, 4),
         scatter_width=(pool.least_scatter_width, round(pool.mean_scatter_width, 1)),
+        name=pool.name,
+        usage=(round(pool.least_usage, 4), round(pool.most_usage, 4)),
     )

@@ -13,18 +13,21 @@ from typing import TYPE_CHECKING, TypeAlias
 from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.api.results import json_key
 from gateway.api.session import Session
-from gateway.errors import DeadlineError, InvalidArgumentError, NotFoundError
+from gateway.errors import DeadlineError, InvalidArgumentError, NotFoundError, UnavailableError
+from gateway.units import format_size
 
 if TYPE_CHECKING:
     from gateway.proto.cluster_pb2 import ChangeStatus, CopysetStatus, MemberStatus
 
 POLL_S = 0.2
 TRANSFER_TIMEOUT_S = 10.0
+NOTICE_S = 5.0
+"""While a change stays in one stage, its progress is reported this often."""
 
 CopysetId: TypeAlias = str | tuple[int, int]
 """Text such as "1-4", or the pool and the number."""
 
-_REASONS = ("asked for", "lost", "too few or too many", "retiring", "balance")
+_REASONS = ("asked for", "lost", "too few or too many", "retiring", "balance", "misplaced")
 """By the number in ChangeStatus.Reason."""
 _STAGES = {
     "queued": "waiting for other moves",
@@ -45,6 +48,14 @@ class Change:
     reason: str
     asked: str
     """When the change was requested, in ISO 8601."""
+    size: int | None = None
+    """The bytes of the replica that is added. None, here and below: not known."""
+    copied: int | None = None
+    rate: int | None = None
+    """Bytes per second, over the last half minute."""
+    seconds_left: int | None = None
+    stall: str | None = None
+    """Why the change stands still. None: it does not."""
 
     @property
     def age(self) -> timedelta:
@@ -52,6 +63,20 @@ class Change:
         return max(timedelta(0), datetime.now(UTC) - datetime.fromisoformat(self.asked))
 
     def __str__(self) -> str:
+        parts = [self._step()]
+        if self.size and self.copied is not None:
+            parts.append(f"{format_size(self.copied)} of {format_size(self.size)}")
+        elif self.size:
+            parts.append(format_size(self.size))
+        if self.rate:
+            parts.append(f"{format_size(self.rate)}/s")
+        if self.seconds_left is not None:
+            parts.append(f"{timedelta(seconds=self.seconds_left)} left")
+        if self.stall:
+            parts.append(f"stalled: {self.stall}")
+        return ", ".join(parts)
+
+    def _step(self) -> str:
         if self.stage == "forcing":
             return "forcing the surviving replica"
         stage = _STAGES.get(self.stage, self.stage)
@@ -166,6 +191,11 @@ def _change(change: ChangeStatus) -> Change:
         stage=change.Stage.Name(change.stage).lower(),
         reason=_REASONS[change.reason],
         asked=datetime.fromtimestamp(change.asked_s, UTC).isoformat(),
+        size=change.size_bytes if change.HasField("size_bytes") else None,
+        copied=change.copied_bytes if change.HasField("copied_bytes") else None,
+        rate=change.bytes_per_s or None,
+        seconds_left=change.left_s if change.HasField("left_s") else None,
+        stall=change.stall or None,
     )
 
 
@@ -217,13 +247,35 @@ class Copysets:
         cancel: threading.Event | None = None,
         notice: NoticeCallback | None = None,
     ) -> Copyset:
-        """Moves a replica from chunkserver `source` to chunkserver `target`. I/O continues."""
+        """Moves a replica from chunkserver `source` to chunkserver `target`. I/O continues.
+
+        With `wait`, raises UnavailableError if the move is cancelled before it is complete.
+        """
         monitor = Monitor(progress, cancel, notice)
         monitor.check()
         done = self._session.cluster.move_replica(parse_id(copyset), source, target)
         if wait and not done:
-            _follow(monitor, lambda: [c for c in [self.get(copyset)] if c.change])
+            return self._await_move(monitor, copyset, source, target)
         return self.get(copyset)
+
+    def _await_move(
+        self, monitor: Monitor, copyset: CopysetId, source: int, target: int
+    ) -> Copyset:
+        found = self.get(copyset)
+
+        def remaining() -> Sequence[Copyset]:
+            nonlocal found
+            found = self.get(copyset)
+            ends = (found.change.source, found.change.target) if found.change else None
+            return [found] if ends == (source, target) else []
+
+        _follow(monitor, remaining)
+        if not any(m.chunkserver == target and m.role != "learner" for m in found.members):
+            raise UnavailableError(
+                f"the move of copyset {found.copyset} to chunkserver {target} was cancelled",
+                hint="the MDS cancels a move whose destination fills up or is retired; see its log",
+            )
+        return found
 
     def cancel_move(self, copyset: CopysetId) -> Copyset:
         """Cancels a move in progress. The new replica is removed and the old replica stays."""
@@ -291,7 +343,7 @@ class Copysets:
         cancel: threading.Event | None = None,
         notice: NoticeCallback | None = None,
     ) -> Retirement:
-        """Moves all replicas off a chunkserver, to `target` or to chunkservers chosen by load."""
+        """Moves all replicas off a chunkserver, to `target` or to the emptiest suitable disks."""
         monitor = Monitor(progress, cancel, notice)
         monitor.check()
         moving = self._session.cluster.retire_chunkserver(chunkserver, target=target)
@@ -311,13 +363,16 @@ class Copysets:
 
 
 def _follow(monitor: Monitor, remaining: Callable[[], Sequence[Copyset]]) -> None:
-    """Waits until no copyset remains, and reports each new stage."""
-    reported: dict[str, str] = {}
+    """Waits until no copyset remains, and reports each new stage and the progress of copies."""
+    reported: dict[str, tuple[object, str, float]] = {}
     while changing := remaining():
         for found in changing:
-            text = f"copyset {found.copyset}, {found.change or ''}"
-            if reported.get(found.copyset) != text:
-                reported[found.copyset] = text
+            change, now = found.change, time.monotonic()
+            text = f"copyset {found.copyset}, {change or 'waiting to move; see: copygate status'}"
+            state = change and (change.source, change.target, change.stage, change.stall)
+            old_state, old_text, when = reported.get(found.copyset, ((), "", now))
+            if state != old_state or (text != old_text and now - when >= NOTICE_S):
+                reported[found.copyset] = state, text, now
                 monitor.notify(text)
         monitor.report("waiting", len(reported) - len(changing), len(reported), "copysets")
         monitor.sleep(POLL_S)

@@ -22,8 +22,8 @@ def cluster() -> None:
 
     The cluster heals automatically. It re-creates the replicas of a failed disk on other
     chunkservers immediately, and the replicas of an unreachable chunkserver after 30 minutes (see
-    `copygate mds --offline-after`). Replicas and leaders are distributed evenly, according to disk
-    capacity.
+    `copygate mds --offline-after`). Replicas move until the disks of a pool are about equally
+    full, and leaders are distributed evenly.
     """
 
 
@@ -35,7 +35,8 @@ cluster.add_command(status)
 def operators(app: App) -> None:
     """List the replica changes in progress.
 
-    The list shows each replica that is being created, moved or removed, and the reason.
+    The list shows each replica that is being created, moved or removed, and the reason. A copy
+    shows its bytes, rate and time left, or why it is stalled.
     """
     found = [(c, c.change) for c in Copysets(app).list(changing=True) if c.change]
     rows = (
@@ -85,7 +86,7 @@ def _show(found: Balance, leaders: bool) -> None:
         click.echo(f"transferring the leadership of {found.transfers} copysets")
     click.echo()
     totals = (
-        (p.pool, p.replicas, p.zones, p.chunkservers, p.copysets, f"{p.imbalance:.0%}")
+        (p.name or p.pool, p.replicas, p.zones, p.chunkservers, p.copysets, f"{p.imbalance:.0%}")
         for p in found.pools
     )
     columns = ("pool", ">replicas", ">zones", ">chunkservers", ">copysets", ">imbalance")
@@ -94,11 +95,17 @@ def _show(found: Balance, leaders: bool) -> None:
         click.echo("\nper chunkserver:")
         span = "{} to {}".format
         each = (
-            (p.pool, span(*p.copysets_each), span(*p.leaders_each), *p.scatter_width)
+            (
+                p.name or p.pool,
+                span(*(f"{used:.0%}" for used in p.usage)),
+                span(*p.copysets_each),
+                span(*p.leaders_each),
+                *p.scatter_width,
+            )
             for p in found.pools
         )
         widths = (">min scatter width", ">mean scatter width")
-        table(("pool", ">copysets", ">leaders", *widths), each, "")
+        table(("pool", ">used", ">copysets", ">leaders", *widths), each, "")
 
 
 @cluster.command("check")

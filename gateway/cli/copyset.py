@@ -124,6 +124,9 @@ def move(app: App, copyset: Copyset, *, source: int, target: int, wait: bool) ->
     The new replica copies all data before it becomes a voting member. Only then is the old replica
     removed. I/O continues during the move, and the move survives a restart of any process. Run
     `copygate copyset show` to see the progress.
+
+    The destination must be in the copyset's pool, share no zone with another member, and have
+    enough free space.
     """
     found = Copysets(app).move(copyset, source, target, wait=wait, notice=app.note)
     state = f"is on chunkserver {target}"
@@ -196,7 +199,7 @@ def force(app: App, copysets: tuple[Copyset, ...], *, every: bool, yes: bool, wa
 @click.argument("chunkserver", type=CHUNKSERVER)
 @click.option(
     "--to", "target", type=CHUNKSERVER,
-    help="Chunkserver that receives the replicas (default: chosen by load).",
+    help="Chunkserver that receives the replicas (default: the emptiest suitable disks).",
 )  # fmt: skip
 @click.option(
     "--cancel", is_flag=True,
@@ -214,7 +217,8 @@ def retire(
     """Move all replicas off a chunkserver before its removal.
 
     The command also works for a lost chunkserver. CHUNKSERVER receives no new replicas. The
-    destinations are chosen so that the members of each copyset stay in different zones.
+    destinations are in the same pool, and the members of each copyset stay in different zones. The
+    command refuses if the data does not fit.
 
     A wiped disk rejoins the cluster as a new chunkserver. To move the replicas to it, run `copygate
     retire OLD --to NEW`.
