@@ -19,6 +19,7 @@ from gateway.api.export_script import ConnectScript
 from gateway.api.export_state import Export, ExportList
 from gateway.api.exports import Exported, Exports
 from gateway.api.images import ImageCopy, Images
+from gateway.api.move_result import MoveResult
 from gateway.api.pools import Pools, ReplicaChange
 from gateway.api.progress import Progress
 from gateway.api.replication import Promoted, Replica, Replicated, Replication
@@ -75,6 +76,7 @@ __all__ = [
     "Images",
     "InvalidArgumentError",
     "LostRange",
+    "MoveResult",
     "NoSpaceError",
     "NotFoundError",
     "OperationCancelledError",

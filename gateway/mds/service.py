@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from gateway.mds import pools
-from gateway.mds.doors import namespace, sizes, topology
+from gateway.mds.doors import moves, namespace, sizes, topology
 from gateway.mds.doors.context import Context
 from gateway.mds.doors.shared import Shared
 from gateway.mds.heartbeat import Heartbeats
@@ -54,8 +54,9 @@ class MetadataService:
         )
 
     def grpc_methods(self) -> list[Method]:
-        """ClusterService and ExportService."""
+        """ClusterService, ExportService and the service that moves volumes."""
         handlers = self.heartbeats.handlers() | self.operators.handlers()
         handlers |= pools.handlers(self.context)
         service = cl.DESCRIPTOR.services_by_name["ClusterService"]
-        return methods_of(service, handlers.__getitem__) + self.shared.export_methods()
+        methods = methods_of(service, handlers.__getitem__) + self.shared.export_methods()
+        return methods + moves.methods(self.context)

@@ -53,11 +53,16 @@ def machines(tmp_path):
         yield Machines(tmp_path, stack)
 
 
+def _abandon(writer):
+    with contextlib.suppress(AssertionError):
+        writer.stop(verify=False)
+
+
 def test_one_replica_becomes_three_under_load_and_survives_the_first_disk(machines, tmp_path: Path):
     data = tmp_path / "data"
     with Up(tmp_path, "--replicas", "1") as up:
         writer = Writer(up.uri, default_layout(1 << 30), seed=8, depth=4).start()
-        machines.stack.callback(lambda: writer.stop(verify=False))
+        machines.stack.callback(_abandon, writer)
         writer.advance(300)
         up.daemon.stop()
     listen = ("--listen", machines.mds, "--grpc-listen", machines.grpc)
@@ -95,8 +100,7 @@ def test_one_replica_becomes_three_under_load_and_survives_the_first_disk(machin
     first.kill()
     shutil.rmtree(data / "chunkserver")
     writer.prove_unblocked()
-    writer.verify()
-    assert not writer.stats.errors
+    assert not writer.stop().errors
     wait_until(lambda: machines.connection.status().state == "degraded", "DEGRADED", interval=0.1)
 
 
