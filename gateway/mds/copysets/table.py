@@ -129,9 +129,12 @@ class CopysetTable:
                 continue
             pool_id = int.from_bytes(key, "big")
             self.pools[pool_id] = record = parse(st.PoolRecord, value)
-            voters = self.voters[pool_id]
-            self.miscounted -= voters.keys()
-            self.miscounted |= {k for k, ids in voters.items() if len(ids) != record.replicas}
+            for own, voters in self.voters[pool_id].items():
+                self.miscounted.discard(own)
+                if len(voters) != record.replicas:
+                    self.miscounted.add(own)
+                self.misplaced.discard(own)
+                self._check_placement(own, pool_id, self._copysets[own])
 
     def counters_changed(self, counters: Mapping[bytes, bytes | None]) -> None:
         """Follows Space.COUNTERS."""
@@ -200,7 +203,9 @@ class CopysetTable:
 
     def _check_placement(self, key: bytes, pool_id: int, copyset: Copyset) -> None:
         zones, pool_ids = self._zones, self._pool_ids
-        if len({zones.get(i, i) for i in copyset.voters}) < len(copyset.voters):
+        # A surplus voter may share a zone: that is the last stage of a move within the zone.
+        spread = len({zones.get(i, i) for i in copyset.voters})
+        if spread < len(copyset.voters) and spread < self.pools[pool_id].replicas:
             self.misplaced.add(key)
         for i in copyset.chunkservers:
             if pool_ids.get(i, pool_id) != pool_id:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import contextmanager
@@ -47,6 +48,10 @@ STUCK_MS = 1_800_000
 again."""
 LEADERS_AT_ONCE = 2
 """Transfers from each chunkserver and to each in a round."""
+BUSY_ROUNDS = 5
+"""While members are being changed, rounds come this many times as often."""
+BUSY_PAUSE = 19
+"""The pause after such a round is at least this many times as long as the round."""
 ALL_LEADERS = 1 << 32
 URGENT = (st.ChangeRecord.LOST, st.ChangeRecord.COUNT)
 
@@ -87,11 +92,14 @@ class Scheduler:
 
     async def run_always(self, interval_s: float) -> None:
         """Rounds without end."""
-        waits_for = ""
+        waits_for, pause_s = "", interval_s
         while True:
-            await asyncio.sleep(interval_s)
+            await asyncio.sleep(pause_s)
+            began, pause_s = time.monotonic(), interval_s
             try:
-                await self.round()
+                if await self.round():
+                    took_s = time.monotonic() - began
+                    pause_s = min(interval_s, max(interval_s / BUSY_ROUNDS, BUSY_PAUSE * took_s))
                 waits_for = ""
             except NotFitError as error:  # as after a start, until a chunkserver has reported
                 if waits_for != str(error):
@@ -100,29 +108,37 @@ class Scheduler:
             except (NoSpaceError, StorageError) as error:
                 log.error("replica scheduling failed: %s", error)
 
-    async def round(self) -> None:
-        """Begins what has to be done now, as far as the limits allow."""
-        if self.liveness.unknown_ms(self.now_ms()) > 0:
-            return
+    async def round(self) -> bool:
+        """Begins what has to be done now, as far as the limits allow. Returns whether changes are
+        in progress. Just after a start it only repairs, and only if no chunkserver is missing."""
+        starting = self.liveness.unknown_ms(self.now_ms()) > 0
+        if starting and not self._all_report():
+            return False
         self._rounds += 1
         with self._contained("checking the moves in progress"):
             await self.run(self._cancel_forbidden)
         if (await self.run(settings.get)).paused:
             self._blocked = {}
-            return
+            return False
         with self._contained("creating copysets"):
-            while await self.run(self._widen):
+            while not starting and await self.run(self._widen):
                 pass
         with self._contained("replacing stalled replicas"):
             await self.run(self._give_up)
             await self.run(self._drop_silent)
         for pool_id, record in list(self.table.pools.items()):
             with self._contained(f"placing the replicas of pool {pool.name_of(record)}"):
-                plan = await self.run(partial(self._decide, pool_id))
+                plan = await self.run(partial(self._decide, pool_id, repair_only=starting))
                 for first in range(0, len(plan), STEP):
                     await self.run(partial(self._begin, plan[first : first + STEP]))
         with self._contained("spreading the leaders"):
-            await self.spread_leaders(LEADERS_AT_ONCE)
+            if not starting:
+                await self.spread_leaders(LEADERS_AT_ONCE)
+        return bool(self.table.pending.changes)
+
+    def _all_report(self) -> bool:
+        expected = {i for i, server in list(self.table.servers.items()) if not server.forgotten}
+        return bool(expected) and expected <= self.liveness.reporting(self.now_ms())
 
     @contextmanager
     def _contained(self, task: str) -> Iterator[None]:
@@ -178,7 +194,7 @@ class Scheduler:
             self._wide[pool_id] = wanted
         return 0
 
-    def _decide(self, pool_id: int, _: Transaction) -> list[_Planned]:
+    def _decide(self, pool_id: int, _: Transaction, *, repair_only: bool) -> list[_Planned]:
         """Repairs come first, then the balance of bytes, then that of the number of replicas."""
         table, cluster = self.table, self._map(pool_id)
         own = cluster.members.keys()
@@ -188,7 +204,7 @@ class Scheduler:
             table.pending.changes[key].reason in URGENT
             for key in own & table.pending.changes.keys()
         )
-        if not moves and not urgent:
+        if not (moves or urgent or repair_only):
             moves = list(balance_usage(cluster, self._rounds)) or list(balance(cluster))
         return [(move, cluster.members[move.copyset]) for move in moves]
 
