@@ -247,7 +247,8 @@ cdef class Client:
             if result == -_errno.EINVAL:
                 raise errors.ConfigError(
                     f"mds={mds!r} is not a valid list of metadata servers",
-                    hint="use HOST:PORT[,HOST:PORT...], for example 127.0.0.1:6700",
+                    hint="use HOST:PORT[,HOST:PORT...], for example 127.0.0.1:6700 or "
+                    "[::1]:6700; host names must resolve",
                 )
             raise error_from_errno(result, {"mds": mds})
         self.mds = mds

@@ -9,7 +9,7 @@ shared_module('nbdkit-copygate-plugin',
   include_directories: csrc_inc,
   dependencies: [volume_dep, nbdkit_dep, threads_dep],
   # nbdkit loads plugins with RTLD_GLOBAL: nothing but plugin_init may be visible.
-  link_args: '-Wl,--exclude-libs,ALL',
+  link_args: ['-Wl,--exclude-libs,ALL', '-Wl,-z,nodelete'],
   install: true,
   install_tag: 'python-runtime',
   install_dir: get_option('python') ? py.get_install_dir() / 'gateway/nbd'

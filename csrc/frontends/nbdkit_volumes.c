@@ -44,7 +44,8 @@ static int create_client(const struct nbd_options *options, enum cg_client_mode 
     };
     int r = cg_client_create(&client_options, out);
     if (r == -EINVAL) {
-        nbdkit_error("invalid mds=%s: use HOST:PORT[,HOST:PORT...], for example mds=127.0.0.1:6700",
+        nbdkit_error("invalid mds=%s: use HOST:PORT[,HOST:PORT...], for example mds=127.0.0.1:6700 "
+                     "or mds=[::1]:6700; host names must resolve",
                      options->mds);
     } else if (r < 0) {
         nbdkit_error("cannot start the IO core: %s", strerror(-r));

@@ -68,6 +68,8 @@ struct cg_client_options {
     // Comma-separated metadata servers, "host:port" or "unix:/path" each; tried in turn. If this is
     // exactly "127.0.0.1:6700", no server listens there, and this user runs one cluster on this
     // machine, the client uses that cluster's unix socket. cg_client_create decides this once.
+    // A host is a name, an IPv4 address or an IPv6 address in brackets. cg_client_create looks
+    // names up, and at least one must resolve. Later lookups run in the background.
     const char *mds;
     // Who we are to the metadata server. NULL: "copygate". Only the owner may open a volume.
     const char *owner;
@@ -78,8 +80,8 @@ struct cg_client_options {
     void *log_context;
 };
 
-// Creates a client; no request is sent yet. Returns 0, -EINVAL (mds missing or unparsable),
-// -ENOMEM, -EMFILE. The strings are copied.
+// Creates a client; no request is sent yet. Returns 0, -EINVAL (mds missing, unparsable or
+// unresolvable), -ENOMEM, -EMFILE. The strings are copied.
 CG_API int cg_client_create(const struct cg_client_options *options, struct cg_client **out);
 
 // Closes all volumes (as cg_volume_close does) and frees the client. Not from a completion.

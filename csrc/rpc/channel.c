@@ -47,6 +47,14 @@ int cg_channel_create(struct cg_reactor *reactor, const struct cg_endpoint *peer
         free(channel);
         return -ENOMEM;
     }
+    if (options != NULL && options->host_name != NULL) {
+        channel->host_name = cg_host_name_create(options->host_name);
+        if (channel->host_name == NULL) {
+            cg_receiver_free(&channel->receiver);
+            free(channel);
+            return -ENOMEM;
+        }
+    }
     channel->reactor = reactor;
     channel->peer = *peer;
     channel->fd = -1;
@@ -73,6 +81,7 @@ bool cg_channel_leave(struct cg_channel *channel) {
     }
     if (channel->busy == 0) {
         cg_receiver_free(&channel->receiver);
+        cg_host_name_destroy(channel->host_name);
         free(channel->slots);
         free(channel);
     }

@@ -84,6 +84,10 @@ struct cg_channel_options {
     // The server itself, if it is on the same reactor: requests are given to it by a call, with no
     // socket between. It must not be destroyed before the channel. NULL: `peer` is connected to.
     struct cg_server *server;
+    // "name:port" if the server is known by a host name; NULL: it is not. `peer` is then the first
+    // address to try, or has length 0. After a failed connection the name is looked up in the
+    // background, and the next connection goes to its next address.
+    const char *host_name;
 };
 
 int cg_channel_create(struct cg_reactor *reactor, const struct cg_endpoint *peer,
@@ -106,6 +110,10 @@ void cg_channel_cancel(struct cg_channel *channel, struct cg_rpc_call *call);
 // Closes the connection if there is one and ends every call with `status` (their `done` run later):
 // what was sent may have taken effect. The next call connects again.
 void cg_channel_disconnect(struct cg_channel *channel, int status);
+
+// The server is not the one that the caller needs, or it hangs. If its host name has another
+// address, disconnects with -ECONNRESET, and the next call connects to that address.
+void cg_channel_try_next_address(struct cg_channel *channel);
 
 // Bytes that have ever come by this channel: whether they grow tells a busy connection from a dead
 // one.

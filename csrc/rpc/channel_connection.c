@@ -70,6 +70,18 @@ void cg_channel_disconnect(struct cg_channel *channel, int status) {
 
 // ---- Connecting
 
+static bool take_next_address(struct cg_channel *channel) {
+    return channel->host_name != NULL &&
+           cg_host_name_next(channel->host_name, cg_reactor_now(channel->reactor), &channel->peer);
+}
+
+void cg_channel_try_next_address(struct cg_channel *channel) {
+    // After a failed attempt, cg_channel_connect moves on by itself.
+    if (!channel->peer_failed && take_next_address(channel)) {
+        cg_channel_disconnect(channel, -ECONNRESET);
+    }
+}
+
 // Nothing was sent, and the status must say so: -ETIMEDOUT would mean "it may have taken effect".
 static int connect_status(int error) {
     switch (error) {
@@ -108,6 +120,7 @@ static void connected(struct cg_channel *channel) {
         return;
     }
     channel->state = CHANNEL_CONNECTED;
+    channel->peer_failed = false;
     cg_receiver_reset(&channel->receiver);
     cg_channel_flush(channel);
 }
@@ -199,9 +212,13 @@ void cg_channel_connect(struct cg_channel *channel) {
     if (connect_beside(channel)) {
         return;
     }
+    if (channel->peer_failed || channel->peer.length == 0) {
+        take_next_address(channel);
+    }
+    channel->peer_failed = true;
     channel->connect_timer.fire = connect_timer_fired;
     channel->connect_deadline_ns = cg_reactor_now(channel->reactor) + channel->connect_timeout_ns;
-    int rc = open_socket(channel);
+    int rc = channel->peer.length == 0 ? -EHOSTUNREACH : open_socket(channel);
     if (rc < 0) {
         connect_failed(channel, -rc);
         return;

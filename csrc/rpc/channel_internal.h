@@ -6,6 +6,7 @@
 #define CG_RPC_CHANNEL_INTERNAL_H
 
 #include "rpc/channel.h"
+#include "rpc/host_name.h"
 #include "rpc/receiver.h"
 #include "rpc/sender.h"
 
@@ -42,7 +43,9 @@ struct reply_shape {
 struct cg_channel {
     struct cg_reactor *reactor;
     struct cg_endpoint peer;
-    struct cg_endpoint beside; // length 0: none
+    struct cg_endpoint beside;      // length 0: none
+    struct cg_host_name *host_name; // NULL: `peer` never changes
+    bool peer_failed;               // the last attempt to connect to `peer` has not succeeded
     uint64_t connect_timeout_ns;
     uint64_t connect_deadline_ns;
 

@@ -2,6 +2,7 @@
 #include "rpc/endpoint.h"
 
 #include <arpa/inet.h>
+#include <assert.h>
 #include <errno.h>
 #include <netdb.h>
 #include <netinet/in.h>
@@ -67,10 +68,7 @@ static int split_host(const char *text, char *host, int *port) {
     return *port < 0 ? *port : 0;
 }
 
-int cg_endpoint_parse(const char *text, struct cg_endpoint *out) {
-    if (strncmp(text, UNIX_PREFIX, strlen(UNIX_PREFIX)) == 0) {
-        return parse_unix(text + strlen(UNIX_PREFIX), out);
-    }
+static int look_up(const char *text, int flags, struct addrinfo **found) {
     char host[HOST_MAX + 1];
     int port;
     int rc = split_host(text, host, &port);
@@ -82,17 +80,58 @@ int cg_endpoint_parse(const char *text, struct cg_endpoint *out) {
     struct addrinfo hints = {
         .ai_family = text[0] == '[' ? AF_INET6 : AF_UNSPEC,
         .ai_socktype = SOCK_STREAM,
-        .ai_flags = AI_NUMERICSERV,
+        .ai_flags = AI_NUMERICSERV | flags,
     };
-    struct addrinfo *found = NULL;
-    if (getaddrinfo(host, service, &hints, &found) != 0 || found == NULL) {
-        return -EHOSTUNREACH;
+    return getaddrinfo(host, service, &hints, found) == 0 ? 0 : -EHOSTUNREACH;
+}
+
+// Appends the addresses of one family that `out` lacks. Returns the new count.
+static unsigned take_family(const struct addrinfo *found, int family, struct cg_endpoint *out,
+                            unsigned count, unsigned capacity) {
+    for (; found != NULL && count < capacity; found = found->ai_next) {
+        struct cg_endpoint endpoint = {.length = found->ai_addrlen};
+        memcpy(&endpoint.address, found->ai_addr, found->ai_addrlen);
+        bool wanted = found->ai_family == family;
+        for (unsigned i = 0; wanted && i < count; i++) {
+            wanted = !cg_endpoint_equal(&out[i], &endpoint);
+        }
+        if (wanted) {
+            out[count++] = endpoint;
+        }
     }
-    memset(out, 0, sizeof(*out));
-    memcpy(&out->address, found->ai_addr, found->ai_addrlen);
-    out->length = found->ai_addrlen;
+    return count;
+}
+
+static int resolve(const char *text, int flags, struct cg_endpoint *out, unsigned capacity) {
+    assert(capacity > 0);
+    if (strncmp(text, UNIX_PREFIX, strlen(UNIX_PREFIX)) == 0) {
+        int rc = parse_unix(text + strlen(UNIX_PREFIX), out);
+        return rc < 0 ? rc : 1;
+    }
+    struct addrinfo *found = NULL;
+    int rc = look_up(text, flags, &found);
+    if (rc < 0) {
+        return rc;
+    }
+    unsigned count = take_family(found, AF_INET, out, 0, capacity);
+    count = take_family(found, AF_INET6, out, count, capacity);
     freeaddrinfo(found);
-    return 0;
+    return count > 0 ? (int)count : -EHOSTUNREACH;
+}
+
+int cg_endpoint_resolve(const char *text, struct cg_endpoint *out, unsigned capacity) {
+    return resolve(text, 0, out, capacity);
+}
+
+int cg_endpoint_parse(const char *text, struct cg_endpoint *out) {
+    int rc = resolve(text, 0, out, 1);
+    return rc < 0 ? rc : 0;
+}
+
+int cg_endpoint_parse_literal(const char *text, struct cg_endpoint *out) {
+    memset(out, 0, sizeof(*out));
+    int rc = resolve(text, AI_NUMERICHOST, out, 1);
+    return rc < 0 ? rc : 0;
 }
 
 void cg_endpoint_beside(const char *address, struct cg_endpoint *out) {

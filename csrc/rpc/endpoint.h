@@ -20,6 +20,13 @@ struct cg_endpoint {
 // -EHOSTUNREACH for a name that does not resolve. Any thread.
 int cg_endpoint_parse(const char *text, struct cg_endpoint *out);
 
+// As cg_endpoint_parse, which gives the first, but stores up to `capacity` addresses of a name,
+// IPv4 before IPv6. Returns their number, at least 1, or the same errors.
+int cg_endpoint_resolve(const char *text, struct cg_endpoint *out, unsigned capacity);
+
+// As cg_endpoint_parse, but never blocks: a name gives -EHOSTUNREACH and an endpoint of length 0.
+int cg_endpoint_parse_literal(const char *text, struct cg_endpoint *out);
+
 // Writes the endpoint in the form that cg_endpoint_parse takes. Any thread.
 void cg_endpoint_format(const struct cg_endpoint *endpoint, char *out, size_t size);
 

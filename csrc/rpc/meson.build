@@ -6,6 +6,7 @@ rpc_sources = files(
   'direct.c',
   'endpoint.c',
   'frame.c',
+  'host_name.c',
   'receiver.c',
   'receiver_scatter.c',
   'sender.c',

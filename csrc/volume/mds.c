@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/log.h"
 #include "gateway/proto/nameserver2.pb.h"
 #include "rpc/endpoint.h"
 #include "rpc/server.h"
@@ -55,36 +56,37 @@ static void choose_identity(struct cg_mds *mds, const struct cg_endpoint *server
     mds->client_socket = fd;
 }
 
-static int port_of(const struct cg_endpoint *endpoint) {
-    const struct sockaddr *address = (const struct sockaddr *)&endpoint->address;
-    switch (address->sa_family) {
-    case AF_INET:
-        return ntohs(((const struct sockaddr_in *)address)->sin_port);
-    case AF_INET6:
-        return ntohs(((const struct sockaddr_in6 *)address)->sin6_port);
-    default:
-        return -1; // a unix socket has none
-    }
+// Of a text that has been parsed. Port 0 is for listening.
+static bool has_port_zero(const char *text) {
+    return strncmp(text, "unix:", 5) != 0 && strtoul(strrchr(text, ':') + 1, NULL, 10) == 0;
 }
 
-static int add_server(struct cg_mds *mds, const char *text) {
+// A name that does not resolve is no error here: the name of a server that is down may be gone
+// until it returns. `resolved` is set when any server has an address.
+static int add_server(struct cg_mds *mds, const char *text, bool *resolved) {
     struct cg_endpoint endpoint;
-    if (mds->count == CG_MDS_SERVERS_MAX) {
-        return -EINVAL;
-    }
-    int error = cg_endpoint_parse(text, &endpoint);
-    if (error != 0) {
+    int error = cg_endpoint_parse_literal(text, &endpoint);
+    bool is_name = error == -EHOSTUNREACH;
+    if (error != 0 && !is_name) {
         return error;
     }
-    if (port_of(&endpoint) == 0) {
-        return -EINVAL; // port 0 is for listening
+    if (mds->count == CG_MDS_SERVERS_MAX || has_port_zero(text)) {
+        return -EINVAL;
     }
-    struct cg_channel_options options = {.connect_timeout_ns = RPC_TIMEOUT_NS};
+    if (is_name && cg_endpoint_parse(text, &endpoint) != 0) {
+        cg_log(CG_LOG_WARNING, "cannot resolve the host name of the metadata server %s", text);
+    }
+    struct cg_channel_options options = {
+        .connect_timeout_ns = RPC_TIMEOUT_NS,
+        .host_name = is_name ? text : NULL,
+    };
     error = cg_channel_create(mds->reactor, &endpoint, &options, &mds->channels[mds->count]);
     if (error != 0) {
         return error;
     }
-    if (mds->count++ == 0) {
+    mds->count++;
+    if (endpoint.length != 0 && !*resolved) {
+        *resolved = true;
         choose_identity(mds, &endpoint);
     }
     return 0;
@@ -102,13 +104,17 @@ int cg_mds_create(struct cg_mds *mds, struct cg_reactor *reactor, const char *se
         error = -ENOMEM;
     }
     char *rest = list;
+    bool resolved = false;
     while (error == 0 && rest != NULL) {
         char *one = strsep(&rest, ",");
         one += strspn(one, " ");
         one[strcspn(one, " ")] = '\0';
-        error = add_server(mds, one);
+        error = add_server(mds, one, &resolved);
     }
     free(list);
+    if (error == 0 && !resolved) {
+        error = -EHOSTUNREACH;
+    }
     if (error != 0) {
         cg_mds_destroy(mds);
     }
@@ -173,6 +179,10 @@ static void finish(struct cg_mds_call *call, int result) {
 static void next_server(struct cg_mds_call *call) {
     struct cg_mds *mds = call->mds;
     call->failures = 0;
+    // One host name may stand for several servers.
+    if (call->last_error == -EREMOTEIO || call->last_error == -ETIMEDOUT) {
+        cg_channel_try_next_address(mds->channels[call->server]);
+    }
     // Unless another call has moved on already.
     if (mds->current == call->server) {
         mds->current = (mds->current + 1) % mds->count;

@@ -40,7 +40,8 @@ struct cg_mds {
     int client_socket; // keeps that port ours; -1: none
 };
 
-// Parses "host:port,host:port". Returns 0, -EINVAL, -EHOSTUNREACH, -ENOMEM or -EMFILE.
+// Parses "host:port,host:port". Blocks while it looks up host names. Returns 0, -EINVAL,
+// -EHOSTUNREACH if no name resolves, -ENOMEM or -EMFILE.
 int cg_mds_create(struct cg_mds *mds, struct cg_reactor *reactor, const char *servers,
                   const char *owner, const char *root_password);
 void cg_mds_destroy(struct cg_mds *mds);

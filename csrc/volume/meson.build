@@ -61,7 +61,7 @@ volume_dep = declare_dependency(
 libcopygate = shared_library('copygate',
   objects: volume_lib.extract_all_objects(recursive: false),
   dependencies: [base_dep, rpc_dep, proto_dep, nettle_dep, threads_dep],
-  link_args: ['-Wl,--exclude-libs,ALL'],
+  link_args: ['-Wl,--exclude-libs,ALL', '-Wl,-z,nodelete'],
   install: true,
   install_tag: 'python-runtime',
   kwargs: get_option('python') ? {'install_dir': py.get_install_dir() / 'gateway'}

@@ -33,7 +33,9 @@ struct vol_server *vol_server_get(struct cg_client *client, const char *address)
         }
     }
     struct cg_endpoint endpoint;
-    if (client->server_count == VOL_SERVERS_MAX || cg_endpoint_parse(address, &endpoint) != 0) {
+    int error = cg_endpoint_parse_literal(address, &endpoint);
+    bool is_name = error == -EHOSTUNREACH; // as lazy restores of earlier releases may register
+    if (client->server_count == VOL_SERVERS_MAX || (error != 0 && !is_name)) {
         return NULL;
     }
     struct vol_server *server = calloc(1, sizeof(*server));
@@ -42,7 +44,11 @@ struct vol_server *vol_server_get(struct cg_client *client, const char *address)
     }
     struct cg_endpoint beside;
     cg_endpoint_beside(address, &beside);
-    struct cg_channel_options options = {.connect_timeout_ns = CONNECT_NS, .beside = &beside};
+    struct cg_channel_options options = {
+        .connect_timeout_ns = CONNECT_NS,
+        .beside = &beside,
+        .host_name = is_name ? address : NULL,
+    };
     if (client->server != NULL && cg_endpoint_equal(&endpoint, &client->server_at)) {
         options.server = client->server;
     }

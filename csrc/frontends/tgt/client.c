@@ -203,7 +203,8 @@ static int make_core(struct bs_client *client, char *error, size_t error_size) {
     explicit_bzero(password, sizeof(password));
     if (result == -EINVAL) {
         snprintf(error, error_size,
-                 "invalid mds=%s or owner=%s: mds must be HOST:PORT, or several separated by |",
+                 "invalid mds=%s or owner=%s: mds must be HOST:PORT, or several separated by |; "
+                 "host names must resolve",
                  client->mds, client->owner);
     } else if (result != 0) {
         snprintf(error, error_size, "cannot start the IO core: %s", strerror(-result));

@@ -67,7 +67,7 @@ shared_module('bs_copygate',
   name_prefix: '',
   include_directories: csrc_inc,
   dependencies: [volume_dep, tgt_pure_dep, threads_dep],
-  link_args: '-Wl,--exclude-libs,ALL',
+  link_args: ['-Wl,--exclude-libs,ALL', '-Wl,-z,nodelete'],
   install: true,
   install_tag: 'python-runtime',
   install_dir: get_option('python') ? py.get_install_dir() / 'gateway/iscsi'
