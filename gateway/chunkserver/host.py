@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 from uuid import UUID
 
-from gateway.chunkserver import memory, replicas, reports
+from gateway.chunkserver import addresses, memory, replicas, reports
 from gateway.chunkserver.epochs import Epochs, Raised
 from gateway.chunkserver.identity import Identity, place_of
 from gateway.chunkserver.mds_mark import MdsMark
@@ -74,7 +74,7 @@ _T = TypeVar("_T")
 class Settings:
     """A chunkserver's options; sizes in bytes, 0 is the engine's default. `scrub_rate` and
     `copy_rate` are in bytes per second; a `scrub_rate` of 0 turns the scrub off. `group` may open a
-    unix socket in `listen`."""
+    unix socket in `listen`. `advertise` has no host name (addresses.py)."""
 
     folder: Path
     listen: str
@@ -104,6 +104,7 @@ def open_engine(settings: Settings) -> Engine:
     admitted."""
     from gateway.chunkserver import engine  # noqa: PLC0415 - the compiled part
 
+    listen, _ = addresses.choose(settings.listen, settings.advertise, settings.mds_grpc)
     try:
         settings.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     except OSError as error:
@@ -116,7 +117,7 @@ def open_engine(settings: Settings) -> Engine:
     engine.set_log(settings.log_level)
     opened = engine.Chunkserver(
         str(settings.folder),
-        settings.listen,
+        listen,
         advertise=settings.advertise,
         wal_bytes=settings.wal_bytes,
         memory_bytes=settings.memory_bytes,

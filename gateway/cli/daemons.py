@@ -10,6 +10,7 @@ from typing import Any
 
 import click
 
+from gateway.chunkserver import addresses
 from gateway.cli.app import PERIOD, SIZE, App, pass_app, setup_log
 from gateway.daemon.folder import make_folder
 from gateway.daemon.lifecycle import Stopper, run_daemon, stop_with_parent
@@ -72,8 +73,9 @@ BACKENDS = {"auto": "auto", "io_uring": "uring", "epoll": "epoll"}
     "machine).",
 )  # fmt: skip
 @click.option(
-    "--advertise", metavar="IP:PORT",
-    help="Address that clients connect to, if it differs from --listen.",
+    "--advertise", metavar="HOST:PORT",
+    help="Address that clients connect to, if it differs from --listen. Required if --listen is "
+    "0.0.0.0 or [::]. A host name is resolved when the chunkserver starts.",
 )  # fmt: skip
 @click.option("--zone", help="Failure domain, such as a rack (default: the host of the address).")
 @click.option(
@@ -153,8 +155,9 @@ def chunkserver(
     setup_log(app.log_level)
     for address in () if listen is None else listen.split(","):
         parse_listen(address, "--listen", allow_remote=allow_remote)
-    if advertise is not None:
-        parse_endpoint(advertise, "--advertise")
+    listen, advertise = addresses.choose(
+        listen or "", advertise, app.mds_grpc or app.given_mds or ""
+    )
     metrics_at = metrics_endpoint(metrics)
     folder = make_folder(data, "the chunkserver's data directory")
 
@@ -165,7 +168,7 @@ def chunkserver(
 
         settings = Settings(
             folder=folder,
-            listen=listen or "",
+            listen=listen,
             mds_grpc="",
             advertise=advertise,
             zone=zone,

@@ -30,7 +30,7 @@ from gateway.errors import (
     UnsupportedError,
 )
 from gateway.proto import nameserver2_pb2 as ns
-from gateway.rpc.endpoint import parse_endpoint
+from gateway.rpc.endpoint import ANYWHERE, Endpoint, host_of, parse_endpoint
 from gateway.rpc.grpc_errors import cause, server_text
 
 M = TypeVar("M", bound=Message)
@@ -84,15 +84,24 @@ _LOST = {
 }
 
 
+def _target(endpoint: Endpoint) -> str:
+    """Without a scheme, gRPC would take a host named "dns" or "xds" for one."""
+    if endpoint.is_name:
+        return f"dns:///{endpoint}"
+    return endpoint.grpc_target if endpoint.is_unix else str(endpoint).replace("%", "%25")
+
+
 def _connect(address: str) -> grpc.aio.Channel:
     return grpc.aio.insecure_channel(
-        parse_endpoint(address).grpc_target,
+        _target(parse_endpoint(address)),
         options=[
             ("grpc.max_receive_message_length", REPLY_MAX),
             ("grpc.enable_http_proxy", 0),
             # A server that restarts is found again at once, not after gRPC's growing pauses.
             ("grpc.initial_reconnect_backoff_ms", 100),
             ("grpc.max_reconnect_backoff_ms", 1000),
+            # Also if its name has a new address then.
+            ("grpc.dns_min_time_between_resolutions_ms", 1000),
             # One whose machine died does not say so.
             ("grpc.keepalive_time_ms", 20_000),
             ("grpc.keepalive_timeout_ms", 10_000),
@@ -108,6 +117,8 @@ class Servers:
         self._addresses = [address.strip() for address in addresses.split(",")]
         self._channels = {address: _connect(address) for address in self._addresses}
         self._current = self._addresses[0]
+        self._position = 0
+        """Which of the given addresses was asked last. `_current` may be a leader's own name."""
         self._heard = float("-inf")
         """When a server has answered last."""
 
@@ -164,6 +175,7 @@ class Servers:
         if several and not repeatable and loop.time() - self._heard > FRESH_S:
             await self.call(*LOOK)  # one that hangs is noticed without harm
         tried: set[str] = set()
+        asked: set[str] = set()
         unreached: set[str] = set()
         patience_s = TRY_S
         backoff = (
@@ -184,7 +196,10 @@ class Servers:
                     raise self._failure(name, error) from error
                 leader = _leader(error)
                 elects |= leader is not None
-                self._go_on(leader)
+                # The leader's own address may be of no use here: the given ones come first then.
+                asked.add(address)
+                failed = leader in asked and not asked.issuperset(self._addresses)
+                self._go_on(None if failed else leader)
                 tried.add(address)
                 if error.code() is grpc.StatusCode.UNAVAILABLE:
                     unreached.add(address)
@@ -206,13 +221,12 @@ class Servers:
 
     def _go_on(self, leader: str | None) -> None:
         """The next call goes to the leader, if one is known, or to the next server."""
-        if leader and leader != self._current:
+        if self._current in self._addresses:
+            self._position = self._addresses.index(self._current)
+        if leader and leader != self._current and host_of(leader) not in ANYWHERE:
             self._current = leader
-        elif self._current in self._addresses:
-            following = self._addresses.index(self._current) + 1
-            self._current = self._addresses[following % len(self._addresses)]
         else:
-            self._current = self._addresses[0]
+            self._current = self._addresses[(self._position + 1) % len(self._addresses)]
 
     def _failure(self, name: str, error: grpc.aio.AioRpcError) -> CopygateError:
         kind = _BY_CODE.get(error.code(), ProtocolError)

@@ -21,7 +21,7 @@ from prometheus_client.registry import Collector
 
 from gateway.errors import CopygateError, UnavailableError, reason_of
 from gateway.rpc.endpoint import Endpoint
-from gateway.rpc.sockets import bind_error, bind_unix
+from gateway.rpc.sockets import bind_error, bind_tcp, bind_unix
 
 log = logging.getLogger("gateway.metrics")
 
@@ -206,21 +206,22 @@ async def serving(
 
     try:
         if endpoint.is_unix:
-            server = await asyncio.start_unix_server(
-                connected, sock=bind_unix(endpoint), limit=REQUEST_MAX
-            )
+            sock = bind_unix(endpoint)
+            servers = [await asyncio.start_unix_server(connected, sock=sock, limit=REQUEST_MAX)]
         else:
-            server = await asyncio.start_server(
-                connected, endpoint.host, endpoint.port, limit=REQUEST_MAX
-            )
+            bound = await asyncio.to_thread(bind_tcp, endpoint)
+            servers = [
+                await asyncio.start_server(connected, sock=sock, limit=REQUEST_MAX)
+                for sock in bound
+            ]
+            endpoint = Endpoint(host=endpoint.host, port=bound[0].getsockname()[1])
     except OSError as error:
         raise bind_error(endpoint, error) from error
-    if not endpoint.is_unix:
-        endpoint = Endpoint(host=endpoint.host, port=server.sockets[0].getsockname()[1])
     try:
         yield endpoint
     finally:
-        server.close()
+        for server in servers:
+            server.close()
         if endpoint.is_unix:
             Path(endpoint.path).unlink(missing_ok=True)  # noqa: ASYNC240 - no disk is asked
 

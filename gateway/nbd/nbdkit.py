@@ -23,7 +23,8 @@ from urllib.parse import quote
 from gateway.daemon.child import IO_METRICS, Launch, Supervisor, package_folder
 from gateway.errors import ConfigError, CopygateError
 from gateway.rpc.endpoint import Endpoint, parse_listen
-from gateway.rpc.sockets import bind_error, bind_unix, keep_alive, raise_open_files
+from gateway.rpc.resolve import own_address
+from gateway.rpc.sockets import bind_error, bind_tcp, bind_unix, keep_alive, raise_open_files
 
 log = logging.getLogger("gateway.nbd")
 
@@ -57,13 +58,9 @@ def listen(endpoint: Endpoint) -> tuple[socket.socket, Endpoint]:
         sock.listen(BACKLOG)
         return sock, endpoint
     try:
-        # A name is looked up here once, so that what is printed is what was bound.
-        info = socket.getaddrinfo(endpoint.host, endpoint.port, type=socket.SOCK_STREAM)
-        family, address = info[0][0], info[0][4]
-        sock = socket.socket(family, socket.SOCK_STREAM)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        # The server takes one socket, so it serves one of a name's addresses.
+        (sock,) = bind_tcp(own_address(endpoint, "the NBD address"))
         keep_alive(sock)  # what nbdkit accepts inherits it
-        sock.bind(address)
     except OSError as error:
         raise bind_error(endpoint, error) from error
     sock.listen(BACKLOG)

@@ -16,9 +16,9 @@ from pathlib import Path
 
 from gateway.errors import ProtocolError
 from gateway.rpc import frame
-from gateway.rpc.endpoint import Endpoint
+from gateway.rpc.endpoint import Endpoint, canonical_ip
 from gateway.rpc.service import Method, Peer, Reply, RpcError, decode_message, index_methods
-from gateway.rpc.sockets import bind_error, bind_unix, keep_alive
+from gateway.rpc.sockets import bind_error, bind_tcp, bind_unix, keep_alive
 
 log = logging.getLogger(__name__)
 
@@ -129,21 +129,19 @@ class BaiduServer:
                 sock = bind_unix(endpoint)
                 server = await asyncio.start_unix_server(self._accept, sock=sock, backlog=BACKLOG)
                 self._unix_paths.append(Path(endpoint.path))
-            else:
+                self._servers.append(server)
+                return endpoint
+            bound = await asyncio.to_thread(bind_tcp, endpoint)
+            for sock in bound:
+                keep_alive(sock)
                 server = await asyncio.start_server(
-                    self._accept, endpoint.host, endpoint.port, backlog=ACCEPTED_AT_ONCE
+                    self._accept, sock=sock, backlog=ACCEPTED_AT_ONCE
                 )
-                for sock in server.sockets:
-                    keep_alive(sock)
-                    with sock.dup() as same:
-                        same.listen(BACKLOG)
+                self._servers.append(server)
+                sock.listen(BACKLOG)
         except OSError as error:
             raise bind_error(endpoint, error) from error
-        self._servers.append(server)
-        if endpoint.is_unix:
-            return endpoint
-        port = server.sockets[0].getsockname()[1]
-        return Endpoint(host=endpoint.host, port=port)
+        return Endpoint(host=endpoint.host, port=bound[0].getsockname()[1])
 
     async def close(self) -> None:
         """Stops listening, lets requests that run finish for a moment, closes the connections."""
@@ -382,7 +380,7 @@ class _Connection:
 def _peer_of(writer: asyncio.StreamWriter) -> Peer:
     name = writer.get_extra_info("peername")
     if isinstance(name, tuple):
-        return Peer(ip=str(name[0]), port=int(name[1]), transport="tcp")
+        return Peer(ip=canonical_ip(name[0]), port=int(name[1]), transport="tcp")
     # pid, uid and gid of who connected, as the kernel noted them.
     there = writer.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
     return Peer(transport=f"process {int.from_bytes(there[:4], sys.byteorder)}")

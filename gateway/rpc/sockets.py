@@ -65,6 +65,8 @@ def bind_error(endpoint: Endpoint, error: OSError) -> CopygateError:
         context={"address": endpoint},
         hint="check that the socket's directory exists and is writable"
         if endpoint.is_unix
+        else f"check the name with: getent ahosts {endpoint.host}"
+        if isinstance(error, socket.gaierror)
         else "use an address of this machine",
     )
 
@@ -104,6 +106,38 @@ def bind_unix(endpoint: Endpoint) -> socket.socket:
     except OSError as error:
         sock.close()
         raise bind_error(endpoint, error) from error
+    return sock
+
+
+def bind_tcp(endpoint: Endpoint) -> list[socket.socket]:
+    """Binds all addresses that a host has on this machine, IPv4 first, to one port. The sockets do
+    not listen yet. One on [::] also accepts IPv4. Blocks to look up a name; raises OSError."""
+    found = socket.getaddrinfo(endpoint.host, endpoint.port, type=socket.SOCK_STREAM)
+    bound: list[socket.socket] = []
+    for family, address in sorted({(entry[0], entry[4]) for entry in found}):
+        port = bound[0].getsockname()[1] if bound else endpoint.port
+        try:
+            bound.append(_bind_one(family, (address[0], port, *address[2:])))
+        except OSError as error:
+            if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
+                for sock in bound:
+                    sock.close()
+                raise
+    if not bound:
+        raise OSError(errno.EADDRNOTAVAIL, os.strerror(errno.EADDRNOTAVAIL))
+    return bound
+
+
+def _bind_one(family: socket.AddressFamily, address: tuple[object, ...]) -> socket.socket:
+    sock = socket.socket(family, socket.SOCK_STREAM)
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if family == socket.AF_INET6:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        sock.bind(address)
+    except OSError:
+        sock.close()
+        raise
     return sock
 
 

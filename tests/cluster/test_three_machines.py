@@ -114,7 +114,8 @@ def test_they_are_a_cluster_and_who_cannot_be_reached_is_refused(tmp_path: Path)
     assert "refused: 2" in done.stdout
     assert "which is unreachable from outside its machine (10.0.0.2)" in done.stderr
     assert (
-        "--allow-remote and its machine's address as --listen or --advertise IP:PORT" in done.stderr
+        "--allow-remote and its machine's address as --listen or --advertise HOST:PORT"
+        in done.stderr
     )
 
 

@@ -13,6 +13,7 @@ import logging
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
+from urllib.parse import unquote
 
 import grpc
 import grpc.aio
@@ -25,6 +26,7 @@ from gateway.rpc.sockets import (
     KEEPALIVE_IDLE_S,
     UNACKNOWLEDGED_MS,
     bind_error,
+    bind_tcp,
     for_this_user,
     remove_stale_socket,
 )
@@ -74,18 +76,23 @@ class GrpcServer:
         InvalidArgumentError."""
         if endpoint.is_unix:
             remove_stale_socket(endpoint)
-        else:
-            await _probe(endpoint)
+            self._bind(endpoint)
+            return endpoint
+        port = endpoint.port
+        for host in await _probe(endpoint):
+            port = self._bind(Endpoint(host=host, port=port))
+        return Endpoint(host=endpoint.host, port=port)
+
+    def _bind(self, endpoint: Endpoint) -> int:
         try:
             with for_this_user():
-                port = self._server.add_insecure_port(endpoint.grpc_target)
+                return self._server.add_insecure_port(endpoint.grpc_target)
         except RuntimeError as error:
             raise ConfigError(
                 "cannot listen",
                 context={"address": endpoint, "reason": "the address cannot be bound"},
                 hint="check that the address belongs to this machine and is not in use",
             ) from error
-        return endpoint if endpoint.is_unix else Endpoint(host=endpoint.host, port=port)
 
     async def start(self) -> None:
         await self._server.start()
@@ -94,16 +101,17 @@ class GrpcServer:
         await self._server.stop(grace_s)
 
 
-async def _probe(endpoint: Endpoint) -> None:
-    """Refuses an address that cannot be bound with its reason, which gRPC only prints."""
+async def _probe(endpoint: Endpoint) -> list[str]:
+    """The IP addresses to bind. Refuses an address that cannot be bound with its reason, which
+    gRPC only prints."""
     try:
-        server = await asyncio.start_server(
-            lambda _, writer: writer.close(), endpoint.host, endpoint.port, start_serving=False
-        )
+        bound = await asyncio.to_thread(bind_tcp, endpoint)
     except OSError as error:
         raise bind_error(endpoint, error) from error
-    server.close()
-    await server.wait_closed()
+    hosts = [sock.getsockname()[0] for sock in bound]
+    for sock in bound:
+        sock.close()
+    return hosts if endpoint.is_name else [endpoint.host]
 
 
 @dataclass(slots=True)
@@ -158,5 +166,5 @@ def _peer(text: str) -> Peer:
     kind, _, rest = text.partition(":")
     host, _, port = rest.rpartition(":")
     if kind in ("ipv4", "ipv6") and port.isdigit():
-        return Peer(ip=host.replace("%5B", "").replace("%5D", "").strip("[]"), port=int(port))
+        return Peer(ip=unquote(host).strip("[]"), port=int(port))
     return Peer(transport="grpc " + kind)
