@@ -107,7 +107,8 @@ def look(txn: Transaction, wanted: Wanted, sessions: snapshots.Sessions) -> list
 
 
 def _writers(txn: Transaction, found: tree.Found, sessions: snapshots.Sessions) -> dict[str, str]:
-    """Of those who share the volume one that is silent may be dead: nobody waits for it."""
+    """Of those who share the volume one that is silent may be dead: nobody waits for it, and
+    the snapshots are marked (torn.py)."""
     writers = {}
     for record in snapshots.writers(txn, found.info, sessions):
         if leases.may_be_live(record, sessions.clock):
@@ -152,6 +153,7 @@ def take(
     """Takes the prepared snapshots, of the moment at which it was asked to. TryAgainError: somebody
     else writes one of the volumes now, or it has got another snapshot."""
     taken = []
+    torn = any(snapshots.can_tear(txn, m.info, sessions, paused=True) for m in members)
     for member in members:
         found = tree.find_open_to_io(txn, member.path, wanted.caller)
         same = found.info.id == member.file_id and found.info.seqNum == member.number
@@ -159,6 +161,7 @@ def take(
             raise TryAgainError("the volumes' snapshots or writers changed during the operation")
         for record in tree.snapshots(txn, member.file_id):
             if record.number == member.number:
+                record.may_be_torn = torn
                 snapshots.begin(txn, found.info, record, sessions.clock)
                 taken.append(tree.describe_snapshot(found.info, record))
     return taken

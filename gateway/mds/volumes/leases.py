@@ -19,10 +19,11 @@ from dataclasses import dataclass, field
 
 from gateway.mds.store import Space, Transaction, get_record, parse, put_record, u64
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import epochs
+from gateway.mds.volumes import epochs, torn
 from gateway.mds.volumes.tree import Found, full_path, is_snapshot
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
+from gateway.rpc.endpoint import host_of, written
 
 SESSIONS_PER_FILE_MAX = 1024
 STALE_KEPT_US = 24 * 3600 * 1_000_000
@@ -119,7 +120,7 @@ def holders(txn: Transaction, info: ns.FileInfo, clock: Clock) -> list[ns.Client
     found = []
     for record in of_file(txn, info.id):
         if is_live(record, clock) and record.snapshot == _snapshot_of(info):
-            ip, _, port = record.client.rpartition(":")
+            ip, port = host_of(record.client), record.client.rpartition(":")[2]
             where = (ip, int(port)) if ip and port.isdigit() else (record.client, 0)
             process = record.process if record.HasField("process") else None
             found.append(ns.ClientInfo(ip=where[0], port=where[1], process=process))
@@ -195,6 +196,9 @@ def begin(
         snapshot=_snapshot_of(found.info) or None,
         watches=watches or None,
     )
+    if shares(record) and not record.snapshot:
+        record.opened_epoch = found.info.epoch
+        torn.mark_pending(txn, found.info)
     _put(txn, record)
     return record
 
@@ -245,7 +249,7 @@ def refresh(
     if record is None:
         if session_id:
             raise _unknown(session_id, found.path)
-        return begin(txn, found, f"{client[0]}:{client[1]}", clock, name)
+        return begin(txn, found, written(*client), clock, name)
     before = st.SessionRecord()
     before.CopyFrom(record)
     renew(record, clock)
@@ -256,7 +260,9 @@ def refresh(
     if process is not None:
         record.process.CopyFrom(process)
         record.watches = watches
-        record.client = f"{client[0]}:{client[1]}"
+        record.client = written(*client)
+    if shares(record) and not record.snapshot:
+        record.opened_epoch = found.info.epoch  # a process that inherits the session adopts it
     if record != before:
         _put(txn, record)
     return record
@@ -275,7 +281,7 @@ def finish(
         end(txn, record)
     elif not session_id:
         for record in of_file(txn, found.info.id):
-            opened_at = record.client.rpartition(":")[0]
+            opened_at = host_of(record.client)
             record.closed = record.named == _name(client)
             if record.closed or (not record.named and opened_at == peer_ip):
                 record.stale = True

@@ -22,6 +22,7 @@ py.install_sources(
     'segments.py',
     'snapshots.py',
     'sources.py',
+    'torn.py',
     'tree.py',
   ],
   subdir: 'gateway/mds/volumes')

@@ -74,7 +74,7 @@ class Writers:
 
 def writers(txn: Transaction, info: ns.FileInfo, sessions: Sessions) -> list[st.SessionRecord]:
     """Who may write the volume. When all chunkservers know its epoch, as who has it says, or they
-    themselves do, everybody else is fenced but those who share the volume."""
+    themselves do, everybody else is fenced but those who share that epoch."""
     said = sessions.said(info.id)
     found = [
         record
@@ -86,8 +86,25 @@ def writers(txn: Transaction, info: ns.FileInfo, sessions: Sessions) -> list[st.
     # Clients of earlier versions do not say their epoch.
     known = word is not None and (not word.HasField("epoch") or word.epoch == info.epoch)
     if info.epoch and (known or epochs.is_told(txn, info.id, sessions.told_for(txn, info))):
-        found = [record for record in found if record is owner or leases.shares(record)]
+        found = [record for record in found if record is owner or _shares_epoch(record, info)]
     return found
+
+
+def _shares_epoch(record: st.SessionRecord, info: ns.FileInfo) -> bool:
+    """Whether the client shares the volume, and no takeover has fenced it since."""
+    fenced = record.HasField("opened_epoch") and record.opened_epoch < info.epoch
+    return leases.shares(record) and not fenced
+
+
+def can_tear(txn: Transaction, info: ns.FileInfo, sessions: Sessions, *, paused: bool) -> bool:
+    """Whether a snapshot of now may be torn (torn.py). ``paused``: all writers that the MDS can
+    reach are paused for it."""
+    clock = sessions.clock
+    # CurveBS's clients stop writing when their lease expires.
+    found = [r for r in writers(txn, info, sessions) if r.watches or leases.is_live(r, clock)]
+    if paused:
+        return any(not leases.may_be_live(record, clock) for record in found)
+    return len(found) > 1 and any(map(leases.shares, found))
 
 
 def writers_below(
@@ -208,6 +225,8 @@ def prepare(
     made.changed_us, made.run = clock.now_us, clock.run
     if made.group or not writers_below(txn, info, made.number + 1, sessions, clock.now_us).none:
         made.pending = True
+    if can_tear(txn, info, sessions, paused=bool(made.group)):
+        made.may_be_torn = True
     _inherit(txn, info, made)
     _put(txn, info, made)
 
