@@ -31,6 +31,7 @@ from gateway.chunkserver.epochs import Epochs, Raised
 from gateway.chunkserver.identity import Identity, place_of
 from gateway.chunkserver.mds_mark import MdsMark
 from gateway.chunkserver.rejoin import check_whole
+from gateway.chunkserver.sizes import Sizes
 from gateway.client.mds import MdsClient
 from gateway.daemon import background
 from gateway.daemon.backoff import Backoff
@@ -152,6 +153,7 @@ class Host:
         self._identity = Identity(settings.folder)
         self._start_id = 0
         self._replicas = replicas.Replicas(engine)
+        self._sizes = Sizes(settings.folder)
         self._mds_mark = MdsMark(settings.folder)
         self._epochs = Epochs(engine)
         self._assignment_revision: int | None = None
@@ -359,7 +361,7 @@ class Host:
             uuid=self._engine.uuid,
             capacity_bytes=stats.capacity_bytes,
             used_bytes=max(0, stats.capacity_bytes - stats.free_bytes),
-            copysets=[reports.copyset_report(c) for c in copysets],
+            copysets=[reports.copyset_report(c, self._sizes.of(c)) for c in copysets],
             disk_error=os.strerror(stats.disk_error) if stats.disk_error else "",
             scrub=reports.scrub_report(stats, bad),
             cluster_uuid=self._identity.record.cluster_uuid or None,
@@ -412,7 +414,10 @@ class Host:
     def _look(self) -> tuple[Stats, list[Copyset], Sequence[BadBlock]]:
         stats = self._engine.stats()
         bad = self._engine.bad_blocks() if stats.scrub.bad_blocks else ()
-        return stats, self._engine.copysets(), bad
+        copysets = self._engine.copysets()
+        if not stats.disk_error:
+            self._sizes.measure(copysets)
+        return stats, copysets, bad
 
     async def _obey(self, response: cluster_pb2.HeartbeatResponse) -> None:
         """Does what the MDS says about replicas."""
