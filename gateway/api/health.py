@@ -111,6 +111,7 @@ def _pool(report: pools_pb2.PoolReport, *, faulty: bool) -> Pool:
         zones=report.zones,
         copysets=report.copysets,
         missing_replicas=report.missing_replicas,
+        missing_bytes=report.missing_bytes,
         surplus_replicas=report.surplus_replicas,
         raw=report.raw_bytes,
         raw_used=report.raw_used_bytes,

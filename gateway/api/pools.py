@@ -90,7 +90,7 @@ class Pools:
     def _wait(self, name: str, replicas: int, monitor: Monitor) -> None:
         """Reports progress and each new obstacle until all copysets have the number."""
         reported: set[str] = set()
-        total = 0
+        total = total_bytes = 0
         while True:
             try:
                 pool, obstacles = self._look(name, replicas)
@@ -99,6 +99,9 @@ class Pools:
             else:
                 remaining = _remaining(pool)
                 total = max(total, remaining)
+                total_bytes = max(total_bytes, pool.missing_bytes)
+                if total_bytes:
+                    monitor.report("copying", total_bytes - pool.missing_bytes, total_bytes)
                 if total:
                     monitor.report(f"pool {name}", total - remaining, total, "replicas")
                 if not remaining:

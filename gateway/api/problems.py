@@ -19,6 +19,8 @@ __all__ = ["SHOWN", "SLOW", "UNEVEN", "Problem", "Report", "check"]
 SLOW = timedelta(hours=1)
 """A change that takes longer is shown as a warning."""
 UNEVEN = 0.05
+UNEVEN_USAGE = 0.10
+"""The difference between the used fractions of a pool's fullest and emptiest disk."""
 SHOWN = 10
 
 
@@ -45,7 +47,7 @@ def _problems(session: Session, status: Status) -> Iterator[Problem]:
     for warning in status.warnings:
         yield Problem(*hints.get(warning, (warning, None)), serious=False)
     yield from _slow_changes(session)
-    yield from _balance(session, status)
+    yield from _balance(session)
 
 
 def _slow_changes(session: Session) -> Iterator[Problem]:
@@ -56,7 +58,7 @@ def _slow_changes(session: Session) -> Iterator[Problem]:
         yield Problem(f"copyset {copyset} has been changing for {since}: {change}", serious=False)
 
 
-def _balance(session: Session, status: Status) -> Iterator[Problem]:
+def _balance(session: Session) -> Iterator[Problem]:
     schedule = balance.describe(session.cluster.schedule())
     if schedule.paused:
         yield Problem(
@@ -64,11 +66,17 @@ def _balance(session: Session, status: Status) -> Iterator[Problem]:
             "run: copygate cluster balance --resume",
             serious=False,
         )
-    names = {pool.id: pool.name for pool in status.pools}
     for pool in schedule.pools:
-        if pool.imbalance > UNEVEN:
+        name, (least, most) = pool.name or pool.pool, pool.usage
+        if most - least > UNEVEN_USAGE:
             yield Problem(
-                f"the chunkservers of pool {names.get(pool.pool, pool.pool)} are unevenly loaded, "
+                f"the disks of pool {name} are between {least:.0%} and {most:.0%} full",
+                "balancing is automatic; see: copygate cluster operators",
+                serious=False,
+            )
+        elif pool.imbalance > UNEVEN:
+            yield Problem(
+                f"the chunkservers of pool {name} are unevenly loaded, "
                 f"by up to {pool.imbalance:.0%}",
                 "balancing is automatic; see: copygate cluster operators",
                 serious=False,

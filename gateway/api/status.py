@@ -130,6 +130,8 @@ class Pool:
     zones: int
     copysets: int
     missing_replicas: int
+    missing_bytes: int
+    """Still to be copied for the missing replicas."""
     surplus_replicas: int
     raw: int
     """The size of the disks."""

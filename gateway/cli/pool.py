@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import math
+import time
 from collections.abc import Iterable
 from functools import partial
 
@@ -16,6 +18,8 @@ from gateway.cli.app import App, pass_app, table
 from gateway.cli.progress import progress_bar
 from gateway.redundancy import REPLICAS_MAX
 from gateway.units import format_size
+
+LINE_INTERVAL_S = 5.0
 
 
 @click.group()
@@ -87,14 +91,18 @@ def set_pool(app: App, *, name: str, replicas: int, wait: bool, yes: bool) -> No
 
 
 def _progress_lines(app: App) -> ProgressCallback:
-    """Prints a line whenever the progress changes, for output that is not a terminal."""
-    last = None
+    """Prints the progress as lines, for output that is not a terminal."""
+    printed: dict[str, tuple[Progress, float]] = {}
 
     def show(now: Progress) -> None:
-        nonlocal last
-        if now != last:
+        before, when = printed.get(now.step, (None, -math.inf))
+        if now == before or (now.done != now.total and time.monotonic() - when < LINE_INTERVAL_S):
+            return
+        printed[now.step] = now, time.monotonic()
+        if now.unit == "bytes":
+            app.note(f"{now.step}: {format_size(now.done)} of {format_size(now.total or 0)} done")
+        else:
             app.note(f"{now.step}: {now.done} of {now.total} {now.unit} done")
-        last = now
 
     return show
 

@@ -205,9 +205,10 @@ def _count(
     leaderless = () if led == len(table) else table.without(set().union(*leads.values()))
     lagging: Counter[int] = Counter()
     pools: defaultdict[int, Counter[str]] = defaultdict(Counter)
-    orphans, awaited = frozenset(leaderless), _awaited(servers, liveness, now_ms)
+    orphans = frozenset(leaderless)
+    awaited = _awaited(servers, liveness, now_ms) if away else reporting
     for key, copyset in table.doubtful(away | full, (*orphans, *late)):
-        numbers = pools[pool_report.pool_of_key(key)]
+        numbers = pools[copysets.place(key)[0]]
         behind = late.get(key, ())
         lagging.update(i for i in behind if i in copyset.chunkservers)
         voters = copyset.voters

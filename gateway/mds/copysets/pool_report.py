@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 
-from gateway.mds.copysets import changes, pool
+from gateway.mds.copysets import changes, copysets, pool, survey
 from gateway.mds.copysets.liveness import Liveness, State
 from gateway.mds.copysets.table import CopysetTable
 from gateway.proto import pools_pb2
@@ -27,22 +27,38 @@ def reports(
         )
         for pool_id, record in sorted(table.pools.items())
     }
-    for key, copyset in table.doubtful((), ()):
-        report = found[pool_of_key(key)]
-        report.missing_replicas += max(0, report.replicas - len(copyset.voters))
-        report.surplus_replicas += max(0, len(copyset.voters) - report.replicas)
+    for key, copyset in table.doubtful((), table.misplaced):
+        report = found[copysets.place(key)[0]]
+        missing = report.replicas - len(copyset.voters)
+        report.misplaced += key in table.misplaced
+        report.surplus_replicas += max(0, -missing)
+        if missing > 0:
+            report.missing_replicas += missing
+            report.missing_bytes += _bytes_to_copy(table, liveness, key, missing)
+    stored = stored_bytes(liveness)
     staying = defaultdict(list)
     for record in table.servers.values():
         if stays(record, liveness, now_ms):
             staying[changes.pool_of(record)].append(record)
     for pool_id, report in found.items():
         _add_space(report, staying[pool_id], liveness)
+        report.used_bytes = stored.get(pool_id, 0)
     return found
 
 
-def pool_of_key(key: bytes) -> int:
-    """The pool of the copyset with this key."""
-    return int.from_bytes(key[:4], "big")
+def stored_bytes(liveness: Liveness) -> dict[int, int]:
+    """The volume data of each pool, counting one replica, as the leaders last reported it."""
+    found: defaultdict[int, int] = defaultdict(int)
+    for (pool_id, _), report in liveness.led.copy().items():
+        found[pool_id] += report.stored_bytes
+    return found
+
+
+def _bytes_to_copy(table: CopysetTable, liveness: Liveness, key: bytes, missing: int) -> int:
+    change, size = table.pending.changes.get(key), survey.size_of(liveness, key)
+    target = changes.ends(change)[0] if change is not None else 0
+    first = survey.still_to_copy(liveness, target, key) if target else size
+    return first + (missing - 1) * size
 
 
 def stays(record: st.ChunkserverRecord, liveness: Liveness, now_ms: int) -> bool:
@@ -62,13 +78,9 @@ def _add_space(
         report.chunkservers += 1
         capacity[zone] += presence.capacity_bytes if presence else record.capacity_bytes
         report.raw_used_bytes += presence.used_bytes if presence else record.used_bytes
-        if presence is not None and presence.space is None:
-            room[zone] += max(0, presence.capacity_bytes - presence.used_bytes)
-        elif presence is not None and presence.space is not None and presence.has_room:
-            room[zone] += presence.space.room_bytes
+        if presence is not None and presence.has_room:
+            room[zone] += presence.room_bytes
     report.zones = len(capacity)
     report.raw_bytes = capacity.total()
     report.usable_bytes = usable_bytes(capacity.values(), report.replicas)
     report.free_bytes = usable_bytes(room.values(), report.replicas)
-    placed = report.copysets * report.replicas - report.missing_replicas + report.surplus_replicas
-    report.used_bytes = report.raw_used_bytes * report.copysets // max(1, placed)

@@ -7,16 +7,20 @@ or removes members, so the change continues after a restart of any process.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 
 from gateway.mds.copysets import changes, pool, pool_report
+from gateway.mds.copysets.disks import HEADROOM
 from gateway.mds.copysets.liveness import Liveness, State
 from gateway.mds.copysets.table import CopysetTable
 from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import ClusterRefusalError
 from gateway.proto import pools_pb2
 from gateway.proto import store_pb2 as st
+from gateway.redundancy import usable_bytes
 from gateway.rpc.endpoint import Endpoint, written
+from gateway.units import format_size
 
 
 def change(
@@ -51,7 +55,11 @@ def change(
         problem = _unsafe_to_remove([s for s in servers if s.id in holders], liveness, now_ms)
     elif table.voters[pool_id]:
         staying = [s for s in servers if pool_report.stays(s, liveness, now_ms)]
-        problem = _too_few_zones(staying, wanted) or _unreachable(staying)
+        problem = (
+            _too_few_zones(staying, wanted)
+            or _unreachable(staying)
+            or _too_little_space(staying, wanted, pool_id, liveness)
+        )
     else:
         problem = None  # like a new pool, it waits for its zones
     if problem is not None:
@@ -72,6 +80,27 @@ def _too_few_zones(servers: Sequence[st.ChunkserverRecord], wanted: int) -> str 
         f"each replica needs its own zone, but the pool's chunkservers are in only {len(zones)} "
         f"({', '.join(zones) or 'none'}); start chunkservers on other machines or with another "
         "--zone first"
+    )
+
+
+def _too_little_space(
+    servers: Sequence[st.ChunkserverRecord], wanted: int, pool_id: int, liveness: Liveness
+) -> str | None:
+    zones: Counter[str] = Counter()
+    for server in servers:
+        presence = liveness.seen.get(server.id)
+        room = presence.room_bytes if presence is not None else server.capacity_bytes
+        held = sum(report.stored_bytes for report in presence.reports) if presence else 0
+        zones[changes.zone_of(server)] += held + max(
+            0, room - int(HEADROOM * server.capacity_bytes)
+        )
+    data = pool_report.stored_bytes(liveness).get(pool_id, 0)
+    fits = usable_bytes(zones.values(), wanted)
+    if data <= fits:
+        return None
+    return (
+        f"the pool holds {format_size(data)}, but its disks have space for {wanted} replicas of "
+        f"only {format_size(fits)}; add chunkservers or delete data first"
     )
 
 

@@ -151,6 +151,42 @@ async def test_list_counts_the_space_and_volumes_of_each_pool(world, mds, monkey
     assert (fast.name, fast.raw, fast.volumes, fast.provisioned) == ("fast", 0, 1, 4 * GIB)
 
 
+async def report_data(world, size, *, without=(), rooms=(TIB // 2,) * 3):
+    """Heartbeats in which every replica has this size."""
+    for server, room in zip(world.servers, rooms, strict=True):
+        if server.number not in without:
+            reports = server._reports()
+            for report in reports:
+                report.stored_bytes = size
+            request = cl.HeartbeatRequest(
+                chunkserver_id=server.id, uuid=server.uuid, capacity_bytes=TIB,
+                used_bytes=TIB - room, copysets=reports, space=space(room),
+            )  # fmt: skip
+            await world.mds.client.heartbeat(request)
+
+
+async def test_lost_chunkserver_raises_neither_used_nor_free_space(world, mds):
+    await report_data(world, 10 * GIB)
+    [before] = (await verdict(mds)).pools
+    mds.clock.move(3600)
+    await report_data(world, 10 * GIB, without=[3])
+    [after] = (await verdict(mds)).pools
+    assert (before.used, after.used) == (20 * GIB, 20 * GIB)
+    assert (before.free, after.free, after.zones_missing) == (TIB // 2, 0, 1)
+
+
+async def test_growth_needs_space_for_the_new_replicas(single, mds):
+    for number in (2, 3):
+        await single.add(number)
+    await single.beat(2)
+    await report_data(single, 100 * GIB, rooms=(TIB // 2, TIB // 2, 100 * GIB))
+    with pytest.raises(BusyError, match="the pool holds 300 GiB"):
+        await set_replicas(mds, 3)
+    await report_data(single, 100 * GIB)
+    assert not (await set_replicas(mds, 3)).complete
+    assert (await verdict(mds)).pools[0].missing_bytes == 600 * GIB
+
+
 async def test_two_replicas_get_a_warning_by_every_route(mds, caplog):
     await mds.remake(replicas=2)
     assert "pool default has two replicas" in caplog.text
