@@ -140,6 +140,8 @@ def _disks(status: Status) -> Iterator[str]:
             f"if {'its disk is' if len(lost) == 1 else 'their disks are'} lost: start a "
             f"chunkserver on an empty disk, then run: copygate retire {lost[0]} --to NEW-ID"
         )
+    for server in [s for s in away if not s.copysets][:SHOWN]:
+        yield f"if the empty chunkserver {server.id} is gone: copygate retire {server.id} --forget"
     if lost and status.copysets.without_majority:
         yield "only if they are permanently lost: copygate copyset force --all"
     if any(s.scrub and s.scrub.bad_blocks for s in status.chunkservers):

@@ -38,6 +38,7 @@ class _View:
     """By pool."""
     online: frozenset[int]
     awaited: frozenset[int]
+    stopped: Mapping[tuple[int, int], list[int]]
     leaders: Mapping[tuple[int, int], Leader]
     starting: bool
     """Nobody is known to be offline yet."""
@@ -59,6 +60,15 @@ def _awaited(servers: changes.Servers, liveness: Liveness, now_ms: int) -> froze
     )
 
 
+def _stopped(liveness: Liveness) -> dict[tuple[int, int], list[int]]:
+    """By copyset: the chunkservers whose replica has stopped, because its log lost an entry."""
+    found = defaultdict(list)
+    for i, presence in list(liveness.seen.items()):
+        for place in presence.silent:
+            found[place].append(i)
+    return found
+
+
 def _view(txn: Transaction, liveness: Liveness, now_ms: int) -> _View:
     servers = _servers(txn, liveness, now_ms)
     return _View(
@@ -66,6 +76,7 @@ def _view(txn: Transaction, liveness: Liveness, now_ms: int) -> _View:
         {p.logical_pool_id: p.replicas for p in pool.scan(txn)},
         servers.reporting,
         _awaited(servers, liveness, now_ms),
+        _stopped(liveness),
         liveness.leaders(now_ms),
         starting=liveness.unknown_ms(now_ms) > 0,
     )
@@ -146,7 +157,7 @@ def _member(
         online=chunkserver_id in view.online and not server.disk_error,
         leader=report is not None and report.member_id == member.member_id,
         copying=False,
-        lagging=False,
+        lagging=chunkserver_id in view.stopped.get((record.logical_pool_id, record.copyset_id), ()),
     )
     if report is None or described.leader:
         return described
@@ -156,7 +167,7 @@ def _member(
             described.copying = progress.copying
             if progress.HasField("heard_ms_ago"):
                 described.heard_ms_ago = progress.heard_ms_ago
-            described.lagging = _lags(report, progress)
+            described.lagging |= _lags(report, progress)
     return described
 
 
@@ -201,6 +212,9 @@ def _count(
         for place, members in presence.late.items()
         if place in leads[i]
     }
+    for place, stopped in _stopped(liveness).items():
+        key = copysets.key(*place)
+        late[key] = list({*late.get(key, ()), *stopped})
     led = sum(map(len, leads.values()))
     leaderless = () if led == len(table) else table.without(set().union(*leads.values()))
     lagging: Counter[int] = Counter()

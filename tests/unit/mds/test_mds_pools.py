@@ -93,6 +93,13 @@ async def test_silent_follower_is_a_fault_after_three_heartbeats(world, mds):
     assert (await verdict(mds)).healthy
 
 
+async def test_replica_that_has_stopped_is_a_fault(world, mds):
+    world.groups[1, 1].silent.add(3)
+    await world.beat()
+    assert (await verdict(mds)).copysets.degraded == 1
+    assert (await world.copyset()).state == cl.CopysetStatus.DEGRADED
+
+
 @pytest.mark.parametrize(("room", "healthy"), [(3 * MIB, False), (GIB, False), (50 * GIB, True)])
 async def test_disk_is_a_fault_shortly_before_it_is_full(world, mds, room, healthy):
     await world.servers[1].beat(mds.client, space=space(room))
