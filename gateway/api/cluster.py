@@ -353,8 +353,8 @@ class Cluster:
         """The pools, and where chunkservers are."""
         return wait(self._client.topology())
 
-    def list_pools(self) -> Sequence[pools_pb2.PoolReport]:
-        """The pools with their capacity and the space that their volumes use."""
+    def list_pools(self) -> Sequence[pools_pb2.PoolVolumes]:
+        """The volumes of each pool, counted."""
         return wait(self._client.list_pools())
 
     def set_pool_replicas(

@@ -679,8 +679,8 @@ class MdsClient:
         )
         return response.topology
 
-    async def list_pools(self) -> Sequence[pools_pb2.PoolReport]:
-        """The pools with their capacity and the space that their volumes use."""
+    async def list_pools(self) -> Sequence[pools_pb2.PoolVolumes]:
+        """The volumes of each pool, counted."""
         request = pools_pb2.ListPoolsRequest()
         return (await self._cluster("ListPools", request, pools_pb2.ListPoolsResponse)).pools
 

@@ -296,6 +296,8 @@ def describe_snapshot(volume: ns.FileInfo, record: st.SnapshotRecord) -> ns.File
         info.pending = True
     if record.suspect:
         info.suspect = True
+    if record.may_be_torn:
+        info.mayBeTorn = True
     for name in ("clone", "complete", "cloneSource", "cloneLength"):
         info.ClearField(name)
     if record.clone:
