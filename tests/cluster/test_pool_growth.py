@@ -14,7 +14,9 @@ from support.up import Up
 from support.waiting import wait_until
 from support.writer import Writer
 
-from gateway.api.connection import connect
+from gateway.api import balance
+from gateway.api.connection import Connection
+from gateway.api.session import Session
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -27,7 +29,8 @@ class Machines:
         self.port, self.grpc_port = free_port(), free_port()
         self.mds, self.grpc = f"127.0.0.1:{self.port}", f"127.0.0.1:{self.grpc_port}"
         self.where = ("--mds", self.mds, "--mds-grpc", self.grpc)
-        self.connection = stack.enter_context(connect(self.mds, mds_grpc=self.grpc))
+        self.session = stack.enter_context(Session(self.mds, self.grpc))
+        self.connection = Connection(self.session)
 
     def start(self, name, words, ready):
         log = self.folder / f"{name}.log"
@@ -78,17 +81,22 @@ def test_one_replica_becomes_three_under_load_and_survives_the_first_disk(machin
     second, _ = (machines.chunkserver(n, tmp_path / f"disk{n}") for n in (2, 3))
 
     interrupted = machines.start("set", change, lambda: says(tmp_path / "set.log", "replicas done"))
+    # A pause lets the running copies continue. It keeps work left for each interruption.
+    balance.configure(machines.session, paused=True)
     interrupted.send_signal(signal.SIGINT)
     assert interrupted.wait() == 130
     copygate(*machines.where, "status", "--check", status=1)
     repeated = machines.start("again", change, lambda: says(tmp_path / "again.log", "done"))
     for victim in (second, mds, first):
         before = machines.missing()
+        balance.configure(machines.session, paused=False)
         wait_until(lambda n=before: machines.missing() < n, "a new replica", interval=0.1)
+        balance.configure(machines.session, paused=True)
         assert machines.missing(), "the change must still be in progress"
         victim.kill()
         victim.start()
         writer.advance(50)
+    balance.configure(machines.session, paused=False)
     assert repeated.wait(600) == 0
     assert says(repeated.log, "pool default has 3 replicas")
     wait_until(lambda: machines.connection.status().healthy, "health", interval=0.1)

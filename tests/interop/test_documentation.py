@@ -28,6 +28,10 @@ ELSEWHERE = {
     "copygate mds --etcd": "tests/unit/mds/test_mds_election.py",
     "copygate mds --data /srv/mds --etcd": "tests/unit/mds/test_mds_migration.py",
     "copygate volume create db 100G --pool": "tests/cluster/test_pools.py",
+    "copygate pool set": "tests/cluster/test_pool_growth.py",
+    "copygate mds --data /srv/copygate/mds": "tests/cluster/test_pool_growth.py",
+    "copygate --mds 10.0.0.1:6700 pool set": "tests/cluster/test_pool_growth.py",
+    "copygate --mds 10.0.0.1:6700 status --check": "tests/cluster/test_pool_growth.py",
     "copygate chunkserver": "tests/cluster/test_replicas.py",
     "copygate copyset": "tests/cluster/test_replicas.py",
     "copygate retire": "tests/cluster/test_replicas.py",
@@ -157,7 +161,7 @@ def runs(pid: int) -> bool:
         return False
 
 
-@pytest.mark.parametrize("page", ["volumes.md", "snapshots.md", "maintenance.md", "cluster.md"])
+@pytest.mark.parametrize("page", ["volumes.md", "snapshots.md", "maintenance.md", "pools.md"])
 def test_commands_of_the_operators_manual(page: str, stack: Stack, tmp_path: Path) -> None:
     """Each page starts from a cluster without volumes."""
     (tmp_path / "backups").mkdir()

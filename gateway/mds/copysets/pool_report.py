@@ -82,5 +82,8 @@ def _add_space(
             room[zone] += presence.room_bytes
     report.zones = len(capacity)
     report.raw_bytes = capacity.total()
-    report.usable_bytes = usable_bytes(capacity.values(), report.replicas)
-    report.free_bytes = usable_bytes(room.values(), report.replicas)
+    # Existing copysets accept writes in the remaining zones while a majority is left.
+    writable = report.copysets and report.zones > report.replicas // 2
+    replicas = min(report.replicas, report.zones) if writable else report.replicas
+    report.usable_bytes = usable_bytes(capacity.values(), replicas)
+    report.free_bytes = usable_bytes(room.values(), replicas)

@@ -179,7 +179,7 @@ async def test_lost_chunkserver_raises_neither_used_nor_free_space(world, mds):
     await report_data(world, 10 * GIB, without=[3])
     [after] = (await verdict(mds)).pools
     assert (before.used, after.used) == (20 * GIB, 20 * GIB)
-    assert (before.free, after.free, after.zones_missing) == (TIB // 2, 0, 1)
+    assert (before.free, after.free, after.zones_missing) == (TIB // 2, TIB // 2, 1)
 
 
 async def test_growth_needs_space_for_the_new_replicas(single, mds):
