@@ -8,7 +8,7 @@ sum of used * used / capacity over the pool, so balancing ends.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 
 from gateway.mds.copysets.disks import USAGE_BAND
@@ -25,9 +25,25 @@ SOURCES_MAX = 16
 def balance_usage(cluster: ClusterMap, turn: int = 0) -> Iterator[Move]:
     """The moves to begin now, each noted in the map. In a large pool, successive values of `turn`
     give different disks their turn."""
+    for group in _groups(cluster):
+        yield from _balance_group(cluster, group, turn)
+
+
+def _groups(cluster: ClusterMap) -> list[list[int]]:
+    """The online disks that can exchange replicas. With no more zones than replicas, a replica can
+    only move within its zone."""
+    by_zone = len({disk.zone for disk in cluster.staying.values()}) <= cluster.replicas
+    groups: defaultdict[str, list[int]] = defaultdict(list)
+    for i, disk in cluster.staying.items():
+        if disk.online:
+            groups[disk.zone if by_zone else ""].append(i)
+    return list(groups.values())
+
+
+def _balance_group(cluster: ClusterMap, group: Sequence[int], turn: int) -> Iterator[Move]:
     usage = cluster.disks.usage
-    online = sorted((i for i, disk in cluster.staying.items() if disk.online), key=usage)
-    if not online or usage(online[-1]) - usage(online[0]) <= USAGE_BAND:
+    online = sorted(group, key=usage)
+    if usage(online[-1]) - usage(online[0]) <= USAGE_BAND:
         return
     sources = [i for i in reversed(online) if usage(i) - usage(online[0]) > GAP_MIN]
     if len(sources) > SOURCES_MAX:
@@ -89,17 +105,14 @@ class UsageGuard:
 
     def __init__(self, cluster: ClusterMap) -> None:
         self._cluster = cluster
-        staying = cluster.staying
-        # With no more zones than replicas, a replica can only move within its zone.
-        self._by_zone = len({disk.zone for disk in staying.values()}) <= cluster.replicas
-        self._ranges: dict[str, tuple[float, float]] = {}
-        for i in staying:
-            if staying[i].online:
-                self.note(i)
+        self._group = {i: n for n, group in enumerate(_groups(cluster)) for i in group}
+        self._ranges: dict[int, tuple[float, float]] = {}
+        for i in self._group:
+            self.note(i)
 
     def note(self, chunkserver: int) -> None:
         """Takes in the usage of a disk; to be called for both ends of a move that has begun."""
-        usage, group = self._cluster.disks.usage(chunkserver), self._group(chunkserver)
+        usage, group = self._cluster.disks.usage(chunkserver), self._group[chunkserver]
         least, most = self._ranges.get(group, (usage, usage))
         self._ranges[group] = min(least, usage), max(most, usage)
 
@@ -109,8 +122,5 @@ class UsageGuard:
         low, high = usage(source, -size), usage(target, size)
         if not size or high - low < usage(source) - usage(target):
             return True
-        least, most = self._ranges[self._group(source)]
+        least, most = self._ranges[self._group[source]]
         return max(most, high) - min(least, low) <= USAGE_BAND - GAIN_MIN
-
-    def _group(self, chunkserver: int) -> str:
-        return self._cluster.chunkservers[chunkserver].zone if self._by_zone else ""
