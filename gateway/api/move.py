@@ -169,7 +169,7 @@ class Move:
                 self._switch(client)
             except BusyError as error:
                 if not self._wait and patience.is_over():
-                    if error.details.get("code") == "kFileOccupied":
+                    if error.context.get("code") == "kFileOccupied":
                         error.hint = "the final switch requires a closed volume; see also --wait"
                     raise
                 if not told:

@@ -57,11 +57,19 @@ def before_deletion(txn: Transaction, found: tree.Found) -> None:
             f"{found.path} is being moved to another pool; first run: copygate volume move "
             f"{found.path} --cancel",
         )
-    source_id = record_of(found.info).source_id
-    source = tree.by_id(txn, [source_id]).get(source_id) if source_id else None
-    if source is not None and record_of(source[1]).copy_id == found.info.id:
-        put(txn, source[1], None)
+    release_copy(txn, found.info)
     found.info.ClearField("move")
+
+
+def release_copy(txn: Transaction, info: ns.FileInfo) -> None:
+    """If this is a copy, ends its move and makes it an ordinary volume; ``info`` is changed."""
+    source_id = record_of(info).source_id
+    if not source_id:
+        return
+    source = tree.by_id(txn, [source_id]).get(source_id)
+    if source is not None and record_of(source[1]).copy_id == info.id:
+        put(txn, source[1], None)
+    info.ClearField("move")
 
 
 def refuse_copy(found: tree.Found) -> None:
