@@ -235,9 +235,6 @@ class Liveness:
             return self.unknown_ms(now_ms) > 0
         return self.is_reporting(chunkserver_id, now_ms)
 
-    def online(self, chunkserver_ids: Iterable[int], now_ms: int) -> frozenset[int]:
-        return frozenset(i for i in chunkserver_ids if self.is_online(i, now_ms))
-
     def writable(self, chunkserver_ids: Iterable[int], now_ms: int) -> frozenset[int]:
         """Those that are online and accept new data."""
         full = {i for i, presence in list(self.seen.items()) if not presence.has_room}

@@ -192,7 +192,7 @@ class Context:
         now_ms = self.now_ms()
         when = (now_ms // 100, self.table.version)
         if self._chosen_when != when:
-            self._online = self.liveness.online(self.table.servers, now_ms)
+            self._online = self.liveness.writable(self.table.servers, now_ms)
             self._chosen, self._chosen_when = {}, when
         if pool_id not in self._chosen:
             self._chosen[pool_id] = self.table.usable(pool_id, self._online)
