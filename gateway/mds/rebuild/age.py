@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from gateway.mds.copysets import identity
 from gateway.mds.store import Space, Transaction, get_record, get_u64, put_record
 from gateway.mds.store.history import History
+from gateway.mds.store.origin import BEHIND
 from gateway.mds.store.refusal import NotFitError
 from gateway.mds.volumes.layout import number_of
 from gateway.proto import cluster_pb2 as cl
@@ -26,7 +27,6 @@ from gateway.proto import store_pb2 as st
 
 log = logging.getLogger(__name__)
 
-BEHIND = b"behind"
 STRANGERS_MAX = 10_000
 
 

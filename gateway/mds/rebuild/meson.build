@@ -4,6 +4,7 @@ py.install_sources(
     'age.py',
     'inventory.py',
     'lineage.py',
+    'pools.py',
     'rebuild.py',
     'recover.py',
     'repair.py',

@@ -13,11 +13,10 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from statistics import multimode
 
 from gateway.mds.copysets import changes, copysets, pool
 from gateway.mds.copysets.liveness import place_of
-from gateway.mds.rebuild import lineage
+from gateway.mds.rebuild import lineage, pools
 from gateway.mds.rebuild.inventory import Chunk, Knowledge
 from gateway.mds.shared import exports
 from gateway.mds.store import (
@@ -172,19 +171,13 @@ def _copysets(txn: Transaction, known: Knowledge, result: Result, now_us: int) -
     for key, value in txn.scan(Space.CHUNKSERVERS):
         server = parse(st.ChunkserverRecord, value)
         server.assigned_revision = revision  # nothing is made that is not there
-        if members.get(server.id, pool.POOL_ID) != pool.POOL_ID:
-            server.pool = members[server.id]
         put_record(txn, Space.CHUNKSERVERS, key, server)
     found = txn.count(Space.COPYSETS) - before
     if found:
         result.done.append(f"add {found} copysets")
-    known_pools = {p.logical_pool_id for p in pool.scan(txn)}
-    for pool_id, counts in voters.items():
-        if pool_id not in known_pools or (not before and found):
-            name = None if pool_id == pool.POOL_ID else f"recovered-{pool_id}"
-            # Not the most that any has: one of which a replica is being moved has one more.
-            replicas = max(multimode(filter(None, counts)), default=1)
-            pool.put(txn, st.PoolRecord(logical_pool_id=pool_id, replicas=replicas, name=name))
+    done, unknown = pools.bring_up_to_date(txn, voters, members, was_empty=not before)
+    result.done += done
+    result.unknown += unknown
 
 
 def _remove_unused(

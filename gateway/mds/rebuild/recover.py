@@ -18,14 +18,15 @@ from dataclasses import dataclass, field
 
 from gateway.mds.copysets import chunkservers, copysets, identity
 from gateway.mds.copysets.liveness import CopysetKey, Liveness, place_of
-from gateway.mds.rebuild import rebuild
-from gateway.mds.rebuild.age import Age
+from gateway.mds.rebuild import pools, rebuild
+from gateway.mds.rebuild.age import STRANGERS_MAX, Age
 from gateway.mds.rebuild.inventory import Inventory, Knowledge
-from gateway.mds.store import Space, Store, Transaction, get_u64, put_record
+from gateway.mds.store import Space, Store, Transaction, get_u64, origin, put_record
 from gateway.mds.store.refusal import ClusterRefusalError, RefusalError
 from gateway.mds.volumes import epochs, leases, tree
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import store_pb2 as st
+from gateway.rpc.endpoint import written
 
 log = logging.getLogger(__name__)
 
@@ -69,6 +70,8 @@ class Recovery:
     _inventory: Inventory | None = None
     _in_use: set[tuple[str, str]] = field(default_factory=set)
     """Paths and sessions."""
+    _refused: dict[str, str] = field(default_factory=dict)
+    """By disk: a sentence about each chunkserver with replicas that could not register."""
     _fence: int = 0
     """Revision of the epochs that all chunkservers have to know before they are asked again."""
     _fenced_ms: int = 0
@@ -96,7 +99,7 @@ class Recovery:
         """Lets in a chunkserver under the id that it had."""
 
         def transaction(txn: Transaction) -> cl.RegisterChunkserverResponse:
-            chunkserver_id = chunkservers.readmit(txn, request, self.now_us())
+            chunkserver_id = pools.readmit(txn, request, self.now_us())
             return cl.RegisterChunkserverResponse(
                 chunkserver_id=chunkserver_id,
                 heartbeat_interval_ms=heartbeat_interval_ms,
@@ -104,7 +107,18 @@ class Recovery:
                 incarnation=chunkservers.known(txn, chunkserver_id, None).incarnation,
             )
 
-        return await self.store.run(transaction)
+        try:
+            response = await self.store.run(transaction)
+        except ClusterRefusalError as refusal:
+            is_ours = refusal.code != identity.FOREIGN
+            if request.has_replicas and is_ours and len(self._refused) < STRANGERS_MAX:
+                self._refused[request.uuid] = (
+                    f"the data of the chunkserver at {written(request.ip, request.port)}, which "
+                    f"was refused: {refusal.detail}"
+                )
+            raise
+        self._refused.pop(request.uuid, None)
+        return response
 
     async def heartbeat(self, request: cl.HeartbeatRequest) -> cl.HeartbeatResponse:
         """Tells a chunkserver what to list, where the others are, and epochs."""
@@ -196,8 +210,19 @@ class Recovery:
             )
         done = self._before.done + result.done
         unknown = list(dict.fromkeys(self._before.unknown + result.unknown))
+        unknown += await self._left_out()
         self._inventory, self._before = None, rebuild.Result()
         return cl.RecoverResponse(stage="done", finished=True, done=done, unknown=unknown)
+
+    async def _left_out(self) -> list[str]:
+        """The chunkservers of this cluster that made contact but took no part in the recovery."""
+        ours = await self.store.run(identity.cluster_uuid)
+        return list(self._refused.values()) + [
+            f"the data of the disk {disk}: its chunkserver did not register; start it and run the "
+            "recovery again"
+            for disk, cluster in self.age.strangers.items()
+            if cluster == ours
+        ]
 
     async def _begin(self, request: cl.RecoverRequest) -> None:
         if not request.look:
@@ -209,6 +234,7 @@ class Recovery:
                 "another cluster, so omit --dry-run",
             )
         self._inventory = Inventory()
+        self._refused.clear()
 
     def _stop_serving(self, txn: Transaction, request: cl.RecoverRequest) -> None:
         others = {uuid for uuid in self.age.strangers.values() if uuid}
@@ -231,6 +257,7 @@ class Recovery:
                         else "start the chunkservers and try again"
                     ),
                 )
+            txn.put(Space.CLUSTER, origin.REPLACES, identity.cluster_uuid(txn).encode())
             put_record(txn, Space.CLUSTER, identity.KEY, st.ClusterRecord(uuid=chosen.pop()))
             self.age.stop(txn, self.now_ms(), sound=False)
         self.age.stop(txn, self.now_ms(), sound=True)

@@ -11,6 +11,7 @@ py.install_sources(
     'journal.py',
     'leadership.py',
     'migration.py',
+    'origin.py',
     'refusal.py',
     'seal.py',
     'sqlite.py',
