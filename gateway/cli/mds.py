@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from gateway.rpc.etcd import EtcdConfig
 
 REPLICAS_HELP = (
-    "Number of replicas of each chunk, each in a different zone (default: 1). The number is set "
-    "when the cluster is created and cannot be changed."
+    "Number of replicas of each chunk in a new cluster, each in a different zone (default: 1). To "
+    "change it later, use `copygate pool set`."
 )
 FILE = click.Path(path_type=Path, dir_okay=False, exists=True)
 FOLDER, POLL_S, SHOWN = directory.FOLDER, recovery.POLL_S, recovery.SHOWN  # formerly defined here
@@ -41,6 +41,11 @@ FOLDER, POLL_S, SHOWN = directory.FOLDER, recovery.POLL_S, recovery.SHOWN  # for
 @click.option(
     "--grpc-listen", metavar="HOST:PORT",
     help="Also serve gRPC at this address (default: one port above --listen).",
+)  # fmt: skip
+@click.option(
+    "--advertise", metavar="HOST:PORT",
+    help="Address of this server as clients give it in --mds (default: --listen). Standbys refer "
+    "clients to it. Set it behind NAT, or with --listen 0.0.0.0.",
 )  # fmt: skip
 @click.option("--replicas", type=REPLICAS, help=REPLICAS_HELP)
 @click.option(
@@ -67,6 +72,16 @@ FOLDER, POLL_S, SHOWN = directory.FOLDER, recovery.POLL_S, recovery.SHOWN  # for
 )  # fmt: skip
 @click.option("--etcd-cert", type=FILE, help="Client certificate for etcd.")
 @click.option("--etcd-key", type=FILE, help="Private key of the client certificate.")
+@click.option("--etcd-user", metavar="NAME", help="User for etcd's authentication.")
+@click.option(
+    "--etcd-password-file", type=click.Path(path_type=Path), metavar="FILE",
+    help="File that contains the password of --etcd-user.",
+)  # fmt: skip
+@click.option(
+    "--etcd-discovery/--no-etcd-discovery", default=True, show_default=True,
+    help="Also use the etcd members that --etcd does not list. Turn it off if etcd is reachable "
+    "only through a proxy.",
+)  # fmt: skip
 @click.option(
     "--leader-lease", type=click.IntRange(2, 60), metavar="SECONDS", default=2, show_default=True,
     help="Time without contact with the leading metadata server after which another server takes "
@@ -92,6 +107,7 @@ def mds(
     *,
     listen: str | None,
     grpc_listen: str | None,
+    advertise: str | None,
     replicas: int | None,
     copysets: int,
     keep_deleted: int,
@@ -134,6 +150,7 @@ def mds(
             copysets_per_chunkserver=copysets,
             keep_deleted_h=max(1, keep_deleted // 3600),
             metrics=metrics_at,
+            advertise=advertise,
             etcd=_etcd(ctx),
             etcd_prefix=etcd_prefix,
             leader_lease_s=leader_lease,
@@ -180,7 +197,15 @@ def _etcd(ctx: click.Context) -> EtcdConfig | None:
     if not params["etcd"]:
         return None
     members = tuple(url.strip() for url in params["etcd"].split(","))
-    return EtcdConfig(members, params["etcd_ca"], params["etcd_cert"], params["etcd_key"])
+    return EtcdConfig(
+        members,
+        params["etcd_ca"],
+        params["etcd_cert"],
+        params["etcd_key"],
+        user=params["etcd_user"],
+        password_file=params["etcd_password_file"],
+        discovery=params["etcd_discovery"],
+    )
 
 
 @mds.command("backup")
@@ -197,12 +222,18 @@ def backup(ctx: click.Context, app: App, *, target: Path, keep: int | None) -> N
     In a directory (FOLDER), the backup is named after the current time. Run the command on the
     machine of the MDS. The MDS can keep running.
 
+    With --keep, the command fails and removes nothing if the metadata is outdated or was lost. It
+    never removes the backups of another cluster.
+
     Only the metadata records which chunks belong to a volume, so keep copies on another machine.
     The backups contain the secrets of iSCSI exports.
     """
     if keep is not None and not target.is_dir():
         raise click.UsageError(f"--keep needs a directory, but {target} is not one", ctx)
-    made = directory.back_up(_needed(ctx), target, keep=keep)
+    prefix = _group_of(ctx).params["etcd_prefix"]
+    made = directory.back_up(_needed(ctx), target, keep=keep, etcd=_etcd(ctx), prefix=prefix)
+    for warning in made.warnings:
+        click.echo(f"warning: {warning}", err=True)
     text = f"created and verified {made.file}; removed {len(made.removed)} older backups"
     app.emit(made, lambda: click.echo(text))
 

@@ -63,6 +63,7 @@ SCHEMA: Mapping[str, Mapping[str, str]] = {
         "data": "text",
         "listen": "text",
         "grpc_listen": "text",
+        "advertise": "text",
         "replicas": "integer",
         "copysets": "integer",
         "keep_deleted": "text",
@@ -71,6 +72,9 @@ SCHEMA: Mapping[str, Mapping[str, str]] = {
         "etcd_ca": "text",
         "etcd_cert": "text",
         "etcd_key": "text",
+        "etcd_user": "text",
+        "etcd_password_file": "text",
+        "etcd_discovery": "boolean",
         "leader_lease": "integer",
         "unstable_after": "text",
         "offline_after": "text",
@@ -248,9 +252,9 @@ def _value(table: str, key: str, value: object, source: str) -> object:
         "addresses": texts or isinstance(value, str),
     }[kind]
     if not fits:
+        found = "" if key.startswith("etcd") else f", not {value!r}"  # it may contain a password
         raise ConfigError(
-            f"'{key}' in [{table}] must be {_EXPECTED[kind]}, not {value!r}",
-            context={"file": source},
+            f"'{key}' in [{table}] must be {_EXPECTED[kind]}{found}", context={"file": source}
         )
     if kind == "addresses" and isinstance(value, list):
         return ",".join(value)

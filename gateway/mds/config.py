@@ -9,7 +9,7 @@ from pathlib import Path
 from gateway.errors import ConfigError
 from gateway.mds.copysets.pool import REPLICAS_MAX
 from gateway.rpc.curvebs import RECYCLE_BIN
-from gateway.rpc.endpoint import Endpoint, parse_listen
+from gateway.rpc.endpoint import PORT_MAX, Endpoint, parse_endpoint, parse_listen
 from gateway.rpc.etcd import EtcdConfig
 
 LEASE_MIN_S = 1.0
@@ -52,6 +52,8 @@ class MdsConfig:
     """Hours that the server runs before a deleted volume is purged."""
     metrics: Endpoint | None = None
     """Where metrics are served, over HTTP."""
+    advertise: str | None = None
+    """The address of this server as clients give it in --mds, if it is not in ``listen``."""
 
     def check(self) -> tuple[list[Endpoint], list[Endpoint]]:
         """The endpoints of ``listen`` and ``grpc_listen``. Raises ConfigError or
@@ -103,4 +105,17 @@ class MdsConfig:
         grpc = [parse_listen(a, "--grpc-listen", allow_remote=remote) for a in self.grpc_listen]
         if not baidu or not grpc:
             raise ConfigError("the metadata server needs a baidu_std and a gRPC address")
+        if self.advertise is not None:
+            _check_advertised(parse_endpoint(self.advertise, "--advertise"), grpc)
         return baidu, grpc
+
+
+def _check_advertised(advertised: Endpoint, listening: list[Endpoint]) -> None:
+    if advertised.is_unix or advertised.is_wildcard or advertised.port == PORT_MAX:
+        raise ConfigError(
+            f"clients on other machines cannot connect to --advertise {advertised}",
+            hint="use the HOST:PORT that clients give in --mds",
+        )
+    over_tcp = [endpoint for endpoint in listening if not endpoint.is_unix]
+    if not over_tcp:
+        raise ConfigError("--advertise requires --listen HOST:PORT")

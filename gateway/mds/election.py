@@ -11,18 +11,18 @@ from collections.abc import Callable, Coroutine, Mapping
 from pathlib import Path
 from typing import Any, Protocol
 
+from gateway.daemon import background
 from gateway.daemon.folder import hold
-from gateway.errors import ConfigError, CopygateError, NoSpaceError, StorageError, UnavailableError
+from gateway.errors import AccessError, CopygateError, NoSpaceError, StorageError, UnavailableError
 from gateway.mds.config import MdsConfig
-from gateway.mds.copysets import identity
+from gateway.mds.copysets import identity, pool
 from gateway.mds.copysets.table import CopysetTable
-from gateway.mds.store import u32
+from gateway.mds.store import backup, preflight, u32
 from gateway.mds.store.etcd_journal import EtcdJournal, finish
 from gateway.mds.store.file import SCHEMA, set_aside_if_damaged
 from gateway.mds.store.follower import Follower
 from gateway.mds.store.journal import JournalError
 from gateway.mds.store.leadership import Keys, Leadership, put, renew_always
-from gateway.mds.store.migration import INCOMPLETE, MOVED
 from gateway.mds.store.refusal import NotLeaderError
 from gateway.mds.store.sqlite import SqliteStore
 from gateway.mds.upgrade import UPGRADES
@@ -35,8 +35,10 @@ POLL_S = 0.5
 """A follower looks so often whether there is a leader, in case that it is not told."""
 ASSURE_S = 5.0
 """A leader writes something at least so often."""
-LOOK_S = 5.0
+LOOK_S = 2.0
 """Between two looks at etcd's members."""
+PREFLIGHT_S = 3.0
+"""How long a start waits for etcd. After that the settings are checked when etcd responds."""
 TIDY_PERIOD_S = 300
 """etcd's history is kept for so long, or twice that."""
 FULL_PAUSE_S = 5
@@ -61,7 +63,11 @@ class Election(Protocol):
     is_current: bool
     """That store is known to be up to date."""
     members: Mapping[str, str]
-    """Etcd's, while this server leads: by address, why one does not answer; empty if it does."""
+    """The problem of each etcd member by its address; empty if it has none."""
+
+    async def start(self) -> None:
+        """Raises ConfigError or AccessError if the settings would keep this server from leading."""
+        ...
 
     async def lead(self) -> SqliteStore:
         """Returns when this server leads; to be closed before the next call."""
@@ -89,6 +95,9 @@ class Alone:
         self.is_current = False
         self.members: Mapping[str, str] = {}
 
+    async def start(self) -> None:
+        """The settings are checked when the term begins."""
+
     async def lead(self) -> SqliteStore:
         """See Election.lead."""
         return await SqliteStore.open(self._path, UPGRADES)
@@ -112,20 +121,38 @@ class EtcdElection:
         self._config = config
         self._address = address
         self._keys = Keys(config.etcd_prefix)
-        self._client = EtcdClient(etcd)
+        self._client = EtcdClient(etcd, config.store.with_name(backup.MEMBERS))
         self._lock_fd = hold(config.store.parent, "the MDS's data directory")
         self._leadership: Leadership | None = None
         self._renewal: asyncio.Task[None] | None = None
         self._store: SqliteStore
         self._has_tried = False
+        self._is_checked = False
+        self._looking: asyncio.Task[None] | None = None
         self.leader = ""
         self.problem = ""
         self.table: CopysetTable | None = None
         self.is_current = False
         self.members: Mapping[str, str] = {}
 
+    async def start(self) -> None:
+        """See Election.start."""
+        self._looking = background.start(self._look(), "monitoring of etcd members")
+        with contextlib.suppress(TimeoutError, UnavailableError, StorageError):
+            async with asyncio.timeout(PREFLIGHT_S):
+                await preflight.check_identity(self._client, self._keys, self._config.store)
+                await self._check_settings()
+
+    async def _check_settings(self) -> None:
+        if not self._is_checked:
+            await preflight.check_settings(
+                self._client, self._keys, lambda txn: pool.check_option(txn, self._config.replicas)
+            )
+            self._is_checked = True
+
     async def close(self) -> None:
         """Lets another one lead."""
+        await background.stop(self._looking)
         await self.resign()
         await self._client.close()
         os.close(self._lock_fd)
@@ -164,7 +191,6 @@ class EtcdElection:
             "monitoring of the local metadata copy": _watch(self._store),
             "the keepalive write for followers": _assure(self._store),
             "etcd history compaction": self._tidy(self._leadership),
-            "monitoring of etcd members": self._look(),
         }
 
     async def _win(self, follower: Follower) -> Leadership:
@@ -174,6 +200,8 @@ class EtcdElection:
                 leadership = await self._campaign(follower)
                 self._leadership = leadership
                 self._renewal = asyncio.create_task(renew_always(leadership))
+                if await follower.conflict() is not None:
+                    raise NotLeaderError(problem="the metadata in etcd changed during the election")
                 revision = await finish(leadership)
                 await self._check_schema(leadership)
                 while not follower.expect(revision):
@@ -181,7 +209,7 @@ class EtcdElection:
                     with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout(POLL_S):
                             await follower.reach(revision)
-            except (JournalError, UnavailableError, NotLeaderError) as error:
+            except (JournalError, UnavailableError, AccessError, NotLeaderError) as error:
                 log.warning("this metadata server failed to become leader: %s", error)
                 await self.resign()
             else:
@@ -193,33 +221,44 @@ class EtcdElection:
         while True:
             follower.leader_moved.clear()
             try:
-                leader = await self._client.get(self._keys.leader)
-                batch = await self._client.get(self._keys.batch)
-                self.leader = leader.value.decode() if leader is not None else ""
-                self.problem = ""
-                if self.leader and batch is not None:
-                    follower.hear_leader(batch.mod_revision)
-                complete = batch is None or follower.expect(batch.mod_revision)
-                complete = complete and await self._prepare(follower)
-                if leader is None and complete:
-                    found = await Leadership.take(
-                        self._client, self._keys, self._address(), self._config.leader_lease_s
-                    )
-                    if found is not None:
-                        return found
+                if (found := await self._try_to_lead(follower)) is not None:
+                    return found
             except NoSpaceError as error:
                 log.error("no metadata server can become leader: %s", error)
                 self.problem = f"{error}; {error.hint}"
                 await self._make_space()
-            except UnavailableError as error:
-                log.warning("%s", error)
-                self.leader, self.problem = "", f"{error}; {error.hint}"
+            except (UnavailableError, AccessError, StorageError) as error:
+                self._report(error)
             except NotLeaderError as error:
                 log.warning("%s", error)
             follower.check()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(POLL_S):
                     await follower.leader_moved.wait()
+
+    async def _try_to_lead(self, follower: Follower) -> Leadership | None:
+        leader = await self._client.get(self._keys.leader)
+        batch = await self._client.get(self._keys.batch)
+        if (conflict := await follower.conflict()) is not None:
+            self._report(conflict)  # clients must not be sent to the leader of other metadata
+            return None
+        await self._check_settings()
+        self.leader = leader.value.decode() if leader is not None else ""
+        self.problem = ""
+        if self.leader and batch is not None:
+            follower.hear_leader(batch.mod_revision)
+        complete = batch is None or follower.expect(batch.mod_revision)
+        if not (complete and await self._prepare(follower)) or leader is not None:
+            return None
+        lease_s = self._config.leader_lease_s
+        return await Leadership.take(self._client, self._keys, self._address(), lease_s)
+
+    def _report(self, error: CopygateError) -> None:
+        """Logs a new reason why this server cannot lead, and gives it to clients."""
+        problem = f"{error}; {error.hint}" if error.hint else str(error)
+        if problem != self.problem:
+            log.error("this metadata server cannot serve: %s", problem)
+        self.leader, self.problem = "", problem
 
     async def _prepare(self, follower: Follower) -> bool:
         """Has all copysets in memory, which would take long when this server takes over. False: the
@@ -238,17 +277,8 @@ class EtcdElection:
         found = await self._client.get(self._keys.schema)
         if found is None:
             await leadership.commit([put(self._keys.schema, u32(SCHEMA))])
-        elif found.value in (INCOMPLETE, MOVED):
-            raise ConfigError(
-                f"the metadata in etcd is marked as {found.value.decode()}",
-                hint="migrate the metadata to etcd again: copygate mds migrate --to-etcd",
-            )
-        elif found.value != u32(SCHEMA):
-            raise StorageError(
-                "the metadata in etcd has a different schema version",
-                context={"schema": int.from_bytes(found.value, "big"), "known": SCHEMA},
-                hint="run the same Copygate version as the other metadata servers",
-            )
+        else:
+            preflight.check_schema(found.value)
 
     async def _tidy(self, leadership: Leadership) -> None:
         """Forgets etcd's history, now and then or when its space is needed."""
@@ -268,17 +298,17 @@ class EtcdElection:
                 elif known:
                     await self._client.compact(known)
                     await self._client.tidy(UNUSED_MAX)
-                known = await self._client.revision()
+                known = await self._client.revision(self._keys.batch)
             except CopygateError as error:
                 log.warning("cannot compact the etcd history: %s", error)
 
     async def _look(self) -> None:
         while True:
-            self.members = await self._client.look()
+            self.members = await self._client.look(self._keys.trial)
             await asyncio.sleep(LOOK_S)
 
     async def _make_space(self) -> None:
-        await self._client.compact(await self._client.revision())
+        await self._client.compact(await self._client.revision(self._keys.batch))
         await self._client.tidy(0)
 
     async def resign(self) -> None:

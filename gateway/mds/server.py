@@ -28,7 +28,7 @@ from gateway.mds.store import Store
 from gateway.mds.store.refusal import NotLeaderError
 from gateway.mds.term import Term
 from gateway.proto import cluster_pb2 as cl
-from gateway.rpc.endpoint import Endpoint
+from gateway.rpc.endpoint import ANYWHERE, Endpoint, host_of, parse_endpoint
 from gateway.rpc.server import BaiduServer, ServerLimits
 from gateway.rpc.sockets import share_of_files
 
@@ -68,7 +68,7 @@ class MdsServer:
         self._now_ms = now_ms
         self._cleanup = contextlib.AsyncExitStack()
         self._election: Election = Alone(config.store)
-        self._gate = Gate(lambda: NotLeaderError(self._election.leader, self._election.problem))
+        self._gate = Gate(self._refusal)
         self.page = Page()
         """The metrics. Parts of the server register theirs at its registry, see metrics.py."""
         self.page.add("cluster", self._describe)
@@ -106,6 +106,7 @@ class MdsServer:
                 self._election = EtcdElection(self.config, self.config.etcd, self._reached)
             stack.push_async_callback(self._election.close)
             stack.push_async_callback(self._end_term)
+            await self._election.start()
             if self.config.etcd is None:
                 await self._begin_term()
             # A quarter of what may be open for each kind of connection; the store needs some, too.
@@ -130,6 +131,11 @@ class MdsServer:
             stack.push_async_callback(background.stop, serving_terms)
             self._cleanup = stack.pop_all()
         log.info("listening on %s", ", ".join(map(str, (*self.addresses, *self.grpc_addresses))))
+        if self.config.etcd is not None and _is_wildcard(self._reached()):
+            log.warning(
+                "without --advertise, standbys cannot refer clients to this server; "
+                "list all metadata servers in --mds"
+            )
 
     async def _describe(self) -> str:
         """The cluster's state is told by the server that leads."""
@@ -141,8 +147,12 @@ class MdsServer:
 
     async def _tell_targets(self) -> tuple[str, str]:
         """Whom Prometheus has to ask; one that does not lead knows itself alone."""
-        ours = [address for address in [reached(self.metrics)] if address]
-        members = self.config.etcd.endpoints if self.config.etcd is not None else ()
+        at = self.metrics
+        if at is not None and at.is_wildcard and self.config.advertise is not None:
+            at = replace(at, host=parse_endpoint(self.config.advertise).host)
+        ours = [address for address in [reached(at)] if address]
+        configured = self.config.etcd.endpoints if self.config.etcd is not None else ()
+        members = tuple(self._election.members) or configured
         found = targets.describe(ours, cl.ClusterStatusResponse(), (), members)
         if self.term is not None:
             service = self.term.service
@@ -156,8 +166,18 @@ class MdsServer:
 
     def _reached(self) -> str:
         """Where commands on other machines find this server."""
-        over_tcp = (str(address) for address in self.grpc_addresses if not address.is_unix)
-        return next(over_tcp, self.grpc_address)
+        grpc = next((address for address in self.grpc_addresses if not address.is_unix), None)
+        if grpc is None or self.config.advertise is None:
+            return str(grpc or self.grpc_address)
+        advertised = parse_endpoint(self.config.advertise)
+        if any(address.port == advertised.port for address in self.addresses):
+            return str(replace(advertised, port=grpc.port))
+        return str(advertised.grpc_beside)  # the ports are translated
+
+    def _refusal(self) -> NotLeaderError:
+        """Without a leader's address, a client continues with the next server of its own list."""
+        leader = self._election.leader
+        return NotLeaderError("" if _is_wildcard(leader) else leader, self._election.problem)
 
     async def _serve(self) -> None:
         """One term after the other. Without others that would take over the first failure is the
@@ -262,6 +282,10 @@ async def running(
             etcd=config.etcd.endpoints if config.etcd is not None else (),
             pid=os.getpid(),
         )
+
+
+def _is_wildcard(address: str) -> bool:
+    return host_of(address) in ANYWHERE
 
 
 def _version() -> str:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import os
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -22,6 +22,8 @@ from gateway.mds.store.view import position
 STORE = "metadata.sqlite"
 COPY = "copy.sqlite"
 """Of what is in etcd."""
+MEMBERS = "etcd-members.json"
+"""The members of etcd that the server has discovered."""
 PREFIX = "mds-"
 SUFFIX = ".sqlite"
 TIME_FORMAT = "%Y%m%dT%H%M%SZ"
@@ -33,6 +35,15 @@ def save(folder: Path, target: Path) -> Path:
 
     Raises InvalidArgumentError if there is no store, StorageError.
     """
+    source = source_of(folder)
+    if target.is_dir():
+        target /= _next_name(target)
+    copy(source, target)
+    return target
+
+
+def source_of(folder: Path) -> Path:
+    """The file that has the metadata of a server's folder. Raises as save() does."""
     source = folder / STORE
     if not source.is_file() and (folder / COPY).is_file():
         source = folder / COPY
@@ -50,17 +61,14 @@ def save(folder: Path, target: Path) -> Path:
             context={"file": source},
             hint="specify the MDS's data directory with --data",
         )
-    if target.is_dir():
-        target /= _next_name(target)
-    _copy(source, target)
-    return target
+    return source
 
 
 def _next_name(folder: Path) -> str:
     """The time; a second after the newest backup's if the clock was set back since. By their names
     the newest are told."""
     now = datetime.now(UTC)
-    names = [path.name for path in _dated(folder)]
+    names = [path.name for path in dated(folder)]
     if names and names[0] >= _name(now):
         text = names[0].removeprefix(PREFIX).removesuffix(SUFFIX)
         now = datetime.strptime(text, TIME_FORMAT).replace(tzinfo=UTC) + timedelta(seconds=1)
@@ -71,14 +79,15 @@ def _name(moment: datetime) -> str:
     return f"{PREFIX}{moment:{TIME_FORMAT}}{SUFFIX}"
 
 
-def _dated(folder: Path) -> list[Path]:
+def dated(folder: Path) -> list[Path]:
     """The backups that have the time as their name, newest first."""
     return sorted(folder.glob(f"{PREFIX}????????T??????Z{SUFFIX}"), reverse=True)
 
 
-def prune(folder: Path, keep: int) -> list[Path]:
-    """Removes all but the newest backups that have the time as their name; returns them."""
-    names = _dated(folder)
+def prune(folder: Path, keep: int, spare: Collection[Path] = ()) -> list[Path]:
+    """Removes all but the newest backups that have the time as their name; returns them. Those in
+    ``spare`` are neither counted nor removed."""
+    names = [path for path in dated(folder) if path not in spare]
     for path in names[keep:]:
         path.unlink()
     return names[keep:]
@@ -97,7 +106,7 @@ def restore(backup: Path, folder: Path, *, set_aside: bool = False) -> Path | No
         )
     # First the new one, for which there may be no space.
     fresh = target.with_name(f"{STORE}.restored")
-    _copy(backup, fresh)
+    copy(backup, fresh)
     replaced = target.exists()
     aside = rename(target)
     fresh.replace(target)
@@ -139,15 +148,17 @@ def check(path: Path) -> int:
         return int(schema)
 
 
-def _copy(source: Path, target: Path) -> None:
+def copy(source: Path, target: Path, *, verify: bool = True) -> None:
+    """Copies a store that may be in use. The target is complete and durable, or absent."""
     temporary = target.with_name(f"{target.name}.tmp-{os.getpid()}")
     try:
         os.close(os.open(temporary, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o600))
         try:
-            with opened(source) as db, opened(temporary) as copy:
-                db.backup(copy)
-                copy.execute("PRAGMA journal_mode = DELETE")
-            check(temporary)
+            with opened(source) as db, opened(temporary) as new:
+                db.backup(new)
+                new.execute("PRAGMA journal_mode = DELETE")
+            if verify:
+                check(temporary)
             descriptor = os.open(temporary, os.O_RDONLY | os.O_CLOEXEC)
             try:
                 os.fsync(descriptor)

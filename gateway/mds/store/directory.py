@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from gateway.daemon.folder import exclusive, make_folder
-from gateway.errors import ConfigError, ExistsError, NotFoundError
+from gateway.errors import ConfigError, ExistsError, NotFoundError, OutdatedError
 from gateway.mds.store import backup
 
 if TYPE_CHECKING:
@@ -29,6 +29,7 @@ class Saved:
     file: Path
     size: int
     removed: tuple[Path, ...]
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,11 +66,49 @@ def store_of(folder: Path, *, shared: bool) -> Path:
     return copy if shared else own
 
 
-def back_up(folder: Path, target: Path, *, keep: int | None = None) -> Saved:
-    """Copies the metadata to a file or into a directory, which keeps the newest `keep` backups."""
+def back_up(
+    folder: Path,
+    target: Path,
+    *,
+    keep: int | None = None,
+    etcd: EtcdConfig | None = None,
+    prefix: str = "copygate",
+) -> Saved:
+    """Copies the metadata to a file or into a directory, which keeps the newest `keep` backups.
+
+    A copy of the metadata in etcd is compared with `etcd`, if that is given. Metadata that may be
+    outdated raises OutdatedError with `keep`, and is saved with a warning otherwise. Backups of
+    other clusters are never removed.
+    """
+    from gateway.mds.store import retention  # noqa: PLC0415 - imports protobuf
+
+    source = backup.source_of(folder)
+    is_copy = source.name == backup.COPY
+    doubt = retention.doubt_about_copy(source, etcd, prefix) if is_copy else ""
+    origin = retention.origin_of(source)
+    older = retention.compare_with_backups(origin, target)
+    doubt = doubt or retention.doubt_about_content(source, origin, older)
+    if doubt and keep is not None:
+        raise OutdatedError(
+            f"no backup was created or removed: {doubt}",
+            context={"file": source},
+            hint="check `copygate status`; to save this metadata anyway, omit --keep",
+        )
+    warnings = [doubt] if doubt else []
+    is_stopped = not retention.is_running(folder)
+    if is_stopped and not doubt:
+        warnings.append("the metadata server is not running")
     made = backup.save(folder, target)
-    removed = backup.prune(target, keep) if keep is not None else []
-    return Saved(made, made.stat().st_size, tuple(removed))
+    removed: list[Path] = []
+    if keep is not None:
+        if is_stopped:  # repeated backups of the same state must not displace earlier states
+            removed += older.identical
+            for path in removed:
+                path.unlink()
+        removed += backup.prune(target, keep, spare=older.foreign)
+        if older.foreign:
+            warnings.append(f"kept the backups of another cluster, such as {older.foreign[0]}")
+    return Saved(made, made.stat().st_size, tuple(removed), tuple(warnings))
 
 
 def restore(file: Path, folder: Path, *, set_aside: bool = False) -> Restored:
@@ -107,6 +146,8 @@ def move_to_sqlite(folder: Path, etcd: EtcdConfig, prefix: str) -> Migrated:
         if own.exists():
             raise ExistsError("the metadata store already exists", context={"file": own})
         new = own.with_name(f"{own.name}.new")
+        for ending in ("", "-wal", "-shm"):  # of an interrupted attempt
+            Path(f"{new}{ending}").unlink(missing_ok=True)
         count = asyncio.run(migration.to_file(etcd, prefix, new))
         new.replace(own)
         if (folder / backup.COPY).exists():

@@ -121,12 +121,17 @@ def _upgrade(db: sqlite3.Connection, path: Path, upgrades: Upgrades) -> None:
         db.execute("COMMIT")
 
 
-def _create(db: sqlite3.Connection) -> None:
-    db.execute("BEGIN IMMEDIATE")
+def create_records(db: sqlite3.Connection, table: str) -> None:
+    """Creates an empty table for records."""
     db.execute(
-        "CREATE TABLE kv (space INTEGER NOT NULL, key BLOB NOT NULL, value BLOB NOT NULL,"
+        f"CREATE TABLE {table} (space INTEGER NOT NULL, key BLOB NOT NULL, value BLOB NOT NULL,"
         " PRIMARY KEY (space, key)) WITHOUT ROWID"
     )
+
+
+def _create(db: sqlite3.Connection) -> None:
+    db.execute("BEGIN IMMEDIATE")
+    create_records(db, "kv")
     db.execute(f"PRAGMA application_id = {APPLICATION_ID}")
     db.execute(f"PRAGMA user_version = {SCHEMA}")
     db.execute("COMMIT")

@@ -13,7 +13,7 @@ import time
 from collections.abc import Iterable
 from typing import cast
 
-from gateway.errors import CopygateError, NoSpaceError, StorageError, UnavailableError
+from gateway.errors import AccessError, CopygateError, NoSpaceError, StorageError, UnavailableError
 from gateway.mds.store import Space, u64
 from gateway.mds.store.journal import JournalError
 from gateway.mds.store.refusal import NotLeaderError
@@ -26,12 +26,16 @@ TRY_MIN_S = 0.1
 RENEWALS = 6
 """Tries to renew a lease in its length."""
 RETRY_S = 0.05
+INCOMPLETE = b"incomplete"
+MOVED = b"moved"
+"""Values of the schema key while no server may use the records."""
 
 
 class Keys:
     """Where things are in etcd: below one prefix."""
 
     def __init__(self, prefix: str) -> None:
+        self.prefix = prefix
         self.all = f"{prefix}/".encode()
         self.leader = self.all + b"leader"
         """Its value is where that server is."""
@@ -147,7 +151,7 @@ class Leadership:
         asked_s = now_s()
         try:
             ttl_s = await self.client.try_renew(self._lease, self.ttl_s / 4)
-        except (UnavailableError, StorageError):
+        except (UnavailableError, StorageError, AccessError):
             return False
         if ttl_s <= 0:
             self._until_s = 0

@@ -9,18 +9,29 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from collections.abc import AsyncIterator, Iterator
 from itertools import islice
 from pathlib import Path
 
 from gateway.errors import BusyError, ExistsError, NotFoundError, StorageError
-from gateway.mds.store import Space, u32
+from gateway.mds.store import Space, origin, seal, u32, u64
 from gateway.mds.store.backup import check, opened
 from gateway.mds.store.etcd_journal import finish, in_parts, operations
 from gateway.mds.store.file import SCHEMA
 from gateway.mds.store.follower import Follower
+from gateway.mds.store.guard import Shared, origin_of_copy
 from gateway.mds.store.journal import JournalError
-from gateway.mds.store.leadership import Keys, Leadership, delete, put, renew_always
+from gateway.mds.store.leadership import (
+    INCOMPLETE,
+    MOVED,
+    Keys,
+    Leadership,
+    delete,
+    put,
+    renew_always,
+)
+from gateway.proto import etcd_pb2 as et
 from gateway.rpc.etcd import EtcdClient, EtcdConfig
 
 Record = tuple[tuple[Space, bytes], bytes]
@@ -29,9 +40,8 @@ LEASE_S = 10
 DELETE_STEP = 1000
 AT_ONCE = 32
 """Transactions that are under way: etcd writes them to its disks together."""
-INCOMPLETE = b"incomplete"
-MOVED = b"moved"
-"""In the place of the schema."""
+STAMPS = {(Space.CLUSTER, origin.RESTORED), (Space.CLUSTER, origin.REPLACES)}
+"""Records that a restore writes itself, so that they can differ from those of its source."""
 
 
 @contextlib.asynccontextmanager
@@ -91,6 +101,7 @@ async def to_etcd(source: Path, etcd: EtcdConfig, prefix: str, *, replace: bool 
                 hint="choose another --etcd-prefix, or remove the existing metadata: etcdctl del "
                 "--prefix",
             )
+        stamps = _stamps(keys, origin_of_copy(source), (await Shared.read(client, keys)).origin)
         await leadership.commit([put(keys.schema, INCOMPLETE)])
         async for page in client.pages(keys.records):
             for some in range(0, len(page.kvs), DELETE_STEP):
@@ -105,18 +116,32 @@ async def to_etcd(source: Path, etcd: EtcdConfig, prefix: str, *, replace: bool 
                 "verification failed: the metadata in etcd differs from the source",
                 hint="try again",
             )
-        await leadership.commit([put(keys.schema, u32(SCHEMA))])
+        await leadership.commit([*stamps, put(keys.schema, u32(SCHEMA))])
     return count
+
+
+def _stamps(keys: Keys, new: origin.Origin, old: origin.Origin) -> list[et.Operation]:
+    """The records by which servers know that etcd's metadata was replaced on purpose."""
+    values = {origin.RESTORED: u64(max(time.time_ns(), new.restored + 1, old.restored + 1))}
+    if old.is_foreign_to(new):
+        values[origin.REPLACES] = old.cluster.encode()
+    return [
+        put(keys.record(Space.CLUSTER, key), seal.seal(Space.CLUSTER, key, value))
+        for key, value in values.items()
+    ]
 
 
 async def _compare(client: EtcdClient, keys: Keys, source: Path) -> int | None:
     """How many records there are; None if those of the file are others."""
-    count, records = 0, _records(source)
+    count, records = 0, (record for record in _records(source) if record[0] not in STAMPS)
     async for page in client.pages(keys.records):
         for found in page.kvs:
-            if next(records, None) != (keys.place(found.key), found.value):
+            place = keys.place(found.key)
+            if place in STAMPS:
+                continue
+            if next(records, None) != (place, found.value):
                 return None
-        count += len(page.kvs)
+            count += 1
     return count if next(records, None) is None else None
 
 

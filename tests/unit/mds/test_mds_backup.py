@@ -89,7 +89,7 @@ async def test_what_is_there_stays_if_the_backup_cannot_be_put_beside_it(
         raise CopygateError("no space")
 
     with monkeypatch.context() as patched:
-        patched.setattr(backup, "_copy", full)
+        patched.setattr(backup, "copy", full)
         with pytest.raises(CopygateError, match="no space"):
             backup.restore(file, served.folder, set_aside=True)
     await served.start()

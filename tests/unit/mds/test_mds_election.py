@@ -73,7 +73,9 @@ class Cluster:
                 store=store,
                 listen=("127.0.0.1:0",),
                 grpc_listen=("127.0.0.1:0",),
-                etcd=EtcdConfig(tuple(f"http://127.0.0.1:{relay.port}" for relay in relays)),
+                etcd=EtcdConfig(
+                    tuple(f"http://127.0.0.1:{relay.port}" for relay in relays), discovery=False
+                ),
                 etcd_prefix=str(self.folder),
                 leader_lease_s=self.lease_s,
             )

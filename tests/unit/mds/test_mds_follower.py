@@ -2,6 +2,7 @@
 """A server that follows has all copysets in memory, so that it serves soon when it takes over."""
 
 import asyncio
+import contextlib
 import sqlite3
 import uuid
 from dataclasses import replace
@@ -88,16 +89,18 @@ async def test_a_copy_that_is_damaged_is_read_anew_before_the_server_takes_over(
     await election.close()
 
 
-@pytest.mark.parametrize("page", [0, 1])
-async def test_a_copy_that_sqlite_cannot_read_is_replaced(shared, page):
+@pytest.mark.parametrize("part", ["header", "records"])
+async def test_a_copy_that_sqlite_cannot_read_is_replaced(shared, part):
     config = shared("a")
     server = MdsServer(config)
     await server.start()
     await eventually(lambda: server.term)
     await register(server, 1)
     await server.stop()
+    with contextlib.closing(sqlite3.connect(config.store)) as db:
+        [root] = db.execute("SELECT rootpage FROM sqlite_schema WHERE name = 'kv'").fetchone()
     with config.store.open("r+b") as file:
-        file.seek(page * 4096)
+        file.seek((root - 1) * 4096 if part == "records" else 0)
         file.write(b"\xdb" * 4096)
     server = MdsServer(config)
     await server.start()
@@ -117,8 +120,8 @@ async def test_records_that_take_long_to_read_are_waited_for(shared):
     election = EtcdElection(config, config.etcd, lambda: "here")
     read = election._client.pages
 
-    async def read_slowly(prefix):
-        async for page in read(prefix):
+    async def read_slowly(*arguments):
+        async for page in read(*arguments):
             await asyncio.sleep(4 * POLL_S)
             yield page
 

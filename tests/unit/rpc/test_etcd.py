@@ -108,7 +108,7 @@ async def test_two_requests_that_a_silent_member_keeps_go_on_to_the_next_one(etc
         address = "http://127.0.0.1:{1}".format(*silent.getsockname())
         client = EtcdClient(EtcdConfig((address, *etcd.endpoints, *etcd.endpoints)))
         assert min(await asyncio.gather(client.revision(), client.revision())) > 0
-        assert client.member == 1
+        assert client.member.url == etcd.endpoints[0]
         await client.close()
 
 
@@ -142,7 +142,7 @@ async def test_what_may_have_been_done_is_not_called_refused(etcd, monkeypatch, 
     async def fail(*_):
         raise grpc.aio.AioRpcError(grpc.StatusCode[code], grpc.aio.Metadata(), grpc.aio.Metadata())
 
-    monkeypatch.setattr("gateway.rpc.etcd._ask", fail)
+    monkeypatch.setattr("gateway.rpc.etcd_member.Member.ask", fail)
     client = EtcdClient(EtcdConfig(etcd.endpoints))
     with pytest.raises(UnavailableError):
         await client.try_txn(put(b"a"))
