@@ -45,7 +45,8 @@ def _problems(session: Session, status: Status) -> Iterator[Problem]:
     restores = [restore_state.describe(restore) for restore in status.waiting_restores]
     hints = {"; ".join(parts): parts for parts in restores}
     for warning in status.warnings:
-        yield Problem(*hints.get(warning, (warning, None)), serious=False)
+        what, hint = hints.get(warning, (warning, None))
+        yield Problem(what, hint, serious=False)
     yield from _slow_changes(session)
     yield from _balance(session)
 

@@ -27,11 +27,13 @@ def reports(
         )
         for pool_id, record in sorted(table.pools.items())
     }
-    for key, copyset in table.doubtful((), table.misplaced):
+    for key, copyset in table.doubtful((), (*table.misplaced, *table.pending.changes)):
         report = found[copysets.place(key)[0]]
         missing = report.replicas - len(copyset.voters)
         report.misplaced += key in table.misplaced
-        report.surplus_replicas += max(0, -missing)
+        report.surplus_replicas += max(
+            0, _voters_to_be(table, key, copyset.voters) - report.replicas
+        )
         if missing > 0:
             report.missing_replicas += missing
             report.missing_bytes += _bytes_to_copy(table, liveness, key, missing)
@@ -52,6 +54,13 @@ def stored_bytes(liveness: Liveness) -> dict[int, int]:
     for (pool_id, _), report in liveness.led.copy().items():
         found[pool_id] += report.stored_bytes
     return found
+
+
+def _voters_to_be(table: CopysetTable, key: bytes, voters: tuple[int, ...]) -> int:
+    """Counts a replica that is still being added, and a replica that moves only once."""
+    change = table.pending.changes.get(key)
+    target, source = changes.ends(change) if change is not None else (0, 0)
+    return len({*voters, target} - {source}) if target else len(voters)
 
 
 def _bytes_to_copy(table: CopysetTable, liveness: Liveness, key: bytes, missing: int) -> int:

@@ -249,8 +249,21 @@ async def test_change_continues_after_cancellation_and_can_be_reversed(single, m
         task = asyncio.create_task(set_replicas(mds, number, **options))
         await single.until(task.done, "the change")
         assert (task.result().previous_replicas, task.result().complete) == (previous, True)
-        assert {len(group.voters) for group in single.groups.values()} == {number}
+        for copyset in await mds.client.list_copysets():
+            moves = copyset.change.add and copyset.change.remove  # the balancer may have begun
+            assert moves or sum(not member.learner for member in copyset.members) == number
         assert steps[-1].done == steps[-1].total
+
+
+async def test_reversal_is_not_complete_while_a_replica_is_still_being_added(single, mds):
+    for number in (2, 3):
+        await single.add(number)
+    await single.beat(2)
+    await set_replicas(mds, 3)
+    await mds.next_scheduler_round()
+    await mds.client.schedule(paused=True)
+    assert await mds.client.list_copysets(changing=True)
+    assert not (await set_replicas(mds, 1, allow_fewer=True)).complete
 
 
 async def test_server_restarts_with_a_former_number_but_not_with_another(single, mds, caplog):
