@@ -320,7 +320,7 @@ class EtcdElection:
             renewal.cancel()
             await asyncio.gather(renewal, return_exceptions=True)
         if leadership is not None:
-            with contextlib.suppress(UnavailableError, StorageError):
+            with contextlib.suppress(UnavailableError, AccessError, StorageError):
                 await leadership.resign()
 
 

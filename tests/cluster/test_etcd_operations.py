@@ -201,3 +201,22 @@ def test_password_in_an_option_is_rejected_and_not_shown(settings):
     with pytest.raises(ConfigError, match="must not contain") as caught:
         EtcdConfig(**settings)
     assert "Swordfish" not in f"{caught.value} {caught.value.hint}"
+
+
+async def test_server_reports_refused_writes_and_stops_cleanly(start, tmp_path):
+    etcd, local = start("auth", "--bcrypt-cost=4").start(), ("127.0.0.1:0",)
+    shared = EtcdConfig(etcd.endpoints)
+    server = MdsServer(MdsConfig(tmp_path / "copy", local, local, etcd=shared, leader_lease_s=600))
+    await server.start()
+    try:
+        await eventually(lambda: server.term)
+        for words in ("user add root:example", "user grant-role root root", "auth enable"):
+            await ctl(etcd, *words.split())
+        async with MdsClient(server.grpc_address, timeout_s=LIMIT_S) as client:
+
+            async def problem():
+                return (await client.status()).etcd[0].problem
+
+            assert (await eventually(problem)).startswith("refuses writes: access denied")
+    finally:
+        await server.stop()
