@@ -11,6 +11,7 @@ it any more, and the chunks forget it (prune.py).
 
 from __future__ import annotations
 
+import logging
 import os
 from collections import defaultdict
 from collections.abc import Callable, Mapping
@@ -31,6 +32,8 @@ from gateway.mds.volumes import (
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
+
+log = logging.getLogger(__name__)
 
 SNAPSHOTS_MAX = 200
 """Of a volume, with those that are being deleted; CG_SNAPSHOTS_MAX of the chunkserver."""
@@ -227,6 +230,12 @@ def prepare(
         made.pending = True
     if can_tear(txn, info, sessions, paused=bool(made.group)):
         made.may_be_torn = True
+        clients = (
+            record.client + ("" if leases.is_live(record, clock) else " (lease expired)")
+            for record in writers(txn, info, sessions)
+        )
+        path = f"{tree.full_path(txn, info)}{rules.SNAPSHOT_MARK}{made.name}"
+        log.warning("the snapshot %s may be torn; its writers: %s", path, ", ".join(clients))
     _inherit(txn, info, made)
     _put(txn, info, made)
 

@@ -49,11 +49,13 @@ async def test_snapshot_is_marked_if_one_of_several_writers_is_silent(mds, silen
     assert await marks(mds) == [torn]
 
 
-async def test_snapshot_is_marked_if_the_owner_is_silent_and_another_client_shares(mds):
+async def test_snapshot_is_marked_if_the_owner_is_silent_and_another_client_shares(mds, caplog):
     await Writer(mds, "/disk").open()
     mds.clock.move(60)
     async with watching(await sharers(mds, 1)):
         assert (await mds.client.create_snapshot("/disk@x")).may_be_torn
+    assert "/disk@x may be torn" in caplog.text
+    assert caplog.text.count("(lease expired)") == 1
 
 
 async def test_snapshot_is_marked_if_a_client_that_cannot_pause_shares_the_volume(mds):
