@@ -123,14 +123,14 @@ class Cluster:
         """What a chunkserver says. It leads a third of its copysets."""
         request = cl.HeartbeatRequest(
             chunkserver_id=chunkserver_id, uuid=disk(chunkserver_id), capacity_bytes=1 << 40,
-            used_bytes=5, assignment_revision=1,
+            used_bytes=len(self._held[chunkserver_id]) * GIB, assignment_revision=1,
         )  # fmt: skip
         for number in self._held[chunkserver_id]:
             group = self.groups[number]
             leads = group[number // len(group) % ZONES] == chunkserver_id
             report = request.copysets.add(
                 logical_pool_id=1, copyset_id=number, leader=leads,
-                applied_index=9, member_id=chunkserver_id, term=1, last_index=9,
+                applied_index=9, member_id=chunkserver_id, term=1, last_index=9, stored_bytes=GIB,
             )  # fmt: skip
             for member in group if report.leader else ():
                 report.members_index, report.members_committed = 0, True
