@@ -25,6 +25,8 @@ from gateway.proto import moves_pb2 as mv
 from gateway.units import format_size
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from gateway.api.cluster import Cluster
     from gateway.api.progress import Monitor
     from gateway.api.session import Session
@@ -220,7 +222,9 @@ class Move:
             else:
                 self._monitor.sleep(POLL_S)
         # Only the newest snapshot is needed as a base.
-        delete_own_snapshots(self._cluster, self._path, self._state, keep_newest=True)
+        for path in _own_snapshots(self._path, self._state, self._state.snapshots[:-1]):
+            with contextlib.suppress(BusyError, NotFoundError):
+                self._cluster.delete_snapshot(path)
 
     def _await_copy(self) -> None:
         """Gets the current state, as soon as no other process has the copy open."""
@@ -343,12 +347,24 @@ class Move:
         return opened
 
 
-def delete_own_snapshots(
-    cluster: Cluster, path: str, state: mv.MoveResponse, *, keep_newest: bool = False
-) -> None:
-    """Deletes the snapshots that a move has taken, except those that a user protects or reads."""
-    for snapshot in state.snapshots[:-1] if keep_newest else state.snapshots:
-        name = snapshot.fileName.rpartition(MARK)[2]
-        if name.startswith(state.own_prefix):
-            with contextlib.suppress(BusyError, NotFoundError):
-                cluster.delete_snapshot(f"{path}{MARK}{name}")
+def cancel(cluster: Cluster, path: str) -> None:
+    """Destroys the copy and deletes the move's snapshots."""
+    state = cluster.move_step("CancelMove", path)
+    # A process that is moving the volume, or was killed, may still have one of them open.
+    patience = _Patience(state.lease_ms / 1000 + 1)
+    for snapshot in _own_snapshots(path, state, state.snapshots):
+        while True:
+            try:
+                with contextlib.suppress(NotFoundError):
+                    cluster.delete_snapshot(snapshot)
+                break
+            except BusyError:
+                if patience.is_over():
+                    raise
+            time.sleep(POLL_S)
+
+
+def _own_snapshots(path: str, state: mv.MoveResponse, among: Iterable[FileInfo]) -> list[str]:
+    """The paths of the snapshots that a move has taken, except those that a user protects."""
+    names = (one.fileName.rpartition(MARK)[2] for one in among if not one.isProtected)
+    return [f"{path}{MARK}{name}" for name in names if name.startswith(state.own_prefix)]

@@ -217,11 +217,10 @@ class Volumes:
 
     def cancel_move(self, name: str) -> VolumeInfo:
         """Gives up a move and frees the space that it uses. Does nothing if there is no move."""
-        from gateway.api.move import delete_own_snapshots  # noqa: PLC0415 - slow import
+        from gateway.api.move import cancel  # noqa: PLC0415 - slow import
 
-        cluster, path = self._session.cluster, volume_path(name)
-        delete_own_snapshots(cluster, path, cluster.move_step("CancelMove", path))
-        return self.get(path)
+        cancel(self._session.cluster, volume_path(name))
+        return self.get(name)
 
     def delete(
         self,

@@ -9,13 +9,15 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
+import copygate
 import pytest
+from gateway.proto.iscsi_pb2 import ExportRecord
 from support.stack import Stack
 from support.tools import COPYGATE
 from support.waiting import LIMIT_S, wait_until
 
-import copygate
 from gateway.api import move
+from gateway.api.cluster import Cluster
 from gateway.api.session import Session
 
 pytestmark = pytest.mark.timeout(240)
@@ -295,6 +297,52 @@ def test_cancelled_move_leaves_nothing(site, cg):
         cg.volumes.move("undo", "none")
     cg.volumes.delete("undo")
     cg.volumes.recover("undo")
+
+
+def test_cancel_stops_a_running_move_and_deletes_its_snapshot(cg):
+    cg.volumes.create("stopped", SIZE)
+    _write(cg, "stopped", 0, 2 * MIB)
+    cancelled = []
+    with ThreadPoolExecutor(1) as pool:
+
+        def cancel_once(_):
+            if not cancelled:
+                cancelled.append(pool.submit(cg.volumes.cancel_move, "stopped"))
+                wait_until(lambda: not cg.volumes.get("stopped").moving_to, "the cancellation")
+
+        with pytest.raises(copygate.NotFoundError, match="was cancelled"):
+            cg.volumes.move("stopped", "safe", progress=cancel_once)
+    assert cancelled[0].result().pool == "default"
+    assert not _leftovers(cg, "stopped")
+
+
+def test_move_continues_when_all_copied_snapshots_were_deleted(cg, core):
+    cg.volumes.create("rebased", SIZE)
+    _write(cg, "rebased", 0, 2 * MIB)
+    cg.snapshots.create("rebased@old")
+    _write(cg, "rebased", 4 * MIB, MIB, seed=2)
+    _interrupt(cg, "rebased", after=3 * MIB)
+    cg.snapshots.delete("rebased@old")
+    with core.open_volume("rebased") as volume:
+        volume.trim(MIB, 0)
+    data = _read(cg, "rebased")
+    assert cg.volumes.move("rebased", "safe").snapshots == 0
+    assert _read(cg, "rebased") == data
+
+
+def test_export_and_lack_of_space_are_refused_before_any_copy(site, cg, monkeypatch):
+    cg.volumes.create("refused", SIZE)
+    _write(cg, "refused", 0, MIB)
+    record = ExportRecord(iqn="iqn.2026-01.test:refused", luns=[{"lun": 1, "volume": "/refused"}])
+    with Session(site.mds_address, f"127.0.0.1:{site.grpc_port}") as session:
+        revision = session.cluster.put_export(record, 0)
+        with pytest.raises(copygate.BusyError, match="exported over iSCSI"):
+            cg.volumes.move("refused", "safe")
+        session.cluster.delete_export(record.iqn, revision)
+    monkeypatch.setattr(Cluster, "free_bytes", lambda _, pool: MIB // 2)
+    with pytest.raises(copygate.NoSpaceError, match="pool safe: 1 MiB needed"):
+        cg.volumes.move("refused", "safe")
+    assert not _leftovers(cg, "refused")
 
 
 def test_clone_moves_with_inherited_data_and_its_parent_only_afterwards(cg):
