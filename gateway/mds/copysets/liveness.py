@@ -101,6 +101,8 @@ class Liveness:
     seen: dict[int, Presence] = field(default_factory=dict)
     led: dict[CopysetKey, cl.CopysetReport] = field(default_factory=dict)
     """What the last leader of each copyset said last, however long ago."""
+    stored: dict[int, int] = field(default_factory=dict)
+    """By pool: the sum of the sizes in ``led``, which is its data counting one replica."""
     refusals: dict[str, tuple[int, str]] = field(default_factory=dict)
     """By the uuids of known disks: when a start of an outdated folder was refused, and why."""
 
@@ -121,6 +123,8 @@ class Liveness:
             known = self.led.get(key)
             if known is None or report.term >= known.term:
                 self.led[key] = report
+                if grown := report.stored_bytes - (known.stored_bytes if known is not None else 0):
+                    self.stored[key[0]] = self.stored.get(key[0], 0) + grown
                 before = self._leading.get(key)
                 if before != chunkserver_id:
                     self._leading[key] = chunkserver_id

@@ -121,7 +121,7 @@ class Scheduler:
             self._blocked = {}
             return False
         with self._contained("creating copysets"):
-            while not starting and await self.run(self._widen):
+            while not starting and await self.run(self._widen) > 0:
                 pass
         with self._contained("replacing stalled replicas"):
             await self.run(self._give_up)

@@ -123,6 +123,7 @@ async def test_new_disk_gets_data_until_the_usage_is_even(single):
     await single.settle()
     [pool] = balance.describe(await single.mds.client.schedule()).pools
     assert pool.usage == (0.2, 0.2)
+    assert single.service.context.liveness.stored == {1: 80 * GIB}
 
 
 async def test_slow_copies_do_not_make_the_balancer_overshoot(single):
