@@ -134,6 +134,7 @@ SCHEMA: Mapping[str, Mapping[str, str]] = {
     "replicate": {
         "to": "addresses",
         "every": "text",
+        "pool": "text",
         "keep": "text",
         "rate": "size",
     },

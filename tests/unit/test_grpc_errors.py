@@ -89,7 +89,7 @@ def test_socket_reason_has_no_errno(error, expected):
 
 
 async def test_etcd_client_reports_a_plain_cause(monkeypatch):
-    fail_calls(monkeypatch, "gateway.rpc.etcd._ask", REFUSED)
+    fail_calls(monkeypatch, "gateway.rpc.etcd_member.Member.ask", REFUSED)
     client = EtcdClient(EtcdConfig(("http://127.0.0.1:2379",)))
     with pytest.raises(UnavailableError) as caught:
         await client.try_renew(1, 1.0)
