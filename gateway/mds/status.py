@@ -44,10 +44,9 @@ class _View:
     """Nobody is known to be offline yet."""
 
 
-def _servers(txn: Transaction, liveness: Liveness, now_ms: int) -> changes.Servers:
+def _responding(liveness: Liveness, now_ms: int) -> frozenset[int]:
     """A chunkserver is shown as down after three missed heartbeats. The scheduler waits longer."""
-    timeout_ms = min(liveness.timeout_ms, liveness.leader_timeout_ms)
-    return chunkservers.servers(txn, liveness.reporting(now_ms, timeout_ms))
+    return liveness.reporting(now_ms, min(liveness.timeout_ms, liveness.leader_timeout_ms))
 
 
 def _awaited(servers: changes.Servers, liveness: Liveness, now_ms: int) -> frozenset[int]:
@@ -70,7 +69,7 @@ def _stopped(liveness: Liveness) -> dict[tuple[int, int], list[int]]:
 
 
 def _view(txn: Transaction, liveness: Liveness, now_ms: int) -> _View:
-    servers = _servers(txn, liveness, now_ms)
+    servers = chunkservers.servers(txn, _responding(liveness, now_ms))
     return _View(
         servers,
         {p.logical_pool_id: p.replicas for p in pool.scan(txn)},
@@ -271,7 +270,7 @@ def summary(
     txn: Transaction, liveness: Liveness, now_ms: int, table: CopysetTable
 ) -> cl.CopysetSummary:
     """How the copysets are."""
-    servers = _servers(txn, liveness, now_ms)
+    servers = chunkservers.servers(txn, _responding(liveness, now_ms))
     return _count(servers, liveness, now_ms, table).summary
 
 
@@ -280,7 +279,9 @@ def status(
 ) -> cl.ClusterStatusResponse:
     """The whole cluster; sessions and version are added by the caller."""
     volumes, allocated = tree.totals(txn)
-    servers = _servers(txn, liveness, now_ms)
+    servers = changes.Servers(
+        lambda: dict(sorted(table.servers.items())), lambda: _responding(liveness, now_ms)
+    )
     replicas = pool.replicas(txn)
     counts, held = _count(servers, liveness, now_ms, table), table.held()
     counts.summary.changing = txn.count(Space.CHANGES)

@@ -37,22 +37,13 @@ def reports(
         if missing > 0:
             report.missing_replicas += missing
             report.missing_bytes += _bytes_to_copy(table, liveness, key, missing)
-    stored = stored_bytes(liveness)
     staying = defaultdict(list)
     for record in table.servers.values():
         if stays(record, liveness, now_ms):
             staying[changes.pool_of(record)].append(record)
     for pool_id, report in found.items():
         _add_space(report, staying[pool_id], liveness)
-        report.used_bytes = stored.get(pool_id, 0)
-    return found
-
-
-def stored_bytes(liveness: Liveness) -> dict[int, int]:
-    """The volume data of each pool, counting one replica, as the leaders last reported it."""
-    found: defaultdict[int, int] = defaultdict(int)
-    for (pool_id, _), report in liveness.led.copy().items():
-        found[pool_id] += report.stored_bytes
+        report.used_bytes = liveness.stored.get(pool_id, 0)
     return found
 
 

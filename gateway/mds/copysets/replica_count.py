@@ -94,7 +94,7 @@ def _too_little_space(
         zones[changes.zone_of(server)] += held + max(
             0, room - int(HEADROOM * server.capacity_bytes)
         )
-    data = pool_report.stored_bytes(liveness).get(pool_id, 0)
+    data = liveness.stored.get(pool_id, 0)
     fits = usable_bytes(zones.values(), wanted)
     if data <= fits:
         return None
