@@ -74,7 +74,7 @@ def create(app: App, name: str, group: tuple[str, ...]) -> None:
     if any(one.may_be_torn for one in taken):
         click.echo(
             "the snapshot may be torn: a client that writes the volume could not be paused, and\n"
-            "may have lost only the MDS. See `copygate volume info` and docs/snapshots.md",
+            "may have lost only the MDS. See the MDS's log and docs/snapshots.md",
             err=True,
         )
 
