@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Prints the requirements of pyproject.toml, one a line: the build's, the project's and the
 extras'; or with --lowest, which has to be alone, the least versions with which the project runs.
+--build, which also has to be alone, prints only the build's.
 
 The build happens without isolation, so that an incremental build folder stays valid; so everything
 that it needs is installed beforehand, from the one list that there is.
@@ -30,5 +31,8 @@ def lowest(pyproject: Path) -> list[str]:
 
 if __name__ == "__main__":
     path = Path(__file__).resolve().parent.parent / "pyproject.toml"
-    found = lowest(path) if sys.argv[1:] == ["--lowest"] else requirements(path, sys.argv[1:])
+    if sys.argv[1:] == ["--build"]:
+        found = tomllib.loads(path.read_text(encoding="utf-8"))["build-system"]["requires"]
+    else:
+        found = lowest(path) if sys.argv[1:] == ["--lowest"] else requirements(path, sys.argv[1:])
     print("\n".join(found))
