@@ -27,21 +27,24 @@ KERNELS ?= 6.1 6.12
 BOOT_ARGS ?=
 # Options of the simulator, e.g. make sim SIM_ARGS="--seed 229 --seeds 1 --trace"
 SIM_ARGS ?= --seeds 10000
+# The base of make image, e.g. BASE=docker.io/library/debian:12-slim. By default it is made with mmdebstrap.
+BASE ?=
 # Seeds of whole stores on simulated disks, which make sim runs after that.
 STORE_SEEDS ?= 2000
 
 export PATH := $(abspath $(BIN)):$(PATH)
 export MESON_NUM_PROCESSES := $(JOBS)
 
-SOURCES := $(shell find csrc gateway packaging/copygate -type f ! -name '*.pyc' 2>/dev/null) \
-	meson.build meson_options.txt pyproject.toml
+SOURCES := $(shell find csrc gateway packaging/copygate packaging/monitoring systemd udev \
+	-type f ! -name '*.pyc' 2>/dev/null) \
+	meson.build meson_options.txt pyproject.toml packaging/copygate.toml
 C_ONLY := -Dwerror=true -Dpython=false -Dtests=true
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .PHONY: help deps venv build demo demo-debian test test-integration test-all test-failed test-seeds test-c \
 	test-python test-lowest test-asan test-tsan lint lint-test-calls \
-	format surface reference man bench bench-mds \
+	format surface reference man deb image lock test-packages bench bench-mds \
 	sim fuzz crash chaos power boot check-tgt-abi install-plugin clean
 
 help: ## List the targets
@@ -99,7 +102,7 @@ test: $(QUICK_NEEDS) ## Unit and property tests, and one end-to-end test of each
 test-integration: $(INTEGRATION_NEEDS) ## Real clusters, etcd, external clients, short crash and chaos runs
 	@$(RUN_TESTS) --tier integration -- $(PYTEST_ARGS)
 
-test-all: $(INTEGRATION_NEEDS) $(if $(filter no,$(VM)),,$(VENV)/.deps-vm) ## Both, plus slow tests, virtual machines and the other Debian release
+test-all: $(INTEGRATION_NEEDS) $(if $(filter no,$(VM)),,$(VENV)/.deps-vm) $(VENV)/.deps-packages ## Both, plus slow tests, virtual machines and the other Debian release
 	@$(RUN_TESTS) --tier quick --tier integration --tier slow -- $(PYTEST_ARGS)
 
 test-failed: $(QUICK_NEEDS) ## Only the tests that failed in the last run
@@ -119,6 +122,20 @@ reference: $(VENV)/.built ## Generate docs/reference from the help texts
 man: $(VENV)/.built ## Generate the man pages in build/man
 	rm -rf $(BUILD)/man
 	$(BIN)/python packaging/reference.py man $(BUILD)/man
+
+deb: ## Build Debian packages for the running release in dist/
+	@packaging/install-deps.sh build deb
+	packaging/build-deb.sh dist
+
+image: deb ## Build a container image from the packages, and save it in dist/; needs root
+	@packaging/install-deps.sh image
+	packaging/build-image.sh dist $(BASE)
+
+lock: ## Update the Python dependencies that the packages contain
+	packaging/lock.sh $(BUILD)/lock
+
+test-packages: $(VENV)/.built $(VENV)/.deps-packages ## Install, upgrade and purge the packages on Debian 12 and 13, and run the image
+	$(BIN)/pytest tests/packages $(PYTEST_ARGS)
 
 test-c: $(BUILD)/c/build.ninja ## The C tests of all tiers
 	meson test -C $(BUILD)/c --print-errorlogs --timeout-multiplier 5
@@ -161,7 +178,8 @@ lint: $(VENV)/.built $(BUILD)/c/build.ninja ## ruff, clang-format, mypy on gatew
 	$(BIN)/python packaging/check_imports.py
 	$(BIN)/python -P packaging/check_installed.py
 	meson compile -C $(BUILD)/c
-	for script in packaging/*.sh .ci/run; do bash -n $$script || exit; done
+	for script in packaging/*.sh packaging/debian/*.pre* packaging/debian/*.post* .ci/run; \
+		do bash -n $$script || exit; done
 
 lint-test-calls: $(VENV)/.built ## Check with mypy that tests and benchmarks call functions correctly
 	cd $(VENV) && $(abspath $(BIN))/mypy --config-file $(CURDIR)/tests/mypy.ini \

@@ -3,7 +3,7 @@
 #
 # Runs a command with a copy of this source in a fresh root of a Debian release, as somebody has it who
 # installed that release and nothing else. Needs root, and mmdebstrap. Nothing is left, interrupted or not,
-# but the downloaded packages, below build/.
+# but the downloaded packages and what the command writes to dist/. Both are in build/in-debian/RELEASE.
 #
 #   packaging/in-debian.sh [RELEASE] COMMAND...
 #
@@ -82,10 +82,12 @@ inside() {
         --aptopt="$folder/apt.conf" --dpkgopt=force-unsafe-io "$release" "$root" ${uri:+"$uri"}
     copy_settings "$root"
     mkdir "$root/src"
-    tar -C "$source_folder" --exclude-vcs --exclude=./build --exclude=./.venv --exclude=__pycache__ -c . |
+    tar -C "$source_folder" --exclude-vcs --exclude=./build --exclude=./dist --exclude=./.venv \
+        --exclude=__pycache__ -c . |
         tar -C "$root/src" --no-same-owner -x
     local cache=$source_folder/build/in-debian/$release
-    mkdir -p "$cache/apt/partial" "$cache/pip" "$root/root/.cache/pip"
+    mkdir -p "$cache/apt/partial" "$cache/pip" "$root/root/.cache/pip" "$cache/dist" "$root/src/dist"
+    mount --bind "$cache/dist" "$root/src/dist"
     mount --bind "$cache/apt" "$root/var/cache/apt/archives"
     mount --bind "$cache/pip" "$root/root/.cache/pip"
     mount -t proc proc "$root/proc"

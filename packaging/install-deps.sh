@@ -7,7 +7,7 @@
 #   packaging/install-deps.sh [--dry-run] [GROUP...]
 #
 # Groups: build (compile), run (nbdkit, tgtd, image tools, the demo), test (make test),
-# integration (make test-integration), fuzz,
+# integration (make test-integration), fuzz, deb (make deb), image (make image), packages (make test-packages),
 # vm (the tests in a virtual machine), bench. Default: build run.
 set -euo pipefail
 
@@ -23,6 +23,9 @@ declare -A packages=(
     [vm]="qemu-system-x86 qemu-block-extra linux-image-amd64 busybox-static file nbd-client iproute2 kmod
           e2fsprogs mmdebstrap
           xfsprogs fio open-iscsi multipath-tools sg3-utils"
+    [deb]="debhelper build-essential"
+    [image]="buildah mmdebstrap"
+    [packages]="buildah mmdebstrap runc systemd-container"
     [bench]="zstd strace tgt libiscsi-dev"
 )
 

@@ -68,4 +68,8 @@ libcopygate = shared_library('copygate',
                                : {'version': meson.project_version(), 'soversion': '0'})
 if not get_option('python')
   install_headers('../include/copygate.h')
+  import('pkgconfig').generate(
+    name: 'copygate',
+    description: 'Client library for Copygate and CurveBS volumes',
+    libraries: ['-L${libdir}', '-lcopygate'])
 endif

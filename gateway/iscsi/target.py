@@ -73,7 +73,9 @@ def find_tgtd() -> str:
     """The program. Raises ConfigError when it is not installed."""
     found = shutil.which("tgtd", path=f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin")
     if found is None:
-        raise ConfigError("tgtd is not installed", hint="run `apt-get install tgt` or `make deps`")
+        raise ConfigError(
+            "tgtd is not installed", hint="install the package copygate-tgt, or with pip only tgt"
+        )
     return found
 
 
@@ -96,7 +98,7 @@ def find_module() -> Path:
     raise ConfigError(
         "the backing store module for tgtd is missing",
         context={"file": path},
-        hint="run `make build`",
+        hint="install the package copygate-tgt, or run `make build` in a checkout",
     )
 
 

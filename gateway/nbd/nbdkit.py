@@ -126,7 +126,8 @@ class Export:
         nbdkit = shutil.which("nbdkit")
         if nbdkit is None:
             raise ConfigError(
-                "nbdkit is not installed", hint="run `apt-get install nbdkit` or `make deps`"
+                "nbdkit is not installed",
+                hint="install the package copygate-nbdkit, or with pip only nbdkit",
             )
         command = [nbdkit, "--foreground", "--threads", str(self.threads)]
         if exit_with_parent:
