@@ -51,6 +51,7 @@ py.install_sources(
     'session.py',
     'snapshots.py',
     'status.py',
+    'system_files.py',
     'timeouts.py',
     'topology.py',
     'usage.py',

@@ -45,6 +45,7 @@ py.install_sources(
     'snapshot.py',
     'start.py',
     'status.py',
+    'system_files.py',
     'topology.py',
     'up.py',
     'up_metrics.py',
