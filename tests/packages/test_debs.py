@@ -1,0 +1,185 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The life of the packages on a system without a compiler."""
+
+import json
+import random
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from support.libnbd import close, connect
+from support.nspawn import Booted
+from support.tools import run, same
+from support.waiting import wait_until
+
+pytestmark = pytest.mark.timeout(3600)
+
+BLOCK, BLOCKS = 64 << 10, 64
+INSTALL = "cd {} && apt-get install --yes ./copygate*.deb ./libcopygate*.deb"
+# Builds the packages of a later version from the installed ones.
+REPACK = r"""
+mkdir /{version}; cd /{version}
+for package in /packages/*.deb; do
+    dpkg-deb --raw-extract $package tree
+    old=$(dpkg-deb --field $package Version)
+    sed -i "s/${{old}}/{version}-1/" tree/DEBIAN/control
+    find tree -path '*/copygate-*.dist-info/METADATA' -exec \
+        sed -i 's/^Version: .*/Version: {version}/' {{}} +
+    dpkg-deb -Znone --build tree .
+    rm -r tree
+done
+"""
+
+
+class Load:
+    """Writes and verifies on one NBD connection, which is never reopened."""
+
+    def __init__(self, uri):
+        self.blocks, self.writes, self.stop = {}, 0, threading.Event()
+        self._uri = uri
+
+    def __call__(self):
+        handle, rng = connect(self._uri), random.Random(1)
+        while not self.stop.wait(0.005):
+            offset = rng.randrange(BLOCKS) * BLOCK
+            assert same(handle.pread(BLOCK, offset), self.blocks.get(offset, bytes(BLOCK)))
+            self.blocks[offset] = rng.randbytes(BLOCK)
+            handle.pwrite(self.blocks[offset], offset)
+            self.writes += 1
+        close(handle)
+
+    def verify(self, uri):
+        handle = connect(uri)
+        for offset, data in self.blocks.items():
+            assert same(handle.pread(BLOCK, offset), data)
+        close(handle)
+
+
+@pytest.fixture
+def system(tmp_path, release, packages):
+    booted = Booted(tmp_path, release, packages)
+    try:
+        booted.boot()
+        yield booted
+    finally:
+        booted.power_off()
+
+
+def uri(system, volume, socket="/run/copygate/nbd.sock"):
+    return f"nbd+unix:///{volume}?socket={system.path(socket)}"
+
+
+def main_pid(system, unit):
+    return system.sh(f"systemctl show -P MainPID {unit}")
+
+
+def status(system):
+    return json.loads(system.sh("copygate status --json"))
+
+
+def over_iscsi(system, command):
+    def url():
+        (export,) = json.loads(system.sh("copygate iscsi list --json"))["exports"]
+        (gateway,), (unit,) = export["gateways"], export["luns"]
+        address = f"iscsi://{gateway['portals'][0]}/{export['iqn']}/{unit['lun']}"
+        return gateway["state"] == "serving" and address
+
+    done = system.in_network("qemu-io", "-f", "raw", "-c", command, wait_until(url, interval=0.5))
+    assert "failed" not in done.stdout
+
+
+def check_installation(system):
+    assert system.sh("command -v cc gcc || true") == ""
+    assert system.sh("ss -Hltun") == ""
+    assert system.sh("systemctl list-units --plain --no-legend 'copygate*'") == ""
+    assert system.sh("systemctl is-enabled tgt", status=1) == "disabled"
+    system.sh("""
+        ls $(sed -n 's|^Documentation=file://||p' /lib/systemd/system/copygate*)
+        cd /usr/share
+        ls man/man1/copygate.1.gz man/man5/copygate.toml.5.gz bash-completion/completions/copygate
+        ls copygate/monitoring/copygate-rules.yml /lib/udev/rules.d/60-copygate.rules
+        ls /usr/include/copygate.h /usr/lib/*/pkgconfig/copygate.pc /usr/lib/*/libcopygate.so.0
+        /opt/copygate/bin/python -c 'import copygate'
+    """)
+
+
+def check_nbdkit(system):
+    for plugin in ("copygate", "python /usr/share/copygate/nbdkit-plugin.py"):
+        size = system.sh(f"nbdkit -U - {plugin} volume=one --run 'nbdinfo --size $uri'")
+        assert size == str(1 << 30)
+
+
+def upgrade(system, loads):
+    """Upgrades twice, so that the files of the first version would be gone."""
+    kept = {unit: main_pid(system, unit) for unit in ("copygate", "copygate-iscsi")}
+    for version in ("90.0", "91.0"):
+        system.sh(REPACK.format(version=version))
+        server = main_pid(system, "copygate-nbd@two")
+        said = system.sh(INSTALL.format(f"/{version}"))
+        assert "copygate.service runs the previous version" in said
+        wait_until(lambda old=server: main_pid(system, "copygate-nbd@two") != old, interval=0.2)
+        for load, running in loads:
+            wait_until(lambda a=load, b=running, n=load.writes: a.writes > n + 10 or b.done())
+    assert {unit: main_pid(system, unit) for unit in kept} == kept
+    maps = system.sh(f"grep /opt/copygate /proc/{kept['copygate']}/maps")
+    assert "(deleted)" not in maps
+    assert system.sh("copygate --version") == "copygate 91.0"
+
+
+def test_install_upgrade_reboot_and_purge(system):
+    system.sh(INSTALL.format("/packages"))
+    check_installation(system)
+
+    system.sh("systemctl enable --now copygate")
+    system.sh("for name in one two lun; do copygate volume create $name 1G; done")
+    assert system.sh("ss -Hltun") == ""
+    system.sh("systemctl enable --now copygate-nbd@two copygate-iscsi; copygate iscsi export lun")
+    check_nbdkit(system)
+    over_iscsi(system, "write -P 0x5a 0 1M")
+
+    own_socket = "/run/copygate-nbd/two/nbd.sock"
+    one, two = Load(uri(system, "one")), Load(uri(system, "two", own_socket))
+    with ThreadPoolExecutor() as pool:
+        loads = [(load, pool.submit(load)) for load in (one, two)]
+        try:
+            upgrade(system, loads)
+        finally:
+            one.stop.set()
+            two.stop.set()
+        for _, running in loads:
+            running.result()
+    waiting = {daemon["kind"] for daemon in status(system)["daemons"] if daemon["needs_restart"]}
+    assert waiting >= {"mds", "chunkserver", "iscsi"}
+
+    system.power_off()
+    system.boot()
+    system.sh("systemctl start copygate-nbd@two; copygate status --check")
+    assert not any(daemon["needs_restart"] for daemon in status(system)["daemons"])
+    one.verify(uri(system, "one"))
+    two.verify(uri(system, "two", own_socket))
+    over_iscsi(system, "read -P 0x5a 0 1M")
+    assert "0.0.0.0" not in system.sh("ss -Hltn | awk '{print $4}'")
+
+    system.sh("apt-get purge --yes 'copygate*' 'libcopygate*'")
+    assert system.sh("grep -ls /opt/copygate /proc/[0-9]*/maps || true") == ""
+    assert not system.path("/opt/copygate").exists()
+    assert system.sh("find /etc -name 'copygate*' ! -type d") == ""
+
+    system.sh(INSTALL.format("/packages") + " && systemctl start copygate")
+    one.verify(uri(system, "one"))
+
+
+def test_program_builds_with_pkg_config(tmp_path, packages):
+    for package in packages.glob("libcopygate*.deb"):
+        run("dpkg-deb", "--extract", package, tmp_path)
+    (description,) = tmp_path.glob("usr/lib/*/pkgconfig/copygate.pc")
+    variables = {
+        "PKG_CONFIG_PATH": str(description.parent),
+        "PKG_CONFIG_SYSROOT_DIR": str(tmp_path),
+    }
+    flags = run("pkg-config", "--cflags", "--libs", "copygate", env=variables).stdout.split()
+    source = tmp_path / "program.c"
+    source.write_text("#include <copygate.h>\nint main(void) { return !cg_version(); }\n")
+    # The library may need a newer C library than this machine has.
+    run("cc", source, "-o", tmp_path / "program", *flags, "-Wl,--allow-shlib-undefined")
+    assert "libcopygate.so.0" in run("readelf", "--dynamic", tmp_path / "program").stdout
