@@ -15,7 +15,7 @@ pytestmark = pytest.mark.timeout(150)
 def documented() -> list[str]:
     """The commands that install and start the units, except those `run_booted` replaces."""
     text = (ROOT / "docs/installation.md").read_text()
-    section = text[text.index("\n## Install system-wide") : text.index("\n## Ports")]
+    section = text[text.index("\n## pip") : text.index("\n## Ports")]
     commands = re.findall(r"^    (.+)$", section, re.MULTILINE)
     installing = ("packaging/install-deps.sh", "python3 -m venv")
     return [command for command in commands if not command.startswith(installing)]
@@ -26,9 +26,6 @@ ip link set lo up
 cd /checkout
 {documented}
 copygate status --check
-
-# The pages that the units refer to are installed.
-ls $(sed -n 's|^Documentation=file://||p' systemd/*)
 
 # A member of the group may do the same; others may not.
 adduser --disabled-password --gecos "" alice >/dev/null

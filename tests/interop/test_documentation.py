@@ -136,7 +136,9 @@ def test_commands_of_the_nbd_manual(stack: Stack, tmp_path: Path) -> None:
         "/run/disk1": str(stack.sockets / "disk1"),
         "mds=10.0.0.1:6700,10.0.0.2:6700,10.0.0.3:6700": "",
         " copygate ": f" {' '.join(find_plugin('c'))} mds={stack.mds_address} ",
-        " gateway/nbd/plugin.py ": f" {ROOT}/gateway/nbd/plugin.py mds={stack.mds_address} ",
+        " /usr/share/copygate/nbdkit-plugin.py ": (
+            f" {ROOT}/gateway/nbd/plugin.py mds={stack.mds_address} "
+        ),
         "nbdkit ": f"nbdkit -P {stack.sockets}/$RANDOM.pid ",
         "10809": str(free_port()),
         "--size=1G": "--size=8M",  # the rest is the same
