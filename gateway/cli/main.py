@@ -80,6 +80,7 @@ COMMANDS = {
     "rejoin": "gateway.cli.rejoin:rejoin",
     "scrub": "gateway.cli.scrub:scrub",
     "completion": "gateway.cli.completion:completion",
+    "system-files": "gateway.cli.system_files:system_files",
 }
 
 # Heading -> commands, in the order of the help and of the reference.
@@ -99,7 +100,7 @@ TOPICS = {
         "retire",
         "rejoin",
     ),
-    "Tools": ("bench", "completion"),
+    "Tools": ("bench", "completion", "system-files"),
 }
 
 
