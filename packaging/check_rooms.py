@@ -33,7 +33,7 @@ MDS_LEVEL = levels("""
     config
     doors
     status upgrade metrics targets
-    pools
+    pools daemons
     heartbeat operators
     housekeeping election
     service

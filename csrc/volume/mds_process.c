@@ -33,6 +33,7 @@ void cg_mds_describe_process(curve_mds_ClientProcess *out) {
     pthread_once(&once, read_names);
     out->host = cg_mds_text_field(host);
     out->program = cg_mds_text_field(program);
+    out->version = cg_mds_text_field(COPYGATE_VERSION);
     out->has_pid = true;
     out->pid = (uint32_t)getpid();
     const char *metrics = vol_metrics_address();

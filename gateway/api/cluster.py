@@ -24,6 +24,7 @@ if TYPE_CHECKING:
         StartScrubResponse,
         Topology,
     )
+    from gateway.proto.daemons_pb2 import DaemonStatus
     from gateway.proto.export_pb2 import ExportEntry, GatewayReport
     from gateway.proto.iscsi_pb2 import ExportRecord
     from gateway.proto.moves_pb2 import MoveResponse
@@ -266,6 +267,13 @@ class Cluster:
     def servers(self) -> dict[str, str]:
         """The metadata servers by address: each "leads", "follows", or why it does not answer."""
         return wait(self._client.servers())
+
+    def daemons(self) -> Sequence[DaemonStatus]:
+        """See MdsClient.daemons. An MDS of an earlier version lists none."""
+        try:
+            return wait(self._client.daemons())
+        except UnsupportedError:
+            return []
 
     def status(self) -> ClusterStatusResponse:
         """The cluster as operators see it."""

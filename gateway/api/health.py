@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from gateway.api import advice, faults, restore_state, scrub
+from gateway.api import advice, daemons, faults, restore_state, scrub
 from gateway.api.session import Session
 from gateway.api.status import (
     Chunkserver,
@@ -19,6 +19,7 @@ from gateway.api.status import (
     Status,
 )
 from gateway.chunkserver.reports import describe_space
+from gateway.daemon import installation
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import pools_pb2
 from gateway.redundancy import tolerated_failures, two_replicas_warning
@@ -36,7 +37,10 @@ CRITICAL_FRACTION = 0.01
 def status(session: Session) -> Status:
     """Returns the health, capacity, servers and clients of the cluster."""
     cluster = session.cluster
-    return describe(cluster.status(), session.grpc_address, cluster.servers())
+    report = cluster.status()
+    found = describe(report, session.grpc_address, cluster.servers())
+    running = daemons.describe(cluster.daemons(), report.sessions, installation.THIS.describe())
+    return replace(found, daemons=running, warnings=(*found.warnings, *daemons.warnings(running)))
 
 
 def describe(

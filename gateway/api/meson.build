@@ -19,6 +19,7 @@ py.install_sources(
     'cluster.py',
     'connection.py',
     'copysets.py',
+    'daemons.py',
     'export_records.py',
     'export_script.py',
     'export_state.py',

@@ -170,6 +170,20 @@ class Pool:
 
 
 @dataclass(frozen=True, slots=True)
+class Daemon:
+    """A running process. Earlier releases report no version."""
+
+    kind: str
+    """One of mds, chunkserver, iscsi and client. An NBD server with an open volume is a client."""
+    name: str
+    host: str | None
+    version: str | None
+    installed: str | None
+    """The version that it would run after a restart, if that is known."""
+    needs_restart: bool
+
+
+@dataclass(frozen=True, slots=True)
 class MetadataServer:
     """A metadata server at one of the addresses that the caller gave."""
 
@@ -233,3 +247,4 @@ class Status:
     """Broken placement rules, stalled moves and failed schedulers."""
     faults: tuple[str, ...] = ()
     """Every reason why the cluster is not healthy."""
+    daemons: tuple[Daemon, ...] = ()

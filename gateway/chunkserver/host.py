@@ -33,7 +33,7 @@ from gateway.chunkserver.mds_mark import MdsMark
 from gateway.chunkserver.rejoin import check_whole
 from gateway.chunkserver.sizes import Sizes
 from gateway.client.mds import MdsClient
-from gateway.daemon import background
+from gateway.daemon import background, installation
 from gateway.daemon.backoff import Backoff
 from gateway.daemon.run_folder import for_user_and_group
 from gateway.errors import (
@@ -376,6 +376,7 @@ class Host:
             metrics=self._settings.metrics,
             snapshots=True,
             clones=True,
+            installation=installation.THIS.describe(),
         )
         self._tell_space(request.space)
         response = await self._mds.heartbeat(request)

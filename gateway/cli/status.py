@@ -8,13 +8,13 @@ from typing import Any
 
 import click
 
-from gateway.api import advice, health
+from gateway.api import advice, daemons, health
 from gateway.api import scrub as api_scrub
 from gateway.api.cluster import Cluster
 from gateway.api.from_json import from_json
 from gateway.api.results import to_json
 from gateway.api.scrub import Scrub
-from gateway.api.status import Chunkserver, ClientSession, Status
+from gateway.api.status import Chunkserver, ClientSession, Daemon, Status
 from gateway.cli.app import App, pairs, pass_app, table
 from gateway.cli.pool import show_pools
 from gateway.units import format_size
@@ -60,6 +60,7 @@ def _show(found: Status) -> None:
         if server.refused:
             click.echo(f"\nthe MDS refused to admit chunkserver {server.id}: {server.refused}")
     show_bad_blocks(server.scrub for server in found.chunkservers)
+    _section(("process", "host", "version", "restart"), [*map(_version_row, found.daemons)])
     sessions = [
         (s.volume, s.process, s.client, "yes" if s.writes else "no", _shown(s.opened))
         for s in found.sessions
@@ -124,6 +125,11 @@ def _section(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
 def _row(s: Chunkserver) -> tuple[object, ...]:
     used, capacity = format_size(s.used), format_size(s.capacity)
     return s.id, s.condition, used, capacity, s.copysets, s.leaders, s.zone, s.pool or "-"
+
+
+def _version_row(daemon: Daemon) -> tuple[object, ...]:
+    restart = f"needed for {daemon.installed}" if daemon.needs_restart else "-"
+    return daemons.label(daemon), daemon.host or "-", daemon.version or "unknown", restart
 
 
 def _place(server: Chunkserver) -> str:

@@ -29,8 +29,8 @@ from gateway.errors import (
     StorageError,
 )
 from gateway.proto import cluster_pb2 as cl
+from gateway.proto import daemons_pb2, iscsi_pb2, pools_pb2
 from gateway.proto import export_pb2 as ex
-from gateway.proto import iscsi_pb2, pools_pb2
 from gateway.proto import moves_pb2 as mv
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import shared_state_pb2 as ss
@@ -592,6 +592,19 @@ class MdsClient:
     async def servers(self) -> dict[str, str]:
         """The metadata servers by address: each "leads", "follows", or why it does not answer."""
         return await self._servers.look()
+
+    async def daemons(self) -> Sequence[daemons_pb2.DaemonStatus]:
+        """The daemons with their versions. The standby servers are those that `servers` found."""
+        request, kind = daemons_pb2.ListDaemonsRequest(), daemons_pb2.ListDaemonsResponse
+        leader, *others = (await self._cluster("ListDaemons", request, kind)).daemons
+        leader.name = self._servers.current
+        standbys = [
+            daemons_pb2.DaemonStatus(
+                kind="mds", name=address, installation=daemons_pb2.Installation.FromString(value)
+            )
+            for address, value in sorted(self._servers.standbys.items())
+        ]
+        return [leader, *standbys, *others]
 
     async def status(self) -> cl.ClusterStatusResponse:
         return await self._cluster("Status", cl.ClusterStatusRequest(), cl.ClusterStatusResponse)

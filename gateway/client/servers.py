@@ -38,6 +38,8 @@ M = TypeVar("M", bound=Message)
 DETAIL_KEY = "copygate-detail-bin"
 LEADER_KEY = "copygate-leader-bin"
 """In the metadata of a refusal: this server does not lead; its value is who does."""
+INSTALLATION_KEY = "copygate-installation-bin"
+"""In the same refusal: the server's serialized Installation."""
 REPLY_MAX = 64 << 20
 TRY_S = 2.0
 """One of several servers that is silent for longer is left, if the call may be made twice. The next
@@ -49,7 +51,7 @@ UNREACHED = ("failed to connect", "errors resolving")
 """How gRPC's reasons begin when a call was not sent."""
 
 REPEATABLE = {
-    *("Heartbeat", "RegisterChunkserver", "ReclaimDone", "Status", "ListCopysets"),
+    *("Heartbeat", "RegisterChunkserver", "ReclaimDone", "Status", "ListCopysets", "ListDaemons"),
     *("GetFileInfo", "ListDir", "GetAllocatedSize", "GetFileSize", "FindFileMountPoint"),
     *("ListExports", "GetExport", "GetState", "PruneDone"),
     *("CreateSnapShot", "ListSnapShot", "ProtectSnapShot", "UnprotectSnapShot"),
@@ -121,6 +123,13 @@ class Servers:
         """Which of the given addresses was asked last. `_current` may be a leader's own name."""
         self._heard = float("-inf")
         """When a server has answered last."""
+        self.standbys: dict[str, bytes] = {}
+        """By address, the INSTALLATION_KEY of the servers that followed at the last `look`."""
+
+    @property
+    def current(self) -> str:
+        """The address of the server that answered last."""
+        return self._current
 
     async def close(self) -> None:
         for channel in self._channels.values():
@@ -145,15 +154,21 @@ class Servers:
 
     async def look(self) -> dict[str, str]:
         """By address: "leads", "follows", or why it does not answer."""
+        standbys: dict[str, bytes] = {}
 
         async def ask(address: str) -> str:
             try:
                 await _try(self._channel(address), *LOOK, TRY_S)
             except grpc.aio.AioRpcError as error:
-                return "follows" if _leader(error) is not None else cause(error, TRY_S)
+                if _leader(error) is None:
+                    return cause(error, TRY_S)
+                value = error.trailing_metadata().get(INSTALLATION_KEY)
+                standbys[address] = value if isinstance(value, bytes) else b""
+                return "follows"
             return "leads"
 
         found = await asyncio.gather(*map(ask, self._addresses))
+        self.standbys = standbys
         return dict(zip(self._addresses, found, strict=True))
 
     async def call(

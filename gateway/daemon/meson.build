@@ -1,10 +1,11 @@
 py.install_sources(
   [
     '__init__.py',
-    'backoff.py',
     'background.py',
+    'backoff.py',
     'child.py',
     'folder.py',
+    'installation.py',
     'lifecycle.py',
     'metrics.py',
     'run_folder.py',

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from gateway.client.mds import MdsClient
-from gateway.daemon import background
+from gateway.daemon import background, installation
 from gateway.daemon.backoff import Backoff
 from gateway.daemon.metrics import Page, fetch
 from gateway.errors import (
@@ -256,6 +256,7 @@ class Gateway:
     def _report(self) -> GatewayReport:
         """How the targets are served, for those who ask at other gateways."""
         report = GatewayReport(gateway=self.access.gateway, metrics=self._page_address)
+        report.installation.CopyFrom(installation.THIS.describe())
         for iqn in self._records:
             target = self._targets.get(iqn)
             reason = self._problems.get(iqn) or (target.reason if target else None)

@@ -248,6 +248,7 @@ class Heartbeats:
             metrics=reached_at(request.metrics, str(peer)),
             snapshots=request.snapshots,
             clones=request.clones,
+            installation=request.installation if request.HasField("installation") else None,
             epoch_revision=request.epoch_revision,
         )
 

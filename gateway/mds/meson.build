@@ -3,6 +3,7 @@ py.install_sources(
     '__init__.py',
     'client.py',
     'config.py',
+    'daemons.py',
     'election.py',
     'heartbeat.py',
     'housekeeping.py',

@@ -12,9 +12,8 @@ import os
 import sys
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, replace
-from importlib import metadata
 
-from gateway.daemon import background
+from gateway.daemon import background, installation
 from gateway.daemon.metrics import JSON, Page, reached, serving
 from gateway.daemon.run_folder import for_user_and_group, run_folder
 from gateway.errors import ConfigError
@@ -211,7 +210,7 @@ class MdsServer:
                 self.config,
                 now_us=self._now_us,
                 now_ms=self._now_ms,
-                version=f"copygate {_version()}",
+                version=f"copygate {installation.THIS.version}",
                 table=self._election.table,
                 is_current=self._election.is_current,
                 members=lambda: self._election.members,
@@ -286,10 +285,3 @@ async def running(
 
 def _is_wildcard(address: str) -> bool:
     return host_of(address) in ANYWHERE
-
-
-def _version() -> str:
-    try:
-        return metadata.version("copygate")
-    except metadata.PackageNotFoundError:
-        return "unknown"

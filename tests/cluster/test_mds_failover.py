@@ -6,6 +6,7 @@ import signal
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from importlib.metadata import version
 from pathlib import Path
 
 import pytest
@@ -92,6 +93,9 @@ def test_a_metadata_server_and_a_member_of_etcd_that_are_away_are_named(cluster:
     idle.start()
     cluster.etcd.members[0].start()
     wait_until(lambda: away() == (0, 0), "both to be back")
+    daemons = cluster.stack.copygate_json("status")["daemons"]
+    assert [d["kind"] for d in daemons] == 3 * ["mds"] + 3 * ["chunkserver"] + ["client"]
+    assert {(d["version"], d["needs_restart"]) for d in daemons} == {(version("copygate"), False)}
     cluster.check()
 
 

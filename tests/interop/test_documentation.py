@@ -47,8 +47,6 @@ ELSEWHERE = {
     "python3 -m venv": "Makefile",
     "ln -s": "tests/cluster/test_systemd_boot.py",
     "adduser": "tests/cluster/test_systemd_boot.py",
-    "cp systemd": "tests/cluster/test_systemd_boot.py",
-    "install -D": "tests/cluster/test_systemd_boot.py",
     "copygate attach": "tests/vm/test_attach.py",
     "mkfs.ext4 /dev/copygate/vol1": "tests/vm/test_attach.py",
     "umount /mnt && copygate detach": "tests/vm/test_attach.py",

@@ -77,6 +77,11 @@ def status(system):
     return json.loads(system.sh("copygate status --json"))
 
 
+def waiting(system):
+    """The kinds of daemons that need a restart."""
+    return {daemon["kind"] for daemon in status(system)["daemons"] if daemon["needs_restart"]}
+
+
 def over_iscsi(system, command):
     def url():
         (export,) = json.loads(system.sh("copygate iscsi list --json"))["exports"]
@@ -148,17 +153,17 @@ def test_install_upgrade_reboot_and_purge(system):
             two.stop.set()
         for _, running in loads:
             running.result()
-    waiting = {daemon["kind"] for daemon in status(system)["daemons"] if daemon["needs_restart"]}
-    assert waiting >= {"mds", "chunkserver", "iscsi"}
+    wait_until(lambda: waiting(system) >= {"mds", "chunkserver", "iscsi"}, interval=0.5)
 
     system.power_off()
     system.boot()
     system.sh("systemctl start copygate-nbd@two; copygate status --check")
-    assert not any(daemon["needs_restart"] for daemon in status(system)["daemons"])
+    daemons = [daemon for daemon in status(system)["daemons"] if daemon["kind"] != "client"]
+    assert {(daemon["version"], daemon["needs_restart"]) for daemon in daemons} == {("91.0", False)}
     one.verify(uri(system, "one"))
     two.verify(uri(system, "two", own_socket))
     over_iscsi(system, "read -P 0x5a 0 1M")
-    assert "0.0.0.0" not in system.sh("ss -Hltn | awk '{print $4}'")
+    assert system.sh("ss -Hltn 'not src 127.0.0.1'") == ""
 
     system.sh("apt-get purge --yes 'copygate*' 'libcopygate*'")
     assert system.sh("grep -ls /opt/copygate /proc/[0-9]*/maps || true") == ""

@@ -7,13 +7,13 @@ import tomllib
 from pathlib import Path
 
 import pytest
-from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from support.tools import COPYGATE, ROOT, copygate, copygate_json, run
 
 from gateway import config
 from gateway.api import system_files
 from gateway.errors import ConfigError, ExistsError, NotFoundError
+from packaging.requirements import Requirement
 
 
 def test_wheel_has_every_file_with_this_installations_command(tmp_path):

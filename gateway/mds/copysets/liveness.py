@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from gateway.mds.copysets.changes import FAR_BEHIND
 from gateway.mds.copysets.identity import Match, Replica
 from gateway.proto import cluster_pb2 as cl
+from gateway.proto.daemons_pb2 import Installation
 
 CopysetKey = tuple[int, int]
 """Pool and copyset."""
@@ -55,6 +56,7 @@ class Presence:
     """It tells which blocks they lack."""
     epoch_revision: int = 0
     """Up to there all its copysets have the epochs (volumes/epochs.py)."""
+    installation: Installation | None = None
     _by_copyset: dict[CopysetKey, cl.CopysetReport] | None = field(default=None, init=False)
 
     @property

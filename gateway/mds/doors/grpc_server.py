@@ -18,6 +18,7 @@ from urllib.parse import unquote
 import grpc
 import grpc.aio
 
+from gateway.daemon import installation
 from gateway.errors import ConfigError, ProtocolError, StorageError
 from gateway.mds.store.refusal import ClusterRefusalError, NotFitError, NotLeaderError
 from gateway.rpc.endpoint import Endpoint
@@ -36,6 +37,8 @@ log = logging.getLogger(__name__)
 DETAIL_KEY = "copygate-detail-bin"
 LEADER_KEY = "copygate-leader-bin"
 """Where the server is that leads, when this one refuses for that reason; empty: nobody does."""
+INSTALLATION_KEY = "copygate-installation-bin"
+"""The Installation of a server that refuses because it does not lead."""
 MESSAGE_MAX = 1 << 20
 REPLY_MAX = 64 << 20
 CALLS_MAX = 1024
@@ -148,7 +151,8 @@ def _handler(method: Method, places: _Places) -> grpc.RpcMethodHandler[Any, Any]
         except NotLeaderError as refusal:
             # Who is told of a leader asks that one at once.
             leader = () if refusal.in_doubt else ((LEADER_KEY, refusal.leader.encode()),)
-            await context.abort(grpc.StatusCode.UNAVAILABLE, refusal.text, leader)
+            installed = INSTALLATION_KEY, installation.THIS.describe().SerializeToString()
+            await context.abort(grpc.StatusCode.UNAVAILABLE, refusal.text, (*leader, installed))
         except NotFitError as refusal:
             await context.abort(grpc.StatusCode.ABORTED, refusal.text)
         except StorageError as error:

@@ -4,6 +4,7 @@ CurveFSService."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -52,9 +53,9 @@ class Shared:
         self._exports.close()
         self.snapshots.close()
 
-    def gateways(self) -> tuple[ex.GatewayReport, ...]:
+    def gateways(self, within_s: float = math.inf) -> tuple[ex.GatewayReport, ...]:
         """What the iSCSI gateways said last."""
-        return self._exports.gateways()
+        return self._exports.gateways(within_s)
 
     def state_methods(self) -> list[Method]:
         """SharedStateService, for every transport."""

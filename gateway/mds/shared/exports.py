@@ -11,6 +11,7 @@ by the command that makes the record and again by the gateway that serves it.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import Any
@@ -270,9 +271,10 @@ class Exports:
         while len(self._gateways) > GATEWAYS_MAX:
             del self._gateways[next(iter(self._gateways))]  # heard longest ago
 
-    def gateways(self) -> tuple[ex.GatewayReport, ...]:
-        """What they said last, however long ago."""
-        return tuple(report for _, report in self._gateways.values())
+    def gateways(self, within_s: float = math.inf) -> tuple[ex.GatewayReport, ...]:
+        """The last report of each gateway that has reported `within_s`."""
+        since_s = asyncio.get_running_loop().time() - within_s
+        return tuple(report for heard_s, report in self._gateways.values() if heard_s >= since_s)
 
     def _tell_gateways(self, response: ex.ListExportsResponse, now_s: float) -> None:
         """Of targets that are the caller's; that there is a gateway anybody may know."""

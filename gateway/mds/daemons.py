@@ -1,0 +1,33 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Lists the daemons that report to this server, with their versions."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from gateway.daemon import installation
+from gateway.mds.doors.context import Context
+from gateway.mds.doors.shared import Shared
+from gateway.proto.daemons_pb2 import ListDaemonsResponse
+from gateway.rpc.service import Handler, Peer, Reply
+
+GATEWAY_SILENCE_S = 15.0
+"""A running iSCSI gateway reports more often."""
+
+
+def handlers(context: Context, shared: Shared) -> dict[str, Handler]:
+    """The method of ClusterService."""
+
+    async def list_daemons(request: Any, _: bytes, peer: Peer) -> Reply:
+        response = ListDaemonsResponse()
+        add = response.daemons.add
+        add(kind="mds", name="", installation=installation.THIS.describe())
+        for number in sorted(context.reporting()):
+            if presence := context.liveness.seen.get(number):
+                add(kind="chunkserver", name=str(number), installation=presence.installation)
+        for report in sorted(shared.gateways(GATEWAY_SILENCE_S), key=lambda one: one.gateway):
+            known = report.installation if report.HasField("installation") else None
+            add(kind="iscsi", name=report.gateway, installation=known)
+        return Reply(response)
+
+    return {"ListDaemons": list_daemons}
