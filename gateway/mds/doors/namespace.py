@@ -174,6 +174,7 @@ def _process(told: ns.ClientProcess, peer: Peer) -> ns.ClientProcess | None:
         host=told.host[:NAME_MAX],
         program=told.program[:NAME_MAX],
         pid=told.pid,
+        version=told.version[:NAME_MAX] or None,
         metrics=reached_at(told.metrics[:NAME_MAX], str(peer)),
     )
 
