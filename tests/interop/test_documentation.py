@@ -34,6 +34,7 @@ ELSEWHERE = {
     "copygate --mds 10.0.0.1:6700 status --check": "tests/cluster/test_pool_growth.py",
     "copygate chunkserver": "tests/cluster/test_replicas.py",
     "copygate copyset": "tests/cluster/test_replicas.py",
+    "copygate volume move": "tests/cluster/test_volume_move.py",
     "copygate retire": "tests/cluster/test_replicas.py",
     "copygate rejoin": "tests/cluster/test_old_folder.py",
     "copygate mds --data /srv/mds restore": "tests/cluster/test_mds_restored.py",
