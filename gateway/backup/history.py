@@ -81,4 +81,4 @@ def in_order(backups: Sequence[Backup], now: datetime) -> list[Backup]:
         lines = [backup.volume_uuid, *([(cluster, backup.volume)] if cluster else [])]
         times[backup.id] = min(backup.created_us, *(later.get(line, now_us) for line in lines))
         later |= dict.fromkeys(lines, times[backup.id])
-    return sorted(backups, key=lambda b: (times[b.id], position(b)))
+    return sorted(backups, key=lambda b: (times[b.id], position(b), b.volume))

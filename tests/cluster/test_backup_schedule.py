@@ -70,7 +70,7 @@ def test_failing_volume_fails_the_run_but_not_the_others(session: Session, tmp_p
     session.cluster.create("late", SIZE)
     done = copygate_json("--config", config, "backup", "run")
     assert set(done["deleted"]) == {backup.id for backup in first.values()}
-    assert [backup["id"] for backup in done["created"]] == [b.id for b in backups.list()]
+    assert {backup["id"] for backup in done["created"]} == {b.id for b in backups.list()}
     assert last_backups(metrics)["failed"] == 0
     backups.restore("web", "web2")
     with session.core() as core, core.open_volume("web2") as volume:

@@ -68,6 +68,14 @@ def test_order_follows_history_when_clock_jumps(
     assert numbers(backups) == [5]
 
 
+def test_backups_of_one_moment_are_listed_by_volume(
+    repository: Repository, backups: Backups
+) -> None:
+    for number, name in enumerate("cab", 1):
+        add(repository, record(1, id=backup_id(number), volume=f"/{name}", volume_uuid=name))
+    assert [backup.volume for backup in backups.list()] == ["/a", "/b", "/c"]
+
+
 @pytest.mark.parametrize("cluster", ["aa", None])
 def test_backup_is_newest_after_cluster_was_set_back(
     repository: Repository, backups: Backups, cluster: str | None
