@@ -35,6 +35,8 @@ UPLOAD_TIMEOUT = timedelta(minutes=5)
 _UPLOAD_UNIT = 8 << 20
 _LARGE = 256 << 10
 _PAGE = 1000
+_RIVALS = 16
+"""So many processes can write one object at the same time."""
 _DIRECTORIES = ("pieces", "unfinished")
 """These contain only directories."""
 
@@ -130,15 +132,25 @@ class Bucket:
 
     def put(self, name: str, data: bytes) -> None:
         with self._explained("write", name):
-            if len(data) < _LARGE:
-                obstore.put(self._patient, name, data, use_multipart=False)
-                return
-            try:
-                self._upload(name, data)
-            except BaseError as error:
-                if not s3_errors.is_timeout(error) or "kind: Connect" in str(error):
-                    raise
-                self._upload(name, data)  # the uplink became slow, and the window is smaller now
+            for left in reversed(range(_RIVALS)):
+                try:
+                    self._put(name, data)
+                except BaseError as error:
+                    if not left or not s3_errors.is_overtaken(error):
+                        raise
+                else:
+                    return
+
+    def _put(self, name: str, data: bytes) -> None:
+        if len(data) < _LARGE:
+            obstore.put(self._patient, name, data, use_multipart=False)
+            return
+        try:
+            self._upload(name, data)
+        except BaseError as error:
+            if not s3_errors.is_timeout(error) or "kind: Connect" in str(error):
+                raise
+            self._upload(name, data)  # the uplink became slow, and the window is smaller now
 
     def _upload(self, name: str, data: bytes) -> None:
         client = self._client(UPLOAD_TIMEOUT * -(-len(data) // _UPLOAD_UNIT), retry=True)

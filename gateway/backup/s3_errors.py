@@ -78,6 +78,11 @@ def is_timeout(error: Exception) -> bool:
     return status_of(error) is None and bool(re.search("TimedOut|kind: Timeout", str(error)))
 
 
+def is_overtaken(error: Exception) -> bool:
+    """Whether a write was answered without an ETag, as Swift does if a later one finished first."""
+    return "MissingEtag" in str(error)
+
+
 def translated(error: Exception, action: str, url: str, name: str) -> CopygateError:
     """The error to raise if `action` failed for the object `name` at the target `url`."""
     text, status = str(error), status_of(error)

@@ -39,7 +39,10 @@ class Handler(BaseHTTPRequestHandler):
             body = f"<ListBucketResult>{rows}</ListBucketResult>"
         self.send_response(status)
         self.send_header("Content-Length", str(len(body)))
-        self.send_header("ETag", '"1"')
+        # As Swift answers a write that another one overtook.
+        attempts = sum(path == self.path for _, path, _ in self.server.seen)
+        if not (self.path.endswith("/no-etag") or ("/overtaken" in self.path and attempts < 3)):
+            self.send_header("ETag", '"1"')
         self.end_headers()
         self.wfile.write(body.encode())
 
@@ -157,3 +160,11 @@ def test_misspelt_key_variable_is_refused_only_without_a_key(name, monkeypatch):
     with pytest.raises(ConfigError, match="would not be encrypted"):
         list(check_backup_variables([right], right))
     assert any(name in warning for warning in check_backup_variables([right], None))
+
+
+@pytest.mark.parametrize("size", [1, 1 << 20])
+def test_overtaken_write_is_repeated(keys, size):
+    Target("s3://bucket").put("overtaken", bytes(size))
+    assert [command for command, _, _ in keys] == ["PUT"] * 3
+    with pytest.raises(UnansweredError, match="the reply is not S3"):
+        Target("s3://bucket").put("no-etag", bytes(size))
