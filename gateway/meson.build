@@ -25,6 +25,6 @@ py.extension_module('core', 'core.pyx',
   subdir: 'gateway')
 
 foreach folder : ['api', 'attach', 'backup', 'chunkserver', 'cli', 'client', 'config', 'daemon', 'images',
-    'iscsi', 'mds', 'nbd', 'rpc', 'standalone']
+    'iscsi', 'mds', 'nbd', 'rpc', 'security', 'standalone']
   subdir(folder)
 endforeach

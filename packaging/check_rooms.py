@@ -28,7 +28,7 @@ MDS_LEVEL = levels("""
     store
     copysets
     schedulers volumes
-    shared
+    shared security
     rebuild
     config
     doors

@@ -13,7 +13,7 @@ set -euo pipefail
 
 declare -A packages=(
     [build]="gcc libc6-dev make pkg-config protobuf-compiler protobuf-compiler-grpc nanopb libnanopb-dev liburing-dev
-             libisal-dev nettle-dev python3 python3-dev python3-venv nbdkit-plugin-dev"
+             libgnutls28-dev libisal-dev nettle-dev python3 python3-dev python3-venv nbdkit-plugin-dev"
     [run]="nbdkit nbdkit-plugin-python libnbd0 libnbd-bin qemu-utils fio e2fsprogs tgt"
     [test]="libcmocka-dev python3-libnbd libiscsi-dev libiscsi-bin qemu-block-extra iproute2 g++
             groff-base zstd xz-utils bzip2 fdisk"

@@ -1,7 +1,7 @@
 # One source for the wire: nanopb for C, protobuf and gRPC for Python.
 fs = import('fs')
 proto_names = ['common', 'rpc', 'chunk', 'cli2', 'topology', 'nameserver2', 'shared_state', 'iscsi',
-  'recovery']
+  'recovery', 'ticket']
 
 protoc = find_program('protoc')
 nanopb_plugin = find_program('protoc-gen-nanopb')
@@ -49,7 +49,7 @@ if get_option('python')
   py_proto_dir = py.get_install_dir() / 'gateway/proto'
 
   py.install_sources(['__init__.py'], subdir: 'gateway/proto')
-  foreach name : proto_names + ['cluster', 'daemons', 'etcd', 'export', 'moves', 'pools', 'snapshotclone', 'store']
+  foreach name : proto_names + ['access', 'cluster', 'daemons', 'etcd', 'export', 'moves', 'pools', 'snapshotclone', 'store']
     custom_target(
       'python-' + name,
       input: [name + '.proto'],

@@ -1,0 +1,2 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Identities, certificates and the audit log. See docs/internals/security.md."""
