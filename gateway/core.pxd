@@ -23,6 +23,9 @@ cdef extern from "copygate.h" nogil:
         const char *root_password
         void (*log)(void *context, int level, const char *line) noexcept
         void *log_context
+        const char *identity
+        char *error
+        size_t error_size
 
     int cg_client_create(const cg_client_options *options, cg_client **out)
     void cg_client_destroy(cg_client *client)

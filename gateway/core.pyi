@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 from collections.abc import Mapping
+from os import PathLike
 from types import TracebackType
 from typing import NamedTuple, Self
 from uuid import UUID
@@ -96,6 +97,7 @@ class Client:
         owner: str = "copygate",
         root_password: str | None = None,
         log_level: str | None = "warning",
+        identity: str | PathLike[str] | None = None,
     ) -> None: ...
     def open_volume(
         self,

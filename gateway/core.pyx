@@ -148,8 +148,8 @@ _KINDS = {
     ),
     _errno.EACCES: (
         errors.AccessError,
-        "the volume belongs to another owner",
-        "specify the volume's owner",
+        "access denied: the cluster refuses this identity, or the volume has another owner",
+        "check the identity with `copygate user show`, or specify the volume's owner",
     ),
     _errno.EBUSY: (errors.BusyError, "too many requests are in flight", ""),
     _errno.EIO: (
@@ -206,19 +206,33 @@ cdef bytes c_text(text, str name):
         raise errors.InvalidArgumentError(f"{name} cannot be encoded as UTF-8") from error
 
 
+cdef bytes c_path(path, str name):
+    """A file name for a C string argument."""
+    encoded = os.fsencode(path)
+    if not encoded or b"\0" in encoded:
+        raise errors.InvalidArgumentError(f"{name} is empty or contains a NUL character")
+    return encoded
+
+
 cdef class Client:
     """A connection to a store: opens volumes. Owns one reactor thread of the core.
 
     ``mds`` is a comma-separated list of metadata servers ("host:port" or "unix:/path"), by default the store
     that this user runs on this machine; nothing else is contacted before the first open. ``log_level`` is the lowest level of the core's log lines that go to stderr ("debug",
     "info", "warning", "error"), or None for none. A client must not be used after a fork.
+
+    ``identity`` is the identity directory for TCP connections, or "none" for plain TCP. The default
+    is COPYGATE_IDENTITY, else this user's or this machine's identity, if there is one.
     """
 
-    def __init__(self, mds=None, *, owner="copygate", root_password=None, log_level="warning"):
+    def __init__(
+        self, mds=None, *, owner="copygate", root_password=None, log_level="warning", identity=None
+    ):
         from gateway.daemon.run_folder import asked_mds
 
         cdef cg_client_options options
         cdef int result
+        cdef char text[512]
         if self._client != NULL:
             raise RuntimeError("the Client is already initialized")
         self._volumes = weakref.WeakSet()
@@ -233,6 +247,12 @@ cdef class Client:
         options.owner = owner_text
         if password_text is not None:
             options.root_password = password_text
+        if identity is not None:
+            identity_text = c_path(identity, "identity")
+            options.identity = identity_text
+        text[0] = 0
+        options.error = text
+        options.error_size = sizeof(text)
         if log_level is not None:
             if log_level not in _LOG_LEVELS:
                 raise errors.InvalidArgumentError(
@@ -250,6 +270,8 @@ cdef class Client:
                     hint="use HOST:PORT[,HOST:PORT...], for example 127.0.0.1:6700 or "
                     "[::1]:6700; host names must resolve",
                 )
+            if result == -_errno.ENOKEY:
+                raise errors.ConfigError(text.decode("utf-8", "replace"))
             raise error_from_errno(result, {"mds": mds})
         self.mds = mds
         self.owner = owner

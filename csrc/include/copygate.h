@@ -25,7 +25,8 @@
 //   -EILSEQ          compare-and-write found other data; nothing was written
 //   -EBADMSG         the stored data fails its checksum
 //   -ENOENT          the volume does not exist
-//   -EACCES          the owner does not match
+//   -EACCES          the owner does not match, or the cluster refuses the identity; the log says
+//                    why. An open volume works again once the identity is accepted
 //   -EAGAIN          submitted by an older shared state (see cg_state_call): check and submit again
 //   -EBUSY           more requests than `inflight_max` (CG_CLIENT_FOREIGN_LOOP only; else they
 //   wait) -EIO             the store reported a failure -ESHUTDOWN       the volume is being closed
@@ -78,10 +79,17 @@ struct cg_client_options {
     // Where log lines go; NULL: dropped. See base/log.h for the levels (0 debug to 3 error).
     void (*log)(void *context, int level, const char *line);
     void *log_context;
+    // The identity directory for TCP connections (docs/security.md), or "none" for plain TCP. NULL:
+    // the directory in COPYGATE_IDENTITY, else this user's or this machine's identity, else none.
+    // Renewed files are used without a restart.
+    const char *identity;
+    // If not NULL, receives a sentence of at most `error_size` bytes when cg_client_create fails.
+    char *error;
+    size_t error_size;
 };
 
 // Creates a client; no request is sent yet. Returns 0, -EINVAL (mds missing, unparsable or
-// unresolvable), -ENOMEM, -EMFILE. The strings are copied.
+// unresolvable), -ENOKEY (the identity is unusable), -ENOMEM, -EMFILE. The strings are copied.
 CG_API int cg_client_create(const struct cg_client_options *options, struct cg_client **out);
 
 // Closes all volumes (as cg_volume_close does) and frees the client. Not from a completion.

@@ -26,6 +26,9 @@ FIELD(cg_client_options, owner, 16);
 FIELD(cg_client_options, root_password, 24);
 FIELD(cg_client_options, log, 32);
 FIELD(cg_client_options, log_context, 40);
+FIELD(cg_client_options, identity, 48);
+FIELD(cg_client_options, error, 56);
+FIELD(cg_client_options, error_size, 64);
 
 FIELD(cg_volume_options, struct_size, 0);
 FIELD(cg_volume_options, path, 8);

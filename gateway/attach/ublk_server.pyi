@@ -1,4 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
+import os
+
 DEPTH: int
 IO_MAX: int
 
@@ -16,6 +18,7 @@ class Server:
         mds: str,
         owner: str,
         root_password: str | None = None,
+        identity: str | os.PathLike[str] | None = None,
         read_only: bool = False,
         lost: bool = False,
         seen: bytes = b"",

@@ -53,6 +53,7 @@ cdef extern from "frontends/ublk/server.h" nogil:
         const char *mds
         const char *owner
         const char *root_password
+        const char *identity
         const char *volume
         bint read_only
         bint lost
@@ -105,6 +106,7 @@ cdef class Server:
         mds: str,
         owner: str,
         root_password: str | None = None,
+        identity=None,
         read_only: bool = False,
         lost: bool = False,
         seen: bytes = b"",
@@ -112,7 +114,7 @@ cdef class Server:
     ) -> None:
         texts = [
             None if text is None else os.fsencode(text)
-            for text in (mds, owner, root_password, volume)
+            for text in (mds, owner, root_password, volume, identity)
         ]
         cdef ublk_server_options options
         memset(&options, 0, sizeof(options))
@@ -121,6 +123,8 @@ cdef class Server:
         if texts[2] is not None:
             options.root_password = texts[2]
         options.volume = texts[3]
+        if texts[4] is not None:
+            options.identity = texts[4]
         options.read_only = read_only
         options.lost = lost
         cdef cg_volume_seen known

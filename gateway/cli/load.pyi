@@ -18,4 +18,5 @@ def run(
     ramp_s: float = 0.0,
     span: int = 0,
     seed: int = 1,
+    identity: str | None = None,
 ) -> dict[str, Any]: ...

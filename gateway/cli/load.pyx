@@ -26,6 +26,9 @@ cdef extern from "copygate.h" nogil:
         const char *mds
         const char *owner
         const char *root_password
+        const char *identity
+        char *error
+        size_t error_size
     enum:
         CG_OPEN_READ_ONLY
     struct cg_volume_options:
@@ -130,7 +133,8 @@ def _raise(int result, str what, str path):
 
 
 def run(str mds, str path, *, str owner, password=None, str kind, int block_size, int depth,
-        int read_percent=50, double runtime_s=5.0, double ramp_s=0.0, span=0, seed=1):
+        int read_percent=50, double runtime_s=5.0, double ramp_s=0.0, span=0, seed=1,
+        identity=None):
     """Opens the volume, runs the load, closes; returns the figures (times in nanoseconds).
 
     Ctrl-C ends it early, with the figures so far. Raises the errors of gateway.errors.
@@ -149,6 +153,7 @@ def run(str mds, str path, *, str owner, password=None, str kind, int block_size
     cdef bytes owner_bytes = owner.encode()
     cdef bytes path_bytes = path.encode()
     cdef bytes password_bytes = password.encode() if password is not None else b""
+    cdef bytes identity_bytes = os.fsencode(identity) if identity is not None else b""
 
     memset(&client_options, 0, sizeof(client_options))
     memset(&volume_options, 0, sizeof(volume_options))
@@ -160,6 +165,10 @@ def run(str mds, str path, *, str owner, password=None, str kind, int block_size
     client_options.owner = owner_bytes
     if password is not None:
         client_options.root_password = password_bytes
+    if identity is not None:
+        client_options.identity = identity_bytes
+    client_options.error = text
+    client_options.error_size = sizeof(text)
     volume_options.struct_size = sizeof(volume_options)
     volume_options.path = path_bytes
     volume_options.inflight_max = max(128, depth)
@@ -181,7 +190,7 @@ def run(str mds, str path, *, str owner, password=None, str kind, int block_size
     try:
         status = cg_client_create(&client_options, &client)
         if status < 0:
-            _raise(status, f"cannot use the metadata servers {mds}", path)
+            _raise(status, text.decode(errors="replace"), path)
         with nogil:
             status = cg_volume_open(client, &volume_options, &volume, text, sizeof(text))
         if status < 0:

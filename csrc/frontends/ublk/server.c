@@ -117,6 +117,9 @@ static int start(struct ublk_server *server, const struct ublk_server_options *o
         .mds = options->mds,
         .owner = options->owner,
         .root_password = options->root_password,
+        .identity = options->identity,
+        .error = error,
+        .error_size = error_size,
     };
     // Sockets only; the requests have a ring of their own.
     struct cg_reactor_options reactor = {.backend = CG_REACTOR_EPOLL, .pool_threads = 1};

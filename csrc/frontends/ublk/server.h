@@ -26,6 +26,7 @@ struct ublk_server_options {
     const char *mds;
     const char *owner;
     const char *root_password; // NULL but for owner "root"
+    const char *identity;      // as in cg_client_options
     const char *volume;
     bool read_only;
     // Somebody else writes the volume now: all requests fail.
