@@ -30,6 +30,8 @@ class Session:
     root_password_file: Path | None = None
     password: str | None = field(default=None, kw_only=True, repr=False)
     """The password of owner root, instead of a file."""
+    identity: str | None = field(default=None, kw_only=True)
+    """The identity directory, or "none". None: COPYGATE_IDENTITY, else the default directories."""
     core_log_level: str | None = field(default=None, kw_only=True)
     """From which level the IO core logs to standard error. None: it does not log."""
     _client: MdsClient | None = field(default=None, init=False, repr=False, compare=False)
@@ -68,7 +70,8 @@ class Session:
         with self._lock:
             if self._client is None:
                 address = self._find_server()
-                self._client = loop.wait(_open(address, self.owner, self.root_password()))
+                password = self.root_password()
+                self._client = loop.wait(_open(address, self.owner, password, self.identity))
             return Cluster(self._client)
 
     def core(self, *, errors_only: bool = False) -> Client:
@@ -106,7 +109,9 @@ class Session:
         return self.grpc_address
 
 
-async def _open(address: str, owner: str, root_password: str | None) -> MdsClient:
+async def _open(
+    address: str, owner: str, root_password: str | None, identity: str | None
+) -> MdsClient:
     from gateway.client.mds import MdsClient  # noqa: PLC0415 - imports gRPC
 
-    return MdsClient(address, owner=owner, root_password=root_password)
+    return MdsClient(address, owner=owner, root_password=root_password, identity=identity)

@@ -8,6 +8,7 @@ import contextlib
 import functools
 import json
 import logging
+import os
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
 
 BAD = ("offline", "unstable", "retired", "no majority", "no leader")
 """What the cells begin with that somebody has to see to."""
+
+IDENTITY_VARIABLE = "COPYGATE_IDENTITY"
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 
@@ -202,6 +205,26 @@ def _store(name: str) -> Callable[[click.Context, click.Parameter, Any], Any]:
     return callback
 
 
+def _store_identity(ctx: click.Context, param: click.Parameter, value: str | None) -> str | None:
+    """Also sets the variable, so that child processes and plugins use the same identity."""
+    if value == "":
+        raise click.BadParameter("give a directory, or none", ctx, param)
+    named = value if value in (None, "none") else str(Path(value).expanduser().absolute())
+    _store("identity")(ctx, param, named)
+    if named is not None and named == ctx.ensure_object(App).identity:
+        before = os.environ.get(IDENTITY_VARIABLE)
+        os.environ[IDENTITY_VARIABLE] = named
+        ctx.call_on_close(functools.partial(_restore_identity, before))
+    return value
+
+
+def _restore_identity(before: str | None) -> None:
+    if before is None:
+        os.environ.pop(IDENTITY_VARIABLE, None)
+    else:
+        os.environ[IDENTITY_VARIABLE] = before
+
+
 def shared_options(function: _Function) -> _Function:
     """Adds the shared options to a command; they may stand before or after its name."""
     options = [
@@ -237,6 +260,15 @@ def shared_options(function: _Function) -> _Function:
             callback=_store("root_password_file"),
             help="Read the password of the owner root from this file (default: the value of "
             "COPYGATE_ROOT_PASSWORD).",
+        ),
+        click.option(
+            "--identity",
+            metavar="DIR|none",
+            envvar=IDENTITY_VARIABLE,
+            expose_value=False,
+            callback=_store_identity,
+            help="Directory with the certificate and key for a secured cluster (default: "
+            "~/.config/copygate/identity or /var/lib/copygate-identity, if one exists).",
         ),
         click.option(
             "--json",

@@ -187,6 +187,7 @@ class MdsClient:
     """Use as an asynchronous context manager. Paths may be written without the first slash.
 
     ``address`` is where it answers gRPC; if there are several servers, with commas between them.
+    ``identity`` is an identity directory or "none"; None selects the default one, if it exists.
 
     Every method raises a CopygateError: InvalidArgumentError, NotFoundError, ExistsError,
     BusyError, AccessError, FencedError, NoSpaceError, StorageError as the server refuses,
@@ -201,8 +202,10 @@ class MdsClient:
         root_password: str | None = None,
         timeout_s: float = 10.0,
         now_us: Callable[[], int] = _wall_clock_us,
+        identity: str | None = None,
     ) -> None:
         self.address = address
+        self.identity = identity
         self.owner = owner
         self._root_password = root_password
         self._now_us = now_us

@@ -34,6 +34,7 @@ SCHEMA: Mapping[str, Mapping[str, str]] = {
         "mds_grpc": "addresses",
         "owner": "text",
         "root_password_file": "text",
+        "identity": "text",
         "log_level": "text",
         "json": "boolean",
     },

@@ -23,8 +23,8 @@ class MdsConfig:
 
     ``store`` is the SQLite file. ``listen`` are the baidu_std endpoints (for the IO core and for
     CurveBS's clients), ``grpc_listen`` the gRPC ones (command line, chunkservers); a port of 0
-    picks one. Only this machine can reach it unless ``allow_remote``: there is no transport
-    security. ``replicas`` is how many chunkservers have each chunk: for a new store 1 if it is
+    picks one. Only this machine can reach it unless ``allow_remote``.
+    ``replicas`` is how many chunkservers have each chunk: for a new store 1 if it is
     None, and afterwards it cannot be another number.
     """
 
@@ -54,6 +54,10 @@ class MdsConfig:
     """Where metrics are served, over HTTP."""
     advertise: str | None = None
     """The address of this server as clients give it in --mds, if it is not in ``listen``."""
+    identity: str | None = None
+    """The identity directory, which may still be empty, or "none". None: the default one."""
+    audit_log: Path | None = None
+    """The file of the audit log. None: no audit log."""
 
     def check(self) -> tuple[list[Endpoint], list[Endpoint]]:
         """The endpoints of ``listen`` and ``grpc_listen``. Raises ConfigError or

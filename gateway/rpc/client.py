@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import ssl
 from typing import TypeVar
 
 from google.protobuf.message import Message
@@ -34,8 +35,17 @@ class BaiduClient:
     """Use as an asynchronous context manager, or connect() and close()."""
 
     def __init__(
-        self, endpoint: Endpoint, *, inflight_max: int = 1024, body_max: int = frame.BODY_MAX
+        self,
+        endpoint: Endpoint,
+        *,
+        inflight_max: int = 1024,
+        body_max: int = frame.BODY_MAX,
+        tls: ssl.SSLContext | None = None,
+        server_name: str = "mds.copygate.internal",
     ) -> None:
+        """With ``tls``, a TCP connection is encrypted and expects ``server_name``."""
+        self._tls = tls
+        self._server_name = server_name if tls is not None else None
         self._endpoint = endpoint
         self._body_max = body_max
         self._slots = asyncio.Semaphore(inflight_max)
@@ -60,7 +70,10 @@ class BaiduClient:
                     reader, writer = await asyncio.open_unix_connection(self._endpoint.path)
                 else:
                     reader, writer = await asyncio.open_connection(
-                        self._endpoint.host, self._endpoint.port
+                        self._endpoint.host,
+                        self._endpoint.port,
+                        ssl=self._tls,
+                        server_hostname=self._server_name,
                     )
         except (OSError, TimeoutError) as error:
             reason = socket_reason(error) or f"no response within {timeout_s:g} s"

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Container, Iterable
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor, ServiceDescriptor
 from google.protobuf.message import DecodeError, Message
@@ -14,6 +14,9 @@ from google.protobuf.message_factory import GetMessageClass
 
 from gateway.errors import ProtocolError
 from gateway.rpc.endpoint import written
+
+if TYPE_CHECKING:
+    from gateway.security.identity import Principal
 
 M = TypeVar("M", bound=Message)
 
@@ -25,6 +28,11 @@ class Peer:
     ip: str = ""
     port: int = 0
     transport: str = ""
+    tls: bool = False
+    principal: Principal | None = None
+    """From the caller's verified certificate. None: it presented none."""
+    connection: object = field(default=None, compare=False, repr=False)
+    """Over TCP with an Acceptor: the same object for all calls of one connection."""
 
     def __str__(self) -> str:
         return written(self.ip, self.port) if self.ip else self.transport or "local"

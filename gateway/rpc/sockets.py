@@ -9,6 +9,7 @@ import os
 import re
 import resource
 import socket
+import ssl
 import stat
 from collections.abc import Iterator
 from pathlib import Path
@@ -44,6 +45,9 @@ def socket_reason(error: OSError) -> str:
     """The cause of a failed bind or connect, without the errno and address that asyncio adds."""
     if isinstance(error, socket.gaierror):
         return "cannot resolve the host name"
+    if isinstance(error, ssl.SSLError):  # its errno is OpenSSL's
+        words = getattr(error, "verify_message", None) or error.reason or "connection closed"
+        return "TLS: " + words.lower().replace("_", " ")
     if error.errno:
         return os.strerror(error.errno).lower()
     # asyncio joins the errors of a host's addresses into one text.

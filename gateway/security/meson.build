@@ -1,5 +1,6 @@
 py.install_sources(
   [
     '__init__.py',
+    'audit.py',
   ],
   subdir: 'gateway/security')
