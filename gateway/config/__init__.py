@@ -134,6 +134,7 @@ SCHEMA: Mapping[str, Mapping[str, str]] = {
     },
     "replicate": {
         "to": "addresses",
+        "to_identity": "text",
         "every": "text",
         "pool": "text",
         "keep": "text",

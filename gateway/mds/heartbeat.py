@@ -16,7 +16,7 @@ from gateway.mds.copysets.destinations import Destinations
 from gateway.mds.copysets.liveness import Presence
 from gateway.mds.doors.context import Context
 from gateway.mds.schedulers import settings
-from gateway.mds.store import Space, Transaction, put_record, u32
+from gateway.mds.store import Space, Transaction, get_u64, put_record, u32
 from gateway.mds.store.refusal import ClusterRefusalError
 from gateway.mds.volumes import epochs, prune, reclaim, snapshots
 from gateway.proto import cluster_pb2 as cl
@@ -321,4 +321,5 @@ def take_heartbeat(
         assignment_revision=copysets.revision(txn),
         steps=steps,
         removals=removals,
+        next_chunk=get_u64(txn, Space.COUNTERS, b"chunk_id"),
     )

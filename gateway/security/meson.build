@@ -2,5 +2,6 @@ py.install_sources(
   [
     '__init__.py',
     'audit.py',
+    'scope.py',
   ],
   subdir: 'gateway/security')
