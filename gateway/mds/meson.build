@@ -19,6 +19,6 @@ py.install_sources(
   ],
   subdir: 'gateway/mds')
 
-foreach room : ['store', 'copysets', 'schedulers', 'volumes', 'shared', 'rebuild', 'doors']
+foreach room : ['store', 'copysets', 'schedulers', 'volumes', 'shared', 'rebuild', 'doors', 'security']
   subdir(room)
 endforeach

@@ -2,6 +2,9 @@ py.install_sources(
   [
     '__init__.py',
     'audit.py',
+    'certificates.py',
+    'directory.py',
+    'identity.py',
     'scope.py',
   ],
   subdir: 'gateway/security')

@@ -44,7 +44,7 @@ def repair(txn: Transaction, damage: Damage, clock: leases.Clock) -> int:
 def _drop(txn: Transaction, key: bytes, clock: leases.Clock) -> None:
     """A change of members is asked for again; a disk's uuid is in its chunkserver's record; of a
     purge chunkservers are told for longer; what chunks are to forget they are told anew; where a
-    file is can be searched."""
+    file is can be searched; a join token is void."""
 
 
 def _session(txn: Transaction, key: bytes, clock: leases.Clock) -> None:
@@ -177,4 +177,5 @@ _REPAIRS: Mapping[Space, Callable[[Transaction, bytes, leases.Clock], None]] = {
     Space.EXPORTED_FILES: _exported,
     Space.CLONES: _clones,
     Space.PLACES: _drop,
+    Space.TOKENS: _drop,
 }

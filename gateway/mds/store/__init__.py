@@ -58,6 +58,9 @@ class Space(enum.IntEnum):
     PARENTS = 29  # file u64, number u64 of its snapshot or 0 -> ParentRecord, of clones
     CLONES = 30  # parent u64, its snapshot u64, then a key in PARENTS -> nothing
     PLACES = 31  # file u64 -> its key in FILES; absent for files of earlier versions
+    AUTHORITY = 32  # empty -> AuthorityRecord of security.proto
+    USERS = 33  # name -> UserRecord
+    TOKENS = 34  # SHA-256 of the secret -> TokenRecord
 
 
 class Transaction(Protocol):

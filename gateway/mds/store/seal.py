@@ -35,6 +35,9 @@ _NAMES = {
     Space.PARENTS: "the parent of volume {id}",
     Space.EXPORTS: "the export {text}",
     Space.COUNTERS: "the counter {text}",
+    Space.AUTHORITY: "the certificate authority",
+    Space.USERS: "the user {text}",
+    Space.TOKENS: "a join token",
     Space.CHUNKSERVERS: "chunkserver {first}",
     Space.COPYSETS: "copyset {first}-{second}",
 }
@@ -57,8 +60,8 @@ class DamagedRecordError(StorageError):
     """A record is not what was written."""
 
     def __init__(self, space: Space, key: bytes) -> None:
-        # Without these two the server does not start.
-        mend = "restore" if space in (Space.CLUSTER, Space.POOLS) else "recover"
+        # The chunkservers do not have what it takes to rebuild these.
+        mend = "restore" if space in (Space.CLUSTER, Space.POOLS, Space.AUTHORITY) else "recover"
         super().__init__(
             f"the metadata store's record of {describe(space, key)} is damaged",
             hint=f"check the machine's memory and disk, then run: copygate mds {mend}",

@@ -1,0 +1,209 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Creates keys, signing requests and certificates. All values are PEM."""
+
+from __future__ import annotations
+
+import hashlib
+import ipaddress
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from gateway.security.identity import DOMAIN, ROLES, SERVER_ROLES, Principal, server_name
+
+BACKDATE = timedelta(days=1)
+"""A certificate is valid on a machine whose clock is this far behind, as with a wrong time zone."""
+AUTHORITY_LIFETIME = timedelta(days=50 * 365)
+LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
+
+_PEM = serialization.Encoding.PEM
+_HOST_NAME = re.compile(r"(?=.{1,253}\Z)[a-z0-9_][a-z0-9_-]{0,62}(\.[a-z0-9_][a-z0-9_-]{0,62})*")
+
+
+@dataclass(frozen=True, slots=True)
+class Subject:
+    """What a certificate says about its holder."""
+
+    name: str
+    roles: frozenset[str]
+    credential_id: int
+    hosts: tuple[str, ...] = ()
+    """The names and addresses of a gateway, which NBD clients verify."""
+
+
+@dataclass(frozen=True, slots=True)
+class Authority:
+    """A cluster's certificate authority."""
+
+    certificate: bytes
+    key: bytes = field(repr=False)
+
+    @classmethod
+    def create(cls, cluster: str, now: datetime) -> Authority:
+        key = new_key()
+        private = _load_key(key)
+        key_id = x509.SubjectKeyIdentifier.from_public_key(private.public_key())
+        # With a name of its own, a replaced authority is reported as unknown, not as forged.
+        name = _name(cluster, f"Copygate authority {key_id.digest[:4].hex()}")
+        certificate = (
+            _builder(name, name, private.public_key(), now, AUTHORITY_LIFETIME)
+            .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+            .add_extension(_key_usage(signs_certificates=True), critical=True)
+            .sign(private, hashes.SHA256())
+        )
+        return cls(certificate.public_bytes(_PEM), key)
+
+    def issue(self, subject: Subject, request: bytes, now: datetime, lifetime: timedelta) -> bytes:
+        """Certifies the key of a signing request and ignores the rest of it. Raises ValueError."""
+        issuer, private = x509.load_pem_x509_certificate(self.certificate), _load_key(self.key)
+        cluster = issuer.subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)[0].value
+        name = _name(
+            str(cluster),
+            subject.name,
+            *((NameOID.ORGANIZATIONAL_UNIT_NAME, role) for role in ROLES if role in subject.roles),
+            (NameOID.SERIAL_NUMBER, f"{subject.credential_id:016x}"),
+        )
+        purposes = [ExtendedKeyUsageOID.CLIENT_AUTH]
+        # An administrator's command is the server of a lazy restore.
+        if not subject.roles.isdisjoint((*SERVER_ROLES, "admin")):
+            purposes.append(ExtendedKeyUsageOID.SERVER_AUTH)
+        issuer_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(private.public_key())
+        certificate = (
+            _builder(name, issuer.subject, _requested_key(request), now, lifetime)
+            .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+            # Older versions of qemu reject a critical key usage without key encipherment.
+            .add_extension(_key_usage(signs_certificates=False), critical=False)
+            .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
+            .add_extension(x509.SubjectAlternativeName(_alternative_names(subject)), critical=False)
+            .add_extension(issuer_id, critical=False)
+            .sign(private, hashes.SHA256())
+        )
+        return certificate.public_bytes(_PEM)
+
+
+def new_key() -> bytes:
+    """A new private key."""
+    return ec.generate_private_key(ec.SECP256R1()).private_bytes(
+        _PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+
+
+def signing_request(key: bytes) -> bytes:
+    """A request that proves possession of the key. The authority chooses the subject."""
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "copygate")])
+    builder = x509.CertificateSigningRequestBuilder().subject_name(name)
+    return builder.sign(_load_key(key), hashes.SHA256()).public_bytes(_PEM)
+
+
+def key_digest(request: bytes) -> bytes:
+    """Identifies the key of a valid signing request. Raises ValueError."""
+    return x509.SubjectKeyIdentifier.from_public_key(_requested_key(request)).digest
+
+
+def fingerprint(certificate: bytes) -> bytes:
+    """The SHA-256 of a certificate. Raises ValueError unless the PEM contains exactly one."""
+    parsed = x509.load_pem_x509_certificate(certificate)
+    if certificate.count(b"-----BEGIN") != 1:
+        raise ValueError("more than one certificate")
+    return hashlib.sha256(parsed.public_bytes(serialization.Encoding.DER)).digest()
+
+
+def renewal_time(principal: Principal) -> datetime:
+    """When a third of the certificate's lifetime has passed."""
+    issued = principal.valid_from + BACKDATE
+    return issued + (principal.expires - issued) / 3
+
+
+def check_host(host: str) -> str:
+    """Returns a gateway's host name or IP address in normal form. Raises ValueError."""
+    try:
+        return str(ipaddress.ip_address(host.partition("%")[0]))
+    except ValueError:
+        name = host.lower().removesuffix(".")
+    if not _HOST_NAME.fullmatch(name):
+        raise ValueError(f"{host[:64]!r} is not a host name or an IP address")
+    if f".{name}".endswith(f".{DOMAIN}"):
+        raise ValueError(f"host names in {DOMAIN} are reserved for roles")
+    return name
+
+
+def _alternative_names(subject: Subject) -> list[x509.GeneralName]:
+    # Without any DNS name, TLS libraries would accept the user's name as a host name.
+    roles = [role for role in SERVER_ROLES if role in subject.roles] or ["user"]
+    names: list[x509.GeneralName] = [x509.DNSName(server_name(role)) for role in roles]
+    hosts = (*subject.hosts, *LOOPBACK_HOSTS) if "gateway" in subject.roles else ()
+    for host in dict.fromkeys(map(check_host, hosts)):
+        try:
+            names.append(x509.IPAddress(ipaddress.ip_address(host)))
+        except ValueError:
+            names.append(x509.DNSName(host))
+    return names
+
+
+def _requested_key(request: bytes) -> ec.EllipticCurvePublicKey:
+    try:
+        parsed = x509.load_pem_x509_csr(request)
+        key, is_signed = parsed.public_key(), parsed.is_signature_valid
+    except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion) as error:
+        raise ValueError("the signing request is malformed") from error
+    if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
+        raise ValueError("the key is not an ECDSA P-256 key")
+    if not is_signed:
+        raise ValueError("the signing request has an invalid signature")
+    return key
+
+
+def _load_key(key: bytes) -> ec.EllipticCurvePrivateKey:
+    loaded = serialization.load_pem_private_key(key, password=None)
+    if not isinstance(loaded, ec.EllipticCurvePrivateKey):
+        raise ValueError("the key is not an ECDSA key")
+    return loaded
+
+
+def _name(cluster: str, common: str, *more: tuple[x509.ObjectIdentifier, str]) -> x509.Name:
+    attributes: Iterable[tuple[x509.ObjectIdentifier, str]] = (
+        (NameOID.ORGANIZATION_NAME, cluster),
+        *more,
+        (NameOID.COMMON_NAME, common),
+    )
+    return x509.Name([x509.NameAttribute(oid, value) for oid, value in attributes])
+
+
+def _builder(
+    subject: x509.Name,
+    issuer: x509.Name,
+    key: ec.EllipticCurvePublicKey,
+    now: datetime,
+    lifetime: timedelta,
+) -> x509.CertificateBuilder:
+    return (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(issuer)
+        .public_key(key)
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now - BACKDATE)
+        .not_valid_after(now + lifetime)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
+    )
+
+
+def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
+    return x509.KeyUsage(
+        digital_signature=not signs_certificates,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        key_cert_sign=signs_certificates,
+        crl_sign=signs_certificates,
+        encipher_only=False,
+        decipher_only=False,
+    )

@@ -1,0 +1,72 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Creates an identity directory and stores a certificate in it."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import pwd
+import tempfile
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from gateway.errors import BusyError, ConfigError, reason_of
+from gateway.security import identity
+
+LINKS = ("client-cert.pem", "client-key.pem", "server-cert.pem", "server-key.pem")
+SERVICE_USER = "copygate"
+"""The user of the systemd units."""
+
+
+def prepare(directory: Path) -> None:
+    """Creates the directory and checks that it is writable. Raises ConfigError."""
+    try:
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if directory == identity.SYSTEM_DIRECTORY and os.geteuid() == directory.stat().st_uid == 0:
+            with contextlib.suppress(KeyError):  # the units are not installed
+                user = pwd.getpwnam(SERVICE_USER)
+                os.chown(directory, user.pw_uid, user.pw_gid)
+        with tempfile.TemporaryFile(dir=directory, buffering=0) as probe:
+            probe.write(bytes(4096))
+    except OSError as error:
+        raise ConfigError(
+            "cannot write the identity directory",
+            context={"folder": directory, "reason": error.strerror or reason_of(error)},
+            hint="run the command as root, or name a directory that this user can write to",
+        ) from error
+
+
+@contextlib.contextmanager
+def locked(directory: Path) -> Iterator[None]:
+    """Excludes other writers of the directory. Raises BusyError if there is one, or OSError."""
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise BusyError(
+                "another process is updating the identity",
+                context={"folder": directory},
+                hint="run the command again",
+            ) from None
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def install(
+    directory: Path, certificate: bytes, key: bytes, authority: bytes, allow_plain: Iterable[str]
+) -> None:
+    """Writes all files of an identity, the one that makes it visible last. Raises OSError."""
+    identity.replace_file(directory / identity.AUTHORITY_FILE, authority, 0o644)
+    identity.write_allow_plain(directory, allow_plain)
+    for link in (directory / name for name in LINKS):
+        if not link.is_symlink():
+            link.symlink_to(identity.PEM_FILE)
+    store_certificate(directory, certificate, key)
+
+
+def store_certificate(directory: Path, certificate: bytes, key: bytes) -> None:
+    """Replaces the certificate and its key in one step. Raises OSError."""
+    identity.replace_file(directory / identity.PEM_FILE, certificate + key, 0o600)
