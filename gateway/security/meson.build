@@ -5,6 +5,7 @@ py.install_sources(
     'certificates.py',
     'directory.py',
     'identity.py',
+    'renewal.py',
     'scope.py',
   ],
   subdir: 'gateway/security')

@@ -1,0 +1,42 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""A client of the MDS's SecurityService."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Self, TypeVar
+
+from google.protobuf.message import Message
+
+from gateway.client.servers import Servers
+from gateway.daemon.run_folder import asked_mds_grpc
+from gateway.proto import security_pb2 as sec
+from gateway.security.identity import Identity
+
+M = TypeVar("M", bound=Message)
+
+
+class SecurityClient:
+    """Use as an asynchronous context manager. `address` and the errors are as in MdsClient."""
+
+    def __init__(self, address: str, identity: Identity | None, timeout_s: float = 10.0) -> None:
+        self._servers = Servers(asked_mds_grpc(address), timeout_s, identity=identity)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        await self._servers.close()
+
+    async def call(self, method: str, request: Message, response_type: type[M]) -> M:
+        """Calls a method of security.proto."""
+        name = f"/{sec.DESCRIPTOR.package}.SecurityService/{method}"
+        return (await self._servers.call(name, request, response_type))[0]
+
+    async def get_access(self, credential_ids: Iterable[int]) -> Sequence[sec.UserRecord]:
+        """The enabled users that have these credentials, with their roles and scopes."""
+        request = sec.GetAccessRequest(credential_ids=credential_ids)
+        return (await self.call("GetAccess", request, sec.ListUsersResponse)).users

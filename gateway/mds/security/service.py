@@ -1,0 +1,186 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""JoinService and SecurityService. The gate has checked the caller's role before a handler runs.
+
+The handlers also work while the MDS waits for its chunkservers or has outdated metadata, because
+the chunkservers may need new identities before they can report.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Any
+
+from google.protobuf.message import Message
+
+from gateway.mds.copysets.identity import cluster_uuid
+from gateway.mds.security import accounts, authority, tokens, users
+from gateway.mds.security.readiness import NO_IDENTITY, Readiness, Records, is_plain
+from gateway.mds.store import Store, Transaction
+from gateway.mds.volumes import leases
+from gateway.proto import security_pb2 as sec
+from gateway.rpc.service import Handler, Method, Peer, Reply, methods_of
+
+_Answer = Callable[[Any, Peer], Awaitable[Message]]
+_OPEN_TO_PLAIN = {"GetSecurity", "ListUsers"}
+"""While a cluster is being secured, plain callers have every role. They must not be able to obtain
+an identity, which would outlast the migration."""
+
+
+class SecurityService:
+    """`addresses` returns those at which clients reach this MDS."""
+
+    def __init__(
+        self,
+        store: Store,
+        index: users.Users,
+        *,
+        clock: Callable[[], leases.Clock],
+        has_identity: Callable[[], bool],
+        addresses: Callable[[], Sequence[str]],
+    ) -> None:
+        self._store = store
+        self._users = index
+        self._clock = clock
+        self._has_identity = has_identity
+        self._addresses = addresses
+        self._readiness = Readiness(clock)
+
+    def observed(self, methods: Iterable[Method]) -> list[Method]:
+        """See Readiness.observed."""
+        return self._readiness.observed(methods)
+
+    def wire_methods(self) -> list[Method]:
+        """JoinService."""
+        answers = {"GetAuthority": self._get_authority, "Join": self._transaction(accounts.join)}
+        service = sec.DESCRIPTOR.services_by_name["JoinService"]
+        return methods_of(service, lambda name: _handler(answers[name], allow_plain=True))
+
+    def grpc_methods(self) -> list[Method]:
+        """SecurityService."""
+        answers: dict[str, _Answer] = {
+            "InitAuthority": self._init_authority,
+            "GetSecurity": self._get_security,
+            "SetPolicy": self._set_policy,
+            "CreateToken": self._transaction(accounts.create_token),
+            "ListTokens": self._transaction(_list_tokens),
+            "RevokeToken": self._transaction(lambda txn, asked, _: tokens.revoke(txn, asked.id)),
+            "CreateUser": self._transaction(accounts.create),
+            "ListUsers": self._transaction(_list_users),
+            "ChangeUser": self._transaction(accounts.change),
+            "RotateUser": self._transaction(accounts.rotate),
+            "DeleteUser": self._transaction(accounts.delete),
+            "GetAccess": self._get_access,
+            "CheckIn": self._check_in,
+            "Renew": self._renew,
+        }
+        service = sec.DESCRIPTOR.services_by_name["SecurityService"]
+        return methods_of(
+            service, lambda name: _handler(answers[name], allow_plain=name in _OPEN_TO_PLAIN)
+        )
+
+    def _now_s(self) -> int:
+        return self._clock().date_us // 1_000_000
+
+    def _transaction(self, function: Callable[[Transaction, Any, int], Message]) -> _Answer:
+        async def answer(request: Any, _: Peer) -> Message:
+            now_s = self._now_s()
+            return await self._store.run(lambda txn: function(txn, request, now_s))
+
+        return answer
+
+    async def _get_authority(self, _request: Any, _peer: Peer) -> Message:
+        def read(txn: Transaction) -> Message:
+            record = authority.lookup_undamaged(txn)
+            certificate = record.certificate if record is not None else None
+            return sec.GetAuthorityResponse(cluster_uuid=cluster_uuid(txn), certificate=certificate)
+
+        return await self._store.run(read)
+
+    async def _init_authority(self, request: sec.InitAuthorityRequest, peer: Peer) -> Message:
+        if peer.ip:
+            raise tokens.refused(
+                "the authority can be created only through the Unix socket of the leading MDS; run "
+                "the command on its machine"
+            )
+        now_s, was_secured = self._now_s(), self._has_identity()
+        created = await self._store.run(
+            lambda txn: authority.initialise(txn, request, now_s, was_secured=was_secured)
+        )
+        state = await self._state()
+        state.created = created
+        return state
+
+    async def _get_security(self, request: sec.GetSecurityRequest, _: Peer) -> Message:
+        state = await self._state()
+        if request.readiness:
+            if not state.has_identity:
+                name = next(iter(state.addresses), "(the leader)")
+                state.not_ready.add(kind="mds", name=name, reason=NO_IDENTITY)
+            state.not_ready.extend(self._readiness.not_ready(await self._store.run(Records.read)))
+        return state
+
+    async def _set_policy(self, request: sec.SetPolicyRequest, _: Peer) -> Message:
+        await self._store.run(lambda txn: authority.set_allow_plain(txn, request.allow_plain))
+        return await self._state()
+
+    async def _state(self) -> sec.SecurityState:
+        record = await self._store.run(authority.lookup)
+        state = sec.SecurityState(addresses=self._addresses(), has_identity=self._has_identity())
+        if record is not None:
+            state.authority, state.lifetime_s = record.certificate, record.lifetime_s
+            state.allow_plain.extend(record.allow_plain)
+        if (listed := self._users.access_list()) is not None:
+            state.pending.extend(self._readiness.pending(listed.revision))
+        return state
+
+    async def _get_access(self, request: sec.GetAccessRequest, _: Peer) -> Message:
+        response = sec.ListUsersResponse()
+        for user in filter(None, map(self._users.find, dict.fromkeys(request.credential_ids))):
+            response.users.add(
+                name=user.name,
+                roles=sorted(user.roles),
+                scope=[sec.ScopeEntry(path=path, write=write) for path, write in user.scope],
+                scope_version=user.scope_version,
+                credential_id=user.credential_id,
+            )
+        return response
+
+    async def _check_in(self, request: sec.CheckInRequest, peer: Peer) -> Message:
+        self._holder(request.credential_id, peer)
+        return sec.CheckInResponse(allow_plain=self._users.allow_plain)
+
+    async def _renew(self, request: sec.RenewRequest, peer: Peer) -> Message:
+        name, now_s = self._holder(request.credential_id, peer).name, self._now_s()
+        return await self._store.run(lambda txn: accounts.renew(txn, name, request, now_s))
+
+    def _holder(self, credential_id: int, peer: Peer) -> users.User:
+        """A caller on the Unix socket may name any credential, also one that has expired."""
+        if peer.principal is not None and peer.principal.credential_id != credential_id:
+            raise tokens.refused("the credential in the request is not the caller's")
+        user = self._users.find(credential_id)
+        if user is None:
+            raise accounts.unknown_credential()
+        return user
+
+
+def _handler(answer: _Answer, *, allow_plain: bool) -> Handler:
+    async def handle(request: Message, _: bytes, peer: Peer) -> Reply:
+        if is_plain(peer) and not allow_plain:
+            raise tokens.refused(
+                "identities cannot be managed over a plain connection; use an identity, and run "
+                "`copygate cluster init` or `copygate join` on the machine of the leading MDS first"
+            )
+        return Reply(await answer(request, peer))
+
+    return handle
+
+
+def _list_tokens(txn: Transaction, _: Any, now_s: int) -> Message:
+    authority.get(txn)
+    return sec.ListTokensResponse(tokens=tokens.usable(txn, now_s))
+
+
+def _list_users(txn: Transaction, request: sec.ListUsersRequest, _: int) -> Message:
+    authority.get(txn)
+    found = [users.get(txn, request.name)] if request.HasField("name") else users.scan(txn)
+    return sec.ListUsersResponse(users=map(accounts.shown, found))
