@@ -39,6 +39,9 @@ static void request_sent(struct cg_sender *sender, struct cg_send_item *item) {
 
 int cg_channel_create(struct cg_reactor *reactor, const struct cg_endpoint *peer,
                       const struct cg_channel_options *options, struct cg_channel **out) {
+    if (options != NULL && options->identity != NULL && options->server_roles == 0) {
+        return -EINVAL;
+    }
     struct cg_channel *channel = calloc(1, sizeof(*channel));
     if (channel == NULL) {
         return -ENOMEM;
@@ -65,6 +68,15 @@ int cg_channel_create(struct cg_reactor *reactor, const struct cg_endpoint *peer
     if (options != NULL && options->beside != NULL) {
         channel->beside = *options->beside;
     }
+    if (options != NULL) {
+        channel->identity = options->identity;
+        channel->server_roles = options->server_roles;
+        channel->connected = options->connected;
+        channel->connected_context = options->connected_context;
+    }
+    channel->generation = 1;
+    cg_list_init(&channel->read_more.node);
+    channel->read_more.run = cg_channel_read_more;
     cg_sender_init(&channel->sender, request_sent);
     cg_list_init(&channel->waiting);
     cg_list_init(&channel->ending);
@@ -106,6 +118,10 @@ void cg_channel_destroy(struct cg_channel *channel) {
 
 uint64_t cg_channel_received(const struct cg_channel *channel) {
     return channel->receiver.bytes;
+}
+
+uint64_t cg_channel_generation(const struct cg_channel *channel) {
+    return channel->generation;
 }
 
 unsigned cg_channel_inflight(const struct cg_channel *channel) {

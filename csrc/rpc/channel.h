@@ -17,6 +17,7 @@
 #include "base/reactor.h"
 #include "rpc/endpoint.h"
 #include "rpc/sender.h"
+#include "rpc/tls.h"
 
 struct cg_channel;
 
@@ -53,6 +54,9 @@ struct cg_rpc_call {
     // effect. -EPROTO: the reply made no sense (the connection is closed). -ECANCELED: cancelled or
     // channel destroyed. -ENOBUFS: CG_CHANNEL_INFLIGHT_MAX calls are under way. -EINVAL: the
     // request could not be encoded.
+    // With an identity, three more mean that nothing took effect, and error_text has the reason.
+    // -EACCES: our certificate was refused or has expired. -EKEYREJECTED: the server's is from
+    // another cluster, has expired or lacks the role. -EPROTONOSUPPORT: the server has no TLS.
     int status;
     int32_t error_code;
     char error_text[160]; // also beside a reply; "": none
@@ -88,8 +92,17 @@ struct cg_channel_options {
     // address to try, or has length 0. After a failed connection the name is looked up in the
     // background, and the next connection goes to its next address.
     const char *host_name;
+    // Encrypts TCP connections; NULL: they are plain. It must outlive the channel. The handshake
+    // has 9 s in addition to connect_timeout_ns.
+    struct cg_identity *identity;
+    uint32_t server_roles; // enum cg_role; the server's certificate must have one of them
+    // Called for each new connection before anything is sent on it; may be NULL. It may only use
+    // cg_channel_call, and those calls are sent ahead of the calls that are already queued.
+    void (*connected)(void *context);
+    void *connected_context;
 };
 
+// 0, -ENOMEM, or -EINVAL for an identity without server_roles.
 int cg_channel_create(struct cg_reactor *reactor, const struct cg_endpoint *peer,
                       const struct cg_channel_options *options, struct cg_channel **out);
 
@@ -118,6 +131,13 @@ void cg_channel_try_next_address(struct cg_channel *channel);
 // Bytes that have ever come by this channel: whether they grow tells a busy connection from a dead
 // one.
 uint64_t cg_channel_received(const struct cg_channel *channel);
+
+// The number of the current connection, or of the next one. It starts at 1 and rises when a
+// connection closes or an attempt fails. Calls of which nothing was sent move to the next one.
+uint64_t cg_channel_generation(const struct cg_channel *channel);
+
+// The credential ID in the server's certificate, or 0 without a TLS connection.
+uint64_t cg_channel_server_credential(const struct cg_channel *channel);
 
 // Calls that are queued or wait for a reply.
 unsigned cg_channel_inflight(const struct cg_channel *channel);

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // A channel's connection: made when there is something to send, watched, taken down.
+#include <assert.h>
 #include <errno.h>
 #include <stdlib.h>
 #include <sys/epoll.h>
@@ -12,6 +13,7 @@
 #include "rpc/channel_internal.h"
 #include "rpc/server_internal.h"
 #include "rpc/socket.h"
+#include "rpc/tls_stream.h"
 
 // A unix listener whose backlog is full refuses with EAGAIN: try again this much later.
 #define BACKLOG_RETRY_NS (2 * CG_NS_PER_MS)
@@ -24,7 +26,10 @@ static void on_ready(struct cg_watch *watch, uint32_t events);
 static void close_socket(struct cg_channel *channel) {
     cg_timer_disarm(&channel->connect_timer);
     cg_reactor_unwatch(&channel->watch);
+    cg_reactor_undefer(&channel->read_more);
     cg_direct_disconnect(channel);
+    cg_tls_destroy(channel->sender.tls);
+    channel->sender.tls = NULL;
     if (channel->fd >= 0) {
         close(channel->fd);
         channel->fd = -1;
@@ -48,6 +53,7 @@ void cg_channel_break(struct cg_channel *channel, int status) {
         return;
     }
     close_socket(channel);
+    channel->generation++;
     channel->receiver.closed = true;
     while (!cg_list_empty(&channel->waiting)) {
         struct cg_list *node = channel->waiting.next;
@@ -98,6 +104,7 @@ static int connect_status(int error) {
 
 static void connect_failed(struct cg_channel *channel, int error) {
     close_socket(channel);
+    channel->generation++;
     end_all_queued(channel, connect_status(error));
 }
 
@@ -110,19 +117,72 @@ static int start_watching(struct cg_channel *channel, uint32_t events) {
     return cg_reactor_watch(channel->reactor, &channel->watch);
 }
 
-static void connected(struct cg_channel *channel) {
+static int watch_for(struct cg_channel *channel, uint32_t events) {
+    return channel->watch.reactor == NULL ? start_watching(channel, events)
+                                          : cg_reactor_rewatch(&channel->watch, events);
+}
+
+// The calls that the owner makes in its `connected` hook are sent first.
+static void start_sending(struct cg_channel *channel) {
+    channel->state = CHANNEL_CONNECTED;
+    cg_receiver_reset(&channel->receiver);
+    if (channel->connected != NULL) {
+        struct cg_list earlier;
+        cg_list_init(&earlier);
+        cg_list_splice_back(&earlier, &channel->sender.queue);
+        channel->connected(channel->connected_context);
+        assert(channel->state == CHANNEL_CONNECTED);
+        cg_list_splice_back(&channel->sender.queue, &earlier);
+    }
+    cg_channel_flush(channel);
+}
+
+void cg_channel_established(struct cg_channel *channel) {
     cg_timer_disarm(&channel->connect_timer);
-    int rc = channel->watch.reactor == NULL
-                 ? start_watching(channel, EPOLLIN | EPOLLRDHUP)
-                 : cg_reactor_rewatch(&channel->watch, EPOLLIN | EPOLLRDHUP);
+    int rc = watch_for(channel, EPOLLIN | EPOLLRDHUP);
     if (rc < 0) {
         connect_failed(channel, -rc);
         return;
     }
-    channel->state = CHANNEL_CONNECTED;
     channel->peer_failed = false;
-    cg_receiver_reset(&channel->receiver);
-    cg_channel_flush(channel);
+    if (channel->sender.tls != NULL) {
+        cg_reactor_defer(channel->reactor, &channel->read_more);
+    }
+    start_sending(channel);
+}
+
+static void connected(struct cg_channel *channel) {
+    if (!channel->wants_tls) {
+        cg_channel_established(channel);
+        return;
+    }
+    int rc =
+        cg_tls_create(channel->identity, channel->fd, channel->server_roles, &channel->sender.tls);
+    if (rc == 0) {
+        rc = watch_for(channel, EPOLLIN | EPOLLOUT | EPOLLRDHUP);
+    }
+    if (rc == 0) {
+        rc = cg_timer_arm(channel->reactor, &channel->connect_timer,
+                          cg_reactor_now(channel->reactor) + CG_TLS_HANDSHAKE_NS);
+    }
+    if (rc < 0) {
+        connect_failed(channel, -rc);
+        return;
+    }
+    channel->state = CHANNEL_HANDSHAKE;
+    channel->peer_failed = false;
+    cg_channel_continue_handshake(channel);
+}
+
+// A server with an identity admits only root and its own user on the socket beside.
+static bool may_use_beside(const struct cg_channel *channel, int fd) {
+    struct ucred server;
+    socklen_t length = sizeof(server);
+    if (channel->identity == NULL) {
+        return cg_peer_trusted(fd);
+    }
+    return getsockopt(fd, SOL_SOCKET, SO_PEERCRED, &server, &length) == 0 &&
+           server.uid == geteuid();
 }
 
 // The server's socket on this machine, if there is one: a connection is made or refused at once.
@@ -135,14 +195,14 @@ static bool connect_beside(struct cg_channel *channel) {
         return false;
     }
     const struct sockaddr *address = (const struct sockaddr *)&channel->beside.address;
-    if (connect(fd, address, channel->beside.length) < 0 || !cg_peer_trusted(fd)) {
+    if (connect(fd, address, channel->beside.length) < 0 || !may_use_beside(channel, fd)) {
         close(fd);
         return false;
     }
     cg_socket_tune(fd, AF_UNIX);
     channel->fd = fd;
     channel->watch = (struct cg_watch){0};
-    connected(channel);
+    cg_channel_established(channel);
     return true;
 }
 
@@ -185,7 +245,9 @@ static void try_to_connect(struct cg_channel *channel) {
 
 static void connect_timer_fired(struct cg_timer *timer) {
     struct cg_channel *channel = CG_CONTAINER_OF(timer, struct cg_channel, connect_timer);
-    if (cg_reactor_now(channel->reactor) >= channel->connect_deadline_ns) {
+    if (channel->state == CHANNEL_HANDSHAKE) {
+        cg_channel_handshake_expired(channel);
+    } else if (cg_reactor_now(channel->reactor) >= channel->connect_deadline_ns) {
         connect_failed(channel, ETIMEDOUT);
     } else {
         try_to_connect(channel);
@@ -198,9 +260,20 @@ static void connect_direct(struct cg_channel *channel) {
         connect_failed(channel, -rc);
         return;
     }
-    channel->state = CHANNEL_CONNECTED;
-    cg_receiver_reset(&channel->receiver);
-    cg_channel_flush(channel);
+    start_sending(channel);
+}
+
+static void connect_to_peer(struct cg_channel *channel, bool wants_tls) {
+    channel->wants_tls = wants_tls;
+    channel->peer_failed = true;
+    channel->connect_timer.fire = connect_timer_fired;
+    channel->connect_deadline_ns = cg_reactor_now(channel->reactor) + channel->connect_timeout_ns;
+    int rc = channel->peer.length == 0 ? -EHOSTUNREACH : open_socket(channel);
+    if (rc < 0) {
+        connect_failed(channel, -rc);
+        return;
+    }
+    try_to_connect(channel);
 }
 
 void cg_channel_connect(struct cg_channel *channel) {
@@ -215,15 +288,14 @@ void cg_channel_connect(struct cg_channel *channel) {
     if (channel->peer_failed || channel->peer.length == 0) {
         take_next_address(channel);
     }
-    channel->peer_failed = true;
-    channel->connect_timer.fire = connect_timer_fired;
-    channel->connect_deadline_ns = cg_reactor_now(channel->reactor) + channel->connect_timeout_ns;
-    int rc = channel->peer.length == 0 ? -EHOSTUNREACH : open_socket(channel);
-    if (rc < 0) {
-        connect_failed(channel, -rc);
-        return;
-    }
-    try_to_connect(channel);
+    connect_to_peer(channel,
+                    channel->identity != NULL && channel->peer.address.ss_family != AF_UNIX);
+}
+
+void cg_channel_connect_plain(struct cg_channel *channel) {
+    close_socket(channel);
+    channel->state = CHANNEL_CONNECTING;
+    connect_to_peer(channel, false);
 }
 
 static void connect_ready(struct cg_channel *channel) {
@@ -259,20 +331,22 @@ void cg_channel_flush(struct cg_channel *channel) {
         return;
     }
     if (cg_sender_flush(&channel->sender, &channel->watch) < 0) {
-        cg_channel_break(channel, -ECONNRESET);
+        cg_channel_lost(channel, -ECONNRESET);
     }
 }
 
 static void read_replies(struct cg_channel *channel) {
     for (int i = 0; i < READS_AT_ONCE; i++) {
-        int rc = cg_receiver_read(&channel->receiver, channel->fd);
+        int rc = channel->sender.tls != NULL
+                     ? cg_receiver_read_from(&channel->receiver, cg_tls_read, channel->sender.tls)
+                     : cg_receiver_read(&channel->receiver, channel->fd);
         if (channel->receiver.closed) {
             return;
         }
         if (rc < 0) {
             // A reply that made no sense says so; everything else is a lost connection.
             bool nonsense = rc == -EPROTO || rc == -EMSGSIZE;
-            cg_channel_break(channel, nonsense ? -EPROTO : -ECONNRESET);
+            cg_channel_lost(channel, nonsense ? -EPROTO : -ECONNRESET);
             return;
         }
         if (rc == 0 && !channel->hung_up) {
@@ -280,9 +354,18 @@ static void read_replies(struct cg_channel *channel) {
         }
     }
     // More is there: after the others had their turn.
-    if (cg_reactor_rewatch(&channel->watch, channel->watch.events) < 0) {
+    if (channel->sender.tls != NULL) {
+        cg_reactor_defer(channel->reactor, &channel->read_more);
+    } else if (cg_reactor_rewatch(&channel->watch, channel->watch.events) < 0) {
         cg_channel_break(channel, -ECONNRESET);
     }
+}
+
+void cg_channel_read_more(struct cg_deferred *deferred) {
+    struct cg_channel *channel = CG_CONTAINER_OF(deferred, struct cg_channel, read_more);
+    cg_channel_enter(channel);
+    read_replies(channel);
+    cg_channel_leave(channel);
 }
 
 static void on_ready(struct cg_watch *watch, uint32_t events) {
@@ -290,6 +373,8 @@ static void on_ready(struct cg_watch *watch, uint32_t events) {
     cg_channel_enter(channel);
     if (channel->state == CHANNEL_CONNECTING) {
         connect_ready(channel);
+    } else if (channel->state == CHANNEL_HANDSHAKE) {
+        cg_channel_continue_handshake(channel);
     } else {
         if ((events & (EPOLLRDHUP | EPOLLHUP | EPOLLERR)) != 0) {
             channel->hung_up = true;

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // What the parts of the channel share: calls and their life (channel.c), the encoding of requests
-// (channel_encode.c), the connection (channel_connection.c), replies (channel_reply.c).
+// (channel_encode.c), the connection (channel_connection.c) and its handshake (channel_tls.c),
+// replies (channel_reply.c).
 #ifndef CG_RPC_CHANNEL_INTERNAL_H
 #define CG_RPC_CHANNEL_INTERNAL_H
 
@@ -21,6 +22,7 @@ enum {
 enum channel_state {
     CHANNEL_IDLE = 0,
     CHANNEL_CONNECTING,
+    CHANNEL_HANDSHAKE,
     CHANNEL_CONNECTED,
 };
 
@@ -52,6 +54,14 @@ struct cg_channel {
     struct cg_server *server;     // without a socket; NULL: there is one
     struct cg_connection *direct; // the server's half; NULL: not connected
 
+    struct cg_identity *identity; // NULL: plain. The session is in sender.tls.
+    uint32_t server_roles;
+    bool wants_tls;    // for the connection that is being made
+    int logged_status; // of the last refusal, which is logged once
+    void (*connected)(void *context);
+    void *connected_context;
+    uint64_t generation;
+
     enum channel_state state;
     int fd;
     bool hung_up; // the peer has closed its side: read to the end
@@ -60,6 +70,7 @@ struct cg_channel {
     struct cg_watch watch;
     struct cg_timer connect_timer;
     struct cg_deferred flush;
+    struct cg_deferred read_more; // TLS may have buffered what no event reports
 
     struct cg_sender sender;
     struct cg_receiver receiver;
@@ -96,6 +107,21 @@ void cg_channel_connect(struct cg_channel *channel);
 // Closes the connection and moves the calls of which something was sent to `ending`, with `status`;
 // a flush is deferred that ends them. The others stay queued for the next connection.
 void cg_channel_break(struct cg_channel *channel, int status);
+
+// The connection is ready for requests.
+void cg_channel_established(struct cg_channel *channel);
+
+// Abandons the handshake, and connects to the same address without TLS.
+void cg_channel_connect_plain(struct cg_channel *channel);
+
+// The function of channel->read_more.
+void cg_channel_read_more(struct cg_deferred *deferred);
+
+// ---- channel_tls.c
+void cg_channel_continue_handshake(struct cg_channel *channel);
+void cg_channel_handshake_expired(struct cg_channel *channel);
+// As cg_channel_break after an error, but reports a refused certificate as such.
+void cg_channel_lost(struct cg_channel *channel, int status);
 
 // ---- direct.c: the connection to channel->server. 0 or -ENOMEM.
 int cg_direct_connect(struct cg_channel *channel);

@@ -108,6 +108,13 @@ void cg_receiver_reset(struct cg_receiver *receiver);
 // socket is empty, -ENODATA at the end of the stream, else -errno.
 int cg_receiver_read(struct cg_receiver *receiver, int fd);
 
+// Fills `iov` from a stream that is not a socket. Returns the number of bytes, which may be 0, or
+// -errno. Sets *more unless the stream is empty.
+typedef ssize_t cg_receiver_source(void *stream, const struct iovec *iov, int count, bool *more);
+
+// As cg_receiver_read, from `source`. The callbacks may destroy `stream`.
+int cg_receiver_read_from(struct cg_receiver *receiver, cg_receiver_source *source, void *stream);
+
 // Parses frames that were left when reading was paused. 0 or -errno.
 int cg_receiver_resume(struct cg_receiver *receiver);
 

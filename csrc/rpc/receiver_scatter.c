@@ -307,6 +307,18 @@ int cg_receiver_read(struct cg_receiver *receiver, int fd) {
     return drained ? 0 : 1;
 }
 
+int cg_receiver_read_from(struct cg_receiver *receiver, cg_receiver_source *source, void *stream) {
+    struct scatter s;
+    int rc = ask(receiver, &s);
+    if (rc < 0) {
+        return rc;
+    }
+    bool more = false;
+    ssize_t n = source(stream, s.iov, s.count, &more);
+    rc = n > 0 ? take(receiver, &s, (size_t)n) : (int)n;
+    return rc < 0 ? rc : more;
+}
+
 int cg_receiver_feed(struct cg_receiver *receiver, const uint8_t *bytes, size_t length) {
     while (length > 0 && !receiver->closed) {
         struct scatter s;

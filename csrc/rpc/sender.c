@@ -5,6 +5,8 @@
 #include <sys/epoll.h>
 #include <sys/socket.h>
 
+#include "rpc/tls_stream.h"
+
 // The kernel's own limit is 1024.
 #define IOV_AT_ONCE 1024
 
@@ -58,6 +60,16 @@ static bool gather(const struct cg_send_item *item, struct iovec *iov, int *coun
     return true;
 }
 
+static int gather_queue(struct cg_sender *sender, struct iovec *iov, size_t *bytes) {
+    int count = 0;
+    CG_LIST_FOREACH (node, &sender->queue) {
+        if (!gather(CG_CONTAINER_OF(node, struct cg_send_item, node), iov, &count, bytes)) {
+            break;
+        }
+    }
+    return count;
+}
+
 static void account(struct cg_sender *sender, size_t taken) {
     sender->queued_bytes -= taken;
     sender->sent_bytes += taken;
@@ -79,13 +91,8 @@ static void account(struct cg_sender *sender, size_t taken) {
 static int send_queued(struct cg_sender *sender, int fd) {
     struct iovec iov[IOV_AT_ONCE];
     while (!cg_list_empty(&sender->queue)) {
-        int count = 0;
         size_t bytes = 0;
-        CG_LIST_FOREACH (node, &sender->queue) {
-            if (!gather(CG_CONTAINER_OF(node, struct cg_send_item, node), iov, &count, &bytes)) {
-                break;
-            }
-        }
+        int count = gather_queue(sender, iov, &bytes);
         struct msghdr message = {.msg_iov = iov, .msg_iovlen = (size_t)count};
         ssize_t n = sendmsg(fd, &message, MSG_NOSIGNAL | MSG_DONTWAIT);
         if (n < 0) {
@@ -102,8 +109,23 @@ static int send_queued(struct cg_sender *sender, int fd) {
     return 1;
 }
 
+// As send_queued.
+static int send_encrypted(struct cg_sender *sender) {
+    struct iovec iov[IOV_AT_ONCE];
+    int result;
+    while ((result = cg_tls_flush(sender->tls)) == 1 && !cg_list_empty(&sender->queue)) {
+        size_t bytes = 0;
+        ssize_t taken = cg_tls_encrypt(sender->tls, iov, gather_queue(sender, iov, &bytes));
+        if (taken < 0) {
+            return (int)taken;
+        }
+        account(sender, (size_t)taken);
+    }
+    return result;
+}
+
 int cg_sender_flush(struct cg_sender *sender, struct cg_watch *watch) {
-    int result = send_queued(sender, watch->fd);
+    int result = sender->tls != NULL ? send_encrypted(sender) : send_queued(sender, watch->fd);
     bool blocked = result == 0;
     if (result < 0 || blocked == sender->blocked) {
         return result < 0 ? result : 0;

@@ -12,6 +12,8 @@
 #include "base/list.h"
 #include "base/reactor.h"
 
+struct cg_tls;
+
 struct cg_send_item {
     struct cg_list node;
     const uint8_t *head;
@@ -27,6 +29,7 @@ struct cg_sender {
     uint64_t queued_bytes; // not yet taken by the socket
     uint64_t sent_bytes;   // ever
     bool blocked;          // the socket takes no more, and is watched for it
+    struct cg_tls *tls;    // the owner's; NULL: plain. What it has encrypted counts as taken.
     // The socket has taken the whole item; it is off the queue.
     void (*sent)(struct cg_sender *sender, struct cg_send_item *item);
 };

@@ -50,6 +50,7 @@ int cg_server_create(struct cg_reactor *reactor, const struct cg_server_options 
     cg_list_init(&server->listeners);
     cg_list_init(&server->directs);
     cg_idle_init(server);
+    cg_admit_init(server);
     *out = server;
     return 0;
 }
@@ -61,6 +62,7 @@ void cg_server_destroy(struct cg_server *server) {
     while (!cg_list_empty(&server->listeners)) {
         cg_listener_close(CG_CONTAINER_OF(server->listeners.next, struct cg_listener, node));
     }
+    cg_admit_stop(server);
     cg_list_splice_back(&server->connections, &server->strangers);
     cg_list_splice_back(&server->connections, &server->directs);
     while (!cg_list_empty(&server->connections)) {
@@ -70,6 +72,10 @@ void cg_server_destroy(struct cg_server *server) {
     cg_timer_disarm(&server->sweep);
     server->destroyed = true;
     cg_server_free_if_done(server);
+}
+
+bool cg_server_is_full(const struct cg_server *server) {
+    return server->stats.connections - server->stats.pending >= server->options.connections_max;
 }
 
 void cg_server_free_if_done(struct cg_server *server) {

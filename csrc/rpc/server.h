@@ -11,6 +11,10 @@
 // frame that does not parse closes its connection; an unknown service or method gets RPC error
 // 1002, an unparsable request 1003.
 //
+// A server with an identity admits a TCP connection after a TLS handshake, or if allow-plain covers
+// it. Any other connection is closed within 10 s, never displaces an admitted one, and can only use
+// HTTP. Its first request is answered with RPC error 1004 and a reason, and closes it.
+//
 // All functions belong to the reactor's thread.
 #ifndef CG_RPC_SERVER_H
 #define CG_RPC_SERVER_H
@@ -24,6 +28,7 @@
 #include "base/list.h"
 #include "base/reactor.h"
 #include "rpc/endpoint.h"
+#include "rpc/tls.h"
 
 struct cg_server;
 struct cg_server_request;
@@ -33,6 +38,7 @@ enum {
     CG_RPC_ENOSERVICE = 1001,
     CG_RPC_ENOMETHOD = 1002,
     CG_RPC_EREQUEST = 1003,
+    CG_RPC_EAUTH = 1004,
     CG_RPC_EINTERNAL = 2001,
     CG_RPC_ERESPONSE = 2002,
 };
@@ -73,6 +79,22 @@ struct cg_server_request {
     _Alignas(16) uint8_t scratch[CG_SERVER_SCRATCH]; // the method's own
 };
 
+enum cg_caller_kind {
+    CG_CALLER_LOCAL = 0, // a unix socket or the same reactor: every role
+    // TCP without TLS. It has every role if the server has no identity or allow-plain is `any`, and
+    // CG_ROLE_GATEWAY if allow-plain lists its network.
+    CG_CALLER_PLAIN,
+    CG_CALLER_TLS,
+};
+
+// The other end of a connection.
+struct cg_caller {
+    enum cg_caller_kind kind;
+    struct cg_principal principal;      // without a verified certificate: no name, credential ID 0
+    char address[CG_ENDPOINT_TEXT_MAX]; // "ip:port", or "local"
+    void *state; // for the server's owner; NULL at first. See cg_server_options.free_state.
+};
+
 struct cg_server_options {
     const struct cg_server_method *methods; // valid while the server lives
     unsigned method_count;
@@ -89,6 +111,23 @@ struct cg_server_options {
     void *metrics_context;
     // Endpoints are taken, and connections refused until cg_server_open.
     bool closed;
+
+    // NULL: all connections are plain, and `admit` and `refused` are not called. It must stay valid
+    // until cg_server_destroy. Anybody can connect to an abstract unix socket, so with an identity
+    // only root and the server's own user are CG_CALLER_LOCAL there.
+    struct cg_identity *identity;
+    // Decides on a caller with a valid certificate, or a plain one that allow-plain covers. Returns
+    // NULL to admit it, or a constant text with the reason for refusing it. NULL: admits all.
+    const char *(*admit)(void *context, struct cg_caller *caller);
+    // Reports a failed handshake, a forbidden plain request or a refusal by `admit`. May be NULL.
+    void (*refused)(void *context, const struct cg_caller *caller, const char *reason);
+    // Decides on each request for a known method, before `prepare` and before its attachment gets a
+    // buffer. Returns NULL to allow it, or a constant text for RPC error 1004. May be NULL.
+    const char *(*authorize)(void *context, struct cg_server_request *request);
+    void *admit_context; // for these three, which must not destroy the server
+    // Frees a cg_caller.state that is not NULL, once the connection is closed and its last request
+    // is answered. That may be after cg_server_destroy. May be NULL.
+    void (*free_state)(void *state);
 };
 
 int cg_server_create(struct cg_reactor *reactor, const struct cg_server_options *options,
@@ -107,6 +146,15 @@ int cg_server_open(struct cg_server *server);
 // be answered afterwards all the same (the replies go nowhere); the server is freed with the last
 // one.
 void cg_server_destroy(struct cg_server *server);
+
+// The sender of `request`. Valid until the request is answered, also if the connection closes.
+struct cg_caller *cg_server_caller(const struct cg_server_request *request);
+
+// Closes the admitted socket connections for which `matches` is true, at the end of this iteration.
+// They begin no further request. Returns their number. Allowed inside a handler.
+unsigned cg_server_close_if(struct cg_server *server,
+                            bool (*matches)(void *context, const struct cg_caller *caller),
+                            void *context);
 
 // Answers and ends `request`. `response` is encoded inside the call. The attachment (iov may be
 // NULL) is sent from where it is; `release(argument)` is called once when it is no longer needed,
@@ -132,7 +180,9 @@ struct cg_server_stats {
     uint64_t bad_frames;
     uint64_t bytes_in;
     uint64_t bytes_out;
+    uint64_t refused; // see cg_server_options.refused
     uint32_t connections;
+    uint32_t pending; // those of `connections` that are not admitted
 };
 void cg_server_stats(const struct cg_server *server, struct cg_server_stats *out);
 

@@ -11,6 +11,7 @@
 #include "base/log.h"
 #include "rpc/server_internal.h"
 #include "rpc/socket.h"
+#include "rpc/tls_stream.h"
 
 // Receives at once before other descriptors get their turn.
 #define READS_AT_ONCE 8
@@ -20,8 +21,13 @@
 
 static bool over_bounds(const struct cg_connection *connection) {
     const struct cg_server_options *options = &connection->server->options;
-    return connection->inflight >= options->inflight_max ||
+    return connection->reading_stopped || connection->inflight >= options->inflight_max ||
            connection->sender.queued_bytes > options->send_queue_max;
+}
+
+void cg_connection_stop_reading(struct cg_connection *connection) {
+    connection->reading_stopped = true;
+    connection->receiver.paused = true;
 }
 
 // Errors are not acted on here, under callers that still use the connection, but noted for
@@ -84,7 +90,9 @@ static void read_requests(struct cg_connection *connection) {
         int rc = cg_receiver_resume(&connection->receiver);
         if (rc == 0 && !connection->receiver.paused && connection->fd >= 0) {
             uint64_t before = connection->receiver.bytes;
-            rc = cg_receiver_read(&connection->receiver, connection->fd);
+            struct cg_tls *tls = connection->sender.tls;
+            rc = tls != NULL ? cg_receiver_read_from(&connection->receiver, cg_tls_read, tls)
+                             : cg_receiver_read(&connection->receiver, connection->fd);
             if (connection->receiver.bytes != before && connection->fd >= 0) {
                 connection->server->stats.bytes_in += connection->receiver.bytes - before;
                 cg_idle_heard(connection);
@@ -126,12 +134,7 @@ static void run_work(struct cg_deferred *deferred) {
     cg_connection_put(connection);
 }
 
-static void on_ready(struct cg_watch *watch, uint32_t events) {
-    struct cg_connection *connection = CG_CONTAINER_OF(watch, struct cg_connection, watch);
-    connection->busy++;
-    if ((events & (EPOLLRDHUP | EPOLLHUP | EPOLLERR)) != 0) {
-        connection->hung_up = true;
-    }
+static void transfer(struct cg_connection *connection, uint32_t events) {
     if ((events & EPOLLOUT) != 0) {
         send_queued(connection);
     }
@@ -141,6 +144,19 @@ static void on_ready(struct cg_watch *watch, uint32_t events) {
     }
     if (connection->error != 0) {
         cg_reactor_defer(connection->server->reactor, &connection->work);
+    }
+}
+
+static void on_ready(struct cg_watch *watch, uint32_t events) {
+    struct cg_connection *connection = CG_CONTAINER_OF(watch, struct cg_connection, watch);
+    connection->busy++;
+    if ((events & (EPOLLRDHUP | EPOLLHUP | EPOLLERR)) != 0) {
+        connection->hung_up = true;
+    }
+    if (connection->stage == CG_STAGE_NEW || connection->stage == CG_STAGE_HANDSHAKE) {
+        cg_admit_ready(connection);
+    } else {
+        transfer(connection, events);
     }
     connection->busy--;
     cg_connection_put(connection);
@@ -172,7 +188,9 @@ static struct cg_connection *make(struct cg_server *server, int fd) {
     connection->work.run = run_work;
     cg_list_init(&connection->work.node);
     cg_list_init(&connection->node);
+    cg_list_init(&connection->handshake_node);
     cg_sender_init(&connection->sender, reply_sent);
+    connection->caller = (struct cg_caller){.principal.roles = CG_ROLES_ALL, .address = "local"};
     return connection;
 }
 
@@ -190,18 +208,25 @@ int cg_connection_create_direct(struct cg_server *server, struct cg_channel *cha
     return 0;
 }
 
-int cg_connection_create(struct cg_server *server, int fd, int family) {
+int cg_connection_create(struct cg_server *server, int fd, const struct cg_endpoint *from,
+                         bool pending) {
     struct cg_connection *connection = make(server, fd);
     if (connection == NULL) {
         close(fd);
         return -ENOMEM;
     }
-    cg_socket_tune(fd, family);
+    cg_socket_tune(fd, from->address.ss_family);
+    connection->address = from->address;
+    if (from->address.ss_family != AF_UNIX) {
+        connection->caller.kind = CG_CALLER_PLAIN;
+        cg_endpoint_format(from, connection->caller.address, sizeof(connection->caller.address));
+    }
     connection->watch.fd = fd;
     connection->watch.events = EPOLLIN | EPOLLRDHUP;
     connection->watch.ready = on_ready;
-    int rc =
-        cg_receiver_init(&connection->receiver, &cg_server_receiver_ops, CG_SERVER_MESSAGE_MAX);
+    int rc = pending ? 0
+                     : cg_receiver_init(&connection->receiver, &cg_server_receiver_ops,
+                                        CG_SERVER_MESSAGE_MAX);
     if (rc == 0) {
         rc = cg_reactor_watch(server->reactor, &connection->watch);
     }
@@ -212,8 +237,12 @@ int cg_connection_create(struct cg_server *server, int fd, int family) {
         return rc;
     }
     server->stats.connections++;
-    cg_idle_add(connection);
-    return 0;
+    if (!pending) {
+        cg_idle_add(connection);
+    } else if ((rc = cg_admit_begin(connection)) < 0) {
+        cg_connection_close(connection);
+    }
+    return rc;
 }
 
 void cg_connection_close(struct cg_connection *connection) {
@@ -230,6 +259,8 @@ void cg_connection_close(struct cg_connection *connection) {
     connection->receiver.closed = true;
     cg_direct_closed(connection);
     cg_list_remove(&connection->node);
+    cg_list_remove(&connection->handshake_node);
+    connection->server->stats.pending -= connection->stage != CG_STAGE_ADMITTED;
     if (connection->current != NULL) {
         struct cg_server_exchange *exchange = connection->current;
         connection->current = NULL;
@@ -252,6 +283,10 @@ void cg_connection_put(struct cg_connection *connection) {
     struct cg_server *server = connection->server;
     cg_reactor_undefer(&connection->work);
     cg_receiver_free(&connection->receiver);
+    cg_tls_destroy(connection->sender.tls);
+    if (connection->caller.state != NULL && server->options.free_state != NULL) {
+        server->options.free_state(connection->caller.state);
+    }
     free(connection);
     server->stats.connections--;
     cg_idle_room(server);

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // What the parts of the server share: its life (server.c), listeners (server_listen.c), connections
-// (server_connection.c), requests and replies (server_request.c), GET /health (server_http.c).
+// (server_connection.c), their admission (server_admit.c), requests and replies (server_request.c),
+// GET /health (server_http.c).
 #ifndef CG_RPC_SERVER_INTERNAL_H
 #define CG_RPC_SERVER_INTERNAL_H
 
@@ -32,6 +33,14 @@ struct cg_server_exchange {
     uint8_t head_inline[CG_REQUEST_HEAD_INLINE];
 };
 
+// In all stages but the first, a connection is in server->pending.
+enum cg_connection_stage {
+    CG_STAGE_ADMITTED = 0,
+    CG_STAGE_NEW, // no byte has come
+    CG_STAGE_HANDSHAKE,
+    CG_STAGE_REFUSED, // it may use HTTP, and its first request is answered with `refusal`
+};
+
 struct cg_connection {
     struct cg_server *server;
     int fd;                     // -1: closed; CG_DIRECT_FD: there is no socket
@@ -50,6 +59,13 @@ struct cg_connection {
     bool hung_up;
     bool read_more; // there may be unread bytes that no event will report
     bool close_when_sent;
+    bool reading_stopped;
+
+    enum cg_connection_stage stage; // the TLS session is in sender.tls
+    const char *refusal;
+    struct cg_list handshake_node; // of server->handshakes
+    struct sockaddr_storage address;
+    struct cg_caller caller;
 };
 
 struct cg_listener {
@@ -78,10 +94,16 @@ struct cg_server {
     struct cg_list strangers;   // by when they came
     struct cg_list connections; // by when they were heard last
     struct cg_list directs;     // without a socket: never idle, never too many
+    struct cg_list pending;     // not admitted, by when they came
+    struct cg_list handshakes;  // those of `pending` whose handshake can continue
+    uint64_t handshakes_resume_ns;
     struct cg_timer sweep;
-    bool full_told;     // in the log, once until there is room again
-    bool refused_told;  // likewise, of what accept said
-    unsigned exchanges; // requests that exist
+    struct cg_timer pending_timer;
+    struct cg_timer handshake_timer;
+    struct cg_timer review_timer; // of plain connections against allow-plain
+    bool full_told;               // in the log, once until there is room again
+    bool refused_told;            // likewise, of what accept said
+    unsigned exchanges;           // requests that exist
     bool destroyed;
     struct cg_server_exchange *spare; // freed ones, linked by request.connection
     unsigned spare_count;
@@ -92,17 +114,37 @@ struct cg_server {
 struct cg_server_exchange *cg_server_take_exchange(struct cg_server *server);
 void cg_server_give_exchange(struct cg_server *server, struct cg_server_exchange *exchange);
 void cg_server_free_if_done(struct cg_server *server);
+// Whether connections_max connections are admitted.
+bool cg_server_is_full(const struct cg_server *server);
+
+// ---- server_admit.c
+void cg_admit_init(struct cg_server *server);
+void cg_admit_stop(struct cg_server *server);
+// Whether the connection `fd`, which `listener` has accepted, begins as a pending one.
+bool cg_admit_required(const struct cg_listener *listener, int fd);
+// Adds a pending connection. 0, or -ENOMEM: close it.
+int cg_admit_begin(struct cg_connection *connection);
+// The socket of a connection in CG_STAGE_NEW or CG_STAGE_HANDSHAKE has an event.
+void cg_admit_ready(struct cg_connection *connection);
+void cg_admit_report(struct cg_connection *connection, const char *reason);
+// Closes the oldest pending connection; false: there is none.
+bool cg_admit_shed(struct cg_server *server);
+// The same, only if one more connection would exceed a limit.
+void cg_admit_make_room(struct cg_server *server);
 
 // ---- server_listen.c
 void cg_listener_close(struct cg_listener *listener);
 
 // ---- server_connection.c
 // Takes over `fd`, also when it fails.
-int cg_connection_create(struct cg_server *server, int fd, int family);
+int cg_connection_create(struct cg_server *server, int fd, const struct cg_endpoint *from,
+                         bool pending);
 // A connection to `channel`, which is on the same reactor. 0 or -errno.
 int cg_connection_create_direct(struct cg_server *server, struct cg_channel *channel,
                                 struct cg_connection **out);
 void cg_connection_close(struct cg_connection *connection);
+// No further request begins.
+void cg_connection_stop_reading(struct cg_connection *connection);
 // Frees it when it is closed and nobody needs it any more.
 void cg_connection_put(struct cg_connection *connection);
 void cg_connection_queue(struct cg_connection *connection, struct cg_server_exchange *exchange);

@@ -14,23 +14,50 @@
 #include "rpc/server_internal.h"
 
 #define BACKLOG         1024
+#define ACCEPTS_AT_ONCE 64 // before other descriptors get their turn
 #define ACCEPT_RETRY_NS (100 * CG_NS_PER_MS)
 
 static const char *unix_path(const struct cg_endpoint *endpoint) {
     return ((const struct sockaddr_un *)(const void *)&endpoint->address)->sun_path;
 }
 
+// Closes a connection to free a descriptor. A peer that may be unauthenticated displaces no
+// admitted one.
+static bool free_descriptor(struct cg_listener *listener) {
+    struct cg_server *server = listener->server;
+    return cg_admit_shed(server) || (server->options.identity == NULL && cg_idle_make_room(server));
+}
+
+static void add_connection(struct cg_listener *listener, int fd, const struct cg_endpoint *from) {
+    struct cg_server *server = listener->server;
+    bool pending = cg_admit_required(listener, fd);
+    cg_admit_make_room(server);
+    if (!pending && cg_server_is_full(server) && !cg_idle_make_room(server)) {
+        close(fd);
+        return;
+    }
+    int rc = cg_connection_create(server, fd, from, pending);
+    if (rc < 0) {
+        cg_log(CG_LOG_WARNING, "a connection was dropped: %s", strerrorname_np(-rc));
+    }
+}
+
 static void accept_all(struct cg_listener *listener) {
     struct cg_server *server = listener->server;
-    for (;;) {
-        int fd = accept4(listener->fd, NULL, NULL, SOCK_CLOEXEC | SOCK_NONBLOCK);
+    for (unsigned count = 1;; count++) {
+        if (count > ACCEPTS_AT_ONCE && cg_reactor_rewatch(&listener->watch, EPOLLIN) == 0) {
+            return;
+        }
+        struct cg_endpoint from = {.length = sizeof(from.address)};
+        int fd = accept4(listener->fd, (struct sockaddr *)&from.address, &from.length,
+                         SOCK_CLOEXEC | SOCK_NONBLOCK);
         if (fd < 0 && (errno == EINTR || errno == ECONNABORTED)) {
             continue;
         }
         if (fd < 0 && errno == EAGAIN) {
             return;
         }
-        if (fd < 0 && errno == EMFILE && cg_idle_make_room(server)) {
+        if (fd < 0 && errno == EMFILE && free_descriptor(listener)) {
             continue;
         }
         if (fd < 0) {
@@ -47,15 +74,7 @@ static void accept_all(struct cg_listener *listener) {
             return;
         }
         server->refused_told = false;
-        if (server->stats.connections >= server->options.connections_max &&
-            !cg_idle_make_room(server)) {
-            close(fd);
-            continue;
-        }
-        int rc = cg_connection_create(server, fd, listener->endpoint.address.ss_family);
-        if (rc < 0) {
-            cg_log(CG_LOG_WARNING, "a connection was dropped: %s", strerrorname_np(-rc));
-        }
+        add_connection(listener, fd, &from);
     }
 }
 

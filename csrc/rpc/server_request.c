@@ -91,11 +91,23 @@ static int begin_request(struct cg_receiver *receiver, struct cg_receiver_frame 
     request->connection = connection;
     request->correlation_id = frame->meta.correlation_id;
     connection->current = exchange;
+    if (connection->stage != CG_STAGE_ADMITTED) {
+        cg_admit_report(connection, connection->refusal);
+        refuse(exchange, CG_RPC_EAUTH, connection->refusal);
+        return 0;
+    }
     server->stats.requests++;
     connection->asked = true;
     if (request->method == NULL) {
         refuse(exchange, CG_RPC_ENOMETHOD, "unknown service or method");
         return 0;
+    }
+    if (server->options.authorize != NULL) {
+        const char *reason = server->options.authorize(server->options.admit_context, request);
+        if (reason != NULL) {
+            refuse(exchange, CG_RPC_EAUTH, reason);
+            return 0;
+        }
     }
     if (request->method->prepare != NULL) {
         exchange->refusal = request->method->prepare(request);
@@ -121,6 +133,10 @@ static int end_request(struct cg_receiver *receiver, struct cg_receiver_frame *f
     connection->current = NULL;
     connection->inflight++;
     if (exchange->refusal != 0) {
+        if (connection->stage != CG_STAGE_ADMITTED) {
+            cg_connection_stop_reading(connection);
+            connection->close_when_sent = true;
+        }
         cg_server_reply_error(&exchange->request, exchange->refusal, exchange->refusal_text);
         return 0;
     }
