@@ -14,6 +14,8 @@ const char *cg_failure_reason(int error) {
         return "another client has taken the volume over; this client is fenced";
     case ETIMEDOUT:
         return "the cluster did not respond before the deadline (timeout=)";
+    case EACCES:
+        return "the cluster refuses this client's identity; an earlier message gives the reason";
     case EBADMSG:
         return "the stored data fails its checksum";
     case ENOSPC:

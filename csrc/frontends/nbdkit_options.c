@@ -18,6 +18,7 @@ const char nbd_options_help[] =
     "volume=NAME          Volume to serve (default: the client's export name).\n"
     "default=NAME         Without volume=: volume to serve for an empty export name.\n"
     "mds=HOST:PORT[,...]  Metadata servers (default: the cluster on this machine).\n"
+    "identity=DIR|none    Identity for TLS (default: this user's or this machine's).\n"
     "owner=NAME           Owner of the volume (default: copygate).\n"
     "password-file=FILE   File with the password for owner=root.\n"
     "shared=BOOL          Write without fencing other writers (default: no).\n"
@@ -65,6 +66,21 @@ static int set_mds(struct nbd_options *options, const char *value) {
         return -1;
     }
     return set_text(&options->mds, "mds", value);
+}
+
+// nbdkit changes to the root directory before it serves, so a path is made absolute.
+static int set_identity(struct nbd_options *options, const char *value) {
+    if (value[0] == '\0') {
+        nbdkit_error("identity= is empty: give an identity directory, or none for plain TCP");
+        return -1;
+    }
+    if (strcmp(value, "none") == 0) {
+        return set_text(&options->identity, "identity", value);
+    }
+    char *path = nbdkit_absolute_path(value);
+    int result = path != NULL ? set_text(&options->identity, "identity", path) : -1;
+    free(path);
+    return result;
 }
 
 static int set_owner(struct nbd_options *options, const char *value) {
@@ -145,6 +161,7 @@ int nbd_options_set(struct nbd_options *options, const char *key, const char *va
         {"volume", set_volume},
         {"default", set_default},
         {"mds", set_mds},
+        {"identity", set_identity},
         {"owner", set_owner},
         {"password-file", set_password_file},
         {"shared", set_shared},
@@ -160,7 +177,7 @@ int nbd_options_set(struct nbd_options *options, const char *key, const char *va
         return -1;
     }
     nbdkit_error("unknown option %s=: valid options are volume=, default=, mds=, owner=, "
-                 "password-file=, shared= and timeout=",
+                 "password-file=, shared=, timeout= and identity=",
                  key);
     return -1;
 }
@@ -184,6 +201,11 @@ int nbd_options_complete(struct nbd_options *options) {
     if (options->timeout_ms == 0) {
         options->timeout_ms = CG_TIMEOUT_FOREVER_MS;
     }
+    const char *identity = getenv("COPYGATE_IDENTITY");
+    if (options->identity == NULL && identity != NULL && identity[0] != '\0' &&
+        set_identity(options, identity) != 0) {
+        return -1;
+    }
     if (options->mds == NULL) {
         options->mds = nbd_find_store();
         if (options->mds == NULL) {
@@ -197,6 +219,7 @@ void nbd_options_free(struct nbd_options *options) {
     free(options->volume);
     free(options->fallback);
     free(options->mds);
+    free(options->identity);
     free(options->owner);
     if (options->password != NULL) {
         explicit_bzero(options->password, strlen(options->password));

@@ -15,6 +15,7 @@ struct nbd_options {
     char *volume;   // NULL: the client's export name chooses
     char *fallback; // default=: for clients that give no export name; NULL: they are refused
     char *mds;      // never NULL after nbd_options_complete
+    char *identity; // an absolute path or "none"; NULL: the core's default
     char *owner;    // NULL: the core's default
     char *password; // of owner root
     bool shared;

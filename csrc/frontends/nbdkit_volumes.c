@@ -34,6 +34,7 @@ static void log_line(void *context, int level, const char *line) {
 
 static int create_client(const struct nbd_options *options, enum cg_client_mode mode,
                          struct cg_client **out) {
+    char error[ERROR_TEXT_MAX] = "";
     struct cg_client_options client_options = {
         .struct_size = sizeof(client_options),
         .mode = mode,
@@ -41,6 +42,9 @@ static int create_client(const struct nbd_options *options, enum cg_client_mode 
         .owner = options->owner,
         .root_password = options->password,
         .log = log_line,
+        .identity = options->identity,
+        .error = error,
+        .error_size = sizeof(error),
     };
     int r = cg_client_create(&client_options, out);
     if (r == -EINVAL) {
@@ -48,7 +52,7 @@ static int create_client(const struct nbd_options *options, enum cg_client_mode 
                      "or mds=[::1]:6700; host names must resolve",
                      options->mds);
     } else if (r < 0) {
-        nbdkit_error("cannot start the IO core: %s", strerror(-r));
+        nbdkit_error("cannot start the IO core: %s", error);
     }
     return r < 0 ? -1 : 0;
 }

@@ -42,7 +42,10 @@ class Exports:
 
     def _connect(self) -> core.Client:
         return core.Client(
-            self._options.mds, owner=self._options.owner, root_password=self._options.password
+            self._options.mds,
+            owner=self._options.owner,
+            root_password=self._options.password,
+            identity=self._options.identity,
         )
 
     def _open(self, name: str, *, read_only: bool) -> core.Volume:

@@ -6,6 +6,7 @@ from __future__ import annotations
 import math
 import os
 from dataclasses import dataclass, field
+from pathlib import Path
 
 from gateway import textfile
 from gateway.daemon.run_folder import asked_mds
@@ -44,6 +45,8 @@ class Options:
     password: str | None = field(default=None, repr=False)
     shared: bool = False
     timeout_s: float = math.inf
+    identity: str | None = field(default=None, kw_only=True)
+    """An absolute path or "none". None: the core's default."""
     _given: set[str] = field(default_factory=set, repr=False)
 
     def set(self, key: str, value: str) -> None:
@@ -52,6 +55,7 @@ class Options:
             "volume": self._set_volume,
             "default": self._set_default,
             "mds": self._set_mds,
+            "identity": self._set_identity,
             "owner": self._set_owner,
             "password-file": self._set_password_file,
             "shared": self._set_shared,
@@ -64,7 +68,7 @@ class Options:
         if key not in setters:
             raise ConfigError(
                 f"unknown option {key}=: valid options are volume=, default=, mds=, "
-                "owner=, password-file=, shared= and timeout="
+                "owner=, password-file=, shared=, timeout= and identity="
             )
         if key in self._given:
             raise ConfigError(f"{key}= is given twice: give it once")
@@ -83,6 +87,8 @@ class Options:
             self.password = os.environ.get(textfile.PASSWORD_VARIABLE)
         if self.volume is not None and self.default is not None:
             raise ConfigError("default= cannot be combined with volume=: omit one of them")
+        if self.identity is None and (inherited := os.environ.get("COPYGATE_IDENTITY")):
+            self._set_identity(inherited)
         self.mds = asked_mds(self.mds or None)
 
     def _set_volume(self, value: str) -> None:
@@ -98,6 +104,14 @@ class Options:
                 "example mds=127.0.0.1:6700"
             )
         self.mds = value
+
+    def _set_identity(self, value: str) -> None:
+        if not value:
+            raise ConfigError(
+                "identity= is empty: specify an identity directory, or none for plain TCP"
+            )
+        # nbdkit changes to the root directory before it serves.
+        self.identity = value if value == "none" else str(Path(value).absolute())
 
     def _set_owner(self, value: str) -> None:
         if not value:

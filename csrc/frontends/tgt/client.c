@@ -34,6 +34,7 @@ struct bs_client {
     char *mds;
     char *owner;
     char *password_file; // NULL: none
+    char *identity;      // NULL: the core's default
 };
 
 static struct cg_list clients = {&clients, &clients};
@@ -187,6 +188,9 @@ static int make_core(struct bs_client *client, char *error, size_t error_size) {
         .mds = client->mds,
         .owner = client->owner,
         .log = log_line,
+        .identity = client->identity,
+        .error = error,
+        .error_size = error_size,
     };
     if (client->password_file != NULL) {
         int failure = cg_secret_read(client->password_file, password);
@@ -206,8 +210,6 @@ static int make_core(struct bs_client *client, char *error, size_t error_size) {
                  "invalid mds=%s or owner=%s: mds must be HOST:PORT, or several separated by |; "
                  "host names must resolve",
                  client->mds, client->owner);
-    } else if (result != 0) {
-        snprintf(error, error_size, "cannot start the IO core: %s", strerror(-result));
     }
     return result;
 }
@@ -239,6 +241,7 @@ static void free_client(struct bs_client *client) {
     free(client->mds);
     free(client->owner);
     free(client->password_file);
+    free(client->identity);
     free(client);
 }
 
@@ -250,7 +253,8 @@ static struct bs_client *find(const struct bs_options *options) {
     CG_LIST_FOREACH (node, &clients) {
         struct bs_client *client = CG_CONTAINER_OF(node, struct bs_client, node);
         if (same(client->mds, options->mds) && same(client->owner, options->owner) &&
-            same(client->password_file, options->password_file)) {
+            same(client->password_file, options->password_file) &&
+            same(client->identity, options->identity)) {
             return client;
         }
     }
@@ -268,9 +272,11 @@ static int make(const struct bs_options *options, struct bs_client **out, char *
     client->mds = strdup(options->mds);
     client->owner = strdup(options->owner);
     client->password_file = options->password_file != NULL ? strdup(options->password_file) : NULL;
+    client->identity = options->identity != NULL ? strdup(options->identity) : NULL;
     int result = -ENOMEM;
     if (client->mds == NULL || client->owner == NULL ||
-        (options->password_file != NULL && client->password_file == NULL)) {
+        (options->password_file != NULL && client->password_file == NULL) ||
+        (options->identity != NULL && client->identity == NULL)) {
         snprintf(error, error_size, "out of memory");
     } else {
         result = make_core(client, error, error_size);

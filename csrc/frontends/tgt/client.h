@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: GPL-2.0-only
 //
 // The IO core in tgtd's event loop: one client for all LUNs of the process with the same metadata
-// servers, owner and password, so that they share connections.
+// servers, owner, password and identity, so that they share connections.
 #ifndef CG_FRONTENDS_TGT_CLIENT_H
 #define CG_FRONTENDS_TGT_CLIENT_H
 

@@ -24,6 +24,7 @@ enum option {
     OPTION_THIN,
     OPTION_STANDBY,
     OPTION_LUN_0,
+    OPTION_IDENTITY,
     OPTION_COUNT,
 };
 
@@ -40,6 +41,7 @@ static const char *const names[OPTION_COUNT] = {
     [OPTION_THIN] = "thin",
     [OPTION_STANDBY] = "standby",
     [OPTION_LUN_0] = "lun-0",
+    [OPTION_IDENTITY] = "identity",
 };
 
 struct parser {
@@ -136,6 +138,8 @@ static int set(const struct parser *parser, enum option option, const char *valu
         return set_text(parser, key, value, &out->owner);
     case OPTION_PASSWORD_FILE:
         return set_text(parser, key, value, &out->password_file);
+    case OPTION_IDENTITY:
+        return set_text(parser, key, value, &out->identity);
     case OPTION_GATEWAY:
         return set_text(parser, key, value, &out->gateway);
     case OPTION_TIMEOUT:
@@ -179,7 +183,7 @@ static int parse_one(struct parser *parser, char *pair) {
     }
     return refuse(parser, -EINVAL,
                   "unknown option %s=: valid options are mds, owner, password-file, timeout, "
-                  "block, read-only, thin, gateway, group, port, standby, lun-0",
+                  "block, read-only, thin, gateway, group, port, standby, lun-0, identity",
                   pair);
 }
 
@@ -220,6 +224,7 @@ void bs_options_free(struct bs_options *options) {
     free(options->mds);
     free(options->owner);
     free(options->password_file);
+    free(options->identity);
     free(options->gateway);
     *options = (struct bs_options){0};
 }

@@ -6,6 +6,7 @@
 //   mds=HOST:PORT[|HOST:PORT...]  metadata servers (default 127.0.0.1:6700)
 //   owner=NAME                    the volume's owner (default copygate)
 //   password-file=PATH            the password, for owner=root
+//   identity=DIR|none             the identity for TLS (default: as in cg_client_options)
 //   timeout=SECONDS|forever       how long a command waits for the store (1 to 3600, default 25)
 //   block=512|4096                logical block size (default 512, physical 4096)
 //   read-only=yes|no              write-protected
@@ -31,6 +32,7 @@ struct bs_options {
     char *mds; // comma-separated, as cg_client_options has it
     char *owner;
     char *password_file; // NULL: none
+    char *identity;      // NULL: the core's default
     char *gateway;
     uint32_t timeout_s; // UINT32_MAX: forever
     uint32_t block_size;
