@@ -208,7 +208,7 @@ cdef bytes c_text(text, str name):
 
 cdef bytes c_path(path, str name):
     """A file name for a C string argument."""
-    encoded = os.fsencode(path)
+    encoded = os.fsencode(os.path.expanduser(path))
     if not encoded or b"\0" in encoded:
         raise errors.InvalidArgumentError(f"{name} is empty or contains a NUL character")
     return encoded

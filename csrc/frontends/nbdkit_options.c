@@ -158,14 +158,9 @@ int nbd_options_set(struct nbd_options *options, const char *key, const char *va
         const char *key;
         int (*set)(struct nbd_options *options, const char *value);
     } known[] = {
-        {"volume", set_volume},
-        {"default", set_default},
-        {"mds", set_mds},
-        {"identity", set_identity},
-        {"owner", set_owner},
-        {"password-file", set_password_file},
-        {"shared", set_shared},
-        {"timeout", set_timeout},
+        {"volume", set_volume},     {"default", set_default}, {"mds", set_mds},
+        {"identity", set_identity}, {"owner", set_owner},     {"password-file", set_password_file},
+        {"shared", set_shared},     {"timeout", set_timeout},
     };
     for (size_t i = 0; i < sizeof(known) / sizeof(known[0]); i++) {
         if (strcmp(key, known[i].key) == 0) {

@@ -3,6 +3,7 @@
 
 #include <assert.h>
 #include <errno.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -68,7 +69,7 @@ static int start(struct cg_client *client, const struct cg_client_options *optio
     struct cg_local_mds local;
     error = cg_mds_create(&client->mds, client->reactor, cg_local_mds_resolve(options->mds, &local),
                           options->owner != NULL ? options->owner : OWNER_DEFAULT,
-                          options->root_password);
+                          options->root_password, client->identity);
     if (error != 0) {
         give_reactor(client);
         return error == -EHOSTUNREACH || error == -ENAMETOOLONG ? -EINVAL : error;
@@ -85,24 +86,16 @@ static int start(struct cg_client *client, const struct cg_client_options *optio
     return error;
 }
 
-static int create(const struct cg_client_options *given, const struct cg_home *home,
-                  struct cg_client **out) {
-    struct cg_client_options copy;
-    const struct cg_client_options *options = &copy;
-    if (given->struct_size < CG_ABI_CLIENT_OPTIONS_MIN || given->struct_size > sizeof(copy)) {
-        return -EINVAL;
-    }
-    cg_abi_copy(&copy, sizeof(copy), given, given->struct_size);
-    int error = check_options(options);
-    if (error != 0) {
-        return error;
-    }
+// `identity` belongs to the client on success.
+static int assemble(const struct cg_client_options *options, const struct cg_home *home,
+                    struct cg_identity *identity, struct cg_client **out) {
     struct cg_client *client = aligned_alloc(64, (sizeof(*client) + 63) / 64 * 64);
     if (client == NULL) {
         return -ENOMEM;
     }
     memset(client, 0, sizeof(*client));
     client->mode = options->mode;
+    client->identity = identity;
     client->trim_delay_ns = TRIM_DELAY_NS;
     cg_list_init(&client->volumes);
     cg_list_init(&client->openings);
@@ -113,7 +106,7 @@ static int create(const struct cg_client_options *given, const struct cg_home *h
         log_target = (struct log_target){options->log, options->log_context};
         cg_log_set_sink(log_line, &log_target, CG_LOG_INFO);
     }
-    error = start(client, options, home);
+    int error = start(client, options, home);
     if (error != 0) {
         free(client);
         return error;
@@ -121,6 +114,44 @@ static int create(const struct cg_client_options *given, const struct cg_home *h
     vol_metrics_serve();
     *out = client;
     return 0;
+}
+
+static int fail(const struct cg_client_options *options, int error, const char *reason) {
+    if (options->error != NULL && options->error_size > 0) {
+        snprintf(options->error, options->error_size, "%s", reason);
+    }
+    return error;
+}
+
+static int create(const struct cg_client_options *given, const struct cg_home *home,
+                  struct cg_client **out) {
+    struct cg_client_options options;
+    if (given->struct_size < CG_ABI_CLIENT_OPTIONS_MIN || given->struct_size > sizeof(options)) {
+        return -EINVAL;
+    }
+    cg_abi_copy(&options, sizeof(options), given, given->struct_size);
+    if (check_options(&options) != 0) {
+        return fail(&options, -EINVAL, "the client's mode, mds or owner is missing or invalid");
+    }
+    struct cg_identity *identity;
+    char reason[CG_IDENTITY_ERROR_SIZE];
+    if (cg_identity_open(options.identity, &identity, reason) != 0) {
+        return fail(&options, -ENOKEY, reason);
+    }
+    int error = assemble(&options, home, identity, out);
+    if (error == 0) {
+        return 0;
+    }
+    cg_identity_close(identity);
+    if (error == -EINVAL) {
+        snprintf(
+            reason, sizeof(reason),
+            "invalid metadata servers %s: use HOST:PORT[,HOST:PORT...]; host names must resolve",
+            options.mds);
+    } else {
+        snprintf(reason, sizeof(reason), "cannot create the client: %s", strerror(-error));
+    }
+    return fail(&options, error, reason);
 }
 
 CG_API int cg_client_create(const struct cg_client_options *options, struct cg_client **out) {
@@ -153,6 +184,7 @@ CG_API void cg_client_destroy(struct cg_client *client) {
     vol_servers_free(client);
     cg_mds_destroy(&client->mds);
     give_reactor(client);
+    cg_identity_close(client->identity);
     free(client);
 }
 

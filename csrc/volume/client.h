@@ -47,6 +47,8 @@ struct cg_client {
     struct cg_server *server;     // of cg_home, or NULL
     struct cg_endpoint server_at; // where clients that are elsewhere reach it
     enum cg_client_mode mode;
+    struct cg_identity *identity; // NULL: plain TCP
+    bool scoped;                  // the metadata server has issued a ticket to it
     struct cg_mds mds;
     uint64_t trim_delay_ns;  // from the last trim to giving the segment back
     struct cg_list volumes;  // driver

@@ -43,6 +43,7 @@ static void on_drained(struct cg_volume *volume) {
     vol_segments_stop(volume);
     vol_copysets_stop(volume);
     vol_clone_stop(volume);
+    vol_access_stop(volume);
     struct cg_mds_call *call = &volume->lease.call;
     if (volume->passed_on) {
         on_closed(call, 0);

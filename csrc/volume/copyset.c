@@ -86,7 +86,8 @@ int vol_copyset_take_peers(struct cg_volume *volume, uint32_t pool,
         unsigned peer_count = 0;
         uint32_t next = first;
         for (; next < count && servers[next].copyset_id == id; next++) {
-            struct vol_server *server = vol_server_get(volume->client, servers[next].external);
+            struct vol_server *server =
+                vol_server_get(volume->client, servers[next].external, pool == VOL_SOURCE_POOL);
             bool known = false;
             for (unsigned i = 0; i < peer_count; i++) {
                 known = known || strcmp(peers[i].internal, servers[next].internal) == 0;

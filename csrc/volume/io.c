@@ -29,8 +29,8 @@ static int check(const struct cg_volume *volume, const struct cg_io *io) {
     if (volume->closing) {
         return -ESHUTDOWN;
     }
-    if (volume->fenced != 0) {
-        return volume->fenced;
+    if (vol_io_error(volume) != 0) {
+        return vol_io_error(volume);
     }
     if (volume->client->mode == CG_CLIENT_FOREIGN_LOOP &&
         volume->end.ios - volume->ancestry.asking > volume->sending.inflight_max) {

@@ -160,6 +160,7 @@ static void on_answer(struct cg_rpc_call *call) {
     if (call->status == 0 || call->status == -EREMOTEIO) {
         vol_server_heard(server);
     }
+    vol_server_track_refusal(server, call, true);
     if (call->status == 0 && pb_decode(&stream, curve_chunkserver_GetLeaderResponse2_fields, &m) &&
         m.leader.has_address) {
         take_answer(query->copyset, server, m.leader.address);
@@ -239,12 +240,32 @@ static void one_round(struct vol_copyset *copyset) {
     step_at(copyset, next);
 }
 
+// One of the peers that refuse the identity, if a majority has done so for long; else NULL.
+static const struct vol_server *refusing_peer(const struct vol_copyset *copyset) {
+    const struct vol_server *found = NULL;
+    unsigned count = 0;
+    for (unsigned i = 0; i < copyset->peer_count; i++) {
+        const struct vol_server *server = copyset->peers[i].server;
+        if (server->refusing_ns != 0 && now_of(copyset) - server->refusing_ns >= VOL_REFUSAL_NS) {
+            found = server;
+            count++;
+        }
+    }
+    return 2 * count > copyset->peer_count ? found : NULL;
+}
+
 static void on_time(struct cg_timer *timer) {
     struct vol_copyset *copyset = CG_CONTAINER_OF(timer, struct vol_copyset, timer);
+    // Only after a second of questions, so that a peer that accepts the identity again is noticed.
+    const struct vol_server *refusing = copyset->rounds >= ROUNDS ? refusing_peer(copyset) : NULL;
     if (copyset->leader >= 0 && !copyset->doubting) {
         settle(copyset);
     } else if (cg_list_empty(&copyset->waiting) && copyset->outstanding == 0) {
         vol_copyset_stop_looking(copyset);
+    } else if (refusing != NULL && !cg_list_empty(&copyset->waiting)) {
+        vol_access_log(copyset->volume, refusing, refusing->refusal);
+        vol_copyset_stop_looking(copyset);
+        vol_requests_fail_leaderless(copyset, -EACCES);
     } else if (copyset->doubting && copyset->rounds == DOUBT_ROUNDS) {
         vol_copyset_stop_looking(copyset);
     } else if (copyset->peer_count == 1 && copyset->suspects < LONELY_TRIES) {

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/log.h"
 #include "gateway/proto/nameserver2.pb.h"
 #include "volume/client.h"
 #include "volume/volume.h"
@@ -82,9 +83,13 @@ static int take_entry(struct listing *listing, const struct folder *folder,
 static void on_answer(struct cg_mds_call *call, int result) {
     struct listing *listing = CG_CONTAINER_OF(call, struct listing, call);
     const struct folder *folder = &listing->asked;
+    if (result == -EACCES && folder->depth == 0) {
+        cg_log(CG_LOG_ERROR, "cannot list the volumes: access denied: %s", call->last_text);
+    }
     result = result != 0 ? result : cg_mds_status_errno(call->status);
     if (result == -EACCES && folder->depth > 0) {
         result = 0; // another owner's: nothing in it could be opened
+        call->next[0] = '\0';
     }
     for (uint32_t i = 0; result == 0 && i < call->entry_count; i++) {
         if (listing->name_count < NAMES_MAX) {

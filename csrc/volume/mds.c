@@ -22,6 +22,7 @@
 #define RETRY_PAUSE_NS     (100 * CG_NS_PER_MS)
 #define FAILURES_TO_SWITCH 2U
 #define WATCH_DOUBLINGS    3U
+#define RECONNECT_NS       (1 * CG_NS_PER_S) // as often as an identity is reread
 
 // A local address towards the first server and a port that nobody else has: CurveBS's metadata
 // server tells the clients of a volume apart by them, and refuses to delete a volume that has one.
@@ -79,6 +80,8 @@ static int add_server(struct cg_mds *mds, const char *text, bool *resolved) {
     struct cg_channel_options options = {
         .connect_timeout_ns = RPC_TIMEOUT_NS,
         .host_name = is_name ? text : NULL,
+        .identity = mds->identity,
+        .server_roles = CG_ROLE_MDS,
     };
     error = cg_channel_create(mds->reactor, &endpoint, &options, &mds->channels[mds->count]);
     if (error != 0) {
@@ -93,8 +96,8 @@ static int add_server(struct cg_mds *mds, const char *text, bool *resolved) {
 }
 
 int cg_mds_create(struct cg_mds *mds, struct cg_reactor *reactor, const char *servers,
-                  const char *owner, const char *root_password) {
-    *mds = (struct cg_mds){.reactor = reactor, .client_socket = -1};
+                  const char *owner, const char *root_password, struct cg_identity *identity) {
+    *mds = (struct cg_mds){.reactor = reactor, .identity = identity, .client_socket = -1};
     char *list = strdup(servers);
     mds->owner = strdup(owner);
     mds->root_password = root_password != NULL ? strdup(root_password) : NULL;
@@ -210,21 +213,47 @@ static void on_pause_over(struct cg_timer *timer) {
     try_once(CG_CONTAINER_OF(timer, struct cg_mds_call, timer));
 }
 
+// The connection may have been made with an identity that has been replaced since.
+static bool reconnect_after_refusal(struct cg_mds_call *call) {
+    struct cg_mds *mds = call->mds;
+    uint64_t now = cg_reactor_now(mds->reactor);
+    if (mds->identity == NULL || mds->heard_ns[call->server] == 0 ||
+        now - mds->reconnected_ns[call->server] < RECONNECT_NS) {
+        return false;
+    }
+    mds->reconnected_ns[call->server] = now;
+    cg_channel_disconnect(mds->channels[call->server], -ECONNRESET);
+    return true;
+}
+
+// Keeps the failure that explains most: a refusal, then a failed handshake, then the latest.
+static void record_failure(struct cg_mds_call *call, int status) {
+    struct cg_mds *mds = call->mds;
+    bool refusal = cg_is_refusal(&call->rpc);
+    bool tls = cg_is_tls_failure(&call->rpc);
+    if (refusal || (!call->denied && (tls || call->tls_failures == 0))) {
+        call->last_error = status;
+        snprintf(call->last_text, sizeof(call->last_text), "%s",
+                 status == -EREMOTEIO || tls ? call->rpc.error_text : "");
+    }
+    call->denied |= refusal;
+    // While volumes are open, a server with a bad certificate is only an outage.
+    if (tls && (mds->cluster == 0 || status == -EACCES)) {
+        call->denied |= 2 * ++call->tls_failures > mds->count;
+    }
+}
+
 // Decides what a failed try means: another server at once, the same one, or a pause.
 static void after_failure(struct cg_mds_call *call, int status) {
     struct cg_mds *mds = call->mds;
-    call->last_error = status;
+    record_failure(call, status);
     if (status == -ETIMEDOUT && mds->heard_ns[call->server] < call->sent_ns) {
         // After an outage TCP sends again ever more rarely; a new connection does not wait for it.
         cg_channel_disconnect(mds->channels[call->server], -ECONNRESET);
     }
-    if (status == -EREMOTEIO) {
-        snprintf(call->last_text, sizeof(call->last_text), "%s", call->rpc.error_text);
-    } else {
-        call->last_text[0] = '\0';
-    }
     if (status == -ETIMEDOUT || status == -EPROTO) {
         call->refused = 0;
+        call->tls_failures = 0;
         call->timeout_ns *= 2;
         if (call->timeout_ns > RPC_TIMEOUT_MAX_NS) {
             call->timeout_ns = RPC_TIMEOUT_MAX_NS;
@@ -241,10 +270,13 @@ static void after_failure(struct cg_mds_call *call, int status) {
     }
     // It refuses, went away, or answers with an error of the RPC layer: not the leader.
     next_server(call);
-    if (++call->refused % mds->count == 0) {
-        pause_before_retry(call);
-    } else {
+    if (++call->refused % mds->count != 0) {
         try_once(call);
+    } else if (call->denied) {
+        finish(call, -EACCES);
+    } else {
+        call->tls_failures = 0;
+        pause_before_retry(call);
     }
 }
 
@@ -257,6 +289,10 @@ static void on_reply(struct cg_rpc_call *rpc) {
     int status = rpc->status;
     if (status == -ECANCELED) {
         finish(call, -ECANCELED);
+        return;
+    }
+    if (cg_is_refusal(rpc) && reconnect_after_refusal(call)) {
+        try_once(call);
         return;
     }
     if (status == 0 || status == -EREMOTEIO) {
@@ -288,7 +324,7 @@ static void on_reply(struct cg_rpc_call *rpc) {
 static void try_once(struct cg_mds_call *call) {
     uint64_t now = cg_reactor_now(call->mds->reactor);
     if (now >= call->deadline_ns) {
-        finish(call, -ETIMEDOUT);
+        finish(call, call->denied ? -EACCES : -ETIMEDOUT);
         return;
     }
     uint64_t left = call->deadline_ns - now;
@@ -321,6 +357,8 @@ void cg_mds_call_start(struct cg_mds_call *call) {
     call->timeout_ns = RPC_TIMEOUT_NS;
     call->failures = 0;
     call->refused = 0;
+    call->tls_failures = 0;
+    call->denied = false;
     call->last_error = -ETIMEDOUT;
     call->last_text[0] = '\0';
     call->timer.fire = on_pause_over;
@@ -353,6 +391,8 @@ void cg_mds_call_free(struct cg_mds_call *call) {
     free(call->clone_source);
     free(call->source_segments);
     free(call->entries);
+    free(call->ticket);
+    call->ticket = NULL;
     call->entries = NULL;
     call->entry_count = 0;
     call->chunks = NULL;

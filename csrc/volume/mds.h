@@ -11,6 +11,7 @@
 
 #include "base/reactor.h"
 #include "rpc/channel.h"
+#include "volume/refusal.h"
 
 #define CG_MDS_SERVERS_MAX  8U
 #define CG_MDS_SESSION_MAX  64U
@@ -24,12 +25,15 @@
 #define CG_MDS_NAME_MAX     255U       // bytes of a name in a folder
 #define CG_MDS_PARENTS_MAX  120U       // snapshots that a clone's data may be in
 #define CG_MDS_WRITERS_MAX  8U         // FileInfo.writers
+#define CG_MDS_TICKET_MAX   2048U      // bytes
 
 // The servers, and who we are to them. One per client.
 struct cg_mds {
     struct cg_reactor *reactor;
     struct cg_channel *channels[CG_MDS_SERVERS_MAX];
-    uint64_t heard_ns[CG_MDS_SERVERS_MAX]; // when it last answered anything
+    uint64_t heard_ns[CG_MDS_SERVERS_MAX];       // when it last answered anything
+    uint64_t reconnected_ns[CG_MDS_SERVERS_MAX]; // after a refusal
+    struct cg_identity *identity;                // the client's; NULL: plain TCP
     unsigned count;
     unsigned current;
     uint64_t cluster; // that the open volumes are of; other clusters' servers are not listened to
@@ -43,7 +47,7 @@ struct cg_mds {
 // Parses "host:port,host:port". Blocks while it looks up host names. Returns 0, -EINVAL,
 // -EHOSTUNREACH if no name resolves, -ENOMEM or -EMFILE.
 int cg_mds_create(struct cg_mds *mds, struct cg_reactor *reactor, const char *servers,
-                  const char *owner, const char *root_password);
+                  const char *owner, const char *root_password, struct cg_identity *identity);
 void cg_mds_destroy(struct cg_mds *mds);
 
 enum cg_mds_op {
@@ -157,6 +161,7 @@ struct cg_mds_call {
     uint64_t since;           // likewise
     bool never_writes;        // OPEN, REFRESH: snapshots need not wait for it
     bool inherits;            // REFRESH: the session was another program's
+    bool wants_ticket;        // REFRESH
     uint64_t seq;             // WATCH: answered when the volume's is higher
     uint64_t held;            // WATCH: see WatchFileRequest
     bool holding;             // WATCH: likewise
@@ -168,7 +173,7 @@ struct cg_mds_call {
     struct cg_mds_state *state; // STATE_*
     // 0: answered, see `status`; last_text may say what the server has against it. -ETIMEDOUT: see
     // last_error and last_text for what went wrong. -ENOTSUP: STATE_* or WATCH, and the server has
-    // no such method.
+    // no such method. -EACCES: the identity is refused, and last_text says why.
     void (*done)(struct cg_mds_call *call, int result);
 
     // The answer.
@@ -202,6 +207,8 @@ struct cg_mds_call {
     uint32_t source_segment_size;
     uint64_t *source_segments; // offsets
     uint32_t source_segment_count;
+    uint8_t *ticket; // OPEN, REFRESH; NULL: none. Released by cg_mds_call_free.
+    uint32_t ticket_length;
 
     int last_error;
     char last_text[160];
@@ -211,9 +218,11 @@ struct cg_mds_call {
     struct cg_timer timer;
     uint64_t timeout_ns;
     uint64_t sent_ns;
-    unsigned server;   // index that the try in flight went to
-    unsigned failures; // at this server in a row
-    unsigned refused;  // servers in a row that could not be reached
+    unsigned server;       // index that the try in flight went to
+    unsigned failures;     // at this server in a row
+    unsigned refused;      // servers in a row that could not be reached
+    unsigned tls_failures; // in this round of the servers
+    bool denied;           // a server has refused the identity
     bool active;
     bool in_flight;
     bool cancelled;

@@ -124,6 +124,7 @@ static int send_refresh(struct cg_mds_call *call, struct cg_channel *channel, ui
     m.has_clientPort = true;
     m.clientPort = call->mds->client_port;
     m.has_numbered = m.numbered = call->numbered;
+    m.has_wantsTicket = m.wantsTicket = call->wants_ticket && call->mds->identity != NULL;
     m.has_process = call->inherits;
     if (call->inherits) {
         cg_mds_describe_process(&m.process);
@@ -449,6 +450,19 @@ static bool decode_source_segment(pb_istream_t *stream, const pb_field_t *field,
     return true;
 }
 
+static bool decode_ticket(pb_istream_t *stream, const pb_field_t *field, void **arg) {
+    (void)field;
+    struct cg_mds_call *call = *arg;
+    size_t length = stream->bytes_left;
+    if (length == 0 || length > CG_MDS_TICKET_MAX) {
+        return length == 0;
+    }
+    free(call->ticket);
+    call->ticket = malloc(length);
+    call->ticket_length = (uint32_t)length;
+    return call->ticket != NULL && pb_read(stream, call->ticket, length);
+}
+
 static int decode_open(struct cg_mds_call *call, pb_istream_t *stream) {
     curve_mds_OpenFileResponse m = curve_mds_OpenFileResponse_init_zero;
     struct bytes_target uuid = {.out = call->file.uuid, .capacity = sizeof(call->file.uuid)};
@@ -461,6 +475,7 @@ static int decode_open(struct cg_mds_call *call, pb_istream_t *stream) {
     m.fileInfo.cloneSource = bytes_field(&source);
     m.cloneSourceSegment.allocatedSegmentOffset =
         (pb_callback_t){.funcs.decode = decode_source_segment, .arg = call};
+    m.ticket = (pb_callback_t){.funcs.decode = decode_ticket, .arg = call};
     if (!pb_decode_ex(stream, curve_mds_OpenFileResponse_fields, &m, PB_DECODE_NOINIT)) {
         return -EPROTO;
     }
@@ -497,6 +512,7 @@ static int decode_info(struct cg_mds_call *call, pb_istream_t *stream) {
 
 static int decode_refresh(struct cg_mds_call *call, pb_istream_t *stream) {
     curve_mds_ReFreshSessionResponse m = curve_mds_ReFreshSessionResponse_init_zero;
+    m.ticket = (pb_callback_t){.funcs.decode = decode_ticket, .arg = call};
     if (!pb_decode_ex(stream, curve_mds_ReFreshSessionResponse_fields, &m, PB_DECODE_NOINIT)) {
         return -EPROTO;
     }

@@ -3,6 +3,7 @@ nettle_dep = dependency('nettle')
 volume_sources = files(
   'abi.c',
   'abi_symbols.c',
+  'access.c',
   'bases.c',
   'client.c',
   'clone.c',

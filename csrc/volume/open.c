@@ -29,6 +29,8 @@ static void finish(struct vol_opening *opening, int result) {
         vol_metrics_show(&volume->metrics, volume->path);
         vol_local_open(volume);
         vol_session_begin(volume);
+    } else {
+        vol_access_stop(volume);
     }
     opening->ended(opening); // it may free the volume
 }
@@ -60,6 +62,7 @@ static void start_call(struct vol_opening *opening, struct cg_volume *volume, en
     call->numbered = op == CG_MDS_OPEN && volume->reads_only;
     call->never_writes = (volume->flags & CG_OPEN_READ_ONLY) != 0;
     call->inherits = op == CG_MDS_REFRESH;
+    call->wants_ticket = call->inherits;
     call->deadline_ns = opening->deadline_ns;
     call->done = done;
     cg_mds_call_start(call);
@@ -218,6 +221,7 @@ static void on_opened(struct cg_mds_call *call, int result) {
         memcpy(volume->lease.session, call->session, sizeof(volume->lease.session));
     }
     vol_session_take(volume, call);
+    vol_access_granted(volume, call);
     vol_writers_name(volume);
     if (opening->session != NULL) {
         volume->first_write.number = opening->session->number;

@@ -179,6 +179,7 @@ void vol_request_start(struct vol_request *request) {
     request->failures = 0;
     request->retry_delay_ns = 0;
     request->sent_to = NULL;
+    request->refusal.since_ns = 0;
     request->hole = false;
     request->runs_length = 0;
     struct cg_rpc_call *call = &request->call;
@@ -261,8 +262,8 @@ void vol_request_send(struct vol_request *request) {
     struct cg_volume *volume = request->volume;
     uint64_t now = cg_reactor_now(volume->reactor);
     uint64_t deadline = request->transfer->deadline_ns;
-    if (volume->fenced != 0) {
-        finish(request, volume->fenced);
+    if (vol_io_error(volume) != 0) {
+        finish(request, vol_io_error(volume));
         return;
     }
     if (now >= deadline) {
@@ -307,6 +308,7 @@ void vol_request_send(struct vol_request *request) {
     request->copyset->outstanding++;
     vol_server_sent(server, request);
     vol_local_sending(request);
+    vol_access_present(volume, server);
     cg_channel_call(server->channel, call);
 }
 
@@ -414,6 +416,15 @@ void vol_requests_fail_waiting(struct cg_volume *volume, int error) {
         if (volume->sending.requests[i].waiting || volume->sending.requests[i].in_line) {
             finish(&volume->sending.requests[i], error);
         }
+    }
+}
+
+void vol_requests_fail_leaderless(struct vol_copyset *copyset, int error) {
+    struct cg_list failing; // completions may add new requests
+    cg_list_init(&failing);
+    cg_list_splice_back(&failing, &copyset->waiting);
+    while (!cg_list_empty(&failing)) {
+        finish(CG_CONTAINER_OF(failing.next, struct vol_request, node), error);
     }
 }
 
@@ -610,6 +621,16 @@ static void on_status(struct vol_request *request, const struct vol_reply *reply
     }
 }
 
+static void on_refused(struct vol_request *request) {
+    if (vol_access_refused(request->volume, request->sent_to, &request->refusal,
+                           request->call.error_text)) {
+        finish(request, -EACCES);
+    } else {
+        // The server refuses before it checks whether it still leads.
+        reroute(request, RETRY_DELAY_NS);
+    }
+}
+
 // No answer to be understood came.
 static void on_failure(struct vol_request *request, int status) {
     struct cg_volume *volume = request->volume;
@@ -622,6 +643,12 @@ static void on_failure(struct vol_request *request, int status) {
         return;
     }
     vol_local_failed(request);
+    // If there are other replicas, the search for a leader shows whether they refuse TLS too.
+    if (cg_is_refusal(&request->call) ||
+        (cg_is_tls_failure(&request->call) && request->copyset->peer_count == 1)) {
+        on_refused(request);
+        return;
+    }
     if (status == -ETIMEDOUT) {
         cg_count(&volume->metrics.timeouts, 1);
         request->timeouts++;
@@ -652,7 +679,9 @@ static void on_reply(struct cg_rpc_call *call) {
     if (status == 0 || status == -EREMOTEIO) {
         vol_server_heard(request->sent_to);
     }
+    vol_server_track_refusal(request->sent_to, call, false);
     if (status == 0) {
+        request->refusal.since_ns = 0;
         status = vol_reply_decode(call->reply, call->reply_length, &reply);
     }
     if (status != 0) {

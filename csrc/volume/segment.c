@@ -263,6 +263,13 @@ static void on_hole(struct vol_segment *segment, const struct cg_mds_call *call)
 static void on_segment(struct cg_mds_call *call, int result) {
     struct vol_segment *segment = CG_CONTAINER_OF(call, struct vol_segment_call, mds)->segment;
     struct cg_volume *volume = segment->volume;
+    if (result == -EACCES) {
+        cg_log(CG_LOG_ERROR, "%s: access denied to segment %" PRIu64 ": %s", volume->path,
+               segment->index, call->last_text);
+        end_call(segment);
+        fail_allocation(segment, result);
+        return;
+    }
     if (result != 0) {
         again(segment, call->allocate);
         return;

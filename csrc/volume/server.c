@@ -25,10 +25,10 @@
 
 static void on_watch(struct cg_timer *timer);
 
-struct vol_server *vol_server_get(struct cg_client *client, const char *address) {
+struct vol_server *vol_server_get(struct cg_client *client, const char *address, bool source) {
     CG_LIST_FOREACH (node, &client->servers) {
         struct vol_server *server = CG_CONTAINER_OF(node, struct vol_server, node);
-        if (strcmp(server->address, address) == 0) {
+        if (strcmp(server->address, address) == 0 && server->source == source) {
             return server;
         }
     }
@@ -46,8 +46,12 @@ struct vol_server *vol_server_get(struct cg_client *client, const char *address)
     cg_endpoint_beside(address, &beside);
     struct cg_channel_options options = {
         .connect_timeout_ns = CONNECT_NS,
-        .beside = &beside,
+        .beside = client->scoped ? NULL : &beside, // Unix sockets do not check tickets
         .host_name = is_name ? address : NULL,
+        .identity = client->identity,
+        .server_roles = source ? CG_ROLE_ADMIN | CG_ROLE_GATEWAY : CG_ROLE_CHUNKSERVER,
+        .connected = vol_access_connected,
+        .connected_context = server,
     };
     if (client->server != NULL && cg_endpoint_equal(&endpoint, &client->server_at)) {
         options.server = client->server;
@@ -57,6 +61,9 @@ struct vol_server *vol_server_get(struct cg_client *client, const char *address)
         return NULL;
     }
     server->client = client;
+    server->index = client->server_count;
+    server->source = source;
+    cg_list_init(&server->presentations);
     server->watch.fire = on_watch;
     cg_list_init(&server->outstanding);
     snprintf(server->address, sizeof(server->address), "%s", address);
@@ -84,6 +91,25 @@ void vol_server_heard(struct vol_server *server) {
     if (server->away) {
         server->away = false;
         cg_log(CG_LOG_WARNING, "the chunkserver at %s responds again", server->address);
+    }
+}
+
+void vol_server_track_refusal(struct vol_server *server, const struct cg_rpc_call *call,
+                              bool any_volume) {
+    int status = call->status;
+    if (status == 0 || status == -ECONNREFUSED || status == -EHOSTUNREACH) {
+        server->refusing_ns = 0;
+        return;
+    }
+    bool refused = cg_is_tls_failure(call) || (any_volume && cg_is_refusal(call));
+    if (!refused) {
+        return;
+    }
+    snprintf(server->refusal, sizeof(server->refusal), "%s", call->error_text);
+    if (server->refusing_ns == 0) {
+        server->refusing_ns = now_of(server);
+        cg_log(CG_LOG_WARNING, "cannot use the chunkserver at %s: %s", server->address,
+               server->refusal);
     }
 }
 

@@ -148,6 +148,7 @@ static void call_mds(struct cg_volume *volume, enum cg_mds_op op) {
     call->numbered = op == CG_MDS_OPEN && volume->reads_only;
     call->never_writes = (volume->flags & CG_OPEN_READ_ONLY) != 0;
     call->inherits = false;
+    call->wants_ticket = volume->access.wants_ticket;
     call->deadline_ns = cg_reactor_now(volume->reactor) + volume->lease.length_ns;
     call->done = on_session;
     cg_mds_call_start(call);
@@ -173,7 +174,7 @@ void vol_session_keep(struct cg_volume *volume, const struct cg_mds_call *watch)
     }
     vol_session_take(volume, watch);
     vol_events_watch_lease(volume);
-    if (!volume->lease.call.active) {
+    if (!volume->lease.call.active && !volume->access.wants_ticket) {
         refresh_after(volume, quarter(volume) + quarter(volume) / 2);
     }
     vol_resume(volume);
@@ -185,9 +186,15 @@ static void on_session(struct cg_mds_call *call, int result) {
     if (volume->fenced != 0) {
         return; // nothing left to keep
     }
+    if (result == -EACCES) {
+        refresh_after(volume, VOL_REFUSED_RETRY_NS);
+        vol_access_denied(volume, call->last_text);
+        return;
+    }
     if (result != 0) {
-        cg_log(CG_LOG_WARNING, "%s: cannot renew the lease: no metadata server responds",
-               volume->path);
+        bool tls = call->last_error != -EREMOTEIO && call->last_text[0] != '\0';
+        cg_log(CG_LOG_WARNING, "%s: cannot renew the lease: no metadata server responds%s%s",
+               volume->path, tls ? ": " : "", tls ? call->last_text : "");
         refresh_after(volume, RETRY_NS);
         return;
     }
@@ -216,6 +223,7 @@ static void on_session(struct cg_mds_call *call, int result) {
     }
     learn_cluster(volume);
     vol_session_take(volume, call);
+    vol_access_granted(volume, call);
     if (!volume->native && !volume->send_epoch) {
         // Whoever writes gives segments back, and CurveBS does not tell those who read.
         vol_segments_forget(volume);

@@ -20,7 +20,8 @@
 
 void vol_local_open(struct cg_volume *volume) {
     const char *setting = getenv(SWITCH);
-    if (!volume->native || volume->snapshots.shown != 0 ||
+    // Chunk files are beyond the reach of tickets.
+    if (!volume->native || volume->snapshots.shown != 0 || volume->access.ticket != NULL ||
         (setting != NULL && strcmp(setting, "off") == 0)) {
         return;
     }
@@ -61,7 +62,8 @@ bool vol_local_piece(const struct cg_volume *volume, uint64_t length, uint64_t o
                      struct cg_piece *out) {
     uint64_t size = atomic_load_explicit(&volume->size, memory_order_relaxed);
     if (volume->local == NULL || length == 0 || offset > size || length > size - offset ||
-        !vol_may_go_on(volume)) {
+        !vol_may_go_on(volume) ||
+        atomic_load_explicit(&volume->access.denied, memory_order_relaxed)) {
         return false;
     }
     cg_split_next(&volume->layout, offset, length, VOL_REQUEST_NATIVE, out);

@@ -157,6 +157,13 @@ static void on_answer(struct cg_mds_call *call, int result) {
         }
         return;
     }
+    if (result == -EACCES) {
+        if (!volume->access.denied) {
+            vol_session_refresh_now(volume);
+        }
+        ask_after(volume, VOL_REFUSED_RETRY_NS);
+        return;
+    }
     if (result == 0 && call->status == curve_mds_StatusCode_kSessionNotExist) {
         vol_session_refresh_now(volume);
     }

@@ -29,6 +29,7 @@ struct epoch_update {
     struct vol_takeover *takeover;
     struct vol_server *server;
     uint64_t unreachable_ns; // since when; 0: it is not
+    struct vol_refusal refusal;
     bool in_flight;
 };
 
@@ -76,7 +77,7 @@ static void on_update_timer(struct cg_timer *timer) {
 }
 
 static const char *update_problem(const struct cg_rpc_call *call) {
-    if (call->status == -EREMOTEIO) {
+    if (call->status == -EREMOTEIO || cg_is_tls_failure(call)) {
         return call->error_text;
     }
     return call->status == -ETIMEDOUT ? "timed out" : strerror(-call->status);
@@ -93,6 +94,19 @@ static void retry_update(struct epoch_update *update, const char *problem) {
              volume->path, update->server->address, problem);
     } else if (cg_timer_arm(volume->reactor, &update->timer, at) != 0) {
         fail(takeover, -ENOMEM, "%s: out of memory", volume->path);
+    }
+}
+
+static void on_refused(struct epoch_update *update) {
+    struct vol_takeover *takeover = update->takeover;
+    struct cg_volume *volume = takeover->volume;
+    const char *reason = update->call.error_text;
+    if (vol_access_refused(volume, update->server, &update->refusal, reason) ||
+        cg_reactor_now(volume->reactor) + EPOCH_RETRY_NS >= takeover->deadline_ns) {
+        fail(takeover, -EACCES, "%s: access denied at the chunkserver %s: %s", volume->path,
+             update->server->address, reason);
+    } else {
+        retry_update(update, reason);
     }
 }
 
@@ -129,6 +143,10 @@ static void on_update(struct cg_rpc_call *call) {
     struct vol_takeover *takeover = update->takeover;
     update->in_flight = false;
     if (call->status == -ECANCELED) {
+        return;
+    }
+    if (cg_is_refusal(call) || cg_is_tls_failure(call)) {
+        on_refused(update);
         return;
     }
     if (call->status != 0 && is_dead(update, call->status)) {
@@ -170,6 +188,7 @@ static void send_update(struct epoch_update *update) {
     update->call.timeout_ns = left < EPOCH_TIMEOUT_NS ? left : EPOCH_TIMEOUT_NS;
     update->call.done = on_update;
     update->in_flight = true;
+    vol_access_present(volume, update->server);
     cg_channel_call(update->server->channel, &update->call);
 }
 
@@ -196,7 +215,7 @@ static void tell_epoch(struct vol_takeover *takeover) {
     for (uint32_t i = 0; i < call->server_count; i++) {
         struct epoch_update *update = &takeover->updates[i];
         update->takeover = takeover;
-        update->server = vol_server_get(volume->client, call->servers[i].external);
+        update->server = vol_server_get(volume->client, call->servers[i].external, false);
         if (update->server == NULL) {
             fail(takeover, -EIO,
                  "%s: cannot use the chunkserver address \"%s\" from the metadata server",
@@ -216,6 +235,13 @@ static void tell_epoch(struct vol_takeover *takeover) {
 int vol_mds_failure(const struct cg_volume *volume, const struct cg_mds_call *call, int result,
                     char *error, size_t error_size) {
     const char *text = call->last_text;
+    if (result == -EACCES) {
+        snprintf(error, error_size, "%s: access denied: %s%s", volume->path, text,
+                 call->last_error == -EPROTONOSUPPORT
+                     ? "; for CurveBS or a cluster that is not secured, use the identity \"none\""
+                     : "");
+        return result;
+    }
     if (result != 0) {
         snprintf(error, error_size,
                  "%s: no metadata server responds: %s; check that one is running and that mds= is "

@@ -174,8 +174,8 @@ static bool adds_parents(const struct vol_transfer *transfer, const struct vol_s
 // One piece further. False: it waits, has failed, or must wait for the request just made.
 static bool step(struct vol_transfer *transfer) {
     struct cg_volume *volume = transfer->volume;
-    if (volume->fenced != 0) {
-        transfer->error = volume->fenced;
+    if (vol_io_error(volume) != 0) {
+        transfer->error = vol_io_error(volume);
         return false;
     }
     if (transfer->view != volume->shared.view) {
@@ -246,7 +246,7 @@ void vol_transfer_start(struct vol_transfer *transfer) {
     assert(transfer->length > 0 && transfer->pending == 0);
     struct cg_volume *volume = transfer->volume;
     cg_list_init(&transfer->node);
-    if (!cg_list_empty(&volume->sending.queue) && volume->fenced == 0) {
+    if (!cg_list_empty(&volume->sending.queue) && vol_io_error(volume) == 0) {
         vol_transfer_wait(transfer, &volume->sending.queue, false);
         end_if_done(transfer); // only if it could not wait
         return;
@@ -326,9 +326,9 @@ void vol_transfer_request_done(struct vol_transfer *transfer, struct vol_request
 }
 
 void vol_queue_run(struct cg_volume *volume) {
-    while (
-        !cg_list_empty(&volume->sending.queue) &&
-        (volume->fenced != 0 || (!cg_list_empty(&volume->sending.free) && vol_may_go_on(volume)))) {
+    while (!cg_list_empty(&volume->sending.queue) &&
+           (vol_io_error(volume) != 0 ||
+            (!cg_list_empty(&volume->sending.free) && vol_may_go_on(volume)))) {
         vol_transfer_advance(
             CG_CONTAINER_OF(volume->sending.queue.next, struct vol_transfer, node));
     }

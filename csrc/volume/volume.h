@@ -12,6 +12,7 @@
 //   copyset.c    where a copyset lives
 //   leader.c     which of its servers leads it
 //   server.c     which servers answer at present
+//   access.c     the ticket for chunkservers; refusals of the identity
 //   shortcut.c   reads without a request, on the chunkserver's own machine (local_read.c)
 //   disk_read.c  the same while the loop goes on
 //   clone.c      CurveBS: data that is still in another volume
@@ -30,6 +31,7 @@
 #ifndef CG_VOLUME_VOLUME_H
 #define CG_VOLUME_VOLUME_H
 
+#include <errno.h>
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stdint.h>
@@ -41,6 +43,7 @@
 #include "copygate.h"
 #include "rpc/channel.h"
 #include "rpc/endpoint.h"
+#include "volume/access.h"
 #include "volume/mds.h"
 #include "volume/metrics.h"
 #include "volume/range_lock.h"
@@ -60,6 +63,7 @@
 #define VOL_COMPARE_MAX      (1U << 20) // longest compare-and-write, bytes
 #define VOL_SERVERS_MAX      4096U
 #define VOL_COPYSET_BUCKETS  256U
+#define VOL_SOURCE_POOL      UINT32_MAX // of lazy restores (gateway/mds/volumes/sources.py)
 
 struct vol_transfer;
 struct vol_request;
@@ -249,6 +253,7 @@ struct vol_request {
     uint64_t volume_offset;   // bytes
     uint64_t retry_delay_ns;  // if the leader turns out to be the same
     uint64_t sent_ns;         // the last try
+    struct vol_refusal refusal;
     uint32_t chunk_offset;
     uint32_t length;
     uint32_t timeouts;
@@ -319,6 +324,9 @@ void vol_requests_resume(struct cg_volume *volume);
 // Fails those that wait for a leader.
 void vol_requests_fail_waiting(struct cg_volume *volume, int error);
 
+// Fails those that wait for the leader of this copyset.
+void vol_requests_fail_leaderless(struct vol_copyset *copyset, int error);
+
 // Ends those in flight; the volume is fenced.
 void vol_requests_cancel(struct cg_volume *volume);
 
@@ -356,6 +364,12 @@ struct vol_server {
     uint64_t pause_ns;          // while away: from one question to the next
     bool away;                  // its connection was lost, or it is silent
     char address[CG_MDS_ADDRESS_MAX];
+
+    uint32_t index;               // among the client's servers
+    bool source;                  // it serves a backup during a lazy restore
+    struct cg_list presentations; // of tickets (access.c)
+    uint64_t refusing_ns;         // since when it refuses the identity; 0: it does not
+    char refusal[160];            // the reason
 };
 
 // Without an answer for this long a server of our own store is doubted: its heartbeats would have
@@ -363,8 +377,8 @@ struct vol_server {
 #define VOL_DOUBT_NS (400 * CG_NS_PER_MS)
 
 // The client's connection to a chunkserver. NULL when the address makes no sense or memory is
-// short.
-struct vol_server *vol_server_get(struct cg_client *client, const char *address);
+// short. `source`: the server is the process that runs a lazy restore.
+struct vol_server *vol_server_get(struct cg_client *client, const char *address, bool source);
 void vol_servers_free(struct cg_client *client);
 
 // A request has been sent to it.
@@ -377,6 +391,11 @@ void vol_server_heard(struct vol_server *server);
 // nothing: the leaders of all copysets that it led are looked for, and it is asked itself ever more
 // rarely. Nothing of that happens inside. Harmless when it is known.
 void vol_server_lost(struct vol_server *server);
+
+// Tracks whether the server refuses connections of this identity, after a call that has ended.
+// `any_volume`: the call needs no ticket, so that an error reply counts too.
+void vol_server_track_refusal(struct vol_server *server, const struct cg_rpc_call *call,
+                              bool any_volume);
 
 // What a call to a server ended with: whether that means vol_server_lost.
 bool vol_server_is_loss(int status);
@@ -704,6 +723,7 @@ struct cg_volume {
     struct vol_map map;
     struct cg_list copysets[VOL_COPYSET_BUCKETS];
     struct vol_lease lease;
+    struct vol_access access;
     struct vol_snapshots snapshots;
     struct vol_ancestry ancestry;
     struct vol_first_write first_write;
@@ -712,6 +732,14 @@ struct cg_volume {
     struct vol_events told;
     struct vol_end end;
 };
+
+// 0, or the errno of all IO at present.
+static inline int vol_io_error(const struct cg_volume *volume) {
+    if (volume->fenced != 0) {
+        return volume->fenced;
+    }
+    return atomic_load_explicit(&volume->access.denied, memory_order_relaxed) ? -EACCES : 0;
+}
 
 // Whether the lease has not run to its three quarters.
 static inline bool vol_lease_holds(const struct cg_volume *volume) {

@@ -80,7 +80,11 @@ class Session:
 
         level = "error" if errors_only and self.core_log_level else self.core_log_level
         return Client(
-            self.mds, owner=self.owner, root_password=self.root_password(), log_level=level
+            self.mds,
+            owner=self.owner,
+            root_password=self.root_password(),
+            log_level=level,
+            identity=self.identity,
         )
 
     def close(self) -> None:

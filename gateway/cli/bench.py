@@ -122,6 +122,7 @@ def bench(
         ramp_s=ramp,
         span=size or 0,
         seed=seed,
+        identity=app.identity,
     )
     options = {"volume": volume, "rw": rw, "bs": bs, "iodepth": iodepth}
     found = {**options, **figures(raw)}

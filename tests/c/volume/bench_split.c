@@ -127,7 +127,7 @@ static struct cg_volume *make_volume(void) {
     }
     cg_list_init(&client.servers);
     cg_list_init(&client.volumes);
-    server = vol_server_get(&client, "127.0.0.1:1");
+    server = vol_server_get(&client, "127.0.0.1:1", false);
     volume->map.slots = 16;
     volume->map.segments = calloc(16, sizeof(struct vol_segment *));
     for (uint64_t i = 0; i < 16; i++) {
