@@ -9,7 +9,13 @@ from typing import TYPE_CHECKING
 
 from gateway.api.loop import wait
 from gateway.api.names import volume_path
-from gateway.errors import BusyError, InvalidArgumentError, NotFoundError, UnsupportedError
+from gateway.errors import (
+    AccessError,
+    BusyError,
+    InvalidArgumentError,
+    NotFoundError,
+    UnsupportedError,
+)
 from gateway.units import format_size
 
 if TYPE_CHECKING:
@@ -269,10 +275,11 @@ class Cluster:
         return wait(self._client.servers())
 
     def daemons(self) -> Sequence[DaemonStatus]:
-        """See MdsClient.daemons. An MDS of an earlier version lists none."""
+        """See MdsClient.daemons. An MDS of an earlier version lists none, and only
+        administrators and monitors see them."""
         try:
             return wait(self._client.daemons())
-        except UnsupportedError:
+        except (UnsupportedError, AccessError):
             return []
 
     def status(self) -> ClusterStatusResponse:

@@ -40,7 +40,38 @@ def status(session: Session) -> Status:
     report = cluster.status()
     found = describe(report, session.grpc_address, cluster.servers())
     running = daemons.describe(cluster.daemons(), report.sessions, installation.THIS.describe())
-    return replace(found, daemons=running, warnings=(*found.warnings, *daemons.warnings(running)))
+    security, exposure = _security(report, session.grpc_address)
+    warnings = (*exposure, *found.warnings, *daemons.warnings(running))
+    return replace(found, daemons=running, warnings=warnings, security=security)
+
+
+def _security(report: cl.ClusterStatusResponse, address: str) -> tuple[str, list[str]]:
+    """Status.security and its warnings. An MDS of an earlier version is always open."""
+    told = report.security
+    if told.open or not report.HasField("security"):
+        addresses = (address, *(server.address for server in report.chunkservers))
+        if not told.uses_tcp and all(a.startswith("unix:") for a in addresses if a):
+            return "local", []
+        return "open", [
+            "the cluster is open: any process that reaches its TCP ports can read, change and "
+            "delete every volume; secure it with `copygate cluster init`"
+        ]
+    warnings = []
+    if "any" in told.allow_plain:
+        warnings.append(
+            "the cluster still accepts plain connections from anywhere; when every process has "
+            "an identity, run `copygate cluster secure`"
+        )
+    elif told.allow_plain:
+        warnings.append(f"the cluster accepts plain connections from {', '.join(told.allow_plain)}")
+    if not told.has_authority:
+        warnings.append(
+            "the metadata has no certificate authority, so no user can connect over TLS; restore "
+            "a backup, or run `copygate cluster init`"
+        )
+    elif told.uses_tcp and not told.has_identity:
+        warnings.append("the leading MDS has no identity; run `copygate join` on its machine")
+    return "mixed" if told.allow_plain else "secured", warnings
 
 
 def describe(

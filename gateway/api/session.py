@@ -118,4 +118,10 @@ async def _open(
 ) -> MdsClient:
     from gateway.client.mds import MdsClient  # noqa: PLC0415 - imports gRPC
 
-    return MdsClient(address, owner=owner, root_password=root_password, identity=identity)
+    client = MdsClient(address, owner=owner, root_password=root_password, identity=identity)
+    # A Unix socket may belong to another cluster than the default identity.
+    if client.identity is not None and not address.startswith("unix:"):
+        from gateway.security.renewal import renew_if_due  # noqa: PLC0415
+
+        await renew_if_due(client.identity, address)
+    return client

@@ -248,3 +248,5 @@ class Status:
     faults: tuple[str, ...] = ()
     """Every reason why the cluster is not healthy."""
     daemons: tuple[Daemon, ...] = ()
+    security: str | None = None
+    """One of local (Unix sockets only), open, mixed (TLS and plain) and secured."""

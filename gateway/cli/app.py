@@ -24,6 +24,7 @@ from gateway.api.names import volume_path as volume_path  # noqa: PLC0414 - its 
 from gateway.api.results import to_json
 from gateway.api.session import Session
 from gateway.errors import CopygateError, InvalidArgumentError
+from gateway.security.identity import VARIABLE as IDENTITY_VARIABLE
 from gateway.units import parse_period, parse_size
 
 if TYPE_CHECKING:
@@ -31,8 +32,6 @@ if TYPE_CHECKING:
 
 BAD = ("offline", "unstable", "retired", "no majority", "no leader")
 """What the cells begin with that somebody has to see to."""
-
-IDENTITY_VARIABLE = "COPYGATE_IDENTITY"
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 

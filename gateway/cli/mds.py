@@ -131,15 +131,17 @@ def mds(
     """
     if ctx.invoked_subcommand is not None:
         return
+    from gateway.mds.config import MdsConfig, expects_identity  # noqa: PLC0415
+
     setup_log(app.log_level)
+    remote = allow_remote or expects_identity(app.identity)
     for option, address in (("--listen", listen), ("--grpc-listen", grpc_listen)):
         if address is not None:
-            parse_listen(address, option, allow_remote=allow_remote)
+            parse_listen(address, option, allow_remote=remote)
     folder = make_folder(_needed(ctx), directory.FOLDER)
     metrics_at = metrics_endpoint(metrics)
 
     async def run(stopper: Stopper) -> None:
-        from gateway.mds.config import MdsConfig  # noqa: PLC0415
         from gateway.mds.server import running  # noqa: PLC0415
 
         config = MdsConfig(
@@ -151,6 +153,7 @@ def mds(
             keep_deleted_h=max(1, keep_deleted // 3600),
             metrics=metrics_at,
             advertise=advertise,
+            identity=app.identity,
             etcd=_etcd(ctx),
             etcd_prefix=etcd_prefix,
             leader_lease_s=leader_lease,

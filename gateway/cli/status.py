@@ -75,6 +75,7 @@ def _show_summary(found: Status) -> None:
             ("state", click.style(state, fg=COLOURS.get(found.state))),
             ("cluster", found.cluster or "unknown"),
             ("MDS", f"{found.version} at {found.mds_grpc}"),
+            *([("security", found.security)] if found.security not in (None, "local") else []),
             ("volumes", f"{found.volumes}, {format_size(found.allocated)} allocated"),
             ("replicas", _replicas(found)),
             ("copysets", advice.copyset_summary(found)),

@@ -13,6 +13,7 @@ from typing import Any, TypeAlias, TypeVar, cast
 
 from google.protobuf.message import Message
 
+from gateway.client.link import identity_for
 from gateway.client.servers import Servers
 from gateway.daemon.run_folder import asked_mds_grpc
 from gateway.errors import (
@@ -205,14 +206,15 @@ class MdsClient:
         identity: str | None = None,
     ) -> None:
         self.address = address
-        self.identity = identity
         self.owner = owner
         self._root_password = root_password
         self._now_us = now_us
         self._exports_of = ""  # the cluster whose exports were listed
         if owner == ROOT_OWNER and root_password is None:
             raise ConfigError("the owner root requires the root password")
-        self._servers = Servers(asked_mds_grpc(address), timeout_s)
+        addresses = asked_mds_grpc(address)
+        self.identity = identity_for(addresses, identity)
+        self._servers = Servers(addresses, timeout_s, self.identity)
         self.interval_s = 0.0
         """Of a chunkserver's heartbeats. It tries its calls again at leisure, see Servers.call."""
 

@@ -1,6 +1,7 @@
 py.install_sources(
   [
     '__init__.py',
+    'link.py',
     'mds.py',
     'security.py',
     'servers.py',

@@ -14,8 +14,11 @@ import grpc
 import grpc.aio
 from google.protobuf.message import Message
 
+from gateway.client.link import REPLY_MAX as REPLY_MAX  # noqa: PLC0414 - its former location
+from gateway.client.link import Link
 from gateway.daemon.backoff import Backoff
 from gateway.errors import (
+    AccessError,
     BusyError,
     CopygateError,
     DeadlineError,
@@ -30,8 +33,9 @@ from gateway.errors import (
     UnsupportedError,
 )
 from gateway.proto import nameserver2_pb2 as ns
-from gateway.rpc.endpoint import ANYWHERE, Endpoint, host_of, parse_endpoint
+from gateway.rpc.endpoint import ANYWHERE, host_of
 from gateway.rpc.grpc_errors import cause, server_text
+from gateway.security.identity import Identity
 
 M = TypeVar("M", bound=Message)
 
@@ -40,7 +44,6 @@ LEADER_KEY = "copygate-leader-bin"
 """In the metadata of a refusal: this server does not lead; its value is who does."""
 INSTALLATION_KEY = "copygate-installation-bin"
 """In the same refusal: the server's serialized Installation."""
-REPLY_MAX = 64 << 20
 TRY_S = 2.0
 """One of several servers that is silent for longer is left, if the call may be made twice. The next
 one gets twice as long: all may be busy."""
@@ -78,6 +81,7 @@ _BY_CODE: dict[grpc.StatusCode, type[CopygateError]] = {
     grpc.StatusCode.CANCELLED: DeadlineError,  # the server noticed first that the time is over
     grpc.StatusCode.DATA_LOSS: OutdatedError,
     grpc.StatusCode.PERMISSION_DENIED: ForeignError,
+    grpc.StatusCode.UNAUTHENTICATED: AccessError,
 }
 _LOST = {
     grpc.StatusCode.UNAVAILABLE,
@@ -86,38 +90,15 @@ _LOST = {
 }
 
 
-def _target(endpoint: Endpoint) -> str:
-    """Without a scheme, gRPC would take a host named "dns" or "xds" for one."""
-    if endpoint.is_name:
-        return f"dns:///{endpoint}"
-    return endpoint.grpc_target if endpoint.is_unix else str(endpoint).replace("%", "%25")
-
-
-def _connect(address: str) -> grpc.aio.Channel:
-    return grpc.aio.insecure_channel(
-        _target(parse_endpoint(address)),
-        options=[
-            ("grpc.max_receive_message_length", REPLY_MAX),
-            ("grpc.enable_http_proxy", 0),
-            # A server that restarts is found again at once, not after gRPC's growing pauses.
-            ("grpc.initial_reconnect_backoff_ms", 100),
-            ("grpc.max_reconnect_backoff_ms", 1000),
-            # Also if its name has a new address then.
-            ("grpc.dns_min_time_between_resolutions_ms", 1000),
-            # One whose machine died does not say so.
-            ("grpc.keepalive_time_ms", 20_000),
-            ("grpc.keepalive_timeout_ms", 10_000),
-        ],
-    )
-
-
 class Servers:
-    """``addresses`` are "host:port" or "unix:/path", with commas between them."""
+    """``addresses`` are "host:port" or "unix:/path", with commas between them. With ``identity``,
+    TCP connections use TLS."""
 
-    def __init__(self, addresses: str, timeout_s: float) -> None:
+    def __init__(self, addresses: str, timeout_s: float, identity: Identity | None = None) -> None:
+        self._identity = identity
         self._timeout_s = timeout_s
         self._addresses = [address.strip() for address in addresses.split(",")]
-        self._channels = {address: _connect(address) for address in self._addresses}
+        self._links = {address: Link(address, identity) for address in self._addresses}
         self._current = self._addresses[0]
         self._position = 0
         """Which of the given addresses was asked last. `_current` may be a leader's own name."""
@@ -132,21 +113,19 @@ class Servers:
         return self._current
 
     async def close(self) -> None:
-        for channel in self._channels.values():
-            await channel.close()
+        for link in self._links.values():
+            await link.close()
 
     async def wait_ready(self, timeout_s: float) -> None:
         """Waits until a server is there; raises UnavailableError after ``timeout_s``."""
-        waiting = [
-            asyncio.ensure_future(channel.channel_ready()) for channel in self._channels.values()
-        ]
+        waiting = [asyncio.ensure_future(link.ready()) for link in self._links.values()]
         done, _ = await asyncio.wait(
             waiting, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED
         )
         for task in waiting:
             task.cancel()
         if not done:
-            raise UnavailableError(
+            raise await self._tls_failure(self._addresses) or UnavailableError(
                 "the metadata server does not respond",
                 context={"address": ",".join(self._addresses), "seconds": timeout_s},
                 hint="check that the server is running and that this is its gRPC address",
@@ -158,10 +137,11 @@ class Servers:
 
         async def ask(address: str) -> str:
             try:
-                await _try(self._channel(address), *LOOK, TRY_S)
+                await _try(await self._link(address).channel(), *LOOK, TRY_S)
             except grpc.aio.AioRpcError as error:
                 if _leader(error) is None:
-                    return cause(error, TRY_S)
+                    failure = await self._tls_failure([address] if _is_unexplained(error) else [])
+                    return failure.message if failure else cause(error, TRY_S)
                 value = error.trailing_metadata().get(INSTALLATION_KEY)
                 standbys[address] = value if isinstance(value, bytes) else b""
                 return "follows"
@@ -192,6 +172,7 @@ class Servers:
         tried: set[str] = set()
         asked: set[str] = set()
         unreached: set[str] = set()
+        unexplained: set[str] = set()
         patience_s = TRY_S
         backoff = (
             Backoff(interval_s / 10, interval_s, spread=0.5)
@@ -200,10 +181,12 @@ class Servers:
         )
         elects = False
         while True:
-            address, left_s = self._current, deadline - loop.time()
+            address = self._current
+            channel = await self._link(address).channel()
+            left_s = deadline - loop.time()
             try_s = min(left_s, patience_s + wait_s) if repeatable else left_s
             try:
-                answer = await _try(self._channel(address), name, request, kind, try_s)
+                answer = await _try(channel, name, request, kind, try_s)
                 self._heard = loop.time()
                 return answer
             except grpc.aio.AioRpcError as error:
@@ -211,6 +194,10 @@ class Servers:
                     raise self._failure(name, error) from error
                 leader = _leader(error)
                 elects |= leader is not None
+                if leader is None:
+                    self._link(address).lost()
+                if _is_unexplained(error):
+                    unexplained.add(address)
                 # The leader's own address may be of no use here: the given ones come first then.
                 asked.add(address)
                 failed = leader in asked and not asked.issuperset(self._addresses)
@@ -223,16 +210,21 @@ class Servers:
                 unmade = leader is not None or _reason(error).startswith(UNREACHED)
                 hopeless = not elects and unreached.issuperset(self._addresses)
                 if hopeless or not (unmade or repeatable) or loop.time() + PAUSE_S > deadline:
-                    raise self._failure(name, error) from error
+                    failure = await self._tls_failure(sorted(unexplained))
+                    raise failure or self._failure(name, error) from error
             if self._current in tried:
                 await asyncio.sleep(min(backoff.take(), max(0, deadline - PAUSE_S - loop.time())))
                 if not interval_s:
                     tried.clear()
 
-    def _channel(self, address: str) -> grpc.aio.Channel:
-        if address not in self._channels:
-            self._channels[address] = _connect(address)
-        return self._channels[address]
+    def _link(self, address: str) -> Link:
+        if address not in self._links:
+            self._links[address] = Link(address, self._identity)
+        return self._links[address]
+
+    async def _tls_failure(self, addresses: list[str]) -> AccessError | None:
+        found = await asyncio.gather(*(self._link(address).diagnose() for address in addresses))
+        return next(filter(None, found), None)
 
     def _go_on(self, leader: str | None) -> None:
         """The next call goes to the leader, if one is known, or to the next server."""
@@ -294,6 +286,12 @@ def _text(metadata: grpc.aio.Metadata | None, key: str) -> str | None:
 def _leader(error: grpc.aio.AioRpcError) -> str | None:
     """Who leads, as a server says that does not; empty: nobody that it knows of."""
     return _text(error.trailing_metadata(), LEADER_KEY)
+
+
+def _is_unexplained(error: grpc.aio.AioRpcError) -> bool:
+    """Whether the failure may be one of TLS."""
+    is_lost = error.code() is grpc.StatusCode.UNAVAILABLE and not server_text(error)
+    return is_lost and cause(error) not in ("connection refused", "connection timed out")
 
 
 def _reason(error: grpc.aio.AioRpcError) -> str:

@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -11,6 +13,7 @@ from gateway.mds.copysets.pool import REPLICAS_MAX
 from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.rpc.endpoint import PORT_MAX, Endpoint, parse_endpoint, parse_listen
 from gateway.rpc.etcd import EtcdConfig
+from gateway.security import identity as identities
 
 LEASE_MIN_S = 1.0
 LEASE_MAX_S = 4000.0
@@ -23,7 +26,7 @@ class MdsConfig:
 
     ``store`` is the SQLite file. ``listen`` are the baidu_std endpoints (for the IO core and for
     CurveBS's clients), ``grpc_listen`` the gRPC ones (command line, chunkservers); a port of 0
-    picks one. Only this machine can reach it unless ``allow_remote``.
+    picks one. Only this machine can reach it unless ``allow_remote``, or it has an identity.
     ``replicas`` is how many chunkservers have each chunk: for a new store 1 if it is
     None, and afterwards it cannot be another number.
     """
@@ -56,8 +59,10 @@ class MdsConfig:
     """The address of this server as clients give it in --mds, if it is not in ``listen``."""
     identity: str | None = None
     """The identity directory, which may still be empty, or "none". None: the default one."""
-    audit_log: Path | None = None
-    """The file of the audit log. None: no audit log."""
+
+    @property
+    def uses_tcp(self) -> bool:
+        return not all(a.startswith("unix:") for a in (*self.listen, *self.grpc_listen))
 
     def check(self) -> tuple[list[Endpoint], list[Endpoint]]:
         """The endpoints of ``listen`` and ``grpc_listen``. Raises ConfigError or
@@ -104,7 +109,7 @@ class MdsConfig:
                 hint="set a password, or omit it to disable root access, including to "
                 f"/{RECYCLE_BIN}",
             )
-        remote = self.allow_remote
+        remote = self.allow_remote or expects_identity(self.identity)
         baidu = [parse_listen(a, "--listen", allow_remote=remote) for a in self.listen]
         grpc = [parse_listen(a, "--grpc-listen", allow_remote=remote) for a in self.grpc_listen]
         if not baidu or not grpc:
@@ -112,6 +117,16 @@ class MdsConfig:
         if self.advertise is not None:
             _check_advertised(parse_endpoint(self.advertise, "--advertise"), grpc)
         return baidu, grpc
+
+
+def expects_identity(named: str | None) -> bool:
+    """Whether an MDS has an identity, or has been told where its identity will be."""
+    if name := named or os.environ.get(identities.VARIABLE):
+        return name != identities.NONE
+    with contextlib.suppress(ConfigError):  # reported when the server needs it
+        found = identities.find(None, "mds")
+        return found is not None and "mds" in found.roles
+    return False
 
 
 def _check_advertised(advertised: Endpoint, listening: list[Endpoint]) -> None:

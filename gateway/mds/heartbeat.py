@@ -49,12 +49,25 @@ class Heartbeats:
     def handlers(self) -> dict[str, Handler]:
         """By their names."""
         return {
-            "RegisterChunkserver": self._register,
-            "Heartbeat": self._heartbeat,
+            "RegisterChunkserver": partial(self._with_access, self._register),
+            "Heartbeat": partial(self._with_access, self._heartbeat),
             "ReclaimDone": self._reclaim_done,
             "PruneDone": self._prune_done,
             "ReportInventory": self._report_inventory,
         }
+
+    async def _with_access(self, handler: Handler, request: Any, data: bytes, peer: Peer) -> Reply:
+        """Adds the access list if the chunkserver lacks it. The list has the ticket key, so it
+        never travels in plain. An outdated store does not replace a chunkserver's list."""
+        reply = await handler(request, data, peer)
+        access = self._context.users.access_list()
+        known = getattr(request, "access_revision", 0)
+        is_private = peer.principal is not None or not peer.ip
+        is_trusted = self._context.age.fit or not known
+        if access is not None and access.revision != known and is_private and is_trusted:
+            response: Any = reply.message
+            response.access.CopyFrom(access)
+        return reply
 
     async def _register(self, request: Any, _: bytes, peer: Peer) -> Reply:
         """A store that is behind makes nothing new, but lets those that it knows take part: what

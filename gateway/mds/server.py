@@ -19,17 +19,24 @@ from gateway.daemon.run_folder import for_user_and_group, run_folder
 from gateway.errors import ConfigError
 from gateway.mds import metrics, targets
 from gateway.mds.config import MdsConfig
+from gateway.mds.doors.admission import DATA_PATH, Admission
 from gateway.mds.doors.context import monotonic_ms, wall_clock_us
 from gateway.mds.doors.gate import Gate
+from gateway.mds.doors.grpc_port import GrpcPort
 from gateway.mds.doors.grpc_server import GrpcServer
+from gateway.mds.doors.guard import Guard
 from gateway.mds.election import Alone, Election, EtcdElection
-from gateway.mds.store import Store
+from gateway.mds.security.service import SecurityService
+from gateway.mds.store import Space, Store
 from gateway.mds.store.refusal import NotLeaderError
 from gateway.mds.term import Term
 from gateway.proto import cluster_pb2 as cl
+from gateway.rpc.acceptor import PENDING_MAX, Acceptor
 from gateway.rpc.endpoint import ANYWHERE, Endpoint, host_of, parse_endpoint
 from gateway.rpc.server import BaiduServer, ServerLimits
 from gateway.rpc.sockets import share_of_files
+from gateway.security import audit, renewal
+from gateway.security.audit import AuditLog
 
 log = logging.getLogger(__name__)
 
@@ -38,6 +45,7 @@ SWITCH_S = 0.0005
 gets it back after that time, and not after 5 ms."""
 FAILED_PAUSE_S = 1.0
 """Another server gets to lead meanwhile."""
+POLICY_S = 0.5
 LIMITS = ServerLimits(body_max=1 << 20, large_bytes_max=64 << 20, connections=1024)
 """A metadata request is small: the longest one is libcurve's list of copysets."""
 
@@ -68,6 +76,10 @@ class MdsServer:
         self._cleanup = contextlib.AsyncExitStack()
         self._election: Election = Alone(config.store)
         self._gate = Gate(self._refusal)
+        self._audit = AuditLog(config.store.with_name(audit.FILE_NAME), "mds")
+        self._admission = Admission(config.identity, self._audit)
+        self._acceptors: list[Acceptor] = []
+        self._policy_changed = asyncio.Event()
         self.page = Page()
         """The metrics. Parts of the server register theirs at its registry, see metrics.py."""
         self.page.add("cluster", self._describe)
@@ -99,8 +111,12 @@ class MdsServer:
         """Serves; if it shares its metadata with others, as soon as it leads. Raises ConfigError,
         BusyError, StorageError; then nothing is left open."""
         baidu_endpoints, grpc_endpoints = self.config.check()
+        is_remote = not all(endpoint.is_local for endpoint in baidu_endpoints + grpc_endpoints)
+        must_be_secured = is_remote and not self.config.allow_remote
+        self._admission.start(uses_tcp=self.config.uses_tcp, locked=must_be_secured)
         sys.setswitchinterval(SWITCH_S)
         async with contextlib.AsyncExitStack() as stack:
+            stack.callback(self._audit.close)
             if self.config.etcd is not None:
                 self._election = EtcdElection(self.config, self.config.etcd, self._reached)
             stack.push_async_callback(self._election.close)
@@ -108,26 +124,15 @@ class MdsServer:
             await self._election.start()
             if self.config.etcd is None:
                 await self._begin_term()
-            # A quarter of what may be open for each kind of connection; the store needs some, too.
-            connections = share_of_files(4, least=32, most=LIMITS.connections)
-            methods = metrics.timed(self._gate.wire_methods(), self._duration)
-            baidu = BaiduServer(
-                methods, replace(LIMITS, connections=connections), lambda: self._gate.cluster
-            )
-            stack.push_async_callback(baidu.close)
-            grpc_server = GrpcServer(
-                methods + metrics.timed(self._gate.grpc_methods(), self._duration), connections
-            )
-            stack.push_async_callback(grpc_server.close)
-            self.grpc_addresses = [await grpc_server.listen(e) for e in grpc_endpoints]
-            await grpc_server.start()
-            self.addresses = [await baidu.listen(e) for e in baidu_endpoints]
+            port = await self._listen(stack, baidu_endpoints, grpc_endpoints)
             self.metrics = await stack.enter_async_context(
                 serving(self.config.metrics, self.page, {"/targets": self._tell_targets})
             )
             stack.callback(self._release)
             serving_terms = background.start(self._serve(), "the metadata server")
             stack.push_async_callback(background.stop, serving_terms)
+            for work, name in ((self._follow_policy(port), "TLS"), (self._renew(), "renewal")):
+                stack.push_async_callback(background.stop, background.start(work, name))
             self._cleanup = stack.pop_all()
         log.info("listening on %s", ", ".join(map(str, (*self.addresses, *self.grpc_addresses))))
         if self.config.etcd is not None and _is_wildcard(self._reached()):
@@ -135,6 +140,66 @@ class MdsServer:
                 "without --advertise, standbys cannot refer clients to this server; "
                 "list all metadata servers in --mds"
             )
+
+    async def _listen(
+        self,
+        stack: contextlib.AsyncExitStack,
+        baidu_endpoints: list[Endpoint],
+        grpc_endpoints: list[Endpoint],
+    ) -> GrpcPort:
+        # A quarter of what may be open for each kind of connection; the store needs some, too.
+        # A relayed connection takes three files.
+        connections = share_of_files(4, least=32, most=LIMITS.connections)
+        relayed = share_of_files(8, least=16, most=LIMITS.connections)
+        pending = share_of_files(16, least=8, most=PENDING_MAX)
+        self._acceptors = [Acceptor(self._admission, n, pending) for n in (DATA_PATH, "grpc")]
+        methods = metrics.timed(self._gate.wire_methods(), self._duration)
+        baidu = BaiduServer(
+            methods + self._gate.join_methods(),
+            replace(LIMITS, connections=connections),
+            lambda: self._gate.cluster,
+            acceptor=self._acceptors[0],
+        )
+        stack.push_async_callback(baidu.close)
+        methods = methods + metrics.timed(self._gate.grpc_methods(), self._duration)
+        local = GrpcServer(methods, connections)
+        port = GrpcPort(methods, self._acceptors[1], self.config.store.parent, connections, relayed)
+
+        async def close_grpc() -> None:
+            await asyncio.gather(local.close(), port.close())
+
+        stack.push_async_callback(close_grpc)
+        for endpoint in grpc_endpoints:
+            if endpoint.is_unix:
+                await local.listen(endpoint)
+        await local.start()
+        over_tcp = [endpoint for endpoint in grpc_endpoints if not endpoint.is_unix]
+        bound = iter(await port.start(over_tcp, secured=not self._admission.is_open))
+        self.grpc_addresses = [e if e.is_unix else next(bound) for e in grpc_endpoints]
+        self.addresses = [await baidu.listen(e) for e in baidu_endpoints]
+        return port
+
+    async def _follow_policy(self, port: GrpcPort) -> None:
+        """Notices a first identity or an authority, and then moves the gRPC port to TLS."""
+        while True:
+            self._policy_changed.clear()
+            self._audit.flush()
+            self._admission.identity()
+            if not self._admission.is_open:
+                await port.secure()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(POLICY_S):
+                    await self._policy_changed.wait()
+
+    def _apply_policy(self) -> None:
+        for acceptor in self._acceptors:
+            acceptor.review()
+        self._policy_changed.set()
+
+    async def _renew(self) -> None:
+        while (identity := self._admission.identity()) is None:  # noqa: ASYNC110 - it is a file
+            await asyncio.sleep(POLICY_S)
+        await renewal.keep_renewed(identity, self.grpc_address)
 
     async def _describe(self) -> str:
         """The cluster's state is told by the server that leads."""
@@ -172,6 +237,12 @@ class MdsServer:
         if any(address.port == advertised.port for address in self.addresses):
             return str(replace(advertised, port=grpc.port))
         return str(advertised.grpc_beside)  # the ports are translated
+
+    def _data_addresses(self) -> list[str]:
+        """What clients on other machines give in --mds."""
+        if self.config.advertise is not None:
+            return [self.config.advertise]
+        return [str(address) for address in self.addresses if not address.is_unix]
 
     def _refusal(self) -> NotLeaderError:
         """Without a leader's address, a client continues with the next server of its own list."""
@@ -215,6 +286,7 @@ class MdsServer:
                 is_current=self._election.is_current,
                 members=lambda: self._election.members,
             )
+            has_authority = await store.run(lambda txn: txn.count(Space.AUTHORITY) > 0)
         except BaseException:
             await store.close()
             raise
@@ -222,8 +294,21 @@ class MdsServer:
         # of them again and again, for up to 0.2 s each time.
         gc.freeze()
         service = self.term.service
-        methods = service.wire_methods() + service.grpc_methods()
-        self._gate.open(methods, lambda: service.context.cluster)
+        context = service.context
+        security = SecurityService(
+            store,
+            context.users,
+            clock=context.clock,
+            has_identity=lambda: self._admission.identity() is not None,
+            addresses=self._data_addresses,
+        )
+        methods = security.observed(service.wire_methods() + service.grpc_methods())
+        methods += security.wire_methods() + security.grpc_methods()
+        self._admission.follow(context.users, has_records=has_authority)
+        context.users.watch(self._apply_policy)
+        self._apply_policy()
+        guard = Guard(context, self._admission, self._audit)
+        self._gate.open(guard.protect(methods), lambda: context.cluster)
         log.info(
             "serving as the metadata server of cluster %s; replicas: %d",
             self.term.cluster_uuid,
@@ -233,6 +318,7 @@ class MdsServer:
     def _release(self) -> None:
         """Nobody is served any more; who waits is answered."""
         self._gate.close()
+        self._admission.follow(None)
         if self.term is not None:
             self.term.service.shared.close()
 

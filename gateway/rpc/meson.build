@@ -1,6 +1,7 @@
 py.install_sources(
   [
     '__init__.py',
+    'acceptor.py',
     'client.py',
     'curvebs.py',
     'endpoint.py',
@@ -14,5 +15,6 @@ py.install_sources(
     'server.py',
     'service.py',
     'sockets.py',
+    'tls.py',
   ],
   subdir: 'gateway/rpc')

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from gateway.errors import ProtocolError
 from gateway.rpc import frame
+from gateway.rpc.acceptor import ACCEPTED_AT_ONCE, BACKLOG, Acceptor
 from gateway.rpc.endpoint import Endpoint, canonical_ip
 from gateway.rpc.service import Method, Peer, Reply, RpcError, decode_message, index_methods
 from gateway.rpc.sockets import bind_error, bind_tcp, bind_unix, keep_alive
@@ -24,9 +25,6 @@ log = logging.getLogger(__name__)
 
 WAITING_BODY = 4 << 10
 """The longest body of a request that waits without counting as one that is worked on."""
-ACCEPTED_AT_ONCE = 16
-"""Connections that asyncio takes before we see the first of them, and may refuse it."""
-BACKLOG = 1024
 LARGE_BODY = 64 << 10
 """Bytes from which on a body counts against ServerLimits.large_bytes_max."""
 
@@ -106,8 +104,12 @@ class BaiduServer:
         methods: Iterable[Method],
         limits: ServerLimits | None = None,
         cluster: Callable[[], int] = lambda: 0,
+        *,
+        acceptor: Acceptor | None = None,
     ) -> None:
-        """``cluster`` is what all replies say of whose server this is."""
+        """``cluster`` is what all replies say of whose server this is. With ``acceptor``, TCP
+        connections can use TLS; the handlers must then check each call's Peer."""
+        self._acceptor = acceptor
         self._cluster = cluster
         self._methods = index_methods(methods)
         self._limits = limits or ServerLimits()
@@ -133,15 +135,22 @@ class BaiduServer:
                 return endpoint
             bound = await asyncio.to_thread(bind_tcp, endpoint)
             for sock in bound:
-                keep_alive(sock)
-                server = await asyncio.start_server(
-                    self._accept, sock=sock, backlog=ACCEPTED_AT_ONCE
-                )
-                self._servers.append(server)
-                sock.listen(BACKLOG)
+                self._servers.append(await self._listen_tcp(sock))
         except OSError as error:
             raise bind_error(endpoint, error) from error
         return Endpoint(host=endpoint.host, port=bound[0].getsockname()[1])
+
+    async def _listen_tcp(self, sock: socket.socket) -> asyncio.Server:
+        if self._acceptor is not None:
+            return await self._acceptor.listen(sock, self._protocol)
+        keep_alive(sock)
+        server = await asyncio.start_server(self._accept, sock=sock, backlog=ACCEPTED_AT_ONCE)
+        sock.listen(BACKLOG)
+        return server
+
+    def _protocol(self, peer: Peer) -> asyncio.Protocol:
+        accept = partial(self._accept, peer=peer)
+        return asyncio.StreamReaderProtocol(asyncio.StreamReader(), accept)
 
     async def close(self) -> None:
         """Stops listening, lets requests that run finish for a moment, closes the connections."""
@@ -149,6 +158,8 @@ class BaiduServer:
         self._closing = True
         for server in self._servers:
             server.close()
+        if self._acceptor is not None:
+            self._acceptor.close()
         connections = list(self._connections)
         await asyncio.gather(*(connection.finish() for connection in connections))
         for server in self._servers:
@@ -162,13 +173,21 @@ class BaiduServer:
     def connection_count(self) -> int:
         return len(self._connections)
 
-    async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _accept(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, peer: Peer | None = None
+    ) -> None:
         full = len(self._connections) >= self._limits.connections
         if self._closing or (full and not self._make_room()):
             writer.transport.abort()
             return
         connection = _Connection(
-            self._methods, self._limits, self._budget, reader, writer, cluster=self._cluster
+            self._methods,
+            self._limits,
+            self._budget,
+            reader,
+            writer,
+            cluster=self._cluster,
+            peer=peer or _peer_of(writer),
         )
         connection.on_request = self._asked
         self._connections[connection] = None
@@ -210,6 +229,7 @@ class _Connection:
         writer: asyncio.StreamWriter,
         *,
         cluster: Callable[[], int],
+        peer: Peer,
     ) -> None:
         self.asked = False
         self._within_frame = False
@@ -224,10 +244,11 @@ class _Connection:
         self._calls: set[asyncio.Task[None]] = set()
         self._waiting = 0
         self._reading: asyncio.Task[None] | None = None
-        self._peer = _peer_of(writer)
+        self._peer = peer
         sock = writer.get_extra_info("socket")
         if sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6):
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            with contextlib.suppress(OSError):  # an Acceptor may have closed it already
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     @property
     def idle(self) -> bool:

@@ -28,9 +28,9 @@ async def answer(
     try:
         return Reply(await work)
     except RefusalError as refusal:
-        return _refused(name, response_type, request, refusal, peer)
+        return refused(name, response_type, request, refusal, peer)
     except (NoSpaceError, StorageError) as error:
-        return _refused(name, response_type, request, _failure(error), peer)
+        return refused(name, response_type, request, _failure(error), peer)
 
 
 def _failure(error: NoSpaceError | StorageError) -> RefusalError:
@@ -38,13 +38,14 @@ def _failure(error: NoSpaceError | StorageError) -> RefusalError:
     return RefusalError(ns.kSegmentAllocateError if full else ns.kStorageError, str(error))
 
 
-def _refused(
+def refused(
     name: str,
     response_type: Callable[..., Message],
     request: Any,
     refusal: RefusalError,
     peer: Peer,
 ) -> Reply:
+    """The response that carries a refusal."""
     serious = refusal.status in (ns.kOwnerAuthFail, ns.kStorageError, ns.kSegmentAllocateError)
     log.log(
         logging.WARNING if serious else logging.DEBUG,

@@ -22,6 +22,7 @@ from gateway.mds.copysets.liveness import Liveness, Transfers
 from gateway.mds.copysets.table import CopysetTable, Usable
 from gateway.mds.rebuild import recover
 from gateway.mds.rebuild.age import Age
+from gateway.mds.security.users import Users
 from gateway.mds.store import Store, Transaction
 from gateway.mds.volumes import holes, leases, rules
 
@@ -64,6 +65,7 @@ class Context:
             leader_timeout_ms=LEADER_SILENCE_MS,
             started_ms=now_ms(),
         )
+        self.users = Users(store)
         self.transfers = Transfers()
         self.table = CopysetTable() if table is None else table
         self._has_table = table is not None
@@ -100,6 +102,7 @@ class Context:
     async def begin(self, *, is_current: bool = False) -> None:
         """Before anybody is served."""
         await self.name_cluster()
+        await self.users.load()
         await self.store.run(copysets.settle)
         if not self._has_table:
             await self.store.run(self.table.load)

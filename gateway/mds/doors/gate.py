@@ -19,6 +19,7 @@ from gateway.proto import cluster_pb2 as cl
 from gateway.proto import export_pb2 as ex
 from gateway.proto import moves_pb2 as mv
 from gateway.proto import nameserver2_pb2 as ns
+from gateway.proto import security_pb2 as sec
 from gateway.proto import shared_state_pb2 as ss
 from gateway.proto import topology_pb2 as topo
 from gateway.rpc.service import Handler, Method, Peer, Reply, methods_of
@@ -58,7 +59,16 @@ class Gate:
 
     def grpc_methods(self) -> list[Method]:
         """What gRPC serves besides."""
-        return self._methods((cl, "ClusterService"), (ex, "ExportService"), (mv, "MoveService"))
+        return self._methods(
+            (cl, "ClusterService"),
+            (ex, "ExportService"),
+            (mv, "MoveService"),
+            (sec, "SecurityService"),
+        )
+
+    def join_methods(self) -> list[Method]:
+        """What baidu_std serves besides."""
+        return self._methods((sec, "JoinService"))
 
     def _methods(self, *services: tuple[Any, str]) -> list[Method]:
         made: list[Method] = []

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import unquote
@@ -21,8 +21,9 @@ import grpc.aio
 from gateway.daemon import installation
 from gateway.errors import ConfigError, ProtocolError, StorageError
 from gateway.mds.store.refusal import ClusterRefusalError, NotFitError, NotLeaderError
+from gateway.rpc import frame
 from gateway.rpc.endpoint import Endpoint
-from gateway.rpc.service import Method, Peer, decode_message
+from gateway.rpc.service import Method, Peer, RpcError, decode_message
 from gateway.rpc.sockets import (
     KEEPALIVE_IDLE_S,
     UNACKNOWLEDGED_MS,
@@ -50,7 +51,14 @@ DETAIL_MAX = 2000
 class GrpcServer:
     """A grpc.aio server over the methods; listen on endpoints, then start."""
 
-    def __init__(self, methods: Iterable[Method], connections: int = 1024) -> None:
+    def __init__(
+        self,
+        methods: Iterable[Method],
+        connections: int = 1024,
+        *,
+        peer_of: Callable[[str], Peer] | None = None,
+    ) -> None:
+        """``peer_of`` tells the caller from gRPC's text for the other end of a connection."""
         self._server = grpc.aio.server(
             options=[
                 ("grpc.max_receive_message_length", MESSAGE_MAX),
@@ -69,7 +77,8 @@ class GrpcServer:
         places: dict[tuple[str, bool], _Places] = {}
         for method in methods:
             taken = places.setdefault((method.service, method.waits), _Places())
-            by_service.setdefault(method.service, {})[method.name] = _handler(method, taken)
+            handler = _handler(method, taken, peer_of or _peer)
+            by_service.setdefault(method.service, {})[method.name] = handler
         self._server.add_generic_rpc_handlers(
             [grpc.method_handlers_generic_handler(name, h) for name, h in by_service.items()]
         )
@@ -124,7 +133,9 @@ class _Places:
     taken: int = 0
 
 
-def _handler(method: Method, places: _Places) -> grpc.RpcMethodHandler[Any, Any]:
+def _handler(
+    method: Method, places: _Places, peer_of: Callable[[str], Peer]
+) -> grpc.RpcMethodHandler[Any, Any]:
     async def limited(data: bytes, context: grpc.aio.ServicerContext[Any, Any]) -> bytes:
         if places.taken >= CALLS_MAX:
             await context.abort(
@@ -143,7 +154,7 @@ def _handler(method: Method, places: _Places) -> grpc.RpcMethodHandler[Any, Any]
             # A thousand chunkservers ask again and again while nobody leads.
             method.refuse()
             request = decode_message(method.request, data)
-            reply = await method.handler(request, b"", _peer(context.peer()))
+            reply = await method.handler(request, b"", peer_of(context.peer()))
         except ProtocolError as error:
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(error))
         except ClusterRefusalError as refusal:
@@ -155,6 +166,10 @@ def _handler(method: Method, places: _Places) -> grpc.RpcMethodHandler[Any, Any]
             await context.abort(grpc.StatusCode.UNAVAILABLE, refusal.text, (*leader, installed))
         except NotFitError as refusal:
             await context.abort(grpc.StatusCode.ABORTED, refusal.text)
+        except RpcError as refusal:
+            is_denied = refusal.code == frame.ERPCAUTH
+            code = grpc.StatusCode.UNAUTHENTICATED if is_denied else grpc.StatusCode.UNKNOWN
+            await context.abort(code, refusal.text)
         except StorageError as error:
             await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
         if reply.detail:
@@ -171,4 +186,6 @@ def _peer(text: str) -> Peer:
     host, _, port = rest.rpartition(":")
     if kind in ("ipv4", "ipv6") and port.isdigit():
         return Peer(ip=unquote(host).strip("[]"), port=int(port))
+    if kind not in ("unix", "unix-abstract"):  # a Peer without an address has every role
+        raise ClusterRefusalError("UNAVAILABLE", "the caller's address is not known")
     return Peer(transport="grpc " + kind)

@@ -1,10 +1,13 @@
 py.install_sources(
   [
     '__init__.py',
+    'admission.py',
     'answers.py',
     'context.py',
     'gate.py',
+    'grpc_port.py',
     'grpc_server.py',
+    'guard.py',
     'moves.py',
     'namespace.py',
     'shared.py',

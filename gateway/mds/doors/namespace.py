@@ -14,6 +14,7 @@ from gateway.mds.copysets import chunkservers
 from gateway.mds.copysets.table import CopysetTable, Usable
 from gateway.mds.doors.answers import answer
 from gateway.mds.doors.context import Context
+from gateway.mds.security import scope
 from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import (
@@ -141,6 +142,7 @@ def _rename_file(
         request.oldFileName, request.newFileName, request.oldFileID, request.newFileID
     )
     files.rename(txn, call.caller(request), change, call.clock)
+    scope.void_tickets(txn, request.oldFileName, request.newFileName)
     return ns.RenameFileResponse(statusCode=ns.kOK)
 
 

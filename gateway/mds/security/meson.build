@@ -4,8 +4,12 @@ py.install_sources(
     'accounts.py',
     'authority.py',
     'readiness.py',
+    'rules.py',
+    'scope.py',
     'service.py',
+    'tickets.py',
     'tokens.py',
+    'trail.py',
     'users.py',
   ],
   subdir: 'gateway/mds/security')

@@ -26,6 +26,13 @@ class ClusterRefusalError(Exception):
         self.detail = detail
 
 
+class DeniedError(RpcError):
+    """The caller's identity, role or scope does not permit the call. On gRPC: UNAUTHENTICATED."""
+
+    def __init__(self, detail: str) -> None:
+        super().__init__(frame.ERPCAUTH, detail)
+
+
 class NotFitError(RpcError):
     """This server must not answer, because its data may be old. On baidu_std an error of the call
     itself: clients take the server for one that is not there, and go on asking."""

@@ -1,0 +1,175 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Checks every call against its rule and the caller's scope, and writes the audit log."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from gateway.mds.doors.admission import Admission, Caller, user_name
+from gateway.mds.doors.answers import answer, refused
+from gateway.mds.doors.context import Context
+from gateway.mds.security import rules, scope, tickets, trail
+from gateway.mds.security.rules import Rule
+from gateway.mds.security.users import User
+from gateway.mds.store.refusal import (
+    ClusterRefusalError,
+    DeniedError,
+    NotLeaderError,
+    RefusalError,
+)
+from gateway.mds.volumes import parents
+from gateway.proto import cluster_pb2 as cl
+from gateway.proto import nameserver2_pb2 as ns
+from gateway.rpc import frame
+from gateway.rpc.service import Method, Peer, Reply, RpcError
+from gateway.security.audit import AuditLog
+from gateway.security.scope import allows
+
+
+class Guard:
+    """Stands in front of the methods of one term."""
+
+    def __init__(self, context: Context, admission: Admission, audit: AuditLog) -> None:
+        self._context = context
+        self._admission = admission
+        self._audit = audit
+
+    def protect(self, methods: Iterable[Method]) -> list[Method]:
+        return [replace(method, handler=partial(self._handle, method)) for method in methods]
+
+    async def _handle(self, method: Method, request: Any, attachment: bytes, peer: Peer) -> Reply:
+        rule = rules.rule_for(method.service, method.name, request)
+        record = partial(self._record, method, rule, request, peer)
+        try:
+            reply = await self._serve(method, rule, request, attachment, peer)
+        except BaseException as error:
+            if _is_denial(error):
+                record(reason=str(error))
+            elif rule.audited and not _changed_nothing(error):
+                record(result="unknown")  # a cancelled call's transaction may still commit
+            raise
+        status = getattr(reply.message, "statusCode", ns.kOK)
+        if status == ns.kOwnerAuthFail:
+            record(reason=reply.detail)
+        elif rule.audited and status in (ns.kOK, ns.kStorageError):
+            record(result="ok" if status == ns.kOK else "unknown", **trail.outcome(reply.message))
+        return reply
+
+    async def _serve(
+        self, method: Method, rule: Rule, request: Any, attachment: bytes, peer: Peer
+    ) -> Reply:
+        if rule.public:
+            return await method.handler(request, attachment, peer)
+        caller = self._admission.caller(peer)
+        roles = caller.roles & rule.roles
+        if not roles:
+            raise DeniedError(_lacks_role(method, rule, peer))
+        if roles != {"client"} or caller.user is None:
+            reply = await method.handler(request, attachment, peer)
+        else:
+            reply = await self._serve_client(method, rule, request, caller.user, peer)
+        if isinstance(reply.message, cl.ClusterStatusResponse):
+            self._complete_status(reply.message, caller)
+        return reply
+
+    async def _serve_client(
+        self, method: Method, rule: Rule, request: Any, user: User, peer: Peer
+    ) -> Reply:
+        try:
+            await self._check_scope(rule, user)
+        except RefusalError as refusal:
+            return refused(method.name, method.response, request, refusal, peer)
+        if method.name == "ListDir":
+            return await scope.listing(user.scope, request, lambda r: method.handler(r, b"", peer))
+        reply = await method.handler(request, b"", peer)
+        response: Any = reply.message
+        if method.name == "ListExports":
+            scope.narrow_exports(user.scope, response)
+        if method.name == "Status":
+            scope.narrow_status(user.scope, response)
+        wants_ticket = method.name == "OpenFile" or getattr(request, "wantsTicket", False)
+        if wants_ticket and response.statusCode == ns.kOK:
+            work = self._add_ticket(response, request.fileName, user)
+            return await answer(method.name, work, method.response, request, peer)
+        return reply
+
+    async def _check_scope(self, rule: Rule, user: User) -> None:
+        covers = partial(scope.covers, self._context.store, user.scope, snapshot=rule.snapshots)
+        for path in rule.reads:
+            passes = rule.browses and scope.is_on_the_way(user.scope, path)
+            if not passes and not await covers(path, write=False):
+                raise DeniedError(f"{user.name} has no access to {path[:256]}")
+        for path in rule.writes:
+            if not await covers(path, write=True):
+                access = "only read" if await covers(path, write=False) else "no"
+                raise DeniedError(f"{user.name} has {access} access to {path[:256]}")
+
+    async def _add_ticket(self, response: Any, path: str, user: User) -> Any:
+        """``user`` is from before the volume was looked up, so a rename or a change of the scope
+        since then has already made this ticket void."""
+        info, context = response.fileInfo, self._context
+        lineage: list[parents.Place] = []
+        if info.clone:
+            lineage = await context.store.run(lambda txn: list(parents.lineage(txn, info)))
+        write = allows(user.scope, path, write=True, snapshot=False)
+        key = context.users.ticket_key
+        response.ticket = tickets.issue(
+            key, user.credential_id, user.scope_version, info, lineage, write=write
+        )
+        return response
+
+    def _complete_status(self, status: cl.ClusterStatusResponse, caller: Caller) -> None:
+        if "client" in caller.roles and not caller.roles & rules.ALL_VOLUMES:
+            for session in status.sessions:
+                session.session_id = ""  # with it, a reader could close a writer's session
+        admission = self._admission
+        has_identity = admission.identity() is not None
+        status.security.CopyFrom(
+            cl.SecurityStatus(
+                open=admission.is_open,
+                uses_tcp=self._context.config.uses_tcp,
+                allow_plain=() if admission.is_open else admission.allow_plain,
+                has_identity=has_identity,
+                has_authority=self._context.users.initialised,
+            )
+        )
+
+    def _record(
+        self,
+        method: Method,
+        rule: Rule,
+        request: Any,
+        peer: Peer,
+        reason: str | None = None,
+        **outcome: object,
+    ) -> None:
+        fields: dict[str, Any] = trail.describe(rule, request) | outcome
+        fields |= {"user": user_name(peer), "address": str(peer)}
+        if peer.principal is not None:
+            fields["credential"] = f"{peer.principal.credential_id:016x}"
+        if reason is None:
+            self._audit.change(method.name, **fields)
+        else:
+            self._audit.refusal(method.name, reason, **fields)
+
+
+def _lacks_role(method: Method, rule: Rule, peer: Peer) -> str:
+    who = peer.principal.name if peer.principal is not None else "a caller without TLS"
+    if not rule.roles:
+        return f"{method.name} has no access rule"
+    return f"{who} may not call {method.name}: it needs the role {' or '.join(sorted(rule.roles))}"
+
+
+def _is_denial(error: BaseException) -> bool:
+    if isinstance(error, ClusterRefusalError):
+        return error.code in ("UNAUTHENTICATED", "PERMISSION_DENIED")
+    return isinstance(error, RpcError) and error.code == frame.ERPCAUTH
+
+
+def _changed_nothing(error: BaseException) -> bool:
+    if isinstance(error, NotLeaderError):
+        return not error.in_doubt
+    return isinstance(error, ClusterRefusalError | RpcError)

@@ -1,0 +1,210 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Which roles may call each method of the MDS. A method without a rule is refused."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import Any
+
+from gateway.security.identity import ROLES
+
+EVERYONE = frozenset(ROLES)
+ADMIN = frozenset({"admin"})
+CHUNKSERVERS = frozenset({"chunkserver"})
+ALL_VOLUMES = ADMIN | {"gateway"}
+USERS = ALL_VOLUMES | {"client"}
+READERS = USERS | {"monitor"}
+OBSERVERS = ADMIN | {"monitor"}
+
+
+@dataclass(frozen=True, slots=True)
+class Rule:
+    """What one request needs. The role `client` counts only within its scope."""
+
+    roles: frozenset[str]
+    reads: tuple[str, ...] = ()
+    writes: tuple[str, ...] = ()
+    audited: bool = False
+    snapshots: bool = True
+    """The paths may name snapshots."""
+    browses: bool = False
+    """The path may also be a directory above the scope."""
+    public: bool = False
+    """The caller needs no certificate."""
+
+
+Maker = Callable[[Any], Rule]
+
+
+def _metadata(request: Any) -> Rule:
+    return Rule(READERS, reads=(request.fileName,))
+
+
+def _browse(request: Any) -> Rule:
+    return replace(_metadata(request), browses=True)
+
+
+def _file_info(request: Any) -> Rule:
+    """Every process asks for the root directory to find the leader."""
+    return Rule(EVERYONE) if request.fileName == "/" else _browse(request)
+
+
+def _io(request: Any, *, write: object = True) -> Rule:
+    paths = (request.fileName,)
+    return Rule(USERS, writes=paths) if write else Rule(USERS, reads=paths)
+
+
+def _change(*paths: str, snapshots: bool = True) -> Rule:
+    return Rule(USERS, writes=paths, audited=True, snapshots=snapshots)
+
+
+def _change_file(request: Any) -> Rule:
+    return _change(request.fileName)
+
+
+def _is_anonymous(request: Any) -> bool:
+    """CurveBS's clients name a session by an address, so they can name that of another client."""
+    return not request.sessionID or request.sessionID.startswith("@")
+
+
+def _open(request: Any) -> Rule:
+    return replace(_io(request, write=request.numbered or request.watches), audited=True)
+
+
+def _refresh(request: Any) -> Rule:
+    return _io(request, write=request.numbered or request.watches or _is_anonymous(request))
+
+
+def _state(request: Any) -> Rule:
+    """A session that follows the state can delay its changes."""
+    return _io(request) if request.follow else _metadata(request)
+
+
+def _create_clone(request: Any) -> Rule:
+    source = (request.cloneSource,) if request.cloneSource else ()
+    return replace(_change_file(request), reads=source)
+
+
+def _schedule(request: Any) -> Rule:
+    changes = request.HasField("paused") or request.HasField("copy_rate") or request.spread_leaders
+    return _ADMINISTER if changes else _OBSERVE
+
+
+def _unless_look(request: Any) -> Rule:
+    return Rule(ADMIN, audited=not request.look)
+
+
+def _unscoped(roles: frozenset[str]) -> Maker:
+    return lambda request: Rule(roles, writes=(request.fileName,), audited=True)
+
+
+_ADMINISTER = Rule(ADMIN, audited=True)
+_OBSERVE = Rule(OBSERVERS)
+_REPORT = Rule(CHUNKSERVERS)
+
+RULES: dict[str, dict[str, Rule | Maker]] = {
+    "curve.mds.CurveFSService": {
+        "GetFileInfo": _file_info,
+        "ListDir": _browse,
+        "GetAllocatedSize": _metadata,
+        "GetFileSize": _metadata,
+        "FindFileMountPoint": _metadata,
+        "ListSnapShot": _metadata,
+        "CheckSnapShotStatus": _metadata,
+        "GetSnapShotFileSegment": _metadata,
+        "GetOrAllocateSegment": lambda r: _io(r) if r.allocateIfNotExist else _metadata(r),
+        "DeAllocateSegment": _io,
+        "OpenFile": _open,
+        "RefreshSession": _refresh,
+        "WatchFile": lambda r: _io(r, write=r.epoch or _is_anonymous(r)),
+        "CloseFile": lambda r: _io(r, write=_is_anonymous(r)),
+        "IncreaseFileEpoch": _change_file,
+        "CreateFile": _change_file,
+        "DeleteFile": _change_file,
+        "ExtendFile": _change_file,
+        "RecoverFile": lambda r: _change(r.fileName, snapshots=False),
+        "RenameFile": lambda r: _change(r.oldFileName, r.newFileName, snapshots=False),
+        "CreateSnapShot": lambda r: _change(r.fileName, *r.others),
+        "DeleteSnapShot": _change_file,
+        "ProtectSnapShot": lambda r: _change(r.snapFileName),
+        "UnprotectSnapShot": lambda r: _change(r.snapFileName),
+        "ScheduleSnapshots": _change_file,
+        "CloneFile": lambda r: replace(_change(r.newFileName), reads=(r.fileName,)),
+        "CreateCloneFile": _create_clone,
+        "SetCloneFileStatus": _change_file,
+        "DetachClone": _change_file,
+        # It makes other processes connect to an address that the caller chooses.
+        "RestoreFile": _unscoped(ALL_VOLUMES),
+        "ChangeOwner": _unscoped(ADMIN),
+    },
+    "curve.mds.topology.TopologyService": {"GetChunkServerListInCopySets": Rule(READERS)},
+    "copygate.SharedStateService": {
+        "GetState": _state,
+        "SetState": _change_file,
+        "AwaitState": _io,
+    },
+    "copygate.ExportService": {
+        "ListExports": lambda r: Rule(ALL_VOLUMES if r.HasField("report") else READERS),
+        "GetExport": Rule(ALL_VOLUMES),  # with the CHAP secrets
+        "PutExport": _ADMINISTER,
+        "DeleteExport": _ADMINISTER,
+    },
+    "copygate.moves.MoveService": {
+        "GetMove": lambda r: Rule(OBSERVERS, reads=(r.fileName,)),
+        "NoteMove": lambda r: Rule(ADMIN, writes=(r.fileName,)),
+        "BeginMove": _unscoped(ADMIN),
+        "CopySnapshot": _unscoped(ADMIN),
+        "FenceMove": _unscoped(ADMIN),
+        "FinishMove": _unscoped(ADMIN),
+        "CancelMove": _unscoped(ADMIN),
+    },
+    "copygate.ClusterService": {
+        "RegisterChunkserver": Rule(CHUNKSERVERS, audited=True),
+        "Heartbeat": _REPORT,
+        "ReclaimDone": _REPORT,
+        "PruneDone": _REPORT,
+        "ReportInventory": _REPORT,
+        "Status": Rule(READERS | CHUNKSERVERS),
+        "ListCopysets": Rule(OBSERVERS | CHUNKSERVERS),
+        "ListDaemons": _OBSERVE,
+        "ListPools": _OBSERVE,
+        "GetTopology": _OBSERVE,
+        "Schedule": _schedule,
+        "Recover": _unless_look,
+        "ForceCopyset": _unless_look,
+        "ApplyTopology": _unless_look,
+        "StartScrub": _ADMINISTER,
+        "MoveReplica": _ADMINISTER,
+        "CancelChange": _ADMINISTER,
+        "TransferLeader": _ADMINISTER,
+        "SetPoolReplicas": _ADMINISTER,
+        "RetireChunkserver": _ADMINISTER,
+    },
+    "copygate.JoinService": {
+        "GetAuthority": Rule(EVERYONE, public=True),
+        "Join": Rule(EVERYONE, public=True, audited=True),
+    },
+    "copygate.SecurityService": {
+        "CheckIn": Rule(EVERYONE),
+        "Renew": Rule(EVERYONE, audited=True),
+        "GetAccess": Rule(ALL_VOLUMES),
+        "GetSecurity": _OBSERVE,
+        "ListUsers": _OBSERVE,
+        "ListTokens": Rule(ADMIN),
+        "InitAuthority": _ADMINISTER,
+        "SetPolicy": _ADMINISTER,
+        "CreateToken": _ADMINISTER,
+        "RevokeToken": _ADMINISTER,
+        "CreateUser": _ADMINISTER,
+        "ChangeUser": _ADMINISTER,
+        "RotateUser": _ADMINISTER,
+        "DeleteUser": _ADMINISTER,
+    },
+}
+
+
+def rule_for(service: str, method: str, request: Any) -> Rule:
+    """The rule for a request, by the service's full name."""
+    rule = RULES.get(service, {}).get(method, Rule(frozenset()))
+    return rule if isinstance(rule, Rule) else rule(request)
