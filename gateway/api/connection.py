@@ -17,8 +17,10 @@ from gateway.api.images import Images
 from gateway.api.pools import Pools
 from gateway.api.progress import NoticeCallback, ProgressCallback
 from gateway.api.replication import Replication
+from gateway.api.security import Security
 from gateway.api.session import Session
 from gateway.api.snapshots import Snapshots
+from gateway.api.users import Users
 from gateway.api.volumes import Volumes
 
 
@@ -34,6 +36,8 @@ class Connection:
         self.pools = Pools(session)
         self.exports = Exports(session)
         self.replication = Replication(session)
+        self.users = Users(session)
+        self.security = Security(session)
 
     def backups(
         self,
@@ -79,15 +83,20 @@ def connect(
     owner: str = "copygate",
     root_password: str | None = None,
     root_password_file: str | os.PathLike[str] | None = None,
+    identity: str | os.PathLike[str] | None = None,
 ) -> Connection:
     """Returns a connection to the MDS at `mds`: HOST:PORT or unix:PATH, or several with commas.
 
     Without `mds`, it uses COPYGATE_MDS or the cluster that runs on this machine. The first
-    operation contacts the MDS.
+    operation contacts the MDS. `identity` is an identity directory or "none"; without it, the
+    connection uses COPYGATE_IDENTITY or a default directory.
     """
     address = mds or os.environ.get("COPYGATE_MDS") or None
     password_file = _path(root_password_file)
-    return Connection(Session(address, mds_grpc, owner, password_file, password=root_password))
+    named = None if identity is None else os.fspath(identity)
+    return Connection(
+        Session(address, mds_grpc, owner, password_file, password=root_password, identity=named)
+    )
 
 
 def _path(path: str | os.PathLike[str] | None) -> Path | None:

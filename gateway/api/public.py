@@ -19,13 +19,16 @@ from gateway.api.export_script import ConnectScript
 from gateway.api.export_state import Export, ExportList
 from gateway.api.exports import Exported, Exports
 from gateway.api.images import ImageCopy, Images
+from gateway.api.join import LocalIdentity, Token
 from gateway.api.move_result import MoveResult
 from gateway.api.pools import Pools, ReplicaChange
 from gateway.api.progress import Progress
 from gateway.api.replication import Promoted, Replica, Replicated, Replication
 from gateway.api.results import to_json
+from gateway.api.security import Initialised, NotReady, PlainAccess, Security
 from gateway.api.snapshots import RollbackResult, Schedule, SnapshotDiff, SnapshotInfo, Snapshots
 from gateway.api.status import Pool, Status
+from gateway.api.users import Enrolment, ScopeEntry, UserInfo, Users
 from gateway.api.volume_file import EndOfVolumeError, VolumeFile
 from gateway.api.volumes import DirectoryInfo, VolumeDetails, VolumeInfo, Volumes
 from gateway.errors import (
@@ -64,6 +67,7 @@ __all__ = [
     "DeadlineError",
     "DirectoryInfo",
     "EndOfVolumeError",
+    "Enrolment",
     "ExistsError",
     "Export",
     "ExportList",
@@ -74,12 +78,16 @@ __all__ = [
     "FlattenResult",
     "ImageCopy",
     "Images",
+    "Initialised",
     "InvalidArgumentError",
+    "LocalIdentity",
     "LostRange",
     "MoveResult",
     "NoSpaceError",
     "NotFoundError",
+    "NotReady",
     "OperationCancelledError",
+    "PlainAccess",
     "Pool",
     "Pools",
     "Progress",
@@ -93,14 +101,19 @@ __all__ = [
     "Restored",
     "RollbackResult",
     "Schedule",
+    "ScopeEntry",
+    "Security",
     "ServedBackup",
     "SnapshotDiff",
     "SnapshotInfo",
     "Snapshots",
     "Status",
     "StorageError",
+    "Token",
     "UnavailableError",
     "UnsupportedError",
+    "UserInfo",
+    "Users",
     "Verification",
     "VolumeDetails",
     "VolumeFile",

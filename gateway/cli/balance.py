@@ -10,6 +10,7 @@ from gateway.api.balance import Balance, configure
 from gateway.api.copysets import Copysets
 from gateway.api.results import to_json
 from gateway.cli.app import SIZE, App, pairs, pass_app, table
+from gateway.cli.security import init, secure, token
 from gateway.cli.status import FAILING, status
 from gateway.units import format_period, format_size
 
@@ -18,7 +19,7 @@ SLOW, UNEVEN, SHOWN = problems.SLOW, problems.UNEVEN, problems.SHOWN  # formerly
 
 @click.group("cluster")
 def cluster() -> None:
-    """Check the health and balance of the cluster.
+    """Check, balance and secure the cluster.
 
     The cluster heals automatically. It re-creates the replicas of a failed disk on other
     chunkservers immediately, and the replicas of an unreachable chunkserver after 30 minutes (see
@@ -27,7 +28,8 @@ def cluster() -> None:
     """
 
 
-cluster.add_command(status)
+for command in (status, init, token, secure):
+    cluster.add_command(command)
 
 
 @cluster.command("operators")

@@ -24,6 +24,7 @@ py.install_sources(
     'iscsi_change.py',
     'iscsi_connect.py',
     'iscsi_list.py',
+    'join.py',
     'load.pyi',
     'locate.py',
     'main.py',
@@ -41,6 +42,7 @@ py.install_sources(
     'restore_lazy.py',
     'rollback.py',
     'scrub.py',
+    'security.py',
     'sizes.py',
     'snapshot.py',
     'start.py',
@@ -51,6 +53,7 @@ py.install_sources(
     'up_metrics.py',
     'up_ready.py',
     'usage.py',
+    'user.py',
     'volume.py',
   ],
   subdir: 'gateway/cli')

@@ -1,6 +1,7 @@
 py.install_sources(
   [
     '__init__.py',
+    'join.py',
     'link.py',
     'mds.py',
     'security.py',

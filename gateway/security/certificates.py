@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import ipaddress
 import re
 from collections.abc import Iterable
@@ -11,7 +10,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
@@ -62,7 +61,7 @@ class Authority:
 
     def issue(self, subject: Subject, request: bytes, now: datetime, lifetime: timedelta) -> bytes:
         """Certifies the key of a signing request and ignores the rest of it. Raises ValueError."""
-        issuer, private = x509.load_pem_x509_certificate(self.certificate), _load_key(self.key)
+        issuer, private = _load(self.certificate), _load_key(self.key)
         cluster = issuer.subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)[0].value
         name = _name(
             str(cluster),
@@ -108,11 +107,28 @@ def key_digest(request: bytes) -> bytes:
 
 
 def fingerprint(certificate: bytes) -> bytes:
-    """The SHA-256 of a certificate. Raises ValueError unless the PEM contains exactly one."""
-    parsed = x509.load_pem_x509_certificate(certificate)
-    if certificate.count(b"-----BEGIN") != 1:
-        raise ValueError("more than one certificate")
-    return hashlib.sha256(parsed.public_bytes(serialization.Encoding.DER)).digest()
+    """The SHA-256 of the first certificate in the PEM. Raises ValueError."""
+    return _load(certificate).fingerprint(hashes.SHA256())
+
+
+def normalised(certificate: bytes) -> bytes:
+    """The first certificate in the PEM, without whatever else it contains. Raises ValueError."""
+    return _load(certificate).public_bytes(_PEM)
+
+
+def is_issued(certificate: bytes, key: bytes, authority: bytes) -> bool:
+    """Whether the authority has signed the certificate, and the certificate is for this key."""
+    try:
+        parsed, issuer_key = _load(certificate), _load(authority).public_key()
+        if not isinstance(issuer_key, ec.EllipticCurvePublicKey):
+            return False
+        algorithm = ec.ECDSA(hashes.SHA256())
+        issuer_key.verify(parsed.signature, parsed.tbs_certificate_bytes, algorithm)
+    except (ValueError, InvalidSignature):
+        return False
+    keys = parsed.public_key(), _load_key(key).public_key()
+    ours, theirs = map(x509.SubjectKeyIdentifier.from_public_key, keys)
+    return ours == theirs
 
 
 def renewal_time(principal: Principal) -> datetime:
@@ -158,6 +174,13 @@ def _requested_key(request: bytes) -> ec.EllipticCurvePublicKey:
     if not is_signed:
         raise ValueError("the signing request has an invalid signature")
     return key
+
+
+def _load(certificate: bytes) -> x509.Certificate:
+    try:
+        return x509.load_pem_x509_certificate(certificate)
+    except x509.InvalidVersion as error:
+        raise ValueError("the certificate is malformed") from error
 
 
 def _load_key(key: bytes) -> ec.EllipticCurvePrivateKey:

@@ -11,7 +11,7 @@ import tempfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from gateway.errors import BusyError, ConfigError, reason_of
+from gateway.errors import BusyError, ConfigError, ExistsError, reason_of
 from gateway.security import identity
 
 LINKS = ("client-cert.pem", "client-key.pem", "server-cert.pem", "server-key.pem")
@@ -20,9 +20,10 @@ SERVICE_USER = "copygate"
 
 
 def prepare(directory: Path) -> None:
-    """Creates the directory and checks that it is writable. Raises ConfigError."""
+    """Creates the directory and checks that it is writable. Raises ConfigError, ExistsError."""
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        _refuse_other_files(directory)
         if directory == identity.SYSTEM_DIRECTORY and os.geteuid() == directory.stat().st_uid == 0:
             with contextlib.suppress(KeyError):  # the units are not installed
                 user = pwd.getpwnam(SERVICE_USER)
@@ -35,6 +36,17 @@ def prepare(directory: Path) -> None:
             context={"folder": directory, "reason": error.strerror or reason_of(error)},
             hint="run the command as root, or name a directory that this user can write to",
         ) from error
+
+
+def _refuse_other_files(directory: Path) -> None:
+    """The names are also those of a directory that was set up for qemu or libnbd by hand."""
+    for link in (directory / name for name in LINKS):
+        if link.exists() and not link.is_symlink():
+            raise ExistsError(
+                "the directory contains other certificates",
+                context={"file": link},
+                hint="choose an empty directory",
+            )
 
 
 @contextlib.contextmanager
@@ -62,9 +74,18 @@ def install(
     identity.replace_file(directory / identity.AUTHORITY_FILE, authority, 0o644)
     identity.write_allow_plain(directory, allow_plain)
     for link in (directory / name for name in LINKS):
-        if not link.is_symlink():
+        if not os.path.lexists(link):
             link.symlink_to(identity.PEM_FILE)
     store_certificate(directory, certificate, key)
+
+
+def set_aside(former: identity.Identity) -> Path:
+    """Copies an identity into a subdirectory of its own, which it returns. Raises OSError."""
+    material = former.read()
+    target = former.directory / f"replaced-{material.principal.credential_id:016x}"
+    target.mkdir(mode=0o700, exist_ok=True)
+    install(target, material.certificate, material.key, material.authority, former.allow_plain())
+    return target
 
 
 def store_certificate(directory: Path, certificate: bytes, key: bytes) -> None:

@@ -7,5 +7,6 @@ py.install_sources(
     'identity.py',
     'renewal.py',
     'scope.py',
+    'token.py',
   ],
   subdir: 'gateway/security')

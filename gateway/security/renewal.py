@@ -13,7 +13,7 @@ import time
 from datetime import UTC, datetime
 
 from gateway.client.security import SecurityClient
-from gateway.errors import BusyError, CopygateError, UnavailableError, reason_of
+from gateway.errors import BusyError, CopygateError, ProtocolError, UnavailableError, reason_of
 from gateway.proto import security_pb2 as sec
 from gateway.security import certificates, directory
 from gateway.security.identity import ANY, Identity
@@ -58,12 +58,14 @@ async def renew_if_due(identity: Identity, address: str) -> None:
 async def renew(identity: Identity, client: SecurityClient) -> None:
     """Renews now. Raises CopygateError or OSError, and then leaves the certificate as it was."""
     with directory.locked(identity.directory):
-        key = certificates.new_key()
+        key, present = certificates.new_key(), identity.read(fresh=True)
         request = sec.RenewRequest(
-            credential_id=identity.read(fresh=True).principal.credential_id,
+            credential_id=present.principal.credential_id,
             signing_request=certificates.signing_request(key),
         )
         response = await client.call("Renew", request, sec.CertificateResponse)
+        if not certificates.is_issued(response.certificate, key, present.authority):
+            raise ProtocolError("the renewed certificate is not from this identity's authority")
         await asyncio.to_thread(
             directory.store_certificate, identity.directory, response.certificate, key
         )

@@ -192,7 +192,10 @@ class Stack:
         """Waits until every copyset has a leader."""
 
         async def wait() -> None:
-            async with MdsClient(self._grpc_address, timeout_s=LIMIT_S) as client:
+            identity = self.env.get("COPYGATE_IDENTITY")
+            async with MdsClient(
+                self._grpc_address, timeout_s=LIMIT_S, identity=identity
+            ) as client:
 
                 async def led() -> bool:
                     copysets = (await client.status()).copysets

@@ -12,7 +12,6 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from gateway.mds.copysets.identity import cluster_uuid
 from gateway.mds.security import accounts, authority, tokens, users
 from gateway.mds.security.readiness import NO_IDENTITY, Readiness, Records, is_plain
 from gateway.mds.store import Store, Transaction
@@ -89,12 +88,9 @@ class SecurityService:
         return answer
 
     async def _get_authority(self, _request: Any, _peer: Peer) -> Message:
-        def read(txn: Transaction) -> Message:
-            record = authority.lookup_undamaged(txn)
-            certificate = record.certificate if record is not None else None
-            return sec.GetAuthorityResponse(cluster_uuid=cluster_uuid(txn), certificate=certificate)
-
-        return await self._store.run(read)
+        record = await self._store.run(authority.lookup_undamaged)
+        certificate = record.certificate if record is not None else None
+        return sec.GetAuthorityResponse(certificate=certificate, addresses=self._addresses())
 
     async def _init_authority(self, request: sec.InitAuthorityRequest, peer: Peer) -> Message:
         if peer.ip:

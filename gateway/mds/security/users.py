@@ -149,15 +149,3 @@ def scan(txn: Transaction) -> Iterator[sec.UserRecord]:
     """All users, by name."""
     for _, value in txn.scan(Space.USERS, skip_damaged=True):
         yield parse(sec.UserRecord, value)
-
-
-def void_tickets(txn: Transaction, path: str) -> None:
-    """Raises the scope version of the clients with access to `path` or to something below it."""
-    for record in list(scan(txn)):
-        if any(_within(path, entry.path) or _within(entry.path, path) for entry in record.scope):
-            record.scope_version += 1
-            put(txn, record)
-
-
-def _within(path: str, directory: str) -> bool:
-    return path == directory or path.startswith(directory.rstrip("/") + "/")
