@@ -33,7 +33,7 @@ def unix_socket(stack: Stack, server: Daemon) -> str:
     """The address of a metadata server's Unix socket."""
     data = os.fsencode((stack.folder / server.name).resolve())
     run_folder = Path(stack.env["COPYGATE_RUN_FOLDER"]) / hashlib.sha256(data).hexdigest()[:8]
-    return f"unix:{run_folder}/mds.sock"
+    return f"unix:{run_folder}/mds"
 
 
 def wait_for_tls(session: Session) -> None:
