@@ -1,10 +1,10 @@
-foreach name : ['endpoint', 'frame', 'receiver']
+foreach name : ['endpoint', 'frame', 'receiver', 'tls_access', 'tls_identity', 'tls_stream']
   test('rpc-' + name, executable('test_' + name, 'test_' + name + '.c',
     dependencies: [rpc_dep, proto_dep, cmocka_dep]), timeout: 120)
 endforeach
 test_rpc = executable('test_rpc', 'test_rpc.c', dependencies: [rpc_dep, proto_dep, cmocka_dep])
 foreach backend : ['uring', 'epoll']
-  foreach transport : ['unix', 'tcp', 'direct']
+  foreach transport : ['unix', 'tcp', 'tls', 'direct']
     test('rpc-@0@-@1@'.format(backend, transport), test_rpc, args: [backend, transport],
       suite: transport != 'tcp' ? 'limits' : [], timeout: 120)
   endforeach

@@ -27,6 +27,7 @@
 #include "base/limit.h"
 #include "base/reactor.h"
 #include "gateway/proto/chunk.pb.h"
+#include "pki.h"
 #include "rpc/channel.h"
 #include "rpc/chunk_status.h"
 #include "rpc/frame.h"
@@ -36,7 +37,8 @@
 
 static enum cg_reactor_backend backend_under_test;
 static bool over_tcp;
-static bool direct; // no socket between channel and server
+static struct cg_identity *identity; // of both ends; NULL: no TLS
+static bool direct;                  // no socket between channel and server
 
 struct fixture {
     struct cg_reactor *reactor;
@@ -167,6 +169,7 @@ static void start_server(struct fixture *f, const struct cg_server_options *with
     options.method_count = 3;
     methods[2].pool = f->other_pool;
     options.pool = f->pool;
+    options.identity = identity;
     assert_int_equal(cg_server_create(f->reactor, &options, &f->server), 0);
     assert_int_equal(cg_server_listen(f->server, &f->endpoint, &f->endpoint), 0);
 }
@@ -189,7 +192,9 @@ static int set_up(void **state) {
     snprintf(text, sizeof(text), "unix:%s", f->path);
     assert_int_equal(cg_endpoint_parse(over_tcp ? "127.0.0.1:0" : text, &f->endpoint), 0);
     start_server(f, NULL);
-    struct cg_channel_options channel_options = {.server = direct ? f->server : NULL};
+    struct cg_channel_options channel_options = {.server = direct ? f->server : NULL,
+                                                 .identity = identity,
+                                                 .server_roles = CG_ROLE_CHUNKSERVER};
     assert_int_equal(cg_channel_create(f->reactor, &f->endpoint, &channel_options, &f->channel), 0);
     current = f;
     *state = f;
@@ -1242,6 +1247,21 @@ static int run_direct(void) {
     return cmocka_run_group_tests_name("rpc on one reactor", tests, NULL, NULL);
 }
 
+static int run_tls(void) {
+    const struct CMUnitTest tests[] = {
+        COMMON WITH(a_lost_connection_ends_calls_and_the_next_one_reconnects),
+        WITH(nobody_there_is_told_at_once),
+        WITH(reading_pauses_at_the_bound_of_requests_in_flight),
+    };
+    struct pki pki;
+    pki_create(&pki);
+    identity = pki_identity(&pki, "node", &PKI_NODE);
+    int failed = cmocka_run_group_tests_name("rpc over TLS", tests, NULL, NULL);
+    cg_identity_close(identity);
+    pki_destroy(&pki);
+    return failed;
+}
+
 static int run_suite(const char *name) {
     const struct CMUnitTest tests[] = {
         COMMON WITH(a_lost_connection_ends_calls_and_the_next_one_reconnects),
@@ -1264,11 +1284,12 @@ static int run_suite(const char *name) {
     return cmocka_run_group_tests_name(name, tests, NULL, NULL);
 }
 
-// Usage: test_rpc uring|epoll unix|tcp|direct. Where io_uring is refused its run is skipped.
+// Usage: test_rpc uring|epoll unix|tcp|tls|direct. Where io_uring is refused its run is skipped.
 int main(int argc, char **argv) {
     backend_under_test =
         argc > 1 && strcmp(argv[1], "epoll") == 0 ? CG_REACTOR_EPOLL : CG_REACTOR_URING;
-    over_tcp = argc > 2 && strcmp(argv[2], "tcp") == 0;
+    bool over_tls = argc > 2 && strcmp(argv[2], "tls") == 0;
+    over_tcp = over_tls || (argc > 2 && strcmp(argv[2], "tcp") == 0);
     direct = argc > 2 && strcmp(argv[2], "direct") == 0;
     struct cg_reactor_options options = {.backend = backend_under_test};
     struct cg_reactor *probe;
@@ -1282,6 +1303,9 @@ int main(int argc, char **argv) {
     }
     if (direct) {
         return run_direct();
+    }
+    if (over_tls) {
+        return run_tls();
     }
     return run_suite(over_tcp ? "rpc over TCP" : "rpc over a unix socket");
 }
