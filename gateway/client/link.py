@@ -23,7 +23,7 @@ REPLY_MAX = 64 << 20
 PROBE_TIMEOUT_S = 2.0
 PLAIN_FOR_S = 3.0
 """After this time, a server that did not speak TLS is tried with TLS again."""
-RETIRED_FOR_S = 60.0
+RETIRED_FOR_S = 30.0
 """Calls on a replaced channel can finish in this time."""
 
 _OPTIONS = (

@@ -79,6 +79,7 @@ class MdsServer:
         self._audit = AuditLog(config.store.with_name(audit.FILE_NAME), "mds")
         self._admission = Admission(config.identity, self._audit)
         self._acceptors: list[Acceptor] = []
+        self._grpc_port: GrpcPort | None = None
         self._policy_changed = asyncio.Event()
         self.page = Page()
         """The metrics. Parts of the server register theirs at its registry, see metrics.py."""
@@ -124,14 +125,17 @@ class MdsServer:
             await self._election.start()
             if self.config.etcd is None:
                 await self._begin_term()
-            port = await self._listen(stack, baidu_endpoints, grpc_endpoints)
+            self._grpc_port = await self._listen(stack, baidu_endpoints, grpc_endpoints)
             self.metrics = await stack.enter_async_context(
                 serving(self.config.metrics, self.page, {"/targets": self._tell_targets})
             )
             stack.callback(self._release)
             serving_terms = background.start(self._serve(), "the metadata server")
             stack.push_async_callback(background.stop, serving_terms)
-            for work, name in ((self._follow_policy(port), "TLS"), (self._renew(), "renewal")):
+            for work, name in (
+                (self._follow_policy(self._grpc_port), "TLS"),
+                (self._renew(), "renewal"),
+            ):
                 stack.push_async_callback(background.stop, background.start(work, name))
             self._cleanup = stack.pop_all()
         log.info("listening on %s", ", ".join(map(str, (*self.addresses, *self.grpc_addresses))))

@@ -107,9 +107,10 @@ class Acceptor:
             connection.abort()
 
     def classify(self, connection: _Accepted) -> None:
+        timer = self._pending.get(connection)
         self.forget(connection)
         if not self.policy.admits(connection.peer):
-            self._hold(connection, self._guests, GUESTS_MAX)
+            self._hold(connection, self._guests, GUESTS_MAX, timer.when() if timer else None)
             return
         self._admitted.add(connection)
         if self._next_review is None:
@@ -134,13 +135,18 @@ class Acceptor:
         connection.abort()
 
     def _hold(
-        self, connection: _Accepted, held: dict[_Accepted, asyncio.TimerHandle], limit: int
+        self,
+        connection: _Accepted,
+        held: dict[_Accepted, asyncio.TimerHandle],
+        limit: int,
+        deadline_s: float | None = None,
     ) -> None:
         if len(held) >= limit:
             self.expel(next(iter(held)), "too many connections")
         connection.received = 0
         loop = asyncio.get_running_loop()
-        held[connection] = loop.call_later(DEADLINE_S, self.expel, connection, "timed out")
+        deadline_s = deadline_s or loop.time() + DEADLINE_S
+        held[connection] = loop.call_at(deadline_s, self.expel, connection, "timed out")
 
     def _review_later(self) -> None:
         def review() -> None:

@@ -49,7 +49,9 @@ class Guard:
             if _is_denial(error):
                 record(reason=str(error))
             elif rule.audited and not _changed_nothing(error):
-                record(result="unknown")  # a cancelled call's transaction may still commit
+                # A cancelled call's transaction may still commit. Strangers can cancel at will,
+                # so their calls are subject to the limit for refusals.
+                record(reason="the call was interrupted" if rule.public else None, result="unknown")
             raise
         status = getattr(reply.message, "statusCode", ns.kOK)
         if status == ns.kOwnerAuthFail:
