@@ -1,0 +1,43 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The audit log's format, its limit for refusals and its bounded size."""
+
+import json
+
+from gateway.security import audit
+from gateway.security.audit import AuditLog
+
+
+def read(path):
+    return [json.loads(line) for line in path.read_text().splitlines()]
+
+
+def test_flood_of_refusals_is_counted_and_hides_neither_changes_nor_other_callers(tmp_path):
+    now = [0.0]
+    log = AuditLog(tmp_path / "log", "mds", now_s=lambda: now[0])
+    for port in range(1, 101):
+        log.refusal("Open", "no", user="noisy", address=f"192.0.2.1:{port}")
+        log.change("Create", user="noisy", address=f"192.0.2.1:{port}", volume="/a\nb")
+    log.refusal("Open", "no", user="quiet", address="192.0.2.2:1")
+    now[0] += audit.WINDOW_S
+    log.flush()
+    *records, last = read(tmp_path / "log")
+    refused = [record["user"] for record in records if record["event"] == "refusal"]
+    assert refused == ["noisy"] * audit.REFUSALS_PER_CALLER + ["quiet"]
+    assert len(records) - len(refused) == 100
+    assert (last["event"], last["refusals"]) == ("suppressed", 100 - audit.REFUSALS_PER_CALLER)
+    assert (tmp_path / "log").stat().st_mode & 0o777 == 0o600
+
+
+def test_full_file_is_rotated_and_the_oldest_is_dropped(tmp_path, monkeypatch):
+    monkeypatch.setattr(audit, "FILE_BYTES_MAX", 1)
+    log = AuditLog(tmp_path / "log", "mds")
+    for number in range(6):
+        log.change("Create", user="u", address="a", volume=str(number))
+    kept = {path.name: read(path)[0]["volume"] for path in tmp_path.iterdir()}
+    assert kept == {"log.1": "5", "log.2": "4", "log.3": "3", "log.4": "2"}
+
+
+def test_record_goes_to_the_daemons_log_if_the_file_cannot_be_written(tmp_path, caplog):
+    AuditLog(tmp_path / "absent/log", "mds").change("Create", user="u", address="a", volume="/v")
+    assert "cannot write the audit log" in caplog.messages[0]
+    assert json.loads(caplog.messages[1])["volume"] == "/v"
