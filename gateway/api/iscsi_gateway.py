@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from gateway.api.session import Session
 from gateway.errors import ConfigError, InvalidArgumentError
+from gateway.security.identity import find
 from gateway.textfile import PASSWORD_VARIABLE
 
 if TYPE_CHECKING:
@@ -33,8 +34,15 @@ def access_of(app: Session, gateway: str, timeout: str | None = None) -> Access:
 
     password = app.root_password_file
     path = str(password.absolute()) if password is not None else None
+    found = find(app.identity, "gateway")
+    identity = str(found.directory) if found is not None else app.identity
     # The metadata servers alone have commas between them, which are written otherwise for tgtd.
-    texts = {"--mds": app.mds.replace(",", ""), "--owner": app.owner, "the password file": path}
+    texts = {
+        "--mds": app.mds.replace(",", ""),
+        "--owner": app.owner,
+        "the password file": path,
+        "--identity": identity,
+    }
     for name, text in texts.items():
         if text is not None and any(separator in text for separator in records.SEPARATORS):
             raise InvalidArgumentError(
@@ -47,7 +55,7 @@ def access_of(app: Session, gateway: str, timeout: str | None = None) -> Access:
             "the owner root needs a password",
             hint=f"use --root-password-file or set {PASSWORD_VARIABLE}",
         )
-    return records.Access(rules.check_gateway(gateway), app.mds, app.owner, path, timeout)
+    return records.Access(rules.check_gateway(gateway), app.mds, app.owner, path, timeout, identity)
 
 
 @contextlib.asynccontextmanager
@@ -57,14 +65,23 @@ async def running(
     """A gateway in this event loop, with its metrics in `page`, which is served at `metrics`; ended
     at the end."""
     from gateway.client.mds import MdsClient  # noqa: PLC0415
+    from gateway.daemon import background  # noqa: PLC0415
     from gateway.daemon.metrics import reached  # noqa: PLC0415
     from gateway.iscsi.gateway import Gateway  # noqa: PLC0415
 
     password = await asyncio.to_thread(app.root_password)
-    async with MdsClient(app.grpc_address, owner=app.owner, root_password=password) as client:
+    async with contextlib.AsyncExitStack() as stack:
+        client = await stack.enter_async_context(
+            MdsClient(
+                app.grpc_address, owner=app.owner, root_password=password, identity=access.identity
+            )
+        )
+        if identity := find(access.identity):
+            from gateway.security.renewal import keep_renewed  # noqa: PLC0415
+
+            task = background.start(keep_renewed(identity, app.grpc_address), "certificate renewal")
+            stack.push_async_callback(background.stop, task)
         made = Gateway(client, access, folder, page, reached(metrics))
         await made.start()
-        try:
-            yield made
-        finally:
-            await made.stop()
+        stack.push_async_callback(made.stop)
+        yield made

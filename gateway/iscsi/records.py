@@ -291,6 +291,8 @@ class Access:
     password_file: str | None = None
     timeout: str | None = None
     """Of exports that have none themselves: seconds or "forever"; None: the module's, 25."""
+    identity: str | None = None
+    """An identity directory or "none". None: the module's default."""
 
 
 def wanted(
@@ -345,6 +347,8 @@ def _options(lun: ExportLun, mine: GatewayPortals, access: Access) -> str:
     }
     if access.password_file and access.owner == "root":
         options["password-file"] = access.password_file
+    if access.identity:
+        options["identity"] = access.identity
     if lun.block_size and lun.block_size != 512:
         options["block"] = str(lun.block_size)
     if lun.read_only:
