@@ -41,6 +41,7 @@ py.install_sources(
     'public.py',
     'recovery.py',
     'rejoin.py',
+    'renewing.py',
     'replication.py',
     'replication_transfer.py',
     'restore.py',

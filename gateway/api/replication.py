@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import dataclasses
+import os
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from gateway.api.names import MARK, volume_path
 from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
+from gateway.api.renewing import renewing
 from gateway.api.replication_transfer import (
     FOLDER,
     PART,
@@ -23,7 +25,14 @@ from gateway.api.replication_transfer import (
 )
 from gateway.api.results import NOT_IN_JSON
 from gateway.api.retention import parse_keep
-from gateway.errors import ExistsError, InvalidArgumentError, NotFoundError
+from gateway.errors import (
+    AccessError,
+    ExistsError,
+    InvalidArgumentError,
+    NotFoundError,
+    UnavailableError,
+)
+from gateway.security.identity import find
 from gateway.units import parse_size
 
 if TYPE_CHECKING:
@@ -112,17 +121,20 @@ class Replication:
         keep: str | None = None,
         rate: int | str = 0,
         pool: str | None = None,
+        to_identity: str | os.PathLike[str] | None = None,
         progress: ProgressCallback | None = None,
         cancel: Event | None = None,
         notice: NoticeCallback | None = None,
     ) -> Replicated:
         """Sends the state of a volume, which can stay in use, to the cluster whose MDS is at `to`.
 
-        The same credentials are used for both clusters. Only the changes since the previous call
-        are copied. `keep="24h,7d"` retains older snapshots at the destination, and `keep="none"`
-        deletes them all. Without `keep`, the snapshots that earlier rules retained stay. `rate`
-        limits the bytes read per second, and progress is reported in percent. After a failure or
-        cancellation, the next call resumes the transfer.
+        `to_identity` is the identity directory for that cluster, or "none" if it is not secured.
+        The default is this connection's identity. Both clusters get the same owner and password.
+
+        Only the changes since the previous call are copied. `keep="24h,7d"` retains older snapshots
+        at the destination, and `keep="none"` deletes them all. Without `keep`, the snapshots that
+        earlier rules retained stay. `rate` limits the bytes read per second, and progress is
+        reported in percent. After a failure or cancellation, the next call resumes the transfer.
 
         The first call creates the replica in `pool` of the destination. The default is a pool with
         at least as many replicas as the volume has, preferably of the same name. If there is none,
@@ -133,12 +145,16 @@ class Replication:
         monitor.check()
         here = self._session.cluster
         with (
-            dataclasses.replace(self._session, given_mds=to, mds_grpc=None) as other,
+            destination(self._session, to, to_identity) as other,
+            renewing(self._session),
+            renewing(other),
             self._session.core() as reader,
             other.core() as writer,
         ):
-            sites = Site(here, reader), Site(other.cluster, writer)
             path = volume_path(volume)
+            if to_identity is None:
+                _check_shared_identity(other, path)
+            sites = Site(here, reader), Site(other.cluster, writer)
             transfer = Transfer(
                 *sites, path, rate=limit, keep=rules, sleep=monitor.sleep, pool=pool, notice=notice
             )
@@ -184,6 +200,27 @@ class Replication:
             )
         cluster.clone(found.last, made, pool=pool)
         return Promoted(made, found.last, found.taken, found.age_s, found.suspect)
+
+
+def destination(session: Session, to: str, identity: str | os.PathLike[str] | None) -> Session:
+    """A session with the other cluster, which the caller closes."""
+    named = session.identity if identity is None else os.fspath(identity)
+    if named == "":
+        raise InvalidArgumentError("--to-identity is empty", hint="give a directory, or none")
+    return dataclasses.replace(session, given_mds=to, mds_grpc=None, identity=named)
+
+
+def _check_shared_identity(other: Session, path: str) -> None:
+    """Names the missing option, because an identity is valid in only one cluster."""
+    try:
+        other.cluster.find(replica_path(path))
+    except (AccessError, UnavailableError) as error:
+        if isinstance(error, AccessError) or find(other.identity) is not None:
+            error.hint = (
+                "check --to and the owner, and give an identity of the destination with "
+                "--to-identity DIR (or none, if the destination is not secured)"
+            )
+        raise
 
 
 def keep_rules(keep: str | None, every_s: int | None = None) -> list[SnapshotSchedule.Keep]:

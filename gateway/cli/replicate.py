@@ -3,13 +3,15 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import time
 
 import click
 
 from gateway.api.names import volume_path
-from gateway.api.replication import Replicated, Replication, keep_rules
+from gateway.api.renewing import renewing
+from gateway.api.replication import Replicated, Replication, destination, keep_rules
 from gateway.backup.streams import end_at_once, yield_processor
 from gateway.cli.app import PERIOD, SIZE, VOLUME, App, pass_app, table
 from gateway.cli.progress import progress_bar
@@ -27,6 +29,11 @@ RETRY_S = 30
 @click.option(
     "--to", metavar="HOST:PORT[,...]", required=True,
     help="Address of the MDS of the destination cluster. If there are several, list all of them.",
+)  # fmt: skip
+@click.option(
+    "--to-identity", metavar="DIR|none",
+    help="Identity directory for the destination cluster, or none if that cluster is not secured "
+    "(default: the value of --identity).",
 )  # fmt: skip
 @click.option(
     "--every", type=PERIOD, metavar="PERIOD",
@@ -57,6 +64,7 @@ def replicate(
     keep: str | None,
     rate: int,
     pool: str | None,
+    to_identity: str | None = None,
 ) -> None:
     """Replicate a volume to another cluster.
 
@@ -68,6 +76,7 @@ def replicate(
     docs/replication.md.
     """
     keep_rules(keep, every)  # with --every, invalid rules would be retried forever
+    other = destination(app, to, to_identity)
     end_at_once()
     yield_processor()
     path, due = volume_path(volume), time.monotonic()
@@ -75,8 +84,9 @@ def replicate(
         try:
             with progress_bar(app) as bar:
                 sent = Replication(app).replicate(
-                    path, to, keep=keep, rate=rate, pool=pool, progress=bar, notice=_warn
-                )
+                    path, to, keep=keep, rate=rate, pool=pool, to_identity=to_identity,
+                    progress=bar, notice=_warn,
+                )  # fmt: skip
             _print_sent(app, sent, to)
             wait = every or 0
         except CopygateError as error:
@@ -89,7 +99,11 @@ def replicate(
         app.close()  # the next run finds the MDS and reads the password again
         now = time.monotonic()
         due = max(due + wait, now)
-        time.sleep(due - now)
+        with contextlib.ExitStack() as stack:
+            for session in (app, other):
+                with contextlib.suppress(CopygateError):  # the next run reports it
+                    stack.enter_context(renewing(session))
+            time.sleep(max(0.0, due - time.monotonic()))
 
 
 def _warn(text: str) -> None:
