@@ -7,18 +7,30 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
+from gateway.api.loop import wait
 from gateway.api.names import volume_path
+from gateway.api.renewing import renewing
 from gateway.api.restore_state import SOURCE
 from gateway.api.timeouts import STORE_TIMEOUT
+from gateway.backup.guard import ALL_VOLUMES, Guard
 from gateway.backup.serve import Content, Server
 from gateway.backup.streams import parallel
+from gateway.client.security import SecurityClient
 from gateway.daemon.run_folder import user_socket
-from gateway.errors import InvalidArgumentError, NotFoundError, StorageError
+from gateway.errors import (
+    AccessError,
+    InvalidArgumentError,
+    NotFoundError,
+    StorageError,
+    UnsupportedError,
+)
+from gateway.proto.security_pb2 import GetSecurityRequest, SecurityState, UserRecord
 from gateway.rpc.endpoint import UNIX_PORT, Endpoint, parse_endpoint
 from gateway.rpc.resolve import published
+from gateway.security.identity import ANY, Identity, find
 
 if TYPE_CHECKING:
     from gateway.api.cluster import Cluster
@@ -31,6 +43,7 @@ if TYPE_CHECKING:
     from gateway.core import Volume
 
 POLL_S = 0.2
+LOOKUP_TIMEOUT_S = 2.0
 
 
 def restore_lazily(
@@ -82,7 +95,11 @@ def copy_missing(
     def report(done: int) -> None:
         monitor.report("restore", done, 100, "percent")
 
-    with Server(content, path, lambda: _SharedMds(cluster)).serving(endpoint) as bound:
+    with (
+        renewing(session),
+        _guarding(session, path, endpoint) as guard,
+        Server(content, path, lambda: _SharedMds(cluster), guard).serving(endpoint) as bound,
+    ):
         port = UNIX_PORT if bound.is_unix else bound.port
         volume = cluster.restore_volume(
             path, backup.size, SOURCE + backup.id, bound.ip, port, pool=pool
@@ -103,6 +120,50 @@ def copy_missing(
     return written
 
 
+@contextlib.contextmanager
+def _guarding(session: Session, path: str, endpoint: Endpoint) -> Iterator[Guard | None]:
+    identity = None if endpoint.is_unix else find(session.identity)
+    if identity is None:
+        yield None
+        return
+    client = wait(_connect(session, identity))
+
+    async def lookup(credential_id: int) -> UserRecord | None:
+        # gRPC must stay on the session's event loop.
+        users = await asyncio.to_thread(lambda: wait(client.get_access([credential_id])))
+        return next((user for user in users if user.credential_id == credential_id), None)
+
+    try:
+        yield Guard(identity, path, lookup)
+    finally:
+        wait(client.close())
+
+
+async def _connect(session: Session, identity: Identity | None) -> SecurityClient:
+    return SecurityClient(session.grpc_address, identity, LOOKUP_TIMEOUT_S)
+
+
+async def _requires_tls(session: Session) -> bool:
+    async with SecurityClient(session.grpc_address, None) as client:
+        try:
+            state = await client.call("GetSecurity", GetSecurityRequest(), SecurityState)
+        except UnsupportedError:  # an earlier release
+            return False
+    return state.HasField("authority") and ANY not in state.allow_plain
+
+
+def _check_server_identity(session: Session) -> None:
+    """A caller on the MDS's Unix socket needs no identity, but the TCP server does."""
+    identity = find(session.identity)
+    if identity is None and not wait(_requires_tls(session)):
+        return
+    if identity is None or ALL_VOLUMES.isdisjoint(identity.roles):
+        raise AccessError(
+            "a lazy restore on a TCP address needs an identity with the role admin or gateway",
+            hint="specify the identity with --identity DIR",
+        )
+
+
 class _SharedMds:
     """The session's connection, for the server's event loop. gRPC must stay on one loop."""
 
@@ -119,7 +180,10 @@ class _SharedMds:
 def lazy_endpoint(session: Session, listen: str | None) -> Endpoint:
     """An address at which all clients of the cluster can read the missing data."""
     if listen is not None:
-        return published(parse_endpoint(listen, "--listen", any_port=True), "--listen")
+        endpoint = published(parse_endpoint(listen, "--listen", any_port=True), "--listen")
+        if not endpoint.is_unix:
+            _check_server_identity(session)
+        return endpoint
     if not all(parse_endpoint(text.strip(), "--mds").is_local for text in session.mds.split(",")):
         raise InvalidArgumentError(
             "remote clients must be able to read from this machine during a lazy restore",

@@ -5,6 +5,7 @@ py.install_sources(
     'curvebs.py',
     'damage.py',
     'directory.py',
+    'guard.py',
     'history.py',
     'hold.py',
     'layout.py',

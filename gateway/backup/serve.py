@@ -16,13 +16,15 @@ from typing import Any, Protocol
 
 from google.protobuf.message import Message
 
+from gateway.backup.guard import Guard
 from gateway.backup.layout import Part, Piece, Range, Source
 from gateway.client.mds import Volume
 from gateway.errors import CopygateError, NotFoundError, StorageError
 from gateway.proto import chunk_pb2, cli2_pb2
+from gateway.rpc.acceptor import Acceptor
 from gateway.rpc.endpoint import Endpoint
 from gateway.rpc.server import BaiduServer
-from gateway.rpc.service import Method, Peer, Reply, RpcError, methods_of
+from gateway.rpc.service import Handler, Method, Peer, Reply, RpcError, methods_of
 
 log = logging.getLogger(__name__)
 
@@ -111,9 +113,13 @@ class _Mds(Protocol):
 
 class Server:
     """Serves reads of a backup that is restored to a volume. ``connect`` makes a client of the MDS,
-    which knows the volume's epoch: who has lost it reads nothing here, as on a chunkserver."""
+    which knows the volume's epoch: who has lost it reads nothing here, as on a chunkserver.
+    With a ``guard``, it speaks TLS on TCP and checks its callers."""
 
-    def __init__(self, content: Content, path: str, connect: Callable[[], _Mds]) -> None:
+    def __init__(
+        self, content: Content, path: str, connect: Callable[[], _Mds], guard: Guard | None = None
+    ) -> None:
+        self._guard = guard
         self._content = content
         self._path = path
         self._connect = connect
@@ -131,7 +137,22 @@ class Server:
             chunk_pb2.DESCRIPTOR.services_by_name["ChunkService"],
             cli2_pb2.DESCRIPTOR.services_by_name["CliService2"],
         )
-        return [m for s in services for m in methods_of(s, lambda n: handlers.get(n, _refuse))]
+        return [
+            method
+            for service in services
+            for method in methods_of(service, lambda n: self._guarded(n, handlers.get(n, _refuse)))
+        ]
+
+    def _guarded(self, name: str, handler: Handler) -> Handler:
+        guard = self._guard
+        if guard is None:
+            return handler
+
+        async def check_first(request: Message, data: bytes, peer: Peer) -> Reply:
+            await guard.check(peer, name)
+            return await handler(request, data, peer)
+
+        return check_first
 
     async def _leader(self, _request: Message, _data: bytes, _peer: Peer) -> Reply:
         response = cli2_pb2.GetLeaderResponse2()
@@ -177,7 +198,7 @@ class Server:
         loop = asyncio.new_event_loop()
         thread = threading.Thread(target=loop.run_forever, name="restore", daemon=True)
         thread.start()
-        server = BaiduServer(self._methods())
+        server = BaiduServer(self._methods(), acceptor=self._guard and Acceptor(self._guard))
 
         def run(call: Any) -> Any:
             return asyncio.run_coroutine_threadsafe(call, loop).result(START_S)
@@ -189,6 +210,8 @@ class Server:
                 yield bound
             finally:
                 run(server.close())
+                if self._guard is not None:
+                    self._guard.close()
                 if self._mds is not None:
                     run(self._mds.close())
         finally:
