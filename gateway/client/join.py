@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import hmac
 import ssl
 from collections.abc import Sequence
@@ -20,6 +21,7 @@ from google.protobuf.message import Message
 from gateway.errors import (
     AccessError,
     CopygateError,
+    ExistsError,
     ForeignError,
     InvalidArgumentError,
     UnavailableError,
@@ -37,7 +39,11 @@ ELECTION_S = 10.0
 """How long to keep asking while servers answer that they do not lead."""
 PAUSE_S = 0.2
 TIMEOUT_S = 5.0
-EAUTH = 1004
+_REFUSALS: dict[int, type[CopygateError]] = {
+    frame.ERPCAUTH: AccessError,
+    frame.EREQUEST: InvalidArgumentError,
+    errno.EEXIST: ExistsError,
+}
 
 
 class NotServingError(UnavailableError):
@@ -116,8 +122,7 @@ async def _call(
                 "the MDS is a CurveBS server or an older Copygate version",
                 hint="upgrade all daemons before you secure the cluster",
             ) from error
-        kinds = {EAUTH: AccessError, frame.EREQUEST: InvalidArgumentError}
-        raise kinds.get(error.code, NotServingError)(error.text) from error
+        raise _REFUSALS.get(error.code, NotServingError)(error.text) from error
 
 
 def _failure(problems: dict[Endpoint, CopygateError]) -> CopygateError:

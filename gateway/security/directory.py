@@ -41,7 +41,7 @@ def prepare(directory: Path) -> None:
 def _refuse_other_files(directory: Path) -> None:
     """The names are also those of a directory that was set up for qemu or libnbd by hand."""
     for link in (directory / name for name in LINKS):
-        if link.exists() and not link.is_symlink():
+        if link.exists() and not (directory / identity.PEM_FILE).exists():
             raise ExistsError(
                 "the directory contains other certificates",
                 context={"file": link},
@@ -73,9 +73,6 @@ def install(
     """Writes all files of an identity, the one that makes it visible last. Raises OSError."""
     identity.replace_file(directory / identity.AUTHORITY_FILE, authority, 0o644)
     identity.write_allow_plain(directory, allow_plain)
-    for link in (directory / name for name in LINKS):
-        if not os.path.lexists(link):
-            link.symlink_to(identity.PEM_FILE)
     store_certificate(directory, certificate, key)
 
 
@@ -90,4 +87,10 @@ def set_aside(former: identity.Identity) -> Path:
 
 def store_certificate(directory: Path, certificate: bytes, key: bytes) -> None:
     """Replaces the certificate and its key in one step. Raises OSError."""
+    for link in (directory / name for name in LINKS):
+        if not link.is_symlink():  # scp turns the links into copies, which would expire
+            temporary = link.with_name(f".{link.name}")
+            temporary.unlink(missing_ok=True)
+            temporary.symlink_to(identity.PEM_FILE)
+            temporary.replace(link)
     identity.replace_file(directory / identity.PEM_FILE, certificate + key, 0o600)

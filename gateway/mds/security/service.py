@@ -7,6 +7,7 @@ the chunkservers may need new identities before they can report.
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any
 
@@ -15,11 +16,14 @@ from google.protobuf.message import Message
 from gateway.mds.security import accounts, authority, tokens, users
 from gateway.mds.security.readiness import NO_IDENTITY, Readiness, Records, is_plain
 from gateway.mds.store import Store, Transaction
+from gateway.mds.store.refusal import ClusterRefusalError
 from gateway.mds.volumes import leases
 from gateway.proto import security_pb2 as sec
-from gateway.rpc.service import Handler, Method, Peer, Reply, methods_of
+from gateway.rpc import frame
+from gateway.rpc.service import Handler, Method, Peer, Reply, RpcError, methods_of
 
 _Answer = Callable[[Any, Peer], Awaitable[Message]]
+_WIRE_CODES = {"UNAUTHENTICATED": frame.ERPCAUTH, "ALREADY_EXISTS": errno.EEXIST}
 _OPEN_TO_PLAIN = {"GetSecurity", "ListUsers"}
 """While a cluster is being secured, plain callers have every role. They must not be able to obtain
 an identity, which would outlast the migration."""
@@ -52,7 +56,7 @@ class SecurityService:
         """JoinService."""
         answers = {"GetAuthority": self._get_authority, "Join": self._transaction(accounts.join)}
         service = sec.DESCRIPTOR.services_by_name["JoinService"]
-        return methods_of(service, lambda name: _handler(answers[name], allow_plain=True))
+        return methods_of(service, lambda name: _wire_handler(answers[name]))
 
     def grpc_methods(self) -> list[Method]:
         """SecurityService."""
@@ -167,6 +171,19 @@ def _handler(answer: _Answer, *, allow_plain: bool) -> Handler:
                 "`copygate cluster init` or `copygate join` on the machine of the leading MDS first"
             )
         return Reply(await answer(request, peer))
+
+    return handle
+
+
+def _wire_handler(answer: _Answer) -> Handler:
+    """baidu_std has no gRPC statuses, so a refusal becomes an error of the call."""
+
+    async def handle(request: Message, _: bytes, peer: Peer) -> Reply:
+        try:
+            return Reply(await answer(request, peer))
+        except ClusterRefusalError as refusal:
+            code = _WIRE_CODES.get(refusal.code, frame.EREQUEST)
+            raise RpcError(code, refusal.detail) from refusal
 
     return handle
 

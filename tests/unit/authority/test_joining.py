@@ -122,7 +122,7 @@ def test_join_refuses_a_server_that_the_pinned_authority_has_not_certified(site)
 )
 def test_refused_join_does_not_use_the_token(site, options):
     token = site.security.create_token()
-    with pytest.raises(InvalidArgumentError):
+    with pytest.raises(ExistsError if options == {"name": "admin"} else InvalidArgumentError):
         site.join(token, "a", **options)
     assert site.join(token, "a", name="a").created
 

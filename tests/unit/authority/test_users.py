@@ -74,6 +74,7 @@ def test_rotation_revokes_every_copy_of_the_identity(site, graceful):
     shutil.copytree(site.folder / "a", site.folder / "stolen")
     token = site.users.rotate("a", graceful=graceful).token
     assert works(site, "stolen") == graceful
+    assert (site.folder / "stolen/client-key.pem").is_symlink() == graceful
     site.join(token, "a")
     assert (works(site, "a"), works(site, "stolen")) == (True, False)
 
