@@ -5,6 +5,7 @@ py.install_sources(
     'callbacks.pyi',
     'client.py',
     'exports.py',
+    'gnutls.pyi',
     'host.py',
     'nbdkit.py',
     'options.py',
@@ -26,6 +27,14 @@ py.extension_module('server', 'server.pyx',
   cython_args: cython_flags,
   c_args: cython_c_args,
   dependencies: nbd_dep,
+  include_directories: csrc_inc,
+  install: true,
+  subdir: 'gateway/nbd')
+
+py.extension_module('gnutls', 'gnutls.pyx',
+  cython_args: cython_flags,
+  c_args: cython_c_args,
+  dependencies: nbd_tls_dep,
   include_directories: csrc_inc,
   install: true,
   subdir: 'gateway/nbd')

@@ -13,6 +13,7 @@ class Server:
         mds: str,
         owner: str,
         root_password: str | None = None,
+        identity: str | None = None,
         volume: str | None = None,
         default: str | None = None,
         read_only: bool = False,

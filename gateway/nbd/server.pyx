@@ -59,6 +59,7 @@ cdef extern from "frontends/nbd/host.h" nogil:
         const char *mds
         const char *owner
         const char *root_password
+        const char *identity
         const char *volume
         const char *fallback
         bint read_only
@@ -104,6 +105,7 @@ cdef class Server:
         mds: str,
         owner: str,
         root_password: str | None = None,
+        identity: str | None = None,
         volume: str | None = None,
         default: str | None = None,
         read_only: bool = False,
@@ -123,7 +125,7 @@ cdef class Server:
             descriptors[index] = descriptor
         texts = [
             None if text is None else os.fsencode(text)
-            for text in (mds, owner, root_password, volume, default)
+            for text in (mds, owner, root_password, volume, default, identity)
         ]
         cdef nbd_server_options options
         memset(&options, 0, sizeof(options))
@@ -135,6 +137,8 @@ cdef class Server:
             options.volume = texts[3]
         if texts[4] is not None:
             options.fallback = texts[4]
+        if texts[5] is not None:
+            options.identity = texts[5]
         options.read_only = read_only
         options.shared = shared
         options.timeout_ms = CG_TIMEOUT_FOREVER_MS if timeout_s is None else timeout_s * 1000

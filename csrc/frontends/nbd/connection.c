@@ -10,11 +10,15 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "frontends/nbd/server_internal.h"
 #include "rpc/socket.h"
 
 // So much that waits to be read by the client keeps it from asking for more.
 #define SEND_QUEUE_MAX (32U << 20)
+
+// With the interval of the server's sweep, a connection that sends no option lasts at most 10 s.
+#define FIRST_OPTION_NS (8 * CG_NS_PER_S)
 
 static void on_sent(struct cg_sender *sender, struct cg_send_item *item) {
     struct nbd_connection *connection = CG_CONTAINER_OF(sender, struct nbd_connection, sender);
@@ -200,6 +204,7 @@ int nbd_connection_create(struct nbd_server *server, int fd) {
     }
     init(connection, server, fd);
     connection->handshake = handshake;
+    connection->first_option_due_ns = connection->progress_ns + FIRST_OPTION_NS;
     cg_socket_tune(fd, address.ss_family);
     int rc = start_watching(connection);
     if (rc < 0) {

@@ -240,6 +240,15 @@ static void take_plain(struct nbd_handshake *handshake, size_t length) {
     }
 }
 
+static void take_read_only(struct nbd_handshake *handshake, struct reader reader) {
+    if (reader.left != 1) {
+        refuse(handshake, NBD_REP_ERR_INVALID, "this option takes one byte");
+        return;
+    }
+    handshake->terms.read_only = reader.at[0] != 0;
+    acknowledge(handshake);
+}
+
 static int take_option(struct nbd_handshake *handshake, struct reader reader) {
     handshake->seen = (struct cg_volume_seen){0};
     switch (handshake->option) {
@@ -260,8 +269,7 @@ static int take_option(struct nbd_handshake *handshake, struct reader reader) {
         take_plain(handshake, reader.left);
         break;
     case NBD_OPT_STARTTLS:
-        refuse(handshake, NBD_REP_ERR_POLICY,
-               "this server does not support TLS: use the nbdkit plugin");
+        refuse(handshake, NBD_REP_ERR_POLICY, "this server was started without TLS");
         break;
     case NBD_OPT_INFO:
     case NBD_OPT_GO:
@@ -269,6 +277,9 @@ static int take_option(struct nbd_handshake *handshake, struct reader reader) {
         break;
     case NBD_OPT_RECONNECT:
         take_reconnect(handshake, reader);
+        break;
+    case NBD_OPT_READ_ONLY:
+        take_read_only(handshake, reader);
         break;
     case NBD_OPT_LIST_META_CONTEXT:
     case NBD_OPT_SET_META_CONTEXT:

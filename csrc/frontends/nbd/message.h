@@ -26,6 +26,7 @@ struct nbd_terms {
     bool structured; // replies come in chunks
     bool extended;   // and all heads have 64-bit lengths
     bool allocation; // the client may ask for base:allocation
+    bool read_only;  // the connection may not write, whatever the export allows
 
     unsigned bitmaps; // how many dirty bitmaps the client has selected
 };

@@ -35,6 +35,9 @@ enum nbd_option {
     // NBD_INFO_SEEN told it when it began to use the export, or zeroes. Servers that do not know it
     // answer UNSUP.
     NBD_OPT_RECONNECT = 0x43470001,
+    // Our own, from the TLS relay: one byte. If it is not zero, exports are read-only for this
+    // connection until the option is sent again. It cannot grant more than the server's options do.
+    NBD_OPT_READ_ONLY = 0x43470002,
 };
 
 #define NBD_REP_ERROR (1U << 31)

@@ -102,9 +102,10 @@ static void refuse_visit(struct nbd_connection *connection, int result, const ch
 static void tell_export(struct nbd_connection *connection) {
     struct nbd_handshake *handshake = connection->handshake;
     struct nbd_volume *volume = connection->visit.volume;
-    int result = nbd_volume_reconnect(volume, &handshake->seen);
+    // Reconnecting affects which writer the shared handle continues, which a reader must not do.
+    int result = handshake->terms.read_only ? 0 : nbd_volume_reconnect(volume, &handshake->seen);
     if (result == 0) {
-        struct nbd_export_info info = nbd_volume_info(volume, handshake->terms.structured);
+        struct nbd_export_info info = nbd_volume_info(volume, &handshake->terms);
         nbd_handshake_export(handshake, &info);
     }
     nbd_visit_set_querying(&connection->visit, handshake->question != NBD_ASKS_TRANSMISSION);
@@ -225,6 +226,9 @@ static size_t take_words(struct nbd_connection *connection, const uint8_t *in, s
                             "closed a connection: the client does not use the NBD protocol");
         connection->error = (int)taken;
         return 0;
+    }
+    if (taken > 0 && connection->handshake->option != 0) {
+        connection->first_option_due_ns = 0;
     }
     if (taken > 0 && connection->handshake->out.length > 0) {
         nbd_connection_speak(connection);

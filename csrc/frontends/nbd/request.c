@@ -112,8 +112,7 @@ struct nbd_request *nbd_request_create(struct nbd_connection *connection,
     request->connection = connection;
     request->buffer = NULL;
     // As it is now: it may have grown.
-    struct nbd_export_info export =
-        nbd_volume_info(connection->visit.volume, connection->terms.structured);
+    struct nbd_export_info export = nbd_volume_info(connection->visit.volume, &connection->terms);
     request->error = nbd_request_check(&connection->terms, &export, head);
     uint32_t length = request->error == 0 ? memory_for(&connection->terms, head) : 0;
     if (length > 0) {

@@ -47,7 +47,8 @@ static void sweep(struct cg_timer *timer) {
         return; // nobody is to blame for the pause
     }
     CG_LIST_FOREACH_SAFE (node, next, &server->strangers) {
-        if (silence_of(connection_at(node)) > HANDSHAKE_NS) {
+        uint64_t due_ns = connection_at(node)->first_option_due_ns;
+        if (silence_of(connection_at(node)) > HANDSHAKE_NS || (due_ns != 0 && now > due_ns)) {
             nbd_connection_close(connection_at(node));
         }
     }
@@ -188,7 +189,8 @@ static int copy_options(struct nbd_server *server, const struct nbd_server_optio
     server->options = *options;
     server->options.mds = copy_of(options->mds, &failed);
     server->options.owner = copy_of(options->owner, &failed);
-    server->options.root_password = NULL; // the client keeps it
+    server->options.root_password = NULL; // the client keeps these two
+    server->options.identity = NULL;
     server->options.volume = copy_of(options->volume, &failed);
     server->options.fallback = copy_of(options->fallback, &failed);
     if (options->connections_max == 0) {
@@ -220,6 +222,7 @@ static int create_client(struct nbd_server *server, const struct nbd_server_opti
         .mds = options->mds,
         .owner = options->owner,
         .root_password = options->root_password,
+        .identity = options->identity,
     };
     return cg_client_create_at(&client_options, home, &server->client);
 }

@@ -12,7 +12,7 @@
 //   connection.c  a client's socket
 //   coalesce.c    not being woken for each request of a client that is behind
 //   server.c      listening, bounds, stopping
-//   legacy.c      what is passed on to a successor
+//   legacy.c      what is passed on to a successor, which reads it in legacy_read.c
 //   host.c        the thread around it
 //
 // Bounds: connections, the time that a handshake takes, requests and bytes in flight (per
@@ -35,6 +35,7 @@ struct nbd_server_options {
     const char *mds; // as cg_client_options
     const char *owner;
     const char *root_password;
+    const char *identity;
     const char *volume;   // the only one that is served; NULL: what the client's export name says
     const char *fallback; // without `volume`: for clients that give no name; NULL: they are refused
     bool read_only;

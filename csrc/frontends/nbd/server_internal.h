@@ -56,6 +56,7 @@ struct nbd_connection {
     uint64_t progress_ns;    // when bytes last came or went
 
     struct nbd_handshake *handshake; // NULL: it is over
+    uint64_t first_option_due_ns;    // 0: the client has sent one, or a predecessor accepted it
     struct nbd_terms terms;
     struct nbd_visit visit;
     struct nbd_bitmaps bitmaps;

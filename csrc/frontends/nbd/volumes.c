@@ -377,7 +377,8 @@ int nbd_volume_inherit(struct nbd_volumes *volumes, const char *name,
     return 0;
 }
 
-struct nbd_export_info nbd_volume_info(const struct nbd_volume *volume, bool structured) {
+struct nbd_export_info nbd_volume_info(const struct nbd_volume *volume,
+                                       const struct nbd_terms *terms) {
     struct cg_volume_info info;
     if (volume->lost) {
         return (struct nbd_export_info){.size = INT64_MAX, .name = volume->name};
@@ -386,7 +387,8 @@ struct nbd_export_info nbd_volume_info(const struct nbd_volume *volume, bool str
     return (struct nbd_export_info){
         .size = info.size,
         .block_size = info.block_size,
-        .flags = nbd_export_flags(info.read_only, info.native, structured),
+        .flags =
+            nbd_export_flags(info.read_only || terms->read_only, info.native, terms->structured),
         .name = volume->name,
         .seen = cg_volume_seen(volume->handle),
     };

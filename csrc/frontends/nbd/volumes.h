@@ -92,7 +92,8 @@ struct nbd_io {
 void nbd_visit_submit(const struct nbd_visit *visit, struct nbd_io *io);
 
 // What clients are told.
-struct nbd_export_info nbd_volume_info(const struct nbd_volume *volume, bool structured);
+struct nbd_export_info nbd_volume_info(const struct nbd_volume *volume,
+                                       const struct nbd_terms *terms);
 
 // cg_volume_reconnect, for a visitor.
 int nbd_volume_reconnect(struct nbd_volume *volume, const struct cg_volume_seen *seen);
