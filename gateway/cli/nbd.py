@@ -4,17 +4,22 @@
 from __future__ import annotations
 
 import socket
+from pathlib import Path
 
 import click
 
 from gateway.cli.app import VOLUME, App, pass_app, timeout_option
 from gateway.cli.daemons import METRICS, metrics_endpoint
+from gateway.cli.nbd_tls import tls_options
 from gateway.cli.nbdkit import plugin_options
 from gateway.daemon.lifecycle import run_daemon, take_notify_socket, tell_ready
 from gateway.daemon.run_folder import for_user_and_group, user_socket
+from gateway.errors import InvalidArgumentError
 from gateway.nbd import nbdkit
 from gateway.nbd.nbdkit import Export, exec_nbdkit, nbd_uri, parse_nbd
+from gateway.nbd.tls import Tls
 from gateway.rpc.endpoint import Endpoint
+from gateway.security import identity as identities
 
 
 @click.group()
@@ -27,8 +32,8 @@ def nbd() -> None:
 @click.option(
     "--listen", metavar="unix:PATH|tcp:HOST:PORT",
     help="Address to listen at (default: a Unix socket in the runtime directory; its path is "
-    "printed). Only this user and --group can open a Unix socket. Any client that can "
-    "connect to a TCP address can read and write.",
+    "printed). Only this user and --group can open a Unix socket. Without TLS, any client "
+    "that can connect to a TCP address can read and write.",
 )  # fmt: skip
 @click.option("--read-only", is_flag=True, help="Serve read-only. No other client is fenced.")
 @click.option(
@@ -44,8 +49,13 @@ def nbd() -> None:
 @timeout_option("forever")
 @click.option(
     "--allow-remote", is_flag=True,
-    help="Allow addresses other than loopback. Any client that can connect can read and write the "
-    "volume.",
+    help="Allow addresses other than loopback without TLS. Any client that can connect can read "
+    "and write the volume.",
+)  # fmt: skip
+@tls_options()
+@click.option(
+    "--audit-log", metavar="FILE", type=click.Path(dir_okay=False, path_type=Path),
+    help="With TLS: append refusals and opened volumes to this file (default: the server's log).",
 )  # fmt: skip
 @METRICS
 @click.option(
@@ -65,6 +75,10 @@ def serve(
     threads: int,
     timeout: str | None,
     allow_remote: bool,
+    tls: bool,
+    tls_certificates: Path | None,
+    tls_psk: Path | None,
+    audit_log: Path | None,
     metrics: str | None,
     group: str | None,
 ) -> None:
@@ -76,7 +90,15 @@ def serve(
     A second server that writes to the same volume takes it over. Writes of the first server are
     then refused. With --plugin, nbdkit replaces this process.
     """
-    endpoint = _endpoint(volume, listen, allow_remote=allow_remote)
+    chosen = Tls.chosen(app, tls, tls_certificates, tls_psk, plugin=plugin)
+    if audit_log is not None and chosen is None:
+        raise InvalidArgumentError(
+            "--audit-log requires a --tls option", hint="without TLS, clients have no identity"
+        )
+    endpoint = _endpoint(volume, listen, allow_remote=allow_remote or chosen is not None)
+    identity = identities.find(app.identity, "gateway")
+    if identity is not None:
+        app.identity = str(identity.directory)
     export = Export(
         mds=app.mds,
         owner=app.owner,
@@ -89,9 +111,10 @@ def serve(
         password_file=app.root_password_file,
         timeout=timeout,
         metrics=metrics_endpoint(metrics),
+        identity=app.identity,
     )
     if plugin is None:
-        _serve_here(app, export, endpoint, group)
+        _serve_here(app, export, endpoint, group, chosen, audit_log=audit_log)
         return
     export.command()  # what is missing is said before anything is bound
     sock, _ = _bind(app, export, endpoint, group)
@@ -100,7 +123,7 @@ def serve(
 
 
 def _bind(
-    app: App, export: Export, endpoint: Endpoint, group: str | None
+    app: App, export: Export, endpoint: Endpoint, group: str | None, tls: Tls | None = None
 ) -> tuple[socket.socket, Endpoint]:
     """Checks the volume, binds the socket, and says where it is."""
     volume = export.volume
@@ -108,30 +131,48 @@ def _bind(
         _check(app, volume)
     sock, bound = nbdkit.listen(endpoint)
     for_user_and_group(bound, group)
+    uri = nbd_uri(bound, volume or "", tls=tls is not None)
     app.emit(
-        {"uri": nbd_uri(bound, volume or ""), "volume": volume, "read_only": export.read_only},
-        lambda: _tell(bound, volume),
+        {"uri": uri, "volume": volume, "read_only": export.read_only},
+        lambda: _tell(uri, volume, None if tls or bound.is_unix else bound),
     )
     return sock, bound
 
 
-def _serve_here(app: App, export: Export, endpoint: Endpoint, group: str | None) -> None:
+def _serve_here(
+    app: App,
+    export: Export,
+    endpoint: Endpoint,
+    group: str | None,
+    tls: Tls | None,
+    *,
+    audit_log: Path | None,
+) -> None:
     from gateway.nbd import host  # noqa: PLC0415 - the compiled part
     from gateway.nbd.upgrade import has_predecessor, hold_requests  # noqa: PLC0415
 
     hold_requests()  # from here on clients, and who asks for an upgrade, find us
     sock = None
     if not has_predecessor():
-        sock, endpoint = _bind(app, export, endpoint, group)
+        sock, endpoint = _bind(app, export, endpoint, group, tls)
     run_daemon(
-        lambda stopper: host.serve(app, export, sock, endpoint, stopper, log_level=app.log_level)
+        lambda stopper: host.serve(
+            app,
+            export,
+            sock,
+            endpoint,
+            stopper,
+            log_level=app.log_level,
+            tls=tls,
+            audit_log=audit_log,
+        )
     )
 
 
 @nbd.command("upgrade")
 @click.argument("volume", type=VOLUME, required=False)
 @click.option(
-    "--listen", metavar="unix:PATH",
+    "--listen", metavar="unix:PATH|tcp:HOST:PORT",
     help="Address of the running server, as given to `copygate nbd serve`.",
 )  # fmt: skip
 @pass_app
@@ -157,11 +198,11 @@ def _endpoint(volume: str | None, listen: str | None, *, allow_remote: bool) -> 
     return parse_nbd(listen, "--listen", allow_remote=allow_remote)
 
 
-def _tell(bound: Endpoint, volume: str | None) -> None:
+def _tell(uri: str, volume: str | None, unprotected: Endpoint | None) -> None:
     what = volume or "all volumes"
-    click.echo(f"serving {what} at {nbd_uri(bound, volume or '')}")
-    if not bound.is_unix:
-        click.echo(f"  any client that can connect to {bound} can read and write {what}")
+    click.echo(f"serving {what} at {uri}")
+    if unprotected is not None:
+        click.echo(f"  any client that can connect to {unprotected} can read and write {what}")
 
 
 def _check(app: App, volume: str) -> None:

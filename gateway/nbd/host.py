@@ -4,18 +4,23 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import signal
 import socket
 from pathlib import Path
 
 from gateway.api.session import Session
+from gateway.daemon import background
 from gateway.daemon.child import IO_METRICS
 from gateway.daemon.lifecycle import Stopper
 from gateway.nbd.nbdkit import BACKLOG, Export
+from gateway.nbd.relay_process import RelayProcess, Sockets
 from gateway.nbd.server import Server, set_log
-from gateway.nbd.upgrade import Legacy, inherit, reason_file, take_requests, upgrade
+from gateway.nbd.tls import Tls
+from gateway.nbd.upgrade import Legacy, inherit, inherit_relay, reason_file, take_requests, upgrade
 from gateway.rpc.endpoint import Endpoint
+from gateway.security import identity as identities
 
 
 def start_server(
@@ -38,6 +43,7 @@ def start_server(
         mds=export.mds,
         owner=export.owner,
         root_password=session.root_password(),
+        identity=export.identity or session.identity,
         volume=export.volume,
         default=export.default,
         read_only=export.read_only,
@@ -49,7 +55,11 @@ def start_server(
 
 
 async def _upgraded(
-    server: Server, sock: socket.socket, stopper: Stopper, asked: asyncio.Event
+    server: Server,
+    sock: socket.socket,
+    relay: Sockets | None,
+    stopper: Stopper,
+    asked: asyncio.Event,
 ) -> bool:
     """Serves until a signal comes. True: a successor has taken over."""
     stopping = asyncio.create_task(stopper.wait())
@@ -60,7 +70,7 @@ async def _upgraded(
         if not asked.is_set() or stopping.done():
             continue
         asked.clear()
-        successor = await upgrade(server, sock, stopper)
+        successor = await upgrade(server, sock, stopper, relay)
         if successor is not None:
             if stopping.done():
                 os.kill(successor, signal.SIGTERM)  # we were told meanwhile
@@ -77,23 +87,52 @@ async def serve(
     stopper: Stopper,
     *,
     log_level: str,
+    tls: Tls | None = None,
+    audit_log: Path | None = None,
 ) -> None:
     """Serves until a signal comes; UPGRADE has the installed version take over. Without `sock` this
     is the one that does."""
     asked = asyncio.Event()
     take_requests(asked)
-    legacy = None
+    # Everything that can fail comes before `inherit`, while the old server can still go on.
+    session.root_password()
+    identity = identities.find(export.identity or session.identity, "gateway")
     if sock is None:
-        session.root_password()  # what is missing is said while the old server can still go on
-        sock, legacy = inherit()
-    server = start_server(session, export, sock, log_level=log_level, legacy=legacy)
-    for descriptor in legacy[1] if legacy is not None else ():
-        os.close(descriptor)
-    sock.listen(BACKLOG)  # again: the kernel tells clients, and `nbd upgrade`, who did it last
-    if await _upgraded(server, sock, stopper, asked):
-        return
-    await asyncio.to_thread(server.stop)
-    sock.close()
+        sockets = inherit_relay(wanted=tls is not None)
+    else:
+        sockets = None if tls is None else Sockets.behind(sock)
+    async with contextlib.AsyncExitStack() as stack:
+        relay = None
+        if tls is not None and sockets is not None:
+            relay = RelayProcess(
+                session, export, sockets, tls, log_level=log_level, audit_log=audit_log
+            )
+            await stack.enter_async_context(relay)
+        legacy = None
+        if sock is None:
+            sock, legacy = inherit()
+        public, own = (sock, sock) if sockets is None else (sockets.public, sockets.private)
+        server = start_server(session, export, own, log_level=log_level, legacy=legacy)
+        for descriptor in legacy[1] if legacy is not None else ():
+            os.close(descriptor)
+        public.listen(
+            BACKLOG
+        )  # again: the kernel tells clients, and `nbd upgrade`, who did it last
+        if identity is not None:
+            renewal = background.start(_renew(identity, session), "the renewal of the certificate")
+            stack.push_async_callback(background.stop, renewal)
+        if await _upgraded(server, own, sockets, stopper, asked):
+            if relay is not None:
+                relay.release()
+            return
+        await asyncio.to_thread(server.stop)
+    public.close()
     if endpoint.is_unix:
         for path in (Path(endpoint.path), reason_file(endpoint.path)):
             path.unlink(missing_ok=True)
+
+
+async def _renew(identity: identities.Identity, session: Session) -> None:
+    from gateway.security.renewal import keep_renewed  # noqa: PLC0415 - imports gRPC
+
+    await keep_renewed(identity, session.grpc_address)

@@ -43,12 +43,13 @@ def parse_nbd(text: str, option: str, *, allow_remote: bool) -> Endpoint:
     return parse_listen(text.removeprefix("tcp:"), option, allow_remote=allow_remote)
 
 
-def nbd_uri(endpoint: Endpoint, export: str = "") -> str:
+def nbd_uri(endpoint: Endpoint, export: str = "", *, tls: bool = False) -> str:
     """The NBD URI of an export at an endpoint."""
     name = quote(export.lstrip("/"), safe="/")
+    scheme = "nbds" if tls else "nbd"
     if endpoint.is_unix:
-        return f"nbd+unix:///{name}?socket={quote(endpoint.path, safe='/')}"
-    return f"nbd://{endpoint}/{name}"
+        return f"{scheme}+unix:///{name}?socket={quote(endpoint.path, safe='/')}"
+    return f"{scheme}://{endpoint}/{name}"
 
 
 def listen(endpoint: Endpoint) -> tuple[socket.socket, Endpoint]:
@@ -120,6 +121,8 @@ class Export:
     metrics: Endpoint | None = None
     """Where the IO core serves its metrics."""
     extra: tuple[str, ...] = ()
+    identity: str | None = None
+    """The identity directory towards the cluster, or "none". None: the default lookup."""
 
     def command(self, *, pidfile: Path | None = None, exit_with_parent: bool = False) -> list[str]:
         """The command line of nbdkit, which gets its listening socket as descriptor 3."""
@@ -145,6 +148,8 @@ class Export:
             command.append("shared=yes")
         if self.password_file is not None and self.owner == "root":
             command.append(f"password-file={self.password_file}")
+        if self.identity is not None:
+            command.append(f"identity={self.identity}")
         if self.timeout is not None:
             command.append(f"timeout={self.timeout}")
         return command + list(self.extra)

@@ -20,10 +20,14 @@ import struct
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 from gateway.daemon.lifecycle import Stopper, tell_systemd
+from gateway.daemon.run_folder import user_socket
 from gateway.errors import BusyError, CopygateError, InvalidArgumentError, UnavailableError
+from gateway.nbd import listeners
+from gateway.nbd.relay_process import Sockets
 from gateway.nbd.server import FORMAT, Server
 from gateway.rpc.endpoint import Endpoint
 
@@ -34,6 +38,9 @@ UPGRADE = signal.SIGUSR2
 PREDECESSOR = "COPYGATE_NBD_PREDECESSOR"
 """In a successor's environment: the descriptors of the socket to the running server, and of the one
 that it listens on. Then the format of the running server's state, unless that format is 1."""
+RELAY = "COPYGATE_NBD_RELAY"
+"""Also there if the server has a TLS relay: the descriptors `public` and `private_path`. The
+listener in PREDECESSOR is then the private one, so a version without TLS exposes nothing."""
 
 FDS_AT_ONCE = 200  # the kernel takes 253
 START_TIMEOUT_S = 60.0
@@ -63,6 +70,10 @@ def reason_file(socket_path: str) -> Path:
     return Path(f"{socket_path}.not-upgraded")
 
 
+def _tcp_reason_file(inode: int) -> Path:
+    return reason_file(user_socket(f"nbd-{inode}").path)
+
+
 def _cause(error: Exception) -> str:
     """The text of an error, without Python's "[Errno N]"."""
     if isinstance(error, OSError) and error.strerror:
@@ -85,12 +96,15 @@ def _receive(link: socket.socket, length: int) -> bytes:
 
 
 def _start(
-    listener: socket.socket, notify_socket: str
+    listener: socket.socket, relay: Sockets | None, notify_socket: str
 ) -> tuple[subprocess.Popen[bytes], socket.socket]:
     ours, theirs = socket.socketpair()
     with theirs:
-        descriptors = (theirs.fileno(), listener.fileno())
+        descriptors = [theirs.fileno(), listener.fileno()]
         environment = {**os.environ, PREDECESSOR: ",".join(map(str, (*descriptors, FORMAT)))}
+        if relay is not None:
+            environment[RELAY] = f"{relay.public.fileno()},{relay.private_path}"
+            descriptors += [relay.public.fileno(), relay.private_path]
         if notify_socket:
             environment["NOTIFY_SOCKET"] = notify_socket
         successor = subprocess.Popen(
@@ -117,9 +131,11 @@ def _pass_on(server: Server, link: socket.socket) -> int:
     return len(legacy[1])
 
 
-def _hand_over(server: Server, listener: socket.socket, notify_socket: str) -> int:
+def _hand_over(
+    server: Server, listener: socket.socket, relay: Sockets | None, notify_socket: str
+) -> int:
     """Returns the successor's pid. Raises when there is none; then the server goes on."""
-    successor, link = _start(listener, notify_socket)
+    successor, link = _start(listener, relay, notify_socket)
     with link:
         try:
             link.settimeout(START_TIMEOUT_S)
@@ -145,16 +161,22 @@ def _hand_over(server: Server, listener: socket.socket, notify_socket: str) -> i
     return successor.pid
 
 
-async def upgrade(server: Server, listener: socket.socket, stopper: Stopper) -> int | None:
+async def upgrade(
+    server: Server, listener: socket.socket, stopper: Stopper, relay: Sockets | None = None
+) -> int | None:
     """Tries to pass everything on. Returns the pid of the successor, which serves: this process has
     to end; or None."""
     try:
-        pid = await asyncio.to_thread(_hand_over, server, listener, stopper.notify_socket)
+        pid = await asyncio.to_thread(_hand_over, server, listener, relay, stopper.notify_socket)
     except (CopygateError, OSError, EOFError) as error:
         log.error("upgrade failed, the old version continues to serve: %s", _cause(error))
-        if listener.family == socket.AF_UNIX:
-            with contextlib.suppress(OSError):  # the log has it
-                reason_file(listener.getsockname()).write_text(f"{_cause(error)}\n")
+        public = listener if relay is None else relay.public
+        with contextlib.suppress(OSError, CopygateError):  # the log has it
+            if public.family == socket.AF_UNIX:
+                file = reason_file(public.getsockname())
+            else:
+                file = _tcp_reason_file(os.fstat(public.fileno()).st_ino)
+            file.write_text(f"{_cause(error)}\n")
         return None
     tell_systemd(stopper.notify_socket, f"MAINPID={pid}")
     return pid
@@ -166,6 +188,20 @@ async def upgrade(server: Server, listener: socket.socket, stopper: Stopper) -> 
 def has_predecessor() -> bool:
     """Whether a running server has started this process to take over."""
     return PREDECESSOR in os.environ
+
+
+def inherit_relay(*, wanted: bool) -> Sockets | None:
+    """The sockets of the predecessor's TLS relay. Call it before `inherit`."""
+    passed = os.environ.pop(RELAY, None)
+    if wanted != (passed is not None):
+        raise InvalidArgumentError(
+            "an upgrade cannot turn TLS on or off", hint="restart the server instead"
+        )
+    if passed is None:
+        return None
+    public, private_path = map(int, passed.split(","))
+    private = os.dup(int(os.environ[PREDECESSOR].split(",")[1]))
+    return Sockets(socket.socket(fileno=public), socket.socket(fileno=private), private_path)
 
 
 def _take(link: socket.socket) -> Legacy:
@@ -224,26 +260,34 @@ def _listener_of(endpoint: Endpoint) -> int:
         return int(struct.unpack("3i", peer)[0])
 
 
+def _is_server(pid: int) -> bool:
+    try:
+        words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
+    except OSError:
+        return False
+    return b"nbd" in words and b"serve" in words and b"--plugin" not in words
+
+
 def _check(pid: int) -> None:
     """A signal would end another program."""
-    with open(f"/proc/{pid}/cmdline", "rb") as file:  # noqa: PTH123
-        words = file.read().split(b"\0")
-    if b"nbd" not in words or b"serve" not in words or b"--plugin" in words:
+    if not _is_server(pid):
         raise InvalidArgumentError(
             f"process {pid} listens on the socket, but is not `copygate nbd serve`",
             hint="to upgrade `copygate up` or nbdkit, restart it",
         )
 
 
-def _wait(endpoint: Endpoint, old: int) -> int:
-    """Returns the new process, or says why there is none."""
-    failed = reason_file(endpoint.path)
+def _replace(old: int, serving: Callable[[], int], failed: Path) -> tuple[int, int]:
+    """Requests the upgrade, and waits until another process is `serving` or `failed` says why."""
+    _check(old)
+    failed.unlink(missing_ok=True)
+    os.kill(old, UPGRADE)
     reason = ""
     deadline = time.monotonic() + UPGRADE_TIMEOUT_S
     while time.monotonic() < deadline and not reason:
         time.sleep(0.05)
-        if (new := _listener_of(endpoint)) != old:
-            return new
+        if (new := serving()) != old:
+            return old, new
         with contextlib.suppress(OSError):
             reason = failed.read_text()
     failed.unlink(missing_ok=True)
@@ -254,16 +298,39 @@ def _wait(endpoint: Endpoint, old: int) -> int:
     )
 
 
-def request_upgrade(endpoint: Endpoint) -> tuple[int, int]:
-    """Has the server at a unix socket replaced by the program that is installed now; returns the
-    old and the new process."""
-    if not endpoint.is_unix:
-        raise InvalidArgumentError(
-            "cannot identify the server process from a TCP address",
-            hint="run `kill -USR2 PID` to upgrade the server",
+def _tcp_listener_of(inode: int | None, endpoint: Endpoint) -> int:
+    """The process that serves at a TCP socket. Its relay also has the socket open."""
+    holders = [] if inode is None else listeners.holders(inode)
+    servers = [pid for pid in holders if _is_server(pid)]
+    if not holders:
+        raise UnavailableError(
+            "no process that this user can inspect listens at the address",
+            context={"address": endpoint},
+            hint="run the command on the server's machine, as the server's user or root, with the "
+            "server's --listen",
         )
-    old = _listener_of(endpoint)
-    _check(old)
-    reason_file(endpoint.path).unlink(missing_ok=True)
-    os.kill(old, UPGRADE)
-    return old, _wait(endpoint, old)
+    if len(servers) > 1:
+        raise BusyError("the server is already being upgraded", context={"address": endpoint})
+    return (servers or holders)[0]
+
+
+def request_upgrade(endpoint: Endpoint) -> tuple[int, int]:
+    """Has the server at an address of this machine replaced by the program that is installed now;
+    returns the old and the new process."""
+    if endpoint.is_unix:
+        old = _listener_of(endpoint)
+        return _replace(old, lambda: _listener_of(endpoint), reason_file(endpoint.path))
+    inode = listeners.listening_inode(endpoint)
+    old = _tcp_listener_of(inode, endpoint)
+    assert inode is not None  # noqa: S101 - it has a holder
+
+    def serving() -> int:
+        if listeners.holds(old, inode):
+            return old
+        # A child of the successor looks like a server between its fork and its exec.
+        with contextlib.suppress(BusyError):
+            if _is_server(new := _tcp_listener_of(inode, endpoint)):
+                return new
+        return old
+
+    return _replace(old, serving, _tcp_reason_file(inode))
