@@ -3,8 +3,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import logging
 import os
+import threading
 from collections.abc import Callable
 
 from gateway.api.session import Session
@@ -16,7 +19,10 @@ from gateway.attach.request import Request
 from gateway.attach.supervisor import attach_patiently, supervise
 from gateway.daemon.folder import hold
 from gateway.daemon.lifecycle import take_notify_socket, tell_ready, unblock_stop_signals
-from gateway.errors import BusyError
+from gateway.errors import BusyError, CopygateError
+from gateway.security import identity as identities
+
+log = logging.getLogger("gateway.attach")
 
 
 def run(session: Session, request: Request, on_ready: Callable[[Attached], None]) -> None:
@@ -33,6 +39,8 @@ def run(session: Session, request: Request, on_ready: Callable[[Attached], None]
     wanted = request.for_nbd()
     _be_the_only_one(request.volume)
     os.chdir("/")  # it keeps no folder busy that somebody wants to unmount
+    if request.tls is not None and request.tls.kind == "cluster":
+        _renew_in_background(session, identities.find(request.tls.path))
     _announce(attach_patiently(kernel, wanted), on_ready)
     supervise(kernel, wanted)
 
@@ -46,6 +54,7 @@ def _serve_ublk(session: Session, request: Request, on_ready: Callable[[Attached
     existing = request.device
     if existing is not None:
         existing.check_access(read_only=request.read_only)
+    identity = identities.find(session.identity)
     served = Served(
         volume=request.volume,
         mds=session.mds,
@@ -53,11 +62,27 @@ def _serve_ublk(session: Session, request: Request, on_ready: Callable[[Attached
         root_password=session.root_password(),
         read_only=request.read_only or (existing is not None and existing.read_only),
         timeout_s=request.timeout_s,
+        identity=identities.NONE if identity is None else str(identity.directory),
     )
     _be_the_only_one(request.volume)
     set_log(request.log_level)
     os.chdir("/")  # it keeps no folder busy that somebody wants to unmount
+    _renew_in_background(session, identity)
     serve(driver, served, lambda device: _announce(device, on_ready))
+
+
+def _renew_in_background(session: Session, identity: identities.Identity | None) -> None:
+    """A device can stay attached for longer than a certificate is valid."""
+    if identity is None:
+        return
+    from gateway.security.renewal import keep_renewed  # noqa: PLC0415 - imports gRPC
+
+    try:
+        renewal = keep_renewed(identity, session.grpc_address)
+    except CopygateError as error:
+        log.warning("the certificate will not be renewed; give --mds: %s", error)
+    else:
+        threading.Thread(target=asyncio.run, args=(renewal,), name="renewal", daemon=True).start()
 
 
 def _be_the_only_one(volume: str) -> None:

@@ -23,8 +23,9 @@ from gateway.api.progress import Monitor
 from gateway.api.session import Session
 from gateway.attach.notes import make_folder_of
 from gateway.attach.request import Request
-from gateway.errors import BusyError
+from gateway.errors import BusyError, CopygateError
 from gateway.rpc.endpoint import Endpoint
+from gateway.security import identity as identities
 
 POLL_MS = 100
 """Cancellation is noticed within this time."""
@@ -41,14 +42,28 @@ class Command:
     environment: Mapping[str, str] = field(repr=False)
 
 
-def nbd_command(request: Request, server: Endpoint) -> Command:
-    """The process that supervises an NBD device."""
-    return _command(request, ["--server", str(server)], {})
+def nbd_command(request: Request, server: Endpoint, session: Session | None = None) -> Command:
+    """The process that supervises an NBD device. With --tls, it renews its certificate at the
+    session's cluster."""
+    options, tls = ["--server", str(server)], request.tls
+    if tls is not None and tls.kind == "cluster":
+        options += ["--tls", "--identity", tls.path]
+        if session is not None:
+            with contextlib.suppress(CopygateError):  # the process logs that it cannot renew
+                options += ["--mds-grpc", session.grpc_address]
+    elif tls is not None:
+        options += [f"--tls-{tls.kind}", tls.path]
+        options += [] if tls.user is None else ["--tls-user", tls.user]
+    return _command(request, options, {})
 
 
 def ublk_command(request: Request, session: Session) -> Command:
     """The process that serves a ublk device from the session's cluster."""
     options = ["--mds", session.mds, "--owner", session.owner]
+    if (identity := identities.find(session.identity)) is not None:
+        options += ["--identity", str(identity.directory), "--mds-grpc", session.grpc_address]
+    elif session.identity is not None:
+        options += ["--identity", session.identity]
     # Other users can read a command line, but not an environment. The file is read here because it
     # can be a pipe or standard input.
     password = session.root_password()

@@ -25,9 +25,11 @@ from gateway.attach.device import Device, Way, devices, find
 from gateway.attach.kernel import Kernel, take_name
 from gateway.attach.notes import folder_of, trouble_of
 from gateway.attach.request import Request
-from gateway.attach.supervisor import end_supervisor, supervisor_of
+from gateway.attach.supervisor import Attachment, end_supervisor, supervisor_of
 from gateway.attach.use import mounted_at, unused, users_of
 from gateway.errors import CopygateError
+from gateway.nbd.client import Connection
+from gateway.nbd.tls import Tls
 
 log = logging.getLogger("gateway.attach")
 
@@ -84,6 +86,10 @@ def attach(
     read_only: bool = False,
     timeout_s: int | None = None,
     log_level: str = "info",
+    tls: bool = False,
+    tls_certificates: str | Path | None = None,
+    tls_psk: str | Path | None = None,
+    tls_user: str | None = None,
     cancel: threading.Event | None = None,
 ) -> Attached:
     """Attaches a volume or snapshot, and returns when its device exists.
@@ -96,16 +102,19 @@ def attach(
         is the driver of the existing device, otherwise "nbd".
     timeout_s: how long IO waits for an unreachable server before it fails. None: forever.
     log_level: for the background process, which logs to /run/copygate-attach/VOLUME/log.
+    tls, tls_certificates, tls_psk: connect to `server` with TLS, using the session's identity, a
+        certificate directory or a key file. `tls_user` selects one of several keys.
     cancel: stops the wait for the background process. That process continues; `detach` ends it.
     """
     monitor = Monitor(cancel=cancel)
     monitor.check()
     request = Request.checked(
-        volume, by=by, server=server, read_only=read_only, timeout_s=timeout_s, log_level=log_level
-    )
+        volume, by=by, server=server, read_only=read_only, timeout_s=timeout_s, log_level=log_level,
+        tls=Tls.chosen(session, tls, tls_certificates, tls_psk, side="client", user=tls_user),
+    )  # fmt: skip
     if request.by == "ublk":
         return describe(_attach_by_ublk(session, request, monitor))
-    return describe(_outside_event_loop(lambda: _attach_by_nbd(request, monitor)))
+    return describe(_outside_event_loop(lambda: _attach_by_nbd(session, request, monitor)))
 
 
 def _outside_event_loop(work: Callable[[], _T]) -> _T:
@@ -120,13 +129,15 @@ def _outside_event_loop(work: Callable[[], _T]) -> _T:
     return work()
 
 
-def _attach_by_nbd(request: Request, monitor: Monitor) -> Device:
+def _attach_by_nbd(session: Session, request: Request, monitor: Monitor) -> Device:
     with contextlib.closing(Kernel()) as kernel:
         if supervisor_of(request.volume):
             device = supervisor.attached(kernel, request.volume, read_only=request.read_only)
             if device is not None:  # also when its server is away
                 return device
         wanted = request.for_nbd()
+        if wanted.tls is not None:
+            return _attach_with_tls(session, request, wanted, monitor)
         device = supervisor.attach(kernel, wanted)
     with launch.start(request, launch.nbd_command(request, wanted.server)) as process:
         await_link(device)
@@ -137,6 +148,17 @@ def _attach_by_nbd(request: Request, monitor: Monitor) -> Device:
                 hint="fix the error shown in the log, then attach the volume again",
             )
     return device
+
+
+def _attach_with_tls(
+    session: Session, request: Request, wanted: Attachment, monitor: Monitor
+) -> Device:
+    """The background process creates the device, because the data passes through that process."""
+    if request.device is not None:
+        request.device.check_access(read_only=request.read_only)
+    with Connection(wanted.server, wanted.tls) as connection:
+        connection.info(wanted.volume)  # the background process would retry a refusal forever
+    return _start_serving(request, launch.nbd_command(request, wanted.server, session), monitor)
 
 
 def _attach_by_ublk(session: Session, request: Request, monitor: Monitor) -> Device:
@@ -151,8 +173,14 @@ def _attach_by_ublk(session: Session, request: Request, monitor: Monitor) -> Dev
     else:  # The background process would retry a missing volume or a wrong password forever.
         with session.core() as client, client.open_volume(volume, read_only=True):
             pass
+    return _start_serving(request, launch.ublk_command(request, session), monitor)
+
+
+def _start_serving(request: Request, command: launch.Command, monitor: Monitor) -> Device:
+    """Starts a background process that creates the device, and waits for the device."""
+    volume = request.volume
     log_file = folder_of(volume) / "log"
-    with launch.start(request, launch.ublk_command(request, session)) as process:
+    with launch.start(request, command) as process:
         if not process.responds(monitor, PATIENCE_S):
             log.warning(
                 "volume %s is not served yet: see %s for the cause, or run `copygate detach %s` "

@@ -17,6 +17,7 @@ FOLDER = Path("/run/copygate-attach")
 NAME_MAX = 200
 
 _TROUBLE = "trouble"
+_ENCRYPTED = "tls"
 
 _WRITES, _DISCARDS = 4, 11
 """Of the words in a disk's `stat`."""
@@ -51,6 +52,19 @@ def trouble_of(volume: str) -> str:
 def note_trouble(folder: Path, trouble: str) -> None:
     """For `trouble_of`, in the volume's folder."""
     _write(folder / _TROUBLE, trouble)
+
+
+def note_encryption(folder: Path, *, encrypted: bool) -> None:
+    """For `is_encrypted`, in the volume's folder."""
+    _write(folder / _ENCRYPTED, "yes" if encrypted else "")
+
+
+def is_encrypted(volume: str) -> bool:
+    """Whether the volume's NBD device was attached with TLS."""
+    try:
+        return bool((folder_of(volume) / _ENCRYPTED).read_text())
+    except FileNotFoundError:
+        return False
 
 
 def writes_of(disk: Path) -> int:

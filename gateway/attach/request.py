@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from gateway.attach.device import Device, Way, find
-from gateway.attach.supervisor import Attachment
+from gateway.attach.notes import is_encrypted
+from gateway.attach.supervisor import Attachment, supervisor_of
 from gateway.daemon.run_folder import folders, socket_name, stores
 from gateway.errors import (
     BusyError,
@@ -19,6 +20,7 @@ from gateway.errors import (
 from gateway.nbd.client import Connection
 from gateway.nbd.nbdkit import parse_nbd
 from gateway.nbd.options import TIMEOUT_MAX_S
+from gateway.nbd.tls import Tls
 from gateway.rpc.endpoint import Endpoint
 from gateway.rpc.sockets import accepts
 
@@ -41,6 +43,7 @@ class Request:
     log_level: str
     device: Device | None
     """The volume's device, if it is already attached."""
+    tls: Tls | None = None
 
     @staticmethod
     def checked(
@@ -51,6 +54,7 @@ class Request:
         read_only: bool = False,
         timeout_s: int | None = None,
         log_level: str = "info",
+        tls: Tls | None = None,
     ) -> Request:
         """Raises InvalidArgumentError, or BusyError if the volume is attached by the other driver.
 
@@ -78,7 +82,20 @@ class Request:
             raise InvalidArgumentError(
                 "--server requires --by nbd", hint="with --by ublk, select the cluster with --mds"
             )
-        return Request(name, by, server, read_only, timeout_s, log_level, device)
+        if tls is not None and not server:
+            raise InvalidArgumentError(
+                "the --tls options require --by nbd and --server",
+                hint="--by ublk uses TLS whenever the machine has a cluster identity",
+            )
+        if device is not None and tls is not None and not is_encrypted(name):
+            raise BusyError(
+                f"volume {name} is already attached without TLS",
+                context={"device": device.path},
+                hint=f"run `copygate detach {name}`, then attach it again",
+            )
+        if device is not None and tls is None and by == "nbd" and is_encrypted(name):
+            _refuse_plain_supervisor(name)
+        return Request(name, by, server, read_only, timeout_s, log_level, device, tls)
 
     def for_nbd(self) -> Attachment:
         """Resolves the NBD server. Raises as `find_server`."""
@@ -86,7 +103,16 @@ class Request:
             server = parse_nbd(self.server, "--server", allow_remote=True)
         else:
             server = find_server(self.volume)
-        return Attachment(self.volume, server, self.read_only, self.timeout_s)
+        return Attachment(self.volume, server, self.read_only, self.timeout_s, self.tls)
+
+
+def _refuse_plain_supervisor(volume: str) -> None:
+    """A new supervisor would reconnect the encrypted device without TLS."""
+    if supervisor_of(volume) is None:
+        raise InvalidArgumentError(
+            f"volume {volume} was attached with TLS",
+            hint="repeat the command with its --tls options",
+        )
 
 
 def _check_choice(name: str, value: str, choices: tuple[str, ...]) -> None:

@@ -39,6 +39,7 @@ class Served:
     read_only: bool = False
     timeout_s: int | None = None
     """After so long a request fails; None: never."""
+    identity: str | None = None
 
     def open(self, *, seen: bytes = b"", lost: bool = False) -> Server:
         """Takes the volume over, unless it is read-only. `seen`: by the device's last server;
@@ -48,6 +49,7 @@ class Served:
             mds=self.mds,
             owner=self.owner,
             root_password=self.root_password,
+            identity=self.identity,
             read_only=self.read_only,
             lost=lost,
             seen=seen,

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Looks after an attached volume: the kernel gets a new connection when its own is lost, and is
 told when the volume has grown. Without this process the device works until its server goes
-away."""
+away. With TLS, the device's data passes through this process, and waits without it."""
 
 from __future__ import annotations
 
@@ -17,11 +17,19 @@ from pathlib import Path
 
 from gateway.attach.device import Device, find, whole_blocks
 from gateway.attach.kernel import Kernel, take_name
-from gateway.attach.notes import Seen, folder_of, make_folder_of, note_trouble, writes_of
+from gateway.attach.notes import (
+    Seen,
+    folder_of,
+    make_folder_of,
+    note_encryption,
+    note_trouble,
+    writes_of,
+)
 from gateway.daemon.backoff import Backoff
 from gateway.daemon.folder import HOLDER_MAX
 from gateway.errors import BusyError, CopygateError, FencedError, UnavailableError
 from gateway.nbd.client import READ_ONLY, Connection
+from gateway.nbd.tls import Tls
 from gateway.rpc.endpoint import Endpoint
 
 log = logging.getLogger("gateway.attach")
@@ -42,6 +50,7 @@ class Attachment:
     read_only: bool = False
     timeout_s: int | None = None
     """So long requests wait for a server that is away; None: for ever."""
+    tls: Tls | None = None
 
 
 def supervisor_of(volume: str) -> int | None:
@@ -85,13 +94,14 @@ def attach(kernel: Kernel, wanted: Attachment) -> Device:
         device = attached(kernel, wanted.volume, read_only=wanted.read_only)
         if device is not None:
             return device
-        with Connection(wanted.server) as connection:
+        with Connection(wanted.server, wanted.tls) as connection:
             export = connection.go(wanted.volume)
             if wanted.read_only:
                 export = replace(export, flags=export.flags | READ_ONLY)
             folder = folder_of(wanted.volume)
             writes = {disk.name: writes_of(disk) for disk in Path("/sys/block").glob("nbd*")}
             Seen(export.seen).write(folder)  # before the device can write
+            note_encryption(folder, encrypted=wanted.tls is not None)
             device = kernel.connect(wanted.volume, connection.socket, export, wanted.timeout_s)
             Seen(export.seen, writes.get(device.name, 0)).write(folder)
             note_trouble(folder, "")
@@ -170,7 +180,7 @@ class _Sizes:
         """What the device should have. None: the server is away."""
         try:
             if self._connection is None:
-                self._connection = Connection(self._wanted.server)
+                self._connection = Connection(self._wanted.server, self._wanted.tls)
             return whole_blocks(self._connection.info(self._wanted.volume).size)
         except CopygateError:
             self.close()
@@ -202,7 +212,7 @@ def _reconnect(kernel: Kernel, wanted: Attachment, device: Device) -> None:
     seen = Seen.read(folder)
     while find(wanted.volume) is not None:
         try:
-            with Connection(wanted.server) as connection:
+            with Connection(wanted.server, wanted.tls) as connection:
                 export = connection.go(wanted.volume, seen.claim_of(device))
                 replace(seen, told=export.seen).write(folder)
                 kernel.reconnect(device, connection.socket)

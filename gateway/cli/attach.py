@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import sys
+from pathlib import Path
 
 import click
 
@@ -13,6 +14,7 @@ from gateway.attach.foreground import run
 from gateway.attach.manager import LINK_TIMEOUT_S, PATIENCE_S, log  # noqa: F401 - moved names
 from gateway.attach.request import WAYS, Request, find_server  # noqa: F401 - moved names
 from gateway.cli.app import VOLUME, App, TimeoutType, pass_app, table
+from gateway.nbd.tls import Tls
 from gateway.units import format_size
 
 
@@ -28,6 +30,17 @@ from gateway.units import format_size
     help="Address of the NBD server (default: the server on this machine that exports the "
     "volume).",
 )  # fmt: skip
+@click.option("--tls", is_flag=True, help="Connect to --server with TLS and the cluster identity.")
+@click.option(
+    "--tls-certificates", metavar="DIR", type=click.Path(path_type=Path),
+    help="Connect to --server with TLS. DIR contains ca-cert.pem, client-cert.pem and "
+    "client-key.pem.",
+)  # fmt: skip
+@click.option(
+    "--tls-psk", metavar="FILE", type=click.Path(path_type=Path),
+    help="Connect to --server with TLS and a pre-shared key. FILE has lines of USER:HEXKEY.",
+)  # fmt: skip
+@click.option("--tls-user", metavar="USER", help="With --tls-psk: which of several keys to use.")
 @click.option("--read-only", is_flag=True, help="Create a read-only device.")
 @click.option(
     "--timeout", type=TimeoutType(), default="forever", metavar="SECONDS|forever",
@@ -45,6 +58,10 @@ def attach_command(
     volume: str,
     by: Way | None,
     server: str | None,
+    tls: bool,
+    tls_certificates: Path | None,
+    tls_psk: Path | None,
+    tls_user: str | None,
     read_only: bool,
     timeout: str,
     foreground: bool,
@@ -59,12 +76,14 @@ def attach_command(
         request = Request.checked(
             volume, by=by, server=server, read_only=read_only, timeout_s=timeout_s,
             log_level=app.log_level,
+            tls=Tls.chosen(app, tls, tls_certificates, tls_psk, side="client", user=tls_user),
         )  # fmt: skip
         run(app, request, lambda attached: _tell(app, attached))
         return
     attached = manager.attach(
         app, volume, by=by, server=server, read_only=read_only, timeout_s=timeout_s,
-        log_level=app.log_level,
+        log_level=app.log_level, tls=tls, tls_certificates=tls_certificates, tls_psk=tls_psk,
+        tls_user=tls_user,
     )  # fmt: skip
     _tell(app, attached)
 
