@@ -27,7 +27,7 @@ from gateway.security.audit import AuditLog
 log = logging.getLogger("gateway.nbd")
 
 HANDSHAKES_MAX = 512
-"""A further connection displaces the oldest one that has not authenticated."""
+"""A further connection displaces the oldest one that has not been admitted."""
 CLIENTS_MAX = 1024
 REVIEW_S = 2.0
 """How often the access of connected clients is checked."""
@@ -121,6 +121,7 @@ class Relay:
         with contextlib.suppress(OSError, EOFError):
             if not await client.authenticate():
                 return
+            await client.admit()
             del self._handshakes[client]
             if len(self._tasks) - len(self._handshakes) > CLIENTS_MAX:
                 client.record_refusal("NbdConnect", "too many clients are connected")

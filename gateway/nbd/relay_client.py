@@ -12,6 +12,7 @@ import contextlib
 import os
 import socket
 from dataclasses import dataclass
+from typing import NoReturn
 
 from gateway.errors import CopygateError
 from gateway.nbd import protocol as nbd
@@ -46,8 +47,8 @@ class Opened:
 
 
 class Client:
-    """Call `authenticate`, `serve` and `close`. The first two raise OSError or EOFError when the
-    connection ends early."""
+    """Call `authenticate`, `admit`, `serve` and `close`. The first three raise OSError or EOFError
+    when the connection ends early."""
 
     def __init__(
         self, sock: socket.socket, address: str, settings: Settings, access: Access, audit: AuditLog
@@ -142,24 +143,26 @@ class Client:
 
     # ---- With TLS
 
-    async def serve(self) -> None:
-        """Returns when the connection has ended."""
+    async def admit(self) -> None:
+        """Returns if the client may stay. Otherwise the client gets the reason until it leaves."""
         assert self.peer is not None  # noqa: S101 - authenticated
         try:
             await self._access.refresh([self.peer])
         except CopygateError as error:
             await self._turn_away(nbd.ERR_SHUTDOWN, f"cannot check the client's access: {error}")
-            return
         if self.peer.refusal:
             await self._turn_away(nbd.ERR_POLICY, self.peer.refusal)
-            return
         self.peer.admitted = True
+
+    async def serve(self) -> None:
+        """Returns when the connection has ended."""
+        assert self.peer is not None  # noqa: S101 - authenticated
         while self.opened is None:
             async with asyncio.timeout(OPTION_S):
                 await self._negotiate(self.peer, *await self._next_option())
         await self._client.forward(await self._connected())
 
-    async def _turn_away(self, error: int, reason: str) -> None:
+    async def _turn_away(self, error: int, reason: str) -> NoReturn:
         """Clients ignore errors of some options, so each option gets the reason."""
         self.record_refusal("NbdConnect", reason)
         async with asyncio.timeout(HANDSHAKE_S):
@@ -191,7 +194,7 @@ class Client:
             self.record_refusal("NbdOpen", reason, path)
             await self._refuse(option, nbd.ERR_POLICY, reason)
             return
-        wanted = Opened(path, peer.allows(path, write=True))
+        wanted = Opened(path, not self._settings.read_only and peer.allows(path, write=True))
         server = await self._connected()
         await server.write(nbd.pack_option(nbd.OPT_READ_ONLY, bytes([not wanted.writable])))
         if await server.read(nbd.REPLY.size) != nbd.pack_reply(nbd.OPT_READ_ONLY, nbd.REP_ACK):

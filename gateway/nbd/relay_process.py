@@ -80,6 +80,7 @@ class RelayProcess:
             listener_fd=sockets.public.fileno(),
             server_fd=sockets.private_path,
             unnamed=export.volume if export.volume is not None else export.default,
+            read_only=export.read_only,
             mds_grpc=session.grpc_address if tls.kind == "cluster" else "",
             owner=export.owner,
             root_password=session.root_password(),

@@ -21,6 +21,7 @@ class Settings:
     """An O_PATH descriptor of the server's unix socket."""
     unnamed: str | None
     """The volume for clients that give no export name."""
+    read_only: bool
     mds_grpc: str
     owner: str
     root_password: str | None = field(repr=False)

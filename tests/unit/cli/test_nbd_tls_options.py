@@ -6,11 +6,12 @@ from support.nbd_tls import OwnAuthority
 from support.pki import Authority
 
 from gateway.api.session import Session
-from gateway.attach import launch
+from gateway.attach import launch, notes
+from gateway.attach.device import Device
 from gateway.attach.request import Request
 from gateway.cli.app import App
 from gateway.cli.main import cli
-from gateway.errors import ConfigError, InvalidArgumentError
+from gateway.errors import BusyError, ConfigError, InvalidArgumentError
 from gateway.nbd.tls import Tls, read_keys
 from gateway.rpc.endpoint import Endpoint
 
@@ -94,3 +95,17 @@ def test_supervisor_of_a_device_receives_the_tls_options(tmp_path, monkeypatch):
         assert received.pop() == request
         with pytest.raises(InvalidArgumentError, match="--server"):
             Request.checked("vol", by="ublk", tls=tls)
+
+
+def test_attached_device_does_not_change_between_plain_and_tls(tmp_path, monkeypatch):
+    monkeypatch.setattr(notes, "FOLDER", tmp_path)
+    monkeypatch.setattr(
+        "gateway.attach.request.find", lambda name: Device("nbd0", name, 512, False)
+    )
+    tls, server = Tls("psk", "/keys", "client"), "tcp:127.0.0.1:10809"
+    with pytest.raises(BusyError, match="without TLS"):
+        Request.checked("vol", server=server, tls=tls)
+    notes.note_encryption(notes.make_folder_of("vol"), encrypted=True)
+    assert Request.checked("vol", server=server, tls=tls).for_nbd().tls == tls
+    with pytest.raises(InvalidArgumentError, match="attached with TLS"):
+        Request.checked("vol", server=server)
