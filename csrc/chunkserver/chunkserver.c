@@ -51,6 +51,15 @@ static void superseded(void *context) {
     notify(context);
 }
 
+static void access_outdated(void *context) {
+    notify(context);
+}
+
+static bool peer_is_enabled(void *context, uint64_t credential_id) {
+    const struct cg_chunkserver *server = context;
+    return cg_access_is_enabled(server->access, credential_id);
+}
+
 static void send_message(void *context, uint64_t group, const struct cg_raft_message *message,
                          struct cg_log_entry *const *entries) {
     struct cg_chunkserver *server = context;
@@ -164,14 +173,17 @@ static int open_peers(struct cg_chunkserver *server) {
         .superseded = superseded,
         .is_full = is_full,
         .full = peer_full,
+        .is_enabled = peer_is_enabled,
         .context = server,
     };
     int result = cg_peers_create(server->reactor, server->peers_pool, &events, &server->peers);
     if (result != 0) {
         snprintf(server->error, server->error_size, "cannot set up peer connections: %s",
                  strerror(-result));
+        return result;
     }
-    return result;
+    cg_peers_secure(server->peers, server->identity);
+    return 0;
 }
 
 static int open_store(struct cg_chunkserver *server) {
@@ -371,6 +383,8 @@ static void free_server(struct cg_chunkserver *server) {
     }
     pthread_cond_destroy(&server->changed);
     pthread_mutex_destroy(&server->mutex);
+    cg_access_destroy(server->access);
+    cg_identity_close(server->identity);
     free((void *)(uintptr_t)server->options.folder);
     free((void *)(uintptr_t)server->options.listen);
     free((void *)(uintptr_t)server->options.advertise);
@@ -385,6 +399,7 @@ static struct cg_chunkserver *make_server(const struct cg_chunkserver_options *o
     pthread_mutex_init(&server->mutex, NULL);
     pthread_cond_init(&server->changed, NULL);
     server->options = *options;
+    server->options.identity = NULL; // the caller's
     server->options.folder = strdup(options->folder);
     server->options.listen = strdup(options->listen);
     server->options.advertise = options->advertise != NULL ? strdup(options->advertise) : NULL;
@@ -395,6 +410,18 @@ static struct cg_chunkserver *make_server(const struct cg_chunkserver_options *o
         return NULL;
     }
     return server;
+}
+
+static int open_identity(struct cg_chunkserver *server, const char *directory) {
+    char why[CG_IDENTITY_ERROR_SIZE] = "out of memory";
+    int result = directory != NULL ? cg_identity_open(directory, &server->identity, why) : 0;
+    if (result == 0 && server->identity != NULL) {
+        result = cg_access_create(access_outdated, server, &server->access);
+    }
+    if (result != 0) {
+        snprintf(server->error, server->error_size, "%s", why);
+    }
+    return result;
 }
 
 int cg_chunkserver_start(const struct cg_chunkserver_options *options, struct cg_chunkserver **out,
@@ -410,7 +437,12 @@ int cg_chunkserver_start(const struct cg_chunkserver_options *options, struct cg
     }
     server->error = error;
     server->error_size = error_size;
-    int result = -pthread_create(&server->thread, NULL, thread_main, server);
+    int result = open_identity(server, options->identity);
+    if (result != 0) {
+        free_server(server);
+        return result;
+    }
+    result = -pthread_create(&server->thread, NULL, thread_main, server);
     if (result != 0) {
         snprintf(error, error_size, "cannot start a thread: %s", strerror(-result));
         free_server(server);

@@ -15,6 +15,7 @@
 #include "chunkserver/log/copyset_log.h"
 #include "chunkserver/peers/peers.h"
 #include "chunkserver/recovery/recovery.h"
+#include "chunkserver/service/access.h"
 #include "chunkserver/store/store.h"
 #include "rpc/home.h"
 
@@ -24,6 +25,7 @@ struct cg_chunkserver_options {
     const char *folder;    // exists; empty or formatted before
     const char *listen;    // comma-separated endpoints, see rpc/endpoint.h; a port of 0 picks one
     const char *advertise; // "ip:port" that GetLeader answers; NULL: the first TCP endpoint bound
+    const char *identity;  // directory (rpc/tls.h), with the role chunkserver; NULL: none
     uint64_t wal_bytes;    // 0: 1 GiB
     // Buffers of requests in flight; 0: 64 MiB. Beyond it: OVERLOAD. Besides, entries of the logs
     // stay in memory for members that lag, up to half as much or 32 MiB.
@@ -69,7 +71,7 @@ void cg_chunkserver_address(const struct cg_chunkserver *server, char *out, size
 void cg_chunkserver_home(struct cg_chunkserver *server, struct cg_home *out);
 
 // An eventfd that becomes readable when who leads, the term or the members of any copyset have
-// changed. Open until cg_chunkserver_stop.
+// changed, or when the access list may be outdated. Open until cg_chunkserver_stop.
 int cg_chunkserver_event_fd(const struct cg_chunkserver *server);
 
 // Where a chunkserver of the cluster is, this one included: "ip:port", and which start of it is the
@@ -77,6 +79,13 @@ int cg_chunkserver_event_fd(const struct cg_chunkserver *server);
 // 0, -EINVAL, -EHOSTUNREACH, or as cg_peers_set.
 int cg_chunkserver_set_peer(struct cg_chunkserver *server, uint32_t chunkserver,
                             uint32_t incarnation, const char *address);
+
+// ---- Access control: see service/access.h. Without an identity these return -ENOTSUP.
+
+// 0 or -ENOMEM. No certificate is admitted before the first call.
+int cg_chunkserver_set_access(struct cg_chunkserver *server, struct cg_access_list list);
+int cg_chunkserver_set_next_chunk(struct cg_chunkserver *server, uint64_t next_chunk);
+int cg_chunkserver_access_report(struct cg_chunkserver *server, struct cg_access_report *out);
 
 // ---- Copysets
 

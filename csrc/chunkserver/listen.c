@@ -78,7 +78,9 @@ void cg_open_door(struct cg_chunkserver *server) {
         server->options.advertise != NULL ? server->options.advertise : server->address;
     struct cg_endpoint beside;
     cg_endpoint_beside(address, &beside);
-    int result = beside.length == 0 ? 0 : cg_server_listen(server->server, &beside, NULL);
+    // With an identity, callers of a TCP address authenticate even if they are on this machine.
+    bool wanted = beside.length != 0 && server->identity == NULL;
+    int result = wanted ? cg_server_listen(server->server, &beside, NULL) : 0;
     if (result != 0) {
         cg_log(CG_LOG_WARNING, "local clients will use TCP: cannot listen on the Unix socket: %s",
                strerror(-result));
@@ -106,8 +108,12 @@ int cg_open_service(struct cg_chunkserver *server) {
         .metrics = cg_metrics_answer,
         .metrics_context = server,
         .closed = true,
+        .identity = server->identity,
     };
-    int result = cg_server_create(server->reactor, &options, &server->server);
+    int result = server->access != NULL ? cg_access_guard(server->access, &options) : 0;
+    if (result == 0) {
+        result = cg_server_create(server->reactor, &options, &server->server);
+    }
     if (result != 0) {
         snprintf(server->error, server->error_size, "cannot create the RPC server: %s",
                  strerror(-result));

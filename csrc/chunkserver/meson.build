@@ -83,6 +83,7 @@ recovery_dep = declare_dependency(
 
 chunkserver_lib = static_library('copygate-chunkserver',
   files(
+    'service/access.c', 'service/access_rules.c', 'service/ticket.c', 'host_access.c',
     'service/chunk_request.c', 'service/control.c', 'service/epoch_raise.c', 'service/read.c',
     'service/request.c', 'service/service.c', 'service/turns.c', 'service/write.c',
     'chunkserver.c', 'host_calls.c', 'host_replicas.c', 'inventory.c', 'limits.c', 'listen.c',

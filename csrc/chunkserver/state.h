@@ -39,6 +39,8 @@ struct cg_chunkserver {
     struct cg_buffer_pool *peers_pool;
     struct cg_peers *peers;
     struct cg_store *store;
+    struct cg_identity *identity; // NULL: all connections are plain
+    struct cg_access *access;     // NULL without an identity
     struct cg_server *server;
     struct cg_service service;
     struct cg_recovery *recovery;

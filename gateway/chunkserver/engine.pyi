@@ -18,4 +18,5 @@ def Chunkserver(  # noqa: N802 - a class, whose methods are written down once
     backlog: str = "auto",
     backend: str = "auto",
     silent: bool = False,
+    identity: str | None = None,
 ) -> Engine: ...

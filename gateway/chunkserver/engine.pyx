@@ -11,21 +11,23 @@ raises one of :mod:`gateway.errors`, a failed call OSError.
 import errno as _errno
 import os
 import threading
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from cpython.pycapsule cimport PyCapsule_New
-from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free
-from libc.string cimport memset
+from libc.string cimport memcpy, memset
 
 from gateway import errors
 from gateway.chunkserver.engine_api import (
+    AccessReport,
     BadBlock,
     Change,
     Chunk,
     Copyset,
     Member,
     Progress,
+    Refusal,
     Scrub,
     Stats,
 )
@@ -170,6 +172,42 @@ cdef extern from "rpc/home.h" nogil:
         pass
 
 
+cdef extern from "chunkserver/service/access.h" nogil:
+    enum:
+        CG_TICKET_KEY_SIZE
+        CG_REFUSALS_MAX
+        CG_PLAIN_PEERS_MAX
+        CG_ENDPOINT_TEXT_MAX
+
+    struct cg_principal:
+        uint64_t credential_id
+        char *name
+
+    struct cg_credential:
+        uint64_t id
+        uint32_t scope_version
+
+    struct cg_access_list:
+        bint provisional
+        const cg_credential *credentials
+        uint32_t count
+        uint8_t ticket_key[CG_TICKET_KEY_SIZE]
+
+    struct cg_refusal:
+        cg_principal principal
+        char *address
+        const char *method
+        uint64_t volume
+        char *reason
+
+    struct cg_access_report:
+        cg_refusal refusal[CG_REFUSALS_MAX]
+        uint32_t refusal_count
+        uint64_t refusals_dropped
+        char plain_peer[CG_PLAIN_PEERS_MAX][CG_ENDPOINT_TEXT_MAX]
+        uint32_t plain_peer_count
+
+
 cdef extern from "chunkserver/chunkserver.h" nogil:
     struct cg_chunkserver:
         pass
@@ -178,6 +216,7 @@ cdef extern from "chunkserver/chunkserver.h" nogil:
         const char *folder
         const char *listen
         const char *advertise
+        const char *identity
         uint64_t wal_bytes
         uint64_t memory_bytes
         uint64_t chunk_cache_bytes
@@ -247,6 +286,9 @@ cdef extern from "chunkserver/chunkserver.h" nogil:
     int cg_chunkserver_event_fd(const cg_chunkserver *server)
     int cg_chunkserver_set_peer(
         cg_chunkserver *server, uint32_t chunkserver, uint32_t incarnation, const char *address)
+    int cg_chunkserver_set_access(cg_chunkserver *server, cg_access_list listed)
+    int cg_chunkserver_set_next_chunk(cg_chunkserver *server, uint64_t next_chunk)
+    int cg_chunkserver_access_report(cg_chunkserver *server, cg_access_report *out)
     int cg_chunkserver_add_copyset(cg_chunkserver *server, const cg_copyset_spec *spec)
     int cg_chunkserver_remove_copyset(
         cg_chunkserver *server, uint32_t pool, uint32_t copyset, uint64_t member)
@@ -389,6 +431,21 @@ cdef _copyset(const cg_chunkserver_copyset *c):
     )
 
 
+cdef str _text(const char *text):
+    return (<bytes>text).decode(errors="replace")
+
+
+cdef _refusal(const cg_refusal *r):
+    return Refusal(
+        user=_text(r.principal.name),
+        credential_id=r.principal.credential_id,
+        address=_text(r.address),
+        method=_text(r.method) if r.method != NULL else "",
+        volume_id=r.volume,
+        reason=_text(r.reason),
+    )
+
+
 cdef class Chunkserver:
     """A running chunkserver on one folder. The start blocks while the log is replayed."""
 
@@ -418,6 +475,7 @@ cdef class Chunkserver:
         backlog: str = "auto",
         backend: str = "auto",
         silent: bool = False,
+        identity: str | None = None,
     ) -> None:
         if self._server != NULL:
             raise RuntimeError("the chunkserver is already running")
@@ -431,6 +489,9 @@ cdef class Chunkserver:
         options.listen = listen_bytes
         if advertise_bytes is not None:
             options.advertise = advertise_bytes
+        identity_bytes = os.fsencode(identity) if identity is not None else None
+        if identity_bytes is not None:
+            options.identity = identity_bytes
         options.wal_bytes = _in_range("wal_bytes", wal_bytes, _UINT64_MAX)
         options.memory_bytes = _in_range("memory_bytes", memory_bytes, _UINT64_MAX)
         options.chunk_cache_bytes = _in_range("chunk_cache_bytes", chunk_cache_bytes, _UINT64_MAX)
@@ -540,6 +601,65 @@ cdef class Chunkserver:
         with nogil:
             result = cg_chunkserver_set_peer(server, c_chunkserver, c_incarnation, c_address)
         self._leave(result)
+
+    def set_access(
+        self, credentials: Mapping[int, int], ticket_key: bytes, *, provisional: bool = False
+    ) -> None:
+        """Admits these credential IDs, each with its scope version, and closes the connections of
+        others. `provisional` admits every valid certificate. OSError with ENOTSUP without an
+        identity."""
+        if len(ticket_key) != CG_TICKET_KEY_SIZE:
+            raise errors.InvalidArgumentError(f"a ticket key has {CG_TICKET_KEY_SIZE} bytes")
+        cdef cg_access_list listed
+        cdef cg_chunkserver *server
+        cdef int result
+        cdef cg_credential *array = <cg_credential *>calloc(
+            len(credentials) + 1, sizeof(cg_credential))
+        if array == NULL:
+            raise MemoryError
+        try:
+            for i, (credential, version) in enumerate(credentials.items()):
+                array[i].id = _in_range("credential", credential, _UINT64_MAX)
+                array[i].scope_version = _in_range("scope version", version, _UINT32_MAX)
+            listed.provisional = provisional
+            listed.credentials = array
+            listed.count = len(credentials)
+            memcpy(listed.ticket_key, <const char *>ticket_key, CG_TICKET_KEY_SIZE)
+            server = self._enter()
+            with nogil:
+                result = cg_chunkserver_set_access(server, listed)
+            self._leave(result)
+        finally:
+            free(array)
+
+    def set_next_chunk(self, number: int) -> None:
+        """Lets clients with tickets change chunks whose numbers are lower."""
+        cdef uint64_t c_number = _in_range("number", number, _UINT64_MAX)
+        cdef int result
+        cdef cg_chunkserver *server = self._enter()
+        with nogil:
+            result = cg_chunkserver_set_next_chunk(server, c_number)
+        self._leave(result)
+
+    def access_report(self) -> AccessReport:
+        """The refusals since the last call, and the callers that use plain TCP."""
+        cdef cg_chunkserver *server
+        cdef int result
+        cdef cg_access_report *report = <cg_access_report *>calloc(1, sizeof(cg_access_report))
+        if report == NULL:
+            raise MemoryError
+        try:
+            server = self._enter()
+            with nogil:
+                result = cg_chunkserver_access_report(server, report)
+            self._leave(result)
+            return AccessReport(
+                [_refusal(&report.refusal[i]) for i in range(report.refusal_count)],
+                report.refusals_dropped,
+                [_text(report.plain_peer[i]).strip("[]") for i in range(report.plain_peer_count)],
+            )
+        finally:
+            free(report)
 
     def add_copyset(
         self, pool: int, copyset: int, *, member: int, founders: Sequence[int] = ()

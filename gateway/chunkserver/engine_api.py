@@ -4,7 +4,7 @@ bring another."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Literal, NamedTuple, Protocol
 
 from gateway._tuples import fixed_length
@@ -188,6 +188,30 @@ class Stats(NamedTuple):
     """Whose metadata were bad."""
 
 
+class Refusal(NamedTuple):
+    """A connection or a request that access control refused."""
+
+    user: str
+    """Empty without a verified certificate."""
+    credential_id: int
+    address: str
+    method: str
+    """Empty for a connection."""
+    volume_id: int
+    """0 if the request named none."""
+    reason: str
+
+
+class AccessReport(NamedTuple):
+    """What access control has seen."""
+
+    refusals: list[Refusal]
+    dropped: int
+    """Further refusals, for which the engine had no room."""
+    plain_peers: list[str]
+    """IP addresses of open plain TCP connections that have sent a request."""
+
+
 class Engine(Protocol):
     """One disk. Calls block for as long as a durable write takes, and raise OSError; they may come
     from any thread."""
@@ -202,6 +226,11 @@ class Engine(Protocol):
     def event_fd(self) -> int: ...
     def admit(self, chunkserver: int, cluster: int, incarnation: int) -> None: ...
     def set_peer(self, chunkserver: int, address: str, incarnation: int = 0) -> None: ...
+    def set_access(
+        self, credentials: Mapping[int, int], ticket_key: bytes, *, provisional: bool = False
+    ) -> None: ...
+    def set_next_chunk(self, number: int) -> None: ...
+    def access_report(self) -> AccessReport: ...
     def add_copyset(
         self, pool: int, copyset: int, *, member: int, founders: Sequence[int] = ()
     ) -> None: ...

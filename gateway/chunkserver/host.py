@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from uuid import UUID
 
 from gateway.chunkserver import addresses, memory, replicas, reports
+from gateway.chunkserver.access import Access, option_of
 from gateway.chunkserver.epochs import Epochs, Raised
 from gateway.chunkserver.identity import Identity, place_of
 from gateway.chunkserver.mds_mark import MdsMark
@@ -37,6 +38,7 @@ from gateway.daemon import background, installation
 from gateway.daemon.backoff import Backoff
 from gateway.daemon.run_folder import for_user_and_group
 from gateway.errors import (
+    AccessError,
     CopygateError,
     ExistsError,
     ForeignError,
@@ -51,6 +53,7 @@ from gateway.rpc.endpoint import UNIX_PORT, parse_endpoint
 
 if TYPE_CHECKING:
     from gateway.chunkserver.engine_api import BadBlock, Copyset, Engine, Stats
+    from gateway.security import identity as security
 
 log = logging.getLogger("gateway.chunkserver")
 
@@ -98,6 +101,8 @@ class Settings:
     group: str | None = None
     metrics: str | None = None
     """Where others find the metrics of its process, if not at `listen`: "ip:port"."""
+    identity: security.Identity | None = None
+    """With the role chunkserver. None: all connections are plain."""
 
 
 def open_engine(settings: Settings) -> Engine:
@@ -131,6 +136,7 @@ def open_engine(settings: Settings) -> Engine:
         backlog=settings.backlog,
         backend=settings.backend,
         silent=True,
+        identity=option_of(settings.identity),
     )
     # Nobody can connect before it is admitted.
     for endpoint in (parse_endpoint(text, any_port=True) for text in settings.listen.split(",")):
@@ -145,9 +151,10 @@ class Host:
     def __init__(self, settings: Settings, engine: Engine, mds: MdsClient | None = None) -> None:
         self._settings = settings
         self._engine = engine
-        self._mds = (
-            mds if mds is not None else MdsClient(settings.mds_grpc, timeout_s=CALL_TIMEOUT_S)
+        self._mds = mds or MdsClient(
+            settings.mds_grpc, timeout_s=CALL_TIMEOUT_S, identity=option_of(settings.identity)
         )
+        self._access = settings.identity and Access(settings.identity, engine, settings.folder)
         self._id = 0
         self._mds.interval_s = 1.0
         self._identity = Identity(settings.folder)
@@ -188,6 +195,8 @@ class Host:
         a folder that must not take part.
         """
         asyncio.get_running_loop().add_reader(self._engine.event_fd, self._note_change)
+        if self._access is not None:
+            self._access.start(self._settings.mds_grpc)
         await self._register()
         self._task = background.start(self._heartbeats(), "the chunkserver's heartbeat task")
 
@@ -200,6 +209,8 @@ class Host:
         asyncio.get_running_loop().remove_reader(self._engine.event_fd)
         for task in (self._task, self._chores):
             await background.stop(task)
+        if self._access is not None:
+            await self._access.stop()
         await self._mds.close()
         await asyncio.to_thread(self._mds_mark.save, at_once=True)
         await asyncio.to_thread(self._engine.stop)
@@ -211,6 +222,8 @@ class Host:
             await asyncio.to_thread(
                 self._identity.admitted, response.cluster_uuid, response.incarnation
             )
+        if self._access is not None:
+            await asyncio.to_thread(self._access.take_list, response)
         # Enough of the uuid to tell clusters apart; 0 stands for none.
         cluster = UUID(response.cluster_uuid).time_low or 1 if response.cluster_uuid else 0
         await asyncio.to_thread(
@@ -326,7 +339,7 @@ class Host:
             except OutdatedError as error:
                 self._explain(error)
                 raise
-            except (ForeignError, UnavailableError) as error:
+            except (AccessError, ForeignError, UnavailableError) as error:
                 if told is not type(error):
                     log.warning("heartbeat failed: %s", error)
                     told = type(error)
@@ -379,7 +392,11 @@ class Host:
             installation=installation.THIS.describe(),
         )
         self._tell_space(request.space)
+        if self._access is not None:
+            self._access.report(request)
         response = await self._mds.heartbeat(request)
+        if self._access is not None:
+            await asyncio.to_thread(self._access.take_heartbeat, response)
         if response.HasField("heartbeat_interval_ms"):
             self._mds.interval_s = response.heartbeat_interval_ms / 1000
         if response.HasField("mds_mark"):

@@ -1,6 +1,7 @@
 py.install_sources(
   [
     '__init__.py',
+    'access.py',
     'addresses.py',
     'engine.pyi',
     'engine_api.py',

@@ -15,6 +15,7 @@ from gateway.chunkserver.files import replace, sync_folder
 from gateway.chunkserver.identity import FILE, Identity, encode
 from gateway.errors import ConfigError, InvalidArgumentError
 from gateway.proto import cluster_pb2 as cl
+from gateway.security import audit
 
 MARK = "rejoin"
 FORMAT = "format"
@@ -50,14 +51,14 @@ def check_whole(folder: Path) -> None:
 
 
 def empty(folder: Path, *, replaces: str | None) -> None:
-    """Deletes everything in the folder, whose lock the caller holds. Its next start registers it as
-    a new disk, which gets the replicas of the disk ``replaces``."""
+    """Deletes everything in the folder but the audit log; the caller holds its lock. Its next start
+    registers it as a new disk, which gets the replicas of the disk ``replaces``."""
     replace(folder / MARK, 2 * encode(1, cl.StoredIdentity(replaces=replaces)))
     # Without it no version of the program takes the folder for a chunkserver's.
     (folder / FORMAT).unlink(missing_ok=True)
     sync_folder(folder)
     for entry in folder.iterdir():
-        if entry.name in KEPT:
+        if entry.name in KEPT or entry.name.startswith(audit.FILE_NAME):
             continue
         if entry.is_dir() and not entry.is_symlink():
             shutil.rmtree(entry)

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from gateway.chunkserver import addresses
+from gateway.chunkserver import access, addresses
 from gateway.cli.app import PERIOD, SIZE, App, pass_app, setup_log
 from gateway.daemon.folder import make_folder
 from gateway.daemon.lifecycle import Stopper, run_daemon, stop_with_parent
@@ -18,8 +18,8 @@ from gateway.rpc.endpoint import Endpoint, parse_endpoint, parse_listen
 from gateway.standalone.single_chunkserver import POLL_S, log, start  # noqa: F401 - moved names
 
 REMOTE_HELP = (
-    "Allow addresses other than loopback. This removes the only protection: any client that can "
-    "connect can read and write every volume."
+    "Allow addresses other than loopback without an identity. This removes the only protection: "
+    "any client that can connect can read and write every volume."
 )
 
 REACHED = "any client of {} can read, write and delete all volumes"
@@ -150,11 +150,17 @@ def chunkserver(
     The chunkserver serves the chunks in the directory --data and joins the cluster at --mds-grpc.
     The MDS decides which chunks it stores. The replicas of a chunk are placed in different zones,
     so give all chunkservers of one machine or rack the same --zone.
+
+    With an identity from `copygate join`, TCP connections use mutual TLS, and refused callers are
+    recorded in the file audit.log in --data.
     """
     del pidfile  # only to be found by it
     setup_log(app.log_level)
-    for address in () if listen is None else listen.split(","):
-        parse_listen(address, "--listen", allow_remote=allow_remote)
+    given = [] if listen is None else listen.split(",")
+    endpoints = [parse_endpoint(address, "--listen", any_port=True) for address in given]
+    identity = access.choose_identity(app.identity, endpoints)
+    for address in given:
+        parse_listen(address, "--listen", allow_remote=allow_remote or identity is not None)
     listen, advertise = addresses.choose(
         listen or "", advertise, app.mds_grpc or app.given_mds or ""
     )
@@ -186,11 +192,12 @@ def chunkserver(
             backend=BACKENDS[backend],
             log_level=app.log_level,
             group=group,
+            identity=identity,
         )
         async with contextlib.AsyncExitStack() as stack:
             host = await start(app, settings, metrics_at, stack)
             ready = {"chunkserver": host.address, "id": host.id, "pid": os.getpid()}
-            app.emit(ready, lambda: _tell(ready))
+            app.emit(ready, lambda: _tell(ready, is_open=not access.authenticates(identity)))
             await stopper.wait()
 
     run_daemon(run)  # the engine holds the folder's lock itself
@@ -201,7 +208,7 @@ def metrics_endpoint(text: str | None) -> Endpoint | None:
     return None if text is None else parse_endpoint(text, "--metrics", any_port=True)
 
 
-def _tell(ready: dict[str, Any]) -> None:
+def _tell(ready: dict[str, Any], *, is_open: bool) -> None:
     click.echo(f"chunkserver {ready['id']} ready at {ready['chunkserver']}")
-    if not ready["chunkserver"].startswith("unix:"):
+    if is_open and not ready["chunkserver"].startswith("unix:"):
         click.echo(f"  {REACHED.format(ready['chunkserver'])}")

@@ -12,7 +12,15 @@ import click
 
 from gateway.api.results import to_json
 from gateway.cli.app import SIZE, App, pass_app, quiet_start, setup_log, timeout_option
-from gateway.cli.daemons import BACKLOG, CHUNK_CACHE, GROUP, METRICS, REPLICAS, metrics_endpoint
+from gateway.cli.daemons import (
+    BACKLOG,
+    CHUNK_CACHE,
+    GROUP,
+    METRICS,
+    REMOTE_HELP,
+    REPLICAS,
+    metrics_endpoint,
+)
 from gateway.cli.nbdkit import plugin_options
 from gateway.cli.up_ready import tell
 from gateway.daemon.lifecycle import Stopper, run_daemon
@@ -86,11 +94,7 @@ async def run(app: App, plan: Plan, stopper: Stopper) -> None:
     "--chunkserver-listen", metavar="HOST:PORT",
     help="Serve chunks at this TCP address. Additional chunkservers use the following ports.",
 )  # fmt: skip
-@click.option(
-    "--allow-remote", is_flag=True,
-    help="Allow addresses other than loopback. This removes the only protection: any client that "
-    "can connect can read and write every volume.",
-)  # fmt: skip
+@click.option("--allow-remote", is_flag=True, help=REMOTE_HELP)
 @METRICS
 @GROUP
 @pass_app
@@ -158,5 +162,5 @@ def up(
         group=group,
         metrics=metrics_endpoint(metrics),
     )
-    with claim(plan) as claimed:
+    with claim(plan, app.identity) as claimed:
         run_daemon(lambda stopper: run(app, claimed, stopper))

@@ -76,6 +76,11 @@ class AuditLog:
             who = {"user": user, "address": address, "volume": volume}
             self._write("refusal", action=action, **who, reason=reason, **details)
 
+    def count_suppressed(self, refusals: int) -> None:
+        """Counts refusals of which the caller has kept no details."""
+        with self._lock:
+            self._suppressed += refusals
+
     def flush(self) -> None:
         """Writes the number of suppressed refusals once their window has ended. Call it about
         once a second."""

@@ -49,6 +49,8 @@ class Settings:
     log_level: str
     allow_remote: bool
     group: str | None
+    identity: str = "none"
+    """As for --identity."""
 
 
 def addresses(listen: str, count: int) -> list[str]:
@@ -157,6 +159,7 @@ class Chunkservers:
         settings = self._settings
         command = [sys.executable, "-P", "-m", "gateway.cli.main"]
         command += ["--mds", settings.mds, "--mds-grpc", settings.mds_grpc]
+        command += ["--identity", settings.identity]
         command += ["--log-level", settings.log_level, "chunkserver"]
         command += ["--data", str(self._data(number)), "--listen", address]
         command += ["--zone", f"zone-{number}"]

@@ -9,10 +9,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from gateway.chunkserver.access import choose_identity
 from gateway.daemon.folder import exclusive, make_folder
-from gateway.errors import InvalidArgumentError
+from gateway.errors import ConfigError, InvalidArgumentError
 from gateway.nbd.nbdkit import parse_nbd
-from gateway.rpc.endpoint import Endpoint, parse_listen
+from gateway.rpc.endpoint import Endpoint, parse_endpoint, parse_listen
+from gateway.security.identity import Identity
 from gateway.standalone import chunkservers
 from gateway.units import parse_size
 
@@ -44,6 +46,18 @@ class Plan:
     group: str | None
     metrics: Endpoint | None
     log_level: str = "info"
+    identity: Identity | None = None
+    """Of the servers. `claim` finds it if they listen on TCP."""
+
+    @property
+    def listeners(self) -> dict[str, str]:
+        """The addresses that were given for the MDS and the chunkservers, by option."""
+        options = {
+            "--mds-listen": self.mds_listen,
+            "--grpc-listen": self.grpc_listen,
+            "--chunkserver-listen": self.chunkserver_listen,
+        }
+        return {option: address for option, address in options.items() if address is not None}
 
 
 def default_folder() -> Path:
@@ -67,27 +81,38 @@ def parse_volume(text: str) -> tuple[str, int | None]:
 
 
 @contextlib.contextmanager
-def claim(plan: Plan) -> Iterator[Plan]:
+def claim(plan: Plan, named_identity: str | None = None) -> Iterator[Plan]:
     """Checks the plan, then creates and locks its data directory. An invalid plan creates nothing.
 
-    Yields the plan with an absolute directory and a normalized portal.
+    Yields the plan with an absolute directory, a normalized portal and its identity.
     """
     folder = plan.folder.expanduser().absolute()
     _check_volumes(plan.volumes, is_new=not (folder / "mds").exists())
-    for option, address in (
-        ("--mds-listen", plan.mds_listen),
-        ("--grpc-listen", plan.grpc_listen),
-        ("--chunkserver-listen", plan.chunkserver_listen),
-    ):
-        if address is not None:
-            parse_listen(address, option, allow_remote=plan.allow_remote)
+    identity = _identity(plan, named_identity)
+    for option, address in plan.listeners.items():
+        parse_listen(address, option, allow_remote=plan.allow_remote or identity is not None)
     if plan.replicas is not None and plan.chunkserver_listen is not None:
         chunkservers.addresses(plan.chunkserver_listen, plan.replicas)
     portal = None if plan.iscsi is None else _check_iscsi(plan.iscsi, plan.allow_remote)
     if plan.nbd:
         parse_nbd(plan.nbd, "--nbd", allow_remote=plan.allow_remote)
     with exclusive(make_folder(folder, "the data directory"), "the data directory"):
-        yield replace(plan, folder=folder, iscsi=portal)
+        yield replace(plan, folder=folder, iscsi=portal, identity=identity)
+
+
+def _identity(plan: Plan, named: str | None) -> Identity | None:
+    """Servers on Unix sockets need none, and ignore one that may be for another cluster."""
+    given = [parse_endpoint(text, option, any_port=True) for option, text in plan.listeners.items()]
+    if all(endpoint.is_unix for endpoint in given):
+        return None
+    identity = choose_identity(named, given)
+    if identity is not None and "mds" not in identity.roles:
+        raise ConfigError(
+            f"the identity {identity.name} does not have the role mds",
+            context={"folder": identity.directory},
+            hint="give --identity a directory with the roles mds and chunkserver, or none",
+        )
+    return identity
 
 
 def _check_volumes(volumes: tuple[tuple[str, int | None], ...], *, is_new: bool) -> None:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from gateway.api.results import NOT_IN_JSON
+from gateway.chunkserver.access import authenticates
 from gateway.nbd.nbdkit import nbd_uri
 
 if TYPE_CHECKING:
@@ -47,7 +48,7 @@ class Ready:
     mds: str
     mds_grpc: str
     tcp: tuple[str, ...]
-    """The addresses that other users can reach."""
+    """The addresses that other users can reach without authentication."""
     group: str | None
     replicas: int
     chunkserver: str
@@ -74,7 +75,7 @@ def describe(plan: Plan, mds: MdsServer, disks: list[Disk], endpoint: Endpoint |
         data=str(plan.folder),
         mds=mds.address,
         mds_grpc=mds.grpc_address,
-        tcp=tuple(_over_tcp(mds, disks, endpoint)),
+        tcp=tuple(_over_tcp(plan, mds, disks, endpoint)),
         group=plan.group,
         replicas=mds.replicas,
         chunkserver=disks[0].address,
@@ -90,8 +91,10 @@ def describe(plan: Plan, mds: MdsServer, disks: list[Disk], endpoint: Endpoint |
     )
 
 
-def _over_tcp(mds: MdsServer, disks: list[Disk], nbd: Endpoint | None) -> list[str]:
-    """What others than this user reach."""
+def _over_tcp(plan: Plan, mds: MdsServer, disks: list[Disk], nbd: Endpoint | None) -> list[str]:
+    """What others than this user reach without authentication."""
+    if authenticates(plan.identity):
+        return [str(nbd)] if nbd and not nbd.is_unix else []
     bound = [*mds.addresses, *mds.grpc_addresses, *([nbd] if nbd else [])]
     found = [str(endpoint) for endpoint in bound if not endpoint.is_unix]
     return found + [disk.address for disk in disks if not disk.address.startswith("unix:")]

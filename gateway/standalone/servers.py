@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from gateway.api.session import Session
+from gateway.chunkserver.access import option_of
 from gateway.daemon.child import end_orphan
 from gateway.daemon.folder import make_folder
 from gateway.daemon.run_folder import (
@@ -63,6 +64,7 @@ async def start(session: Session, plan: Plan, stack: contextlib.AsyncExitStack) 
             listen=addresses,
             grpc_listen=grpc_addresses,
             allow_remote=plan.allow_remote,
+            identity=session.identity if plan.identity is None else option_of(plan.identity),
             root_password=session.root_password(),
             replicas=plan.replicas,
             metrics=plan.metrics,
@@ -79,6 +81,8 @@ async def start(session: Session, plan: Plan, stack: contextlib.AsyncExitStack) 
         disks = await _start_chunkservers(plan, sockets, mds, stack, count)
     metrics.add_chunkservers(mds.page, disks)
     local = replace(session, given_mds=mds.address, mds_grpc=mds.grpc_address)
+    if plan.identity is not None and "gateway" in plan.identity.roles:
+        local = replace(local, identity=option_of(plan.identity))
     await ensure_volumes(local, plan)
     nbdkit_pid = None
     if sock is not None and plan.plugin is None:
@@ -128,6 +132,7 @@ async def _start_disk(
         scrub_rate=SCRUB_RATE if plan.scrub_rate is None else plan.scrub_rate,
         log_level="warning" if plan.log_level == "info" else plan.log_level,
         group=plan.group,
+        identity=plan.identity,
     )
     opened = await asyncio.to_thread(open_engine, settings)
     host = Host(settings, opened)
@@ -143,7 +148,9 @@ async def _start_chunkservers(
     """Several chunkservers, in processes of their own."""
     from gateway.client.mds import MdsClient  # noqa: PLC0415
 
-    client = await stack.enter_async_context(MdsClient(mds.grpc_address))
+    client = await stack.enter_async_context(
+        MdsClient(mds.grpc_address, identity=option_of(plan.identity))
+    )
     settings = chunkservers.Settings(
         folder=plan.folder,
         count=count,
@@ -157,6 +164,7 @@ async def _start_chunkservers(
         log_level=plan.log_level,
         allow_remote=plan.allow_remote,
         group=plan.group,
+        identity=option_of(plan.identity),
     )
     children = chunkservers.Chunkservers(settings, client)
     stack.push_async_callback(children.stop)

@@ -15,9 +15,6 @@
 #include "base/log.h"
 #include "chunkserver/chunks/state.h"
 
-// Above that an id says how its segment is spread (gateway/mds/volumes/layout.py).
-#define NUMBER_MASK ((UINT64_C(1) << 40) - 1)
-
 // A chunk that was used within this time is likely to be used again. A copy at 1 GiB a second
 // passes over fewer than are kept anyway.
 #define IN_USE_NS (60 * CG_NS_PER_S)
@@ -129,7 +126,7 @@ uint64_t cg_chunk_highest(const struct cg_store *store) {
 }
 
 void cg_chunk_met(struct cg_store *store, uint64_t id) {
-    uint64_t number = id & NUMBER_MASK;
+    uint64_t number = id & CG_CHUNK_NUMBER_MASK;
     store->cache->highest = number > store->cache->highest ? number : store->cache->highest;
 }
 

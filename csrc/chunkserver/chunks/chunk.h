@@ -141,6 +141,8 @@ void cg_chunks_note_snapshots(struct cg_store *store);
 bool cg_chunks_had_snapshots(const struct cg_store *store); // any thread
 // Nobody is expected to need the chunk soon: it leaves before all others, its descriptor now.
 void cg_chunk_cool(struct cg_chunk *chunk);
+// Above that an id says how its segment is spread (gateway/mds/volumes/layout.py).
+#define CG_CHUNK_NUMBER_MASK ((UINT64_C(1) << 40) - 1)
 // The highest number of a chunk that is here, or was since the start: the part of its id that the
 // metadata server counts up. A start tells what it finds.
 uint64_t cg_chunk_highest(const struct cg_store *store);

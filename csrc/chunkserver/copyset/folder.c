@@ -21,9 +21,10 @@
 static int note_foreign(void *context, const char *name) {
     (void)context;
     // What an interrupted first start may have left is ours, and what an emptied folder begins
-    // with.
+    // with. That includes the host's audit log and its older files.
     if (strcmp(name, "lock") == 0 || strcmp(name, "identity") == 0 ||
-        strcmp(name, "format.tmp") == 0 || strcmp(name, "lost+found") == 0) {
+        strcmp(name, "format.tmp") == 0 || strcmp(name, "lost+found") == 0 ||
+        strncmp(name, "audit.log", strlen("audit.log")) == 0) {
         return 0;
     }
     return 1;

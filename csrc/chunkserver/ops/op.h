@@ -56,6 +56,7 @@ struct cg_mutation {
     bool only_missing; // WRITE, of whole blocks: those that are no holes stay as they are
     bool has_epoch;    // check `epoch` of `file_id` when the entry is applied
     bool has_client;   // client_id, sequence and settled_below are set
+    bool own_only;     // OTHER_VOLUME also for a chunk whose volume is not known
     bool has_crc;      // `crc` is the CRC-32C of the data, checked already
     struct cg_copyset *copyset;
     uint64_t chunk_id;
@@ -128,6 +129,7 @@ struct cg_query {
     uint64_t since;    // STATUS: what differs from this snapshot; 0: what is allocated
     uint32_t offset;   // bytes, inside the chunk
     uint32_t size;
+    bool own_only;    // as in struct cg_mutation
     bool tells_holes; // DATA: `blocks` are told, too
     bool local; // what is applied here, whoever leads: may be older than what was acknowledged
     // And local: also soon after a start, before all that may have been applied earlier has been

@@ -4,6 +4,7 @@
 // requests that take it for something else come from a metadata server that gave the chunk out
 // twice, or whose records are damaged. They are refused: each of the two volumes would read and
 // overwrite the other's data.
+#include <assert.h>
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -50,9 +51,35 @@ bool cg_chunk_belongs_to(const struct cg_chunk *chunk, uint64_t file_id, uint64_
     return false;
 }
 
+// Notes for which volumes the operations in `list` are. Only those in the log have been checked.
+static void survey(const struct cg_list *list, uint64_t file_id, bool *own, bool *other) {
+    CG_LIST_FOREACH (node, list) {
+        const struct cg_op *op = CG_CONTAINER_OF(node, struct cg_op, node);
+        if (op->stage != CG_OP_WAITING && op->stage != CG_OP_MERGING) {
+            *(op->request.file_id == file_id ? own : other) = true;
+        }
+    }
+}
+
+bool cg_chunk_is_own(const struct cg_chunk *chunk, uint64_t file_id) {
+    assert(file_id != 0);
+    if (chunk->file_id != 0) {
+        return chunk->file_id == file_id;
+    }
+    // A new chunk's file exists before its first write has been applied and has named the volume.
+    bool own = false;
+    bool other = false;
+    survey(&chunk->inflight, file_id, &own, &other);
+    survey(&chunk->waiting, file_id, &own, &other);
+    return !other && (own || !chunk->exists);
+}
+
 bool cg_op_owns_chunk(const struct cg_op *op) {
     const struct cg_chunk *chunk = op->chunk;
     const struct cg_mutation *request = &op->request;
+    if (request->own_only && !cg_chunk_is_own(chunk, request->file_id)) {
+        return false;
+    }
     if (!cg_chunk_belongs_to(chunk, request->file_id, request->place)) {
         return false;
     }

@@ -175,7 +175,8 @@ static bool try_read(struct cg_read *read) {
         end(read, CG_STATUS(CHUNK_NOTEXIST));
         return true;
     }
-    if (!cg_chunk_belongs_to(chunk, read->query.file_id, read->query.place)) {
+    if ((read->query.own_only && !cg_chunk_is_own(chunk, read->query.file_id)) ||
+        !cg_chunk_belongs_to(chunk, read->query.file_id, read->query.place)) {
         end(read, CG_STATUS(OTHER_VOLUME));
         return true;
     }

@@ -142,7 +142,10 @@ cg_status cg_admission_log_full(const struct cg_copyset *copyset);
 // Whether the chunk may be what a request takes it for: of this volume, at this place (0: the
 // request does not say). Tells the log if not.
 bool cg_chunk_belongs_to(const struct cg_chunk *chunk, uint64_t file_id, uint64_t place);
-// The same for an operation whose range is locked: what else is under way counts, too.
+// For cg_mutation.own_only: whether the chunk is known to be this volume's, or holds no data and is
+// not being written for another volume.
+bool cg_chunk_is_own(const struct cg_chunk *chunk, uint64_t file_id);
+// Both for an operation whose range is locked: what else is under way counts, too.
 bool cg_op_owns_chunk(const struct cg_op *op);
 
 // ---- read.c

@@ -32,7 +32,7 @@ struct peer *peers_find(const struct cg_peers *peers, uint32_t chunkserver) {
 
 // ---- Signs of life
 
-static void set_state(struct peer *peer, enum peer_state state, int error) {
+static void set_state(struct peer *peer, enum peer_state state, const char *why) {
     struct cg_peers *peers = peer->peers;
     enum peer_state before = peer->state;
     if (before == state || peers->destroyed) {
@@ -43,14 +43,14 @@ static void set_state(struct peer *peer, enum peer_state state, int error) {
         cg_log(CG_LOG_INFO, "chunkserver %u at %s is reachable", peer->id, peer->address);
     } else {
         cg_log(CG_LOG_WARNING, "chunkserver %u at %s is unreachable: %s", peer->id, peer->address,
-               strerror(error));
+               why);
     }
     if (state == PEER_UP || before == PEER_UP) {
         peers->events.connection(peers->events.context, peer->id, state == PEER_UP);
     }
 }
 
-void peers_lost(struct peer *peer, int error) {
+static void lose(struct peer *peer, const char *why) {
     uint64_t now = cg_reactor_now(peer->peers->reactor);
     if (peer->peers->destroyed || peer->retry_ns > now) {
         return; // known: all that was under way ends
@@ -62,7 +62,17 @@ void peers_lost(struct peer *peer, int error) {
     peer->introduced = false; // another start may answer there next
     peers_drop_open(peer);
     cg_channel_disconnect(peer->channel, -ECONNRESET);
-    set_state(peer, PEER_DOWN, error);
+    set_state(peer, PEER_DOWN, why);
+}
+
+void peers_lost(struct peer *peer, int error) {
+    lose(peer, strerror(error));
+}
+
+static bool is_refused(const struct cg_rpc_call *call) {
+    return (call->status == -EREMOTEIO && call->error_code == CG_RPC_EAUTH) ||
+           call->status == -EACCES || call->status == -EKEYREJECTED ||
+           call->status == -EPROTONOSUPPORT;
 }
 
 // Answers to other calls have come while the ping waited.
@@ -70,19 +80,29 @@ static bool is_busy(const struct peer *peer) {
     return cg_channel_received(peer->channel) != peer->received;
 }
 
+static bool is_disabled(const struct peer *peer) {
+    const struct cg_peers_events *events = &peer->peers->events;
+    uint64_t credential_id = cg_channel_server_credential(peer->channel);
+    return credential_id != 0 && !events->is_enabled(events->context, credential_id);
+}
+
 static void ping_done(struct cg_rpc_call *call) {
     struct peer *peer = CG_CONTAINER_OF(call, struct peer, ping);
     uint64_t now = cg_reactor_now(peer->peers->reactor);
     peer->pinging = false;
-    // An answer that says "no" (another version of us, that has no pings) is one.
-    if (call->status == 0 && !peers_introduced(peer, call->reply, call->reply_length)) {
+    // Any other answer that says "no" (another version of us, that has no pings) is a sign of life.
+    if (is_refused(call)) {
+        lose(peer, call->error_text);
+    } else if (call->status != -ECANCELED && is_disabled(peer)) {
+        lose(peer, "its identity is disabled, deleted or not yet known");
+    } else if (call->status == 0 && !peers_introduced(peer, call->reply, call->reply_length)) {
         peers_lost(peer, EHOSTUNREACH);
     } else if (call->status == 0 || call->status == -EREMOTEIO) {
         peer->introduced = true;
         peer->heard_ns = now;
         peer->backoff_ns = 0;
         peer->silent_pings = 0;
-        set_state(peer, PEER_UP, 0);
+        set_state(peer, PEER_UP, NULL);
         if (peer->open != NULL) {
             cg_reactor_defer(peer->peers->reactor, &peer->peers->flush);
         }
@@ -153,6 +173,11 @@ int cg_peers_create(struct cg_reactor *reactor, struct cg_buffer_pool *pool,
     cg_list_init(&peers->sending);
     *out = peers;
     return 0;
+}
+
+void cg_peers_secure(struct cg_peers *peers, struct cg_identity *identity) {
+    assert(peers->count == 0 && (identity == NULL || peers->events.is_enabled != NULL));
+    peers->identity = identity;
 }
 
 void cg_peers_destroy(struct cg_peers *peers) {
@@ -257,7 +282,11 @@ bool peers_open_channel(struct peer *peer) {
     }
     struct cg_endpoint beside;
     cg_endpoint_beside(peer->address, &beside);
-    struct cg_channel_options options = {.beside = &beside};
+    struct cg_channel_options options = {
+        .beside = peers->identity == NULL ? &beside : NULL,
+        .identity = peers->identity,
+        .server_roles = CG_ROLE_CHUNKSERVER,
+    };
     if (!cg_timer_armed(&peers->tick) &&
         cg_timer_arm(peers->reactor, &peers->tick, cg_reactor_now(peers->reactor)) < 0) {
         return false;

@@ -51,6 +51,8 @@ struct cg_peers_events {
     bool (*is_full)(void *context);
     // A chunkserver says that of its disk, or the opposite.
     void (*full)(void *context, uint32_t chunkserver, bool full);
+    // Whether the credential in a peer's certificate is enabled. Needed only with an identity.
+    bool (*is_enabled)(void *context, uint64_t credential_id);
     void *context;
 };
 
@@ -58,6 +60,10 @@ struct cg_peers_events {
 // chunkservers might otherwise each wait for the other's buffers. 0 or -ENOMEM.
 int cg_peers_create(struct cg_reactor *reactor, struct cg_buffer_pool *pool,
                     const struct cg_peers_events *events, struct cg_peers **out);
+
+// Peers are called with `identity` (may be NULL), and must have the role chunkserver. Call it
+// before cg_peers_set. The identity must outlive `peers`.
+void cg_peers_secure(struct cg_peers *peers, struct cg_identity *identity);
 
 // The server with the methods must be gone. Calls on the channels end with -ECANCELED.
 void cg_peers_destroy(struct cg_peers *peers);

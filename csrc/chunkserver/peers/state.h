@@ -67,7 +67,8 @@ struct cg_peers {
     struct cg_reactor *reactor;
     struct cg_buffer_pool *pool;
     struct cg_peers_events events;
-    uint32_t chunkserver; // this one's id; 0: cg_peers_identify was not called
+    struct cg_identity *identity; // NULL: connections are plain
+    uint32_t chunkserver;         // this one's id; 0: cg_peers_identify was not called
     struct cg_raft_speaker self;
     bool superseded; // told
     struct peer **peer;

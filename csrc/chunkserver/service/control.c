@@ -37,6 +37,11 @@ void cg_service_update_epoch(struct cg_server_request *request) {
         cg_server_reply_error(request, CG_RPC_EREQUEST, "the request cannot be parsed");
         return;
     }
+    const struct cg_grants *grants = cg_access_grants(request);
+    if (grants != NULL && !cg_grants_may_write(grants, message.fileId)) {
+        cg_access_refuse(request, message.fileId, "no ticket for writing the volume was presented");
+        return;
+    }
     if (message.epoch == CG_EPOCH_PURGED) { // the metadata server alone says that
         cg_server_reply_error(request, CG_RPC_EREQUEST, "the epoch is reserved for purged volumes");
         return;

@@ -155,6 +155,7 @@ static void query(struct cg_server_request *request, enum cg_read_kind kind, boo
         .since = call->request.changed_since,
         .offset = call->request.offset,
         .size = call->request.size,
+        .own_only = cg_access_grants(request) != NULL,
         .tells_holes = call->request.clone,
         .done = done,
         .user = request,

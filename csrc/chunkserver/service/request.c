@@ -48,6 +48,12 @@ void cg_service_reply(struct cg_server_request *request, cg_status status, uint6
 }
 
 void cg_service_answer(struct cg_server_request *request, cg_status status, uint64_t index) {
+    if (status == CG_STATUS(OTHER_VOLUME) && cg_access_grants(request) != NULL) {
+        cg_service_end(request, status);
+        cg_access_refuse(request, cg_call_of(request)->request.file_id,
+                         "the chunk is not known to belong to this part of the volume");
+        return;
+    }
     bool knows = (cg_call_of(request)->request.has & CG_REQUEST_VOLUME_OFFSET) != 0;
     if (status == CG_STATUS(OTHER_VOLUME) && !knows) {
         status = CG_STATUS(INVALID_REQUEST); // CurveBS's clients cannot read ours
@@ -137,6 +143,12 @@ bool cg_service_begin(struct cg_server_request *request, uint32_t op_type, bool 
         cg_server_reply_error(request, CG_RPC_ERESPONSE, "the opType does not match the method");
         return false;
     }
+    const struct cg_grants *grants = cg_access_grants(request);
+    const char *refusal = grants != NULL ? cg_grants_check(grants, r) : NULL;
+    if (refusal != NULL) {
+        cg_access_refuse(request, r->file_id, refusal);
+        return false;
+    }
     cg_status status = CG_STATUS(SUCCESS);
     service->inflight++;
     if (service->inflight > service->inflight_max || service->stopping || request->overloaded ||
@@ -146,6 +158,10 @@ bool cg_service_begin(struct cg_server_request *request, uint32_t op_type, bool 
             cg_turns_refused(&service->turns, r->client_id, r->sequence,
                              cg_reactor_now(service->reactor));
         }
+    } else if (grants != NULL && !cg_request_reads(r) &&
+               !cg_access_is_allocated(request, r->chunk_id)) {
+        // A heartbeat will tell of a new segment. No turn is kept, which would hold others back.
+        status = CG_STATUS(OVERLOAD);
     } else if ((uint64_t)r->offset + r->size > cg_store_chunk_size(service->store) ||
                (r->has & CG_REQUEST_CLONE) || !place_is_good(service, r)) {
         status = CG_STATUS(INVALID_REQUEST);

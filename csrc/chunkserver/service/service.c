@@ -35,6 +35,7 @@ void cg_service_init(struct cg_service *service, struct cg_store *store, struct 
         {chunk_service, "CreateCloneChunk", cg_service_prepare, cg_service_clone_chunk, service},
         {chunk_service, "RecoverChunk", cg_service_prepare, cg_service_clone_chunk, service},
         {"curve.chunkserver.CliService2", "GetLeader", NULL, cg_service_get_leader, service},
+        {"copygate.TicketService", "Present", NULL, cg_access_present, service},
     };
     _Static_assert(sizeof(methods) / sizeof(methods[0]) == CG_SERVICE_METHODS,
                    "CG_SERVICE_METHODS counts the methods");

@@ -3,6 +3,7 @@
 #define CG_CHUNKSERVER_SERVICE_STATE_H
 
 #include "chunkserver/chunks/format.h"
+#include "chunkserver/service/access.h"
 #include "chunkserver/service/chunk_request.h"
 #include "chunkserver/service/service.h"
 

@@ -88,6 +88,7 @@ static void mutate(struct cg_server_request *request, enum cg_op_kind kind) {
         .has_epoch =
             r->strict_epoch || (kind == CG_MUTATE_WRITE && (r->has & CG_REQUEST_EPOCH) != 0),
         .has_client = is_numbered(r),
+        .own_only = cg_access_grants(request) != NULL,
         .has_crc = kind == CG_MUTATE_WRITE && (r->has & CG_REQUEST_CRC),
         .copyset = call->copyset,
         .chunk_id = r->chunk_id,
