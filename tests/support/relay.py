@@ -11,6 +11,8 @@ class Relay:
         self.target = target
         self.port = 0
         self.delay_s = 0.0
+        self.capture: list[bytearray] | None = None
+        """If it is a list, it gets the bytes of each direction of each new connection."""
         self._open = asyncio.Event()
         self._open.set()
         self._pipes: set[asyncio.Task[None]] = set()
@@ -53,8 +55,13 @@ class Relay:
             pipe.add_done_callback(self._pipes.discard)
 
     async def _pipe(self, source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> None:
+        captured = bytearray()
+        if self.capture is not None:
+            self.capture.append(captured)
         try:
             while data := await source.read(1 << 16):
+                if self.capture is not None:
+                    captured += data
                 await asyncio.sleep(self.delay_s)
                 await self._open.wait()
                 sink.write(data)
