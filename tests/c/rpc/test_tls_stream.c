@@ -110,6 +110,19 @@ static void keys_change_before_2_to_the_24_records(void **state) {
     assert_int_equal(cg_channel_generation(t.channel), 1);
 }
 
+// The socket stays open, so only the session reports the end.
+static void close_notify_ends_the_connection(void **state) {
+    (void)state;
+    for (unsigned connection = 1; connection <= 2; connection++) {
+        assert_works();
+        struct cg_tls *closing = connection == 1 ? t.channel->sender.tls : server_tls();
+        PKI_OK(gnutls_bye(closing->session, GNUTLS_SHUT_WR));
+        assert_int_equal(cg_tls_flush(closing), 1);
+        RUN_UNTIL(stats().connections == 0 && cg_channel_generation(t.channel) > connection);
+    }
+    assert_works();
+}
+
 // ---- A relay between the channel and the server
 
 static struct {
@@ -288,6 +301,20 @@ static void thousand_handshakes_displace_no_admitted_connection(void **state) {
     }
 }
 
+static void lack_of_descriptors_displaces_no_admitted_connection(void **state) {
+    (void)state;
+    assert_works();
+    int fd = connect_raw("\x16", 1);
+    struct rlimit files;
+    assert_int_equal(getrlimit(RLIMIT_NOFILE, &files), 0);
+    assert_int_equal(setrlimit(RLIMIT_NOFILE, &(struct rlimit){0, files.rlim_max}), 0);
+    AWAIT_WITH(t.server->refused_told, cg_reactor_progress(t.reactor));
+    assert_int_equal(setrlimit(RLIMIT_NOFILE, &files), 0);
+    assert_int_equal(stats().connections, 1);
+    RUN_UNTIL(stats().pending == 1);
+    close(fd);
+}
+
 static void requests_overtake_waiting_handshakes(void **state) {
     (void)state;
     int fds[300];
@@ -339,11 +366,13 @@ int main(void) {
         WITH(buffered_replies_are_read_without_an_event),
         WITH(full_socket_delays_records_without_loss),
         WITH(keys_change_before_2_to_the_24_records),
+        WITH(close_notify_ends_the_connection),
         WITH(traffic_does_not_contain_the_data),
         WITH(records_may_be_split_at_every_byte),
         WITH(altered_record_closes_the_connection),
         WITH(thousand_handshakes_cost_bounded_memory_and_expire),
         WITH(thousand_handshakes_displace_no_admitted_connection),
+        WITH(lack_of_descriptors_displaces_no_admitted_connection),
         WITH(requests_overtake_waiting_handshakes),
         WITH(oversized_handshake_is_closed),
     };
