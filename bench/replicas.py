@@ -26,7 +26,7 @@ _FILL_S = 25.0
 """The span is written twice at least: the first time bypasses the log, which has yet to grow."""
 
 
-def _middle(windows: list[Window]) -> dict[str, Any]:
+def medians(windows: list[Window]) -> dict[str, Any]:
     """Medians, each figure for itself; the worst disturbance."""
     rows = [window.as_dict() for window in windows]
     found: dict[str, Any] = {}
@@ -152,7 +152,7 @@ class ReplicaLoads:
                 window = run(name, rw, block, depth)
                 found[name].append(window)
                 say(f"  {rw} {block}, depth {depth}, turn {turn + 1}: {name}: {window.iops:,.0f}/s")
-        return {name: _middle(windows) for name, windows in found.items()}
+        return {name: medians(windows) for name, windows in found.items()}
 
     def measure(self) -> dict[str, Any]:
         """All comparisons. Everything is written once before it is timed."""

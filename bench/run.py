@@ -34,6 +34,7 @@ from replica_report import EVENTS, judge_replicas, print_replicas
 from replicas import ReplicaLoads
 from snapshots import SnapshotLoads, judge_snapshots
 from targets import Target, judge, print_details, print_targets
+from tls import judge_tls, measure_tls
 from windows import judge_windows, measure_windows
 
 _PARTS = ("nbd", "large", "random", "sequential", "iscsi", "up", "split", "snapshots", "replicas")
@@ -43,6 +44,7 @@ _PARTS += (
     "replica-pauses",
     "replica-failover",
     "replica-idle",
+    "replica-tls",
 )  # parts of replicas
 
 
@@ -105,6 +107,8 @@ def measure_replicas(
     if every or "replica-loads" in only:
         with ReplicaLoads(folder, rounds=rounds, seconds=seconds) as loads:
             found |= loads.measure()
+    if every or "replica-tls" in only:
+        found |= measure_tls(folder, rounds, seconds)
     if every or "replica-pauses" in only:
         found["pauses"] = measure_pauses(folder, 5 if quick else 20)
         found["rejoin"] = measure_rejoin(folder, min(seconds, 5.0))  # its worst moments
@@ -180,7 +184,7 @@ def main() -> int:
                 details["snapshots"] = snapshots.measure()
         if replicas := measure_replicas(folder, only, arguments.rounds, sustained, arguments.quick):
             details["replicas"] = replicas
-        targets = judge(details) + judge_replicas(details.get("replicas", {}))
+        targets = judge(details) + judge_replicas(replicas) + judge_tls(replicas)
         targets += judge_snapshots(details.get("snapshots", {}))
         targets += judge_windows(details.get("windows", {}))
         targets += judge_images(details.get("images", {}))
