@@ -222,6 +222,7 @@ crash: $(VENV)/.built $(VENV)/.deps-test ## kill -9 at random moments under load
 chaos: $(VENV)/.built $(VENV)/.deps-test $(VENV)/.deps-integration ## Hosts, networks, disks and processes fail under load, CHAOS_ARGS (--rounds 20)
 	$(BIN)/python tests/chaos/campaign.py --snapshots $(CHAOS_ARGS)
 	$(BIN)/python tests/chaos/campaign.py --snapshots --zones $(CHAOS_ARGS)
+	$(BIN)/python tests/chaos/campaign.py --snapshots --secured $(CHAOS_ARGS)
 
 power: $(VENV)/.built $(VENV)/.deps-test $(VENV)/.deps-vm ## Power loss of a virtual machine under load, ROUNDS times
 	$(BIN)/python tests/vm/power_loss.py --rounds $(ROUNDS)

@@ -14,6 +14,7 @@ from support.tools import ROOT
 from support.waiting import LIMIT_S, eventually
 
 from chaos.cluster import Cluster
+from chaos.secured import ADMIN
 from gateway.errors import BusyError, CopygateError, NoSpaceError, UnavailableError
 
 _READY = "has begun"
@@ -83,6 +84,8 @@ class Beside:
         argv += ["--mds-grpc", self.cluster.metadata.grpc_address]
         argv = self.cluster.network.argv(self._host, argv)
         env = {**self.cluster.shims.environment(self._host), "PYTHONPATH": str(ROOT / "tests")}
+        if self.cluster.identities is not None:
+            env |= self.cluster.identities.environment(ADMIN)
         self.daemon = Daemon(name, argv, log, lambda: says(log, _READY), env)
         self.daemon.start()
 

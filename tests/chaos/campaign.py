@@ -7,19 +7,21 @@ drawn from the seed, and waits after each episode until IO goes on for every cli
 which it must within --resume seconds. Then it stops the clients, reads everything back, checks that
 the history of each block of 512 bytes is that of a register, stops the chunkservers, and compares
 their replicas byte for byte. With --snapshots these are taken meanwhile, and each has to show one
-moment of that history.
+moment of that history. With --secured the cluster uses TLS, and renews certificates in each round.
 
     python tests/chaos/campaign.py --rounds 20 --seed 1
 """
 
 import argparse
 import contextlib
+import math
 import shutil
 import signal
 import sys
 import tempfile
 import time
 from collections.abc import Collection
+from functools import partial
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
@@ -37,6 +39,7 @@ from chaos.linear import Op, check, still_in_doubt
 from chaos.metadata import SHARING
 from chaos.network import Network
 from chaos.schedule import Episode, Site, draw, majority_serves
+from chaos.secured import SKEW_MAX_S, Identities
 from chaos.snapshots import Snapshots
 from chaos.volumes import VolumeChanges
 
@@ -74,6 +77,8 @@ class Campaign:
         self._held: dict[str, dict[int, int]] = {}  # volume -> cell -> value
         self._doubts: dict[str, dict[int, list[Op]]] = {}
         self._cluster: Cluster | None = None
+        volumes = sorted({role.volume for role in self._roles()})
+        self._identities = Identities(folder, _APPS, volumes) if options.secured else None
         self._began = time.monotonic()
         self.slowest_s = 0.0
         self.operations = 0
@@ -115,7 +120,9 @@ class Campaign:
             long=options.rounds > 1,
             metadata_servers=self._metadata,
             zones=[*self._zones],
+            skew_max_s=SKEW_MAX_S if options.secured else math.inf,
         )
+        operator = _APPS[1] if len(self._metadata) > 1 else self._metadata[0]
         with self._network:
             self._cluster = Cluster(
                 self._folder,
@@ -125,9 +132,10 @@ class Campaign:
                 megabytes=options.megabytes,
                 wal_size=options.wal_size,
                 breakable=self._breakable,
-                operator=_APPS[1] if len(self._metadata) > 1 else self._metadata[0],
+                operator=operator,
                 metadata_hosts=self._metadata,
                 zones=self._zones,
+                identities=self._identities,
             )
             if len(self._metadata) > 1:
                 self._volumes = VolumeChanges(self._cluster, "app2", "volumes")
@@ -138,6 +146,9 @@ class Campaign:
             self.say(f"disks: {', '.join(sorted(kinds))}; delays: {delays}")
             try:
                 self._cluster.start()
+                if self._identities is not None:
+                    on_host = partial(self._network.argv, operator)
+                    self._identities.start_renewing(on_host, self._cluster.metadata.grpc_address)
                 for volume in {role.volume for role in self._roles()}:
                     self._cluster.create_volume(volume)
                 plan = draw(self._seed, site, options.rounds, options.episodes)
@@ -157,6 +168,8 @@ class Campaign:
                         client.kill()
                 for beside in self._beside:
                     beside.kill()
+                if self._identities is not None:
+                    self._identities.close()
                 self._cluster.close()
 
     def _held_still(self, error: BaseException) -> None:
@@ -180,8 +193,14 @@ class Campaign:
         for beside in self._beside:
             beside.start()
         self._wait_for_io("the beginning", LIMIT_S)
+        if self._identities is not None:
+            self._identities.begin_round()
         for episode in episodes:
             self._play(episode, majority_serves(episode, site))
+            if self._identities is not None:
+                self._identities.observe()
+        if self._identities is not None:
+            self.say(f"  {self._identities.await_renewals()} certificates were renewed under load")
         for client in self._clients.values():
             client.finish()
             if client.failures:
@@ -354,6 +373,7 @@ def main() -> int:
         help="three, each with two chunkservers, a metadata server and a member of etcd",
     )
     parser.add_argument("--snapshots", action="store_true", help="taken and read all the time")
+    parser.add_argument("--secured", action="store_true", help="TLS, with frequent renewals")
     parser.add_argument("--megabytes", type=int, default=400, help="of each disk")
     parser.add_argument("--wal-size", default="64M", help="of each chunkserver")
     parser.add_argument("--resume", type=float, default=5.0, help="seconds until IO goes on")

@@ -26,6 +26,7 @@ from chaos.disks import Disk
 from chaos.history import FAILED, READ, SEEN, WRITE, WRITTEN, Follower, Record
 from chaos.metadata import FIRST, MetadataServers
 from chaos.network import Network
+from chaos.secured import Identities
 from chaos.shims import Shims
 
 _CHUNKSERVER = 6710
@@ -198,6 +199,7 @@ class Cluster:
         operator: str,
         metadata_hosts: Sequence[str] = (FIRST,),
         zones: Mapping[str, Sequence[str]] = MappingProxyType({}),
+        identities: Identities | None = None,
     ) -> None:
         self.folder = folder
         self.zones = zones
@@ -205,7 +207,8 @@ class Cluster:
         self.network = network
         self._operator = operator
         """Where commands run: a host that is never cut off from the metadata servers."""
-        self.shims = Shims(folder)
+        self.shims = Shims(folder, identities)
+        self.identities = identities
         self._wal_size = wal_size
         self.disks = {host: Disk(folder, host, megabytes) for host in hosts}
         replicated = ("--replicas", str(replica_count), "--copysets", str(_COPYSETS))
@@ -216,8 +219,9 @@ class Cluster:
             hosts=metadata_hosts,
             accepts=self.accepts,
             options=replicated if replica_count > 1 else (),
+            identities=identities,
         )
-        self._mds_options = self.metadata.options
+        self._mds_options = self.metadata.command_options
         self.chunkservers = {
             host: self.make_chunkserver(host, host, disk.data, disk if host in breakable else None)
             for host, disk in self.disks.items()
@@ -230,7 +234,7 @@ class Cluster:
     ) -> Daemon:
         """A chunkserver on a host. `breakable`: its disk, if that is to give EIO."""
         where = f"{self.network.address(host)}:{_CHUNKSERVER}"
-        argv = [COPYGATE, *self._mds_options, "chunkserver", "--data", str(data)]
+        argv = [COPYGATE, *self.metadata.options, "chunkserver", "--data", str(data)]
         argv += ["--listen", where, "--allow-remote"]
         argv += ["--zone", self._zone_of(name.partition(".")[0])]
         argv += ["--wal-size", self._wal_size, "--reserve", "32M"]
@@ -289,7 +293,7 @@ class Cluster:
 
     def start(self) -> None:
         """Starts the MDS and the chunkservers, and waits until the MDS knows them."""
-        self.metadata.start()
+        self.metadata.start([*self.chunkservers])
         self.start_chunkservers()
 
     def start_chunkservers(self) -> None:

@@ -8,6 +8,7 @@ import sqlite3
 from base64 import b64decode
 from collections.abc import Callable, Sequence
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 from support.process import Daemon
@@ -16,6 +17,7 @@ from support.waiting import wait_until
 
 from chaos.disks import Disk
 from chaos.network import Network
+from chaos.secured import ADMIN, Identities
 from chaos.shims import Shims
 from gateway.mds.store.backup import COPY
 
@@ -46,6 +48,7 @@ class MetadataServers:
         hosts: Sequence[str],
         accepts: Callable[[str, int], bool],
         options: Sequence[str],
+        identities: Identities | None = None,
     ) -> None:
         self._folder = folder
         self._hosts = hosts
@@ -58,6 +61,10 @@ class MetadataServers:
         self.grpc_address = ",".join(f"{network.address(host)}:{_GRPC}" for host in hosts)
         self.options = ["--mds", self.address, "--mds-grpc", self.grpc_address]
         """What `copygate` is given to reach them."""
+        self._identities = identities
+        admin = ["--identity", str(identities.directory(ADMIN))] if identities else []
+        self.command_options = [*self.options, *admin]
+        """The same for an operator's commands."""
         self.etcd: dict[str, Daemon] = {}
         self._members = ""
         if len(hosts) > 1:
@@ -111,9 +118,15 @@ class MetadataServers:
             lambda: self._accepts(host, _ETCD),
         )
 
-    def start(self) -> None:
-        """Starts all; one of them leads soon."""
-        for daemon in self.daemons.values():
+    def start(self, chunkserver_hosts: Sequence[str]) -> None:
+        """Starts all; one of them leads soon. Creates the identities of a secured cluster."""
+        for daemon in (self.first, *self.etcd.values()):
+            daemon.launch()
+        if self._identities is not None:
+            self.first.wait_ready()
+            on_first = partial(self._network.argv, FIRST)
+            self._identities.create(on_first, self.command_options, self._hosts, chunkserver_hosts)
+        for daemon in self.others.values():
             daemon.launch()
         for daemon in self.daemons.values():
             daemon.wait_ready()
@@ -160,5 +173,5 @@ class MetadataServers:
         shutil.rmtree(data)
         run(COPYGATE, "mds", "--data", data, "restore", self._folder / "backup")
         self.first.start()
-        argv = [COPYGATE, *self.options, "mds", "recover"]
+        argv = [COPYGATE, *self.command_options, "mds", "recover"]
         run(*self._network.argv(FIRST, argv))

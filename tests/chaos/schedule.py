@@ -5,9 +5,10 @@ A round is a number of episodes; the campaign waits after each until IO goes on,
 episode begins with a cluster that works. In an episode one fault happens, or two that overlap.
 """
 
+import math
 import random
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 
 @dataclass(frozen=True)
@@ -52,6 +53,7 @@ class Site:
     long: bool = False  # there is time for faults that take half a minute
     metadata_servers: Sequence[str] = ("mds",)  # each with a member of etcd, if there are several
     zones: Sequence[str] = ()  # with chunkservers, a metadata server and a member of etcd each
+    skew_max_s: float = math.inf  # certificates do not tolerate every wrong clock
 
 
 Episode = tuple[Fault, ...]
@@ -90,6 +92,11 @@ def _anyone(kind: str, amounts: Sequence[float]) -> _Maker:
         return Fault(kind, host, seconds=pick.uniform(1, 5), amount=pick.choice(amounts))
 
     return make
+
+
+def _skew(pick: random.Random, site: Site) -> Fault:
+    fault = _anyone("skew", (-400 * 86400, -60, 60, 50 * 365 * 86400))(pick, site)
+    return replace(fault, amount=max(-site.skew_max_s, min(site.skew_max_s, fault.amount)))
 
 
 def _break(pick: random.Random, site: Site) -> Fault:
@@ -188,7 +195,7 @@ _ALWAYS: tuple[tuple[int, _Maker], ...] = (
     (1, _mds("inodes-mds")),
     (1, _lose_mds),
     (2, _wrong_mds),
-    (3, _anyone("skew", (-400 * 86400, -60, 60, 50 * 365 * 86400))),
+    (3, _skew),
     (3, _client),
 )
 # In the place of those of one metadata server.

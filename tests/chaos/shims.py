@@ -7,12 +7,15 @@ from pathlib import Path
 
 from support.tools import CLEAN_ENV, run
 
+from chaos.secured import Identities
+
 
 class Shims:
     """Compiled into `folder`, where each host's clock is, too."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, identities: Identities | None = None) -> None:
         self._folder = folder
+        self._identities = identities
         for name in ("eio", "clock"):
             source = Path(__file__).with_name(f"{name}.c")
             run("gcc", "-O1", "-shared", "-fPIC", "-o", folder / f"{name}.so", source)
@@ -25,6 +28,7 @@ class Shims:
             "LD_PRELOAD": ":".join(str(self._folder / f"{name}.so") for name in names),
             "COPYGATE_TEST_CLOCK": str(self._clock(host)),
             **(disk or {}),
+            **(self._identities.environment(host) if self._identities else {}),
         }
 
     def set_clock(self, host: str, ahead_s: float) -> None:
