@@ -173,12 +173,18 @@ def take(
 
 def place(txn: Transaction, caller: Caller, path: str) -> tuple[tree.Found, str]:
     """The volume, and the name of a snapshot that is to be taken; "": its number is to be it.
-    Refuses a bad name, and kSnapshotExist."""
+    Refuses a bad name, kSnapshotExist, and (kFileOccupied) a name that a group has not settled."""
     volume_path, mark, name = split(txn, path, caller)
     found = tree.find_open_to_io(txn, volume_path, caller)
-    if name and any(
-        record.name == name and not record.deleting for record in tree.snapshots(txn, found.info.id)
-    ):
+    for record in tree.snapshots(txn, found.info.id) if name else ():
+        if record.name != name or record.deleting:
+            continue
+        if record.group:
+            raise RefusalError(
+                ns.kFileOccupied,
+                f"the snapshot {name} of {found.path} is unfinished and may yet be discarded; try "
+                "again in a moment",
+            )
         raise RefusalError(
             ns.kSnapshotExist, f"{found.path} already has a snapshot {name}; use another name"
         )

@@ -104,6 +104,8 @@ async def test_snapshots_of_a_group_that_nobody_sees_to_any_more_go(mds, writers
 
     await eventually(both_taken)
     assert all(s.is_pending for s in await mds.client.list_snapshots("/idle"))
+    with pytest.raises(BusyError, match="may yet be discarded"):
+        await mds.client.create_snapshot("/idle@x")
     making.cancel()
     await mds.restart()
     await eventually(both_gone)
