@@ -227,6 +227,7 @@ class Campaign:
             if end is not None:
                 events.append((fault.begin_s + fault.seconds, order, end))
         events.sort(key=lambda event: event[:2])
+        events.append((events[-1][0], len(episode), hand.finish))
         began = time.monotonic()
         during = ""
         previous = 0.0

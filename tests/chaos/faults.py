@@ -27,6 +27,13 @@ class Hand:
         self._cluster = cluster
         self._network = network
         self._clients = clients
+        self._starting: list[Daemon] = []
+
+    def finish(self) -> None:
+        """Waits for restarted chunkservers. They listen only once an MDS has admitted them, which
+        another fault of the episode may have prevented."""
+        for daemon in self._starting:
+            daemon.wait_ready()
 
     def actions(self, fault: Fault) -> tuple[Action, Action | None]:
         """What to do at the fault's beginning and at its end."""
@@ -72,7 +79,10 @@ class Hand:
 
     def _kill(self, fault: Fault) -> tuple[Action, Action]:
         daemon = self._daemon(fault.target)
-        return daemon.kill, daemon.start
+        if fault.kind != "kill":
+            return daemon.kill, daemon.start
+        self._starting.append(daemon)
+        return daemon.kill, daemon.launch
 
     def _kill_all(self, _: Fault) -> tuple[Action, Action]:
         return _kill_together(list(self._cluster.chunkservers.values()))
