@@ -105,7 +105,8 @@ class Guard:
             if not passes and not await covers(path, write=False):
                 raise DeniedError(f"{user.name} has no access to {path[:256]}")
         for path in rule.writes:
-            if not await covers(path, write=True):
+            shown = rule.reads_snapshots and await scope.is_snapshot(self._context.store, path)
+            if not await covers(path, write=not shown):
                 access = "only read" if await covers(path, write=False) else "no"
                 raise DeniedError(f"{user.name} has {access} access to {path[:256]}")
 

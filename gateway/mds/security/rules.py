@@ -28,6 +28,8 @@ class Rule:
     audited: bool = False
     snapshots: bool = True
     """The paths may name snapshots."""
+    reads_snapshots: bool = False
+    """For a snapshot, which cannot be written, ``writes`` needs only read access."""
     browses: bool = False
     """The path may also be a directory above the scope."""
     public: bool = False
@@ -69,11 +71,14 @@ def _is_anonymous(request: Any) -> bool:
 
 
 def _open(request: Any) -> Rule:
-    return replace(_io(request, write=request.numbered or request.watches), audited=True)
+    rule = _io(request, write=request.numbered or request.watches)
+    return replace(rule, audited=True, reads_snapshots=True)
 
 
 def _refresh(request: Any) -> Rule:
-    return _io(request, write=request.numbered or request.watches or _is_anonymous(request))
+    if _is_anonymous(request):
+        return _io(request)
+    return replace(_open(request), audited=False)
 
 
 def _state(request: Any) -> Rule:
@@ -169,7 +174,7 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "ListCopysets": Rule(OBSERVERS | CHUNKSERVERS),
         "ListDaemons": _OBSERVE,
         "ListPools": _OBSERVE,
-        "GetTopology": _OBSERVE,
+        "GetTopology": Rule(READERS),  # whoever creates a volume chooses its pool
         "Schedule": _schedule,
         "Recover": _unless_look,
         "ForceCopyset": _unless_look,

@@ -44,7 +44,12 @@ async def covers(store: Store, scope: Scope, path: str, *, write: bool, snapshot
         return allows(scope, found.info.originalFullPathName, write=write, snapshot=False)
     if not snapshot or not allows(scope, path, write=write):
         return False
-    return not await store.run(lambda txn: _is_entry(txn, path))
+    return await is_snapshot(store, path)
+
+
+async def is_snapshot(store: Store, path: str) -> bool:
+    """Whether the path can only name a snapshot."""
+    return "@" in path.rpartition("/")[2] and not await store.run(lambda txn: _is_entry(txn, path))
 
 
 def _is_entry(txn: Transaction, path: str) -> bool:

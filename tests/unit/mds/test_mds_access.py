@@ -30,7 +30,7 @@ TABLE = {
     "admin monitor gateway writer reader": """
         GetFileInfo ListDir GetAllocatedSize GetFileSize FindFileMountPoint ListSnapShot GetState
         CheckSnapShotStatus GetSnapShotFileSegment GetOrAllocateSegment ListExports
-        GetChunkServerListInCopySets""",
+        GetChunkServerListInCopySets GetTopology""",
     "admin gateway writer reader": "OpenFile RefreshSession WatchFile CloseFile",
     "admin gateway writer": """
         CreateFile DeleteFile RecoverFile RenameFile ExtendFile DeAllocateSegment IncreaseFileEpoch
@@ -38,7 +38,7 @@ TABLE = {
         CreateCloneFile SetCloneFileStatus DetachClone SetState AwaitState""",
     "admin gateway": "RestoreFile GetExport GetAccess",
     "admin monitor chunkserver": "ListCopysets",
-    "admin monitor": "ListDaemons ListPools GetTopology Schedule GetMove GetSecurity ListUsers",
+    "admin monitor": "ListDaemons ListPools Schedule GetMove GetSecurity ListUsers",
     "admin": """
         ChangeOwner PutExport DeleteExport BeginMove NoteMove CopySnapshot FenceMove FinishMove
         CancelMove Recover ForceCopyset ApplyTopology StartScrub MoveReplica CancelChange
