@@ -170,7 +170,7 @@ def mds(
 def _show_ready(ready: Ready) -> None:
     what = "metadata in etcd" if ready.etcd else f"replicas: {ready.replicas}"
     click.echo(f"MDS ready at {' and '.join(ready.addresses)}, {what}")
-    for address in ready.addresses[1:]:
+    for address in ready.addresses[1:] if ready.open else ():
         click.echo(f"  {REACHED.format(address)}")
 
 

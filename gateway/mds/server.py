@@ -37,6 +37,7 @@ from gateway.rpc.server import BaiduServer, ServerLimits
 from gateway.rpc.sockets import share_of_files
 from gateway.security import audit, renewal
 from gateway.security.audit import AuditLog
+from gateway.security.identity import ANY
 
 log = logging.getLogger(__name__)
 
@@ -96,6 +97,11 @@ class MdsServer:
     def grpc_address(self) -> str:
         """The first gRPC endpoint: what MdsClient takes."""
         return str(self.grpc_addresses[0])
+
+    @property
+    def accepts_anyone(self) -> bool:
+        """Whether plain TCP callers have every role."""
+        return ANY in self._admission.allow_plain
 
     @property
     def store(self) -> Store:
@@ -344,6 +350,8 @@ class Ready:
     replicas: int
     etcd: tuple[str, ...]
     pid: int
+    open: bool
+    """Any caller of a TCP address has full access."""
 
 
 @contextlib.asynccontextmanager
@@ -370,6 +378,7 @@ async def running(
             replicas=server.replicas,
             etcd=config.etcd.endpoints if config.etcd is not None else (),
             pid=os.getpid(),
+            open=server.accepts_anyone,
         )
 
 

@@ -162,6 +162,7 @@ def test_outdated_ticket_is_replaced_and_a_narrower_scope_applies(secured: Secur
         volume.pwrite(MARK, 0)
         retries = volume.stats().retries
         secured.users.change("scope", read=["/elsewhere"])
+        secured.users.change("scope", remove=["/elsewhere"])
         wait_until(
             lambda: volume.pwrite(MARK, 0) and volume.stats().retries > retries, "a new ticket"
         )
@@ -205,3 +206,13 @@ def test_ticket_is_presented_again_without_a_refusal_after_a_restart(tmp_path: P
             client.open_volume("disk", read_only=True, io_timeout=math.inf) as plain,
         ):
             assert is_denied(lambda: plain.pread(32, 0))
+
+
+def test_only_an_open_mds_warns_of_its_tcp_address(secured: SecuredStack) -> None:
+    secured.mds.stop()
+    secured.mds.start()
+    wait_until(lambda: secured.mds.log.read_text().count("MDS ready") == 2, "the MDS's message")
+    secured.wait_for_leaders()
+    _, before_init, after_init = secured.mds.log.read_text().split("MDS ready")
+    assert "any client of" in before_init
+    assert "any client of" not in after_init
