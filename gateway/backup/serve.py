@@ -198,7 +198,8 @@ class Server:
         loop = asyncio.new_event_loop()
         thread = threading.Thread(target=loop.run_forever, name="restore", daemon=True)
         thread.start()
-        server = BaiduServer(self._methods(), acceptor=self._guard and Acceptor(self._guard))
+        acceptor = Acceptor(self._guard) if self._guard is not None else None
+        server = BaiduServer(self._methods(), acceptor=acceptor)
 
         def run(call: Any) -> Any:
             return asyncio.run_coroutine_threadsafe(call, loop).result(START_S)

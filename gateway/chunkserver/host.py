@@ -154,7 +154,8 @@ class Host:
         self._mds = mds or MdsClient(
             settings.mds_grpc, timeout_s=CALL_TIMEOUT_S, identity=option_of(settings.identity)
         )
-        self._access = settings.identity and Access(settings.identity, engine, settings.folder)
+        identity = settings.identity
+        self._access = Access(identity, engine, settings.folder) if identity is not None else None
         self._id = 0
         self._mds.interval_s = 1.0
         self._identity = Identity(settings.folder)

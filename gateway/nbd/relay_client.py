@@ -222,7 +222,7 @@ class Client:
                     continue
             await self._client.write(head + body)
             if kind == nbd.REP_ACK or kind & nbd.ERROR:
-                return kind == nbd.REP_ACK
+                return bool(kind == nbd.REP_ACK)
 
     def _only_snapshot(self) -> str:
         """The only name in a list that can be a snapshot's: the one that the server was given."""

@@ -15,6 +15,7 @@ from gateway.mds.store import Space, Transaction
 from gateway.mds.store.refusal import ClusterRefusalError, RefusalError
 from gateway.mds.volumes import rules
 from gateway.proto import security_pb2 as sec
+from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.security import certificates, scope
 from gateway.security.identity import ROLES
 
@@ -232,6 +233,6 @@ def _check_path(path: str) -> str:
         raise invalid(refusal.detail) from refusal
     if rules.SNAPSHOT_MARK in path:
         raise invalid(f"{path} names a snapshot; give its volume, which includes the snapshots")
-    if names[:1] == (rules.RECYCLE_BIN,):
+    if names[:1] == (RECYCLE_BIN,):
         raise invalid("the recycle bin cannot be in a scope")
     return path

@@ -42,7 +42,7 @@ def describe(rule: Rule, request: Any) -> dict[str, object]:
     return {"volume": paths[0] if paths else "", "arguments": arguments}
 
 
-def outcome(response: Any) -> dict[str, object]:
+def outcome(response: Any) -> dict[str, str]:
     """Which token or certificate a request has created."""
     if isinstance(response, sec.TokenRecord):
         return {"token_id": response.id}
