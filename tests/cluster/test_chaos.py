@@ -51,6 +51,14 @@ def test_three_replicas_survive_everything(data_folder: Path) -> None:
         assert f": {kind} " in printed, "the schedule has changed"
 
 
+def test_secured_cluster_survives_faults_while_certificates_are_renewed(data_folder: Path) -> None:
+    printed = _campaign(
+        data_folder, "--secured", "--snapshots", "--rounds", "1", "--episodes", "10", "--seed", "34"
+    )
+    assert "replicas agree" in printed
+    assert " certificates were renewed under load" in printed
+
+
 def test_metadata_servers_members_of_etcd_and_zones_may_fail_one_at_a_time(
     data_folder: Path,
 ) -> None:

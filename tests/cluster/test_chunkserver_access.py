@@ -4,7 +4,6 @@ and sign the tickets."""
 
 import hmac
 import itertools
-import ssl
 import struct
 from collections.abc import Iterator
 from pathlib import Path

@@ -9,6 +9,7 @@ import socket
 from collections.abc import Iterator
 from pathlib import Path
 
+import copygate
 import pytest
 from support import libnbd, nbdkit
 from support.doors import PLUGINS, Server
@@ -19,7 +20,6 @@ from support.secured import SecuredStack, unix_socket
 from support.tools import run
 from support.waiting import wait_until
 
-import gateway
 from gateway.api.backups import Backups
 from gateway.attach import ublk_server
 from gateway.core import Client
@@ -161,7 +161,7 @@ def test_lazy_restore_serves_only_users_who_may_read_the_volume(
         wait_until(lambda: read_source(port, reader) is None, "a refusal", interval=0.2)
 
     options = {"lazy": True, "listen": f"127.0.0.1:{port}"}
-    with gateway.connect(unix_socket(secured, secured.mds), identity="none") as local:
+    with copygate.connect(unix_socket(secured, secured.mds), identity="none") as local:
         backups = local.backups(tmp_path)
         Backups(secured.session, str(tmp_path)).create("saved")
         with pytest.raises(AccessError, match="needs an identity"):

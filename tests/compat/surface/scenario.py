@@ -77,6 +77,20 @@ COMMANDS = (
     "topology apply topology.toml",
     "topology diff topology.toml",
     "mds --data data/mds backup mds-backup",
+    "cluster init --identity admin --machine-identity machine",
+    "cluster token",
+    "cluster token --list",
+    "user create web --write disk --output web",
+    "user create later --role monitor",
+    "user set web --read imported",
+    "user list",
+    "user show web",
+    "user renew --identity web",
+    "user disable web",
+    "user enable web",
+    "user rotate web",
+    "user delete web --yes",
+    "cluster secure --undo",
 )
 
 # A line that depends on a command which an earlier release lacks.
@@ -91,6 +105,7 @@ NOT_RUN = {
     "prints no JSON": ("completion",),
     "needs a block device driver of the kernel": ("attach", "attached", "detach"),
     "needs a separate NBD server": ("nbd upgrade",),
+    "needs a token from an earlier command": ("join",),
     "needs a second cluster": ("promote", "replicate"),
     "needs a stopped or damaged cluster": ("mds migrate", "mds recover", "mds restore", "rejoin"),
     "needs several chunkservers": (
