@@ -46,6 +46,11 @@ async def apply(mds, text):
     return await call(mds, lambda session: topology.apply(session, io.BytesIO(text.encode())))
 
 
+def warnings_of(status):
+    """Without the one that every open cluster has."""
+    return [text for text in status.warnings if "the cluster is open" not in text]
+
+
 async def verdict(mds):
     """The status, after checking that `cluster check` and the metrics agree with it."""
     status, report = await call(mds, lambda s: (health.status(s), problems.check(s)))
@@ -105,7 +110,7 @@ async def test_disk_is_a_fault_shortly_before_it_is_full(world, mds, room, healt
     await world.servers[1].beat(mds.client, space=space(room))
     status = await verdict(mds)
     assert status.healthy == healthy == (status.pools[0].state == "healthy")
-    [text] = status.warnings if healthy else status.faults
+    [text] = warnings_of(status) if healthy else status.faults
     assert "chunkserver 2 is nearly full" in text
 
 
@@ -113,7 +118,7 @@ async def test_empty_pool_is_a_warning_until_it_has_a_volume(world, mds):
     await apply(mds, '[[pool]]\nname = "fast"')
     status = await verdict(mds)
     assert status.healthy
-    assert "pool fast has no chunkserver" in status.warnings[0]
+    assert "pool fast has no chunkserver" in warnings_of(status)[0]
     await mds.client.create_volume("/v", GIB, pool="fast")
     status = await verdict(mds)
     assert [pool.state for pool in status.pools] == ["healthy", "unavailable"]
