@@ -64,8 +64,9 @@ def test_status_matches_the_command(cluster, session):
 def test_paused_balancer_is_only_a_warning(session):
     report = problems.check(session)
     assert report.healthy
-    assert not report.problems[0].serious
-    assert report.problems[0].hint == "run: copygate cluster balance --resume"
+    [paused] = [problem for problem in report.problems if "paused" in problem.what]
+    assert not paused.serious
+    assert paused.hint == "run: copygate cluster balance --resume"
 
 
 def test_copy_rate_is_set_and_reset_without_resuming_moves(session):
