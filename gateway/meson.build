@@ -4,6 +4,7 @@ py.install_sources(
     '__init__.py',
     '_tuples.py',
     'errors.py',
+    'limits.py',
     'py.typed',
     'redundancy.py',
     'textfile.py',

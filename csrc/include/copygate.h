@@ -308,6 +308,10 @@ CG_API void cg_submit(struct cg_volume *volume, struct cg_io *io);
 // Submits several with one wake-up of the reactor.
 CG_API void cg_submit_batch(struct cg_volume *volume, struct cg_io *const *ios, unsigned count);
 
+// FOREIGN_LOOP: whether a submitted IO is waiting for the volume's limits (`copygate volume
+// limit`). Its timeout begins when that wait ends. Closing the volume ends the wait.
+CG_API bool cg_io_is_delayed(const struct cg_io *io);
+
 // FOREIGN_LOOP: reads what needs no request (data on this machine, see decision 5) at once. 0, or
 // -EAGAIN when it takes a cg_submit, which then also tells what is wrong, if anything is.
 CG_API int cg_read_now(struct cg_volume *volume, void *data, uint64_t length, uint64_t offset);

@@ -62,6 +62,7 @@ static void end_io(struct cg_volume *volume) {
     if (volume->fenced == 0) {
         volume->fenced = -ESHUTDOWN;
     }
+    vol_throttle_fail(volume, volume->fenced);
     vol_first_write_stop(volume, volume->fenced);
     vol_requests_fail_waiting(volume, volume->fenced);
     vol_requests_cancel(volume);
@@ -76,6 +77,7 @@ static void begin(struct cg_task *task) {
     if (volume->abandoned) {
         end_io(volume);
     }
+    cg_volume_lift_limits(volume);
     if (volume->end.ios == 0) {
         on_drained(volume);
     } else {
@@ -158,6 +160,7 @@ int cg_volume_session(struct cg_volume *volume, struct cg_volume_session *out) {
 
 void cg_volume_stay(struct cg_volume *volume) {
     volume->map.kept = false;
+    volume->throttle.lifted = volume->closing;
 }
 
 int cg_volume_leave_start(struct cg_volume *volume, void (*done)(void *user), void *user) {

@@ -39,6 +39,10 @@ struct cg_volume_session {
 // unless cg_volume_stay is called first.
 int cg_volume_session(struct cg_volume *volume, struct cg_volume_session *out);
 
+// Starts all IO that waits for the volume's limits, and delays no more until cg_volume_stay. A
+// handover or a shutdown then does not depend on how low the limits are.
+void cg_volume_lift_limits(struct cg_volume *volume);
+
 // No other program goes on with the session.
 void cg_volume_stay(struct cg_volume *volume);
 

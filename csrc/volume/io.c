@@ -23,6 +23,10 @@ static bool iov_holds(const struct cg_io *io, uint64_t length) {
     return sum >= length;
 }
 
+static bool writes_only_missing(const struct cg_io *io) {
+    return io->op == CG_OP_WRITE && (io->flags & CG_IO_ONLY_MISSING) != 0;
+}
+
 // 0, or why the IO cannot be done.
 static int check(const struct cg_volume *volume, const struct cg_io *io) {
     uint64_t size = atomic_load_explicit(&volume->size, memory_order_relaxed);
@@ -39,7 +43,7 @@ static int check(const struct cg_volume *volume, const struct cg_io *io) {
     if (io->offset > size || io->length > size - io->offset) {
         return -EINVAL;
     }
-    bool only_missing = io->op == CG_OP_WRITE && (io->flags & CG_IO_ONLY_MISSING) != 0;
+    bool only_missing = writes_only_missing(io);
     if (only_missing && (!volume->native || volume->snapshots.shown != 0)) {
         return -ENOTSUP;
     }
@@ -277,14 +281,26 @@ void vol_io_begin(struct cg_volume *volume, struct cg_io *io) {
     volume->end.ios++;
     cg_count(&volume->metrics.inflight, 1);
     int error = check(volume, io);
-    bool only_missing = io->op == CG_OP_WRITE && (io->flags & CG_IO_ONLY_MISSING) != 0;
     if (error != 0 || io->length == 0 || io->op == CG_OP_FLUSH ||
-        (only_missing && !volume->ancestry.needed)) {
+        (writes_only_missing(io) && !volume->ancestry.needed)) {
         // FLUSH: every completed write is durable already.
         vol_io_end(state, error);
         return;
     }
-    if (io->op == CG_OP_READ && io->iovcnt == 1 && io->done != cg_blocking_done &&
+    if (volume->throttle.active) {
+        vol_throttle_submit(state);
+    } else {
+        vol_io_start(state);
+    }
+}
+
+void vol_io_start(struct vol_io *state) {
+    struct vol_transfer *transfer = &state->transfer;
+    struct cg_volume *volume = transfer->volume;
+    struct cg_io *io = vol_io_public(state);
+    // A blocking caller has tried the local read itself, unless reads are limited.
+    if (io->op == CG_OP_READ && io->iovcnt == 1 &&
+        (io->done != cg_blocking_done || volume->throttle.reads_limited) &&
         vol_local_read(volume, io->iov->iov_base, io->length, io->offset, false) == 0) {
         vol_local_count(volume);
         vol_io_end(state, 0);
@@ -292,7 +308,7 @@ void vol_io_begin(struct cg_volume *volume, struct cg_io *io) {
     }
     uint64_t timeout_ns =
         io->timeout_ms != 0 ? io->timeout_ms * CG_NS_PER_MS : volume->io_timeout_ns;
-    transfer->deadline_ns = state->began_ns + timeout_ns;
+    transfer->deadline_ns = cg_reactor_now(volume->reactor) + timeout_ns;
     transfer->offset = io->offset;
     transfer->length = io->length;
     transfer->iov = io->iov;
@@ -301,7 +317,7 @@ void vol_io_begin(struct cg_volume *volume, struct cg_io *io) {
     transfer->no_hole = (io->flags & CG_IO_NO_HOLE) != 0;
     transfer->changes = io->op == CG_OP_CHANGES;
     transfer->buffered = (io->flags & CG_IO_BUFFERED) != 0 && (!merges_here(volume) || aligned(io));
-    transfer->only_missing = only_missing;
+    transfer->only_missing = writes_only_missing(io);
     if (!volume->native && !trim_blocks(transfer, io)) {
         vol_io_end(state, 0);
         return;

@@ -11,6 +11,7 @@
 
 #include "base/reactor.h"
 #include "rpc/channel.h"
+#include "volume/limiter.h"
 #include "volume/refusal.h"
 
 #define CG_MDS_SERVERS_MAX  8U
@@ -111,6 +112,8 @@ struct cg_mds_file {
     bool suspect; // FileInfo
     uint32_t writer_count;
     uint64_t writers[CG_MDS_WRITERS_MAX]; // FileInfo
+    struct cg_rate_limit limits[CG_LIMIT_KINDS];
+    bool limits_resolved; // they include the pool's defaults
     bool present;
     bool has_uuid;
     uint8_t uuid[16];

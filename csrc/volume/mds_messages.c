@@ -402,6 +402,23 @@ static bool decode_copyset(pb_istream_t *stream, const pb_field_t *field, void *
     return true;
 }
 
+static void copy_limits(struct cg_mds_file *out, const curve_mds_FileInfo *m) {
+    memset(out->limits, 0, sizeof(out->limits));
+    out->limits_resolved = m->has_inheritedLimits;
+    for (pb_size_t i = 0; m->has_throttleParams && i < m->throttleParams.throttleParams_count;
+         i++) {
+        const curve_mds_ThrottleParams *limit = &m->throttleParams.throttleParams[i];
+        unsigned kind = (unsigned)limit->type - curve_mds_ThrottleType_IOPS_TOTAL;
+        if (kind < CG_LIMIT_KINDS) {
+            out->limits[kind] = (struct cg_rate_limit){
+                .rate = limit->limit,
+                .burst = limit->has_burst ? limit->burst : 0,
+                .burst_s = limit->has_burstLength ? limit->burstLength : 0,
+            };
+        }
+    }
+}
+
 static void copy_file(struct cg_mds_file *out, const curve_mds_FileInfo *m, bool has_uuid) {
     out->present = true;
     out->id = m->id;
@@ -426,6 +443,7 @@ static void copy_file(struct cg_mds_file *out, const curve_mds_FileInfo *m, bool
     out->writer_count = m->writers_count;
     memcpy(out->writers, m->writers, sizeof(out->writers));
     out->has_uuid = has_uuid;
+    copy_limits(out, m);
 }
 
 static void copy_session(struct cg_mds_call *call, const curve_mds_ProtoSession *m) {

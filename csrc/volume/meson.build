@@ -15,6 +15,7 @@ volume_sources = files(
   'first_write.c',
   'io.c',
   'leader.c',
+  'limiter.c',
   'line.c',
   'list.c',
   'local_disk.c',
@@ -44,6 +45,7 @@ volume_sources = files(
   'state.c',
   'submit.c',
   'takeover.c',
+  'throttle.c',
   'transfer.c',
   'trim.c',
 )

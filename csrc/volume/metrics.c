@@ -45,6 +45,8 @@ static void merge(struct vol_metrics *into, const struct vol_metrics *from) {
     cg_count(&into->overloads, get(&from->overloads));
     cg_count(&into->inflight, get(&from->inflight));
     cg_count(&into->local_reads, get(&from->local_reads));
+    cg_count(&into->delayed, get(&from->delayed));
+    cg_count(&into->delay_ns, get(&from->delay_ns));
 }
 
 // ---- Which volumes there are
@@ -110,6 +112,7 @@ void vol_metrics_hide(struct vol_metrics *metrics) {
 struct total {
     char *path;
     uint64_t size;
+    uint64_t limits[CG_LIMIT_KINDS];
     struct vol_metrics metrics;
 };
 
@@ -121,6 +124,9 @@ static void take_total(struct total *total, const struct vol_shown *shown) {
         const struct cg_volume *volume = CG_CONTAINER_OF(metrics, struct cg_volume, metrics);
         merge(&total->metrics, metrics);
         total->size = atomic_load_explicit(&volume->size, memory_order_relaxed);
+        for (unsigned kind = 0; kind < CG_LIMIT_KINDS; kind++) {
+            total->limits[kind] = get(&metrics->limits[kind]);
+        }
     }
 }
 
@@ -162,6 +168,15 @@ static const struct metric {
            metrics.redirects),
     METRIC("timeouts_total", "Requests that timed out.", metrics.timeouts),
     METRIC("overloads_total", "Requests rejected by an overloaded chunkserver.", metrics.overloads),
+    METRIC("limit_iops", "Limit on operations per second; 0: none.", limits[CG_LIMIT_IOPS]),
+    METRIC("limit_read_iops", "Limit on reads per second; 0: none.", limits[CG_LIMIT_READ_IOPS]),
+    METRIC("limit_write_iops", "Limit on writes per second; 0: none.", limits[CG_LIMIT_WRITE_IOPS]),
+    METRIC("limit_bandwidth_bytes", "Limit on bytes per second; 0: none.", limits[CG_LIMIT_BYTES]),
+    METRIC("limit_read_bandwidth_bytes", "Limit on bytes read per second; 0: none.",
+           limits[CG_LIMIT_READ_BYTES]),
+    METRIC("limit_write_bandwidth_bytes", "Limit on bytes written per second; 0: none.",
+           limits[CG_LIMIT_WRITE_BYTES]),
+    METRIC("delayed_operations_total", "IO operations that waited for a limit.", metrics.delayed),
 #undef METRIC
 };
 
@@ -194,10 +209,23 @@ static void write_latency(FILE *out, const struct total *total, const char *oper
     free(labels);
 }
 
+static void write_delays(FILE *out, const struct total *totals, unsigned length) {
+    cg_metrics_head(out, PREFIX "delay_seconds_total", "counter",
+                    "Time that IO operations waited for a limit, added up.");
+    for (unsigned i = 0; i < length; i++) {
+        uint64_t ns = get(&totals[i].metrics.delay_ns);
+        fputs(PREFIX "delay_seconds_total{", out);
+        cg_metrics_label(out, "volume", totals[i].path);
+        fprintf(out, "} %" PRIu64 ".%09" PRIu64 "\n", (uint64_t)(ns / CG_NS_PER_S),
+                (uint64_t)(ns % CG_NS_PER_S));
+    }
+}
+
 static void write_all(FILE *out, const struct total *totals, unsigned length) {
     for (size_t i = 0; i < sizeof(metrics_table) / sizeof(metrics_table[0]); i++) {
         write_metric(out, &metrics_table[i], totals, length);
     }
+    write_delays(out, totals, length);
     cg_metrics_head(out, PREFIX "operation_duration_seconds", "histogram",
                     "Time from submitting an IO operation to its completion.");
     for (unsigned i = 0; i < length; i++) {

@@ -9,6 +9,7 @@
 
 #include "base/list.h"
 #include "base/metrics.h"
+#include "volume/limiter.h"
 
 struct vol_shown;
 
@@ -17,7 +18,9 @@ struct vol_metrics {
     struct cg_latency reads, writes, others;
     _Atomic uint64_t read_bytes, written_bytes, errors, failures;
     _Atomic uint64_t requests, retries, redirects, timeouts, overloads, inflight;
-    _Atomic uint64_t served_requests; // by a chunkserver, as it said last: not a count of ours
+    _Atomic uint64_t served_requests;   // by a chunkserver, as it said last: not a count of ours
+    _Atomic uint64_t delayed, delay_ns; // IO that has waited for a limit
+    _Atomic uint64_t limits[CG_LIMIT_KINDS]; // per second; 0: none
     // Any thread counts these: reads that a caller did by itself, at once, and all that needed no
     // request.
     struct cg_latency direct_reads;

@@ -223,6 +223,7 @@ static void on_opened(struct cg_mds_call *call, int result) {
     vol_session_take(volume, call);
     vol_access_granted(volume, call);
     vol_writers_name(volume);
+    vol_throttle_learn(volume, &call->file);
     if (opening->session != NULL) {
         volume->first_write.number = opening->session->number;
         volume->first_write.renumbered = opening->session->renumbered || opening->session_lost;

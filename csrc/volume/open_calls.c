@@ -60,6 +60,7 @@ int vol_create(struct cg_client *client, const struct cg_volume_options *options
     cg_list_init(&volume->sending.unsure);
     cg_list_init(&volume->snapshots.waiting);
     cg_list_init(&volume->first_write.waiting);
+    vol_throttle_init(volume);
     cg_list_init(&volume->shared.calls);
     vol_ancestry_init(volume);
     cg_range_lock_init(&volume->merging.ranges);

@@ -73,6 +73,7 @@ void vol_fence(struct cg_volume *volume, int error, const char *why) {
     vol_event(volume, CG_EVENT_FENCED);
     cg_log(CG_LOG_ERROR, "%s: %s; all further IO fails", volume->path, why);
     vol_state_stop(volume, error);
+    vol_throttle_fail(volume, error);
     vol_first_write_stop(volume, error);
     vol_requests_fail_waiting(volume, error);
     vol_resume(volume);
@@ -125,7 +126,8 @@ static bool take_file(struct cg_volume *volume, const struct cg_mds_file *file, 
     }
     vol_clone_update(volume, file->status);
     vol_ancestry_learn(volume, file);
-    return true;
+    vol_throttle_learn(volume, file);
+    return volume->fenced == 0;
 }
 
 bool vol_session_take_file(struct cg_volume *volume, const struct cg_mds_file *file) {

@@ -236,6 +236,7 @@ void vol_state_session_replaced(struct cg_volume *volume) {
     volume->shared.unknown = true;
     volume->shared.view++;
     vol_events_pausing(volume);
+    vol_throttle_fail(volume, -EAGAIN);
     vol_requests_fail_waiting(volume, -EAGAIN);
     vol_requests_resume(volume);
     while (!cg_list_empty(&volume->sending.queue)) {

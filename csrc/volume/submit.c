@@ -71,6 +71,9 @@ CG_API void cg_submit_batch(struct cg_volume *volume, struct cg_io *const *ios, 
 // Reads on the caller's thread what needs no request. 0 or -EAGAIN.
 static int read_directly(struct cg_volume *volume, void *data, uint64_t length, uint64_t offset,
                          bool may_wait) {
+    if (atomic_load_explicit(&volume->throttle.reads_limited, memory_order_relaxed)) {
+        return -EAGAIN; // the limiter belongs to the reactor's thread
+    }
     uint64_t began_ns = cg_now_ns();
     int result = vol_local_read(volume, data, length, offset, may_wait);
     if (result == 0) {

@@ -4,6 +4,7 @@
 //
 //   client.c     takes it from any thread to the reactor's (submit.c, blocking.c)
 //   io.c         checks it, takes its range lock, chooses the way
+//   throttle.c   holds it back while the volume is over its limits (limiter.c)
 //   merge.c      reads, merges and writes where the store takes whole blocks only
 //   transfer.c   cuts it into requests, waits for segments, slots and the lease
 //   segment.c    which chunks a segment has; allocation on the first write
@@ -50,6 +51,7 @@
 #include "volume/seen.h"
 #include "volume/split.h"
 #include "volume/takeover.h"
+#include "volume/throttle.h"
 
 #define VOL_BLOCK            4096U
 #define VOL_SEGMENTS_MAX     (1U << 22)
@@ -117,6 +119,7 @@ struct vol_transfer {
     bool missing : 1;      // READ: what a clone's chunk lacks
     bool changes : 1;      // BLOCK_STATUS: it is CG_OP_CHANGES
     bool again : 1;        // READ: from the beginning, when all has ended
+    bool delayed : 1;      // it waits for the volume's limits
     uint64_t segment_kept; // 1 + the index of the one that was not given back to it
     void (*done)(struct vol_transfer *transfer);
     void *owner; // for `done`
@@ -180,6 +183,9 @@ static inline struct cg_io *vol_io_public(struct vol_io *io) {
 
 // Begins an IO on the reactor's thread.
 void vol_io_begin(struct cg_volume *volume, struct cg_io *io);
+
+// Starts an IO that is valid and within the volume's limits. Its timeout counts from here.
+void vol_io_start(struct vol_io *io);
 
 // Ends it: gives the range lock back, counts, completes.
 void vol_io_end(struct vol_io *io, int result);
@@ -718,6 +724,7 @@ struct cg_volume {
     struct vol_metrics metrics;
     uint32_t random; // jitter
 
+    struct vol_throttle throttle;
     struct vol_sending sending;
     struct vol_merging merging;
     struct vol_map map;

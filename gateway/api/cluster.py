@@ -33,8 +33,9 @@ if TYPE_CHECKING:
     from gateway.proto.daemons_pb2 import DaemonStatus
     from gateway.proto.export_pb2 import ExportEntry, GatewayReport
     from gateway.proto.iscsi_pb2 import ExportRecord
+    from gateway.proto.limits_pb2 import LimitChange
     from gateway.proto.moves_pb2 import MoveResponse
-    from gateway.proto.nameserver2_pb2 import SnapshotSchedule
+    from gateway.proto.nameserver2_pb2 import SnapshotSchedule, ThrottleParams
 
 RECYCLE_BIN = "RecycleBin"
 DEFAULT_POOL = "default"
@@ -377,6 +378,14 @@ class Cluster:
     ) -> pools_pb2.SetPoolReplicasResponse:
         """Changes a pool's number of replicas."""
         return wait(self._client.set_pool_replicas(request))
+
+    def set_limits(self, name: str, change: LimitChange) -> Volume:
+        """Changes a volume's own IO limits."""
+        return wait(self._client.set_limits(volume_path(name), change))
+
+    def pool_limits(self, pool: str, change: LimitChange | None) -> Sequence[ThrottleParams]:
+        """A pool's default IO limits, after the change if there is one."""
+        return wait(self._client.pool_limits(pool, change))
 
     def apply_topology(self, wanted: Topology, *, look: bool = False) -> Sequence[str]:
         """Makes everything as it is declared, or tells what would be changed."""

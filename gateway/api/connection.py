@@ -14,6 +14,7 @@ from gateway.api.backups import Backups
 from gateway.api.clones import Clones
 from gateway.api.exports import Exports
 from gateway.api.images import Images
+from gateway.api.limits import Limits
 from gateway.api.pools import Pools
 from gateway.api.progress import NoticeCallback, ProgressCallback
 from gateway.api.replication import Replication
@@ -34,6 +35,7 @@ class Connection:
         self.clones = Clones(session)
         self.images = Images(session)
         self.pools = Pools(session)
+        self.limits = Limits(session)
         self.exports = Exports(session)
         self.replication = Replication(session)
         self.users = Users(session)

@@ -30,6 +30,7 @@ py.install_sources(
     'images.py',
     'iscsi_gateway.py',
     'join.py',
+    'limits.py',
     'loop.py',
     'move.py',
     'move_copy.py',

@@ -20,6 +20,7 @@ from gateway.api.export_state import Export, ExportList
 from gateway.api.exports import Exported, Exports
 from gateway.api.images import ImageCopy, Images
 from gateway.api.join import LocalIdentity, Token
+from gateway.api.limits import Limit, Limits
 from gateway.api.move_result import MoveResult
 from gateway.api.pools import Pools, ReplicaChange
 from gateway.api.progress import Progress
@@ -80,6 +81,8 @@ __all__ = [
     "Images",
     "Initialised",
     "InvalidArgumentError",
+    "Limit",
+    "Limits",
     "LocalIdentity",
     "LostRange",
     "MoveResult",

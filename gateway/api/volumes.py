@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Literal
 
 from gateway.api import copysets
 from gateway.api.cluster import Cluster
+from gateway.api.limits import Limit, limits_of
 from gateway.api.move_result import MoveResult
 from gateway.api.names import MARK, volume_path
 from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
@@ -79,6 +80,8 @@ class VolumeDetails(VolumeInfo):
     """Bytes written and not trimmed, on one replica. None: the chunkservers do not respond."""
     clients: tuple[str, ...] = field(metadata=json_key("sessions"))
     """The clients that have the volume open."""
+    limits: tuple[Limit, ...] = field(default=(), kw_only=True)
+    """The IO limits that apply."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,8 +135,11 @@ class Volumes:
 
     def details(self, name: str) -> VolumeDetails:
         """Like `get`, but also returns the volume's clients and queries the chunkservers."""
-        info, clients = self.get(name), tuple(self._session.cluster.sessions(name))
-        return VolumeDetails(**vars(info), used=self.used(name)[info.path], clients=clients)
+        found = self._session.cluster.get(name)
+        info = volume_info(found, volume_path(name))
+        clients = tuple(self._session.cluster.sessions(name))
+        used = self.used(name)[info.path]
+        return VolumeDetails(**vars(info), used=used, clients=clients, limits=limits_of(found))
 
     def list(
         self,

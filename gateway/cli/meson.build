@@ -25,6 +25,7 @@ py.install_sources(
     'iscsi_connect.py',
     'iscsi_list.py',
     'join.py',
+    'limit.py',
     'load.pyi',
     'locate.py',
     'main.py',

@@ -15,6 +15,7 @@ from gateway.api.pools import Pools, ReplicaChange
 from gateway.api.progress import Progress, ProgressCallback
 from gateway.api.status import Pool
 from gateway.cli.app import App, pass_app, table
+from gateway.cli.limit import pool_limit
 from gateway.cli.progress import progress_bar
 from gateway.redundancy import REPLICAS_MAX
 from gateway.units import format_size
@@ -24,10 +25,13 @@ LINE_INTERVAL_S = 5.0
 
 @click.group()
 def pool() -> None:
-    """List pools and change their number of replicas.
+    """List pools and change their replicas and default limits.
 
     To create a pool, use `copygate topology apply`.
     """
+
+
+pool.add_command(pool_limit)
 
 
 @pool.command("list")

@@ -13,6 +13,7 @@ from gateway.api.volumes import DEPTH_MAX as DEPTH_MAX  # noqa: PLC0414 - its fo
 from gateway.api.volumes import DirectoryInfo, VolumeInfo, Volumes, entry_info
 from gateway.api.volumes import walk as walk  # noqa: PLC0414 - its former location
 from gateway.cli.app import SIZE, VOLUME, App, pairs, pass_app, table, volume_path
+from gateway.cli.limit import summary, volume_limit
 from gateway.cli.locate import locate
 from gateway.cli.move import move
 from gateway.units import format_size
@@ -52,6 +53,7 @@ def volume() -> None:
     """Create, inspect, change and delete volumes."""
 
 
+volume.add_command(volume_limit)
 volume.add_command(locate)
 volume.add_command(move)
 
@@ -162,7 +164,7 @@ def list_volumes(
 @click.argument("name", type=VOLUME)
 @pass_app
 def info(app: App, name: str) -> None:
-    """Show the size, allocation, pool, epoch and clients of a volume."""
+    """Show the size, allocation, pool, limits, epoch and clients of a volume."""
     found = Volumes(app).details(name)
     stripes = f"{found.stripe_count} of {format_size(found.stripe_unit)}"
     rows = [
@@ -177,6 +179,7 @@ def info(app: App, name: str) -> None:
         ("stripes", stripes if found.stripe_count > 1 else "none"),
         ("pool", _pool(found)),
         *([] if found.parent is None else [("clone of", found.parent)]),
+        ("limits", summary(found.limits)),
         ("clients", ", ".join(found.clients) or "none"),
     ]
     app.emit(found, lambda: pairs(rows))

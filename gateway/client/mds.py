@@ -6,7 +6,7 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from types import TracebackType
 from typing import Any, TypeAlias, TypeVar, cast
@@ -30,7 +30,7 @@ from gateway.errors import (
     StorageError,
 )
 from gateway.proto import cluster_pb2 as cl
-from gateway.proto import daemons_pb2, iscsi_pb2, pools_pb2
+from gateway.proto import daemons_pb2, iscsi_pb2, limits_pb2, pools_pb2
 from gateway.proto import export_pb2 as ex
 from gateway.proto import moves_pb2 as mv
 from gateway.proto import nameserver2_pb2 as ns
@@ -106,6 +106,9 @@ class Volume:
     """It is the incomplete copy of a volume that is being moved."""
     may_be_torn: bool = False
     """Of a snapshot, as in Snapshot."""
+    limits: tuple[ns.ThrottleParams, ...] = field(default=(), hash=False)
+    inherited_limits: int = 0
+    """As FileInfo.inheritedLimits."""
 
     @classmethod
     def of(cls, info: ns.FileInfo) -> Volume:
@@ -133,6 +136,8 @@ class Volume:
             parent=info.cloneSource if info.clone else "",
             moving_to=move.pool if move.copy_id else "",
             is_move_copy=bool(move.source_id),
+            limits=tuple(info.throttleParams.throttleParams),
+            inherited_limits=info.inheritedLimits,
             may_be_torn=info.mayBeTorn,
         )
 
@@ -707,6 +712,22 @@ class MdsClient:
     ) -> pools_pb2.SetPoolReplicasResponse:
         """Changes a pool's number of replicas. The scheduler then adds or removes them."""
         return await self._cluster("SetPoolReplicas", request, pools_pb2.SetPoolReplicasResponse)
+
+    async def set_limits(self, path: str, change: limits_pb2.LimitChange) -> Volume:
+        """Changes a volume's own IO limits."""
+        request = limits_pb2.SetVolumeLimitsRequest(
+            fileName=_absolute(path), change=change, **self._credentials()
+        )
+        name = f"/{cl.DESCRIPTOR.package}.ClusterService/SetVolumeLimits"
+        response = await self._checked(name, request, limits_pb2.SetVolumeLimitsResponse)
+        return Volume.of(response.fileInfo)
+
+    async def pool_limits(
+        self, pool: str, change: limits_pb2.LimitChange | None
+    ) -> Sequence[ns.ThrottleParams]:
+        """A pool's default IO limits, after the change if there is one."""
+        request = limits_pb2.PoolLimitsRequest(pool=pool, change=change)
+        return (await self._cluster("PoolLimits", request, limits_pb2.PoolLimitsResponse)).limits
 
     async def apply_topology(self, wanted: cl.Topology, *, look: bool = False) -> Sequence[str]:
         """Makes everything as it is declared, or with ``look`` only tells what would be changed."""

@@ -280,6 +280,7 @@ void nbd_server_pass_on(struct nbd_server *server,
                         void *user) {
     assert(!server->passing && !server->stopping);
     server->passing = true;
+    nbd_volumes_lift_limits(&server->volumes);
     server->pass_done = done;
     server->pass_user = user;
     server->pass_timer.fire = look;

@@ -356,6 +356,7 @@ void nbd_server_stop(struct nbd_server *server, void (*done)(void *user), void *
     server->stopped_user = user;
     server->volumes.emptied = on_emptied;
     server->stop_timer.fire = stop_waiting;
+    nbd_volumes_lift_limits(&server->volumes);
     close_listeners(server);
     close_all(&server->strangers);
     CG_LIST_FOREACH (node, &server->clients) {

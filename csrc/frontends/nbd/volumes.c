@@ -350,6 +350,15 @@ void nbd_volumes_inherited(struct nbd_volumes *volumes) {
     }
 }
 
+void nbd_volumes_lift_limits(struct nbd_volumes *volumes) {
+    CG_LIST_FOREACH (node, &volumes->all) {
+        struct nbd_volume *volume = CG_CONTAINER_OF(node, struct nbd_volume, node);
+        if (volume->handle != NULL) {
+            cg_volume_lift_limits(volume->handle);
+        }
+    }
+}
+
 void nbd_volumes_stay(struct nbd_volumes *volumes) {
     CG_LIST_FOREACH (node, &volumes->all) {
         struct nbd_volume *volume = CG_CONTAINER_OF(node, struct nbd_volume, node);

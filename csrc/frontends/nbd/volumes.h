@@ -112,6 +112,9 @@ void nbd_volumes_inherited(struct nbd_volumes *volumes);
 // Their sessions are not passed on after all.
 void nbd_volumes_stay(struct nbd_volumes *volumes);
 
+// Requests no longer wait for their volumes' limits, until nbd_volumes_stay.
+void nbd_volumes_lift_limits(struct nbd_volumes *volumes);
+
 // IO under way ends with -ESHUTDOWN; volumes are closed without waiting for the store.
 void nbd_volumes_abandon(struct nbd_volumes *volumes);
 

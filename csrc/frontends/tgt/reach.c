@@ -14,6 +14,18 @@
 // A REGISTER that arrived this long before the loss was detected has failed because of it.
 #define REGISTER_WINDOW_NS (SILENCE_NS + CG_NS_PER_S)
 
+// Time that a command waits for the volume's limits says nothing about the cluster. It counts
+// neither as silence nor against the command's deadline.
+static void discount_delays(struct bs_lun *lun, uint64_t now) {
+    for (unsigned i = 0; i < BS_SLOTS; i++) {
+        struct bs_command *command = &lun->commands[i];
+        if (command->under_way && cg_io_is_delayed(&command->io)) {
+            command->deadline_ns += now - command->sent_ns;
+            command->sent_ns = now;
+        }
+    }
+}
+
 static bool is_silent(const struct bs_lun *lun, uint64_t now) {
     uint64_t oldest = now;
     for (unsigned i = 0; i < BS_SLOTS; i++) {
@@ -63,6 +75,7 @@ static void set_path_failed(struct bs_lun *lun, bool failed) {
 
 bool bs_reach_check(struct bs_lun *lun) {
     uint64_t now = cg_now_ns();
+    discount_delays(lun, now);
     bool out_of_reach = lun->paused || is_silent(lun, now);
     if (out_of_reach != lun->out_of_reach) {
         lun->out_of_reach = out_of_reach;

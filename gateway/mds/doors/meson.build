@@ -8,6 +8,7 @@ py.install_sources(
     'grpc_port.py',
     'grpc_server.py',
     'guard.py',
+    'limits.py',
     'moves.py',
     'namespace.py',
     'shared.py',

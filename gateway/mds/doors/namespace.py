@@ -22,6 +22,7 @@ from gateway.mds.volumes import (
     files,
     holes,
     leases,
+    limits,
     moving,
     prune,
     recycle,
@@ -106,7 +107,7 @@ def _get_file_info(
     txn: Transaction, call: Call, request: ns.GetFileInfoRequest
 ) -> ns.GetFileInfoResponse:
     info = files.describe(txn, call.caller(request), request.fileName)
-    return ns.GetFileInfoResponse(statusCode=ns.kOK, fileInfo=info)
+    return ns.GetFileInfoResponse(statusCode=ns.kOK, fileInfo=limits.resolved(txn, info))
 
 
 def _get_or_allocate_segment(
@@ -200,7 +201,7 @@ def _open_file(txn: Transaction, call: Call, request: ns.OpenFileRequest) -> ns.
     )
     moving.note_session(txn, found.info, record)
     return ns.OpenFileResponse(
-        statusCode=ns.kOK, protoSession=_session(record), fileInfo=found.info
+        statusCode=ns.kOK, protoSession=_session(record), fileInfo=limits.resolved(txn, found.info)
     )
 
 
@@ -234,7 +235,7 @@ def _refresh_session(
     return ns.ReFreshSessionResponse(
         statusCode=ns.kOK,
         sessionID=request.sessionID,
-        fileInfo=found.info,
+        fileInfo=limits.resolved(txn, found.info),
         protoSession=_session(record),
     )
 

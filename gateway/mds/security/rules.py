@@ -184,6 +184,8 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "CancelChange": _ADMINISTER,
         "TransferLeader": _ADMINISTER,
         "SetPoolReplicas": _ADMINISTER,
+        "SetVolumeLimits": _unscoped(ADMIN),
+        "PoolLimits": lambda r: _ADMINISTER if r.HasField("change") else Rule(READERS),
         "RetireChunkserver": _ADMINISTER,
     },
     "copygate.JoinService": {

@@ -20,7 +20,7 @@ from typing import Any
 from gateway.mds.shared.waiting import now_s, wait_among, wake_all
 from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import leases, snapshots, tree
+from gateway.mds.volumes import leases, limits, snapshots, tree
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
@@ -151,7 +151,7 @@ class Snapshots:
             found, record = _look(txn, caller, request)
             if not record.follows:
                 leases.keep(txn, record, clock)
-            return found.info, not record.follows
+            return limits.resolved(txn, found.info), not record.follows
 
         info, renewed = await self._run(transaction)
         answer = ns.WatchFileResponse(statusCode=ns.kOK, fileInfo=info)

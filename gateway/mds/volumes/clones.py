@@ -7,7 +7,17 @@ from collections.abc import Collection, Mapping
 
 from gateway.mds.store import Transaction, next_ids
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import epochs, files, leases, moving, parents, snapshots, sources, tree
+from gateway.mds.volumes import (
+    epochs,
+    files,
+    leases,
+    limits,
+    moving,
+    parents,
+    snapshots,
+    sources,
+    tree,
+)
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
@@ -41,6 +51,7 @@ def make(
     info.clone = True
     info.cloneSource = found.path
     info.cloneLength = record.length
+    limits.inherit(info, volume)
     tree.put(txn, info)
     parents.link(txn, (info.id, 0), (volume.id, record.number))
     epochs.tell_parent(txn, info.id, (volume.id, record.number))

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from gateway.mds.copysets import pool
 from gateway.mds.store import Space, Transaction, add_u64, next_ids
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import epochs, exported, leases, moving, recycle, rules, tree
+from gateway.mds.volumes import epochs, exported, leases, limits, moving, recycle, rules, tree
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
@@ -197,6 +197,7 @@ def rename(txn: Transaction, caller: Caller, request: Rename, clock: leases.Cloc
     check_destination(target)
     leases.refuse_open(txn, source, clock)
     if target.info is not None:
+        limits.inherit(source.info, target.info)
         _replace(txn, caller, target, request.new_id, clock)
     moving.release_copy(txn, source.info)
     tree.move(txn, source.info, target.parent.id, target.name)

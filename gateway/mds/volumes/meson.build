@@ -9,6 +9,7 @@ py.install_sources(
     'holes.py',
     'layout.py',
     'leases.py',
+    'limits.py',
     'moves.py',
     'moving.py',
     'parents.py',

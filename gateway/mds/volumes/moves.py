@@ -19,6 +19,7 @@ from gateway.mds.volumes import (
     exported,
     files,
     leases,
+    limits,
     moving,
     parents,
     recycle,
@@ -257,6 +258,8 @@ def _inherit(txn: Transaction, old: ns.FileInfo, new: ns.FileInfo) -> None:
     """Gives the copy what clients know the volume by; ``new`` is changed and stored."""
     for name in _INHERITED:
         setattr(new, name, getattr(old, name))
+    new.ClearField("throttleParams")
+    limits.inherit(new, old)
     new.ClearField("snapshotSchedule")
     if old.HasField("snapshotSchedule"):
         new.snapshotSchedule.CopyFrom(old.snapshotSchedule)

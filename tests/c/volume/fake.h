@@ -128,6 +128,7 @@ struct fake {
     uint32_t replicas;    // IncreaseFileEpoch tells it; 0: it does not
     bool session_gone;    // the next refresh says so
     bool refuse_refresh;
+    uint64_t write_bytes_per_s;  // a throttle parameter; 0: none
     bool under_snapshot;         // no segment can be given back
     uint32_t unallocated_for_ms; // told with what is not allocated
     unsigned opens, closes, refreshes, raises, updates;

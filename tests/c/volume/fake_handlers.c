@@ -88,6 +88,10 @@ static void fill_file(struct fake *fake, curve_mds_FileInfo *file) {
     file->epoch = fake->epoch;
     file->has_clone = file->clone = fake->clone;
     file->has_complete = file->complete = fake->complete;
+    file->has_throttleParams = fake->write_bytes_per_s != 0;
+    file->throttleParams.throttleParams_count = 1;
+    file->throttleParams.throttleParams[0] = (curve_mds_ThrottleParams){
+        .type = curve_mds_ThrottleType_BPS_WRITE, .limit = fake->write_bytes_per_s};
     file->has_features = fake->native;
     file->features = 1;
     file->has_fileStatus = true;

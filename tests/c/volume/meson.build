@@ -1,4 +1,4 @@
-foreach name : ['split', 'range_lock', 'message']
+foreach name : ['split', 'range_lock', 'message', 'limiter']
   test('volume-' + name,
     executable('test_volume_' + name, 'test_' + name + '.c',
       dependencies: [volume_dep, cmocka_dep]),
@@ -8,7 +8,7 @@ endforeach
 fake_cluster = static_library('fake-cluster', 'fake.c', 'fake_handlers.c', 'fake_source.c', 'fake_state.c',
   dependencies: [volume_dep])
 foreach name : ['io', 'faults', 'leaders', 'threads', 'clone', 'foreign', 'state', 'takeover',
-    'metrics', 'handover', 'snapshots', 'parents']
+    'metrics', 'handover', 'snapshots', 'parents', 'throttle']
   test('volume-' + name,
     executable('test_volume_' + name, 'test_volume_' + name + '.c',
       link_with: fake_cluster,

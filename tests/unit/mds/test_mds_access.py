@@ -14,7 +14,7 @@ from support.gated import METHODS, ON_BAIDU, Gated, request_for
 from gateway.errors import AccessError, UnavailableError
 from gateway.mds.security import rules
 from gateway.mds.volumes import tree
-from gateway.proto import iscsi_pb2
+from gateway.proto import iscsi_pb2, limits_pb2
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import security_pb2 as sec
 
@@ -30,7 +30,7 @@ TABLE = {
     "admin monitor gateway writer reader": """
         GetFileInfo ListDir GetAllocatedSize GetFileSize FindFileMountPoint ListSnapShot GetState
         CheckSnapShotStatus GetSnapShotFileSegment GetOrAllocateSegment ListExports
-        GetChunkServerListInCopySets GetTopology""",
+        GetChunkServerListInCopySets GetTopology PoolLimits""",
     "admin gateway writer reader": "OpenFile RefreshSession WatchFile CloseFile",
     "admin gateway writer": """
         CreateFile DeleteFile RecoverFile RenameFile ExtendFile DeAllocateSegment IncreaseFileEpoch
@@ -43,7 +43,7 @@ TABLE = {
         ChangeOwner PutExport DeleteExport BeginMove NoteMove CopySnapshot FenceMove FinishMove
         CancelMove Recover ForceCopyset ApplyTopology StartScrub MoveReplica CancelChange
         TransferLeader SetPoolReplicas RetireChunkserver InitAuthority SetPolicy CreateToken
-        ListTokens RevokeToken CreateUser ChangeUser RotateUser DeleteUser""",
+        ListTokens RevokeToken CreateUser ChangeUser RotateUser DeleteUser SetVolumeLimits""",
     "chunkserver": "RegisterChunkserver Heartbeat ReclaimDone PruneDone ReportInventory",
 }
 ALLOWED = {name: set(who.split()) for who, names in TABLE.items() for name in names.split()}
@@ -107,6 +107,14 @@ async def test_each_role_may_call_exactly_its_methods(gated):
             if any(text in refusal for text in BY_THE_GATE) == (role in ALLOWED[name]):
                 wrong.append((role, name, port, refusal))
     assert not wrong
+
+
+async def test_client_cannot_change_its_limits(client):
+    change = limits_pb2.LimitChange(clear=True)
+    own = await client.refusal("SetVolumeLimits", "grpc", fileName="/one", change=change)
+    pool = await client.refusal("PoolLimits", "grpc", pool="default", change=change)
+    assert "may not call" in own
+    assert "may not call" in pool
 
 
 async def test_client_is_refused_every_path_outside_its_scope(client):

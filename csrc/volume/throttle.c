@@ -1,0 +1,148 @@
+// SPDX-License-Identifier: BSD-3-Clause
+#include "volume/throttle.h"
+
+#include <assert.h>
+
+#include "base/log.h"
+#include "volume/home.h"
+#include "volume/volume.h"
+
+// At high rates, one wake-up starts several requests.
+#define WAIT_MIN_NS CG_NS_PER_MS
+
+static struct vol_io *first_of(struct vol_throttle *throttle, enum cg_direction direction) {
+    struct cg_list *queue = &throttle->queues[direction];
+    if (cg_list_empty(queue)) {
+        return NULL;
+    }
+    return CG_CONTAINER_OF(CG_CONTAINER_OF(queue->next, struct vol_transfer, node), struct vol_io,
+                           transfer);
+}
+
+// Trims and zeroes carry no data, so that discarding a whole volume does not take hours.
+static uint64_t bytes_of(const struct cg_io *io) {
+    return io->op == CG_OP_TRIM || io->op == CG_OP_WRITE_ZEROES ? 0 : io->length;
+}
+
+static void dequeue(struct cg_volume *volume, struct vol_io *io) {
+    assert(io->transfer.delayed);
+    cg_list_remove(&io->transfer.node);
+    cg_list_init(&io->transfer.node);
+    io->transfer.delayed = false;
+    io->transfer.cursor = 0;
+    uint64_t waited_ns = cg_reactor_now(volume->reactor) - io->began_ns;
+    cg_count(&volume->metrics.delayed, waited_ns != 0);
+    cg_count(&volume->metrics.delay_ns, waited_ns);
+}
+
+static void start(struct cg_volume *volume, struct vol_io *io) {
+    dequeue(volume, io);
+    if (vol_io_error(volume) != 0) {
+        vol_io_end(io, vol_io_error(volume));
+    } else {
+        vol_io_start(io);
+    }
+}
+
+// Starts what the limits allow, and sets the timer for the rest.
+static void run(struct cg_volume *volume) {
+    static const struct cg_limiter unlimited;
+    struct vol_throttle *throttle = &volume->throttle;
+    const struct cg_limiter *limiter = throttle->lifted ? &unlimited : &throttle->limiter;
+    uint64_t now_ns = cg_reactor_now(volume->reactor);
+    uint64_t wake_ns;
+    for (;;) {
+        uint64_t first[CG_DIRECTIONS];
+        for (enum cg_direction direction = 0; direction < CG_DIRECTIONS; direction++) {
+            const struct vol_io *io = first_of(throttle, direction);
+            first[direction] = io != NULL ? io->transfer.cursor : CG_LIMITER_EMPTY;
+        }
+        enum cg_direction chosen = cg_limiter_choose(limiter, first, now_ns, &wake_ns);
+        if (chosen == CG_DIRECTIONS) {
+            break;
+        }
+        struct vol_io *io = first_of(throttle, chosen);
+        cg_limiter_charge(&throttle->limiter, chosen, bytes_of(vol_io_public(io)), now_ns);
+        start(volume, io);
+    }
+    if (wake_ns == UINT64_MAX) {
+        cg_timer_disarm(&throttle->timer);
+        return;
+    }
+    wake_ns = wake_ns > now_ns + WAIT_MIN_NS ? wake_ns : now_ns + WAIT_MIN_NS;
+    if (cg_timer_arm(volume->reactor, &throttle->timer, wake_ns) != 0) {
+        vol_throttle_fail(volume, -ENOMEM);
+    }
+}
+
+static void on_time(struct cg_timer *timer) {
+    run(CG_CONTAINER_OF(timer, struct cg_volume, throttle.timer));
+}
+
+void vol_throttle_init(struct cg_volume *volume) {
+    cg_list_init(&volume->throttle.queues[CG_DIRECTION_READ]);
+    cg_list_init(&volume->throttle.queues[CG_DIRECTION_WRITE]);
+    volume->throttle.timer.fire = on_time;
+}
+
+void vol_throttle_learn(struct cg_volume *volume, const struct cg_mds_file *file) {
+    struct vol_throttle *throttle = &volume->throttle;
+    if (volume->native && !file->limits_resolved) {
+        return; // this reply lacks the pool's defaults
+    }
+    bool changed = false;
+    for (enum cg_limit_kind kind = 0; kind < CG_LIMIT_KINDS; kind++) {
+        struct cg_rate_limit limit = file->limits[kind];
+        changed |= cg_limiter_set(&throttle->limiter, kind,
+                                  volume->native ? limit : cg_limit_from_curvebs(limit));
+        atomic_store_explicit(&volume->metrics.limits[kind], limit.rate, memory_order_relaxed);
+    }
+    if (!changed) {
+        return;
+    }
+    bool reads = cg_limiter_applies(&throttle->limiter, CG_DIRECTION_READ);
+    throttle->active = reads || cg_limiter_applies(&throttle->limiter, CG_DIRECTION_WRITE);
+    atomic_store_explicit(&throttle->reads_limited, reads, memory_order_relaxed);
+    cg_log(CG_LOG_INFO, "%s: %s", volume->path,
+           throttle->active ? "new IO limits apply" : "the IO limits were removed");
+    run(volume);
+}
+
+void vol_throttle_submit(struct vol_io *io) {
+    struct cg_volume *volume = io->transfer.volume;
+    struct vol_throttle *throttle = &volume->throttle;
+    enum cg_op op = vol_io_public(io)->op;
+    if (op == CG_OP_BLOCK_STATUS || op == CG_OP_CHANGES) {
+        vol_io_start(io); // gateways probe the cluster with these
+        return;
+    }
+    enum cg_direction direction = op == CG_OP_READ ? CG_DIRECTION_READ : CG_DIRECTION_WRITE;
+    bool is_first = cg_list_empty(&throttle->queues[direction]);
+    io->transfer.delayed = true;
+    io->transfer.cursor = throttle->arrivals++;
+    cg_list_push_back(&throttle->queues[direction], &io->transfer.node);
+    if (is_first) {
+        run(volume);
+    }
+}
+
+void vol_throttle_fail(struct cg_volume *volume, int error) {
+    assert(error < 0);
+    cg_timer_disarm(&volume->throttle.timer);
+    for (enum cg_direction direction = 0; direction < CG_DIRECTIONS; direction++) {
+        struct vol_io *io;
+        while ((io = first_of(&volume->throttle, direction)) != NULL) {
+            dequeue(volume, io);
+            vol_io_end(io, error);
+        }
+    }
+}
+
+void cg_volume_lift_limits(struct cg_volume *volume) {
+    volume->throttle.lifted = true;
+    run(volume);
+}
+
+CG_API bool cg_io_is_delayed(const struct cg_io *io) {
+    return ((const struct vol_io *)(const void *)io->internal)->transfer.delayed;
+}

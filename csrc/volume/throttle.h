@@ -1,0 +1,40 @@
+// SPDX-License-Identifier: BSD-3-Clause
+//
+// Holds IO back until the volume's limits (limiter.h) let it start. A waiting IO has no deadline,
+// range lock or sequence number yet, so it delays neither a snapshot nor other IO, and it cannot
+// time out. Only the reactor's thread calls these functions.
+#ifndef CG_VOLUME_THROTTLE_H
+#define CG_VOLUME_THROTTLE_H
+
+#include <stdatomic.h>
+
+#include "base/list.h"
+#include "base/reactor.h"
+#include "volume/limiter.h"
+
+struct cg_mds_file;
+struct cg_volume;
+struct vol_io;
+
+struct vol_throttle {
+    bool active;               // some limit is set
+    atomic_bool reads_limited; // any thread: reads must go through the reactor
+    bool lifted;               // nothing waits: the volume is being closed or handed over
+    uint64_t arrivals;
+    struct cg_list queues[CG_DIRECTIONS]; // vol_transfer; `cursor` is the arrival number
+    struct cg_timer timer;
+    struct cg_limiter limiter;
+};
+
+void vol_throttle_init(struct cg_volume *volume);
+
+// Applies the limits that the metadata server reports, also to IO that is waiting.
+void vol_throttle_learn(struct cg_volume *volume, const struct cg_mds_file *file);
+
+// Takes a checked IO of a volume with limits. Now or later, it goes to vol_io_start or vol_io_end.
+void vol_throttle_submit(struct vol_io *io);
+
+// Ends all waiting IO with `error`.
+void vol_throttle_fail(struct cg_volume *volume, int error);
+
+#endif

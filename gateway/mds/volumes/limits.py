@@ -1,0 +1,51 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""IO limits. A volume's record has its own limits, and its pool's record has the defaults."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from gateway import limits
+from gateway.mds.copysets import pool
+from gateway.mds.store import Transaction
+from gateway.mds.store.refusal import RefusalError
+from gateway.proto import limits_pb2
+from gateway.proto import nameserver2_pb2 as ns
+
+
+def resolved(txn: Transaction, info: ns.FileInfo) -> ns.FileInfo:
+    """A copy of `info` for a reply, with the limits that apply. It must not be stored."""
+    if info.fileType == ns.INODE_DIRECTORY:
+        return info
+    reply = ns.FileInfo()
+    reply.CopyFrom(info)
+    reply.inheritedLimits = 0
+    own = {limit.type for limit in info.throttleParams.throttleParams}
+    record = pool.find(txn, info.poolset)
+    for limit in record.limits if record is not None else ():
+        if limit.type not in own:
+            reply.throttleParams.throttleParams.append(limit)
+            reply.inheritedLimits |= 1 << limit.type
+    return reply
+
+
+def inherit(new: ns.FileInfo, old: ns.FileInfo) -> None:
+    """Gives `new` the own limits of `old`, except for the kinds that it has itself."""
+    own = {limit.type for limit in new.throttleParams.throttleParams}
+    for limit in old.throttleParams.throttleParams:
+        if limit.type not in own:
+            new.throttleParams.throttleParams.append(limit)
+
+
+def changed(
+    present: Iterable[ns.ThrottleParams], change: limits_pb2.LimitChange
+) -> list[ns.ThrottleParams]:
+    """The limits after a change. Refuses (kParaError) a limit that is not valid."""
+    by_type = {} if change.clear else {p.type: p for p in present if p.type not in change.remove}
+    for limit in change.put:
+        burst, seconds = limit.burst or None, limit.burstLength or None
+        kind, exempts = limits.KINDS[limit.type - 1], not (limit.limit or burst or seconds)
+        if not exempts and (why := limits.problem(kind, limit.limit, burst, seconds)):
+            raise RefusalError(ns.kParaError, why)
+        by_type[limit.type] = limit
+    return [ns.ThrottleParams.FromString(by_type[t].SerializeToString()) for t in sorted(by_type)]
