@@ -26,6 +26,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 from daily import measure_up
 from images import judge_images, measure_images
 from iscsi import IscsiLoads
+from limits import judge_limits, measure_limits
 from loads import Loads
 from measure import split_nanoseconds
 from nbd_loads import LARGE_GIB, NbdLoads
@@ -38,7 +39,7 @@ from tls import judge_tls, measure_tls
 from windows import judge_windows, measure_windows
 
 _PARTS = ("nbd", "large", "random", "sequential", "iscsi", "up", "split", "snapshots", "replicas")
-_PARTS += ("windows", "images")
+_PARTS += ("windows", "images", "limits")
 _PARTS += (
     "replica-loads",
     "replica-pauses",
@@ -127,6 +128,7 @@ def disturbance(details: dict[str, Any]) -> float:
         row
         for name, found in loads.items()
         if name not in {"up", "split", "snapshots", "replicas", "windows", "images", *EVENTS}
+        and name != "limits"
         for kind, row in found.items()
         if kind != "system calls"
     ]
@@ -171,8 +173,9 @@ def main() -> int:
             build = arguments.build.absolute()
             with IscsiLoads(folder, build, rounds=arguments.rounds, seconds=seconds) as iscsi:
                 details |= iscsi.measure()
-        if not only or "windows" in only:
-            details["windows"] = measure_windows(folder)
+        for part, measure in (("windows", measure_windows), ("limits", measure_limits)):
+            if not only or part in only:
+                details[part] = measure(folder)
         if not only or "images" in only:
             details["images"] = measure_images(folder, arguments.rounds)
         if (not only or "split" in only) and (split := split_nanoseconds(arguments.build)):
@@ -187,7 +190,7 @@ def main() -> int:
         targets = judge(details) + judge_replicas(replicas) + judge_tls(replicas)
         targets += judge_snapshots(details.get("snapshots", {}))
         targets += judge_windows(details.get("windows", {}))
-        targets += judge_images(details.get("images", {}))
+        targets += judge_images(details.get("images", {})) + judge_limits(details.get("limits", {}))
     finally:
         shutil.rmtree(folder, ignore_errors=True)
     print_details(details)

@@ -148,7 +148,7 @@ def print_targets(targets: list[Target]) -> None:
 def print_details(details: dict[str, Any]) -> None:
     """Rates, latencies, CPU an IO and system calls an IO of every contender."""
     for comparison, contenders in details.items():
-        if comparison in {"up", "split", "snapshots", "replicas", "windows", "images"}:
+        if comparison in {"up", "split", "snapshots", "replicas", "windows", "images", "limits"}:
             continue
         table = Table(title=f"{comparison} (medians)", title_justify="left")
         for name in ("contender", "IO/s", "MiB/s", "p50 us", "p99 us"):
