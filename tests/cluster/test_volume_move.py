@@ -429,3 +429,13 @@ def test_import_and_clone_take_a_pool(site, cg, tmp_path):
     assert _read(cg, "across") == expected
     cg.clones.flatten("across")
     assert _read(cg, "across") == expected
+
+
+def test_moved_volume_keeps_its_own_limits_and_gets_the_new_pools_defaults(cg):
+    cg.volumes.create("limited", SIZE)
+    own = cg.limits.set("limited", iops=5000)
+    defaults = cg.limits.set_pool("safe", bandwidth="1G")
+    cg.volumes.move("limited", "safe")
+    found = cg.limits.get("limited")
+    cg.limits.set_pool("safe", clear=True)
+    assert found == own + defaults
