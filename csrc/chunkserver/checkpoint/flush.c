@@ -30,9 +30,18 @@
 #define REREADS_MAX 20U
 #define REREAD_NS   (100 * CG_NS_PER_MS)
 
+static void end_step(struct cg_flush *flush) {
+    if (flush->step_ns != 0) {
+        cg_schedule_rest(&flush->store->checkpoint->schedule, flush->step_ns,
+                         cg_reactor_now(flush->store->reactor));
+        flush->step_ns = 0;
+    }
+}
+
 static void flush_end(struct cg_flush *flush, bool saved) {
     struct cg_store *store = flush->store;
     struct cg_chunk *chunk = flush->chunk;
+    end_step(flush);
     chunk->flushing = false;
     saved = saved || store->disk_error != 0; // then nothing is saved any more
     if ((!saved && chunk->exists) || chunk->backlog.count > 0) {
@@ -158,10 +167,22 @@ void cg_flush_go_on(struct cg_flush *flush) {
     }
 }
 
+// Whether clients read, and the log has room for a checkpoint that yields to them.
+static bool yields(const struct cg_store *store) {
+    const struct cg_checkpoint *checkpoint = store->checkpoint;
+    return cg_reactor_now(store->reactor) < store->read_until_ns && !checkpoint->hurried &&
+           store->disk_error == 0 &&
+           cg_schedule_log_lag(&checkpoint->schedule, cg_checkpoint_progress(store)) <= 0;
+}
+
 // See cg_schedule_lag. There is no time if somebody waits for the end, and no reason to take any if
-// the log has written nothing since the last look.
+// nobody reads and the log has written nothing since the last look.
 static double look_at_lag(struct cg_flush *flush) {
     const struct cg_store *store = flush->store;
+    end_step(flush);
+    if (yields(store)) {
+        return cg_reactor_now(store->reactor) < store->checkpoint->schedule.rests_until_ns ? -1 : 0;
+    }
     uint64_t progress = cg_checkpoint_progress(store);
     bool writes = progress != flush->progress || cg_wal_writing_since(store->wal) != 0;
     flush->progress = progress;
@@ -174,7 +195,12 @@ static double look_at_lag(struct cg_flush *flush) {
 // Whether the next slice waits. Without memory for a timer there is no pause.
 static bool waits(struct cg_flush *flush, double lag) {
     struct cg_reactor *reactor = flush->store->reactor;
-    return lag < 0 && cg_timer_arm(reactor, &flush->pause, cg_reactor_now(reactor) + PAUSE_NS) == 0;
+    uint64_t now = cg_reactor_now(reactor);
+    if (lag < 0 && cg_timer_arm(reactor, &flush->pause, now + PAUSE_NS) == 0) {
+        return true;
+    }
+    flush->step_ns = now;
+    return false;
 }
 
 // No more than it takes to keep up: the log's next write waits behind them.
@@ -364,7 +390,7 @@ bool cg_flush_has_room(const struct cg_checkpoint *checkpoint) {
     }
     // Each keeps up to two descriptors open: half of the chunks' are left to requests.
     return checkpoint->flushing < store->options.descriptors_max / 4 &&
-           checkpoint->weight < FLUSHES_MIN * SLICE_MAX &&
+           checkpoint->weight < FLUSHES_MIN * SLICE_MAX && !yields(store) &&
            (checkpoint->hurried ||
             cg_schedule_lag(&checkpoint->schedule, cg_checkpoint_progress(store),
                             cg_reactor_now(store->reactor)) >= 0);

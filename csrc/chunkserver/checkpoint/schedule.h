@@ -19,6 +19,7 @@ struct cg_schedule {
     uint64_t tail; // of the log, when it began
     uint64_t room; // bytes that may be logged until it has to be through
     uint64_t began_ns;
+    uint64_t rests_until_ns; // see cg_schedule_rest
 };
 
 static inline double cg_schedule_part(uint64_t some, uint64_t all) {
@@ -32,6 +33,25 @@ static inline double cg_schedule_lag(const struct cg_schedule *schedule, uint64_
     double by_time = cg_schedule_part(now_ns - schedule->began_ns, CG_SCHEDULE_LONGEST_NS);
     double done = schedule->steps > 0 ? cg_schedule_part(schedule->done, schedule->steps) : 0;
     return (by_log > by_time ? by_log : by_time) - done;
+}
+
+// The same without the time limit: what the log demands.
+static inline double cg_schedule_log_lag(const struct cg_schedule *schedule, uint64_t tail) {
+    return cg_schedule_lag(schedule, tail, schedule->began_ns);
+}
+
+// While clients read, a step is followed by a rest that is this many times as long. A slow or busy
+// disk therefore gets fewer steps.
+#define CG_SCHEDULE_REST        31U
+#define CG_SCHEDULE_REST_MAX_NS (250 * CG_NS_PER_MS)
+
+// A step has taken the time from `began_ns` until now. The rests of concurrent steps add up.
+static inline void cg_schedule_rest(struct cg_schedule *schedule, uint64_t began_ns,
+                                    uint64_t now_ns) {
+    uint64_t from = schedule->rests_until_ns > now_ns ? schedule->rests_until_ns : now_ns;
+    uint64_t until = from + (now_ns - began_ns) * CG_SCHEDULE_REST;
+    uint64_t latest = now_ns + CG_SCHEDULE_REST_MAX_NS;
+    schedule->rests_until_ns = until < latest ? until : latest;
 }
 
 // How far the log may be ahead. The room is three quarters of what is free: this fits beside it.

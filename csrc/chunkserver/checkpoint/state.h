@@ -24,6 +24,7 @@ struct cg_flush {
     uint32_t block;  // the next one that may have to be written back
     struct cg_home_step home;
     uint64_t progress; // cg_checkpoint_progress at its last look
+    uint64_t step_ns;  // when its running step began; 0: there is none
     struct cg_timer pause;
     struct cg_timer reread; // a pause that nobody can end
     uint32_t written;

@@ -41,6 +41,7 @@ struct cg_store {
     uint32_t removals; // under way
     struct cg_timer tick;
     uint64_t nonsense_told_ns; // in the log: another member's entries
+    uint64_t read_until_ns;    // until then clients count as reading: checkpoints yield to them
     uint64_t delivered;        // entries, of all copysets, and what else a checkpoint has to save
 
     struct cg_chunk_cache *cache;     // chunks/

@@ -7,7 +7,11 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/clock.h"
 #include "chunkserver/ops/state.h"
+
+// Long enough for local readers, which send only the reads that they cannot do themselves.
+#define READING_NS CG_NS_PER_S
 
 static struct cg_read *read_alloc(struct cg_store *store) {
     struct cg_list *node = cg_list_pop_front(&store->ops->free_reads);
@@ -118,6 +122,9 @@ static void read_data(struct cg_read *read, uint32_t first, uint32_t count) {
     if (read->buffer == NULL) {
         end(read, CG_STATUS(OVERLOAD));
         return;
+    }
+    if (!read->query.local) {
+        read->store->read_until_ns = cg_reactor_now(read->store->reactor) + READING_NS;
     }
     read->blocks.chunk = read->chunk;
     read->blocks.first = first;

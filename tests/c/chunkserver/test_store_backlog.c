@@ -246,6 +246,39 @@ static void many_writes_stay_and_go_home_when_they_are_over(void **state) {
     assert_false(write_for_a_second(s, 400, 1));
 }
 
+// Milliseconds that the backlog of a burst takes to reach its file. Each disk request takes one.
+static uint64_t write_back_ms(struct simstore *s, bool read, bool hurry) {
+    assert_false(write_for_a_second(s, 1200, 1));
+    assert_true(write_for_a_second(s, 400, 1));
+    while (!cg_store_checkpointing(s->store)) {
+        if (read) {
+            simstore_expect(s, CHUNK + 2, 0, OLD);
+        }
+        simreactor_advance(s->reactor, 10 * CG_NS_PER_MS);
+        simreactor_iterate(s->reactor);
+    }
+    if (hurry) {
+        cg_store_checkpoint(s->store);
+    }
+    uint64_t began_ns = cg_reactor_now(s->reactor);
+    while (cg_store_checkpointing(s->store)) {
+        simreactor_iterate(s->reactor);
+        simreactor_advance(s->reactor, CG_NS_PER_MS);
+        (void)simdisk_step(s->sim);
+    }
+    assert_int_equal(0, stats_of(s).backlog.blocks);
+    return (cg_reactor_now(s->reactor) - began_ns) / CG_NS_PER_MS;
+}
+
+static void write_back_yields_to_readers_unless_somebody_waits_for_it(void **state) {
+    struct simstore *s = begin(state, CG_BACKLOG_AUTO);
+    assert_int_equal(CG_STATUS(SUCCESS), simstore_write(s, CHUNK + 2, 0, 1, OLD));
+    assert_true(simstore_checkpoint(s));
+    uint64_t alone = write_back_ms(s, false, false);
+    assert_in_range(write_back_ms(s, true, false), 4 * alone, 40 * alone);
+    assert_in_range(write_back_ms(s, true, true), 0, 2 * alone);
+}
+
 static void longer_writes_go_to_the_page_cache_meanwhile(void **state) {
     struct simstore *s = begin(state, CG_BACKLOG_AUTO);
     assert_false(write_for_a_second(s, 1200, 1));
@@ -350,6 +383,7 @@ int main(void) {
         CASE(a_flipped_bit_and_a_lost_sector_cost_their_blocks),
         CASE(a_log_that_cannot_be_read_for_a_moment_costs_nothing),
         CASE(many_writes_stay_and_go_home_when_they_are_over),
+        CASE(write_back_yields_to_readers_unless_somebody_waits_for_it),
         CASE(longer_writes_go_to_the_page_cache_meanwhile),
         CASE(a_disk_that_reads_slowly_has_none),
         CASE(a_chunk_that_is_read_is_written_to_the_page_cache_for_a_while),
