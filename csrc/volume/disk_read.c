@@ -5,19 +5,23 @@
 // still write to it when the read has long gone by request, because the disk hung.
 #include <assert.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <liburing.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
+#include <unistd.h>
 
+#include "base/buffer.h"
 #include "base/log.h"
 #include "volume/client.h"
 #include "volume/local_read.h"
 #include "volume/volume.h"
 
-#define SLOTS    64U
-#define READ_MAX (64U << 10)
-#define WAIT_NS  (1 * CG_NS_PER_S) // then the chunkserver is asked
+#define SLOTS        64U
+#define BUFFER_BYTES (16U << 20)       // of all reads; more go by request
+#define WAIT_NS      (1 * CG_NS_PER_S) // then the chunkserver is asked
 
 struct slot {
     struct cg_list node; // free
@@ -25,12 +29,13 @@ struct slot {
     struct vol_io *io; // NULL: free, or the disk has not answered in time
     struct cg_local_pending pending;
     struct cg_timer timer;
-    uint8_t *buffer;
-    bool busy; // the kernel has it
+    struct cg_buffer *buffer; // while the kernel has it
+    int direct_fd;            // of a read that bypasses the page cache, else -1
 };
 
 struct vol_disk {
     struct cg_client *client;
+    struct cg_buffer_pool *buffers;
     struct io_uring ring;
     struct cg_watch watch;
     struct cg_deferred submit;
@@ -51,28 +56,39 @@ static void on_time(struct cg_timer *timer) {
     ask(slot);
 }
 
-static void end_read(struct slot *slot, int result) {
+static void deliver(struct slot *slot, uint8_t *data, int result) {
     struct vol_io *io = slot->io;
-    slot->busy = false;
-    cg_list_push_front(&slot->disk->free, &slot->node);
-    if (io == NULL) {
-        return;
-    }
     cg_timer_disarm(&slot->timer);
     struct cg_volume *volume = io->transfer.volume;
     uint64_t length = io->transfer.length;
     bool read = result == (int)length;
-    bool valid = cg_local_end(volume->local, &slot->pending, read ? slot->buffer : NULL) == 0;
+    bool valid = cg_local_end(volume->local, &slot->pending, read ? data : NULL) == 0;
     // What has changed meanwhile is for whoever makes requests to judge.
     if (!valid || volume->fenced != 0 || io->transfer.view != volume->shared.view ||
         !vol_may_go_on(volume)) {
         ask(slot);
         return;
     }
-    memcpy(io->transfer.iov->iov_base, slot->buffer, length);
+    memcpy(io->transfer.iov->iov_base, data, length);
     slot->io = NULL;
     vol_local_count(volume);
     vol_io_end(io, 0);
+}
+
+static void close_direct(struct slot *slot) {
+    if (slot->direct_fd >= 0) {
+        close(slot->direct_fd);
+    }
+}
+
+static void end_read(struct slot *slot, int result) {
+    if (slot->io != NULL) {
+        deliver(slot, slot->buffer->data, result);
+    }
+    close_direct(slot);
+    cg_buffer_unref(slot->buffer);
+    slot->buffer = NULL;
+    cg_list_push_front(&slot->disk->free, &slot->node);
 }
 
 static void on_ready(struct cg_watch *watch, uint32_t events) {
@@ -95,7 +111,12 @@ static void submit(struct cg_deferred *work) {
 
 static struct vol_disk *create(struct cg_client *client) {
     struct vol_disk *disk = calloc(1, sizeof(*disk));
-    if (disk == NULL || io_uring_queue_init(SLOTS, &disk->ring, 0) != 0) {
+    if (disk == NULL || cg_buffer_pool_create(BUFFER_BYTES, &disk->buffers) != 0) {
+        free(disk);
+        return NULL;
+    }
+    if (io_uring_queue_init(SLOTS, &disk->ring, 0) != 0) {
+        cg_buffer_pool_destroy(disk->buffers);
         free(disk);
         return NULL;
     }
@@ -111,6 +132,7 @@ static struct vol_disk *create(struct cg_client *client) {
     disk->watch = (struct cg_watch){.fd = disk->ring.ring_fd, .events = EPOLLIN, .ready = on_ready};
     if (cg_reactor_watch(client->reactor, &disk->watch) != 0) {
         io_uring_queue_exit(&disk->ring);
+        cg_buffer_pool_destroy(disk->buffers);
         free(disk);
         return NULL;
     }
@@ -128,9 +150,12 @@ void vol_disk_destroy(struct cg_client *client) {
     io_uring_queue_exit(&disk->ring);
     for (unsigned i = 0; i < SLOTS; i++) {
         assert(disk->slots[i].io == NULL);
-        if (!disk->slots[i].busy) { // else the kernel may yet write to it
-            free(disk->slots[i].buffer);
+        if (disk->slots[i].buffer != NULL) {
+            close_direct(&disk->slots[i]);
         }
+    }
+    if (cg_buffer_pool_in_use(disk->buffers) == 0) { // else the kernel may yet write to one
+        cg_buffer_pool_destroy(disk->buffers);
     }
     free(disk);
 }
@@ -143,11 +168,18 @@ static struct slot *get_slot(struct cg_client *client) {
     if (client->disk == NULL || cg_list_empty(&client->disk->free)) {
         return NULL;
     }
-    struct slot *slot = CG_CONTAINER_OF(client->disk->free.next, struct slot, node);
-    if (slot->buffer == NULL) {
-        slot->buffer = aligned_alloc(VOL_BLOCK, READ_MAX);
+    return CG_CONTAINER_OF(client->disk->free.next, struct slot, node);
+}
+
+// Filling the page cache costs more CPU time than the rest of a long read. The kernel writes dirty
+// pages back before a direct read, so the data is the same. -1: use the page cache.
+static int open_direct(const struct cg_local_pending *pending) {
+    if (pending->length < CG_LOCAL_LONG || cg_local_seems_cached(pending)) {
+        return -1;
     }
-    return slot->buffer != NULL ? slot : NULL;
+    char path[32];
+    snprintf(path, sizeof(path), "/proc/self/fd/%d", pending->fd);
+    return open(path, O_RDONLY | O_DIRECT | O_CLOEXEC);
 }
 
 bool vol_disk_read(struct vol_io *io) {
@@ -155,8 +187,7 @@ bool vol_disk_read(struct vol_io *io) {
     struct cg_volume *volume = transfer->volume;
     struct cg_client *client = volume->client;
     struct cg_piece piece;
-    if (client->mode != CG_CLIENT_FOREIGN_LOOP || transfer->length > READ_MAX ||
-        transfer->iovcnt != 1 ||
+    if (client->mode != CG_CLIENT_FOREIGN_LOOP || transfer->iovcnt != 1 ||
         !vol_local_piece(volume, transfer->length, transfer->offset, &piece)) {
         return false;
     }
@@ -167,7 +198,10 @@ bool vol_disk_read(struct vol_io *io) {
     }
     uint64_t at = cg_reactor_now(volume->reactor) + WAIT_NS;
     at = at < transfer->deadline_ns ? at : transfer->deadline_ns;
-    if (cg_timer_arm(volume->reactor, &slot->timer, at) != 0) {
+    slot->buffer = cg_buffer_alloc(client->disk->buffers, piece.length);
+    if (slot->buffer == NULL || cg_timer_arm(volume->reactor, &slot->timer, at) != 0) {
+        cg_buffer_unref(slot->buffer);
+        slot->buffer = NULL;
         cg_local_end(volume->local, &slot->pending, NULL);
         return false;
     }
@@ -175,8 +209,9 @@ bool vol_disk_read(struct vol_io *io) {
     assert(entry != NULL); // as many as slots
     cg_list_remove(&slot->node);
     slot->io = io;
-    slot->busy = true;
-    io_uring_prep_read(entry, slot->pending.fd, slot->buffer, piece.length, slot->pending.position);
+    slot->direct_fd = open_direct(&slot->pending);
+    io_uring_prep_read(entry, slot->direct_fd >= 0 ? slot->direct_fd : slot->pending.fd,
+                       slot->buffer->data, piece.length, slot->pending.position);
     io_uring_sqe_set_data(entry, slot);
     cg_reactor_defer(volume->reactor, &client->disk->submit);
     return true;

@@ -59,8 +59,19 @@ static bool map_stands(const struct local_chunk *chunk) {
     return lease_holds(chunk);
 }
 
+bool cg_local_seems_cached(const struct cg_local_pending *pending) {
+    uint8_t byte;
+    struct iovec iov = {.iov_base = &byte, .iov_len = 1};
+    off_t last = (off_t)(pending->position + pending->length - 1);
+    return preadv2(pending->fd, &iov, 1, last, RWF_NOWAIT) == 1;
+}
+
 // From the page cache, else from the disk if it may take its time.
 static int read_file(const struct cg_local_pending *pending, uint8_t *data, uint64_t wait_ns) {
+    // Even a read that does not wait starts to fill the page cache.
+    if (wait_ns == 0 && pending->length >= CG_LOCAL_LONG && !cg_local_seems_cached(pending)) {
+        return -EAGAIN;
+    }
     struct iovec iov = {.iov_base = data, .iov_len = pending->length};
     if (preadv2(pending->fd, &iov, 1, (off_t)pending->position, RWF_NOWAIT) ==
         (ssize_t)pending->length) {

@@ -77,6 +77,13 @@ struct cg_local_pending {
 int cg_local_begin(struct cg_local_reader *reader, uint64_t key, uint32_t offset, uint32_t length,
                    struct cg_local_pending *out);
 
+// From this length on, an event loop reads uncached data with O_DIRECT (disk_read.c). Shorter
+// sequential reads gain more from the kernel's read-ahead.
+#define CG_LOCAL_LONG (512U << 10)
+
+// Whether the page cache seems to have the data. A miss makes the kernel read one page only.
+bool cg_local_seems_cached(const struct cg_local_pending *pending);
+
 // `data` has been read; NULL: it has not. Returns 0 or -EAGAIN, as cg_local_try.
 int cg_local_end(struct cg_local_reader *reader, struct cg_local_pending *pending, void *data);
 

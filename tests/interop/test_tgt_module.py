@@ -151,6 +151,27 @@ def test_data_that_are_not_cached_are_read_rightly(make: Make, stack: Stack) -> 
             assert chunkserver_reads(stack) - before < 32
 
 
+@pytest.mark.skipif(not uring_allowed(), reason="io_uring is not allowed")
+def test_long_uncached_reads_are_local_and_show_recent_writes(make: Make, stack: Stack) -> None:
+    """They bypass the page cache, which alone has the small write."""
+    target = make(Lun("disk"))
+    data = bytearray(random.Random(1).randbytes(8 * MIB))
+    with target.session() as session:
+        for mib in range(8):
+            session.good(scsi.write16(mib * 2048, 2048), bytes(data[mib * MIB : (mib + 1) * MIB]))
+        for lba in (0, 0, 0):
+            session.good(scsi.read16(lba, 8), in_length=4096)
+        forget_cached(stack.data)
+        for mib in range(8):
+            data[mib * MIB + 4096 : mib * MIB + 8192] = small = bytes([mib + 1]) * 4096
+            session.good(scsi.write16(mib * 2048 + 8, 8), small)
+        before = chunkserver_reads(stack)
+        for mib in range(8):
+            got = session.good(scsi.read16(mib * 2048, 2048), in_length=MIB)
+            assert same(got, data[mib * MIB : (mib + 1) * MIB])
+        assert chunkserver_reads(stack) - before < 4
+
+
 def test_resize_is_a_unit_attention_on_a_live_session(make: Make, stack: Stack) -> None:
     """Within a quarter lease of `volume resize` the session hears 06/2A09 and sees the new size."""
     target = make(Lun("disk"))
