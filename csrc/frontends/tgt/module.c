@@ -2,6 +2,8 @@
 //
 // How tgtd gets to know the store `copygate`: it calls register_bs_module when it finds the module
 // in its folder of backing stores; a module that was preloaded registers itself.
+#include <malloc.h>
+
 #include "frontends/tgt/dispatch.h"
 #include "frontends/tgt/lun.h"
 
@@ -17,10 +19,18 @@ static struct backingstore_template store = {
     .submit = bs_lun_submit,
 };
 
+// tgtd allocates a buffer for each command. By default glibc returns long ones to the kernel, and
+// every page of the next buffer is a fault.
+static void keep_freed_buffers(void) {
+    (void)mallopt(M_MMAP_THRESHOLD, 2 << 20);
+    (void)mallopt(M_TRIM_THRESHOLD, 32 << 20);
+}
+
 CG_API int register_bs_module(void) {
     static bool registered;
     if (!registered) {
         registered = true;
+        keep_freed_buffers();
         bs_dispatch_init();
         register_backingstore_template(&store);
     }
