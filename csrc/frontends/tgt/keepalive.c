@@ -14,6 +14,7 @@
 
 #include "copygate.h"
 #include "frontends/tgt/login.h"
+#include "frontends/tgt/sockets.h"
 
 #define PATIENT_S    60 // whoever waits for longer is tgtd
 #define IDLE_S       10
@@ -25,6 +26,10 @@ static int set(int fd, int level, int name, const void *value, socklen_t length)
 }
 
 CG_API int setsockopt(int fd, int level, int name, const void *value, socklen_t length) {
+    if (level == IPPROTO_TCP && name == TCP_CORK && length == sizeof(int) &&
+        bs_session_cork(fd, *(const int *)value != 0)) {
+        return 0;
+    }
     bool pause = level == IPPROTO_TCP && (name == TCP_KEEPIDLE || name == TCP_KEEPINTVL);
     if (!pause || length != sizeof(int) || *(const int *)value <= PATIENT_S) {
         return set(fd, level, name, value, length);

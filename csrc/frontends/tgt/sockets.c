@@ -13,6 +13,7 @@
 
 #include "copygate.h"
 #include "frontends/tgt/client.h"
+#include "frontends/tgt/cork.h"
 #include "frontends/tgt/flow.h"
 #include "frontends/tgt/login.h"
 #include "frontends/tgt/tgt_abi.h"
@@ -42,6 +43,7 @@ bool bs_address_of(int fd, bool peer, char *out, size_t size) {
 // A connection that has logged in.
 struct session {
     struct flow *flow;
+    struct bs_cork cork;
     uint8_t out[FLOW_SEND_MAX]; // what is sent in place of tgtd's header
     size_t length;
     size_t sent;
@@ -59,6 +61,7 @@ static void end(int fd) {
     struct session *session = session_of(fd);
     if (session != NULL) {
         sessions[fd] = NULL;
+        bs_cork_destroy(&session->cork);
         flow_destroy(session->flow);
         free(session);
     }
@@ -74,8 +77,17 @@ void bs_session_begin(int fd, const uint8_t *login, const char *target) {
         return;
     }
     session->flow = flow;
+    bs_cork_init(&session->cork, fd);
     strcpy(session->target, target);
     sessions[fd] = session;
+}
+
+bool bs_session_cork(int fd, bool on) {
+    struct session *session = session_of(fd);
+    if (session != NULL) {
+        bs_cork_set(&session->cork, on);
+    }
+    return session != NULL;
 }
 
 void bs_sessions_close(const char *target) {
@@ -114,7 +126,10 @@ CG_API ssize_t read(int fd, void *data, size_t length) {
     }
     if (session == NULL) {
         bs_login_hear(fd, data, (size_t)got);
-    } else if (!flow_hear(session->flow, data, (size_t)got)) {
+        return got;
+    }
+    bs_cork_heard(&session->cork);
+    if (!flow_hear(session->flow, data, (size_t)got)) {
         char peer[INET6_ADDRSTRLEN + 2];
         (void)bs_address_of(fd, true, peer, sizeof(peer));
         log_warning(

@@ -6,6 +6,7 @@
 //   keepalive.c  ends the connections of dead hosts
 //   login.c      until an initiator has logged in
 //   flow.c       from then on: how much it may send
+//   cork.c       from then on: several replies share a packet
 #ifndef CG_FRONTENDS_TGT_SOCKETS_H
 #define CG_FRONTENDS_TGT_SOCKETS_H
 
@@ -17,6 +18,9 @@
 
 // The connection has logged in; `login` is the header of tgtd's answer.
 void bs_session_begin(int fd, const uint8_t *login, const char *target);
+
+// tgtd sets or clears TCP_CORK. False: the socket is no session's, and nothing was done.
+bool bs_session_cork(int fd, bool on);
 
 // Disconnects all sessions of a target. tgtd then closes them as if the initiators had.
 void bs_sessions_close(const char *target);
