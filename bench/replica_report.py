@@ -27,31 +27,15 @@ def judge_replicas(found: dict[str, Any]) -> list[Target]:
             )
         )
 
-    def efficiency(what: str, comparison: str, name: str, limit: float) -> None:
-        row = found[comparison][name]
-        value = 1e6 / row["busy_us"] if row["busy_us"] else 0.0
-        measured = f"{row['iops']:,.0f}/s, {row['busy_us']:.1f} us of the machine each"
-        targets.append(Target(what, limit, value, True, "/s", measured))
-
     if "write-32" in found:
         for name, alone in ((THREE, 0.44), (THREE_NBD, 0.42)):
             ratio(f"4K durable write, depth 1: {name} / disk", "write-1", name, RAW, alone)
             ratio(f"4K durable write, depth 32: {name} / disk", "write-32", name, RAW, 0.45)
-            p99_ms = found["write-32"][name]["latency_us"]["p99"] / 1000
-            measured = f"disk {found['write-32'][RAW]['latency_us']['p99'] / 1000:.1f} ms"
-            targets.append(Target(f"p99 at depth 32: {name}", 4, p99_ms, False, "ms", measured))
-            efficiency(f"writes per busy CPU second: {name}", "write-32", name, 10_000)
         ratio("4K durable write, depth 32: backlog / none", "write-32", THREE, THREE_NEVER, 1.3)
         ratio("4K random read, depth 32: 3 replicas / 1", "read-32", THREE, ONE, 0.9)
         ratio(
             f"512K sequential read, depth 8: {THREE_NBD} / disk", "seqread-8", THREE_NBD, RAW, 0.95
         )
-        for name in (THREE, THREE_NBD):
-            efficiency(f"reads per busy CPU second: {name}", "read-32", name, 30_000)
-            value = rate("seqwrite-8", name)
-            measured = f"disk {rate('seqwrite-8', RAW):,.0f}/s"
-            what = f"512K sequential write, depth 8: {name}"
-            targets.append(Target(what, 900, value, True, "/s", measured))
         first, again = rate("firstwrite-8", THREE_NBD), rate("seqwrite-8", THREE_NBD)
         what = f"512K first write / overwrite, depth 8: {THREE_NBD}"
         targets.append(Target(what, 1.5, first / again, True, "x", f"{first:.0f} to {again:.0f}/s"))

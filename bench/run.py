@@ -26,6 +26,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 from daily import measure_up
 from images import judge_images, measure_images
 from iscsi import IscsiLoads
+from iscsi_direct import measure_iscsi_direct
 from limits import judge_limits, measure_limits
 from loads import Loads
 from measure import split_nanoseconds
@@ -34,12 +35,13 @@ from pauses import measure_failover, measure_idle, measure_pauses, measure_rejoi
 from replica_report import EVENTS, judge_replicas, print_replicas
 from replicas import ReplicaLoads
 from snapshots import SnapshotLoads, judge_snapshots
+from steady import measure_steady
 from targets import Target, judge, print_details, print_targets
 from tls import judge_tls, measure_tls
 from windows import judge_windows, measure_windows
 
 _PARTS = ("nbd", "large", "random", "sequential", "iscsi", "up", "split", "snapshots", "replicas")
-_PARTS += ("windows", "images", "limits")
+_PARTS += ("windows", "images", "limits", "iscsi-direct", "steady", "steady-large")
 _PARTS += (
     "replica-loads",
     "replica-pauses",
@@ -121,6 +123,16 @@ def measure_replicas(
     return found
 
 
+def measure_ratios(folder: Path, only: set[str], rounds: int, seconds: float) -> list[Target]:
+    """The parts that have targets and no table of details."""
+    found = []
+    if not only or "iscsi-direct" in only:
+        found += measure_iscsi_direct(folder, rounds)
+    if not only or only & {"steady", "steady-large"}:
+        found += measure_steady(folder, rounds, seconds, large=not only or "steady-large" in only)
+    return found
+
+
 def disturbance(details: dict[str, Any]) -> float:
     """The most that other programs took while something was measured, in cores."""
     loads = {**details, **details.get("replicas", {})}
@@ -159,7 +171,6 @@ def main() -> int:
     folder = make_folder(arguments.folder or Path.cwd() / "build")
     about = machine()
     print(f"{about['cores']} cores, {about['cpu']}, Linux {about['kernel']}; store in {folder}")
-    targets: list[Target] = []
     details: dict[str, Any] = {}
     try:
         details |= measure_nbd(folder, only, arguments.rounds, sustained)
@@ -187,7 +198,8 @@ def main() -> int:
                 details["snapshots"] = snapshots.measure()
         if replicas := measure_replicas(folder, only, arguments.rounds, sustained, arguments.quick):
             details["replicas"] = replicas
-        targets = judge(details) + judge_replicas(replicas) + judge_tls(replicas)
+        targets = measure_ratios(folder, only, arguments.rounds, sustained)
+        targets += judge(details) + judge_replicas(replicas) + judge_tls(replicas)
         targets += judge_snapshots(details.get("snapshots", {}))
         targets += judge_windows(details.get("windows", {}))
         targets += judge_images(details.get("images", {})) + judge_limits(details.get("limits", {}))

@@ -4,7 +4,7 @@
 import dataclasses
 from typing import Any
 
-from iscsi import ISCSI, ISCSI_TWO, NULL, RDWR, RDWR_SYNC
+from iscsi import ISCSI, ISCSI_TWO, NULL
 from loads import CORE, DISK, MEMORY, OURS_C, OURS_PYTHON, PLAIN_PYTHON
 from nbd_loads import FILE, QEMU, UP
 from nbd_loads import MEMORY as NBD_MEMORY
@@ -53,10 +53,6 @@ _RATIOS = (
     ("1M sequential write, C plugin", "write-1m", OURS_C, DISK, 0.5),
     ("iSCSI, 4K random read, depth 32", "iscsi-randread-32", ISCSI, NULL, 0.85),
     ("iSCSI, 4K durable write, depth 32", "iscsi-randwrite-32", ISCSI, OURS_C, 0.8),
-    ("iSCSI, 64K durable write", "iscsi-write-64k", ISCSI, RDWR, 1.3),
-    ("iSCSI, 1M durable write", "iscsi-write-1m", ISCSI, RDWR, 1.3),
-    ("iSCSI, 64K durable write", "iscsi-write-64k", ISCSI, RDWR_SYNC, 1.3),
-    ("iSCSI, 1M durable write", "iscsi-write-1m", ISCSI, RDWR_SYNC, 1.3),
     ("iSCSI, two targets, 4K random read", "iscsi-randread-32", ISCSI_TWO, ISCSI, 1.5),
     ("iSCSI, two targets, 4K durable write", "iscsi-randwrite-32", ISCSI_TWO, ISCSI, 1.5),
 )

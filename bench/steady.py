@@ -1,0 +1,89 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""What a checkpoint costs the clients of three replicas. Each figure is compared with another
+figure of the same cluster."""
+
+import statistics
+from pathlib import Path
+
+from loads import say
+from measure import Job, Result, drop_cached, fio_nbd
+from support.stack import Stack
+from targets import Target
+from window import settle
+
+_SPAN = "2g"
+_LARGE_GIB = 256
+_DEPTH = 32
+_AFTER_BURST_S = 12
+
+
+class Volume:
+    """A volume that is served over NBD."""
+
+    def __init__(self, stack: Stack, name: str, size: str) -> None:
+        stack.create_volume(name, size)
+        self._folder = stack.folder
+        self._uri = stack.gateway(name).uri
+
+    def run(self, job: Job) -> Result:
+        """One run of fio."""
+        return fio_nbd(self._uri, job, {}, self._folder)
+
+    def read_uncached(self, seconds: float) -> Result:
+        """Random reads of 4 KiB at depth 1."""
+        drop_cached(self._folder)
+        return self.run(Job("randread", "4k", 1, _SPAN, seconds=seconds))
+
+
+def _burst(seconds: float) -> Job:
+    return Job("randwrite", "4k", _DEPTH, _SPAN, seconds=seconds)
+
+
+def _small(volume: Volume, folder: Path, rounds: int, seconds: float) -> list[Target]:
+    idle, after, tails, writes = [], [], [], []
+    for turn in range(1, rounds + 1):
+        idle.append(volume.read_uncached(min(seconds, _AFTER_BURST_S)).iops)
+        burst = volume.run(_burst(seconds))
+        after.append(volume.read_uncached(_AFTER_BURST_S).iops)
+        settle(folder)
+        writes.append(burst.iops)
+        tails.append(burst.latency_us["p99"] / (1e6 * _DEPTH / burst.iops))
+        say(f"  turn {turn}: reads {idle[-1]:,.0f}/s idle, {after[-1]:,.0f}/s after the burst")
+    calm, busy, tail, rate = map(statistics.median, (idle, after, tails, writes))
+    reads = f"3 replicas, 4K read, depth 1: {_AFTER_BURST_S} s after a burst of writes / idle"
+    p99 = f"3 replicas, 4K write, depth {_DEPTH}: p99 / mean"
+    return [
+        Target(reads, 0.8, busy / calm, True, "x", f"{busy:,.0f} to {calm:,.0f}/s"),
+        Target(p99, 2.5, tail, False, "x", f"at {rate:,.0f}/s"),
+    ]
+
+
+def _large(small: Volume, large: Volume, folder: Path, rounds: int, seconds: float) -> Target:
+    """One block in every 2 MiB: all chunks are in use, and the disk need not hold them."""
+    span = f"{_LARGE_GIB}g"
+    say(f"  filling: {_LARGE_GIB} GiB")
+    large.run(Job("write:2044k", "4k", _DEPTH, span, io_size=f"{_LARGE_GIB * 2}m"))
+    scattered = Job("randwrite", "4k", _DEPTH, span, seconds=seconds, align="2m")
+    rates: dict[Volume, list[float]] = {small: [], large: []}
+    for turn in range(1, rounds + 1):
+        for volume, job in ((small, _burst(seconds)), (large, scattered)):
+            settle(folder)
+            rates[volume].append(volume.run(job).iops)
+        say(f"  turn {turn}: {rates[small][-1]:,.0f}/s small, {rates[large][-1]:,.0f}/s large")
+    narrow, wide = (statistics.median(rates[volume]) for volume in (small, large))
+    what = f"3 replicas, 4K write, depth {_DEPTH}: over {_LARGE_GIB} GiB / over 2 GiB"
+    return Target(what, 0.7, wide / narrow, True, "x", f"{wide:,.0f} to {narrow:,.0f}/s")
+
+
+def measure_steady(folder: Path, rounds: int, seconds: float, *, large: bool) -> list[Target]:
+    """`seconds` is the length of a run of writes. It should span a checkpoint."""
+    with Stack(folder / "steady", replicas=3) as stack:
+        small = Volume(stack, "small", "2G")
+        say("  filling: 2 GiB")
+        small.run(Job("write", "1m", 8, _SPAN, io_size="3g"))  # overwrites make the log grow
+        settle(folder)
+        found = _small(small, folder, rounds, seconds)
+        if large:
+            wide = Volume(stack, "large", f"{_LARGE_GIB}G")
+            found.append(_large(small, wide, folder, rounds, seconds))
+    return found
