@@ -14,6 +14,7 @@ from window import settle
 _SPAN = "2g"
 _LARGE_GIB = 256
 _DEPTH = 32
+_IDLE_S = 5
 _AFTER_BURST_S = 12
 
 
@@ -29,6 +30,11 @@ class Volume:
         """One run of fio."""
         return fio_nbd(self._uri, job, {}, self._folder)
 
+    def sustain(self, job: Job) -> Result:
+        """The second of two runs, because an empty log takes writes without a checkpoint."""
+        self.run(job)
+        return self.run(job)
+
     def read_uncached(self, seconds: float) -> Result:
         """Random reads of 4 KiB at depth 1."""
         drop_cached(self._folder)
@@ -42,8 +48,8 @@ def _burst(seconds: float) -> Job:
 def _small(volume: Volume, folder: Path, rounds: int, seconds: float) -> list[Target]:
     idle, after, tails, writes = [], [], [], []
     for turn in range(1, rounds + 1):
-        idle.append(volume.read_uncached(min(seconds, _AFTER_BURST_S)).iops)
-        burst = volume.run(_burst(seconds))
+        idle.append(volume.read_uncached(min(seconds, _IDLE_S)).iops)
+        burst = volume.sustain(_burst(seconds))
         after.append(volume.read_uncached(_AFTER_BURST_S).iops)
         settle(folder)
         writes.append(burst.iops)
@@ -68,7 +74,7 @@ def _large(small: Volume, large: Volume, folder: Path, rounds: int, seconds: flo
     for turn in range(1, rounds + 1):
         for volume, job in ((small, _burst(seconds)), (large, scattered)):
             settle(folder)
-            rates[volume].append(volume.run(job).iops)
+            rates[volume].append(volume.sustain(job).iops)
         say(f"  turn {turn}: {rates[small][-1]:,.0f}/s small, {rates[large][-1]:,.0f}/s large")
     narrow, wide = (statistics.median(rates[volume]) for volume in (small, large))
     what = f"3 replicas, 4K write, depth {_DEPTH}: over {_LARGE_GIB} GiB / over 2 GiB"
