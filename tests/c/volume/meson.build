@@ -13,7 +13,8 @@ foreach name : ['io', 'faults', 'leaders', 'threads', 'clone', 'foreign', 'state
     executable('test_volume_' + name, 'test_volume_' + name + '.c',
       link_with: fake_cluster,
       dependencies: [volume_dep, cmocka_dep]),
-    suite: 'limits', timeout: 120)
+    # The smallest limits allow one IO at a time, so none could wait for a throttle.
+    suite: name == 'throttle' ? [] : ['limits'], timeout: 120)
 endforeach
 test('volume-golden',
   executable('test_volume_golden', 'test_golden.c', 'fake.c',
