@@ -151,7 +151,6 @@ def test_data_that_are_not_cached_are_read_rightly(make: Make, stack: Stack) -> 
             assert chunkserver_reads(stack) - before < 32
 
 
-@pytest.mark.skipif(not uring_allowed(), reason="io_uring is not allowed")
 def test_long_uncached_reads_are_local_and_show_recent_writes(make: Make, stack: Stack) -> None:
     """They bypass the page cache, which alone has the small write."""
     target = make(Lun("disk"))
@@ -169,7 +168,8 @@ def test_long_uncached_reads_are_local_and_show_recent_writes(make: Make, stack:
         for mib in range(8):
             got = session.good(scsi.read16(mib * 2048, 2048), in_length=MIB)
             assert same(got, data[mib * MIB : (mib + 1) * MIB])
-        assert chunkserver_reads(stack) - before < 4
+        if uring_allowed():
+            assert chunkserver_reads(stack) - before < 4
 
 
 def test_resize_is_a_unit_attention_on_a_live_session(make: Make, stack: Stack) -> None:
