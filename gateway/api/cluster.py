@@ -21,6 +21,7 @@ from gateway.units import format_size
 if TYPE_CHECKING:
     from gateway.client.mds import MdsClient, Snapshot, Volume, Volumes
     from gateway.proto import pools_pb2
+    from gateway.proto.attributes_pb2 import Attribute
     from gateway.proto.cluster_pb2 import (
         ClusterStatusResponse,
         CopysetStatus,
@@ -382,6 +383,16 @@ class Cluster:
     def set_limits(self, name: str, change: LimitChange) -> Volume:
         """Changes a volume's own IO limits."""
         return wait(self._client.set_limits(volume_path(name), change))
+
+    def attributes(self, directory: str, **selection: object) -> dict[str, bytes]:
+        """See MdsClient.attributes."""
+        return wait(self._client.attributes(directory, **selection))
+
+    def set_attributes(
+        self, directory: str, expect: Sequence[Attribute], change: Sequence[Attribute]
+    ) -> bool:
+        """See MdsClient.set_attributes."""
+        return wait(self._client.set_attributes(directory, expect, change))
 
     def pool_limits(self, pool: str, change: LimitChange | None) -> Sequence[ThrottleParams]:
         """A pool's default IO limits, after the change if there is one."""

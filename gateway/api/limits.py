@@ -72,7 +72,7 @@ class Limits:
         true. "default" removes a limit, and "unlimited" also overrides the pool's default. Raises
         UnsupportedError on a CurveBS cluster or with an older MDS.
         """
-        return limits_of(self._session.cluster.set_limits(volume, _change(settings, clear)))
+        return limits_of(self._session.cluster.set_limits(volume, limit_change(settings, clear)))
 
     def get_pool(self, pool: str) -> tuple[Limit, ...]:
         """Returns the default limits for each volume of a pool."""
@@ -82,7 +82,7 @@ class Limits:
         self, pool: str, *, clear: bool = False, **settings: Unpack[LimitSettings]
     ) -> tuple[Limit, ...]:
         """Like `set`, for the defaults of a pool. They also apply to its existing volumes."""
-        return self._pool(pool, _change(settings, clear))
+        return self._pool(pool, limit_change(settings, clear))
 
     def _pool(self, pool: str, change: LimitChange | None) -> tuple[Limit, ...]:
         if not pool:
@@ -119,7 +119,8 @@ def _rate(kind: str, value: object) -> int:
     return int(text)
 
 
-def _change(settings: Mapping[str, object], clear: bool) -> LimitChange:
+def limit_change(settings: Mapping[str, object], clear: bool) -> LimitChange:
+    """Converts the arguments of `Limits.set`. Raises InvalidArgumentError."""
     from gateway.proto.limits_pb2 import LimitChange  # noqa: PLC0415 - slow import
 
     if unknown := settings.keys() - LimitSettings.__annotations__.keys():

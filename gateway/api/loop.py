@@ -36,3 +36,8 @@ def wait(call: Coroutine[Any, Any, _T]) -> _T:
         return future.result()
     finally:
         future.cancel()
+
+
+async def shared(call: Coroutine[Any, Any, _T]) -> _T:
+    """As `wait`, for a caller in another event loop."""
+    return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(call, _loop()))

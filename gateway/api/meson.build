@@ -2,6 +2,7 @@ py.install_sources(
   [
     '__init__.py',
     'advice.py',
+    'attributes.py',
     'backup_create.py',
     'backup_export.py',
     'backup_find.py',

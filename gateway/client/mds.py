@@ -29,6 +29,7 @@ from gateway.errors import (
     NotFoundError,
     StorageError,
 )
+from gateway.proto import attributes_pb2 as at
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import daemons_pb2, iscsi_pb2, limits_pb2, pools_pb2
 from gateway.proto import export_pb2 as ex
@@ -721,6 +722,25 @@ class MdsClient:
         name = f"/{cl.DESCRIPTOR.package}.ClusterService/SetVolumeLimits"
         response = await self._checked(name, request, limits_pb2.SetVolumeLimitsResponse)
         return Volume.of(response.fileInfo)
+
+    async def attributes(self, path: str, **selection: Any) -> dict[str, bytes]:
+        """Reads attributes of a directory. ``selection`` has fields of GetAttributesRequest."""
+        request = at.GetAttributesRequest(
+            fileName=_absolute(path), **selection, **self._credentials()
+        )
+        name = f"/{cl.DESCRIPTOR.package}.ClusterService/GetAttributes"
+        response = await self._checked(name, request, at.GetAttributesResponse)
+        return {attribute.key: attribute.value for attribute in response.attributes}
+
+    async def set_attributes(
+        self, path: str, expect: Iterable[at.Attribute], change: Iterable[at.Attribute]
+    ) -> bool:
+        """Changes attributes of a directory. False: one of ``expect`` has another value."""
+        request = at.SetAttributesRequest(
+            fileName=_absolute(path), expect=expect, change=change, **self._credentials()
+        )
+        name = f"/{cl.DESCRIPTOR.package}.ClusterService/SetAttributes"
+        return (await self._checked(name, request, at.SetAttributesResponse)).applied
 
     async def pool_limits(
         self, pool: str, change: limits_pb2.LimitChange | None

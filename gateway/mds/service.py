@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from gateway.mds import daemons, pools
-from gateway.mds.doors import limits, moves, namespace, sizes, topology
+from gateway.mds.doors import attributes, limits, moves, namespace, sizes, topology
 from gateway.mds.doors.context import Context
 from gateway.mds.doors.shared import Shared
 from gateway.mds.heartbeat import Heartbeats
@@ -57,7 +57,7 @@ class MetadataService:
         """ClusterService, ExportService and the service that moves volumes."""
         handlers = self.heartbeats.handlers() | self.operators.handlers()
         handlers |= pools.handlers(self.context) | daemons.handlers(self.context, self.shared)
-        handlers |= limits.handlers(self.context)
+        handlers |= limits.handlers(self.context) | attributes.handlers(self.context)
         service = cl.DESCRIPTOR.services_by_name["ClusterService"]
         methods = methods_of(service, handlers.__getitem__) + self.shared.export_methods()
         return methods + moves.methods(self.context)

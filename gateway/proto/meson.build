@@ -49,8 +49,8 @@ if get_option('python')
   py_proto_dir = py.get_install_dir() / 'gateway/proto'
 
   py.install_sources(['__init__.py'], subdir: 'gateway/proto')
-  foreach name : proto_names + ['access', 'cluster', 'daemons', 'etcd', 'export', 'limits', 'moves', 'pools',
-      'security', 'snapshotclone', 'store']
+  foreach name : proto_names + ['access', 'attributes', 'cluster', 'csi', 'csi_records', 'daemons', 'etcd',
+      'export', 'limits', 'moves', 'pools', 'security', 'snapshotclone', 'store']
     custom_target(
       'python-' + name,
       input: [name + '.proto'],

@@ -3,6 +3,7 @@ py.install_sources(
     '__init__.py',
     'admission.py',
     'answers.py',
+    'attributes.py',
     'context.py',
     'gate.py',
     'grpc_port.py',

@@ -475,7 +475,7 @@ def _handler(context: Context, name: str) -> Handler:
 
         work = _unheld(context, transaction)
         reply = await answer(name, work, response_type, request, peer)
-        if name == "DeleteFile" and getattr(request, "forceDelete", False):
+        if name == "DeleteFile":
             context.purge_wanted.set()
         return reply
 

@@ -61,6 +61,7 @@ class Space(enum.IntEnum):
     AUTHORITY = 32  # empty -> AuthorityRecord of security.proto
     USERS = 33  # name -> UserRecord
     TOKENS = 34  # SHA-256 of the secret -> TokenRecord
+    ATTRIBUTES = 35  # directory u64, key -> value
 
 
 class Transaction(Protocol):

@@ -38,6 +38,7 @@ _NAMES = {
     Space.AUTHORITY: "the certificate authority",
     Space.USERS: "the user {text}",
     Space.TOKENS: "a join token",
+    Space.ATTRIBUTES: "the attribute {rest!r} of directory {id}",
     Space.CHUNKSERVERS: "chunkserver {first}",
     Space.COPYSETS: "copyset {first}-{second}",
 }

@@ -20,13 +20,26 @@ def resolved(txn: Transaction, info: ns.FileInfo) -> ns.FileInfo:
     reply = ns.FileInfo()
     reply.CopyFrom(info)
     reply.inheritedLimits = 0
-    own = {limit.type for limit in info.throttleParams.throttleParams}
+    applied = {limit.type: limit for limit in info.throttleParams.throttleParams}
     record = pool.find(txn, info.poolset)
-    for limit in record.limits if record is not None else ():
-        if limit.type not in own:
-            reply.throttleParams.throttleParams.append(limit)
-            reply.inheritedLimits |= 1 << limit.type
+    defaults = record.limits if record is not None else ()
+    for default in defaults:
+        own = applied.get(default.type)
+        if own is None or (own.byUser and not _is_within(own, default)):
+            applied[default.type] = default
+            reply.inheritedLimits |= 1 << default.type
+    if reply.inheritedLimits:
+        reply.throttleParams.ClearField("throttleParams")
+        reply.throttleParams.throttleParams.extend(applied.values())
     return reply
+
+
+def _is_within(limit: ns.ThrottleParams, bound: ns.ThrottleParams) -> bool:
+    """Whether `limit` never admits more than `bound`."""
+    burst_fits = limit.burst <= bound.limit or (
+        limit.burst <= bound.burst and limit.burstLength <= bound.burstLength
+    )
+    return 0 < limit.limit <= bound.limit and burst_fits
 
 
 def inherit(new: ns.FileInfo, old: ns.FileInfo) -> None:
@@ -41,11 +54,17 @@ def changed(
     present: Iterable[ns.ThrottleParams], change: limits_pb2.LimitChange
 ) -> list[ns.ThrottleParams]:
     """The limits after a change. Refuses (kParaError) a limit that is not valid."""
-    by_type = {} if change.clear else {p.type: p for p in present if p.type not in change.remove}
+    by_type = {p.type: p for p in present}
+    fixed = {kind: p for kind, p in by_type.items() if change.asUser and not p.byUser}
+    by_type = {} if change.clear else {t: p for t, p in by_type.items() if t not in change.remove}
     for limit in change.put:
         burst, seconds = limit.burst or None, limit.burstLength or None
         kind, exempts = limits.KINDS[limit.type - 1], not (limit.limit or burst or seconds)
         if not exempts and (why := limits.problem(kind, limit.limit, burst, seconds)):
             raise RefusalError(ns.kParaError, why)
-        by_type[limit.type] = limit
+        by_type[limit.type] = stored = ns.ThrottleParams.FromString(limit.SerializeToString())
+        stored.ClearField("byUser")
+        if change.asUser:
+            stored.byUser = True
+    by_type |= fixed
     return [ns.ThrottleParams.FromString(by_type[t].SerializeToString()) for t in sorted(by_type)]

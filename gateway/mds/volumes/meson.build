@@ -1,6 +1,7 @@
 py.install_sources(
   [
     '__init__.py',
+    'attributes.py',
     'clones.py',
     'epochs.py',
     'exported.py',

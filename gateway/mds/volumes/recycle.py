@@ -9,6 +9,7 @@ from gateway.mds.store import Space, Transaction, add_u64, get_record, get_u64, 
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.store.seal import DamagedRecordError
 from gateway.mds.volumes import (
+    attributes,
     epochs,
     exported,
     leases,
@@ -30,6 +31,8 @@ EXPIRE_STEP = 30
 PURGES_TRIED = 100
 """Volumes at which one transaction looks for one that can be purged."""
 LAST_DELETION = b"last_deletion_s"
+DIRECTORY = b"directory"
+"""In PURGES, in place of a volume's key: a deleted directory that may still have attributes."""
 
 
 def delete_path(
@@ -51,6 +54,9 @@ def delete_path(
         if tree.entries(txn, found.info.id):
             raise RefusalError(ns.kDirNotEmpty, f"the directory {found.path} is not empty")
         tree.remove(txn, found.info)
+        if attributes.drop_some(txn, found.info.id):
+            txn.put(Space.PURGES, u64(found.info.id), DIRECTORY)
+            return True
         return False
     in_bin = found.parent.id == tree.RECYCLE_BIN_ID
     if not force:
@@ -195,6 +201,10 @@ def purge_step(txn: Transaction) -> bool:
 
 def _purge_some(txn: Transaction, key: bytes, file_key: bytes) -> None:
     file_id = int.from_bytes(key, "big")
+    if file_key == DIRECTORY:
+        if not attributes.drop_some(txn, file_id):
+            txn.delete(Space.PURGES, key)
+        return
     info = get_record(txn, Space.FILES, file_key, ns.FileInfo)
     epoch = info.epoch if info is not None else 0
     # The chunks to delete take some, until they are.

@@ -30,12 +30,12 @@ TABLE = {
     "admin monitor gateway writer reader": """
         GetFileInfo ListDir GetAllocatedSize GetFileSize FindFileMountPoint ListSnapShot GetState
         CheckSnapShotStatus GetSnapShotFileSegment GetOrAllocateSegment ListExports
-        GetChunkServerListInCopySets GetTopology PoolLimits""",
+        GetChunkServerListInCopySets GetTopology PoolLimits GetAttributes""",
     "admin gateway writer reader": "OpenFile RefreshSession WatchFile CloseFile",
     "admin gateway writer": """
         CreateFile DeleteFile RecoverFile RenameFile ExtendFile DeAllocateSegment IncreaseFileEpoch
         CreateSnapShot DeleteSnapShot ProtectSnapShot UnprotectSnapShot ScheduleSnapshots CloneFile
-        CreateCloneFile SetCloneFileStatus DetachClone SetState AwaitState""",
+        CreateCloneFile SetCloneFileStatus DetachClone SetState AwaitState SetAttributes""",
     "admin gateway": "RestoreFile GetExport GetAccess",
     "admin monitor chunkserver": "ListCopysets",
     "admin monitor": "ListDaemons ListPools Schedule GetMove GetSecurity ListUsers",
