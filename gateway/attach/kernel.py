@@ -177,6 +177,9 @@ class LostConnections:
         self._socket.bind((0, 0))
         self._socket.setsockopt(_SOL_NETLINK, _ADD_MEMBERSHIP, group)
 
+    def close(self) -> None:
+        self._socket.close()
+
     def wait(self, device: Device, timeout_s: float) -> bool:
         """Whether the device lost its own within this time."""
         self._socket.settimeout(timeout_s)

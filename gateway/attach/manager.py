@@ -36,6 +36,7 @@ log = logging.getLogger("gateway.attach")
 _T = TypeVar("_T")
 
 LINK_TIMEOUT_S = 10.0
+UDEV_SOCKET = Path("/run/udev/control")
 
 PATIENCE_S = 30.0
 """So long nobody wonders that a device is not there yet."""
@@ -201,7 +202,9 @@ def _start_serving(request: Request, command: launch.Command, monitor: Monitor) 
 
 
 def await_link(device: Device) -> None:
-    """Returns when udev has named it."""
+    """Returns when udev has named it, or immediately where udev does not run."""
+    if not UDEV_SOCKET.exists():
+        return
     deadline = time.monotonic() + LINK_TIMEOUT_S
     while not device.is_named and time.monotonic() < deadline:
         time.sleep(0.05)

@@ -11,7 +11,7 @@ import logging
 import os
 import signal
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -136,7 +136,7 @@ def supervise(kernel: Kernel, wanted: Attachment) -> None:
         if lost:
             sizes.close()  # a server that has lost the volume opens it anew when all have left
             try:
-                _reconnect(kernel, wanted, device)
+                reconnect(kernel, wanted, device)
             except FencedError as error:
                 _attach_anew(kernel, wanted, device, error)
                 continue
@@ -206,7 +206,12 @@ def _attach_anew(kernel: Kernel, wanted: Attachment, device: Device, error: Fenc
     log.info("volume %s is attached again", wanted.volume)
 
 
-def _reconnect(kernel: Kernel, wanted: Attachment, device: Device) -> None:
+def reconnect(
+    kernel: Kernel, wanted: Attachment, device: Device, admit: Callable[[], None] = lambda: None
+) -> None:
+    """Gives the device a new connection if it has lost its own. Raises FencedError if another
+    client has written since. `admit` runs before the kernel gets the connection, and can refuse it
+    with FencedError or BusyError."""
     trouble = Trouble()
     folder = folder_of(wanted.volume)
     seen = Seen.read(folder)
@@ -214,6 +219,7 @@ def _reconnect(kernel: Kernel, wanted: Attachment, device: Device) -> None:
         try:
             with Connection(wanted.server, wanted.tls) as connection:
                 export = connection.go(wanted.volume, seen.claim_of(device))
+                admit()
                 replace(seen, told=export.seen).write(folder)
                 kernel.reconnect(device, connection.socket)
             return

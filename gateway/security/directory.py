@@ -49,6 +49,11 @@ def _refuse_other_files(directory: Path) -> None:
             )
 
 
+def is_read_only(directory: Path) -> bool:
+    """Whether the directory is on a read-only mount, as a Kubernetes Secret is. Raises OSError."""
+    return bool(os.statvfs(directory).f_flag & os.ST_RDONLY)
+
+
 @contextlib.contextmanager
 def locked(directory: Path) -> Iterator[None]:
     """Excludes other writers of the directory. Raises BusyError if there is one, or OSError."""

@@ -7,8 +7,10 @@ Several processes may do this for one directory. The one that holds the director
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import math
+import os
 import time
 from datetime import UTC, datetime
 
@@ -82,6 +84,10 @@ async def check_in(identity: Identity, client: SecurityClient) -> None:
 
 async def _update(identity: Identity, client: SecurityClient) -> None:
     identity.read(fresh=True)
+    if directory.is_read_only(identity.directory):  # its provider renews it
+        if _is_overdue(identity):
+            raise OSError(errno.EROFS, os.strerror(errno.EROFS))
+        return
     if not _is_due(identity):
         await check_in(identity, client)
         return
