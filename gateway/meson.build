@@ -25,7 +25,7 @@ py.extension_module('core', 'core.pyx',
   install: true,
   subdir: 'gateway')
 
-foreach folder : ['api', 'attach', 'backup', 'chunkserver', 'cli', 'client', 'config', 'daemon', 'images',
-    'iscsi', 'mds', 'nbd', 'rpc', 'security', 'standalone']
+foreach folder : ['api', 'attach', 'backup', 'chunkserver', 'cli', 'client', 'config', 'csi', 'daemon',
+    'images', 'iscsi', 'mds', 'nbd', 'rpc', 'security', 'standalone']
   subdir(folder)
 endforeach

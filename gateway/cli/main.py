@@ -68,6 +68,7 @@ COMMANDS = {
     "detach": "gateway.cli.attach:detach_command",
     "attached": "gateway.cli.attach:attached_command",
     "iscsi": "gateway.cli.iscsi:iscsi",
+    "csi": "gateway.cli.csi:csi",
     "import": "gateway.cli.image:import_image",
     "export": "gateway.cli.image:export_image",
     "bench": "gateway.cli.bench:bench",
@@ -89,7 +90,7 @@ COMMANDS = {
 TOPICS = {
     "Servers": ("up", "mds", "chunkserver"),
     "Volumes and images": ("volume", "import", "export"),
-    "Access to volumes": ("nbd", "iscsi", "attach", "detach", "attached"),
+    "Access to volumes": ("nbd", "iscsi", "attach", "detach", "attached", "csi"),
     "Snapshots and clones": ("snapshot", "clone", "flatten"),
     "Backup and replication": ("backup", "replicate", "replicas", "promote"),
     "Cluster administration": (

@@ -16,6 +16,7 @@ py.install_sources(
     'cluster.py',
     'completion.py',
     'copyset.py',
+    'csi.py',
     'daemons.py',
     'demo.py',
     'flatten.py',

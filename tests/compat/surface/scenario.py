@@ -106,7 +106,7 @@ NEEDS = {
 
 # The commands whose --json output is not listed, by reason.
 NOT_RUN = {
-    "is a daemon": ("backup serve", "chunkserver", "iscsi serve", "nbd serve"),
+    "is a daemon": ("backup serve", "chunkserver", "csi", "iscsi serve", "nbd serve"),
     "prints no JSON": ("completion",),
     "needs a block device driver of the kernel": ("attach", "attached", "detach"),
     "needs a separate NBD server": ("nbd upgrade",),

@@ -1,0 +1,92 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The process of `copygate csi`."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal
+
+from gateway.api import loop
+from gateway.api.session import Session
+from gateway.attach.device import Way, need_root
+from gateway.csi import secret, server
+from gateway.csi.catalog import Catalog
+from gateway.csi.controller import Controller
+from gateway.csi.devices import Devices
+from gateway.csi.node import Node
+from gateway.csi.reaper import Reaper
+from gateway.daemon import background
+from gateway.daemon.folder import hold, make_folder
+from gateway.daemon.lifecycle import Stopper
+from gateway.errors import ConfigError
+from gateway.rpc.endpoint import Endpoint
+from gateway.security import identity as identities
+from gateway.security import renewal
+
+log = logging.getLogger("gateway.csi")
+
+STOP_TIMEOUT_S = 60.0
+"""For calls in progress. Devices stay supervised meanwhile, because those calls may need them."""
+
+Role = Literal["all", "controller", "node"]
+
+
+@dataclass(frozen=True)
+class Settings:
+    """The options of `copygate csi`."""
+
+    endpoint: Endpoint
+    role: Role
+    driver_name: str
+    directory: str
+    recycle_bin: bool
+    identity_secret: str | None
+    node_id: str
+    by: Way
+    nbd_server: Endpoint | None
+    state_dir: Path
+
+
+async def serve(session: Session, settings: Settings, stopper: Stopper) -> None:
+    """Serves until a signal arrives. Starts also while the cluster is unreachable."""
+    catalog, address = Catalog(session, settings.directory), session.grpc_address
+    services: dict[str, object] = {"Identity": server.Identity(settings.driver_name)}
+    identity = identities.find(session.identity)
+    if settings.identity_secret is not None and identity is None:
+        raise ConfigError("--identity-secret requires --identity, the directory of that Secret")
+    if settings.role != "controller":
+        services["Node"] = _node(catalog, settings)
+    reaper = Reaper(catalog, recycle=settings.recycle_bin)
+    if settings.role != "node":
+        services["Controller"] = Controller(catalog, reaper)
+    renewing = None
+    if identity is not None:
+        work = (
+            renewal.keep_renewed(identity, address)
+            if settings.identity_secret is None
+            else secret.keep_renewed(
+                identity, address, secret.Secret.in_this_pod(settings.identity_secret)
+            )
+        )
+        renewing = background.start(loop.shared(work), "the renewal of the certificate")
+    running = server.start(settings.endpoint, services)
+    if settings.role != "node":
+        threading.Thread(target=reaper.run, name="reaper", daemon=True).start()
+    log.info("serving %s at %s", ", ".join(services), settings.endpoint)
+    await stopper.wait()
+    await asyncio.to_thread(running.stop(STOP_TIMEOUT_S).wait)
+    await background.stop(renewing)
+
+
+def _node(catalog: Catalog, settings: Settings) -> Node:
+    need_root()
+    state = make_folder(settings.state_dir, "the state directory", "--state-dir")
+    hold(state, "the state directory", "--state-dir")
+    devices = Devices(catalog.session, settings.by, settings.nbd_server)
+    node = Node(catalog, settings.node_id, devices, state)
+    node.resume()
+    return node

@@ -1,0 +1,23 @@
+py.install_sources(
+  [
+    '__init__.py',
+    'arguments.py',
+    'catalog.py',
+    'controller.py',
+    'devices.py',
+    'driver.py',
+    'filesystems.py',
+    'mounts.py',
+    'node.py',
+    'programs.py',
+    'publications.py',
+    'reaper.py',
+    'secret.py',
+    'server.py',
+    'snapshots.py',
+    'staged.py',
+    'staging.py',
+    'status.py',
+    'volumes.py',
+  ],
+  subdir: 'gateway/csi')

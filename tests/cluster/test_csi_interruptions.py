@@ -1,0 +1,88 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""A controller crashes after each of its calls to the cluster in turn, and a new one repeats the
+request."""
+
+import itertools
+
+import pytest
+from support.csi import GIB, creation, mount, session_of
+from support.waiting import wait_until
+
+from gateway.api import cluster as cluster_module
+from gateway.api.connection import Connection
+from gateway.csi.catalog import Catalog
+from gateway.csi.controller import Controller
+from gateway.csi.publications import Publications
+from gateway.csi.reaper import Reaper
+from gateway.errors import FencedError
+from gateway.proto import csi_pb2 as csi
+
+
+class Crash(BaseException):
+    """No handler of the driver catches it."""
+
+
+def test_every_request_can_be_repeated_after_a_crash_at_any_point(stack, monkeypatch):
+    session, real_wait = session_of(stack), cluster_module.wait
+    catalog, cluster = Catalog(session, "kubernetes"), Connection(session)
+    Publications(catalog).register("a")
+    crashes = []
+
+    def call(survives, method, **fields):
+        request = getattr(csi, method.title().replace("_", "") + "Request")(**fields)
+        calls = itertools.count(1)
+
+        def crashing_wait(coroutine):
+            try:
+                return real_wait(coroutine)
+            finally:
+                if next(calls) == survives:
+                    crashes.append(survives)
+                    raise Crash
+
+        with monkeypatch.context() as patch:
+            patch.setattr(cluster_module, "wait", crashing_wait)
+            try:
+                return getattr(Controller(catalog, Reaper(catalog)), method)(request)
+            except Crash:
+                pass
+        return getattr(Controller(catalog, Reaper(catalog)), method)(request)
+
+    def is_clean():
+        Reaper(catalog).sweep()
+        return [key for key, _ in catalog.scan("")] == ["node/a"]
+
+    for n in itertools.count(1):
+        source = call(n, "create_volume", **creation("source", iops="100")).volume.volume_id
+        assert [limit.rate for limit in cluster.limits.get(source)] == [100]
+        place = {"volume_id": source, "node_id": "a"}
+        call(n, "controller_publish_volume", **place, volume_capability=mount())
+        with session.core() as client, client.open_volume(source, on_write=True) as node:
+            Publications(catalog).grant(source, "a")
+            node.pwrite(b"data", 0)
+            call(n, "controller_unpublish_volume", **place)
+            with pytest.raises(FencedError):
+                node.pwrite(b"late", 0)
+        made = call(n, "create_snapshot", name="snap", source_volume_id=source)
+        snapshot = made.snapshot.snapshot_id
+        copies = [
+            call(n, "create_volume", **creation(name, GIB, **origin)).volume.volume_id
+            for name, origin in [("r", {"snapshot": snapshot}), ("c", {"clone": source})]
+        ]
+        assert len(cluster.volumes.list("kubernetes")) == 3
+        assert len(cluster.snapshots.list(source)) == 2
+        call(n, "delete_volume", volume_id=source)
+        call(n, "delete_snapshot", snapshot_id=snapshot)
+        Reaper(catalog).sweep()
+        for copy in copies:
+            assert (cluster.volumes.get(copy).size, cluster.limits.get(copy)) == (GIB, ())
+            with cluster.volumes.open(copy) as file:
+                assert file.read(4) == b"data"
+            call(n, "delete_volume", volume_id=copy)
+        wait_until(is_clean)
+        wait_until(lambda: not cluster.volumes.list_deleted())
+        assert not cluster.volumes.list("kubernetes")
+        if n not in crashes:
+            break
+    assert n > 10
+    session.close()
