@@ -23,6 +23,7 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 
+from csi import measure_csi
 from daily import measure_up
 from images import judge_images, measure_images
 from iscsi import IscsiLoads
@@ -41,7 +42,7 @@ from tls import judge_tls, measure_tls
 from windows import judge_windows, measure_windows
 
 _PARTS = ("nbd", "large", "random", "sequential", "iscsi", "up", "split", "snapshots", "replicas")
-_PARTS += ("windows", "images", "limits", "iscsi-direct", "steady", "steady-large")
+_PARTS += ("windows", "images", "limits", "iscsi-direct", "steady", "steady-large", "csi")
 _PARTS += (
     "replica-loads",
     "replica-pauses",
@@ -126,6 +127,8 @@ def measure_replicas(
 def measure_ratios(folder: Path, only: set[str], rounds: int, seconds: float) -> list[Target]:
     """The parts that have targets and no table of details."""
     found = []
+    if not only or "csi" in only:
+        found += measure_csi(folder, rounds)
     if not only or "iscsi-direct" in only:
         found += measure_iscsi_direct(folder, rounds)
     if not only or only & {"steady", "steady-large"}:
