@@ -62,6 +62,20 @@ class Space(enum.IntEnum):
     USERS = 33  # name -> UserRecord
     TOKENS = 34  # SHA-256 of the secret -> TokenRecord
     ATTRIBUTES = 35  # directory u64, key -> value
+    # Only in the store of the file metadata service. Below FS_SYSTEMS, each key begins with the
+    # ID u32 of its file system. The messages are those of fs.proto.
+    FS_SYSTEMS = 64  # name -> FileSystem
+    FS_TOTALS = 65  # nothing more -> Totals
+    FS_INODES = 66  # inode u64 -> Inode
+    FS_ENTRIES = 67  # directory u64, name -> inode u64
+    FS_CHUNKS = 68  # inode u64, index u64 -> Chunk
+    FS_XATTRS = 69  # inode u64, name -> value
+    FS_TRASH = 70  # time of deletion u64, inode u64 -> TrashEntry
+    FS_UNLINKED = 71  # inode u64 -> nothing
+    FS_FRAGMENTED = 72  # a key of FS_CHUNKS -> nothing
+    FS_GARBAGE = 73  # due time u64, random u64 -> Garbage
+    FS_SESSIONS = 74  # session u64 -> Session
+    FS_REPLIES = 75  # session u64, slot u32 -> LastReply
 
 
 class Transaction(Protocol):

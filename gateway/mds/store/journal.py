@@ -60,7 +60,7 @@ class JournalError(Exception):
 
 
 class Journal(Protocol):
-    """Used on the view's thread alone."""
+    """Used on the view's thread alone, except for `check`."""
 
     def commit(self, writes: Writes) -> None:
         """All of it is durable when this returns. Raises JournalError or sqlite3.Error."""

@@ -31,7 +31,7 @@ from gateway.mds.store.file import NO_UPGRADES, Upgrades, is_full, open_view
 from gateway.mds.store.history import History
 from gateway.mds.store.journal import Batch, Journal, JournalError, LocalJournal, Writes
 from gateway.mds.store.refusal import NotLeaderError
-from gateway.mds.store.view import ViewTransaction
+from gateway.mds.store.view import ViewTransaction, open_reader
 
 log = logging.getLogger(__name__)
 
@@ -72,6 +72,7 @@ class SqliteStore:
         """Nothing is answered any more."""
         self._closed = False
         self._journal = journal
+        self._reader: sqlite3.Connection | None = None
         self.damage = seal.Damage()
         self.history = History(self._on(self._view()))
         self._thread = threading.Thread(target=self._work, name="mds-store", daemon=True)
@@ -134,6 +135,21 @@ class SqliteStore:
         # A caller that gives up does not undo the transaction: it may be done already.
         return await future
 
+    async def read(self, function: Callable[[Transaction], T]) -> T:
+        """As `run` for a short function that only reads, and faster: it runs in the caller's thread
+        on the last commit. `run` deals with every failure, and with a record that needs repair."""
+        if not self._closed and self.failure is None:
+            with contextlib.suppress(sqlite3.Error, JournalError):
+                if self._reader is None:
+                    self._reader = open_reader(self._path)
+                self._reader.execute("BEGIN")
+                try:
+                    return function(self._on(ViewTransaction(self._reader)))
+                finally:
+                    self._reader.rollback()
+                    self._journal.check()
+        return await self.run(function)
+
     def follow(self, space: Space, listener: Listener) -> None:
         """See Store.follow."""
         self._listeners += ((space, listener),)
@@ -153,6 +169,8 @@ class SqliteStore:
         if self._closed:
             return
         self._closed = True
+        if self._reader is not None:
+            self._reader.close()
         self._jobs.put(None)
         await asyncio.to_thread(self._thread.join)
 

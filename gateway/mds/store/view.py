@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Protocol
 
 from gateway.mds.store import Space
@@ -68,6 +69,14 @@ class ViewTransaction:
 
     def require_space(self, *, urgent: bool = False) -> None:
         self._require_space(urgent=urgent)
+
+
+def open_reader(path: Path) -> sqlite3.Connection:
+    """A second connection to a store's file, which cannot write and does not wait for locks."""
+    db = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
+    db.text_factory = bytes
+    db.execute("PRAGMA query_only = ON")
+    return db
 
 
 def _stored(value: object) -> bytes:
