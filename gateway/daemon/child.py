@@ -12,6 +12,7 @@ import contextlib
 import importlib.util
 import logging
 import os
+import re
 import select
 import signal
 import subprocess
@@ -68,6 +69,16 @@ def end_orphan(pidfile: Path, name: str) -> None:
         log.warning("cannot kill %s (pid %d): %s", name, pid, reason_of(error))
     finally:
         os.close(descriptor)
+
+
+_LINE = re.compile(r"\S+Z (DEBUG|INFO|WARNING|ERROR|CRITICAL) \S+: (.*)")
+
+
+def relay_log(name: str, line: str) -> None:
+    """Passes on a log line of a child of `copygate up`, with our time and the child's level."""
+    found = _LINE.fullmatch(line)
+    level, text = found.groups() if found else ("WARNING", line)
+    logging.getLogger("gateway.up").log(logging.getLevelNamesMapping()[level], "%s: %s", name, text)
 
 
 @dataclass(frozen=True)

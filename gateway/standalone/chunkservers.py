@@ -8,7 +8,6 @@ import asyncio
 import contextlib
 import logging
 import os
-import re
 import sys
 import time
 from collections.abc import Iterable
@@ -17,7 +16,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from gateway.daemon.child import Launch, Supervisor, end_orphan
+from gateway.daemon.child import Launch, Supervisor, end_orphan, relay_log
 from gateway.errors import CopygateError, InvalidArgumentError, UnavailableError
 from gateway.rpc.endpoint import PORT_MAX, parse_endpoint
 
@@ -194,7 +193,7 @@ class Chunkservers:
                 self._command(number, address), dict(os.environ), stdin=self._leash
             ),
             ready=ready,
-            relay=lambda line: _relay(number, line),
+            relay=lambda line: relay_log(name, line),
             stop_timeout_s=STOP_TIMEOUT_S,
         )
 
@@ -208,13 +207,3 @@ class Chunkservers:
                     if ago_s < time.monotonic() - since:
                         return True
         return False
-
-
-_LINE = re.compile(r"\S+Z (DEBUG|INFO|WARNING|ERROR|CRITICAL) \S+: (.*)")
-
-
-def _relay(number: int, line: str) -> None:
-    """Passes a line of a child's log on; ours says when."""
-    found = _LINE.fullmatch(line)
-    level, text = found.groups() if found else ("WARNING", line)
-    log.log(logging.getLevelNamesMapping()[level], "chunkserver %d: %s", number, text)
