@@ -114,6 +114,35 @@ def version() -> str:
     return cg_version().decode()
 
 
+cdef extern from "base/crc32c.h" nogil:
+    uint32_t cg_crc32c(uint32_t crc, const void *data, size_t length)
+
+
+def page_checksums(data, size_t page):
+    """The CRC-32C of each `page` bytes of a buffer, as four little-endian bytes each."""
+    cdef Py_buffer view
+    cdef size_t index, count, byte
+    cdef uint32_t crc
+    cdef char *out
+    if page == 0:
+        raise errors.InvalidArgumentError("a page needs at least one byte")
+    PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
+    try:
+        count = (<size_t> view.len + page - 1) // page
+        sums = PyBytes_FromStringAndSize(NULL, 4 * count)
+        out = PyBytes_AS_STRING(sums)
+        with nogil:
+            for index in range(count):
+                crc = cg_crc32c(
+                    0, <char *> view.buf + index * page, min(page, <size_t> view.len - index * page)
+                )
+                for byte in range(4):
+                    out[4 * index + byte] = <char> (crc >> 8 * byte)
+        return sums
+    finally:
+        PyBuffer_Release(&view)
+
+
 _KINDS = {
     _errno.EINVAL: (errors.InvalidArgumentError, "invalid range or value", ""),
     _errno.EROFS: (

@@ -26,6 +26,6 @@ py.extension_module('core', 'core.pyx',
   subdir: 'gateway')
 
 foreach folder : ['api', 'attach', 'backup', 'chunkserver', 'cli', 'client', 'config', 'csi', 'daemon',
-    'images', 'iscsi', 'mds', 'nbd', 'rpc', 'security', 'standalone']
+    'fs', 'images', 'iscsi', 'mds', 'nbd', 'rpc', 'security', 'standalone']
   subdir(folder)
 endforeach

@@ -13,12 +13,12 @@ set -euo pipefail
 
 declare -A packages=(
     [build]="gcc libc6-dev make pkg-config protobuf-compiler protobuf-compiler-grpc nanopb libnanopb-dev liburing-dev
-             libgnutls28-dev libisal-dev nettle-dev python3 python3-dev python3-venv nbdkit-plugin-dev"
-    [run]="nbdkit nbdkit-plugin-python libnbd0 libnbd-bin qemu-utils fio e2fsprogs tgt"
+             libgnutls28-dev libisal-dev nettle-dev python3 python3-dev python3-venv nbdkit-plugin-dev libfuse3-dev"
+    [run]="nbdkit nbdkit-plugin-python libnbd0 libnbd-bin qemu-utils fio e2fsprogs tgt fuse3"
     [test]="libcmocka-dev python3-libnbd libiscsi-dev libiscsi-bin qemu-block-extra iproute2 g++
             groff-base zstd xz-utils bzip2 fdisk"
     [integration]="xfsprogs nftables etcd-server etcd-client openssl prometheus postgresql
-                   python3-swift systemd git"
+                   python3-swift systemd git rsync"
     [fuzz]="clang libclang-rt-dev libcmocka-dev"
     [vm]="qemu-system-x86 qemu-block-extra linux-image-amd64 busybox-static file nbd-client iproute2 kmod
           e2fsprogs mmdebstrap

@@ -212,6 +212,12 @@ class _Run:
             self._monitor.notify(
                 f"{hidden} volumes of other owners are not backed up: run as owner root"
             )
+        for path in [path for path in paths if _is_file_system_data(path, found[path].size)]:
+            paths.remove(path)
+            name = path.split("/")[2]
+            self._monitor.notify(
+                f"the file system {name} is not backed up: use `copygate fs backup`"
+            )
         omitted = [FOLDER, *(volume_path(pattern).rstrip("/") for pattern in self._job.exclude)]
         patterns = [*omitted, *(f"{pattern}/*" for pattern in omitted)]
         return [path for path in paths if not any(fnmatchcase(path, p) for p in patterns)]
@@ -258,3 +264,8 @@ class _Run:
         if not any(failure.step == "metrics" for failure in self._failures):
             with self._step("metrics"):
                 self._metrics.write()
+
+
+def _is_file_system_data(path: str, size: int) -> bool:
+    """It is useless without the file system's metadata, and a snapshot would hold its space."""
+    return size == 1 << 50 and fnmatchcase(path, "/filesystems/*/data-*")

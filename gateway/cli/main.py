@@ -69,6 +69,7 @@ COMMANDS = {
     "attached": "gateway.cli.attach:attached_command",
     "iscsi": "gateway.cli.iscsi:iscsi",
     "csi": "gateway.cli.csi:csi",
+    "fs": "gateway.cli.fs:fs",
     "import": "gateway.cli.image:import_image",
     "export": "gateway.cli.image:export_image",
     "bench": "gateway.cli.bench:bench",
@@ -91,6 +92,7 @@ TOPICS = {
     "Servers": ("up", "mds", "chunkserver"),
     "Volumes and images": ("volume", "import", "export"),
     "Access to volumes": ("nbd", "iscsi", "attach", "detach", "attached", "csi"),
+    "Shared file systems": ("fs",),
     "Snapshots and clones": ("snapshot", "clone", "flatten"),
     "Backup and replication": ("backup", "replicate", "replicas", "promote"),
     "Cluster administration": (

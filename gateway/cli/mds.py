@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from gateway.api import recovery
+from gateway.cli import etcd_options
 from gateway.cli.app import PERIOD, App, pass_app, setup_log
 from gateway.cli.daemons import GROUP, METRICS, REACHED, REMOTE_HELP, REPLICAS, metrics_endpoint
 from gateway.daemon.folder import make_folder
@@ -24,7 +25,7 @@ REPLICAS_HELP = (
     "Number of replicas of each chunk in a new cluster, each in a different zone (default: 1). To "
     "change it later, use `copygate pool set`."
 )
-FILE = click.Path(path_type=Path, dir_okay=False, exists=True)
+FILE = etcd_options.FILE
 FOLDER, POLL_S, SHOWN = directory.FOLDER, recovery.POLL_S, recovery.SHOWN  # formerly defined here
 
 
@@ -66,22 +67,7 @@ FOLDER, POLL_S, SHOWN = directory.FOLDER, recovery.POLL_S, recovery.SHOWN  # for
     "--etcd-prefix", metavar="TEXT", default="copygate", show_default=True,
     help="Prefix of the keys in etcd.",
 )  # fmt: skip
-@click.option(
-    "--etcd-ca", type=FILE,
-    help="Certificate of the CA that signed the certificates of the etcd members.",
-)  # fmt: skip
-@click.option("--etcd-cert", type=FILE, help="Client certificate for etcd.")
-@click.option("--etcd-key", type=FILE, help="Private key of the client certificate.")
-@click.option("--etcd-user", metavar="NAME", help="User for etcd's authentication.")
-@click.option(
-    "--etcd-password-file", type=click.Path(path_type=Path), metavar="FILE",
-    help="File that contains the password of --etcd-user.",
-)  # fmt: skip
-@click.option(
-    "--etcd-discovery/--no-etcd-discovery", default=True, show_default=True,
-    help="Also use the etcd members that --etcd does not list. Turn it off if etcd is reachable "
-    "only through a proxy.",
-)  # fmt: skip
+@etcd_options.connection_options
 @click.option(
     "--leader-lease", type=click.IntRange(2, 60), metavar="SECONDS", default=2, show_default=True,
     help="Time without contact with the leading metadata server after which another server takes "
@@ -194,21 +180,7 @@ def _needed(ctx: click.Context) -> Path:
 
 def _etcd(ctx: click.Context) -> EtcdConfig | None:
     """What the options of `copygate mds` say of etcd."""
-    from gateway.rpc.etcd import EtcdConfig  # noqa: PLC0415
-
-    params = _group_of(ctx).params
-    if not params["etcd"]:
-        return None
-    members = tuple(url.strip() for url in params["etcd"].split(","))
-    return EtcdConfig(
-        members,
-        params["etcd_ca"],
-        params["etcd_cert"],
-        params["etcd_key"],
-        user=params["etcd_user"],
-        password_file=params["etcd_password_file"],
-        discovery=params["etcd_discovery"],
-    )
+    return etcd_options.config_of(_group_of(ctx).params)
 
 
 @mds.command("backup")

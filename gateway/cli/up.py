@@ -94,6 +94,11 @@ async def run(app: App, plan: Plan, stopper: Stopper) -> None:
     "--chunkserver-listen", metavar="HOST:PORT",
     help="Serve chunks at this TCP address. Additional chunkservers use the following ports.",
 )  # fmt: skip
+@click.option(
+    "--fs-listen", metavar="HOST:PORT",
+    help="Also serve the metadata of file systems at this TCP address, for mounts on other "
+    "machines.",
+)  # fmt: skip
 @click.option("--allow-remote", is_flag=True, help=REMOTE_HELP)
 @METRICS
 @GROUP
@@ -121,6 +126,7 @@ def up(
     allow_remote: bool,
     metrics: str | None,
     group: str | None,
+    fs_listen: str | None = None,
 ) -> None:
     """Run a single-machine cluster and serve its volumes.
 
@@ -161,6 +167,7 @@ def up(
         allow_remote=allow_remote,
         group=group,
         metrics=metrics_endpoint(metrics),
+        fs_listen=fs_listen,
     )
     with claim(plan, app.identity) as claimed:
         run_daemon(lambda stopper: run(app, claimed, stopper))

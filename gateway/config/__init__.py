@@ -49,6 +49,7 @@ SCHEMA: Mapping[str, Mapping[str, str]] = {
         "mds_listen": "text",
         "grpc_listen": "text",
         "chunkserver_listen": "text",
+        "fs_listen": "text",
         "threads": "integer",
         "timeout": "timeout",
         "replicas": "integer",
@@ -120,6 +121,23 @@ SCHEMA: Mapping[str, Mapping[str, str]] = {
         "metrics": "text",
         "group": "text",
     },
+    "fs": {
+        "data": "text",
+        "listen": "text",
+        "advertise": "text",
+        "etcd": "addresses",
+        "etcd_prefix": "text",
+        "etcd_ca": "text",
+        "etcd_cert": "text",
+        "etcd_key": "text",
+        "etcd_user": "text",
+        "etcd_password_file": "text",
+        "etcd_discovery": "boolean",
+        "lease": "text",
+        "allow_remote": "boolean",
+        "metrics": "text",
+        "group": "text",
+    },
     "backup": {
         "target": "text",
         "volumes": "list",
@@ -152,7 +170,7 @@ SCHEMA: Mapping[str, Mapping[str, str]] = {
     },
 }
 
-SUBCOMMANDS: Mapping[str, str] = {"nbd": "serve", "iscsi": "serve", "backup": "run"}
+SUBCOMMANDS: Mapping[str, str] = {"nbd": "serve", "iscsi": "serve", "fs": "serve", "backup": "run"}
 """These tables apply to one subcommand of the command with their name."""
 
 _EXPECTED = {

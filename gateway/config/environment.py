@@ -13,6 +13,7 @@ from gateway.errors import ConfigError
 _PREFIX = "COPYGATE_"
 _GROUP = "COPYGATE_BACKUP_"
 _OTHER_KEYS = ("COPYGATE_MDS_", "COPYGATE_ISCSI_", "COPYGATE_ROOT_", "COPYGATE_TEST_")
+FS_KEY_VARIABLES = ("COPYGATE_FS_BACKUP_KEY_FILE", "COPYGATE_FS_RESTORE_KEY_FILE")
 
 
 def check_backup_variables(known: Collection[str], key_variable: str | None) -> Iterator[str]:
@@ -23,7 +24,7 @@ def check_backup_variables(known: Collection[str], key_variable: str | None) -> 
     ConfigError.
     """
     for name in sorted(os.environ):
-        if name in known:
+        if name in known or name in FS_KEY_VARIABLES:
             if key_variable and name.endswith("_KEY_FILE"):
                 why = "is empty" if name == key_variable else "is for another command"
                 yield f"the backup is not encrypted: {name} {why}"

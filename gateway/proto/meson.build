@@ -50,7 +50,7 @@ if get_option('python')
 
   py.install_sources(['__init__.py'], subdir: 'gateway/proto')
   foreach name : proto_names + ['access', 'attributes', 'cluster', 'csi', 'csi_records', 'daemons', 'etcd',
-      'export', 'limits', 'moves', 'pools', 'security', 'snapshotclone', 'store']
+      'export', 'fs', 'limits', 'moves', 'pools', 'security', 'snapshotclone', 'store']
     custom_target(
       'python-' + name,
       input: [name + '.proto'],

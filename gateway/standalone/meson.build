@@ -2,6 +2,7 @@ py.install_sources(
   [
     '__init__.py',
     'chunkservers.py',
+    'filesystems.py',
     'metrics.py',
     'plan.py',
     'ready.py',

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from gateway.chunkserver.access import choose_identity
+from gateway.chunkserver.access import choose_identity, option_of
 from gateway.daemon.folder import exclusive, make_folder
 from gateway.errors import ConfigError, InvalidArgumentError
 from gateway.nbd.nbdkit import parse_nbd
@@ -48,6 +48,7 @@ class Plan:
     log_level: str = "info"
     identity: Identity | None = None
     """Of the servers. `claim` finds it if they listen on TCP."""
+    fs_listen: str | None = None
 
     @property
     def listeners(self) -> dict[str, str]:
@@ -93,6 +94,8 @@ def claim(plan: Plan, named_identity: str | None = None) -> Iterator[Plan]:
         parse_listen(address, option, allow_remote=plan.allow_remote or identity is not None)
     if plan.replicas is not None and plan.chunkserver_listen is not None:
         chunkservers.addresses(plan.chunkserver_listen, plan.replicas)
+    if plan.fs_listen is not None:
+        _check_fs_listen(plan, identity)
     portal = None if plan.iscsi is None else _check_iscsi(plan.iscsi, plan.allow_remote)
     if plan.nbd:
         parse_nbd(plan.nbd, "--nbd", allow_remote=plan.allow_remote)
@@ -122,6 +125,22 @@ def _check_volumes(volumes: tuple[tuple[str, int | None], ...], *, is_new: bool)
     for name, size in volumes:
         if size is None and is_new:
             raise no_size(name)
+
+
+def _check_fs_listen(plan: Plan, identity: Identity | None) -> None:
+    from gateway.fs.service import addresses  # noqa: PLC0415
+
+    if plan.mds_listen is None:
+        raise InvalidArgumentError(
+            "--fs-listen requires --mds-listen", hint="mounts find the service through the MDS"
+        )
+    addresses.choose(
+        plan.fs_listen,
+        None,
+        option_of(identity),
+        allow_remote=plan.allow_remote,
+        option="--fs-listen",
+    )
 
 
 def _check_iscsi(text: str, allow_remote: bool) -> str:

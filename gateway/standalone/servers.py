@@ -27,6 +27,7 @@ from gateway.daemon.run_folder import (
 from gateway.nbd.nbdkit import Export, listen, parse_nbd, supervise
 from gateway.rpc.endpoint import UNIX_PATH_MAX, Endpoint
 from gateway.standalone import chunkservers, metrics
+from gateway.standalone.filesystems import FileService
 from gateway.standalone.plan import Plan
 from gateway.standalone.ready import Disk, Ready, describe
 from gateway.standalone.volumes import ensure_volumes, serve_iscsi
@@ -84,6 +85,9 @@ async def start(session: Session, plan: Plan, stack: contextlib.AsyncExitStack) 
     if plan.identity is not None and "gateway" in plan.identity.roles:
         local = replace(local, identity=option_of(plan.identity))
     await ensure_volumes(local, plan)
+    file_service = FileService(local, plan, sockets, mds)
+    stack.push_async_callback(file_service.stop)
+    file_service.start()
     nbdkit_pid = None
     if sock is not None and plan.plugin is None:
         from gateway.nbd.host import start_server  # noqa: PLC0415 - the compiled part

@@ -23,7 +23,15 @@ from gateway.security import certificates
 from support import pki
 from support.waiting import LIMIT_S
 
-NOT_OF_THE_MDS = {"chunk_pb2", "cli2_pb2", "csi_pb2", "etcd_pb2", "recovery_pb2", "ticket_pb2"}
+NOT_OF_THE_MDS = {
+    "chunk_pb2",
+    "cli2_pb2",
+    "csi_pb2",
+    "etcd_pb2",
+    "fs_pb2",
+    "recovery_pb2",
+    "ticket_pb2",
+}
 ON_BAIDU = {"CurveFSService", "TopologyService", "SharedStateService", "JoinService"}
 
 

@@ -1,0 +1,197 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""`copygate fs`: creates, shows, changes, checks and deletes shared file systems."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import click
+
+from gateway.api.progress import Monitor
+from gateway.cli import fs_backup, fs_mount, fs_serve, fs_trash
+from gateway.cli.app import PERIOD, SIZE, App, pairs, pass_app, table
+from gateway.cli.fs_options import OrNone, place_options, printable
+from gateway.cli.progress import progress_bar
+from gateway.errors import StorageError
+from gateway.units import format_period, format_size
+
+if TYPE_CHECKING:
+    from gateway.fs.check import Checked
+    from gateway.fs.manage import Place
+    from gateway.fs.report import FileSystemInfo
+
+# ruff: noqa: PLC0415 - the help of other commands must not wait for the file system's modules
+
+_capacity = click.option(
+    "--capacity", type=OrNone(SIZE), metavar="SIZE|none",
+    help="Maximum size of all files together. A new file system has no limit.",
+)  # fmt: skip
+_trash = click.option(
+    "--trash", type=OrNone(PERIOD), metavar="TIME|none",
+    help="How long deleted files can be restored. A new file system keeps them for 1d.",
+)  # fmt: skip
+
+
+@click.group()
+def fs() -> None:
+    """Manage and mount shared file systems.
+
+    Many machines can mount a file system at the same time. See docs/filesystem.md.
+
+    \b
+    copygate fs create shared
+    copygate fs mount shared /mnt/shared
+    """
+
+
+for _command in (*fs_mount.COMMANDS, *fs_backup.COMMANDS, fs_serve.serve, fs_trash.trash):
+    fs.add_command(_command)
+
+
+@fs.command("create")
+@click.argument("name")
+@place_options("--endpoint", "--region")
+@_capacity
+@_trash
+@pass_app
+def create(app: App, *, name: str, place: Place, capacity: int | None, trash: int | None) -> None:
+    """Create a file system.
+
+    Its root directory belongs to the user who runs the command.
+    """
+    from gateway.fs import manage
+
+    trash_s = manage.TRASH_S if trash is None else trash
+    made = manage.create(app, name, place, capacity=capacity or 0, trash_s=trash_s)
+    app.emit(made, lambda: click.echo(f"created the file system {name} with data in {made.data}"))
+
+
+@fs.command("list")
+@pass_app
+def list_file_systems(app: App) -> None:
+    """List the file systems."""
+    from gateway.fs import manage
+
+    found = manage.list_all(app)
+    columns = ["name", "state", ">files", ">live", ">capacity", ">mounts", "data"]
+    rows = (
+        [f.name, f.state, f.files, format_size(f.live_bytes), _limit(f), len(f.mounts), f.data]
+        for f in found
+    )
+    app.emit(found, lambda: table(columns, rows, "no file systems"))
+
+
+@fs.command("info")
+@click.argument("name")
+@pass_app
+def info(app: App, *, name: str) -> None:
+    """Show a file system's settings, space and mounts."""
+    from gateway.fs import manage
+
+    found = manage.info(app, name)
+    app.emit(found, lambda: _show(found))
+
+
+@fs.command("set")
+@click.argument("name")
+@_capacity
+@_trash
+@pass_app
+def set_options(app: App, *, name: str, capacity: int | None, trash: int | None) -> None:
+    """Change a file system's capacity or trash time.
+
+    A shorter time also applies to the files that are in the trash.
+    """
+    from gateway.fs import manage
+
+    if capacity is None and trash is None:
+        raise click.UsageError("give --capacity or --trash", click.get_current_context())
+    found = manage.configure(app, name, capacity=capacity, trash_s=trash)
+    app.emit(found, lambda: _show(found))
+
+
+@fs.command("delete")
+@click.argument("name")
+@click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--dry-run", is_flag=True, help="Show what would be deleted, and change nothing.")
+@click.option("--force", is_flag=True, help="End the leases of its mounts.")
+@click.option(
+    "--keep-data", is_flag=True,
+    help="Delete only the metadata, for example if the bucket is gone.",
+)  # fmt: skip
+@pass_app
+def delete(app: App, *, name: str, yes: bool, dry_run: bool, force: bool, keep_data: bool) -> None:
+    """Delete a file system with all its files.
+
+    This cannot be undone. After an interruption, run the command again.
+    """
+    from gateway.fs import manage
+
+    found = manage.info(app, name)
+    what = f"the file system {name} ({found.files} files, {format_size(found.live_bytes)})"
+    if not dry_run:
+        if not yes:
+            app.confirm(f"Delete {what}?")
+        manage.delete(app, name, force=force, keep_data=keep_data)
+    text = f"{'would delete' if dry_run else 'deleted'} {what}"
+    app.emit({"file_system": found, "dry_run": dry_run}, lambda: click.echo(text))
+
+
+@fs.command("check")
+@click.argument("name")
+@click.option("--deep", is_flag=True, help="Also read all data and verify its checksums.")
+@click.option("--dry-run", is_flag=True, help="Report leaked space, but do not reclaim it.")
+@pass_app
+def check(app: App, *, name: str, deep: bool, dry_run: bool) -> int:
+    """Compare the metadata with the data, and reclaim leaks.
+
+    The file system can stay in use. The exit status is 10 if a file is damaged or the metadata is
+    inconsistent.
+    """
+    from gateway.fs.check import check as run
+
+    with progress_bar(app) as bar:
+        checked = run(app, name, deep=deep, dry_run=dry_run, monitor=Monitor(bar))
+    app.emit(checked, lambda: _show_check(checked))
+    return 0 if checked.ok else StorageError.exit_code
+
+
+def _limit(found: FileSystemInfo) -> str:
+    return format_size(found.capacity) if found.capacity else "none"
+
+
+def _show(found: FileSystemInfo) -> None:
+    kept = f"kept for {format_period(found.trash_s)}" if found.trash_s else "the trash is off"
+    parts = (
+        f"{format_size(found.unlinked_bytes)} in deleted files, "
+        f"{format_size(found.overhead_bytes)} overwritten or padding, "
+        f"{format_size(found.garbage_bytes)} about to be freed"
+    )
+    pairs(
+        [
+            ("name", found.name),
+            ("state", found.state),
+            ("created", f"{found.created.astimezone():%Y-%m-%d %H:%M:%S}"),
+            ("data", found.data),
+            ("capacity", _limit(found)),
+            ("live", f"{format_size(found.live_bytes)} in {found.files} files and directories"),
+            (
+                "trashed",
+                f"{format_size(found.trashed_bytes)} in {found.trashed_files} files, {kept}",
+            ),
+            ("reclaimable", f"{format_size(found.reclaimable_bytes)}: {parts}"),
+            ("mounts", ", ".join(map(printable, found.mounts)) or "none"),
+        ]
+    )
+
+
+def _show_check(checked: Checked) -> None:
+    for problem in checked.problems:
+        click.echo(f"inconsistent: {problem}")
+    for path in checked.damaged_files:
+        click.echo(f"damaged: {printable(path)}")
+    click.echo(
+        f"{'no damage' if checked.ok else 'damage'} found in {checked.files} files and "
+        f"{checked.slices} slices; {format_size(checked.leaked_bytes)} leaked, "
+        f"{format_size(checked.reclaimed_bytes)} reclaimed"
+    )

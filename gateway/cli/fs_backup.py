@@ -1,0 +1,128 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""`copygate fs backup`, `copygate fs backups` and `copygate fs restore`."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from gateway.api.progress import Monitor
+from gateway.cli.app import App, pass_app, table
+from gateway.cli.fs_options import Command, place_options
+from gateway.cli.progress import progress_bar
+from gateway.config.environment import FS_KEY_VARIABLES, check_backup_variables
+from gateway.units import format_size
+
+if TYPE_CHECKING:
+    from gateway.fs.backup import Backups
+    from gateway.fs.manage import Place
+
+_key_file = click.option(
+    "--key-file", type=click.Path(path_type=Path, dir_okay=False),
+    help="File with the key that encrypts the backup (64 hexadecimal digits).",
+)  # fmt: skip
+
+
+def _target(function: Command) -> Command:
+    region = click.option("--region", help="S3 region of TARGET (default: AWS_REGION).")
+    endpoint = click.option(
+        "--endpoint", metavar="URL",
+        help="S3 endpoint of TARGET (default: AWS_ENDPOINT_URL, or Amazon S3).",
+    )  # fmt: skip
+    return click.argument("target", type=click.Path())(endpoint(region(function)))
+
+
+def _open(app: App, target: str, key_file: Path | None, s3: dict[str, str | None]) -> Backups:
+    from gateway.fs.backup import Backups  # noqa: PLC0415 - slow import
+
+    return Backups(app, target, key_file, endpoint=s3["endpoint"], region=s3["region"])
+
+
+@click.command("backup")
+@click.argument("name")
+@_target
+@_key_file
+@click.option(
+    "--keep-last", type=click.IntRange(1), metavar="N",
+    help="Afterwards, delete all but the latest N backups of this file system.",
+)  # fmt: skip
+@pass_app
+def backup(
+    app: App,
+    *,
+    name: str,
+    target: str,
+    key_file: Path | None,
+    keep_last: int | None,
+    **s3: str | None,
+) -> None:
+    """Back up a file system as it is at one moment.
+
+    TARGET is a directory or s3://BUCKET/PREFIX. The file system can stay in use. Each backup is a
+    full copy of the metadata and the data.
+    """
+    if key_file is None:
+        for_volumes = [
+            variable for variable in os.environ if variable.startswith("COPYGATE_BACKUP_")
+        ]
+        for warning in check_backup_variables(for_volumes, FS_KEY_VARIABLES[0]):
+            click.echo(f"copygate: warning: {warning}", err=True)
+    backups = _open(app, target, key_file, s3)
+    with progress_bar(app) as bar:
+        made = backups.create(name, Monitor(bar))
+    pruned = backups.prune(name, keep_last) if keep_last else ()
+    text = f"backup {made.id} of {name}: {made.files} files, {format_size(made.live_bytes)}"
+    text += f"; deleted {len(pruned)} older backups" if pruned else ""
+    app.emit({"backup": made, "pruned": pruned}, lambda: click.echo(text))
+
+
+@click.command("backups")
+@_target
+@click.argument("name", required=False)
+@pass_app
+def list_backups(app: App, *, target: str, name: str | None, **s3: str | None) -> None:
+    """List the backups of file systems, oldest first."""
+    found = _open(app, target, None, s3).list(name)
+    rows = (
+        [
+            *(one.id, one.file_system, f"{one.created.astimezone():%Y-%m-%d %H:%M:%S}"),
+            *(one.files, format_size(one.live_bytes), "yes" if one.encrypted else "no"),
+        ]
+        for one in found
+    )
+    columns = ["backup", "file system", "created", ">files", ">live", "encrypted"]
+    app.emit(found, lambda: table(columns, rows, "no backups"))
+
+
+@click.command("restore")
+@_target
+@click.argument("source", metavar="BACKUP|NAME")
+@click.argument("new_name", metavar="[NEW_NAME]", required=False)
+@_key_file
+@place_options("--data-endpoint", "--data-region")
+@pass_app
+def restore(
+    app: App,
+    *,
+    target: str,
+    source: str,
+    new_name: str | None,
+    key_file: Path | None,
+    place: Place,
+    **s3: str | None,
+) -> None:
+    """Create a file system from a backup.
+
+    NAME stands for the latest backup of that file system. An existing file system is never
+    overwritten. After an interruption, run the command again.
+    """
+    with progress_bar(app) as bar:
+        made = _open(app, target, key_file, s3).restore(source, new_name, place, Monitor(bar))
+    text = f"restored {made.name}: {made.files} files, {format_size(made.live_bytes)}"
+    app.emit(made, lambda: click.echo(text))
+
+
+COMMANDS = (backup, list_backups, restore)

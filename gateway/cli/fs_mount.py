@@ -1,0 +1,135 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""`copygate fs mount` and `copygate fs unmount`."""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+from pathlib import Path
+
+import click
+
+from gateway.cli.app import SIZE, App, pass_app, setup_log
+from gateway.cli.daemons import METRICS, metrics_endpoint
+from gateway.cli.fs_options import OrNone, printable
+from gateway.daemon.lifecycle import run_daemon
+
+# ruff: noqa: PLC0415 - the help of other commands must not wait for the file system's modules
+
+# A mount that does not respond must not be accessed, so click checks nothing.
+_directory = click.argument("directory", metavar="DIR", type=click.UNPROCESSED)
+
+
+@click.command("mount")
+@click.argument("name")
+@_directory
+@click.option("--read-only", is_flag=True, help="Mount the file system read-only.")
+@click.option(
+    "--allow-other/--no-allow-other", default=None,
+    help="Let other users access the mount, as far as the mode bits allow (default: only if root "
+    "mounts it).",
+)  # fmt: skip
+@click.option(
+    "--option", "-o", "flags", multiple=True, type=click.Choice(["suid", "dev", "noexec"]),
+    help="Mount flag. Can be given more than once (default: nosuid, nodev and exec).",
+)  # fmt: skip
+@click.option(
+    "--cache-seconds", type=click.FloatRange(0, 60), default=1.0, show_default=True,
+    help="How long names and attributes are cached. Opening a file always shows its current "
+    "content.",
+)  # fmt: skip
+@click.option(
+    "--cache-dir", type=click.Path(path_type=Path, file_okay=False),
+    help="Directory of the read cache for data in S3 or a directory (default: "
+    "/var/cache/copygate-fs for root, otherwise ~/.cache/copygate-fs).",
+)  # fmt: skip
+@click.option(
+    "--cache-size", type=OrNone(SIZE), metavar="SIZE|none", default="1G", show_default=True,
+    help="Maximum size of the read cache.",
+)  # fmt: skip
+@click.option(
+    "--foreground", is_flag=True,
+    help="Stay in the foreground and log to standard error. A signal unmounts the file system.",
+)  # fmt: skip
+@METRICS
+@pass_app
+def mount(
+    app: App,
+    *,
+    name: str,
+    directory: str,
+    read_only: bool,
+    allow_other: bool | None,
+    flags: tuple[str, ...],
+    cache_seconds: float,
+    cache_dir: Path | None,
+    cache_size: int,
+    foreground: bool,
+    metrics: str | None,
+) -> None:
+    """Mount a file system at a directory.
+
+    The command returns when the mount is usable. It does nothing if the file system is mounted
+    there already, and replaces a mount that has failed.
+    """
+    from gateway.fs import mountpoints, registry
+    from gateway.fs.client import binding
+
+    if math.isnan(cache_seconds):
+        raise click.BadParameter("it must be a number", param_hint="--cache-seconds")
+    registry.directory_of(name)
+    binding.load()
+    options = mountpoints.Options(
+        name=name,
+        path=mountpoints.resolve(directory),
+        read_only=read_only,
+        allow_other=os.geteuid() == 0 if allow_other is None else allow_other,
+        flags=flags,
+        cache_s=cache_seconds,
+        cache_dir=(cache_dir or mountpoints.default_cache_dir()).expanduser().absolute(),
+        cache_bytes=cache_size,
+        metrics=metrics_endpoint(metrics),
+    )
+    is_mounted = mountpoints.prepare(options)
+
+    def tell() -> None:
+        result = {"name": name, "path": str(options.path), "changed": not is_mounted}
+        state = "is already mounted" if is_mounted else "is mounted"
+        text = f"the file system {name} {state} at {printable(str(options.path))}"
+        click.echo(json.dumps(result, indent=2) if app.json else text)
+
+    if foreground:
+        from gateway.fs.client import process
+
+        mountpoints.claim(options.path)
+        setup_log(app.log_level)
+        run_daemon(lambda stopper: process.run(app, options, stopper, tell))
+        return
+    if not is_mounted:
+        mountpoints.start(app, options, app.log_level)
+    tell()
+
+
+@click.command("unmount")
+@_directory
+@click.option(
+    "--force", is_flag=True,
+    help="Unmount even if programs use the file system. Their requests then fail.",
+)  # fmt: skip
+@pass_app
+def unmount(app: App, *, directory: str, force: bool) -> None:
+    """Unmount a file system.
+
+    The command returns when the mount's process has exited. It does nothing if no file system is
+    mounted at DIR.
+    """
+    from gateway.fs import mountpoints
+
+    path = mountpoints.resolve(directory)
+    changed = mountpoints.unmount(path, force=force)
+    text = f"{'unmounted' if changed else 'nothing is mounted at'} {printable(str(path))}"
+    app.emit({"path": str(path), "changed": changed}, lambda: click.echo(text))
+
+
+COMMANDS = (mount, unmount)

@@ -1,0 +1,61 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""What the `copygate fs` commands share."""
+
+from __future__ import annotations
+
+import functools
+import os
+from collections.abc import Callable
+from typing import Any
+
+import click
+
+Command = Callable[..., Any]
+
+
+class OrNone(click.ParamType):  # type: ignore[type-arg]  # generic from click 8.4 on
+    """A number of another type, or "none" for 0."""
+
+    def __init__(self, inner: Any) -> None:
+        self.name = inner.name
+        self._inner = inner
+
+    def convert(
+        self, value: object, param: click.Parameter | None, ctx: click.Context | None
+    ) -> int:
+        is_none = str(value).strip().lower() in ("none", "0")
+        return 0 if is_none else int(self._inner.convert(value, param, ctx))
+
+
+def place_options(endpoint_flag: str, region_flag: str) -> Callable[[Command], Command]:
+    """Adds the options that choose where data is stored. The command gets them as `place`."""
+
+    def decorate(function: Command) -> Command:
+        @click.option(
+            "--data", metavar="s3://BUCKET/PREFIX|DIR",
+            help="Store the data in a bucket, or in a directory that all mounts can reach "
+            "(default: a volume of the cluster).",
+        )  # fmt: skip
+        @click.option(
+            endpoint_flag, "data_endpoint", metavar="URL",
+            help="S3 endpoint of --data (default: AWS_ENDPOINT_URL, or Amazon S3).",
+        )  # fmt: skip
+        @click.option(region_flag, "data_region", help="S3 region of --data (default: AWS_REGION).")
+        @click.option("--pool", help='Pool of the data volume (default: the pool "default").')
+        @functools.wraps(function)
+        def wrapper(*args: Any, **options: Any) -> Any:
+            from gateway.fs.manage import Place  # noqa: PLC0415 - slow import
+
+            given = (options.pop(key) for key in ("data", "data_endpoint", "data_region", "pool"))
+            place = Place(*given)
+            return function(*args, place=place, **options)
+
+        return wrapper
+
+    return decorate
+
+
+def printable(name: str) -> str:
+    """A file name with escapes for what a terminal would interpret, or could not show."""
+    text = os.fsencode(name).decode(errors="backslashreplace")
+    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)

@@ -1,0 +1,105 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""`copygate fs serve`: the metadata service of file systems."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import click
+
+from gateway.cli import etcd_options
+from gateway.cli.app import PERIOD, App, pass_app, setup_log
+from gateway.cli.daemons import GROUP, METRICS, REMOTE_HELP, metrics_endpoint
+from gateway.daemon.folder import make_folder
+from gateway.daemon.lifecycle import Stopper, run_daemon, stop_with_parent
+
+LEASE_MIN_S, LEASE_MAX_S = 2, 86_400
+
+
+@click.command("serve")
+@click.option(
+    "--data", type=click.Path(path_type=Path), required=True,
+    help="Data directory of the service.",
+)  # fmt: skip
+@click.option(
+    "--listen", metavar="HOST:PORT",
+    help="Also serve mounts at this address. By default, only this user on this machine can "
+    "connect.",
+)  # fmt: skip
+@click.option(
+    "--advertise", metavar="HOST:PORT",
+    help="Address that mounts connect to (default: --listen). Required with --listen 0.0.0.0.",
+)  # fmt: skip
+@click.option(
+    "--etcd", metavar="URL[,URL...]",
+    help="Share the metadata with standby services through etcd. The directory --data then holds "
+    "a copy.",
+)  # fmt: skip
+@click.option(
+    "--etcd-prefix", metavar="TEXT", default="copygate-fs", show_default=True,
+    help="Prefix of the keys in etcd. It must differ from that of the MDS.",
+)  # fmt: skip
+@etcd_options.connection_options
+@click.option(
+    "--lease", type=PERIOD, metavar="TIME", default="2min", show_default=True,
+    help="Time without contact after which a mount has to be mounted again.",
+)  # fmt: skip
+@click.option(
+    "--replace", is_flag=True,
+    help="Start with empty metadata although the cluster knows another service, whose metadata "
+    "was lost.",
+)  # fmt: skip
+@click.option("--allow-remote", is_flag=True, help=REMOTE_HELP)
+@click.option("--child", is_flag=True, hidden=True)
+@METRICS
+@GROUP
+@pass_app
+def serve(
+    app: App,
+    *,
+    data: Path,
+    listen: str | None,
+    advertise: str | None,
+    lease: int,
+    replace: bool,
+    allow_remote: bool,
+    child: bool,
+    metrics: str | None,
+    group: str | None,
+    **etcd: Any,
+) -> None:
+    """Run the metadata service of file systems.
+
+    One service holds all file systems of a cluster, and registers its address with the MDS. With
+    --etcd, several can run, and a standby takes over when the leader fails. `copygate up` starts
+    its own service when the first file system is created.
+    """
+    from gateway.fs.service import addresses, server  # noqa: PLC0415 - slow import
+
+    setup_log(app.log_level)
+    if not LEASE_MIN_S <= lease <= LEASE_MAX_S:
+        raise click.BadParameter("it must be between 2s and 1d", param_hint="--lease")
+    port = addresses.choose(listen, advertise, app.identity, allow_remote=allow_remote)
+    settings = server.Settings(
+        data=make_folder(data.expanduser().absolute(), "the data directory"),
+        listen=port.listen,
+        advertise=port.advertise,
+        identity=port.identity,
+        etcd=etcd_options.config_of(etcd),
+        etcd_prefix=etcd["etcd_prefix"],
+        lease_s=lease,
+        replace=replace,
+        group=group,
+        metrics=metrics_endpoint(metrics),
+    )
+
+    async def run(stopper: Stopper) -> None:
+        if child:
+            stop_with_parent(stopper)
+        async with server.running(app, settings) as running:
+            text = f"file metadata service ready at {' and '.join(running.addresses)}"
+            app.emit({"addresses": running.addresses}, lambda: click.echo(text))
+            await stopper.wait()
+
+    run_daemon(run)  # the store holds its directory

@@ -1,0 +1,116 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""`copygate fs trash`: the deleted files of a file system."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING
+
+import click
+
+from gateway.api.progress import Monitor
+from gateway.cli.app import PERIOD, App, pass_app
+from gateway.cli.fs_options import printable
+from gateway.cli.progress import progress_bar
+from gateway.errors import ExistsError
+from gateway.units import format_size
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from gateway.fs.trash import Trashed
+
+# ruff: noqa: PLC0415 - the help of other commands must not wait for the file system's modules
+
+_paths = click.argument("paths", metavar="[PATH]...", nargs=-1)
+
+
+@click.group()
+def trash() -> None:
+    """List, restore and remove deleted files.
+
+    A PATH begins at the root of the file system, not at the mount point. The path of a directory
+    stands for all files that were deleted below it.
+    """
+
+
+@trash.command("list")
+@click.argument("name")
+@_paths
+@pass_app
+def list_files(app: App, *, name: str, paths: tuple[str, ...]) -> None:
+    """List the files in the trash, oldest first."""
+    from gateway.fs import trash as deleted
+
+    found = deleted.list_files(app, name, paths)
+    app.emit(found, lambda: _show(found))
+
+
+@trash.command("restore")
+@click.argument("name")
+@_paths
+@click.option(
+    "--id", "ids", type=click.IntRange(1), multiple=True,
+    help="Restore the file with this ID. Can be given more than once.",
+)  # fmt: skip
+@click.option("--to", metavar="PATH", help="Restore below this directory of the file system.")
+@click.option(
+    "--within", type=PERIOD, metavar="TIME",
+    help="Of a PATH, restore only files that were deleted within this time, for example 10min.",
+)  # fmt: skip
+@pass_app
+def restore(
+    app: App,
+    *,
+    name: str,
+    paths: tuple[str, ...],
+    ids: tuple[int, ...],
+    to: str | None,
+    within: int | None,
+) -> int:
+    """Restore deleted files.
+
+    Of several files with the same path, the latest is restored. No file is overwritten: if a path
+    is in use, its file stays in the trash and the exit status is 4.
+    """
+    from gateway.fs import trash as deleted
+
+    since = datetime.now(UTC) - timedelta(seconds=within) if within else None
+    with progress_bar(app) as bar:
+        done = deleted.restore(app, name, paths, ids, to=to, since=since, monitor=Monitor(bar))
+    app.emit(done, lambda: click.echo(f"restored {len(done.restored)} files"))
+    for path in done.in_the_way:
+        click.echo(f"copygate: {printable(path)} is in use; restore it with --to", err=True)
+    return ExistsError.exit_code if done.in_the_way else 0
+
+
+@trash.command("empty")
+@click.argument("name")
+@_paths
+@click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--dry-run", is_flag=True, help="Show what would be removed, and change nothing.")
+@pass_app
+def empty(app: App, *, name: str, paths: tuple[str, ...], yes: bool, dry_run: bool) -> None:
+    """Remove files from the trash, and free their space."""
+    from gateway.fs import trash as deleted
+
+    if not yes and not dry_run:
+        what = ", ".join(map(printable, paths)) or "all files"
+        app.confirm(f"Remove {what} from the trash of {name}?")
+    found = deleted.empty(app, name, paths, dry_run=dry_run)
+    size = format_size(sum(one.size for one in found))
+
+    def show() -> None:
+        if dry_run and found:
+            _show(found)
+        click.echo(f"{'would remove' if dry_run else 'removed'} {len(found)} files, {size}")
+
+    app.emit({"files": found, "dry_run": dry_run}, show)
+
+
+def _show(found: Sequence[Trashed]) -> None:
+    """Not a rich table, which would take minutes for a large trash."""
+    click.echo(f"{'id':>10}  {'deleted':<19}  {'size':>10}  path" if found else "no deleted files")
+    for one in found:
+        when = f"{one.deleted.astimezone():%Y-%m-%d %H:%M:%S}"
+        click.echo(f"{one.id:>10}  {when}  {format_size(one.size):>10}  {printable(one.path)}")

@@ -1,0 +1,282 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Backups of file systems. Each is complete in itself; see docs/internals/filesystem.md."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+import secrets
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from gateway.api.progress import Monitor
+from gateway.api.session import Session
+from gateway.backup.seal import Seal, read_key
+from gateway.backup.streams import parallel
+from gateway.backup.target import Target
+from gateway.errors import ConfigError, NotFoundError, StorageError, UnsupportedError
+from gateway.fs import manage, registry
+from gateway.fs.data.backend import DamagedError
+from gateway.fs.data.slices import Slices, matches
+from gateway.fs.link import BlockingLink
+from gateway.fs.moment import Moment, capture
+from gateway.fs.report import FileSystemInfo
+from gateway.fs.service.systems import CONTENT
+from gateway.mds.store import Space
+from gateway.proto import fs_pb2 as pb
+
+FORMAT = 1
+PREFIX = "filesystems"
+PART_BYTES = 8 << 20
+PART_RECORDS = 5000
+LOAD_RECORDS = 1000
+LOAD_BYTES = 1 << 20
+STREAMS = 4
+_MANIFEST = re.compile(rf"{PREFIX}/([^/]+)/(\d{{8}}T\d{{6}}Z-[0-9a-f]{{8}})/manifest")
+
+
+Manifests = list[tuple[str, dict[str, Any]]]
+"""Each with the prefix of its backup's objects, oldest first."""
+
+
+@dataclass(frozen=True)
+class Backup:
+    id: str
+    file_system: str
+    created: datetime
+    files: int
+    live_bytes: int
+    encrypted: bool
+
+
+class Backups:
+    """The backups of file systems in a directory or a bucket."""
+
+    def __init__(
+        self,
+        cluster: Session,
+        url: str,
+        key_file: Path | None = None,
+        *,
+        endpoint: str | None = None,
+        region: str | None = None,
+    ) -> None:
+        self._cluster = cluster
+        self._open = partial(Target, url, endpoint=endpoint, region=region)
+        self._seal = Seal(None if key_file is None else read_key(key_file))
+
+    def create(self, name: str, monitor: Monitor) -> Backup:
+        """The file system stays in use. A failed backup is removed, or at least is not listed."""
+        with manage.open_link(self._cluster, name) as link:
+            system = link.describe().file_system
+            target = self._open(create=True)
+            opened = Slices.open(self._cluster, system, read_only=True)
+            with contextlib.closing(opened) as slices, capture(link, monitor) as moment:
+                now = datetime.now(UTC)
+                base = f"{PREFIX}/{name}/{now:%Y%m%dT%H%M%SZ}-{secrets.token_hex(4)}"
+                try:
+                    return self._write(target, base, now, moment, slices, monitor=monitor)
+                except BaseException:
+                    with contextlib.suppress(Exception):
+                        target.delete([found.name for found in target.list(base)])
+                    raise
+
+    def list(self, name: str | None = None) -> tuple[Backup, ...]:
+        """The complete backups of one file system or of all, oldest first."""
+        return tuple(_describe(manifest) for _, manifest in self._manifests(self._open(), name))
+
+    def prune(self, name: str, keep_last: int, *, dry_run: bool = False) -> tuple[Backup, ...]:
+        """Deletes all but the latest backups of a file system, and the remains of interrupted
+        backups that are older than those. Returns the deleted backups."""
+        target = self._open()
+        found = self._manifests(target, name)
+        if not dry_run and found:
+            kept = min(base for base, _ in found[-keep_last:]).rpartition("-")[0]
+            names = [one.name for one in target.list(f"{PREFIX}/{name}")]
+            doomed = [base for base, _ in found[:-keep_last]]
+            target.delete([f"{base}/manifest" for base in doomed])
+            target.delete([n for n in names if _is_part(n) and (n < kept or _base(n) in doomed)])
+        return tuple(_describe(manifest) for _, manifest in found[:-keep_last])
+
+    def restore(
+        self, source: str, name: str | None, place: manage.Place, monitor: Monitor
+    ) -> FileSystemInfo:
+        """Creates a file system from a backup's ID, or from the latest backup of the file system
+        named `source`. After an interruption, the same call starts again."""
+        target = self._open()
+        found = self._manifests(target, None)
+        found = [(b, m) for b, m in found if source in (m["id"], m["file_system"])]
+        if not found:
+            raise NotFoundError(
+                f"the target has no backup of {source}", hint="see: copygate fs backups TARGET"
+            )
+        base, manifest = found[-1]
+        self._check_readable(manifest)
+        wanted = place.record(manifest["file_system"] if name is None else name)
+        head = pb.BackupHead.FromString(self._get(target, f"{base}/{0:08x}"))
+        saved = head.file_system
+        wanted.backup, wanted.capacity, wanted.trash_s = (
+            manifest["id"],
+            saved.capacity,
+            saved.trash_s,
+        )
+        wanted.next_inode, wanted.next_address = saved.next_inode, saved.next_address
+        with (
+            manage.creating(self._cluster, wanted) as (link, system),
+            contextlib.closing(Slices.open(self._cluster, system)) as slices,
+        ):
+            names = [f"{base}/{number:08x}" for number in range(1, head.parts + 1)]
+            load = partial(self._load, target, link, slices)
+            for done, _ in enumerate(parallel(load, names, STREAMS), 1):
+                monitor.report("restore", done, len(names), "parts")
+            return manage.activate(link, system)
+
+    def _write(
+        self,
+        target: Target,
+        base: str,
+        now: datetime,
+        moment: Moment,
+        slices: Slices,
+        *,
+        monitor: Monitor,
+    ) -> Backup:
+        def put(number: int, content: bytes) -> None:
+            target.put(name := f"{base}/{number:08x}", self._seal.close(name, content))
+
+        def store(numbered: tuple[int, pb.Records]) -> int:
+            for record in numbered[1].records:
+                if record.space == Space.FS_CHUNKS:
+                    record.data.extend(_read(slices, record))
+            put(numbered[0], numbered[1].SerializeToString())
+            return sum(len(data) for record in numbered[1].records for data in record.data)
+
+        totals, done, parts = moment.description.totals, 0, 0
+        total = sum(usage.stored for usage in (totals.linked, totals.trashed, totals.unlinked))
+        try:
+            for size in parallel(store, enumerate(_parts(moment), 1), STREAMS):
+                done, parts = done + size, parts + 1
+                monitor.report("data", done, total)
+        except DamagedError:
+            moment.step(pb.Dump.HOLD)  # raises if the service has deleted the data rightly
+            raise
+        system = moment.description.file_system
+        put(0, pb.BackupHead(file_system=system, parts=parts).SerializeToString())
+        manifest = {
+            "format": FORMAT,
+            "id": base.rpartition("/")[2],
+            "file_system": system.name,
+            "created": now.isoformat(),
+            "files": totals.linked.inodes,
+            "live_bytes": totals.linked.used,
+            "key": self._seal.check,
+        }
+        target.put(f"{base}/manifest", json.dumps(manifest, indent=2).encode())
+        return _describe(manifest)
+
+    def _get(self, target: Target, name: str) -> bytes:
+        try:
+            return self._seal.open(name, target.get(name))
+        except (StorageError, NotFoundError) as error:
+            raise StorageError(
+                "a part of the backup is damaged or missing",
+                context={"object": name},
+                hint="restore another backup, after `copygate fs delete` of an unfinished one",
+            ) from error
+
+    def _load(self, target: Target, link: BlockingLink, slices: Slices, name: str) -> None:
+        batch = pb.Records()
+        for record in pb.Records.FromString(self._get(target, name)).records:
+            chunk = pb.Chunk.FromString(record.value if record.space == Space.FS_CHUNKS else b"")
+            for part, data in zip(chunk.slices, record.data, strict=True):
+                if not matches(part, data, 0, part.length):
+                    raise StorageError("the backup has wrong data", context={"object": name})
+                slices.backend.write(part.address, data)
+            batch.records.add(space=record.space, key=record.key, value=record.value)
+            count = len(batch.records)
+            if count == LOAD_RECORDS or (
+                len(record.value) > 1024 and batch.ByteSize() > LOAD_BYTES
+            ):
+                link.call(load=batch)
+                batch = pb.Records()
+        link.call(load=batch)
+
+    def _check_readable(self, manifest: dict[str, Any]) -> None:
+        if manifest["format"] != FORMAT:
+            raise UnsupportedError("the backup was written by a newer version of Copygate")
+        if manifest["key"] != self._seal.check:
+            what = "is encrypted with another key" if self._seal.key else "is encrypted"
+            raise ConfigError(
+                f"the backup {what if manifest['key'] else 'is not encrypted'}",
+                hint="give the key with which it was written in --key-file, or none",
+            )
+
+    def _manifests(self, target: Target, name: str | None) -> Manifests:
+        if name is not None:
+            registry.directory_of(name)
+        found = []
+        for entry in target.list(PREFIX if name is None else f"{PREFIX}/{name}"):
+            if match := _MANIFEST.fullmatch(entry.name):
+                try:
+                    manifest = json.loads(target.get(entry.name))
+                    manifest |= {"file_system": match[1], "id": match[2]}
+                    found.append((_describe(manifest).created, _base(entry.name), manifest))
+                except (ValueError, KeyError, TypeError) as error:
+                    raise StorageError(
+                        "the manifest of a backup is damaged",
+                        context={"object": entry.name},
+                        hint="move that backup out of the target",
+                    ) from error
+        return [(base, manifest) for _, base, manifest in sorted(found)]
+
+
+def _base(name: str) -> str:
+    return name.rpartition("/")[0]
+
+
+def _is_part(name: str) -> bool:
+    is_numbered = re.fullmatch("[0-9a-f]{8}", name.rpartition("/")[2])
+    return bool(is_numbered and _MANIFEST.fullmatch(f"{_base(name)}/manifest"))
+
+
+def _parts(moment: Moment) -> Iterator[pb.Records]:
+    part, size = pb.Records(), 0
+    for space in CONTENT:
+        for record in moment.records(space):
+            if space == Space.FS_TOTALS:
+                totals = pb.Totals.FromString(record.value)
+                totals.garbage = 0
+                record.value = totals.SerializeToString()
+            if space == Space.FS_CHUNKS:
+                size += sum(one.length for one in pb.Chunk.FromString(record.value).slices)
+            part.records.append(record)
+            size += len(record.value)
+            if size >= PART_BYTES or len(part.records) == PART_RECORDS:
+                yield part
+                part, size = pb.Records(), 0
+    yield part
+
+
+def _read(slices: Slices, record: pb.Record) -> Iterator[bytes]:
+    for part in pb.Chunk.FromString(record.value).slices:
+        try:
+            yield bytes(slices.read(part, 0, part.length))
+        except DamagedError as error:
+            error.hint = "find the damaged files with `copygate fs check --deep`, and delete them"
+            raise
+
+
+def _describe(manifest: dict[str, Any]) -> Backup:
+    return Backup(
+        id=manifest["id"],
+        file_system=manifest["file_system"],
+        created=datetime.fromisoformat(manifest["created"]).astimezone(UTC),
+        files=int(manifest["files"]),
+        live_bytes=int(manifest["live_bytes"]),
+        encrypted=bool(manifest["key"]),
+    )

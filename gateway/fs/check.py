@@ -1,0 +1,104 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Compares a file system's metadata with its data, and reclaims leaked space."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from gateway.api.progress import Monitor
+from gateway.api.session import Session
+from gateway.backup.streams import parallel
+from gateway.fs import layout, structure
+from gateway.fs.data.backend import DamagedError
+from gateway.fs.data.slices import Slices
+from gateway.fs.layout import Span
+from gateway.fs.link import BlockingLink
+from gateway.fs.manage import open_link
+from gateway.fs.moment import Moment, capture
+from gateway.proto import fs_pb2 as pb
+
+STREAMS = 8
+PROBLEMS_MAX = 1000
+
+
+@dataclass(frozen=True)
+class Checked:
+    ok: bool
+    problems: tuple[str, ...]
+    """Inconsistencies of the metadata; at most a thousand."""
+    damaged_files: tuple[str, ...]
+    """Some of their data is missing or has a wrong checksum."""
+    files: int
+    slices: int
+    leaked_bytes: int
+    reclaimed_bytes: int
+    """Leaks are kept in a dry run, and if the metadata has problems."""
+
+
+def check(
+    cluster: Session, name: str, *, deep: bool = False, dry_run: bool = False, monitor: Monitor
+) -> Checked:
+    """The file system can stay in use. `deep` reads all data and verifies its checksums."""
+    with open_link(cluster, name) as link:
+        system = link.describe().file_system
+        opened = Slices.open(cluster, system, read_only=dry_run)
+        with contextlib.closing(opened) as slices:
+            with capture(link, monitor) as moment:
+                checked, leaks = _compare(moment, slices, monitor, deep=deep, dry_run=dry_run)
+            if not dry_run and not checked.problems:
+                slices.backend.delete(leaks)
+                _collect_garbage(link, slices, monitor)
+        return checked
+
+
+def _compare(
+    moment: Moment, slices: Slices, monitor: Monitor, *, deep: bool, dry_run: bool
+) -> tuple[Checked, list[Span]]:
+    """An address that is reserved, unused and not held by a session can never come into use."""
+    found = structure.Structure(moment.records, moment.description)
+    monitor.report("listing the data", 0, None)
+    stored = sorted(slices.backend.stored((0, moment.description.file_system.next_address)))
+    known, present = layout.merged(found.slices + found.pending), layout.merged(stored)
+    leaks = [leak for span in stored for leak in layout.outside(span, known)]
+    if moment.description.file_system.data:  # an object that is too long is damaged, not leaked
+        leaks = sorted(set(leaks).intersection(stored))
+
+    def suspects() -> Iterator[tuple[int, pb.Slice]]:
+        parts = (
+            (n, part) for n, chunk in structure.chunks(moment.records) for part in chunk.slices
+        )
+        for done, (number, part) in enumerate(parts):
+            monitor.report("data", done, len(found.slices), "slices")
+            if deep or any(layout.outside(layout.span_of(part), present)):
+                yield number, part
+
+    def damaged_inode(suspect: tuple[int, pb.Slice]) -> int | None:
+        try:
+            slices.read(suspect[1], 0, suspect[1].length)
+        except DamagedError:
+            return suspect[0]
+        return None
+
+    damaged = set(filter(None, parallel(damaged_inode, suspects(), STREAMS)))
+    moment.step(pb.Dump.HOLD)  # otherwise missing data may have been deleted rightly
+    leaked = sum(end - start for start, end in leaks)
+    checked = Checked(
+        ok=not found.problems and not damaged,
+        problems=tuple(found.problems[:PROBLEMS_MAX]),
+        damaged_files=tuple(sorted(found.paths(damaged).values())),
+        files=moment.description.totals.linked.inodes,
+        slices=len(found.slices),
+        leaked_bytes=leaked,
+        reclaimed_bytes=0 if dry_run or found.problems else leaked,
+    )
+    return checked, leaks
+
+
+def _collect_garbage(link: BlockingLink, slices: Slices, monitor: Monitor) -> None:
+    """Does the work of the mounts, of which there may be none."""
+    while garbage := link.call(get_work=pb.Page()).garbage:
+        monitor.check()
+        slices.reclaim(garbage)
+        link.call(reclaimed=pb.Keys(keys=[one.key for one in garbage]))

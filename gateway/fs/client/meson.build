@@ -1,0 +1,20 @@
+py.install_sources(
+  [
+    '__init__.py',
+    'binding.py',
+    'buffer.py',
+    'chunks.py',
+    'compaction.py',
+    'files.py',
+    'fuse.py',
+    'listing.py',
+    'lookahead.py',
+    'metrics.py',
+    'mount.py',
+    'process.py',
+    'reader.py',
+    'session.py',
+    'storage.py',
+    'writer.py',
+  ],
+  subdir: 'gateway/fs/client')

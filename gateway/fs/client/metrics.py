@@ -1,0 +1,41 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The Prometheus metrics of a mount."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+
+from gateway.daemon.metrics import render
+from gateway.fs.client.mount import Mount
+
+if TYPE_CHECKING:
+    from gateway.fs.client.fuse import Counters
+
+_PREFIX = "copygate_fs_mount_"
+
+
+async def describe(mount: Mount, counters: Counters) -> str:
+    requests = CounterMetricFamily(f"{_PREFIX}requests", "FUSE requests.", labels=["operation"])
+    for operation, count in counters.requests.items():
+        requests.add_metric([operation], count)
+    slices = mount.storage.slices
+    families: list[Metric] = [requests]
+    for name, text, value in (
+        ("io_errors", "Requests that failed with EIO.", counters.io_errors),
+        ("read_bytes", "Bytes that the kernel has read.", counters.read_bytes),
+        ("written_bytes", "Bytes that the kernel has written.", counters.written_bytes),
+        ("compactions", "Chunks that this mount has compacted.", mount.compactions),
+        ("cache_hits", "Reads that the disk cache has served.", slices.cache_hits),
+        ("cache_misses", "Objects that were fetched for the disk cache.", slices.cache_misses),
+    ):
+        families.append(CounterMetricFamily(_PREFIX + name, text, value))
+    for name, text, value in (
+        ("lease", "1 while the mount has its lease.", mount.session.has_lease),
+        ("open_files", "Files that are open.", len(mount.files.open)),
+        ("unwritten_bytes", "Writes that are not committed yet.", mount.files.memory.held),
+        ("cache_bytes", "Size of the disk cache.", slices.cache.size if slices.cache else 0),
+    ):
+        families.append(GaugeMetricFamily(_PREFIX + name, text, value))
+    return render(families)

@@ -1,0 +1,210 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The process of a mount, from its session to its unmounting."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ctypes
+import logging
+import math
+import os
+import select
+import signal
+import socket
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pyfuse3
+
+from gateway.api import loop
+from gateway.api.session import Session
+from gateway.daemon import background
+from gateway.daemon.lifecycle import Stopper
+from gateway.errors import CopygateError, InvalidArgumentError
+from gateway.fs import mountpoints
+from gateway.fs.client.fuse import IO_SIZE, Operations
+from gateway.fs.client.mount import Mount
+from gateway.fs.client.session import MountSession
+from gateway.fs.data.cache import DiskCache
+from gateway.fs.data.slices import Slices
+from gateway.fs.link import Link
+from gateway.fs.mountpoints import Mounted, Options
+from gateway.security import identity as identities
+
+log = logging.getLogger("gateway.fs")
+
+WORKERS = 48
+"""Concurrent requests. The number is fixed, because pyfuse3 keeps each worker that has ended."""
+FINISH_S = 30.0
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
+
+
+async def run(
+    cluster: Session, options: Options, stopper: Stopper, on_ready: Callable[[], None]
+) -> None:
+    """Returns when the file system is unmounted, or unmounts it when a signal arrives."""
+    _reuse_memory()
+    async with contextlib.AsyncExitStack() as stack:
+        session = MountSession(Link(cluster, options.name), read_only=options.read_only)
+        client = f"{socket.gethostname()}:{os.fsencode(options.path).decode(errors='replace')}"
+        system = (await session.open(client)).file_system
+        stack.push_async_callback(session.close)
+        _refuse_to_hide(cluster, options, system.data)
+        open_files: dict[int, Any] = {}
+        _start(stack, session.keep(lambda: open_files), "the renewal of the lease")
+        slices = await asyncio.to_thread(
+            Slices.open, cluster, system, timeout_s=math.inf, read_only=options.read_only
+        )
+        if system.data and options.cache_bytes:
+            directory = options.cache_dir / system.uuid
+            slices.cache = await asyncio.to_thread(DiskCache, directory, options.cache_bytes)
+        mount = Mount(session, slices, options.cache_s)
+        open_files = mount.files.open
+        stack.push_async_callback(_finish, mount)
+        _start(stack, mount.maintain(), "the maintenance of the file system")
+        _renew_certificate(stack, cluster)
+        initialised = asyncio.Event()
+        operations = Operations(mount, initialised.set)
+        await _serve_metrics(stack, options, mount, operations)
+        stack.enter_context(_interrupting())
+        _mount(operations, options)
+        serving = asyncio.ensure_future(pyfuse3.main(WORKERS, WORKERS))
+        disconnected = asyncio.ensure_future(_disconnection())
+        mounted = mountpoints.find(options.path)
+        stack.push_async_callback(_unmount, (serving, disconnected), options.path, mounted)
+        await initialised.wait()
+        _widen_read_ahead(mounted)
+        on_ready()
+        stopping = asyncio.ensure_future(stopper.wait())
+        await asyncio.wait([serving, disconnected, stopping], return_when=asyncio.FIRST_COMPLETED)
+        stopping.cancel()
+
+
+def _refuse_to_hide(cluster: Session, options: Options, data: str) -> None:
+    """The process would wait for itself when it accesses such a path."""
+    identity = None if cluster.mds.startswith("unix:") else identities.find(cluster.identity)
+    needed = {
+        "the installation": sys.prefix,
+        "the identity": identity.directory if identity else "",
+        "the socket of the MDS": cluster.mds[5:] if cluster.mds.startswith("unix:") else "",
+        "the data directory": data if data.startswith("/") else "",
+        "the cache directory": options.cache_dir if data and options.cache_bytes else "",
+    }
+    for what, path in needed.items():
+        if path and Path(path).resolve().is_relative_to(options.path):
+            raise InvalidArgumentError(
+                f"the mount would hide {what}, {path}", hint="move it, or mount elsewhere"
+            )
+
+
+def _start(stack: contextlib.AsyncExitStack, work: Any, name: str) -> None:
+    stack.push_async_callback(background.stop, background.start(work, name))
+
+
+def _mount(operations: Operations, options: Options) -> None:
+    words = {"default_permissions", f"fsname={options.name}", f"subtype={mountpoints.SUBTYPE}"}
+    words |= {*options.flags, *(["ro"] if options.read_only else [])}
+    words |= {"allow_other"} if options.allow_other else set()
+    try:
+        pyfuse3.init(operations, os.fspath(options.path), words)
+    except RuntimeError as error:
+        raise CopygateError(
+            f"cannot mount at {options.path}",
+            hint="check that /dev/fuse and fusermount3 exist; see the message above",
+        ) from error
+
+
+async def _disconnection() -> None:
+    """Returns when the kernel has ended the connection. pyfuse3 would first finish its requests,
+    which may wait for a service that is gone."""
+    poller = select.poll()
+    poller.register(_fuse_descriptor(), select.POLLERR)
+    while not poller.poll(0):  # noqa: ASYNC110 - pyfuse3 has the loop's only watch on it
+        await asyncio.sleep(0.5)
+
+
+def _fuse_descriptor() -> int:
+    for link in Path("/proc/self/fd").iterdir():
+        with contextlib.suppress(OSError):
+            if link.readlink() == Path("/dev/fuse"):
+                return int(link.name)
+    raise CopygateError("the mount has no connection to /dev/fuse")
+
+
+async def _unmount(
+    ends: Sequence[asyncio.Future[None]], path: Path, mounted: Mounted | None
+) -> None:
+    """Programs that still use the mount get errors. What they have written is committed."""
+    if not any(end.done() for end in ends):
+        if mountpoints.find(path) == mounted:
+            with contextlib.suppress(CopygateError):
+                await asyncio.to_thread(mountpoints.detach, path, lazy=True)
+        pyfuse3.terminate()
+        await asyncio.wait(ends, timeout=FINISH_S, return_when=asyncio.FIRST_COMPLETED)
+    for end in ends:
+        if end.done():
+            end.result()
+
+
+async def _finish(mount: Mount) -> None:
+    try:
+        async with asyncio.timeout(FINISH_S):
+            await mount.finish()
+            await asyncio.to_thread(mount.storage.slices.close)
+    except TimeoutError:
+        log.error(
+            "the cluster does not respond; %d unwritten bytes are lost", mount.files.memory.held
+        )
+        os._exit(1)  # threads that wait for the cluster would keep the process
+
+
+def _renew_certificate(stack: contextlib.AsyncExitStack, cluster: Session) -> None:
+    identity = None if cluster.mds.startswith("unix:") else identities.find(cluster.identity)
+    if identity is not None:
+        from gateway.security.renewal import keep_renewed  # noqa: PLC0415 - slow import
+
+        _start(stack, loop.shared(keep_renewed(identity, cluster.grpc_address)), "the renewal")
+
+
+async def _serve_metrics(
+    stack: contextlib.AsyncExitStack, options: Options, mount: Mount, operations: Operations
+) -> None:
+    if options.metrics is not None:
+        from gateway.daemon.metrics import Page, serving  # noqa: PLC0415 - slow import
+        from gateway.fs.client.metrics import describe  # noqa: PLC0415
+
+        page = Page()
+        page.add("mount", partial(describe, mount, operations.counters), filesystem=options.name)
+        await stack.enter_async_context(serving(options.metrics, page))
+
+
+@contextlib.contextmanager
+def _interrupting() -> Iterator[None]:
+    """pyfuse3 blocks the event loop if a request is withdrawn just before it reads it, as when the
+    caller is killed. A periodic signal ends that read before the lease is at risk."""
+    signal.signal(signal.SIGALRM, lambda *_: None)
+    signal.setitimer(signal.ITIMER_REAL, 0.5, 0.5)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+
+
+def _widen_read_ahead(mounted: Mounted | None) -> None:
+    """The kernel reads 128 KiB at a time by default. Only root can change that."""
+    if mounted is not None:
+        with contextlib.suppress(OSError):
+            Path(f"/sys/class/bdi/{mounted.device}/read_ahead_kb").write_text(str(IO_SIZE >> 10))
+
+
+def _reuse_memory() -> None:
+    """Keeps glibc from returning each slice's buffer to the kernel, which has to clear it again."""
+    with contextlib.suppress(AttributeError):
+        tune = ctypes.CDLL(None).mallopt
+        tune(_M_MMAP_THRESHOLD, 16 << 20)
+        tune(_M_TRIM_THRESHOLD, 128 << 20)
+        tune(_M_ARENA_MAX, 1)

@@ -1,0 +1,173 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""A mount's session: its lease, the sequence of its changes, and what it has reserved."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import logging
+import secrets
+import time
+from collections.abc import Callable, Iterable, Iterator
+
+from gateway.errors import AccessError, CopygateError, FencedError
+from gateway.fs import layout
+from gateway.fs.link import PATIENCE_S, Link, error_of
+from gateway.proto import fs_pb2 as pb
+
+log = logging.getLogger("gateway.fs")
+
+SLOTS = 32
+RENEW_S = 1.0
+RENEW_TRY_S = 4.0
+"""A leader that is silent for so long may have died, and the mount looks for its successor."""
+TRUSTED = 0.9
+"""The share of the lease that the mount relies on, since clocks run at different rates."""
+ABANDON_MAX = 1000
+
+
+def _now_s() -> float:
+    """Includes the time in which the machine is suspended."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+class MountSession:
+    """While its lease has run out, calls wait until the service renews it or refuses. After a
+    refusal they raise EIO."""
+
+    def __init__(self, link: Link, *, read_only: bool) -> None:
+        self.read_only = read_only
+        self.is_lost = False
+        self._link = link
+        self._id = 1 + secrets.randbits(63)
+        self._lease_s = self._until_s = 0.0
+        self._renewed = asyncio.Event()
+        self._slots: asyncio.LifoQueue[tuple[int, int]] = asyncio.LifoQueue()
+        for slot in range(SLOTS):
+            self._slots.put_nowait((slot, 0))
+        self._inodes: Iterator[int] = iter(())
+        self._addresses = pb.Range()
+        self._abandoned: list[layout.Span] = []
+        self._reserving = asyncio.Lock()
+
+    @property
+    def has_lease(self) -> bool:
+        return _now_s() < self._until_s
+
+    async def open(self, client: str) -> pb.Description:
+        """`client` describes the mount for people. Raises CopygateError."""
+        session, began_s = (
+            pb.Session(id=self._id, client=client, read_only=self.read_only),
+            _now_s(),
+        )
+        try:
+            response = await self._link.call(
+                pb.Request(open_session=session), patience_s=PATIENCE_S
+            )
+        except OSError as error:
+            raise error_of(error) from error
+        self._lease_s = response.lease_ms / 1000
+        self._until_s = began_s + TRUSTED * self._lease_s
+        return response.descriptions[0]
+
+    async def close(self) -> None:
+        """Otherwise the service waits for the lease before it purges deleted files."""
+        request = pb.Request(session=self._id, close_session=pb.Empty())
+        with contextlib.suppress(CopygateError, OSError):
+            await self._link.call(request, patience_s=RENEW_TRY_S, try_s=RENEW_TRY_S)
+        await self._link.close()
+
+    async def keep(self, open_files: Callable[[], Iterable[int]]) -> None:
+        """Renews the lease until it is lost."""
+        known_round, problem = 0, ""
+        while not self.is_lost:
+            began_s, renewal = _now_s(), pb.Renew(round=known_round, open=open_files())
+            request = pb.Request(session=self._id, renew=renewal)
+            try:
+                response = await self._link.call(request, patience_s=0, try_s=RENEW_TRY_S)
+            except (FencedError, AccessError) as error:
+                self._lose(error)
+            except (CopygateError, OSError) as error:
+                if not problem:
+                    log.warning("requests wait: %s", error)
+                problem = str(error)
+                await asyncio.sleep(0.2)
+            else:
+                if problem:
+                    log.info("the file metadata service responds again")
+                known_round, problem = response.round, ""
+                self._until_s = 0 if self.is_lost else began_s + TRUSTED * self._lease_s
+                self._wake()
+                await asyncio.sleep(min(RENEW_S, self._lease_s / 5))
+
+    async def ensure(self) -> None:
+        """Returns when the mount may use what it has cached."""
+        while not self.has_lease:
+            if self.is_lost:
+                raise OSError(errno.EIO, "the mount has lost its lease")
+            await self._renewed.wait()
+
+    async def call(self, request: pb.Request) -> pb.Response:
+        """Raises only OSError."""
+        await self.ensure()
+        request.session = self._id
+        try:
+            return await self._link.call(request)
+        except (FencedError, AccessError) as error:
+            self._lose(error)
+            raise OSError(errno.EIO, str(error)) from error
+        except CopygateError as error:
+            raise OSError(errno.EIO, str(error)) from error
+
+    async def change(self, request: pb.Request) -> pb.Response:
+        """As `call`, for a request that must not be applied twice."""
+        if self.read_only:
+            raise OSError(errno.EROFS, "the mount is read-only")
+        slot, last = await self._slots.get()
+        try:
+            request.slot, request.sequence, request.now_ns = slot, last + 1, time.time_ns()
+            return await self.call(request)
+        finally:
+            self._slots.put_nowait((slot, last + 1))
+
+    async def new_inode(self) -> int:
+        while (number := next(self._inodes, None)) is None:
+            async with self._reserving:
+                if (number := next(self._inodes, None)) is not None:
+                    break
+                given = (await self.change(pb.Request(reserve=pb.Reserve(inodes=True)))).inode_ids
+                self._inodes = iter(range(given.start, given.end))
+        return number
+
+    async def new_address(self, length: int) -> int:
+        """The caller commits a slice there, or abandons the address."""
+        size = layout.padded(length)
+        async with self._reserving:
+            if self._addresses.start + size > self._addresses.end:
+                rest = self._addresses
+                request = pb.Request(reserve=pb.Reserve(addresses=True, abandon=[rest]))
+                self._addresses = pb.Range()
+                self._addresses = (await self.change(request)).addresses
+            self._addresses.start += size
+            return self._addresses.start - size
+
+    def abandon(self, address: int, length: int) -> None:
+        """The address may hold data that will never be committed."""
+        self._abandoned.append((address, address + layout.padded(length)))
+
+    async def return_abandoned(self) -> None:
+        while some := self._abandoned[:ABANDON_MAX]:
+            ranges = [pb.Range(start=start, end=end) for start, end in some]
+            await self.change(pb.Request(reserve=pb.Reserve(abandon=ranges)))
+            del self._abandoned[: len(some)]
+
+    def _lose(self, error: CopygateError) -> None:
+        if not self.is_lost:
+            log.error("%s; all requests fail until the file system is mounted again", error)
+        self.is_lost, self._until_s = True, 0
+        self._wake()
+
+    def _wake(self) -> None:
+        self._renewed.set()
+        self._renewed = asyncio.Event()

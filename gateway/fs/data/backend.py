@@ -1,0 +1,37 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""What a volume and an object store have in common as the place for slices."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Protocol
+
+from gateway.errors import StorageError
+from gateway.fs.layout import Span
+
+Bytes = bytes | bytearray | memoryview
+
+
+class DamagedError(StorageError):
+    """A slice is missing or does not match its checksums. It may have been replaced."""
+
+
+class Backend(Protocol):
+    """Methods raise CopygateError, and NoSpaceError when the place is full."""
+
+    def write(self, address: int, data: Bytes) -> None:
+        """The slice is durable when this returns."""
+
+    def read(self, address: int, start: int, end: int) -> Bytes:
+        """A part of a slice, which the caller verifies."""
+
+    def delete(self, slices: Sequence[Span]) -> None:
+        """Deletes these slices, if they exist."""
+
+    def stored(self, span: Span) -> Iterator[Span]:
+        """The addresses in the span that hold data. `delete` accepts them."""
+
+    def free_bytes(self) -> int | None:
+        """None: not known."""
+
+    def close(self) -> None: ...

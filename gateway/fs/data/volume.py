@@ -1,0 +1,81 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Slices in one sparse volume, which all mounts share. A slice's address is its offset."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Sequence
+
+from gateway.api.session import Session
+from gateway.errors import CopygateError, ExistsError, NotFoundError
+from gateway.fs import layout
+from gateway.fs.data.backend import Bytes
+from gateway.fs.layout import Span
+from gateway.fs.report import volume_of
+from gateway.proto import fs_pb2 as pb
+
+STATUS_STEP = 1 << 30
+OPEN_TIMEOUT_S = 30.0
+
+
+def create(cluster: Session, system: pb.FileSystem) -> None:
+    with contextlib.suppress(ExistsError):
+        cluster.cluster.create(volume_of(system), layout.ADDRESS_MAX, pool=system.pool or None)
+
+
+def destroy(cluster: Session, system: pb.FileSystem) -> None:
+    """Raises BusyError while a client has the volume open."""
+    path = volume_of(system)
+    with contextlib.suppress(NotFoundError):
+        cluster.cluster.delete(path, with_snapshots=True)
+    for found in cluster.cluster.list_deleted():
+        if found.original_path == path and not found.is_being_purged:
+            cluster.cluster.delete(path, permanent=True, volume_id=found.id)
+
+
+class VolumeBackend:
+    """A Backend. IO waits for an unreachable cluster for `timeout_s`."""
+
+    def __init__(
+        self, cluster: Session, system: pb.FileSystem, *, read_only: bool, timeout_s: float
+    ) -> None:
+        self._cluster = cluster
+        self._path = volume_of(system)
+        self._client = cluster.core(errors_only=True)
+        try:
+            self._volume = self._client.open_volume(
+                self._path,
+                read_only=read_only,
+                shared=not read_only,
+                io_timeout=timeout_s,
+                open_timeout=OPEN_TIMEOUT_S,
+            )
+        except BaseException:
+            self._client.close()
+            raise
+
+    def write(self, address: int, data: Bytes) -> None:
+        if padding := layout.padded(len(data)) - len(data):  # a partial block would be read first
+            data = b"".join((data, bytes(padding)))
+        self._volume.pwrite(data, address)
+
+    def read(self, address: int, start: int, end: int) -> Bytes:
+        return self._volume.pread(end - start, address + start)
+
+    def delete(self, slices: Sequence[Span]) -> None:
+        for start, end in layout.merged(slices):
+            self._volume.trim(end - start, start)
+
+    def stored(self, span: Span) -> Iterator[Span]:
+        for start in range(span[0], span[1], STATUS_STEP):
+            for extent in self._volume.block_status(min(STATUS_STEP, span[1] - start), start):
+                if not extent.hole:
+                    yield extent.offset, extent.offset + extent.length
+
+    def free_bytes(self) -> int | None:
+        with contextlib.suppress(CopygateError):
+            return self._cluster.cluster.free_bytes(self._cluster.cluster.get(self._path).pool)
+        return None
+
+    def close(self) -> None:
+        self._client.close()

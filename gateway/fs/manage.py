@@ -1,0 +1,194 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Creates, lists, changes and deletes file systems. Each function can be repeated."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from gateway.api.session import Session
+from gateway.errors import (
+    BusyError,
+    CopygateError,
+    InvalidArgumentError,
+    NotFoundError,
+    UnavailableError,
+)
+from gateway.fs import registry
+from gateway.fs.data import volume
+from gateway.fs.layout import BLOCK
+from gateway.fs.link import PATIENCE_S, START_HINT, BlockingLink, NoServiceError
+from gateway.fs.report import FileSystemInfo, info_of
+from gateway.proto import fs_pb2 as pb
+
+TRASH_S = 86_400
+RELEASE_TIMEOUT_S = 30.0
+"""The data volume can stay open for this long after a mount was killed."""
+
+
+@dataclass(frozen=True)
+class Place:
+    """Where a new file system stores its data: a volume in `pool`, unless `data` is given."""
+
+    data: str | None = None
+    endpoint: str | None = None
+    region: str | None = None
+    pool: str | None = None
+
+    def record(self, name: str) -> pb.FileSystem:
+        """Raises InvalidArgumentError or ConfigError."""
+        registry.directory_of(name)
+        system = pb.FileSystem(name=name, pool=self.pool or "")
+        if self.data is not None:
+            from gateway.backup import s3_settings  # noqa: PLC0415 - slow import
+            from gateway.fs.data import objects  # noqa: PLC0415
+
+            if self.pool is not None:
+                raise InvalidArgumentError("--pool and --data exclude each other")
+            system.data = objects.normal_form(self.data)
+            if system.data.startswith("s3://"):
+                settings = s3_settings.load(self.endpoint, self.region)
+                system.endpoint, system.region = settings.endpoint or "", settings.region
+        if (self.endpoint or self.region) and not system.region:
+            raise InvalidArgumentError("an endpoint or a region requires data in s3://BUCKET")
+        return system
+
+
+def create(
+    cluster: Session, name: str, place: Place, *, capacity: int = 0, trash_s: int = TRASH_S
+) -> FileSystemInfo:
+    """The root directory belongs to the calling user. Raises ExistsError."""
+    wanted = place.record(name)
+    wanted.capacity, wanted.trash_s = _checked_capacity(capacity), trash_s
+    with creating(cluster, wanted) as (link, system):
+        return activate(link, system)
+
+
+@contextlib.contextmanager
+def creating(
+    cluster: Session, wanted: pb.FileSystem
+) -> Iterator[tuple[BlockingLink, pb.FileSystem]]:
+    """Yields a file system that has its place for data, but cannot be mounted yet."""
+    _await_service(cluster, wanted.name)
+    with BlockingLink(cluster, wanted.name) as link:
+        system = link.call(create_file_system=wanted).descriptions[0].file_system
+        try:
+            if system.data:
+                from gateway.fs.data import objects  # noqa: PLC0415 - slow import
+
+                objects.create(system)
+            else:
+                volume.create(cluster, system)
+        except CopygateError as error:
+            # An earlier attempt of a restore may have stored data, which needs the record.
+            if not isinstance(error, UnavailableError) and not link.describe().totals.ByteSize():
+                with contextlib.suppress(CopygateError):
+                    _mark_deleted(link, system, force=False)
+                    _forget(cluster, link, system)
+            raise
+        yield link, system
+
+
+def activate(link: BlockingLink, system: pb.FileSystem) -> FileSystemInfo:
+    """Makes a new file system mountable."""
+    values = pb.FileSystem(uuid=system.uuid, state=pb.FileSystem.READY)
+    request = pb.Configure(values=values, fields=["state"], uid=os.getuid(), gid=os.getgid())
+    return info_of(link.call(configure=request).descriptions[0])
+
+
+def list_all(cluster: Session) -> list[FileSystemInfo]:
+    with contextlib.suppress(NoServiceError), BlockingLink(cluster, "") as link:
+        return [info_of(one) for one in link.call(list_file_systems=pb.Empty()).descriptions]
+    return []
+
+
+def info(cluster: Session, name: str) -> FileSystemInfo:
+    with open_link(cluster, name) as link:
+        return info_of(link.describe())
+
+
+def configure(
+    cluster: Session, name: str, *, capacity: int | None = None, trash_s: int | None = None
+) -> FileSystemInfo:
+    """Changes what is not None. A capacity of 0 removes the limit, and a time of 0 the trash."""
+    given = {"capacity": capacity and _checked_capacity(capacity), "trash_s": trash_s}
+    with open_link(cluster, name) as link:
+        values = pb.FileSystem(uuid=link.describe().file_system.uuid)
+        values.capacity, values.trash_s = given["capacity"] or 0, trash_s or 0
+        fields = [field for field, value in given.items() if value is not None]
+        return info_of(link.call(configure={"values": values, "fields": fields}).descriptions[0])
+
+
+def delete(cluster: Session, name: str, *, force: bool = False, keep_data: bool = False) -> None:
+    """Destroys a file system. Raises BusyError if it is mounted, unless `force` is set."""
+    with open_link(cluster, name) as link:
+        system = link.describe().file_system
+        if system.data and not keep_data and system.state == pb.FileSystem.READY:
+            from gateway.fs.data import objects  # noqa: PLC0415 - slow import
+
+            objects.ObjectBackend(system)  # without access to the data, nothing is changed
+        _mark_deleted(link, system, force=force)
+        if not keep_data:
+            _destroy_data(cluster, system)
+        _forget(cluster, link, system)
+
+
+def open_link(cluster: Session, name: str) -> BlockingLink:
+    """A link for a named file system. Raises InvalidArgumentError for a bad or empty name."""
+    registry.directory_of(name)
+    return BlockingLink(cluster, name)
+
+
+def _checked_capacity(capacity: int) -> int:
+    if capacity and not BLOCK <= capacity < 1 << 62:
+        raise InvalidArgumentError(
+            f"{capacity} bytes is not a possible capacity", hint="give a size such as 100G"
+        )
+    return capacity
+
+
+def _await_service(cluster: Session, name: str) -> None:
+    deadline = time.monotonic() + PATIENCE_S
+    while registry.find(cluster, name) is None:
+        if time.monotonic() > deadline:
+            raise UnavailableError("the cluster has no file metadata service", hint=START_HINT)
+        registry.request_service(cluster)
+        time.sleep(0.1)
+
+
+def _mark_deleted(link: BlockingLink, system: pb.FileSystem, *, force: bool) -> None:
+    values = pb.FileSystem(uuid=system.uuid, state=pb.FileSystem.DELETING)
+    try:
+        link.call(configure=pb.Configure(values=values, fields=["state"], end_sessions=force))
+    except BusyError as error:
+        error.hint = "unmount it, or give --force; a killed mount counts until its lease expires"
+        raise
+
+
+def _destroy_data(cluster: Session, system: pb.FileSystem) -> None:
+    if system.data:
+        from gateway.fs.data import objects  # noqa: PLC0415 - slow import
+
+        objects.destroy(system)
+        return
+    deadline = time.monotonic() + RELEASE_TIMEOUT_S
+    while True:
+        try:
+            volume.destroy(cluster, system)
+            return
+        except BusyError as error:
+            if time.monotonic() > deadline:
+                error.hint = "unmount the file system there, then run the command again"
+                raise
+        time.sleep(0.2)
+
+
+def _forget(cluster: Session, link: BlockingLink, system: pb.FileSystem) -> None:
+    with contextlib.suppress(NotFoundError):
+        while link.call(destroy=pb.Empty()).next:
+            pass
+    with contextlib.suppress(NotFoundError, BusyError):  # other volumes may be in it
+        cluster.cluster.delete(registry.directory_of(system.name))

@@ -1,0 +1,210 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The mounts of this machine: finding them, starting their processes, and unmounting."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import hashlib
+import os
+import re
+import subprocess
+import sys
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+from gateway.api.session import Session
+from gateway.daemon.folder import hold, make_folder
+from gateway.daemon.run_folder import SYSTEM, user_folder, user_socket
+from gateway.errors import BusyError, CopygateError, InvalidArgumentError
+from gateway.rpc.endpoint import Endpoint
+
+SUBTYPE = "copygate"
+EXIT_TIMEOUT_S = 40.0
+ROOT_RUN_DIRECTORY = Path("/run/copygate-mount")
+"""The daemons' user owns the system's run directory, and must not choose what root writes to."""
+
+
+@dataclass(frozen=True)
+class Options:
+    """The options of `copygate fs mount`."""
+
+    name: str
+    path: Path
+    read_only: bool
+    allow_other: bool
+    flags: tuple[str, ...]
+    cache_s: float
+    cache_dir: Path
+    cache_bytes: int
+    metrics: Endpoint | None
+
+
+@dataclass(frozen=True)
+class Mounted:
+    """The topmost mount at a path."""
+
+    source: str
+    is_ours: bool
+    read_only: bool
+    device: str
+
+
+def default_cache_dir() -> Path:
+    if os.geteuid() == 0:
+        return Path("/var/cache/copygate-fs")
+    return Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache").expanduser() / "copygate-fs"
+
+
+def resolve(given: str) -> Path:
+    """The path as the kernel lists it. It does not enter a mount, which may not respond."""
+    if not given:
+        raise InvalidArgumentError("the directory is empty", hint="give a mount point")
+    path = Path(os.path.abspath(given))  # noqa: PTH100 - it must not be accessed
+    path = path.parent.resolve() / path.name
+    return path if find(path) is not None else path.resolve()
+
+
+def find(path: Path) -> Mounted | None:
+    escaped = re.sub(rb"[ \t\n\\]", lambda match: b"\\%03o" % ord(match[0]), bytes(path))
+    for line in reversed(Path("/proc/self/mountinfo").read_bytes().split(b"\n")):
+        words = line.split(b" ")
+        if words[4:5] == [escaped]:
+            kind, source = map(os.fsdecode, words[words.index(b"-", 6) + 1 :][:2])
+            read_only = b"ro" in words[5].split(b",")
+            return Mounted(source, kind == f"fuse.{SUBTYPE}", read_only, words[2].decode())
+    return None
+
+
+def prepare(options: Options) -> bool:
+    """Returns whether the file system is mounted already. Removes a mount that only fails."""
+    path, found = options.path, find(options.path)
+    if found is not None and found.is_ours:
+        if not _has_failed(path):
+            if (found.source, found.read_only) == (options.name, options.read_only):
+                return True
+            raise BusyError(
+                f"the file system {found.source} is mounted at {path}"
+                + (" read-only" if found.read_only else ""),
+                hint=f"unmount it first: copygate fs unmount {path}",
+            )
+        unmount(path, force=True)
+    elif found is not None:
+        raise BusyError(f"{found.source} is mounted at {path}", hint="choose another directory")
+    if not path.is_dir():
+        raise InvalidArgumentError(f"{path} is not a directory", hint="create it with mkdir")
+    return False
+
+
+def _has_failed(path: Path) -> bool:
+    """Whether the mount's process has died or has lost its lease."""
+    try:
+        os.statvfs(path)
+    except OSError as error:
+        return error.errno in (errno.ENOTCONN, errno.ECONNABORTED, errno.EIO)
+    return False
+
+
+def run_directory(path: Path) -> Path:
+    """Has the lock and the log of the process that serves a mount point."""
+    name = f"fs-mount-{hashlib.sha256(bytes(path)).hexdigest()[:16]}"
+    is_system = user_folder() == SYSTEM
+    directory = ROOT_RUN_DIRECTORY / name if is_system else Path(user_socket(name).path)
+    return make_folder(directory, "the mount's run directory", None)
+
+
+def claim(path: Path) -> None:
+    """Makes this process the one that serves the mount point, until it exits."""
+    hold(run_directory(path), f"the mount point {path}", None)
+
+
+def start(cluster: Session, options: Options, log_level: str) -> None:
+    """Starts the mount's process in the background, and returns when the mount is usable."""
+    words = [sys.executable, "-P", "-m", "gateway.cli.main", "--config", os.devnull]
+    words += ["--log-level", log_level, "--mds", cluster.mds, "--owner", cluster.owner]
+    words += ["--mds-grpc", cluster.mds_grpc] if cluster.mds_grpc else []
+    words += ["--identity", cluster.identity] if cluster.identity else []
+    words += ["fs", "mount", "--foreground", f"--cache-seconds={options.cache_s}"]
+    words += [f"--cache-dir={options.cache_dir}", f"--cache-size={options.cache_bytes}"]
+    words += ["--allow-other" if options.allow_other else "--no-allow-other"]
+    words += [f"--option={flag}" for flag in options.flags] + ["--read-only"] * options.read_only
+    words += [f"--metrics={options.metrics}"] if options.metrics is not None else []
+    environment = {
+        k: v for k, v in os.environ.items() if k not in ("NOTIFY_SOCKET", "COPYGATE_JSON")
+    }
+    if (password := cluster.root_password()) is not None:
+        environment["COPYGATE_ROOT_PASSWORD"] = password
+    log = run_directory(options.path) / "log"
+    with log.open("ab") as log_file:
+        known = log_file.tell()
+        process = subprocess.Popen(
+            [*words, "--", options.name, options.path],
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=log_file,
+            start_new_session=True,
+        )
+    assert process.stdout is not None  # noqa: S101 - a pipe
+    try:
+        is_mounted = bool(process.stdout.readline())
+    except BaseException:
+        process.terminate()
+        raise
+    if not is_mounted:
+        status = process.wait()
+        raise _failure(log.read_bytes()[known:].decode(errors="replace"), status)
+
+
+def _failure(output: str, status: int) -> CopygateError:
+    """The error that a mount's process has printed, with its exit status."""
+    before, _, text = output.rpartition("copygate: ")
+    message, _, hint = text.strip().partition("\n")
+    causes = [line for line in before.splitlines() if line.startswith("fuse")]
+    error = CopygateError(
+        message or "the mount's process failed", hint="; ".join(causes) or hint.strip()
+    )
+    error.exit_code = max(1, status)
+    return error
+
+
+def unmount(path: Path, *, force: bool = False) -> bool:
+    """Returns whether a file system was mounted there, once its process has exited.
+
+    With `force`, the requests of programs that still use it fail.
+    """
+    if (found := find(path)) is None:
+        return False
+    if not found.is_ours:
+        raise InvalidArgumentError(f"the mount at {path} is not a Copygate file system")
+    if force:
+        with contextlib.suppress(OSError, ValueError):
+            number = os.makedev(*map(int, found.device.split(":")))
+            Path(f"/sys/fs/fuse/connections/{os.minor(number)}/abort").write_text("1")
+    detach(path, lazy=force, force=force)
+    deadline = time.monotonic() + EXIT_TIMEOUT_S
+    while time.monotonic() < deadline:  # a bind mount keeps the process
+        with contextlib.suppress(BusyError):
+            os.close(hold(run_directory(path), "the mount point", None))
+            break
+        time.sleep(0.02)
+    return True
+
+
+def detach(path: Path, *, lazy: bool, force: bool = False) -> None:
+    """Removes a mount. Raises BusyError if it is in use, unless `lazy` is set."""
+    if os.geteuid() == 0:
+        words = ["umount", "--no-canonicalize", *["--lazy"] * lazy, *["--force"] * force]
+    else:
+        words = ["fusermount3", "-u", *["-z"] * lazy]
+    environment = {**os.environ, "LC_ALL": "C"}
+    done = subprocess.run([*words, path], capture_output=True, env=environment, check=False)
+    if done.returncode and find(path) is not None:
+        said = " ".join(done.stderr.decode(errors="replace").split())
+        if "busy" in said:
+            raise BusyError(
+                f"the file system at {path} is in use",
+                hint=f"stop its users (see: fuser -vm {path}), or give --force",
+            )
+        raise CopygateError(f"cannot unmount {path}: {said}")

@@ -1,0 +1,69 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""What commands and metrics report about a file system."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from gateway.fs.registry import DIRECTORY
+from gateway.proto import fs_pb2 as pb
+
+
+@dataclass(frozen=True)
+class FileSystemInfo:
+    """Sizes are in bytes, for one replica."""
+
+    name: str
+    uuid: str
+    state: str
+    """"ready", "creating" or "deleting"."""
+    created: datetime
+    data: str
+    """The volume, the bucket or the directory that has the data."""
+    capacity: int | None
+    trash_s: int
+    files: int
+    """Including directories."""
+    live_bytes: int
+    trashed_files: int
+    trashed_bytes: int
+    reclaimable_bytes: int
+    """The sum of the next three."""
+    unlinked_bytes: int
+    """Of deleted files that may still be open."""
+    overhead_bytes: int
+    """Overwritten parts of slices, and padding to 4 KiB."""
+    garbage_bytes: int
+    """Of slices that are about to be deleted."""
+    mounts: tuple[str, ...]
+
+
+def volume_of(system: pb.FileSystem) -> str:
+    """The path of the volume for a file system's data."""
+    return f"{DIRECTORY}/{system.name}/data-{system.uuid[:8]}"
+
+
+def info_of(description: pb.Description) -> FileSystemInfo:
+    system, totals = description.file_system, description.totals
+    overhead = sum(usage.stored - usage.used for usage in (totals.linked, totals.trashed))
+    return FileSystemInfo(
+        name=system.name,
+        uuid=system.uuid,
+        state=pb.FileSystem.State.Name(system.state).lower(),
+        created=datetime.fromtimestamp(system.created_s, UTC),
+        data=system.data or f"volume {volume_of(system)}",
+        capacity=system.capacity or None,
+        trash_s=system.trash_s,
+        files=totals.linked.inodes,
+        live_bytes=totals.linked.used,
+        trashed_files=totals.trashed.inodes,
+        trashed_bytes=totals.trashed.used,
+        reclaimable_bytes=totals.unlinked.stored + overhead + totals.garbage,
+        unlinked_bytes=totals.unlinked.stored,
+        overhead_bytes=overhead,
+        garbage_bytes=totals.garbage,
+        mounts=tuple(
+            session.client + " (read-only)" * session.read_only for session in description.sessions
+        ),
+    )

@@ -1,0 +1,128 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The service's background work: ends leases, empties the trash, purges inodes, trims volumes."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TypeVar
+
+from gateway.api.session import Session
+from gateway.errors import CopygateError
+from gateway.fs.data.slices import Slices
+from gateway.fs.service import reclaim, systems, trash
+from gateway.fs.service.dumps import Dumps
+from gateway.fs.service.sessions import Sessions
+from gateway.fs.service.tree import STEP_KEYS, Tree
+from gateway.mds.store import Store, Transaction
+from gateway.proto import fs_pb2 as pb
+
+log = logging.getLogger("gateway.fs")
+
+_T = TypeVar("_T")
+
+TICK_S = 0.5
+STEPS_MAX = 200
+"""Of one kind for one file system, before the others have their turn."""
+IO_TIMEOUT_S = 30.0
+
+
+class Collector:
+    """`tasks` run for as long as the server leads."""
+
+    def __init__(self, store: Store, sessions: Sessions, dumps: Dumps, cluster: Session) -> None:
+        self._store = store
+        self._sessions = sessions
+        self._dumps = dumps
+        self._cluster = cluster
+        self._candidates: dict[str, tuple[int, list[int]]] = {}
+        """By file system: a round, and inodes that were unlinked before it began."""
+        self._positions: dict[str, int] = {}
+        self._problems: dict[tuple[str, str], str] = {}
+
+    def tasks(self) -> list[Awaitable[None]]:
+        return [self._age(), self._repeat("purge", self._purge), self._repeat("trim", self._trim)]
+
+    async def _age(self) -> None:
+        """Counts only time in which this process has run, so its own pause ends no lease."""
+        while True:
+            began = time.monotonic()
+            await asyncio.sleep(TICK_S)
+            seconds = min(time.monotonic() - began, 2 * TICK_S)
+            await self._dumps.age(seconds)
+            await self._reported("", "end sessions", self._sessions.age(seconds))
+
+    async def _repeat(self, what: str, work: Callable[[pb.FileSystem], Awaitable[None]]) -> None:
+        while True:
+            found = await self._store.run(systems.everything)
+            for system in found:
+                if system.state == pb.FileSystem.READY:
+                    await self._reported(system.name, what, work(system))
+            await asyncio.sleep(TICK_S * (1 + len(found) // 10))
+
+    async def _reported(self, name: str, what: str, work: Awaitable[None]) -> None:
+        """The trouble of one file system must not stop the others."""
+        try:
+            await work
+            self._problems.pop((name, what), None)
+        except (CopygateError, OSError, ValueError) as error:
+            if self._problems.get((name, what)) != str(error):
+                log.error("cannot %s %s: %s", what, name, error)
+            self._problems[name, what] = str(error)
+
+    async def _run(self, name: str, work: Callable[[Tree], _T]) -> _T:
+        def transaction(txn: Transaction) -> _T:
+            tree = Tree(txn, systems.find(txn, name))
+            result = work(tree)
+            tree.finish()
+            return result
+
+        return await self._store.run(transaction)
+
+    async def _purge(self, system: pb.FileSystem) -> None:
+        """An inode is purged if no mount has it open in a round that began after its unlinking."""
+        name, key = system.name, system.uuid
+        for _ in range(STEPS_MAX):
+            if not await self._run(name, trash.expire_old):
+                break
+        if key not in self._candidates:
+            found = await self._run(
+                name, partial(reclaim.unlinked, after=self._positions.get(key, 0))
+            )
+            self._positions[key] = found[-1] if len(found) == reclaim.UNLINKED_PAGE else 0
+            if found:
+                self._sessions.round += 1
+                self._candidates[key] = self._sessions.round, found
+            return
+        needed_round, numbers = self._candidates[key]
+        mounts = self._sessions.of(name)
+        if any(mount.round < needed_round for mount in mounts):
+            return
+        del self._candidates[key]
+        in_use = frozenset().union(*(mount.open for mount in mounts))
+        numbers = [number for number in numbers if number not in in_use]
+        while numbers:
+            del numbers[
+                : await self._run(name, partial(reclaim.purge, numbers=numbers[:STEP_KEYS]))
+            ]
+
+    async def _trim(self, system: pb.FileSystem) -> None:
+        """Mounts delete objects: the service has no credentials for them."""
+        slices: Slices | None = None
+        try:
+            for _ in range(0 if system.data else STEPS_MAX):
+                garbage = await self._run(system.name, reclaim.due_garbage)
+                if not garbage or self._dumps.holds(system.name):
+                    break
+                slices = slices or await asyncio.to_thread(
+                    Slices.open, self._cluster, system, timeout_s=IO_TIMEOUT_S
+                )
+                await asyncio.to_thread(slices.reclaim, garbage)
+                done = pb.Keys(keys=[one.key for one in garbage])
+                await self._run(system.name, partial(reclaim.reclaimed, request=done))
+        finally:
+            if slices is not None:
+                await asyncio.to_thread(slices.close)

@@ -1,0 +1,117 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Directory entries, and what happens to an inode when it gains or loses a name."""
+
+from __future__ import annotations
+
+import errno
+
+from gateway.fs.layout import NAME_MAX, ROOT
+from gateway.fs.service.tree import Tree, is_directory, refusal
+from gateway.mds.store import Space, u64
+from gateway.proto import fs_pb2 as pb
+
+LINKS_MAX = 1 << 30
+TRASH_PATH_MAX = 4096
+
+
+def directory(tree: Tree, number: int) -> pb.Inode:
+    """A directory that has not been removed."""
+    found = tree.inode(number)
+    if not is_directory(found):
+        raise refusal(errno.ENOTDIR)
+    if not found.nlink:
+        raise refusal(errno.ENOENT)
+    return found
+
+
+def find(tree: Tree, parent: int, name: bytes) -> pb.Inode | None:
+    if len(name) > NAME_MAX:
+        raise refusal(errno.ENAMETOOLONG)
+    if name in (b"", b".", b"..") or b"/" in name or b"\0" in name:
+        raise refusal(errno.EINVAL)
+    value = tree.get(Space.FS_ENTRIES, u64(parent) + name)
+    return None if value is None else child(tree, value)
+
+
+def child(tree: Tree, value: bytes) -> pb.Inode:
+    """The inode that an entry names."""
+    if (inode := tree.find(int.from_bytes(value, "big"))) is None:
+        raise refusal(errno.EIO, "a directory entry has no inode; run `copygate fs check`")
+    return inode
+
+
+def is_empty(tree: Tree, inode: pb.Inode) -> bool:
+    return next(tree.scan(Space.FS_ENTRIES, u64(inode.id), limit=1), None) is None
+
+
+def add(tree: Tree, parent: pb.Inode, name: bytes, inode: pb.Inode) -> None:
+    """Gives the inode a free name. The caller saves both inodes."""
+    if max(inode.nlink, parent.nlink) >= LINKS_MAX:
+        raise refusal(errno.EMLINK)
+    tree.put(Space.FS_ENTRIES, u64(parent.id) + name, u64(inode.id))
+    if is_directory(inode):
+        inode.parent, inode.name, inode.nlink = parent.id, name, inode.nlink or 2
+        parent.nlink += 1
+    else:
+        inode.nlink += 1
+    parent.mtime_ns = parent.ctime_ns = inode.ctime_ns = tree.now_ns
+
+
+def take(tree: Tree, parent: pb.Inode, name: bytes, inode: pb.Inode) -> None:
+    """The reverse of `add`, for an inode that gets another name next."""
+    tree.delete(Space.FS_ENTRIES, u64(parent.id) + name)
+    (parent if is_directory(inode) else inode).nlink -= 1
+    inode.lost_names += 1
+    parent.mtime_ns = parent.ctime_ns = inode.ctime_ns = tree.now_ns
+
+
+def drop(tree: Tree, parent: pb.Inode, name: bytes, inode: pb.Inode) -> None:
+    """Removes a name for good. A file that loses its last name goes to the trash."""
+    take(tree, parent, name, inode)
+    if is_directory(inode):
+        inode.nlink = 0
+    if inode.nlink:
+        return
+    if is_directory(inode) or not tree.system.trash_s:
+        mark_unlinked(tree, inode)
+        return
+    entry = _trash_entry(tree, parent, name)
+    entry.inode, entry.size = inode.id, inode.size
+    inode.state = pb.Inode.TRASHED
+    tree.put(Space.FS_TRASH, trash_key(entry), entry.SerializeToString())
+
+
+def mark_unlinked(tree: Tree, inode: pb.Inode) -> None:
+    """The inode is purged once no mount has it open. The caller saves it."""
+    inode.state = pb.Inode.UNLINKED
+    tree.put(Space.FS_UNLINKED, u64(inode.id))
+
+
+def trash_key(entry: pb.TrashEntry) -> bytes:
+    return u64(entry.deleted_ns) + u64(entry.inode)
+
+
+def ancestors(tree: Tree, inode: pb.Inode) -> list[pb.Inode]:
+    """The directory and those above it, without the root."""
+    found: dict[int, pb.Inode] = {}
+    while inode.id != ROOT:
+        if inode.id in found:
+            raise refusal(errno.EIO, "directories contain each other; run `copygate fs check`")
+        found[inode.id] = inode
+        inode = tree.inode(inode.parent)
+    return list(found.values())
+
+
+def _trash_entry(tree: Tree, parent: pb.Inode, name: bytes) -> pb.TrashEntry:
+    """A path that is too long loses its beginning."""
+    above, length = [], len(name)
+    for inode in ancestors(tree, parent):
+        if (length := length + 1 + len(inode.name)) > TRASH_PATH_MAX:
+            break
+        above.append(inode)
+    above.reverse()
+    return pb.TrashEntry(
+        deleted_ns=tree.service_ns,
+        path=b"/".join([*(inode.name for inode in above), name]),
+        directories=[pb.Inode(mode=inode.mode, uid=inode.uid, gid=inode.gid) for inode in above],
+    )

@@ -1,0 +1,22 @@
+py.install_sources(
+  [
+    '__init__.py',
+    'access.py',
+    'addresses.py',
+    'collector.py',
+    'content.py',
+    'dumps.py',
+    'entries.py',
+    'metrics.py',
+    'namespace.py',
+    'reclaim.py',
+    'requests.py',
+    'reservations.py',
+    'server.py',
+    'sessions.py',
+    'systems.py',
+    'trash.py',
+    'tree.py',
+    'xattrs.py',
+  ],
+  subdir: 'gateway/fs/service')

@@ -1,0 +1,83 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The transactions that free space: purging inodes, and the queues of garbage and compaction."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from gateway.fs.service import content
+from gateway.fs.service.tree import STEP_KEYS, Tree
+from gateway.mds.store import Space, u64
+from gateway.proto import fs_pb2 as pb
+
+GARBAGE_PAGE = 32
+FRAGMENTED_PAGE = 32
+UNLINKED_PAGE = 20_000
+SECOND_PASS_S = 3600
+
+
+def unlinked(tree: Tree, after: int) -> list[int]:
+    """Some inodes without a name, in ascending order."""
+    found = tree.scan(Space.FS_UNLINKED, after=u64(after), limit=UNLINKED_PAGE)
+    return [int.from_bytes(key, "big") for key, _ in found]
+
+
+def purge(tree: Tree, numbers: Sequence[int]) -> int:
+    """Removes records of these inodes for one step. Returns how many of the inodes are gone."""
+    budget = STEP_KEYS
+    for done, number in enumerate(numbers):
+        if (inode := tree.find(number)) is not None:
+            budget -= _strip(tree, inode, budget)
+            if budget <= 0:
+                inode.state = pb.Inode.PURGING  # a reader must not take the rest for the file
+                tree.save(inode)
+                return done
+            tree.remove(inode)
+        tree.delete(Space.FS_UNLINKED, u64(number))
+        if (budget := budget - 2) <= 0:
+            return done + 1
+    return len(numbers)
+
+
+def _strip(tree: Tree, inode: pb.Inode, limit: int) -> int:
+    chunks = list(content.chunks(tree, inode.id, limit=limit))
+    for chunk in chunks:
+        content.cut(tree, inode, chunk, 0)
+    names = list(tree.scan(Space.FS_XATTRS, u64(inode.id), limit=limit - len(chunks)))
+    for name, _ in names:
+        tree.delete(Space.FS_XATTRS, u64(inode.id) + name)
+    return len(chunks) + len(names)
+
+
+def due_garbage(tree: Tree) -> list[pb.Garbage]:
+    now, found = u64(tree.service_ns // 10**9 + 1), []
+    for key, value in tree.scan(Space.FS_GARBAGE, limit=GARBAGE_PAGE):
+        if key < now:
+            found.append(pb.Garbage.FromString(value))
+            found[-1].key = key
+    return found
+
+
+def fragmented(tree: Tree, after: bytes) -> pb.Response:
+    """A page of the chunks that should be compacted."""
+    keys = [key for key, _ in tree.scan(Space.FS_FRAGMENTED, after=after, limit=FRAGMENTED_PAGE)]
+    response = pb.Response(next=keys[-1] if len(keys) == FRAGMENTED_PAGE else b"")
+    for key in keys:
+        inode, index = int.from_bytes(key[:8], "big"), int.from_bytes(key[8:], "big")
+        response.fragmented.add(inode=inode, first=index, count=1)
+    return response
+
+
+def reclaimed(tree: Tree, request: pb.Keys) -> pb.Response:
+    """The data of this garbage has been deleted."""
+    for key in request.keys[:GARBAGE_PAGE]:
+        if (value := tree.get(Space.FS_GARBAGE, key)) is None:
+            continue
+        tree.delete(Space.FS_GARBAGE, key)
+        garbage = pb.Garbage.FromString(value)
+        if not garbage.reserved:
+            tree.totals.garbage -= sum(one.end - one.start for one in garbage.ranges)
+        elif not garbage.repeated:
+            garbage.repeated = True
+            tree.add_garbage(garbage, SECOND_PASS_S)
+    return pb.Response()

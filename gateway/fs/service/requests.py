@@ -1,0 +1,190 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Answers requests: checks the caller's right and session, and runs the operation."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+from gateway.fs import registry
+from gateway.fs.service import content, namespace, reclaim, reservations, systems, trash, xattrs
+from gateway.fs.service.access import Access, Right
+from gateway.fs.service.dumps import Dumps
+from gateway.fs.service.sessions import Mount, Sessions, once
+from gateway.fs.service.tree import Tree, refusal
+from gateway.mds.store import Transaction
+from gateway.mds.store.sqlite import SqliteStore
+from gateway.proto import fs_pb2 as pb
+from gateway.rpc.service import Peer
+
+Operation = Callable[[Tree, Any], pb.Response]
+
+READS: dict[str, Operation] = {
+    "lookup": namespace.lookup,
+    "get": namespace.get,
+    "list": namespace.list_directory,
+    "read_chunks": content.read,
+    "get_xattr": xattrs.get,
+    "list_xattrs": xattrs.list_names,
+}
+CHANGES: dict[str, Operation] = {
+    "create": namespace.create,
+    "link": namespace.link,
+    "unlink": namespace.unlink,
+    "rmdir": namespace.rmdir,
+    "rename": namespace.rename,
+    "set_attributes": namespace.set_attributes,
+    "set_xattr": xattrs.put,
+    "remove_xattr": xattrs.remove,
+    "commit": content.commit,
+    "compact": content.compact,
+    "reserve": reservations.reserve,
+}
+WITHOUT_SESSION: dict[str, Operation] = {
+    "describe": systems.describe,
+    "configure": systems.configure,
+    "load": systems.load,
+    "destroy": systems.destroy,
+    "list_trash": trash.list_entries,
+    "restore": trash.restore,
+    "expire": trash.expire,
+    "reclaimed": reclaim.reclaimed,
+}
+"""Each of these can be repeated without harm."""
+
+_NEED_SESSION = {*READS, *CHANGES, "renew"}
+_ONLY_READ = {*READS, "renew", "close_session", "list_trash", "dump"}
+_AUDITED = {"create_file_system", "configure", "open_session", "restore", "expire"}
+
+
+def _needed(kind: str, argument: Any) -> Right:
+    if kind == "describe":
+        return Right.DESCRIBE
+    reads = kind in _ONLY_READ or (kind == "open_session" and argument.read_only)
+    return Right.READ if reads else Right.WRITE
+
+
+class Requests:
+    """`publish` names the service in the directory of a new file system."""
+
+    def __init__(
+        self,
+        store: SqliteStore,
+        sessions: Sessions,
+        dumps: Dumps,
+        access: Access,
+        publish: Callable[[str], Awaitable[None]],
+    ) -> None:
+        self._store = store
+        self._sessions = sessions
+        self._dumps = dumps
+        self._access = access
+        self._publish = publish
+
+    async def answer(self, kind: str, request: pb.Request, peer: Peer) -> pb.Response:
+        """Raises OSError, and what the store and the MDS raise."""
+        name, argument = request.file_system, getattr(request, kind)
+        if kind == "list_file_systems":
+            return await self._list(peer)
+        if await self._access.right(peer, name) < (needed := _needed(kind, argument)):
+            access = "write access" if needed is Right.WRITE else "access"
+            reason = f"this identity has no {access} to {registry.DIRECTORY}/{name[:64]}"
+            self._access.refused(peer, reason, f"fs.{kind}", name)
+            return pb.Response(condition=pb.Response.DENIED, message=reason)
+        mount = self._sessions.mounts.get(request.session)
+        if mount is None or mount.file_system != name:
+            if kind in _NEED_SESSION:
+                return pb.Response(condition=pb.Response.SESSION_ENDED)
+            response = await self._without_session(kind, request, argument)
+            if kind in _AUDITED:
+                self._access.record(peer, f"fs.{kind}", name)
+            return response
+        return await self._in_session(kind, request, argument, mount)
+
+    async def _in_session(
+        self, kind: str, request: pb.Request, argument: Any, mount: Mount
+    ) -> pb.Response:
+        if kind in READS:
+            return await self._store.read(partial(_transaction, request, READS[kind], argument))
+        if kind in CHANGES:
+            if mount.record.read_only:
+                raise refusal(errno.EROFS)
+            return await self._run(request, partial(_change, request, CHANGES[kind]), argument)
+        if kind == "renew":
+            return await self._sessions.renew(mount, argument)
+        if kind == "close_session":
+            await self._sessions.end(request.session)
+            return pb.Response()
+        return await self._without_session(kind, request, argument)
+
+    async def _without_session(self, kind: str, request: pb.Request, argument: Any) -> pb.Response:
+        name, response = request.file_system, pb.Response()
+        if kind in WITHOUT_SESSION:
+            response = await self._run(request, WITHOUT_SESSION[kind], argument)
+            if kind == "configure" and argument.end_sessions:
+                for mount in self._sessions.of(name):
+                    await self._sessions.end(mount.record.id)
+        elif kind == "open_session":
+            response = await self._sessions.open(name, argument)
+        elif kind == "get_work":
+            response = await self._work(request)
+        elif kind == "dump":
+            response = await self._dumps.serve(name, argument)
+        elif kind == "create_file_system":
+            registry.directory_of(name)
+            argument.name = name
+            system = await self._store.run(lambda txn: systems.create(txn, argument))
+            await self._publish(name)
+            response.descriptions.add(file_system=system)
+        return response
+
+    async def _run(self, request: pb.Request, operation: Operation, argument: Any) -> pb.Response:
+        return await self._store.run(partial(_transaction, request, operation, argument))
+
+    async def _work(self, request: pb.Request) -> pb.Response:
+        """One mount of each file system gets the work: the writable one that renews its lease."""
+        name = request.file_system
+        mounts = [mount for mount in self._sessions.of(name) if not mount.record.read_only]
+        chosen = next((mount for mount in mounts if mount.is_responsive), None)
+        if request.session and (chosen is None or chosen.record.id != request.session):
+            return pb.Response()
+
+        def read(tree: Tree, page: pb.Page) -> pb.Response:
+            response = reclaim.fragmented(tree, page.after)
+            # The service frees the space of volumes itself.
+            if tree.system.data or not request.session:
+                response.garbage.extend(reclaim.due_garbage(tree))
+            return response
+
+        response = await self._run(request, read, request.get_work)
+        if self._dumps.holds(name):
+            del response.garbage[:]
+        return response
+
+    async def _list(self, peer: Peer) -> pb.Response:
+        def read(txn: Transaction) -> list[pb.Description]:
+            found = systems.everything(txn)
+            return [systems.describe(Tree(txn, system)).descriptions[0] for system in found]
+
+        if not self._access.admits(peer):
+            return pb.Response(condition=pb.Response.DENIED, message="the caller has no identity")
+        response = pb.Response()
+        for described in await self._store.run(read):
+            if await self._access.right(peer, described.file_system.name):
+                response.descriptions.append(described)
+        return response
+
+
+def _transaction(
+    request: pb.Request, operation: Operation, argument: Any, txn: Transaction
+) -> pb.Response:
+    tree = Tree(txn, systems.find(txn, request.file_system), request.now_ns, request.session)
+    response = operation(tree, argument)
+    tree.finish()
+    return response
+
+
+def _change(request: pb.Request, operation: Operation, tree: Tree, argument: Any) -> pb.Response:
+    return once(tree, request, lambda: operation(tree, argument))

@@ -1,0 +1,255 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The process of `copygate fs serve`: its sockets, its election, and one term after the other."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import logging
+import sys
+import time
+from collections.abc import AsyncIterator, Awaitable
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from gateway.api.session import Session
+from gateway.daemon import background
+from gateway.daemon.metrics import Page, serving
+from gateway.daemon.run_folder import for_user_and_group, run_folder
+from gateway.errors import (
+    ConfigError,
+    CopygateError,
+    InvalidArgumentError,
+    NoSpaceError,
+    UnavailableError,
+)
+from gateway.fs import registry
+from gateway.fs.service import metrics, systems
+from gateway.fs.service.access import Access
+from gateway.fs.service.collector import Collector
+from gateway.fs.service.dumps import Dumps
+from gateway.fs.service.requests import Requests
+from gateway.fs.service.sessions import Sessions
+from gateway.mds.config import MdsConfig
+from gateway.mds.copysets import identity as store_identity
+from gateway.mds.election import Alone, Election, EtcdElection
+from gateway.mds.store import Space, Transaction, add_u64, get_u64
+from gateway.mds.store.refusal import NotLeaderError
+from gateway.mds.store.sqlite import SqliteStore
+from gateway.proto import fs_pb2 as pb
+from gateway.rpc.acceptor import Acceptor
+from gateway.rpc.endpoint import Endpoint
+from gateway.rpc.etcd import EtcdConfig
+from gateway.rpc.server import BaiduServer, ServerLimits
+from gateway.rpc.service import Peer, Reply, methods_of
+from gateway.security import audit, renewal
+from gateway.security.audit import AuditLog
+from gateway.security.identity import Identity
+
+log = logging.getLogger("gateway.fs")
+
+STORE, COPY = "filesystems.sqlite", "filesystems-copy.sqlite"
+LIMITS = ServerLimits(connections=2048, body_max=8 << 20, large_bytes_max=64 << 20)
+SWITCH_S = 0.0005
+"""How soon the store's thread gets Python's lock from a busy event loop."""
+RETRY_S = 1.0
+WATCH_S = 0.2
+_TERM = b"term"
+
+
+@dataclass(frozen=True)
+class Settings:
+    """The options of `copygate fs serve`."""
+
+    data: Path
+    listen: Endpoint | None = None
+    advertise: Endpoint | None = None
+    identity: Identity | None = None
+    etcd: EtcdConfig | None = None
+    etcd_prefix: str = "copygate-fs"
+    lease_s: float = 120
+    replace: bool = False
+    group: str | None = None
+    metrics: Endpoint | None = None
+
+
+class Server:
+    """Use `running`."""
+
+    def __init__(self, cluster: Session, settings: Settings, access: Access) -> None:
+        self._cluster = cluster
+        self._settings = settings
+        self._access = access
+        self._path = settings.data / (STORE if settings.etcd is None else COPY)
+        self._serving: tuple[SqliteStore, Requests, str] | None = None
+        self.addresses: list[str] = []
+        self.page = Page()
+        self.page.add("file systems", self._describe)
+        self._duration = metrics.request_duration(self.page.registry)
+        self.election: Election = Alone(self._path)
+        if settings.etcd is not None:
+            config = MdsConfig(store=self._path, etcd_prefix=settings.etcd_prefix)
+            self.election = EtcdElection(config, settings.etcd, lambda: self.addresses[-1])
+
+    async def handle(self, request: Any, _attachment: bytes, peer: Peer) -> Reply:
+        """The handler of FileService.Call."""
+        kind, began = request.WhichOneof("operation"), time.perf_counter()
+        if self._serving is None or request.service != self._serving[2]:
+            return Reply(pb.Response(condition=pb.Response.NOT_SERVING, message="not the leader"))
+        if kind is None:
+            return Reply(pb.Response(error=errno.ENOSYS, message="the service is too old for this"))
+        store, requests, _ = self._serving
+        try:
+            response = await requests.answer(kind, request, peer)
+        except OSError as error:
+            response = pb.Response(error=error.errno or errno.EIO, message=error.strerror or "")
+        except (NotLeaderError, CopygateError) as error:
+            response = pb.Response(error=_errno_of(error), message=str(error))
+            # Then the change may have been made. Its repetition finds the stored reply.
+            has_ended = store.failure or self._serving is None or self._serving[0] is not store
+            if has_ended or isinstance(error, NotLeaderError | UnavailableError):
+                response.condition = pb.Response.NOT_SERVING
+        self._duration.labels(kind).observe(time.perf_counter() - began)
+        return Reply(response)
+
+    async def serve(self, store: SqliteStore | None) -> None:
+        """Without other servers that could take over, the first failure ends the process."""
+        while True:
+            try:
+                await self._lead(store or await self.election.lead())
+            except NotLeaderError:
+                log.warning("this file metadata service is no longer the leader")
+            except Exception as error:
+                if self._settings.etcd is None or isinstance(error, ConfigError):
+                    raise
+                log.error("this file metadata service is stepping down as leader: %s", error)
+                await self.election.resign()
+                await asyncio.sleep(RETRY_S)
+
+    async def _lead(self, store: SqliteStore) -> None:
+        dumps = Dumps(self._path, self._settings.lease_s)
+        try:
+            await store.run(_settle)
+            await _together(
+                _watch(store), self._work(store, dumps), *self.election.duties().values()
+            )
+        finally:
+            self._serving = None
+            await dumps.close()
+            await store.close()
+
+    async def _work(self, store: SqliteStore, dumps: Dumps) -> None:
+        registration = await self._register(store)
+        sessions = Sessions(store, self._settings.lease_s)
+        await sessions.load()
+
+        async def publish(name: str) -> None:
+            await asyncio.to_thread(registry.publish, self._cluster, registration, name)
+
+        requests = Requests(store, sessions, dumps, self._access, publish)
+        self._serving = store, requests, registration.service
+        log.info("serving file systems at %s", " and ".join(self.addresses))
+        await _together(*Collector(store, sessions, dumps, self._cluster).tasks())
+
+    async def _register(self, store: SqliteStore) -> pb.Registration:
+        """The store's term is compared before it grows. Otherwise an outdated copy would catch up
+        by being started often enough."""
+        found = pb.Registration(
+            service=await store.run(store_identity.cluster_uuid),
+            addresses=self.addresses,
+            term=await store.run(lambda txn: get_u64(txn, Space.COUNTERS, _TERM)),
+        )
+        names = [system.name for system in await store.run(systems.everything)]
+        if self._settings.replace and names:
+            raise ConfigError("--replace requires a service without file systems")
+        await self._patiently(found, [], replace=self._settings.replace)
+        found.term = await store.run(lambda txn: add_u64(txn, Space.COUNTERS, _TERM, 1))
+        await self._patiently(found, names, replace=False)
+        self._settings = replace(self._settings, replace=False)
+        return found
+
+    async def _patiently(self, found: pb.Registration, names: list[str], *, replace: bool) -> None:
+        said = ""
+        while True:
+            try:
+                call = partial(registry.register, self._cluster, found, names, replace=replace)
+                return await asyncio.to_thread(call)
+            except UnavailableError as error:
+                if said != (said := str(error)):
+                    log.warning("waiting for the cluster's metadata server: %s", error)
+            await asyncio.sleep(RETRY_S)
+
+    async def _describe(self) -> str:
+        if self._serving is None:
+            return metrics.describe(None)
+        request = pb.Request(list_file_systems=pb.Empty())
+        response = await self._serving[1].answer("list_file_systems", request, Peer())
+        return metrics.describe(response.descriptions)
+
+
+@contextlib.asynccontextmanager
+async def running(cluster: Session, settings: Settings) -> AsyncIterator[Server]:
+    """Listens, and serves whenever this server leads."""
+    sys.setswitchinterval(SWITCH_S)
+    async with contextlib.AsyncExitStack() as stack:
+        trail = AuditLog(settings.data / audit.FILE_NAME, "fs")
+        stack.callback(trail.close)
+        access = Access(settings.identity, cluster.grpc_address, trail)
+        stack.push_async_callback(access.close)
+        server = Server(cluster, settings, access)
+        stack.push_async_callback(server.election.close)
+        await server.election.start()
+        store = await server.election.lead() if settings.etcd is None else None
+        if store is not None:
+            stack.push_async_callback(store.close)
+        sockets = stack.enter_context(run_folder(settings.data, settings.group))
+        methods = methods_of(pb.DESCRIPTOR.services_by_name["FileService"], lambda _: server.handle)
+        rpc = BaiduServer(methods, LIMITS, acceptor=Acceptor(access))
+        stack.push_async_callback(rpc.close)
+        local = await rpc.listen(sockets.endpoint("fs"))
+        for_user_and_group(local, settings.group)
+        server.addresses.append(str(local))
+        if settings.listen is not None:
+            bound = await rpc.listen(settings.listen)
+            server.addresses.append(str(settings.advertise or bound))
+        await stack.enter_async_context(serving(settings.metrics, server.page))
+        work: dict[str, Any] = {"the file metadata service": server.serve(store)}
+        if settings.identity is not None:
+            work["renewal"] = renewal.keep_renewed(settings.identity, cluster.grpc_address)
+        for name, coroutine in work.items():
+            stack.push_async_callback(background.stop, background.start(coroutine, name))
+        yield server
+
+
+def _settle(txn: Transaction) -> None:
+    if next(txn.scan(Space.FILES, limit=1), None) is not None:
+        raise ConfigError(
+            "this store belongs to the cluster's metadata server", hint="use another --etcd-prefix"
+        )
+    store_identity.settle(txn)
+
+
+def _errno_of(error: Exception) -> int:
+    if isinstance(error, NoSpaceError):
+        return errno.ENOSPC
+    return errno.EINVAL if isinstance(error, InvalidArgumentError) else errno.EIO
+
+
+async def _watch(store: SqliteStore) -> None:
+    while store.failure is None:  # noqa: ASYNC110 - another thread sets it
+        await asyncio.sleep(WATCH_S)
+    raise store.failure
+
+
+async def _together(*work: Awaitable[None]) -> None:
+    """Runs until one of them fails, and raises its error."""
+    tasks = [asyncio.ensure_future(one) for one in work]
+    try:
+        await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)

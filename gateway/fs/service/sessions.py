@@ -1,0 +1,147 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The sessions of mounts. Their leases and open files are only in memory: a new leader gives each
+session a whole lease, and purges nothing until all have reported their open files."""
+
+from __future__ import annotations
+
+import errno
+import logging
+import secrets
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from gateway.fs.service import reservations, systems
+from gateway.fs.service.tree import Tree, refusal
+from gateway.mds.store import Space, Store, Transaction, u32, u64
+from gateway.proto import fs_pb2 as pb
+
+log = logging.getLogger("gateway.fs")
+
+SESSIONS_MAX = 1000
+SLOTS = 64
+CLIENT_MAX = 512
+RESPONSIVE_S = 5.0
+
+
+@dataclass
+class Mount:
+    """A live session."""
+
+    file_system: str
+    record: pb.Session
+    silent_s: float = 0
+    round: int = 0
+    """It has listed `open` after it learned of this round."""
+    open: frozenset[int] = field(default_factory=frozenset)
+
+    @property
+    def is_responsive(self) -> bool:
+        return self.silent_s < RESPONSIVE_S
+
+
+class Sessions:
+    """Used on the event loop. The store runs transactions in order, so a request that was admitted
+    runs before the end of its session."""
+
+    def __init__(self, store: Store, lease_s: float) -> None:
+        self._store = store
+        self._lease_ms = int(1000 * lease_s)
+        self._ending: dict[int, Mount] = {}
+        self.mounts: dict[int, Mount] = {}
+        self.round = 1 + secrets.randbits(62)
+        """Unlike those of earlier leaders."""
+
+    async def load(self) -> None:
+        def read(txn: Transaction) -> list[Mount]:
+            return [
+                Mount(system.name, pb.Session.FromString(value))
+                for system in systems.everything(txn)
+                for _, value in Tree(txn, system).scan(Space.FS_SESSIONS)
+            ]
+
+        self.mounts = {mount.record.id: mount for mount in await self._store.run(read)}
+
+    def of(self, name: str) -> list[Mount]:
+        return [mount for mount in self.mounts.values() if mount.file_system == name]
+
+    async def open(self, name: str, given: pb.Session) -> pb.Response:
+        """Can be repeated with the same ID."""
+        record = pb.Session(
+            id=given.id,
+            client=given.client[:CLIENT_MAX],
+            read_only=given.read_only,
+            lease_ms=self._lease_ms,
+        )
+        known = self.mounts.get(record.id)
+        if not record.id or (known is not None and known.file_system != name):
+            raise refusal(errno.EINVAL)
+        if len(self.mounts) >= SESSIONS_MAX:
+            raise refusal(errno.EBUSY, f"the service has reached its {SESSIONS_MAX} mounts")
+
+        def begin(txn: Transaction) -> pb.Response:
+            tree = Tree(txn, systems.find(txn, name))
+            if tree.system.state != pb.FileSystem.READY:
+                raise refusal(errno.EBUSY, f"the file system {name} is incomplete or being deleted")
+            if tree.get(Space.FS_SESSIONS, u64(record.id)) is None:
+                tree.put(Space.FS_SESSIONS, u64(record.id), record.SerializeToString())
+            return systems.describe(tree)
+
+        # First, so that the session expires even if this call is cancelled.
+        mount = self.mounts.setdefault(record.id, Mount(name, record))
+        try:
+            response = await self._store.run(begin)
+        except OSError:
+            await self.end(record.id)
+            raise
+        mount.silent_s, response.lease_ms = 0, mount.record.lease_ms
+        return response
+
+    async def renew(self, mount: Mount, request: pb.Renew) -> pb.Response:
+        mount.silent_s = 0
+        if mount.round <= request.round <= self.round:
+            mount.round, mount.open = request.round, frozenset(request.open)
+        await self._store.run(lambda _: None)  # fails if another server may lead
+        return pb.Response(round=self.round)
+
+    async def end(self, number: int) -> None:
+        """The session's uncommitted data becomes garbage."""
+        if (mount := self.mounts.pop(number, None)) is not None:
+            self._ending[number] = mount
+        if (mount := self._ending.get(number)) is not None:
+            await self._store.run(lambda txn: _remove(txn, mount))
+            self._ending.pop(number, None)
+
+    async def age(self, seconds: float) -> None:
+        """Ends the sessions that have been silent for their lease."""
+        for mount in self.mounts.values():
+            mount.silent_s += seconds
+        for number, mount in list((self._ending | self.mounts).items()):
+            if number in self._ending or 1000 * mount.silent_s > mount.record.lease_ms:
+                log.warning("ending the session of %s", mount.record.client)
+                await self.end(number)
+
+
+def _remove(txn: Transaction, mount: Mount) -> None:
+    if txn.get(Space.FS_SYSTEMS, mount.file_system.encode()) is None:
+        return
+    tree, key = Tree(txn, systems.find(txn, mount.file_system)), u64(mount.record.id)
+    if (value := tree.get(Space.FS_SESSIONS, key)) is not None:
+        tree.abandon(reservations.spans(pb.Session.FromString(value).reserved))
+        tree.delete(Space.FS_SESSIONS, key)
+    for slot, _ in tree.scan(Space.FS_REPLIES, key):
+        tree.delete(Space.FS_REPLIES, key + slot)
+
+
+def once(tree: Tree, request: pb.Request, change: Callable[[], pb.Response]) -> pb.Response:
+    """Makes a change, or returns its stored reply if the request is repeated."""
+    key = u64(request.session) + u32(request.slot)
+    last = pb.LastReply.FromString(tree.get(Space.FS_REPLIES, key) or b"")
+    if request.slot >= SLOTS or request.sequence < max(1, last.sequence):
+        raise refusal(errno.EINVAL, "the request is out of sequence")
+    if request.sequence == last.sequence:
+        return last.response
+    response = change()
+    reply = pb.LastReply(sequence=request.sequence, response=response)
+    del reply.response.chunks[:]  # they can be large, and the caller can read them again
+    tree.put(Space.FS_REPLIES, key, reply.SerializeToString())
+    return response

@@ -1,0 +1,146 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""One transaction on the records of one file system. It keeps the totals up to date."""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+import time
+from collections.abc import Iterator, Sequence
+
+from gateway.fs import layout
+from gateway.mds.store import Space, Transaction, u32, u64
+from gateway.proto import fs_pb2 as pb
+
+STEP_KEYS = 80
+"""Background work changes about this many keys in one transaction."""
+GARBAGE_DELAY_S = 2
+"""Spares readers a retry. Safety does not depend on it, because reads verify checksums."""
+GARBAGE_RANGES_MAX = 256
+
+
+def refusal(number: int, message: str = "") -> OSError:
+    """An error for the caller."""
+    return OSError(number, message or os.strerror(number))
+
+
+def usage_of(totals: pb.Totals, state: pb.Inode.State.ValueType) -> pb.Usage:
+    """The total in which an inode counts."""
+    if state == pb.Inode.LINKED:
+        return totals.linked
+    return totals.trashed if state == pb.Inode.TRASHED else totals.unlinked
+
+
+def is_directory(inode: pb.Inode) -> bool:
+    return stat.S_ISDIR(inode.mode)
+
+
+class Tree:
+    """Keys are without the file system's prefix. Call `finish` at the end of a change."""
+
+    def __init__(
+        self, txn: Transaction, system: pb.FileSystem, now_ns: int = 0, session: int = 0
+    ) -> None:
+        self.txn = txn
+        self.system = system
+        self.session = session
+        self.service_ns = time.time_ns()
+        self.now_ns = now_ns or self.service_ns
+        """By the caller's clock, so that its programs see consistent times."""
+        self._prefix = u32(system.id)
+        self._inodes: dict[int, pb.Inode] = {}
+        self._counted: dict[int, tuple[pb.Inode.State.ValueType, int, int]] = {}
+        self._totals: pb.Totals | None = None
+        self._garbage: list[layout.Span] = []
+
+    def get(self, space: Space, key: bytes = b"") -> bytes | None:
+        return self.txn.get(space, self._prefix + key)
+
+    def put(self, space: Space, key: bytes, value: bytes = b"") -> None:
+        self.txn.put(space, self._prefix + key, value)
+
+    def delete(self, space: Space, key: bytes) -> None:
+        self.txn.delete(space, self._prefix + key)
+
+    def scan(
+        self, space: Space, prefix: bytes = b"", after: bytes = b"", limit: int = -1
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """`after` and the keys that it yields are without `prefix`."""
+        base = self._prefix + prefix
+        found = self.txn.scan(space, base, after=base + after if after else None, limit=limit)
+        return ((key[len(base) :], value) for key, value in found)
+
+    def save_system(self) -> None:
+        self.txn.put(Space.FS_SYSTEMS, self.system.name.encode(), self.system.SerializeToString())
+
+    @property
+    def totals(self) -> pb.Totals:
+        if self._totals is None:
+            self._totals = pb.Totals.FromString(self.get(Space.FS_TOTALS) or b"")
+        return self._totals
+
+    def find(self, number: int) -> pb.Inode | None:
+        """The same object for each call, so that no change is lost."""
+        if number not in self._inodes:
+            if (value := self.get(Space.FS_INODES, u64(number))) is None:
+                return None
+            inode = self._inodes[number] = pb.Inode.FromString(value)
+            self._counted[number] = inode.state, inode.used, inode.stored
+        return self._inodes[number]
+
+    def inode(self, number: int) -> pb.Inode:
+        """Raises ESTALE, after which the kernel looks the path up again."""
+        inode = self.find(number)
+        if inode is None or inode.state == pb.Inode.PURGING:
+            raise refusal(errno.ESTALE)
+        return inode
+
+    def save(self, inode: pb.Inode) -> pb.Inode:
+        """Stores a new or changed inode, and returns it."""
+        inode.version += 1
+        self._count(inode.id, (inode.state, inode.used, inode.stored))
+        self._inodes[inode.id] = inode
+        self.put(Space.FS_INODES, u64(inode.id), inode.SerializeToString())
+        return inode
+
+    def remove(self, inode: pb.Inode) -> None:
+        self._count(inode.id, None)
+        del self._inodes[inode.id]
+        self.delete(Space.FS_INODES, u64(inode.id))
+
+    def _count(self, number: int, now: tuple[pb.Inode.State.ValueType, int, int] | None) -> None:
+        before = self._counted.pop(number, None)
+        if now is not None:
+            self._counted[number] = now
+        for sign, counts in ((-1, before), (1, now)) if before != now else ():
+            if counts is not None:
+                usage = usage_of(self.totals, counts[0])
+                usage.inodes += sign
+                usage.used += sign * counts[1]
+                usage.stored += sign * counts[2]
+
+    def discard(self, spans: Sequence[layout.Span]) -> None:
+        """Has slices deleted that no chunk needs any more."""
+        self._garbage += spans
+
+    def abandon(self, spans: Sequence[layout.Span]) -> None:
+        """Has everything deleted that was written to reserved addresses and not committed."""
+        self._queue(spans, reserved=True)
+
+    def add_garbage(self, garbage: pb.Garbage, delay_s: int) -> None:
+        key = u64(self.service_ns // 10**9 + delay_s) + os.urandom(8)
+        self.put(Space.FS_GARBAGE, key, garbage.SerializeToString())
+
+    def _queue(self, spans: Sequence[layout.Span], *, reserved: bool) -> None:
+        for first in range(0, len(spans), GARBAGE_RANGES_MAX):
+            some = spans[first : first + GARBAGE_RANGES_MAX]
+            ranges = [pb.Range(start=start, end=end) for start, end in some]
+            self.add_garbage(pb.Garbage(ranges=ranges, reserved=reserved), GARBAGE_DELAY_S)
+
+    def finish(self) -> None:
+        if self._garbage:
+            self.totals.garbage += sum(end - start for start, end in self._garbage)
+            self._queue(self._garbage, reserved=False)
+        if self._totals is not None:
+            self.put(Space.FS_TOTALS, b"", self._totals.SerializeToString())

@@ -1,0 +1,183 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Checks that the records of a file system agree with each other."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from itertools import pairwise
+from typing import NamedTuple
+
+from gateway.fs import layout
+from gateway.fs.layout import CHUNK, ROOT, Span
+from gateway.fs.service.tree import usage_of
+from gateway.fs.service.xattrs import cost
+from gateway.mds.store import Space
+from gateway.proto import fs_pb2 as pb
+
+Records = Callable[[Space], Iterable[pb.Record]]
+
+
+class _Inode(NamedTuple):
+    state: pb.Inode.State.ValueType
+    mode: int
+    nlink: int
+    size: int
+    used: int
+    stored: int
+    xattr_bytes: int
+    parent: int
+
+
+def _number(key: bytes) -> int:
+    return int.from_bytes(key[:8], "big")
+
+
+def chunks(records: Records) -> Iterator[tuple[int, pb.Chunk]]:
+    """Each chunk with its inode."""
+    return ((_number(r.key), pb.Chunk.FromString(r.value)) for r in records(Space.FS_CHUNKS))
+
+
+class Structure:
+    """`problems` has a sentence for each inconsistency, and `slices` the addresses in use."""
+
+    def __init__(self, records: Records, description: pb.Description) -> None:
+        self.problems: list[str] = []
+        self.slices: list[Span] = []
+        self.pending: list[Span] = []
+        """The addresses that are reserved, or that wait for deletion."""
+        self._records = records
+        self._inodes: dict[int, _Inode] = {}
+        for record in records(Space.FS_INODES):
+            inode = pb.Inode.FromString(record.value)
+            self._inodes[inode.id] = _Inode(*(getattr(inode, name) for name in _Inode._fields))
+        self._check_names()
+        self._check_states()
+        self._check_content()
+        self._check_totals(description.totals)
+        self._check_addresses(description.file_system)
+
+    def paths(self, numbers: Iterable[int]) -> dict[int, str]:
+        """A path for each inode, for messages."""
+        wanted, names = set(numbers), {}
+        for record in self._records(Space.FS_ENTRIES) if wanted else ():
+            inode = self._inodes.get(number := _number(record.value))
+            if number in wanted or (inode is not None and stat.S_ISDIR(inode.mode)):
+                names[number] = _number(record.key), os.fsdecode(record.key[8:])
+
+        def path(number: int) -> str:
+            parts: dict[int, str] = {}
+            while number in names and number not in parts:
+                parts[number], number = names[number][1], names[number][0]
+            top = "" if number == ROOT else f"(deleted inode {number})"
+            return "/".join([top, *reversed(parts.values())])
+
+        return {number: path(number) for number in wanted}
+
+    def _check_names(self) -> None:
+        links: Counter[int] = Counter({ROOT: 2})
+        for record in self._records(Space.FS_ENTRIES):
+            parent, number = _number(record.key), _number(record.value)
+            above, inode = self._inodes.get(parent), self._inodes.get(number)
+            if above is None or not stat.S_ISDIR(above.mode) or not above.nlink or inode is None:
+                self.problems.append(
+                    f"an entry links inode {parent} to {number}, and one is invalid"
+                )
+            elif stat.S_ISDIR(inode.mode):
+                links[parent] += 1
+                links[number] += 2
+                if inode.parent != parent:
+                    self.problems.append(f"the directory {number} has the wrong parent")
+            else:
+                links[number] += 1
+        reachable = {ROOT}
+        for number, inode in self._inodes.items():
+            if inode.nlink != links[number] or bool(inode.nlink) != (
+                inode.state == pb.Inode.LINKED
+            ):
+                self.problems.append(
+                    f"inode {number} counts {inode.nlink} of {links[number]} links"
+                )
+            elif inode.nlink and stat.S_ISDIR(inode.mode) and not self._reaches(number, reachable):
+                self.problems.append(f"the directory {number} cannot be reached from the root")
+        if ROOT not in self._inodes:
+            self.problems.append("the root directory is missing")
+
+    def _reaches(self, number: int, reachable: set[int]) -> bool:
+        chain: set[int] = set()
+        while number not in reachable:
+            if number in chain or number not in self._inodes:
+                return False
+            chain.add(number)
+            number = self._inodes[number].parent
+        reachable |= chain
+        return True
+
+    def _check_states(self) -> None:
+        trashed = {_number(record.key[8:]) for record in self._records(Space.FS_TRASH)}
+        unlinked = {_number(record.key) for record in self._records(Space.FS_UNLINKED)}
+        for listed, states, what in (
+            (trashed, {pb.Inode.TRASHED}, "the trash"),
+            (unlinked, {pb.Inode.UNLINKED, pb.Inode.PURGING}, "the list of deleted files"),
+        ):
+            expected = {number for number, inode in self._inodes.items() if inode.state in states}
+            self.problems += [f"{what} is wrong about inode {n}" for n in sorted(listed ^ expected)]
+
+    def _check_content(self) -> None:
+        used: Counter[int] = Counter()
+        stored: Counter[int] = Counter()
+        xattrs: Counter[int] = Counter()
+        for number, chunk in chunks(self._records):
+            inode, spans = self._inodes.get(number), layout.covered(chunk.slices)
+            self.slices += map(layout.span_of, chunk.slices)
+            used[number] += layout.used(chunk)
+            stored[number] += layout.stored(chunk)
+            is_valid = bool(spans) and all(map(layout.is_valid, chunk.slices)) and _are_apart(spans)
+            if inode is None or not is_valid or chunk.index * CHUNK + spans[-1][1] > inode.size:
+                self.problems.append(f"chunk {chunk.index} of inode {number} is invalid")
+        for record in self._records(Space.FS_XATTRS):
+            xattrs[_number(record.key)] += cost(record.value)
+        for number in xattrs.keys() - self._inodes.keys():
+            self.problems.append(f"the missing inode {number} has extended attributes")
+        for number, inode in self._inodes.items():
+            if (inode.used, inode.stored) != (used[number], stored[number]):
+                self.problems.append(f"inode {number} has {used[number]} of {inode.used} bytes")
+            if inode.xattr_bytes != xattrs[number] and inode.state != pb.Inode.PURGING:
+                self.problems.append(f"inode {number} has the wrong extended attributes")
+
+    def _check_totals(self, recorded: pb.Totals) -> None:
+        totals = pb.Totals()
+        for inode in self._inodes.values():
+            usage = usage_of(totals, inode.state)
+            usage.inodes += 1
+            usage.used += inode.used
+            usage.stored += inode.stored
+        for record in self._records(Space.FS_GARBAGE):
+            garbage = pb.Garbage.FromString(record.value)
+            self.pending += ((one.start, one.end) for one in garbage.ranges)
+            totals.garbage += (
+                0 if garbage.reserved else sum(r.end - r.start for r in garbage.ranges)
+            )
+        for record in self._records(Space.FS_SESSIONS):
+            self.pending += ((r.start, r.end) for r in pb.Session.FromString(record.value).reserved)
+        if _flat(totals) != _flat(recorded):
+            self.problems.append("the totals do not match the inodes")
+
+    def _check_addresses(self, system: pb.FileSystem) -> None:
+        self.slices.sort()
+        spans = sorted(self.slices + self.pending)
+        if not _are_apart(spans) or (spans and spans[-1][1] > system.next_address):
+            self.problems.append("an address is used twice, or was never reserved")
+        if max(self._inodes, default=0) >= system.next_inode:
+            self.problems.append("an inode number was never reserved")
+
+
+def _are_apart(spans: list[Span]) -> bool:
+    return all(one[1] <= other[0] for one, other in pairwise(spans))
+
+
+def _flat(totals: pb.Totals) -> list[int]:
+    usages = totals.linked, totals.trashed, totals.unlinked
+    return [totals.garbage, *(n for one in usages for n in (one.inodes, one.used, one.stored))]

@@ -1,0 +1,130 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Lists, restores and empties the trash of a file system."""
+
+from __future__ import annotations
+
+import os
+import posixpath
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from gateway.api.progress import Monitor
+from gateway.api.session import Session
+from gateway.errors import ExistsError, InvalidArgumentError, NotFoundError
+from gateway.fs.link import BlockingLink
+from gateway.fs.manage import open_link
+from gateway.proto import fs_pb2 as pb
+
+EXPIRE_STEP = 25
+
+
+@dataclass(frozen=True)
+class Trashed:
+    """A deleted file. Its path is from the root of the file system."""
+
+    id: int
+    path: str
+    size: int
+    deleted: datetime
+
+
+@dataclass(frozen=True)
+class Restored:
+    restored: tuple[str, ...]
+    in_the_way: tuple[str, ...]
+    """These paths are in use again, so their files are still in the trash."""
+
+
+def list_files(cluster: Session, name: str, paths: Sequence[str] = ()) -> list[Trashed]:
+    """The files at or below the paths, or all, oldest first."""
+    with open_link(cluster, name) as link:
+        return [_describe(entry) for entry in _entries(link, paths)]
+
+
+def restore(
+    cluster: Session,
+    name: str,
+    paths: Sequence[str] = (),
+    ids: Sequence[int] = (),
+    *,
+    to: str | None = None,
+    since: datetime | None = None,
+    monitor: Monitor,
+) -> Restored:
+    """Restores the latest file of each path at or below `paths`, and the files with the IDs. With
+    `to`, their paths begin in that directory. Raises NotFoundError before it changes anything."""
+    if not paths and not ids:
+        raise InvalidArgumentError("name a path or an --id", hint="to restore everything, give /")
+    with open_link(cluster, name) as link:
+        chosen = _choose(link, paths, ids, since)
+        restored, blocked = [], []
+        for done, entry in enumerate(chosen):
+            monitor.report("restore", done, len(chosen), "files")
+            path = posixpath.join(_normal(to or "/"), entry.path)
+            try:
+                link.call(restore=pb.Restore(entry=entry, path=path))
+                restored.append(_shown(path))
+            except ExistsError:
+                blocked.append(_shown(path))
+        return Restored(tuple(restored), tuple(blocked))
+
+
+def empty(
+    cluster: Session, name: str, paths: Sequence[str] = (), *, dry_run: bool = False
+) -> list[Trashed]:
+    """Deletes the files at or below the paths, or all, for good. Returns them."""
+    with open_link(cluster, name) as link:
+        doomed = list(_entries(link, paths))
+        for first in range(0, 0 if dry_run else len(doomed), EXPIRE_STEP):
+            link.call(expire=pb.TrashEntries(entries=doomed[first : first + EXPIRE_STEP]))
+        return [_describe(entry) for entry in doomed]
+
+
+def _choose(
+    link: BlockingLink, paths: Sequence[str], ids: Sequence[int], since: datetime | None
+) -> list[pb.TrashEntry]:
+    tops, earliest_ns = [_normal(path) for path in paths], 10**9 * since.timestamp() if since else 0
+    latest, by_id = {}, {}
+    for entry in _entries(link, () if ids else paths):
+        if entry.inode in ids:
+            by_id[entry.inode] = entry
+        elif entry.deleted_ns >= earliest_ns and any(_is_below(entry.path, top) for top in tops):
+            latest[entry.path] = entry
+    found = [*by_id.values(), *reversed(latest.values())]
+    missing = [f"the ID {number}" for number in ids if number not in by_id]
+    missing += [_shown(top) for top in tops if not any(_is_below(e.path, top) for e in found)]
+    if missing:
+        raise NotFoundError(
+            f"the trash has nothing for {missing[0]}",
+            hint="paths begin at the root of the file system; see: copygate fs trash list",
+        )
+    return found
+
+
+def _entries(link: BlockingLink, paths: Sequence[str]) -> Iterator[pb.TrashEntry]:
+    tops, after = [_normal(path) for path in paths] or [b""], b""
+    while True:
+        page = link.call(list_trash=pb.Page(after=after))
+        yield from (e for e in page.trash if any(_is_below(e.path, top) for top in tops))
+        if not (after := page.next):
+            return
+
+
+def _normal(path: str) -> bytes:
+    if not path:
+        raise InvalidArgumentError("a path is empty", hint="for the whole file system, give /")
+    return posixpath.normpath(b"/" + os.fsencode(path)).strip(b"/")
+
+
+def _is_below(path: bytes, top: bytes) -> bool:
+    return not top or path == top or path.startswith(top + b"/")
+
+
+def _shown(path: bytes) -> str:
+    return "/" + os.fsdecode(path)
+
+
+def _describe(entry: pb.TrashEntry) -> Trashed:
+    deleted = datetime.fromtimestamp(entry.deleted_ns / 1e9, UTC)
+    return Trashed(entry.inode, _shown(entry.path), entry.size, deleted)

@@ -1,0 +1,101 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The file metadata service of `copygate up`: a child process that starts when it is needed."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+from collections.abc import Mapping
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from gateway.api.session import Session
+from gateway.chunkserver.access import option_of
+from gateway.daemon.child import Launch, Supervisor, relay_log
+from gateway.daemon.run_folder import RunFolder
+from gateway.standalone.plan import Plan
+
+if TYPE_CHECKING:
+    from gateway.mds.server import MdsServer
+
+WANTED = "fs-service-wanted"
+"""A client sets this attribute of a directory to ask for the service."""
+NAME = "the file metadata service"
+STOP_TIMEOUT_S = 30.0
+
+
+class FileService:
+    """A cluster without file systems pays nothing for it."""
+
+    def __init__(self, session: Session, plan: Plan, sockets: RunFolder, mds: MdsServer) -> None:
+        self._session = session
+        self._plan = plan
+        self._mds = mds
+        self._metrics = sockets.endpoint("fs.metrics")
+        self._supervisor: Supervisor | None = None
+        self._leash, self._hold = os.pipe()
+        self._is_stopped = False
+
+    def start(self) -> None:
+        """Returns at once. Clients wait for the service, and repeat their request for it."""
+        from gateway.mds.store import Space  # noqa: PLC0415 - loaded with the MDS
+
+        assert self._mds.term is not None  # noqa: S101 - without etcd, it leads from its start
+        self._mds.term.service.context.store.listen(Space.ATTRIBUTES, self._on_attributes)
+        if self._plan.fs_listen is not None or (self._plan.folder / "fs").exists():
+            self._launch()
+
+    async def stop(self) -> None:
+        self._is_stopped = True
+        if self._supervisor is not None:
+            await self._supervisor.stop()
+        self._remove_socket()
+        os.close(self._leash)
+        os.close(self._hold)
+
+    def _remove_socket(self) -> None:
+        Path(self._metrics.path).unlink(missing_ok=True)
+
+    def _on_attributes(self, changed: Mapping[bytes, bytes | None]) -> None:
+        if any(key[8:] == WANTED.encode() for key in changed):
+            self._launch()
+
+    def _launch(self) -> None:
+        if self._supervisor is not None or self._is_stopped:
+            return
+        self._supervisor = Supervisor(
+            NAME,
+            launch=lambda: Launch(self._command(), self._environment(), stdin=self._leash),
+            ready=lambda _: asyncio.sleep(0),
+            relay=partial(relay_log, "fs"),
+            stop_timeout_s=STOP_TIMEOUT_S,
+        )
+        self._supervisor.keep_trying()
+        if self._mds.metrics is not None:
+            from gateway.daemon.metrics import fetch  # noqa: PLC0415 - slow import
+
+            self._mds.page.add("fs", partial(fetch, self._metrics))
+
+    def _command(self) -> list[str]:
+        plan, session = self._plan, self._session
+        words = [sys.executable, "-P", "-m", "gateway.cli.main", "--config", os.devnull]
+        words += [
+            "--mds",
+            session.mds,
+            "--mds-grpc",
+            session.grpc_address,
+            "--owner",
+            session.owner,
+        ]
+        words += ["--identity", option_of(plan.identity), "--log-level", plan.log_level]
+        words += ["fs", "serve", "--child", "--data", str(plan.folder / "fs")]
+        words += ["--listen", plan.fs_listen] if plan.fs_listen is not None else []
+        words += ["--metrics", str(self._metrics)] if self._mds.metrics is not None else []
+        words += ["--group", plan.group] if plan.group is not None else []
+        return words + ["--allow-remote"] * plan.allow_remote
+
+    def _environment(self) -> dict[str, str]:
+        password = self._session.root_password()
+        return {**os.environ, **({"COPYGATE_ROOT_PASSWORD": password} if password else {})}

@@ -1,0 +1,71 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Two mounts against a local directory, while mounts, the service and chunkservers are killed."""
+
+import contextlib
+import os
+import random
+import subprocess
+import sys
+import time
+
+import pytest
+from support.fs import Shares, needs_fuse
+from support.process import tail
+from support.swift import Swift, is_installed
+from support.tools import ROOT, run
+from support.waiting import LIMIT_S, wait_until
+
+pytestmark = [needs_fuse, pytest.mark.timeout(5 * LIMIT_S)]
+
+SEED = int(os.environ.get("COPYGATE_FS_SEED", "1"))
+KILLS_OF_EACH = 3
+OPERATIONS_BETWEEN = 120
+S3 = pytest.param("s3", marks=pytest.mark.skipif(not is_installed(), reason="no python3-swift"))
+
+
+@pytest.mark.parametrize("place", ["volume", S3])
+def test_nothing_closed_or_synced_is_lost(stack_factory, tmp_path, place):
+    stack = stack_factory(replicas=3 if place == "volume" else 1)
+    rng, reference, log = random.Random(SEED), tmp_path / "reference", tmp_path / "operations"
+    reference.mkdir()
+    with contextlib.ExitStack() as exits:
+        options = []
+        if place == "s3":
+            swift = exits.enter_context(Swift(tmp_path / "swift"))
+            swift.make_bucket("files")
+            stack.env |= swift.environment
+            options = ["--data", "s3://files/data"]
+        shares = exits.enter_context(Shares(stack))
+        service = shares.service("--lease", "15s").start()
+        shares.fs("create", "shared", "--trash", "none", *options)
+        points = [shares.mount("shared", "--cache-size", "16M") for _ in range(2)]
+        worker = subprocess.Popen(
+            [sys.executable, "-m", "support.fs_model", str(SEED), reference, *points],
+            cwd=ROOT / "tests",
+            stdin=subprocess.PIPE,
+            stdout=exits.enter_context(log.open("w")),
+            stderr=subprocess.STDOUT,
+        )
+        exits.callback(worker.kill)
+
+        def operations():
+            assert worker.poll() is None, tail(log)
+            return log.read_text().count("\n")
+
+        victims = [service, *shares.mounts.values()] * KILLS_OF_EACH + stack.chunkservers[1:]
+        for victim in rng.sample(victims, len(victims)):
+            goal = operations() + OPERATIONS_BETWEEN
+            wait_until(lambda goal=goal: operations() > goal, "operations", interval=0.05)
+            time.sleep(rng.random() / 20)
+            victim.kill()
+            victim.start()
+        worker.communicate(timeout=LIMIT_S)
+        assert worker.returncode == 0, tail(log)
+        assert "interrupted" in log.read_text()
+        shares.assert_clean("shared")
+
+        run("find", points[0], "-mindepth", "1", "-delete")
+        shares.wait_for("shared", files=1, live_bytes=0, reclaimable_bytes=0)
+        if place == "s3":  # only the marker remains
+            wait_until(lambda: len(swift.objects("files", "data")) == 1, "deletion", interval=0.3)
+        shares.assert_clean("shared")

@@ -1,0 +1,241 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The file metadata service: repeated requests, leases, failover, access and lost metadata."""
+
+import errno
+import os
+import shutil
+import signal
+import stat
+import subprocess
+
+import pytest
+from support.csi import session_of
+from support.fs import SERVING, Shares, metric, needs_fuse, raises_errno
+from support.process import free_port, says
+from support.secured import SecuredStack
+from support.tools import copygate, same
+from support.waiting import LIMIT_S, wait_until
+
+from gateway.api import loop
+from gateway.api.session import Session
+from gateway.errors import AccessError, FencedError
+from gateway.fs import manage
+from gateway.fs.link import Link
+from gateway.proto import fs_pb2 as pb
+
+pytestmark = needs_fuse
+
+
+@pytest.fixture
+def shares(stack):
+    with Shares(stack) as made:
+        yield made
+
+
+def test_a_repeated_change_is_made_once_even_across_a_restart(shares):
+    service = shares.service().start()
+    shares.fs("create", "one")
+    shares.fs("create", "other")
+    with session_of(shares.stack) as cluster:
+        links = {name: Link(cluster, name) for name in ("one", "other")}
+
+        def call(sequence=0, name="one", **operation):
+            request = pb.Request(session=7, sequence=sequence, **operation)
+            return loop.wait(links[name].call(request))
+
+        def at(name):
+            return pb.Name(parent=1, name=name)
+
+        call(open_session=pb.Session(id=7))
+        number = call(1, reserve=pb.Reserve(inodes=True)).inode_ids.start
+        create = pb.Create(at=at(b"a"), inode=pb.Inode(id=number, mode=stat.S_IFREG))
+        assert call(2, create=create) == call(2, create=create)
+        rename = pb.Rename(source=at(b"a"), target=at(b"b"))
+        first = call(3, rename=rename)
+        service.kill()
+        service.start()
+        assert call(3, rename=rename) == first
+        with raises_errno(errno.EINVAL):
+            call(2, create=create)
+        unreserved = pb.Slice(address=0, length=1, checksums=bytes(4), pieces=[0, 1, 0])
+        with raises_errno(errno.EINVAL):
+            call(4, commit=pb.Commit(inode=number, chunks=[pb.Chunk(slices=[unreserved])]))
+        assert call(list=pb.Page(inode=1)).names == [b"b"]
+        with pytest.raises(FencedError):
+            call(name="other", list=pb.Page(inode=1))
+        for link in links.values():
+            loop.wait(link.close())
+
+
+def test_an_unlinked_file_stays_until_the_last_mount_closes_it(shares):
+    service = shares.service().start()
+    shares.fs("create", "shared", "--trash", "none")
+    here, there = shares.mount("shared"), shares.mount("shared")
+    data = os.urandom(1 << 20)
+    (here / "held").write_bytes(data)
+    (here / "witness").write_bytes(bytes(4096))
+    with (there / "held").open("rb") as held:
+        service.kill()  # its successor does not know the open files yet
+        service.start()
+        (here / "held").unlink()
+        (here / "witness").unlink()
+        shares.wait_for("shared", unlinked_bytes=len(data), garbage_bytes=0)
+        assert held.read() == data
+    shares.wait_for("shared", reclaimable_bytes=0)
+
+
+def test_a_mount_without_its_lease_returns_errors(shares):
+    shares.service("--lease", "5s").start()
+    shares.fs("create", "shared", "--trash", "none")
+    here, there = shares.mount("shared"), shares.mount("shared")
+    (here / "file").write_bytes(os.urandom(1 << 20))
+    with session_of(shares.stack) as cluster:
+        held = os.open(there / "file", os.O_RDWR)
+        assert os.read(held, 1 << 20)
+        shares.mounts[there].send_signal(signal.SIGSTOP)
+        try:  # A child process would close the descriptor, and wait for the stopped mount.
+            (here / "file").unlink()
+            wait_until(lambda: not manage.info(cluster, "shared").reclaimable_bytes, interval=0.2)
+        finally:
+            shares.mounts[there].send_signal(signal.SIGCONT)
+    for action in (
+        lambda: os.pread(held, 4096, 0),
+        lambda: os.pwrite(held, b"x", 0),
+        lambda: os.close(held),
+        (there / "new").touch,
+    ):
+        with raises_errno(errno.EIO):
+            action()
+    assert shares.metric(there, "lease") == 0
+    try:
+        assert shares.fs("mount", "shared", there)["changed"]
+        (there / "new").touch()
+    finally:
+        shares.fs("unmount", there)
+    shares.assert_clean("shared")
+
+
+def test_mounts_wait_for_the_cluster_and_commit_when_they_are_stopped(shares):
+    shares.service().start()
+    shares.fs("create", "shared")
+    point, data = shares.mount("shared"), os.urandom(9 << 20)
+    (source := point.with_name("source")).write_bytes(data)
+    for daemon in (shares.stack.mds, shares.stack.chunkserver):
+        daemon.kill()
+    with subprocess.Popen(["cp", source, point / "waited"]) as copy:
+        wait_until(lambda: shares.metric(point, "unwritten_bytes") >= len(data))
+        assert copy.poll() is None
+        shares.stack.start()
+        assert copy.wait(LIMIT_S) == 0
+    held = os.open(point / "open", os.O_CREAT | os.O_WRONLY)
+    os.write(held, b"not synced")
+    assert shares.mounts[point].stop() == 0
+    with raises_errno(errno.ENOTCONN):
+        os.close(held)
+    other = shares.mount("shared")
+    assert (other / "open").read_bytes() == b"not synced"
+    assert same((other / "waited").read_bytes(), data)
+
+
+def test_a_forced_unmount_frees_programs_and_the_process_when_the_service_is_gone(shares):
+    service = shares.service().start()
+    shares.fs("create", "shared")
+    point = shares.mount("shared")
+    service.kill()
+    before = shares.metric(point, "requests_total")
+    with subprocess.Popen(["mkdir", point / "waits"]) as waiting:
+        wait_until(lambda: shares.metric(point, "requests_total") > before)
+        shares.fs("unmount", "--force", point)
+        assert waiting.wait(LIMIT_S) != 0
+    assert shares.mounts[point].wait() == 0
+
+
+def test_mounts_wait_through_a_failover(shares, etcd):
+    options = ("--etcd", ",".join(etcd.endpoints), "--etcd-prefix", f"fs-{os.urandom(4).hex()}")
+    ports = [free_port(), free_port()]
+    first = shares.service(*options, "--metrics", f"127.0.0.1:{ports[0]}").start()
+    shares.fs("create", "shared")
+    second = shares.service(*options, "--metrics", f"127.0.0.1:{ports[1]}").start()
+    here, there = shares.mount("shared"), shares.mount("shared")
+    (here / "before").write_text("1")
+    assert [metric(port, "copygate_fs_leader") for port in ports] == [1, 0]
+
+    first.kill()
+    (here / "after a kill").write_text("2")
+    assert says(second.log, SERVING)
+    first.start()
+    second.send_signal(signal.SIGSTOP)
+    (there / "after a hang").write_text("3")
+    second.send_signal(signal.SIGCONT)
+    for point in (here, there):
+        assert sorted(path.read_text() for path in point.iterdir()) == ["1", "2", "3"]
+    assert metric(ports[0], "copygate_fs_files") == 4
+    shares.assert_clean("shared")
+
+
+def test_a_mount_needs_an_identity_with_access(tmp_path):
+    with SecuredStack(tmp_path) as stack, Shares(stack) as shares:
+        shares.service("--identity", stack.user("files", ["gateway"])).start()
+        for name in ("team", "team2"):
+            shares.fs("create", name)
+        writer = stack.user("writer", write=["filesystems/team"])
+        reader = stack.user("reader", read=["filesystems/team"])
+        here = shares.mount("team", "--identity", writer)
+        (here / "file").write_text("shared")
+        there = shares.mount("team", "--identity", reader, "--read-only")
+        assert (there / "file").read_text() == "shared"
+
+        point = tmp_path / "refused"
+        point.mkdir()
+        shares.fs("mount", "team", point, "--identity", reader, status=6)
+        shares.fs("mount", "team2", point, "--identity", writer, status=6)
+        shares.fs("delete", "team", "--yes", "--force", "--identity", reader, status=6)
+        assert [one["name"] for one in shares.fs("list", "--identity", reader)] == ["team"]
+        # The service checks for itself, although the MDS has told the caller its address.
+        with Session(stack.mds_address, stack.session.grpc_address, identity=str(writer)) as own:
+            link = Link(own, "team")
+            loop.wait(link.call(pb.Request(describe=pb.Empty())))
+            link.name = "team2"
+            with pytest.raises(AccessError):
+                loop.wait(link.call(pb.Request(open_session=pb.Session(id=1))))
+            loop.wait(link.close())
+
+        stack.users.disable("writer")
+        wait_until(lambda: shares.metric(here, "lease") == 0, interval=0.2)
+        with raises_errno(errno.EIO):
+            (here / "file").read_text()
+
+
+def test_a_service_with_other_or_older_metadata_is_refused(shares):
+    service, folder = shares.service().start(), shares.stack.folder
+    shares.fs("create", "shared")
+    assert service.stop() == 0
+    shutil.copytree(folder / service.name, folder / "older")
+    assert service.start().stop() == 0
+    for name, reason in (("older", "outdated copy"), ("empty", "another metadata service")):
+        refused = shares.service(name=name)
+        refused.launch()
+        assert (refused.wait(), says(refused.log, reason)) == (2, True)
+    shares.service("--replace", name="empty").start()
+    assert shares.fs("list") == []
+    shares.fs("create", "shared")
+    assert list(shares.mount("shared").iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("words", "reason"),
+    [
+        ("create a/b", "not a valid name"),
+        ("create a --capacity 10", "not a possible capacity"),
+        ("create a --data /tmp --pool fast", "exclude each other"),
+        ("create a --endpoint http://127.0.0.1:1", "requires data in s3"),
+        ("set a", "give --capacity or --trash"),
+        ("mount a /nonexistent/directory", "not a directory"),
+        ("unmount /proc", "not a Copygate file system"),
+        ("serve --data /nonexistent --listen 0.0.0.0:0", "not authenticated"),
+        ("serve --data /nonexistent --listen 0.0.0.0:0 --allow-remote", "cannot connect"),
+    ],
+)
+def test_bad_options_are_refused(words, reason, tmp_path):
+    done = copygate("--mds", f"unix:{tmp_path}/mds", "fs", *words.split(), status=2)
+    assert reason in done.stderr
