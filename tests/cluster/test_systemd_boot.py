@@ -46,6 +46,17 @@ until [ ! -e /proc/$before ]; do sleep 0.2; done
 systemctl is-active copygate-nbd@other
 test "$(runuser -u alice -- nbdinfo --size "$uri")" = 1073741824
 
+# A file system. Its mount comes back after a kill, and goes with its unit.
+systemctl start copygate-fs
+copygate fs create shared
+systemctl start copygate-mount@shared
+echo kept > /mnt/shared/file
+systemctl kill --signal KILL copygate-mount@shared
+until [ "$(systemctl show -P NRestarts copygate-mount@shared)" = 1 ]; do sleep 0.2; done
+until grep kept /mnt/shared/file; do sleep 0.2; done
+systemctl stop copygate-mount@shared copygate-fs
+test "$(grep -c /mnt/shared /proc/mounts)" = 0
+
 # An address that is not there yet at boot: after many tries it starts when it is.
 systemctl stop copygate-mds
 mkdir /run/systemd/system/copygate-mds.service.d

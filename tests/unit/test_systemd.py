@@ -32,7 +32,7 @@ FOR_ROOT = [
 @pytest.mark.parametrize("unit", UNITS, ids=lambda unit: unit.name)
 def test_it_is_hardened_and_its_command_exists(unit: Path) -> None:
     lines = unit.read_text().splitlines()
-    wanted = FOR_ROOT if unit.name == "copygate-attach@.service" else HARDENED
+    wanted = FOR_ROOT if unit.stem in ("copygate-attach@", "copygate-mount@") else HARDENED
     assert [line for line in wanted if line not in lines] == []
     (start,) = [line.removeprefix("ExecStart=") for line in lines if line.startswith("ExecStart=")]
     assert shlex.split(start)[1] in COMMANDS
