@@ -25,6 +25,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 
 from csi import measure_csi
 from daily import measure_up
+from filesystem import measure_filesystem
 from images import judge_images, measure_images
 from iscsi import IscsiLoads
 from iscsi_direct import measure_iscsi_direct
@@ -43,6 +44,7 @@ from windows import judge_windows, measure_windows
 
 _PARTS = ("nbd", "large", "random", "sequential", "iscsi", "up", "split", "snapshots", "replicas")
 _PARTS += ("windows", "images", "limits", "iscsi-direct", "steady", "steady-large", "csi")
+_PARTS += ("fs", "fs-large")
 _PARTS += (
     "replica-loads",
     "replica-pauses",
@@ -129,6 +131,8 @@ def measure_ratios(folder: Path, only: set[str], rounds: int, seconds: float) ->
     found = []
     if not only or "csi" in only:
         found += measure_csi(folder, rounds)
+    if not only or only & {"fs", "fs-large"}:
+        found += measure_filesystem(folder, rounds, large=not only or "fs-large" in only)
     if not only or "iscsi-direct" in only:
         found += measure_iscsi_direct(folder, rounds)
     if not only or only & {"steady", "steady-large"}:

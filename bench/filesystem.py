@@ -1,0 +1,212 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The shared file system against NBD and an in-memory FUSE file system, and with many files."""
+
+import contextlib
+import os
+import random
+import re
+import stat
+import statistics
+import sys
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+
+from loads import say
+from support.csi import session_of
+from support.fs import Shares
+from support.process import Daemon
+from support.stack import temporary_stack
+from support.tools import fio, fio_raw, run
+from targets import Target
+
+from gateway.fs import manage
+from gateway.mds.store import Space, u64
+from gateway.proto import fs_pb2 as pb
+
+FILES = 3000
+SIZES = (100_000, 1_000_000)
+PER_DIRECTORY = 1000
+_CACHE = "--cache-seconds=1"
+"""The default, and what the peer has. No measured stat is answered from that cache."""
+_LOAD = ("--bs=1M", "--size=1G")
+
+Samples = dict[str, list[float]]
+
+
+def measure_filesystem(folder: Path, rounds: int, *, large: bool) -> list[Target]:
+    """Contenders take turns, and the median counts."""
+    with temporary_stack(folder) as stack, Shares(stack, limit_s=86_400) as shares:
+        shares.service().start()
+        shares.fs("create", "bench", "--trash", "none")
+        found = _data(shares, rounds) + _metadata(shares, rounds)
+        return found + (_scale(shares, rounds) if large else [])
+
+
+def _ratio(what: str, limit: float, ours: list[float], peer: list[float], unit: str) -> Target:
+    one, other = statistics.median(ours), statistics.median(peer)
+    say(f"  {what}: {[round(x) for x in ours]} to {[round(x) for x in peer]} {unit}")
+    return Target(what, limit, one / other, True, "x", f"{one:,.0f} to {other:,.0f} {unit}")
+
+
+def _data(shares: Shares, rounds: int) -> list[Target]:
+    """Both write new space. The file is read through another mount, so not from a page cache."""
+    stack, speeds = shares.stack, defaultdict[str, list[float]](list)
+    writer, reader = shares.mount("bench", _CACHE), shares.mount("bench", _CACHE)
+    cases = {
+        "write": ("write", writer, 0),
+        "read with O_DIRECT": ("read", reader, 1),
+        "read into the page cache": ("read", reader, 0),
+    }
+    for number in range(rounds):
+        stack.create_volume(volume := f"peer-{number}", "1G")
+        gateway = stack.gateway(volume)
+        for case, (kind, point, direct) in cases.items():
+            job = (*_LOAD, f"--rw={kind}", "--end_fsync=1")
+            file = (f"--filename={point}/{number}", f"--direct={direct}", "--fallocate=none")
+            for name, done in (
+                ("nbd", fio(gateway.uri, *job, "--iodepth=8", workdir=stack.folder)),
+                ("fs", fio_raw("--name=job", *file, *job, workdir=stack.folder)),
+            ):
+                speeds[f"{name} {case}"].append(done[kind]["io_bytes"] / done["job_runtime"] / 1000)
+        gateway.daemon.stop()
+    return [
+        _ratio(
+            f"file system / NBD, 1M {case}",
+            0.5,
+            speeds[f"fs {case}"],
+            speeds[f"nbd {case}"],
+            "MB/s",
+        )
+        for case in cases
+    ]
+
+
+def _rate(work: Callable[[str], object], paths: Sequence[str]) -> float:
+    began = time.perf_counter()
+    for path in paths:
+        work(path)
+    return len(paths) / (time.perf_counter() - began)
+
+
+def _create(path: str) -> None:
+    os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY))
+
+
+@contextlib.contextmanager
+def _in_memory(point: Path) -> Iterator[Path]:
+    point.mkdir()
+    argv = [sys.executable, str(Path(__file__).with_name("memory_fs.py")), str(point)]
+    daemon = Daemon("memory", argv, point.with_suffix(".log"), point.is_mount).start()
+    try:
+        yield point
+    finally:
+        run("umount", "--lazy", point)
+        daemon.kill()
+
+
+def _metadata(shares: Shares, rounds: int) -> list[Target]:
+    """Files are examined in the order of their names, as git and rsync do, and at random."""
+    rates: Samples = defaultdict(list)
+    rng = random.Random(1)  # noqa: S311
+    with _in_memory(shares.stack.folder / "memory") as memory:
+        points = {"fs": shares.mount("bench", _CACHE), "memory": memory}
+        for number in range(rounds):
+            for name, point in points.items():
+                paths = [f"{point}/{number}-{file:05}" for file in range(FILES)]
+                rates[f"{name} create"].append(_rate(_create, paths))
+                for kind, order in (("in order", paths), ("at random", rng.sample(paths, FILES))):
+                    time.sleep(1.1)
+                    rates[f"{name} stat {kind}"].append(_rate(os.stat, order))
+    return [
+        _ratio(
+            f"file system / in memory, {kind}",
+            0.3,
+            rates[f"fs {kind}"],
+            rates[f"memory {kind}"],
+            "/s",
+        )
+        for kind in ("create", "stat in order", "stat at random")
+    ]
+
+
+def _records(files: int) -> Iterator[pb.Records]:
+    """Directories of empty files, as a backup has them."""
+    directories = files // PER_DIRECTORY
+    root = pb.Inode(id=1, mode=stat.S_IFDIR | 0o755, nlink=2 + directories, parent=1, version=1)
+    totals = pb.Totals(linked=pb.Usage(inodes=1 + directories + files))
+    first = pb.Records()
+    first.records.add(space=Space.FS_INODES, key=u64(1), value=root.SerializeToString())
+    first.records.add(space=Space.FS_TOTALS, value=totals.SerializeToString())
+    yield first
+    for index in range(directories):
+        number, now = 2 + index * (PER_DIRECTORY + 1), time.time_ns()
+        top = pb.Inode(id=number, mode=root.mode, nlink=2, parent=1, name=b"%d" % index)
+        named = [(1, top.name, top)]
+        for file in range(PER_DIRECTORY):
+            inode = pb.Inode(id=number + 1 + file, mode=stat.S_IFREG | 0o644, nlink=1)
+            named.append((number, b"file-%d" % file, inode))
+        batch = pb.Records()
+        for parent, name, inode in named:
+            inode.version, inode.atime_ns, inode.mtime_ns, inode.ctime_ns = 1, now, now, now
+            key = u64(inode.id)
+            batch.records.add(space=Space.FS_INODES, key=key, value=inode.SerializeToString())
+            batch.records.add(space=Space.FS_ENTRIES, key=u64(parent) + name, value=key)
+        yield batch
+
+
+def _scale(shares: Shares, rounds: int) -> list[Target]:
+    """The files are loaded as by a restore. The smaller set is measured first, and alone."""
+    rates: Samples = defaultdict(list)
+    for files in SIZES:
+        wanted = pb.FileSystem(name=f"files-{files}", next_inode=2 * files)
+        with (
+            session_of(shares.stack) as cluster,
+            manage.creating(cluster, wanted) as (link, system),
+        ):
+            for batch in _records(files):
+                link.call(load=batch)
+            manage.activate(link, system)
+        point, rng = shares.mount(wanted.name, _CACHE), random.Random(files)  # noqa: S311
+        for _ in range(rounds):
+            picks = (divmod(pick, PER_DIRECTORY) for pick in rng.sample(range(files), FILES))
+            old = [f"{point}/{directory}/file-{file}" for directory, file in picks]
+            new = [f"{path}-new" for path in old]
+            for kind, work, paths in (
+                ("stat", os.stat, old),
+                ("create", _create, new),
+                ("unlink", os.unlink, new),
+            ):
+                rates[f"{kind} {files}"].append(_rate(work, paths))
+    began = time.monotonic()
+    if len(run("find", point, "-type", "f", "-printf", "x", timeout=1800).stdout) != SIZES[1]:
+        raise RuntimeError("find has not listed every file")
+    listed = f"after listing {SIZES[1]:,} files in {time.monotonic() - began:.0f} s"
+    # The first two mounts have written and read at full speed.
+    peak = max(_peak_mib(daemon) for daemon in shares.mounts.values())
+    return [
+        *(
+            _ratio(
+                f"file system, {kind}: 1,000,000 / 100,000 files",
+                0.5,
+                rates[f"{kind} {SIZES[1]}"],
+                rates[f"{kind} {SIZES[0]}"],
+                "/s",
+            )
+            for kind in ("stat", "create", "unlink")
+        ),
+        Target(
+            "file system, peak memory of a mount",
+            400,
+            peak,
+            False,
+            "MiB",
+            f"{_peak_mib(shares.mounts[point]):.0f} MiB {listed}",
+        ),
+    ]
+
+
+def _peak_mib(daemon: Daemon) -> float:
+    status = Path(f"/proc/{daemon.pid}/status").read_text()
+    return int(re.findall(r"VmHWM:\s+(\d+)", status)[0]) / 1024
