@@ -12,6 +12,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from support.fs import Shares, needs_fuse
 from support.process import free_port
 from support.stack import Stack
 from support.tools import CLEAN_ENV, COPYGATE, ROOT, run
@@ -68,6 +69,9 @@ ELSEWHERE = {
     "copygate user create site1": "tests/cluster/test_front_end_identity.py",
     "copygate --identity ~/site2-identity join": "tests/unit/authority/test_joining.py",
     "copygate cluster secure": "tests/cluster/test_secure_migration.py",
+    "copygate fs create media": "tests/cluster/test_fs_model.py",
+    "copygate fs serve": "tests/cluster/test_fs_service.py",
+    "copygate user create web1 --write filesystems": "tests/cluster/test_fs_service.py",
     "copygate replicate": "tests/cluster/test_replicate.py",
     "copygate replicas": "tests/cluster/test_replicate.py",
     "copygate promote": "tests/cluster/test_replicate.py",
@@ -191,6 +195,19 @@ def test_commands_of_the_windows_manual(stack: Stack, tmp_path: Path) -> None:
     replaced = {"--allow-remote": f"--allow-remote --run-dir {stack.sockets}/none", "200G": "2G"}
     assert len(execute("windows.md", replaced, tmp_path, stack)) >= 3
     assert "'192.0.2.1'" in (tmp_path / "connect.ps1").read_text()
+
+
+@needs_fuse
+def test_commands_of_the_file_system_manual(stack: Stack, tmp_path: Path) -> None:
+    point = tmp_path / "shared"
+    replaced = {"/mnt/shared": str(point), "/srv/backups": str(tmp_path / "backups")}
+    with Shares(stack) as shares:
+        shares.service().start()
+        try:
+            assert len(execute("filesystem.md", replaced, tmp_path, stack)) >= 15
+        finally:
+            shares.fs("unmount", "--force", point)
+        assert (shares.mount("shared") / "greeting").read_text() == "hello\n"
 
 
 def test_commands_for_curvebs() -> None:
