@@ -89,7 +89,8 @@ class FileService:
             "--owner",
             session.owner,
         ]
-        words += ["--identity", option_of(plan.identity), "--log-level", plan.log_level]
+        identity = session.identity if plan.fs_listen is None else option_of(plan.identity)
+        words += ["--log-level", plan.log_level, *(["--identity", identity] if identity else [])]
         words += ["fs", "serve", "--child", "--data", str(plan.folder / "fs")]
         words += ["--listen", plan.fs_listen] if plan.fs_listen is not None else []
         words += ["--metrics", str(self._metrics)] if self._mds.metrics is not None else []
