@@ -204,7 +204,7 @@ def test_entries_that_were_fetched_ahead_do_not_hide_changes(pair):
     def look_up(some):
         assert all((there / name).exists() for name in some)
 
-    look_up(names[:10])
+    look_up(["11", *names[:10]])  # the kernel has 11, and so has the page
     (here / "12").rename(here / "11")
     assert (there / "12").exists()  # so the entries are at hand
     assert (there / "11").read_text() == "12"
@@ -218,8 +218,9 @@ def test_entries_that_were_fetched_ahead_do_not_hide_changes(pair):
 
 def test_appends_in_turns_do_not_overwrite_each_other(pair):
     for number in range(10):
-        with (pair[number % 2] / "log").open("a") as file:
-            file.write(str(number))
+        file = os.open(pair[number % 2] / "log", os.O_CREAT | os.O_WRONLY | os.O_APPEND)
+        os.write(file, b"%d" % number)  # Python's own files would ask for the size first
+        os.close(file)
     assert [(side / "log").read_text() for side in pair] == ["0123456789"] * 2
 
 
@@ -312,7 +313,7 @@ def test_git_make_tar_and_rsync(pair, tmp_path):
     ids=["sequential", "random"],
 )
 def test_fio_verifies_on_the_other_mount(pair, tmp_path, load):
-    job = ("--name=job", "--filename=data", "--verify=crc32c", *load.split())
-    assert fio_raw(*job, f"--directory={pair[0]}", workdir=tmp_path)["write"]["io_bytes"]
-    verified = fio_raw(*job, f"--directory={pair[1]}", "--verify_only", workdir=tmp_path)
+    job = ("--name=job", "--verify=crc32c", *load.split())
+    fio_raw(*job, f"--filename={pair[0]}/data", workdir=tmp_path)
+    verified = fio_raw(*job, f"--filename={pair[1]}/data", "--verify_only", workdir=tmp_path)
     assert verified["read"]["io_bytes"] >= 15 * MIB
