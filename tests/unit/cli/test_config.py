@@ -95,7 +95,8 @@ def test_each_key_is_an_option_and_each_option_a_key(table: str) -> None:
         and parameter.name not in shared
         and not parameter.hidden
     }
-    assert set(config.SCHEMA[table]) == options
+    for_one_start = {"replace"} if table == "fs" else set()
+    assert set(config.SCHEMA[table]) == options - for_one_start
 
 
 def test_the_clients_keys_are_the_shared_options() -> None:
