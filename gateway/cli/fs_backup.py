@@ -73,7 +73,7 @@ def backup(
     backups = _open(app, target, key_file, s3)
     with progress_bar(app) as bar:
         made = backups.create(name, Monitor(bar))
-    pruned = backups.prune(name, keep_last) if keep_last else ()
+    pruned = backups.prune(made, keep_last) if keep_last else ()
     text = f"backup {made.id} of {name}: {made.files} files, {format_size(made.live_bytes)}"
     text += f"; deleted {len(pruned)} older backups" if pruned else ""
     app.emit({"backup": made, "pruned": pruned}, lambda: click.echo(text))

@@ -19,7 +19,13 @@ from gateway.api.session import Session
 from gateway.backup.seal import Seal, read_key
 from gateway.backup.streams import parallel
 from gateway.backup.target import Target
-from gateway.errors import ConfigError, NotFoundError, StorageError, UnsupportedError
+from gateway.errors import (
+    ConfigError,
+    InvalidArgumentError,
+    NotFoundError,
+    StorageError,
+    UnsupportedError,
+)
 from gateway.fs import manage, registry
 from gateway.fs.data.backend import DamagedError
 from gateway.fs.data.slices import Slices, matches
@@ -37,7 +43,7 @@ PART_RECORDS = 5000
 LOAD_RECORDS = 1000
 LOAD_BYTES = 1 << 20
 STREAMS = 4
-_MANIFEST = re.compile(rf"{PREFIX}/([^/]+)/(\d{{8}}T\d{{6}}Z-[0-9a-f]{{8}})/manifest")
+_MANIFEST = re.compile(rf"{PREFIX}/([^/]+)/(\d{{8}}T\d{{6}}Z-[0-9a-f]{{12}})/manifest")
 
 
 Manifests = list[tuple[str, dict[str, Any]]]
@@ -78,7 +84,9 @@ class Backups:
             opened = Slices.open(self._cluster, system, read_only=True)
             with contextlib.closing(opened) as slices, capture(link, monitor) as moment:
                 now = datetime.now(UTC)
-                base = f"{PREFIX}/{name}/{now:%Y%m%dT%H%M%SZ}-{secrets.token_hex(4)}"
+                base = (
+                    f"{PREFIX}/{name}/{now:%Y%m%dT%H%M%SZ}-{system.uuid[:8]}{secrets.token_hex(2)}"
+                )
                 try:
                     return self._write(target, base, now, moment, slices, monitor=monitor)
                 except BaseException:
@@ -90,18 +98,23 @@ class Backups:
         """The complete backups of one file system or of all, oldest first."""
         return tuple(_describe(manifest) for _, manifest in self._manifests(self._open(), name))
 
-    def prune(self, name: str, keep_last: int, *, dry_run: bool = False) -> tuple[Backup, ...]:
-        """Deletes all but the latest backups of a file system, and the remains of interrupted
-        backups that are older than those. Returns the deleted backups."""
-        target = self._open()
-        found = self._manifests(target, name)
-        if not dry_run and found:
-            kept = min(base for base, _ in found[-keep_last:]).rpartition("-")[0]
-            names = [one.name for one in target.list(f"{PREFIX}/{name}")]
-            doomed = [base for base, _ in found[:-keep_last]]
-            target.delete([f"{base}/manifest" for base in doomed])
-            target.delete([n for n in names if _is_part(n) and (n < kept or _base(n) in doomed)])
-        return tuple(_describe(manifest) for _, manifest in found[:-keep_last])
+    def prune(self, made: Backup, keep_last: int) -> tuple[Backup, ...]:
+        """Deletes all but the latest backups of the file system of `made`, and the remains of its
+        interrupted backups that are older than those. Returns the deleted backups.
+
+        `made` always stays, even if others are dated later."""
+        target, prefix = self._open(), f"{PREFIX}/{made.file_system}"
+        newest, origin = f"{prefix}/{made.id}", _origin(made.id)
+        others = self._manifests(target, made.file_system)
+        others = [(base, m) for base, m in others if _origin(base) == origin and base != newest]
+        count = max(0, len(others) - (keep_last - 1))
+        doomed = dict(others[:count])
+        first_kept = min([newest, *(base for base, _ in others[count:])]).rpartition("-")[0]
+        parts = [one.name for one in target.list(prefix) if _is_part(one.name)]
+        parts = [name for name in parts if _origin(_base(name)) == origin]
+        target.delete([f"{base}/manifest" for base in doomed])
+        target.delete([name for name in parts if name < first_kept or _base(name) in doomed])
+        return tuple(map(_describe, doomed.values()))
 
     def restore(
         self, source: str, name: str | None, place: manage.Place, monitor: Monitor
@@ -114,6 +127,11 @@ class Backups:
         if not found:
             raise NotFoundError(
                 f"the target has no backup of {source}", hint="see: copygate fs backups TARGET"
+            )
+        if len({_origin(base) for base, _ in found}) > 1:
+            raise InvalidArgumentError(
+                f"the target has backups of several file systems named {source}",
+                hint="give the ID of a backup; see: copygate fs backups TARGET",
             )
         base, manifest = found[-1]
         self._check_readable(manifest)
@@ -167,6 +185,11 @@ class Backups:
             raise
         system = moment.description.file_system
         put(0, pb.BackupHead(file_system=system, parts=parts).SerializeToString())
+        if sum(_is_part(found.name) for found in target.list(base)) != parts + 1:
+            raise StorageError(
+                "parts of the backup were deleted while it was written",
+                hint="do not let backups with --keep-last overlap",
+            )
         manifest = {
             "format": FORMAT,
             "id": base.rpartition("/")[2],
@@ -237,6 +260,11 @@ class Backups:
 
 def _base(name: str) -> str:
     return name.rpartition("/")[0]
+
+
+def _origin(backup: str) -> str:
+    """From an ID: the beginning of the file system's UUID."""
+    return backup.rpartition("-")[2][:8]
 
 
 def _is_part(name: str) -> bool:

@@ -4,6 +4,7 @@
 import errno
 import os
 import random
+import shutil
 import threading
 
 import pytest
@@ -13,6 +14,9 @@ from support.fs_model import snapshot
 from support.tools import run, same
 from support.waiting import wait_until
 
+from gateway.api.progress import Monitor
+from gateway.errors import CopygateError
+from gateway.fs.backup import Backups
 from gateway.fs.data.slices import Slices
 from gateway.fs.manage import open_link
 
@@ -206,6 +210,31 @@ def test_a_backup_of_all_volumes_says_that_it_omits_file_systems(shares, tmp_pat
     assert "the file system shared is not backed up" in done.stdout + done.stderr
     saved = shares.stack.copygate_json("backup", "list", tmp_path / "to")
     assert [one["volume"] for one in saved] == ["/filesystems/shared/data-other"]
+
+
+def test_pruning_spares_the_backups_of_another_file_system_of_that_name(shares, tmp_path):
+    backup, kept = ("backup", "shared", tmp_path / "to", "--keep-last", "1"), []
+    for _ in range(2):
+        shares.fs("create", "shared")
+        kept.append([shares.fs(*backup)["backup"]["id"] for _ in range(2)][-1])
+        shares.fs("delete", "shared", "--yes")
+    assert [one["id"] for one in shares.fs("backups", tmp_path / "to")] == kept
+    shares.fs("restore", tmp_path / "to", "shared", status=2)
+    assert shares.fs("restore", tmp_path / "to", kept[0])["name"] == "shared"
+
+
+def test_a_backup_fails_if_its_parts_are_pruned_meanwhile(shares, tmp_path):
+    shares.fs("create", "shared")
+
+    def prune(progress):
+        if progress.step == "data":
+            shutil.rmtree(tmp_path / "to/filesystems")
+
+    with session_of(shares.stack) as cluster:
+        backups = Backups(cluster, str(tmp_path / "to"))
+        with pytest.raises(CopygateError, match="deleted while"):
+            backups.create("shared", Monitor(prune))
+        assert backups.list() == ()
 
 
 def test_a_backup_shows_one_moment_of_a_changing_file_system(shares, stack_factory, tmp_path):
