@@ -38,6 +38,7 @@ def device(uri: str, folder: Path) -> Iterator[str]:
                 run("losetup", "--detach", loop)
         finally:
             run("umount", "--lazy", folder)
+            folder.rmdir()  # also unmounts the copies in other tests' mount namespaces
             nbdfuse.wait(LIMIT_S)
 
 
@@ -50,3 +51,4 @@ def mounted(loop: str, kind: str, folder: Path) -> Iterator[Path]:
         yield folder
     finally:
         run("umount", folder)
+        folder.rmdir()
