@@ -7,10 +7,11 @@ import itertools
 import mmap
 import os
 import signal
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 from support.fs import needs_fuse, new_directory, opened, program, two_mounts
+from support.stack import hanging
 from support.tools import same
 from support.waiting import wait_until
 
@@ -92,10 +93,12 @@ def test_appends_and_positioned_writes_mix(logs):
     assert logs[1].read_bytes() == b"aabbbbcc"
 
 
-def test_a_stopped_mount_loses_its_turn_but_not_its_appends(shares, logs):
+@pytest.mark.parametrize("is_read", [False, True])
+def test_a_stopped_mount_loses_its_turn_but_not_its_appends(shares, logs, is_read):
     daemon = next(iter(shares.mounts.values()))
     with opened(logs[0], APPEND) as log:
         os.write(log, b"first\n")
+        seen = logs[0].read_bytes() if is_read else b""
         daemon.send_signal(signal.SIGSTOP)
         try:
             with opened(logs[1], APPEND) as other:
@@ -105,6 +108,34 @@ def test_a_stopped_mount_loses_its_turn_but_not_its_appends(shares, logs):
         os.write(log, b"last\n")
     for side in logs:
         assert side.read_bytes() in (b"other\nfirst\nlast\n", b"first\nother\nlast\n")
+        assert side.read_bytes().startswith(seen)
+
+
+@pytest.mark.parametrize("fails_over", [False, True])
+def test_a_large_append_stays_whole_while_the_disk_is_slow(shares, logs, fails_over):
+    source = """
+        import os, sys
+        log = os.open(sys.argv[1], os.O_WRONLY | os.O_APPEND | os.O_DSYNC)
+        print()
+        os.write(log, input().encode() * int(sys.argv[2]))
+    """
+    first, (service,) = next(iter(shares.mounts)), shares.services
+    with (
+        ThreadPoolExecutor(2) as pool,
+        program(source, logs[0], 8 * MIB) as large,
+        program(source, logs[1], 1) as small,
+    ):
+        assert large.stdout.readline() == small.stdout.readline() == "\n"
+        with hanging(shares.stack.chunkserver):
+            writes = [pool.submit(large.communicate, "a")]
+            wait_until(lambda: shares.metric(first, "unwritten_bytes"))
+            if fails_over:
+                service.kill()
+                service.start()
+            writes.append(pool.submit(small.communicate, "b"))
+            assert not wait(writes, timeout=2).done
+        wait(writes)
+    assert same(logs[1].read_bytes(), b"a" * 8 * MIB + b"b")
 
 
 def test_a_new_leader_does_not_know_the_turn_and_nothing_is_overwritten(shares, logs):

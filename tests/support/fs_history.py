@@ -134,10 +134,9 @@ def check_log(history, path, content):
         if not (op := records[name][1]).error:
             yield fault(f"record {name} is {'torn' if name in ends else 'lost'}", op)
     yield from _check_order(records, ends, incomplete)
-    dropped = {records[name][1] for name in missing if records[name][1].error}
     for read in of_kind(history, "tail", "follow"):
         if read.result:
-            yield from _check_log_read(read, content, dropped)
+            yield from _check_log_read(read, content)
     for read in of_kind(history, "tail"):
         closed = (n for n in ends if not records[n][1].error and records[n][1].end < read.begin)
         last = max(closed, key=ends.get, default=None)
@@ -187,14 +186,11 @@ def _check_order(records, ends, incomplete):
                 yield fault(f"record {second} must not follow {first}", op)
 
 
-def _check_log_read(read, content, dropped):
-    """A mount may show its own unsynced records until it reports that they are lost."""
+def _check_log_read(read, content):
     offset, size = read.result["offset"], read.result["size"]
     if read.result["zeros"]:
         yield fault("a reader sees zeros", read)
-    elif read.result != digest(offset, content[offset : offset + size]) and not any(
-        op.mount == read.mount and op.begin < read.end and read.begin < op.end for op in dropped
-    ):
+    elif read.result != digest(offset, content[offset : offset + size]):
         yield fault("a reader sees what is not in the final content", read)
 
 

@@ -48,6 +48,10 @@ class File:
         self.reader = Reader(shared.storage, self.maps, self.writer)
         self.order = asyncio.Lock()
         """Held to write, and to give up the turn to append."""
+        self.writing = 0
+        """The kernel's write requests in progress."""
+        self.replied_s = 0.0
+        """When the last one ended."""
 
     @property
     def inode(self) -> pb.Inode:

@@ -46,6 +46,10 @@ class Mount:
         self.locks = Locks(self.files)
         self.compactions = 0
 
+    def report(self) -> pb.Renew:
+        """What the service keeps only in memory."""
+        return pb.Renew(open=self.files.open, appending=self.writes.appending())
+
     async def call(self, **operation: Any) -> pb.Response:
         """Takes one field of Request, for an operation that only reads."""
         return await self.session.call(pb.Request(**operation))

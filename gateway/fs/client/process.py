@@ -31,6 +31,7 @@ from gateway.fs.data.cache import DiskCache
 from gateway.fs.data.slices import Slices
 from gateway.fs.link import Link
 from gateway.fs.mountpoints import Mounted, Options
+from gateway.proto import fs_pb2 as pb
 from gateway.security import identity as identities
 
 log = logging.getLogger("gateway.fs")
@@ -51,8 +52,9 @@ async def run(
         system = (await session.open(client)).file_system
         stack.push_async_callback(session.close)
         _refuse_to_hide(cluster, options, system.data)
-        open_files: dict[int, Any] = {}
-        _start(stack, session.keep(lambda: open_files), "the renewal of the lease")
+        mount: Mount | None = None
+        renewing = session.keep(lambda: mount.report() if mount else pb.Renew())
+        _start(stack, renewing, "the renewal of the lease")
         slices = await asyncio.to_thread(
             Slices.open, cluster, system, timeout_s=math.inf, read_only=options.read_only
         )
@@ -60,7 +62,6 @@ async def run(
             directory = options.cache_dir / system.uuid
             slices.cache = await asyncio.to_thread(DiskCache, directory, options.cache_bytes)
         mount = Mount(session, slices, options.cache_s)
-        open_files = mount.files.open
         stack.push_async_callback(_finish, mount)
         _start(stack, mount.maintain(), "the maintenance of the file system")
         _renew_certificate(stack, cluster)

@@ -37,21 +37,30 @@ class Reader:
     def size(self) -> int:
         return max(self._maps.inode.size, self._writer.end)
 
+    @property
+    def _readable(self) -> int:
+        """An append can move until it is committed, so nobody may read it before."""
+        return self._maps.inode.size if self._writer.is_appending else self.size
+
     async def read(self, offset: int, length: int) -> Bytes:
         """Shorter only at the end of the file."""
         parts, end = [], offset + length
+        if self._readable < min(end, self.size):
+            await self._writer.flush()
         self._read_ahead(offset, end)
-        while offset < min(end, self.size):
+        while offset < min(end, self._readable):
             index, start = divmod(offset, CHUNK)
-            stop = min(CHUNK, min(end, self.size) - index * CHUNK)
+            stop = min(CHUNK, min(end, self._readable) - index * CHUNK)
             parts.append(await self._read_chunk(index, start, stop))
             offset += stop - start
         data = parts[0] if len(parts) == 1 else b"".join(parts)
         # The maps may have shown that another mount has truncated the file.
-        return data if offset <= self.size else data[: max(0, len(data) - (offset - self.size))]
+        excess = offset - self._readable
+        return data if excess <= 0 else data[: max(0, len(data) - excess)]
 
     async def _read_chunk(self, index: int, start: int, end: int) -> Bytes:
-        written = self._writer.read(index, start, end) if self._writer.held else []
+        has_writes = self._writer.held and not self._writer.is_appending
+        written = self._writer.read(index, start, end) if has_writes else []
         if len(written) == 1 and len(written[0][1]) == end - start:
             return written[0][1]
         chunk = await self._maps.get(index)

@@ -10,7 +10,7 @@ import logging
 import secrets
 import time
 import weakref
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 
 from gateway.errors import AccessError, CopygateError, FencedError, UnsupportedError
 from gateway.fs import layout
@@ -91,11 +91,12 @@ class MountSession:
             await self._link.call(request, patience_s=RENEW_TRY_S, try_s=RENEW_TRY_S)
         await self._link.close()
 
-    async def keep(self, open_files: Callable[[], Iterable[int]]) -> None:
+    async def keep(self, report: Callable[[], pb.Renew]) -> None:
         """Renews the lease until it is lost."""
         known_round, problem = 0, ""
         while not self.is_lost:
-            began_s, renewal = now_s(), pb.Renew(round=known_round, open=open_files())
+            began_s, renewal = now_s(), report()
+            renewal.round = known_round
             request = pb.Request(session=self._id, renew=renewal)
             try:
                 response = await self._link.call(request, patience_s=0, try_s=RENEW_TRY_S)

@@ -12,6 +12,7 @@ import contextlib
 import errno
 import mmap
 import os
+import time
 from dataclasses import dataclass, field
 
 from gateway.fs.client.files import File, Files, Handle
@@ -48,6 +49,14 @@ class Writes:
 
     async def write(self, handle: Handle, offset: int, data: bytes, flags: int, pid: int) -> None:
         """Reports a failure of earlier writes once."""
+        handle.file.writing += 1
+        try:
+            await self._write(handle, offset, data, flags, pid)
+        finally:
+            handle.file.writing -= 1
+            handle.file.replied_s = time.monotonic()
+
+    async def _write(self, handle: Handle, offset: int, data: bytes, flags: int, pid: int) -> None:
         file, writer, is_append = handle.file, handle.file.writer, bool(flags & os.O_APPEND)
         async with file.order:
             await self._admit(file, is_append=is_append)
@@ -103,6 +112,14 @@ class Writes:
             handle.file.is_unconfirmed = False
         _report(handle)
 
+    def appending(self) -> list[int]:
+        """The files whose turn this mount still needs."""
+        return [
+            number
+            for number, file in self._files.open.items()
+            if number in self._unfinished or (file.writer.is_appending and file.writer.held)
+        ]
+
     def end_append(self, number: int, pid: int | None = None) -> None:
         """The system call is over if its thread, `pid`, makes a request of another kind."""
         if (unfinished := self._unfinished.get(number)) and pid in (None, unfinished.pid):
@@ -147,7 +164,7 @@ class Writes:
                 try:
                     await asyncio.wait_for(unfinished.ended.wait(), CONTINUATION_S)
                 except TimeoutError:
-                    if not file.order.locked():
+                    if not file.writing and time.monotonic() > file.replied_s + CONTINUATION_S:
                         self.end_append(number)
         finally:
             self._yielding.remove(number)

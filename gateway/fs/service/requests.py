@@ -184,6 +184,7 @@ class Requests:
         self, kind: str, request: pb.Request, argument: Any, mount: Mount
     ) -> pb.Response:
         if kind == "renew":
+            self._turns.reclaim(request.file_system, argument.appending, request.session)
             return await self._sessions.renew(mount, argument)
         if kind == "watch":
             return await mount.notices.watch()

@@ -1,14 +1,15 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Whose turn it is to append to each file, and the check that makes appends safe without it.
 
-Turns are only in memory. A mount that has lost its turn finds that the file ends elsewhere when it
-commits, and appends its data again.
+Turns are only in memory, and a new leader learns them from the mounts. A mount that has lost its
+turn finds that the file ends elsewhere when it commits, and appends its data again.
 """
 
 from __future__ import annotations
 
 import errno
 import time
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from gateway.fs.layout import CHUNK
@@ -50,11 +51,26 @@ class Turns:
     def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions
         self._turns: dict[tuple[str, int], _Turn] = {}
+        self._unreported = set(sessions.mounts)
+        """The sessions that may have turns from the previous leader."""
         self._tidy_s = 0.0
+
+    def reclaim(self, name: str, inodes: Iterable[int], session: int) -> None:
+        """Takes the turns in a session's first renewal with this leader."""
+        if session in self._unreported:
+            self._unreported.remove(session)
+            for inode in inodes:
+                self._turns.setdefault((name, inode), _Turn([session], time.monotonic()))
 
     def take(self, name: str, inode: int, session: int) -> None:
         """Raises EAGAIN. The session then gets the notice RETRY when it is its turn."""
         self._tidy()
+        for number in self._unreported - {session}:
+            other = self._sessions.mounts.get(number)
+            if other is None:
+                self._unreported.remove(number)
+            elif other.file_system == name and other.silent_s < SILENT_S:
+                raise refusal(errno.EAGAIN, "another mount may be appending")
         turn = self._turns.setdefault((name, inode), _Turn())
         if session not in turn.sessions:
             turn.sessions.append(session)

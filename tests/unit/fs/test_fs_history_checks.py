@@ -111,7 +111,7 @@ def test_final_content_of_a_log(content, word):
     [
         ("follow", 9, 0, A[:9], None),
         ("tail", 2, 0, A, None),
-        ("tail", 6, 1, A + B + C + D, None),
+        ("tail", 6, 1, A + B + C + D, "not in the final"),
         ("tail", 6, 0, A + B + C + D, "not in the final"),
         ("tail", 9, 1, A + B + C + D, "not in the final"),
         ("follow", 2, 0, A + C, "not in the final"),
