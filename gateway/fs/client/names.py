@@ -16,6 +16,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from gateway.fs.client.prefetch import Prefetch
 from gateway.fs.client.session import now_s
 from gateway.proto import fs_pb2 as pb
 
@@ -23,8 +24,6 @@ LEASE_S = 1.0
 """The service counts somewhat longer."""
 NAMES_MAX = 50_000
 DIRECTORIES_MAX = 5000
-STREAK = 8
-"""A page of a directory costs about as much as this many lookups."""
 CAUTION_S = 60.0
 """After the kernel's cache has delayed another mount, it is not used for so long."""
 KERNEL_SLACK_S = 0.03
@@ -45,15 +44,14 @@ class _Directory:
     until_s: float = 0
     entries: dict[bytes, int] = field(default_factory=dict)
     is_complete: bool = False
-    last: bytes = b""
-    streak: int = 0
+    prefetch: Prefetch = field(default_factory=Prefetch)
 
 
 class Names:
     """Directories are given by their inode numbers."""
 
     def __init__(self, cache_s: float) -> None:
-        self._lease_s = min(cache_s, LEASE_S)
+        self.lease_s = min(cache_s, LEASE_S)
         self._directories: OrderedDict[int, _Directory] = OrderedDict()
         self._count = self._recalls = 0
         self._changing: list[int] = []
@@ -96,7 +94,7 @@ class Names:
     ) -> None:
         """Takes entries from a reply. With `is_change`, the request has changed just these."""
         known = self._directories.get(directory.id)
-        if not self._lease_s or (known is not None and known.version > directory.version):
+        if not self.lease_s or (known is not None and known.version > directory.version):
             return
         if known is None or known.version + is_change < directory.version:
             self._drop(directory.id)
@@ -108,19 +106,14 @@ class Names:
         known.version = directory.version
         known.is_complete |= is_complete
         if directory.id in leased and asked.recalls == self._recalls:
-            known.until_s = max(known.until_s, asked.time_s + self._lease_s)
+            known.until_s = max(known.until_s, asked.time_s + self.lease_s)
         while self._count > NAMES_MAX or len(self._directories) > DIRECTORIES_MAX:
             self._drop(next(iter(self._directories)))
 
-    def wants_page(self, parent: int, name: bytes) -> bool:
-        """Counts a name that the service has found. True if they come in order, as from git."""
-        if (known := self._directories.get(parent)) is None or known.until_s <= now_s():
-            return False
-        known.streak, known.last = known.streak + 1 if name > known.last else 0, name
-        if known.streak < STREAK:
-            return False
-        known.streak = 0
-        return True
+    def prefetch(self, parent: int) -> Prefetch | None:
+        """None without a lease, because a page could not be cached."""
+        known = self._directories.get(parent)
+        return None if known is None or known.until_s <= now_s() else known.prefetch
 
     def lend(self, parent: int, name: bytes, inode: int) -> float:
         """The seconds for which the kernel may cache the name of a directory."""

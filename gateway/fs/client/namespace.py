@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import stat
 
@@ -97,8 +98,11 @@ class Namespace:
         self._learn(response, asked, parent, {name: inode.id if inode else ABSENT}, is_change=False)
         if inode is None:
             return None
-        if self.names.wants_page(parent, name):
-            await self.page(parent, name)
+        if (prefetch := self.names.prefetch(parent)) is not None:
+            after = prefetch.miss(name, asked.time_s, self.names.lease_s)
+            if after is not None:
+                with contextlib.suppress(OSError):  # the lookup itself has succeeded
+                    prefetch.fetched(after, (await self.page(parent, after)).next)
         return self._files.learn(inode, asked.time_s)
 
     async def _change(self, request: pb.Request, asked: Asked) -> tuple[pb.Response, list[Stat]]:
