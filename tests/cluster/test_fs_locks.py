@@ -125,6 +125,16 @@ def test_the_next_holder_sees_what_was_written_under_the_lock(files, lock, way):
     assert int.from_bytes(files[0].read_bytes()) == 50
 
 
+@pytest.mark.parametrize("access", [os.O_RDONLY, os.O_WRONLY])
+def test_unlocking_commits_the_mapping_of_another_descriptor(files, access):
+    with opened(files[0], access) as guard:
+        fcntl.flock(guard, TRY)
+        with opened(files[0], os.O_RDWR) as file, mmap.mmap(file, 8) as mapping:
+            mapping[:] = b"modified"
+            fcntl.flock(guard, fcntl.LOCK_UN)
+            assert files[1].read_bytes() == b"modified"
+
+
 def test_holders_that_both_convert_their_flock_do_not_wait_for_each_other(files):
     def convert(file):
         fcntl.flock(file, fcntl.LOCK_EX)

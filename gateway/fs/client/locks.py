@@ -23,7 +23,7 @@ class _Owner:
     """One that may have locks on a file."""
 
     handle: Handle
-    may_have_mapped: bool = False
+    is_exclusive: bool = False
     """It has an exclusive lock, under which it may write through a mapping."""
 
 
@@ -111,7 +111,9 @@ class Locks:
         if (known := owners.get(key)) is None and not lock.kind:
             return None
         if known is not None and lock.kind != pb.Lock.EXCLUSIVE:
-            if known.may_have_mapped:  # only dropping its pages makes the kernel write them
+            # The mapping can be that of another descriptor than the one with the lock.
+            may_be_mapped = file.readers > (1 if handle.access == os.O_RDONLY else 0)
+            if known.is_exclusive and may_be_mapped:  # the kernel writes pages before it drops them
                 await self._pages.kernel.drop_pages(file.number)
             await file.writer.flush()
         owner = owners.setdefault(key, _Owner(handle))
@@ -123,8 +125,7 @@ class Locks:
                 del owners[key]
             raise
         owner.handle = handle
-        is_exclusive = response.lock.kind == pb.Lock.EXCLUSIVE
-        owner.may_have_mapped = is_exclusive and handle.access == os.O_RDWR
+        owner.is_exclusive = response.lock.kind == pb.Lock.EXCLUSIVE
         if not response.lock.kind:
             del owners[key]
         return response.inodes[0] if lock.kind else None
