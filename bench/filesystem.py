@@ -30,7 +30,7 @@ FILES = 3000
 SIZES = (100_000, 1_000_000)
 PER_DIRECTORY = 1000
 _CACHE = "--cache-seconds=1"
-"""The default, and what MooseFS has. No measured stat is answered from that cache."""
+"""The default, and what MooseFS has. No measured stat repeats an earlier one."""
 _LOAD = ("--bs=1M", "--size=1G")
 
 Samples = dict[str, list[float]]
