@@ -12,17 +12,16 @@ from threading import get_native_id
 from typing import IO, TYPE_CHECKING
 
 from gateway import cancellation
-from gateway.api import restore_state, volume_pools
-from gateway.api.backup_find import find
-from gateway.api.backup_results import (
+from gateway.backup.operations import volume_pools
+from gateway.backup.operations.find import find
+from gateway.backup.operations.results import (
     ExportedBackup,
     LostRange,
     Restored,
     ServedBackup,
     backup_info,
 )
-from gateway.api.names import volume_path
-from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
+from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.errors import (
     AccessError,
     BusyError,
@@ -32,18 +31,21 @@ from gateway.errors import (
     NotFoundError,
     OperationCancelledError,
 )
+from gateway.health import restores
 from gateway.units import parse_size
+from gateway.volumes import restore_state
+from gateway.volumes.names import volume_path
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from threading import Event
 
-    from gateway.api.session import Session
     from gateway.backup.layout import Source
     from gateway.backup.records import Placement
     from gateway.backup.repository import Backup, Repository
     from gateway.backup.salvage import Salvage
     from gateway.backup.target import Target
+    from gateway.base.session import Session
 
 STREAMS = 8
 STREAMS_MAX = 64
@@ -181,8 +183,8 @@ class Restoring:
         `image`, `format` and `overwrite` are as in `Images.export_image`, and `skip_damaged` is as
         in `restore`.
         """
-        from gateway.api.backup_export import write_image
         from gateway.backup.hold import held
+        from gateway.backup.operations.export import write_image
         from gateway.backup.salvage import Salvage, ZeroFilled
         from gateway.images import formats, target
         from gateway.images.errors import naming
@@ -224,8 +226,8 @@ class Restoring:
         "unix:PATH" or "HOST:PORT"; the default is a Unix socket for this user. An address that
         other machines reach requires `allow_remote`. A read of damaged data fails with EIO.
         """
-        from gateway.api.backup_serve import serve
         from gateway.backup.hold import held
+        from gateway.backup.operations.serve import serve
         from gateway.daemon.run_folder import user_socket
         from gateway.nbd.nbdkit import parse_nbd
 
@@ -285,14 +287,14 @@ class Restoring:
         streams: int,
         monitor: Monitor,
     ) -> Restored:
-        from gateway.api.restore import restore_whole
-        from gateway.api.restore_lazy import lazy_endpoint, restore_lazily
+        from gateway.backup.operations.restore import restore_whole
+        from gateway.backup.operations.restore_lazy import lazy_endpoint, restore_lazily
 
         cluster, path = self._session.cluster, volume_path(new)
         if begun is not None:
             if begun.path == path:
                 lazy = True  # clients may be using the volume
-            elif all(w.volume != begun.path for w in restore_state.waiting(cluster.status())):
+            elif all(w.volume != begun.path for w in restores.waiting(cluster.status())):
                 raise BusyError(
                     "another process is restoring the volume",
                     context={"volume": path},

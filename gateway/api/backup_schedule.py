@@ -13,12 +13,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from gateway import cancellation
-from gateway.api.backup_results import CreatedBackup
 from gateway.api.backups import STREAMS, Backups
-from gateway.api.names import MARK, volume_path
-from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
-from gateway.api.retention import parse_keep
 from gateway.api.volumes import walk
+from gateway.backup.operations.results import CreatedBackup
+from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.errors import (
     CopygateError,
     InvalidArgumentError,
@@ -28,12 +26,14 @@ from gateway.errors import (
 )
 from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.units import format_size, parse_period
+from gateway.volumes.names import MARK, volume_path
+from gateway.volumes.retention import parse_keep
 
 if TYPE_CHECKING:
     from datetime import datetime
     from threading import Event
 
-    from gateway.api.session import Session
+    from gateway.base.session import Session
     from gateway.client.mds import Volume
 
 MAX_AGE = "36h"
@@ -138,7 +138,7 @@ def _named_groups(job: BackupJob) -> list[tuple[str, ...]]:
 
 class _Run:
     def __init__(self, session: Session, job: BackupJob, monitor: Monitor) -> None:
-        from gateway.api.backup_metrics import MetricsFile  # noqa: PLC0415 - slow import
+        from gateway.backup.operations.metrics import MetricsFile  # noqa: PLC0415 - slow import
 
         self._groups = _named_groups(job)
         job = replace(job, exclude=tuple(job.exclude))
@@ -217,7 +217,7 @@ class _Run:
         }
 
     def _is_excluded(self, path: str) -> bool:
-        from gateway.api.replication_transfer import FOLDER  # noqa: PLC0415 - slow import
+        from gateway.transfer.replication import FOLDER  # noqa: PLC0415 - slow import
 
         omitted = [FOLDER, *(volume_path(pattern).rstrip("/") for pattern in self._job.exclude)]
         return any(fnmatchcase(path, p) or fnmatchcase(path, f"{p}/*") for p in omitted)

@@ -13,26 +13,26 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from gateway import cancellation
-from gateway.api.backup_find import find, overdue, select
 from gateway.api.backup_restoring import STREAMS, STREAMS_MAX, Restoring, check_start
-from gateway.api.backup_results import (
+from gateway.backup.operations.find import find, overdue, select
+from gateway.backup.operations.results import (
     BackupInfo,
     CreatedBackup,
     Pruned,
     Verification,
     backup_info,
 )
-from gateway.api.names import MARK, listed, volume_path
-from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
-from gateway.api.retention import parse_keep
+from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.errors import InvalidArgumentError
 from gateway.units import format_size, parse_period, parse_size
+from gateway.volumes.names import MARK, listed, volume_path
+from gateway.volumes.retention import parse_keep
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from threading import Event
 
-    from gateway.api.backup_create import Job
+    from gateway.backup.operations.create import Job
 
 __all__ = ["DAY_S", "RATE_MIN", "STREAMS", "STREAMS_MAX", "Backups"]
 
@@ -140,7 +140,7 @@ class Backups(Restoring):
         `deep` also reads all data and compares the checksums. Damage does not raise an error: test
         `ok` in the result. It is recorded at the target, so that new backups do not inherit it.
         """
-        from gateway.api.backup_verify import verify
+        from gateway.backup.operations.verify import verify
 
         monitor = Monitor(progress, cancel)
         check_start(streams, monitor)
@@ -170,7 +170,7 @@ class Backups(Restoring):
         volume is unknown, and InvalidArgumentError if a volume name is ambiguous; nothing is
         deleted then.
         """
-        from gateway.api.backup_prune import Policy, prune
+        from gateway.backup.operations.prune import Policy, prune
 
         if keep_last is not None and keep_last < 1:
             raise InvalidArgumentError(f"--keep-last must be at least 1, not {keep_last}")
@@ -188,7 +188,7 @@ class Backups(Restoring):
     def _job(
         self, names: Sequence[str], streams: int, rate: int | str, full: bool, monitor: Monitor
     ) -> Job:
-        from gateway.api.backup_create import Job
+        from gateway.backup.operations.create import Job
 
         limit = parse_size(str(rate))
         if 0 < limit < RATE_MIN:

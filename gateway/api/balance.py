@@ -6,7 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.units import parse_size
 
 if TYPE_CHECKING:

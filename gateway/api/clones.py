@@ -14,14 +14,14 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from gateway import cancellation
-from gateway.api.names import torn_warning, volume_path
-from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
-from gateway.api.session import Session
-from gateway.api.timeouts import STORE_TIMEOUT
 from gateway.api.volumes import VolumeInfo, volume_info
-from gateway.backup.streams import Rate, parallel
+from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
+from gateway.base.session import Session
+from gateway.base.streams import Rate, parallel
+from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import InvalidArgumentError
 from gateway.units import parse_size
+from gateway.volumes.names import torn_warning, volume_path
 
 PIECE = 1 << 20
 """Bytes that are read and written at a time."""

@@ -7,8 +7,7 @@ import contextlib
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from gateway.api.loop import wait
-from gateway.api.names import volume_path
+from gateway.base.loop import wait
 from gateway.errors import (
     AccessError,
     BusyError,
@@ -18,6 +17,7 @@ from gateway.errors import (
 )
 from gateway.unfinished import LAZY_RESTORE, explain
 from gateway.units import format_size
+from gateway.volumes.names import volume_path
 
 if TYPE_CHECKING:
     from gateway.client.mds import MdsClient, Snapshot, SnapshotPage, Volume, Volumes

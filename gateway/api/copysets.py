@@ -11,12 +11,12 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, TypeAlias
 
 from gateway import cancellation
-from gateway.api.names import listed
-from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
-from gateway.api.results import json_key
-from gateway.api.session import Session
+from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
+from gateway.base.results import json_key
+from gateway.base.session import Session
 from gateway.errors import DeadlineError, InvalidArgumentError, NotFoundError, UnavailableError
 from gateway.units import format_size
+from gateway.volumes.names import listed
 
 if TYPE_CHECKING:
     from gateway.proto.cluster_pb2 import ChangeStatus, CopysetStatus, MemberStatus

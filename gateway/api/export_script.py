@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from gateway.api.cluster import Cluster
-from gateway.api.results import json_key
+from gateway.base.results import json_key
 from gateway.errors import InvalidArgumentError, NotFoundError, StorageError
 from gateway.iscsi import connect_script as scripts
 from gateway.iscsi import records

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from gateway.api.cluster import Cluster
-from gateway.api.results import NOT_IN_JSON
+from gateway.base.results import NOT_IN_JSON
 from gateway.errors import CopygateError, NotFoundError
 
 if TYPE_CHECKING:

@@ -10,17 +10,17 @@ from pathlib import Path
 from typing import Any
 
 from gateway.api import export_script, export_state
-from gateway.api.export_records import put_change, remove_export
 from gateway.api.export_script import ConnectScript
 from gateway.api.export_state import ExportList
-from gateway.api.iscsi_gateway import default_gateway
-from gateway.api.names import listed, volume_path
-from gateway.api.results import OMIT_IF_NONE
-from gateway.api.session import Session
+from gateway.base.results import OMIT_IF_NONE
+from gateway.base.session import Session
 from gateway.errors import CopygateError, InvalidArgumentError, NotFoundError, UnavailableError
 from gateway.iscsi import control, records, rules
+from gateway.iscsi.export_records import put_change, remove_export
+from gateway.iscsi.host import default_gateway
 from gateway.iscsi.plan import Account
 from gateway.units import parse_size
+from gateway.volumes.names import listed, volume_path
 
 GATEWAY_PATIENCE_S = 3.0
 

@@ -14,14 +14,12 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, TypeAlias
 
 from gateway import cancellation
-from gateway.api import volume_pools
 from gateway.api.cluster import DEFAULT_POOL
-from gateway.api.names import MARK, volume_path
-from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
-from gateway.api.results import OMIT_IF_NONE
-from gateway.api.session import Session
-from gateway.api.timeouts import STORE_TIMEOUT
-from gateway.api.writing import open_for_writing
+from gateway.backup.operations import volume_pools
+from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
+from gateway.base.results import OMIT_IF_NONE
+from gateway.base.session import Session
+from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import BusyError, CopygateError, ExistsError, InvalidArgumentError, NoSpaceError
 from gateway.images import formats, target
 from gateway.images import volume as volume_io
@@ -30,6 +28,8 @@ from gateway.images.errors import naming
 from gateway.images.source import check_source, open_source
 from gateway.unfinished import IMPORT
 from gateway.units import format_size
+from gateway.volumes.names import MARK, volume_path
+from gateway.volumes.writing import open_for_writing
 
 if TYPE_CHECKING:
     from gateway import core

@@ -17,11 +17,11 @@ from typing import TYPE_CHECKING, TypeVar
 
 from google.protobuf.message import Message
 
-from gateway.api.loop import wait
-from gateway.api.names import listed
-from gateway.api.progress import Monitor, NoticeCallback
-from gateway.api.results import OMIT_IF_NONE
-from gateway.api.session import Session
+from gateway.base import token as token_text
+from gateway.base.loop import wait
+from gateway.base.progress import Monitor, NoticeCallback
+from gateway.base.results import OMIT_IF_NONE
+from gateway.base.session import Session
 from gateway.client import join as join_client
 from gateway.daemon import run_folder
 from gateway.errors import (
@@ -37,8 +37,8 @@ from gateway.proto import security_pb2 as sec
 from gateway.rpc import resolve
 from gateway.rpc.endpoint import Endpoint, parse_endpoint
 from gateway.security import certificates, directory, identity
-from gateway.security import token as token_text
 from gateway.security.identity import Identity
+from gateway.volumes.names import listed
 
 if TYPE_CHECKING:
     from gateway.client.security import SecurityClient
@@ -123,7 +123,7 @@ def as_uint32(value: int) -> int:
 
 def call(session: Session, method: str, request: Message, kind: type[M]) -> M:
     """Calls the MDS's SecurityService with the session's identity."""
-    from gateway.security import renewal  # noqa: PLC0415 - imports gRPC
+    from gateway.base import renewal  # noqa: PLC0415 - imports gRPC
 
     address, caller = session.grpc_address, identity.find(session.identity)
     if caller is not None:
@@ -146,7 +146,7 @@ def _with_client(
 
 def renew(session: Session, own: Identity) -> LocalIdentity:
     """Renews an identity now. Through the MDS's Unix socket this also works after its expiry."""
-    from gateway.security import renewal  # noqa: PLC0415 - imports gRPC
+    from gateway.base import renewal  # noqa: PLC0415 - imports gRPC
 
     directory.prepare(own.directory)
     _with_client(
@@ -157,7 +157,7 @@ def renew(session: Session, own: Identity) -> LocalIdentity:
 
 def take_authority(own: Identity, authority: bytes) -> None:
     """Stores a renewed authority, if the directory is writable. Otherwise a renewal brings it."""
-    from gateway.security import renewal  # noqa: PLC0415 - imports gRPC
+    from gateway.base import renewal  # noqa: PLC0415 - imports gRPC
 
     with contextlib.suppress(BusyError, OSError):
         wait(renewal.store(own, own.read(), authority, None))

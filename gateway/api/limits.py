@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal, TypedDict, Unpack, cast
 
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.errors import InvalidArgumentError
 from gateway.limits import BURST_SECONDS_DEFAULT, KINDS, problem, title
 from gateway.units import parse_size

@@ -8,10 +8,8 @@ from dataclasses import dataclass, replace
 from threading import Event
 
 from gateway import cancellation
-from gateway.api import faults, health
-from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
-from gateway.api.session import Session
-from gateway.api.status import Pool
+from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
+from gateway.base.session import Session
 from gateway.errors import (
     BusyError,
     DeadlineError,
@@ -19,6 +17,8 @@ from gateway.errors import (
     NotFoundError,
     UnavailableError,
 )
+from gateway.health import faults, health
+from gateway.health.status import Pool
 from gateway.proto import pools_pb2
 from gateway.redundancy import REPLICAS_MAX, two_replicas_warning
 

@@ -7,11 +7,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import timedelta
 
-from gateway.api import balance, faults, health, restore_state
+from gateway.api import balance
 from gateway.api.copysets import Copysets
-from gateway.api.faults import Problem
-from gateway.api.session import Session
-from gateway.api.status import Status
+from gateway.base.session import Session
+from gateway.health import faults, health, restores
+from gateway.health.faults import Problem
+from gateway.health.status import Status
 from gateway.units import format_period
 
 __all__ = ["SHOWN", "SLOW", "UNEVEN", "Problem", "Report", "check"]
@@ -42,7 +43,7 @@ def _problems(session: Session, status: Status) -> Iterator[Problem]:
     yield from faults.find(status)
     if status.copysets.leaderless or status.copysets.degraded:
         yield from _copysets(session)
-    restores = [restore_state.describe(restore) for restore in status.waiting_restores]
+    restores = [restores.describe(restore) for restore in status.waiting_restores]
     hints = {"; ".join(parts): parts for parts in restores}
     for warning in status.warnings:
         what, hint = hints.get(warning, (warning, None))

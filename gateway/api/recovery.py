@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from gateway import cancellation
-from gateway.api.progress import Monitor, NoticeCallback
-from gateway.api.session import Session
+from gateway.base.progress import Monitor, NoticeCallback
+from gateway.base.session import Session
 from gateway.errors import CopygateError
 
 if TYPE_CHECKING:

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING
 from gateway import cancellation
 from gateway.api.cluster import Cluster
 from gateway.api.copysets import describe
-from gateway.api.progress import Monitor
-from gateway.api.session import Session
+from gateway.base.progress import Monitor
+from gateway.base.session import Session
 from gateway.chunkserver import rejoin as directory
 from gateway.chunkserver.identity import Identity
 from gateway.daemon.folder import exclusive

@@ -12,19 +12,8 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from gateway import cancellation
-from gateway.api.names import MARK, volume_path
-from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
-from gateway.api.replication_transfer import (
-    FOLDER,
-    PART,
-    Site,
-    Transfer,
-    replica_path,
-    states,
-    taken,
-)
-from gateway.api.results import NOT_IN_JSON
-from gateway.api.retention import parse_keep
+from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
+from gateway.base.results import NOT_IN_JSON
 from gateway.errors import (
     AccessError,
     ExistsError,
@@ -33,13 +22,24 @@ from gateway.errors import (
     UnavailableError,
 )
 from gateway.security.identity import find
+from gateway.transfer.replication import (
+    FOLDER,
+    PART,
+    Site,
+    Transfer,
+    replica_path,
+    states,
+    taken,
+)
 from gateway.units import parse_size
+from gateway.volumes.names import MARK, volume_path
+from gateway.volumes.retention import parse_keep
 
 if TYPE_CHECKING:
     from threading import Event
 
     from gateway.api.cluster import Cluster
-    from gateway.api.session import Session
+    from gateway.base.session import Session
     from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 
 CLOCK_SKEW_S = 300

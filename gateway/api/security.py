@@ -19,12 +19,11 @@ from google.protobuf.message import Message
 from gateway import cancellation
 from gateway.api import join
 from gateway.api.join import TOKEN_LIFETIME_S, LocalIdentity, Token, TokenDraft
-from gateway.api.loop import wait
-from gateway.api.names import listed
-from gateway.api.progress import Monitor, NoticeCallback
-from gateway.api.results import to_json
-from gateway.api.session import Session
 from gateway.api.users import Users
+from gateway.base.loop import wait
+from gateway.base.progress import Monitor, NoticeCallback
+from gateway.base.results import to_json
+from gateway.base.session import Session
 from gateway.client import join as join_client
 from gateway.daemon import run_folder
 from gateway.errors import (
@@ -41,6 +40,7 @@ from gateway.rpc import resolve
 from gateway.rpc.endpoint import Endpoint, parse_endpoint
 from gateway.security import certificates, directory, identity
 from gateway.security.identity import ANY
+from gateway.volumes.names import listed
 
 MACHINE_ROLES = ("chunkserver", "gateway")
 PATIENCE_S = 15.0

@@ -13,17 +13,17 @@ from typing import TYPE_CHECKING
 
 from gateway import cancellation
 from gateway.api.cluster import RECYCLE_BIN, Cluster
-from gateway.api.names import MARK, volume_path
-from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
-from gateway.api.results import json_key
-from gateway.api.retention import parse_keep
-from gateway.api.rollback import roll_back
-from gateway.api.session import Session
-from gateway.api.usage import held_alone
 from gateway.api.volumes import DEPTH_MAX
 from gateway.backup.layout import union
+from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
+from gateway.base.results import json_key
+from gateway.base.session import Session
 from gateway.errors import InvalidArgumentError, NotFoundError
+from gateway.transfer.rollback import roll_back
 from gateway.units import parse_period
+from gateway.volumes.names import MARK, volume_path
+from gateway.volumes.retention import parse_keep
+from gateway.volumes.usage import held_alone
 
 if TYPE_CHECKING:
     from gateway.client.mds import Snapshot

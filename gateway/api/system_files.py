@@ -10,10 +10,10 @@ from dataclasses import dataclass, field, replace
 from importlib import metadata
 from pathlib import Path
 
-from gateway.api.names import listed
-from gateway.api.results import NOT_IN_JSON
+from gateway.base.results import NOT_IN_JSON
 from gateway.daemon.child import package_folder
 from gateway.errors import ConfigError, ExistsError, NotFoundError, UnsupportedError
+from gateway.volumes.names import listed
 
 CONFIGURATION = "copygate.toml"
 MOUNT_HELPERS = ("mount.copygate", "mount.fuse.copygate")

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, BinaryIO
 
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.errors import ConfigError
 from gateway.redundancy import two_replicas_warning
 from gateway.textfile import read_text

@@ -13,12 +13,12 @@ from google.protobuf.message import Message
 
 from gateway.api import join
 from gateway.api.join import TOKEN_LIFETIME_S, LocalIdentity, Token, TokenDraft
-from gateway.api.names import volume_path
-from gateway.api.results import OMIT_IF_NONE
-from gateway.api.session import Session
+from gateway.base.results import OMIT_IF_NONE
+from gateway.base.session import Session
 from gateway.errors import ExistsError, InvalidArgumentError
 from gateway.proto import security_pb2 as sec
 from gateway.security import directory, identity
+from gateway.volumes.names import volume_path
 
 
 @dataclass(frozen=True, slots=True)

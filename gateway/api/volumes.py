@@ -16,17 +16,17 @@ from gateway import cancellation
 from gateway.api import copysets
 from gateway.api.cluster import Cluster
 from gateway.api.limits import Limit, limits_of
-from gateway.api.move_result import MoveResult
-from gateway.api.names import MARK, volume_path
-from gateway.api.progress import Monitor, NoticeCallback, ProgressCallback
-from gateway.api.results import OMIT_IF_NONE, json_key
-from gateway.api.session import Session
-from gateway.api.timeouts import STORE_TIMEOUT
-from gateway.api.usage import used_bytes
 from gateway.api.volume_file import VolumeFile
-from gateway.api.writing import open_for_writing
+from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
+from gateway.base.results import OMIT_IF_NONE, json_key
+from gateway.base.session import Session
+from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import BusyError, InvalidArgumentError, NotFoundError
+from gateway.transfer.move_result import MoveResult
 from gateway.units import format_size, parse_size
+from gateway.volumes.names import MARK, volume_path
+from gateway.volumes.usage import used_bytes
+from gateway.volumes.writing import open_for_writing
 
 if TYPE_CHECKING:
     from threading import Event
@@ -229,7 +229,7 @@ class Volumes:
         After a failure or cancellation the volume is unchanged, and the same call resumes. Raises
         BusyError if clones depend on the volume, and NoSpaceError if it does not fit the pool.
         """
-        from gateway.api.move import Move  # noqa: PLC0415 - slow import
+        from gateway.transfer.move import Move  # noqa: PLC0415 - slow import
 
         if not pool:
             raise InvalidArgumentError("the name of the pool is empty")
@@ -239,7 +239,7 @@ class Volumes:
 
     def cancel_move(self, name: str) -> VolumeInfo:
         """Gives up a move and frees the space that it uses. Does nothing if there is no move."""
-        from gateway.api.move import cancel  # noqa: PLC0415 - slow import
+        from gateway.transfer.move import cancel  # noqa: PLC0415 - slow import
 
         cancel(self._session.cluster, volume_path(name))
         return self.get(name)

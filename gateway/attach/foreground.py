@@ -10,13 +10,13 @@ import os
 import threading
 from collections.abc import Callable
 
-from gateway.api.session import Session
 from gateway.attach.device import Device
 from gateway.attach.kernel import Kernel
 from gateway.attach.manager import Attached, await_link, describe
 from gateway.attach.notes import make_folder_of
 from gateway.attach.request import Request
 from gateway.attach.supervisor import attach_patiently, supervise
+from gateway.base.session import Session
 from gateway.daemon.folder import hold
 from gateway.daemon.lifecycle import take_notify_socket, tell_ready, unblock_stop_signals
 from gateway.errors import BusyError, CopygateError
@@ -75,7 +75,7 @@ def _renew_in_background(session: Session, identity: identities.Identity | None)
     """A device can stay attached for longer than a certificate is valid."""
     if identity is None:
         return
-    from gateway.security.renewal import keep_renewed  # noqa: PLC0415 - imports gRPC
+    from gateway.base.renewal import keep_renewed  # noqa: PLC0415 - imports gRPC
 
     try:
         renewal = keep_renewed(identity, session.grpc_address)

@@ -19,10 +19,10 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import IO
 
-from gateway.api.progress import Monitor
-from gateway.api.session import Session
 from gateway.attach.notes import make_folder_of
 from gateway.attach.request import Request
+from gateway.base.progress import Monitor
+from gateway.base.session import Session
 from gateway.errors import BusyError, CopygateError
 from gateway.rpc.endpoint import Endpoint
 from gateway.security import identity as identities

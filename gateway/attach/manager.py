@@ -18,8 +18,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
-from gateway.api.progress import Monitor
-from gateway.api.session import Session
 from gateway.attach import launch, supervisor
 from gateway.attach.device import Device, Way, devices, find
 from gateway.attach.kernel import Kernel, take_name
@@ -27,6 +25,8 @@ from gateway.attach.notes import folder_of, trouble_of
 from gateway.attach.request import Request
 from gateway.attach.supervisor import Attachment, end_supervisor, supervisor_of
 from gateway.attach.use import mounted_at, unused, users_of
+from gateway.base.progress import Monitor
+from gateway.base.session import Session
 from gateway.errors import CopygateError
 from gateway.nbd.client import Connection
 from gateway.nbd.tls import Tls

@@ -6,10 +6,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-from gateway.api.session import Session
 from gateway.attach.device import Device, Way, find
 from gateway.attach.notes import is_encrypted
 from gateway.attach.supervisor import Attachment, supervisor_of
+from gateway.base.session import Session
 from gateway.daemon.run_folder import belongs_to_other, folders, named_folder, socket_name, stores
 from gateway.errors import (
     BusyError,

@@ -14,11 +14,11 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from gateway.daemon.audit import AuditLog
 from gateway.errors import CopygateError
 from gateway.rpc.frame import EINTERNAL, ERPCAUTH
 from gateway.rpc.service import Peer, RpcError
 from gateway.security import scope
-from gateway.security.audit import AuditLog
 from gateway.security.identity import Identity, plain_roles
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from gateway.backup.hold import REPEAT_S, held
 from gateway.backup.layout import Piece, Source
 from gateway.backup.repository import Backup, Repository
-from gateway.backup.streams import parallel
+from gateway.base.streams import parallel
 from gateway.errors import NotFoundError, StorageError
 
 if TYPE_CHECKING:

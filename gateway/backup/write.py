@@ -17,8 +17,8 @@ from gateway.backup import layout
 from gateway.backup.layout import Part, Piece, Range
 from gateway.backup.records import Backup, Origin, Plan
 from gateway.backup.repository import Repository
-from gateway.backup.streams import Rate, parallel
 from gateway.backup.turns import Turns
+from gateway.base.streams import Rate, parallel
 from gateway.errors import AccessError, NotFoundError, StorageError
 
 if TYPE_CHECKING:

@@ -11,9 +11,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from gateway.daemon import background
+from gateway.daemon import audit, background
 from gateway.errors import ConfigError, reason_of
-from gateway.security import audit
 from gateway.security.identity import ANY, NONE, VARIABLE, Identity, find
 
 if TYPE_CHECKING:
@@ -72,7 +71,7 @@ class Access:
 
     def start(self, mds_grpc: str) -> None:
         """Begins to renew the certificate and to write the audit log."""
-        from gateway.security.renewal import keep_renewed  # noqa: PLC0415 - imports gRPC
+        from gateway.base.renewal import keep_renewed  # noqa: PLC0415 - imports gRPC
 
         self._uses_tls = not mds_grpc.startswith("unix:")
         self._tasks = [
@@ -82,7 +81,7 @@ class Access:
 
     async def usable(self) -> None:
         """After `start`, waits while the MDS would refuse the identity for its dates."""
-        from gateway.security import renewal  # noqa: PLC0415 - imports gRPC
+        from gateway.base import renewal  # noqa: PLC0415 - imports gRPC
 
         while self._uses_tls and renewal.awaits_repair(self._identity):  # noqa: ASYNC110 - files
             await asyncio.sleep(renewal.RETRY_S)

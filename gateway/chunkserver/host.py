@@ -49,6 +49,7 @@ from gateway.errors import (
     UnavailableError,
     reason_of,
 )
+from gateway.health.space import describe_space
 from gateway.proto import cluster_pb2
 from gateway.rpc.endpoint import UNIX_PORT, parse_endpoint
 
@@ -425,7 +426,7 @@ class Host:
             self._chores = background.start(self._do_chores(response), "the task for MDS requests")
 
     def _tell_space(self, space: cluster_pb2.SpaceReport) -> None:
-        said = reports.describe_space(space)
+        said = describe_space(space)
         if said == self._space_said:
             return
         self._space_said = said

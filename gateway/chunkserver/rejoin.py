@@ -13,9 +13,9 @@ from pathlib import Path
 
 from gateway.chunkserver.files import replace, sync_folder
 from gateway.chunkserver.identity import FILE, Identity, encode
+from gateway.daemon import audit
 from gateway.errors import ConfigError, InvalidArgumentError
 from gateway.proto import cluster_pb2 as cl
-from gateway.security import audit
 
 MARK = "rejoin"
 FORMAT = "format"

@@ -97,12 +97,3 @@ def space_report(stats: Stats) -> cl.SpaceReport:
         free_inodes=stats.free_inodes,
         total_inodes=stats.total_inodes,
     )
-
-
-def describe_space(space: cl.SpaceReport) -> str:
-    """What is short, in a few words; empty if nothing is."""
-    if space.shortage == cl.SpaceReport.INODES:
-        return "full: no inodes left"
-    if space.shortage == cl.SpaceReport.SPACE:
-        return "full"
-    return "nearly full" if space.nearly_full else ""

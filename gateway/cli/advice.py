@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The former location of gateway.api.advice, whose functions took the status as a dictionary."""
+"""The former location of gateway.health.advice, whose functions took the status as a dictionary."""
 
 from collections.abc import Callable
 from typing import Any
 
-from gateway.api import advice
-from gateway.api.from_json import from_json
-from gateway.api.status import Status
+from gateway.base.from_json import from_json
+from gateway.health import advice
+from gateway.health.status import Status
 
 
 def _adapt(function: Callable[[Status], Any]) -> Callable[[dict[str, Any]], Any]:

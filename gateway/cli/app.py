@@ -20,12 +20,12 @@ import click
 from click.core import ParameterSource
 from click.shell_completion import CompletionItem
 
-from gateway.api.names import volume_path as volume_path  # noqa: PLC0414 - its former location
-from gateway.api.results import to_json
-from gateway.api.session import Session
+from gateway.base.results import to_json
+from gateway.base.session import Session
 from gateway.errors import CopygateError, InvalidArgumentError
 from gateway.security.identity import VARIABLE as IDENTITY_VARIABLE
 from gateway.units import parse_period, parse_size
+from gateway.volumes.names import volume_path as volume_path  # noqa: PLC0414 - its former location
 
 if TYPE_CHECKING:
     from rich.console import Console

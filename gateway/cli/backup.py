@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from gateway.api.backup_find import find
-from gateway.api.backup_results import BackupInfo, Pruned, backup_info
 from gateway.api.backups import DAY_S, RATE_MIN, Backups
-from gateway.api.results import to_json
+from gateway.backup.operations.find import find
+from gateway.backup.operations.results import BackupInfo, Pruned, backup_info
 from gateway.backup.streams import end_at_once, yield_processor
+from gateway.base.results import to_json
 from gateway.cli import backup_restore, backup_schedule
 from gateway.cli.app import PERIOD, SIZE, VOLUME, App, pass_app, table
 from gateway.cli.backup_options import on_target, streams_option

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The former location of gateway.api.backup_plan."""
+"""The former location of gateway.backup.operations.plan."""
 
-from gateway.api.backup_plan import begin, changes, delete_older
+from gateway.backup.operations.plan import begin, changes, delete_older
 
 __all__ = ["begin", "changes", "delete_older"]

@@ -9,8 +9,8 @@ from typing import Any
 
 import click
 
-from gateway.api.backup_results import ExportedBackup, Restored, ServedBackup
 from gateway.api.backups import Backups
+from gateway.backup.operations.results import ExportedBackup, Restored, ServedBackup
 from gateway.cli.app import SIZE, VOLUME, App, pass_app
 from gateway.cli.backup_options import on_target, streams_option
 from gateway.cli.image import format_option, image_argument, is_standard_output

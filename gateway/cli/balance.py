@@ -8,7 +8,7 @@ import click
 from gateway.api import problems
 from gateway.api.balance import Balance, configure
 from gateway.api.copysets import Copysets
-from gateway.api.results import to_json
+from gateway.base.results import to_json
 from gateway.cli.app import SIZE, App, pairs, pass_app, table
 from gateway.cli.security import init, renew_authority, secure, token
 from gateway.cli.status import FAILING, status

@@ -9,10 +9,10 @@ from typing import Any
 import click
 
 from gateway import cancellation
-from gateway.api.names import volume_path
-from gateway.api.writing import open_for_writing
 from gateway.cli.app import SIZE, VOLUME, App, pairs, pass_app
 from gateway.units import format_rate, format_size
+from gateway.volumes.names import volume_path
+from gateway.volumes.writing import open_for_writing
 
 WRITES = ("write", "randwrite", "randrw")
 

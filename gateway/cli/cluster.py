@@ -8,7 +8,7 @@ import dataclasses
 from collections.abc import Iterator
 
 from gateway.api.cluster import OVERCOMMIT_MAX, RECYCLE_BIN, Cluster
-from gateway.api.session import Session
+from gateway.base.session import Session
 
 __all__ = ["OVERCOMMIT_MAX", "RECYCLE_BIN", "Cluster", "connect"]
 

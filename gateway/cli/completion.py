@@ -10,10 +10,10 @@ import click
 from click.shell_completion import get_completion_class
 
 from gateway import config
-from gateway.api.names import SNAPSHOTS_OF as SNAPSHOTS_OF  # noqa: PLC0414 - its former location
-from gateway.api.names import matching_names
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.errors import CopygateError
+from gateway.volumes.names import SNAPSHOTS_OF as SNAPSHOTS_OF  # noqa: PLC0414 - its former location
+from gateway.volumes.names import matching_names
 
 PATIENCE_S = 1.0
 

@@ -9,7 +9,7 @@ import click
 
 from gateway.api import copysets as api
 from gateway.api.copysets import Copysets
-from gateway.api.results import to_json
+from gateway.base.results import to_json
 from gateway.cli.app import App, pairs, pass_app, table
 from gateway.errors import InvalidArgumentError
 

@@ -3,7 +3,7 @@
 
 from gateway.api import clones
 from gateway.api.clones import LET_GO_S, PARALLEL, PIECE, POLL_S
-from gateway.api.progress import Monitor
+from gateway.base.progress import Monitor
 from gateway.cli.app import App
 from gateway.cli.progress import progress_bar
 

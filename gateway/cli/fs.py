@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from gateway.api.progress import Monitor
+from gateway.base.progress import Monitor
 from gateway.cli import fs_backup, fs_mount, fs_serve, fs_trash
 from gateway.cli.app import PERIOD, SIZE, App, pairs, pass_app, table
 from gateway.cli.fs_options import OrNone, place_options, printable

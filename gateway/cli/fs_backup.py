@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from gateway.api.progress import Monitor
+from gateway.base.progress import Monitor
 from gateway.cli.app import App, pass_app, table
 from gateway.cli.fs_options import Command, place_options
 from gateway.cli.progress import progress_bar

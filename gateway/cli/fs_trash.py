@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from gateway.api.progress import Monitor
+from gateway.base.progress import Monitor
 from gateway.cli.app import PERIOD, App, pass_app
 from gateway.cli.fs_options import printable
 from gateway.cli.progress import progress_bar

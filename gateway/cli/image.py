@@ -15,9 +15,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from gateway.api.names import volume_path
-from gateway.api.progress import Monitor
-from gateway.api.timeouts import STORE_TIMEOUT as STORE_TIMEOUT  # noqa: PLC0414
+from gateway.base.progress import Monitor
+from gateway.base.timeouts import STORE_TIMEOUT as STORE_TIMEOUT  # noqa: PLC0414
 from gateway.cli.app import VOLUME, App, pass_app
 from gateway.cli.progress import progress_bar
 from gateway.errors import CopygateError, InvalidArgumentError
@@ -27,6 +26,7 @@ from gateway.images.qemu import run_json as run_json  # noqa: PLC0414
 from gateway.images.qemu import tool
 from gateway.nbd.nbdkit import plugin_environment
 from gateway.units import format_size
+from gateway.volumes.names import volume_path
 
 if TYPE_CHECKING:
     from gateway.api.images import ImageCopy

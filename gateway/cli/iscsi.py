@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from gateway.api.iscsi_gateway import access_of, default_gateway, running
 from gateway.cli import iscsi_list
 from gateway.cli.app import SIZE, VOLUME, App, pass_app, setup_log, table, timeout_option
 from gateway.cli.daemons import METRICS, metrics_endpoint
 from gateway.cli.iscsi_connect import connect_script
 from gateway.daemon.folder import exclusive, make_folder
 from gateway.daemon.lifecycle import Stopper, run_daemon
+from gateway.iscsi.host import access_of, default_gateway, running
 from gateway.units import format_size
 
 if TYPE_CHECKING:

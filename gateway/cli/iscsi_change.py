@@ -11,10 +11,10 @@ import sys
 from pathlib import Path
 
 from gateway import textfile
-from gateway.api.export_records import CHANGE_TRIES, put_change, remove_export
-from gateway.api.iscsi_gateway import access_of
 from gateway.errors import InvalidArgumentError
 from gateway.iscsi import rules
+from gateway.iscsi.export_records import CHANGE_TRIES, put_change, remove_export
+from gateway.iscsi.host import access_of
 from gateway.iscsi.plan import Account
 
 # Also the names that earlier releases defined here.

@@ -5,11 +5,11 @@ from __future__ import annotations
 
 import click
 
-from gateway.api.move_result import MoveResult
 from gateway.api.volumes import Volumes
 from gateway.cli.app import SIZE, VOLUME, App, pass_app
 from gateway.cli.progress import progress_bar
 from gateway.cli.rollback import printed_notes
+from gateway.transfer.move_result import MoveResult
 from gateway.units import format_size
 
 

@@ -7,7 +7,7 @@ import contextlib
 import os
 from collections.abc import Iterator
 
-from gateway.api.progress import Progress, ProgressCallback
+from gateway.base.progress import Progress, ProgressCallback
 from gateway.cli.app import App, console
 
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The former location of gateway.api.replication_transfer."""
+"""The former location of gateway.transfer.replication."""
 
-from gateway.api.replication_transfer import (
+from gateway.transfer.replication import (
     FOLDER,
     NAME,
     NOTE_S,
@@ -17,7 +17,7 @@ from gateway.api.replication_transfer import (
     states,
     taken,
 )
-from gateway.api.replication_transfer import Transfer as Replication
+from gateway.transfer.replication import Transfer as Replication
 
 ZEROES = 1 << 30
 

@@ -8,13 +8,13 @@ import time
 
 import click
 
-from gateway.api.names import volume_path
 from gateway.api.replication import Replicated, Replication, destination, keep_rules
 from gateway.backup.streams import end_at_once, yield_processor
 from gateway.cli.app import PERIOD, SIZE, VOLUME, App, pass_app, table
 from gateway.cli.progress import progress_bar
 from gateway.errors import CopygateError
 from gateway.units import format_period, format_size
+from gateway.volumes.names import volume_path
 
 log = logging.getLogger(__name__)
 

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The former location of gateway.api.restore_lazy."""
+"""The former location of gateway.backup.operations.restore_lazy."""
 
-from gateway.api import restore_lazy
-from gateway.api.progress import Monitor
-from gateway.api.restore_lazy import POLL_S
 from gateway.backup.layout import Source
+from gateway.backup.operations import restore_lazy
+from gateway.backup.operations.restore_lazy import POLL_S
 from gateway.backup.repository import Backup
+from gateway.base.progress import Monitor
 from gateway.cli.app import App
 from gateway.cli.progress import progress_bar
 

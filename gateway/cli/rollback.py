@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The output of a rollback, and the former location of gateway.api.rollback."""
+"""The output of a rollback, and the former location of gateway.transfer.rollback."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from gateway.api import rollback
-from gateway.api.progress import Monitor
-from gateway.api.rollback import BLOCK, PARALLEL, PIECE, ZEROS
+from gateway.base.progress import Monitor
 from gateway.cli.app import App
 from gateway.cli.progress import progress_bar
+from gateway.transfer import rollback
+from gateway.transfer.rollback import BLOCK, PARALLEL, PIECE, ZEROS
 
 if TYPE_CHECKING:
     from gateway.api.cluster import Cluster

@@ -7,10 +7,10 @@ from collections.abc import Sequence
 
 import click
 
-from gateway.api import scrub as api
-from gateway.api.results import to_json
+from gateway.base.results import to_json
 from gateway.cli.app import App, pass_app, table
 from gateway.cli.status import FAILING, show_bad_blocks
+from gateway.health import scrub as api
 from gateway.units import format_size
 
 POLL_S = api.POLL_S  # formerly defined here

@@ -8,15 +8,15 @@ from typing import Any
 
 import click
 
-from gateway.api import advice, daemons, health
-from gateway.api import scrub as api_scrub
 from gateway.api.cluster import Cluster
-from gateway.api.from_json import from_json
-from gateway.api.results import to_json
-from gateway.api.scrub import Scrub
-from gateway.api.status import Chunkserver, ClientSession, Daemon, FileService, Status
+from gateway.base.from_json import from_json
+from gateway.base.results import to_json
 from gateway.cli.app import App, pairs, pass_app, table
 from gateway.cli.pool import show_pools
+from gateway.health import advice, daemons, health
+from gateway.health import scrub as api_scrub
+from gateway.health.scrub import Scrub
+from gateway.health.status import Chunkserver, ClientSession, Daemon, FileService, Status
 from gateway.units import format_size
 
 FAILING = 1

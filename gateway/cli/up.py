@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from gateway.api.results import to_json
+from gateway.base.results import to_json
 from gateway.cli.app import SIZE, App, pass_app, quiet_start, setup_log, timeout_option
 from gateway.cli.daemons import (
     BACKLOG,

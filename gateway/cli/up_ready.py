@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from gateway.api.results import to_json
+from gateway.base.results import to_json
 from gateway.cli.daemons import REACHED
 from gateway.standalone.ready import Disk as Disk  # noqa: PLC0414 - its former location
 from gateway.standalone.ready import describe as describe_servers

@@ -219,8 +219,8 @@ def renew(app: App, watch: bool = False, child: bool = False) -> None:
 
 
 def _watch(app: App, *, child: bool) -> None:
+    from gateway.base.renewal import keep_renewed  # noqa: PLC0415 - imports gRPC
     from gateway.daemon import background, lifecycle  # noqa: PLC0415
-    from gateway.security.renewal import keep_renewed  # noqa: PLC0415 - imports gRPC
 
     own, address = find(app.identity), app.grpc_address
     if own is None:

@@ -19,10 +19,10 @@ import secrets
 from collections.abc import Callable, Iterator
 from typing import TypeVar
 
-from gateway.api.attributes import Attributes, Values
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.client.mds import Volume
 from gateway.errors import ExistsError, InvalidArgumentError, NotFoundError
+from gateway.volumes.attributes import Attributes, Values
 
 _T = TypeVar("_T")
 

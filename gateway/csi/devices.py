@@ -10,13 +10,13 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from gateway.api.session import Session
 from gateway.attach import manager, supervisor
 from gateway.attach.device import Device, Way, find, whole_blocks
 from gateway.attach.kernel import Kernel
 from gateway.attach.notes import folder_of, note_trouble, trouble_of
 from gateway.attach.request import find_server
 from gateway.attach.supervisor import Attachment, Trouble, supervisor_of
+from gateway.base.session import Session
 from gateway.csi.status import PreconditionError
 from gateway.errors import (
     BusyError,

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
-from gateway.api import loop
-from gateway.api.session import Session
 from gateway.attach.device import Way, need_root
+from gateway.base import loop, renewal
+from gateway.base.session import Session
 from gateway.csi import secret, server
 from gateway.csi.catalog import Catalog
 from gateway.csi.controller import Controller
@@ -25,7 +25,6 @@ from gateway.daemon.lifecycle import Stopper
 from gateway.errors import ConfigError
 from gateway.rpc.endpoint import Endpoint
 from gateway.security import identity as identities
-from gateway.security import renewal
 
 log = logging.getLogger("gateway.csi")
 

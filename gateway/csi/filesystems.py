@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.csi.programs import run
 from gateway.csi.status import PreconditionError
 from gateway.errors import CopygateError

@@ -9,10 +9,10 @@ import threading
 import time
 
 from gateway.api.cluster import RECYCLE_BIN
-from gateway.api.names import MARK, volume_path
 from gateway.csi.catalog import FORMATTING, GARBAGE, Catalog, hold_key
 from gateway.daemon.backoff import Backoff
 from gateway.errors import BusyError, CopygateError, NotFoundError
+from gateway.volumes.names import MARK, volume_path
 
 log = logging.getLogger("gateway.csi")
 

@@ -16,10 +16,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import quote
 
+from gateway.base import renewal
 from gateway.client.security import SecurityClient
 from gateway.errors import ConfigError, CopygateError, reason_of
 from gateway.rpc.endpoint import written
-from gateway.security import directory, renewal
+from gateway.security import directory
 from gateway.security.identity import AUTHORITY_FILE, PEM_FILE, Identity
 
 log = logging.getLogger("gateway.csi")

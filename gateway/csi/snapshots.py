@@ -11,7 +11,6 @@ import contextlib
 from collections.abc import Iterator
 
 from gateway.api import snapshots
-from gateway.api.names import MARK
 from gateway.csi import catalog as keys
 from gateway.csi.catalog import GARBAGE, HOLD, SNAPSHOT, Catalog, hold_key
 from gateway.csi.reaper import Reaper
@@ -26,6 +25,7 @@ from gateway.errors import (
 )
 from gateway.proto import csi_pb2 as csi
 from gateway.proto.csi_records_pb2 import SnapshotRecord
+from gateway.volumes.names import MARK
 
 
 class Snapshots:

@@ -6,7 +6,6 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator, Mapping
 
-from gateway.api.names import MARK
 from gateway.client.mds import Volume
 from gateway.csi import arguments
 from gateway.csi import catalog as keys
@@ -18,6 +17,7 @@ from gateway.errors import CopygateError, ExistsError, InvalidArgumentError, Not
 from gateway.proto import csi_pb2 as csi
 from gateway.proto.csi_records_pb2 import PublicationRecord, VolumeRecord
 from gateway.units import format_size
+from gateway.volumes.names import MARK
 
 
 class Volumes:

@@ -14,11 +14,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from gateway.api.progress import Monitor
-from gateway.api.session import Session
 from gateway.backup.seal import Seal, read_key
-from gateway.backup.streams import parallel
 from gateway.backup.target import Target
+from gateway.base.progress import Monitor
+from gateway.base.session import Session
+from gateway.base.streams import parallel
 from gateway.errors import (
     ConfigError,
     InvalidArgumentError,

@@ -7,9 +7,9 @@ import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from gateway.api.progress import Monitor
-from gateway.api.session import Session
-from gateway.backup.streams import parallel
+from gateway.base.progress import Monitor
+from gateway.base.session import Session
+from gateway.base.streams import parallel
 from gateway.fs import layout, structure
 from gateway.fs.data.backend import DamagedError
 from gateway.fs.data.slices import Slices

@@ -11,8 +11,8 @@ import math
 import time
 from typing import Any, Self
 
-from gateway.api import loop
-from gateway.api.session import Session
+from gateway.base import loop
+from gateway.base.session import Session
 from gateway.daemon.backoff import Backoff
 from gateway.errors import (
     AccessError,

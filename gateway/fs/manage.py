@@ -9,7 +9,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.errors import (
     BusyError,
     CopygateError,

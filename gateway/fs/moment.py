@@ -11,7 +11,7 @@ import threading
 from collections.abc import Iterator
 from typing import IO
 
-from gateway.api.progress import Monitor
+from gateway.base.progress import Monitor
 from gateway.errors import BusyError, CopygateError
 from gateway.fs.link import BlockingLink
 from gateway.fs.service.systems import CONTENT

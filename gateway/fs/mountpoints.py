@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.daemon.folder import make_folder
 from gateway.daemon.run_folder import SYSTEM, user_folder, user_socket
 from gateway.errors import BusyError, CopygateError, InvalidArgumentError

@@ -10,14 +10,13 @@ import contextlib
 import re
 from typing import NamedTuple
 
-from gateway.api.attributes import Attributes
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.daemon.run_folder import belongs_to_other
 from gateway.errors import AccessError, ExistsError, InvalidArgumentError, NotFoundError
 from gateway.proto import fs_pb2 as pb
 from gateway.rpc.endpoint import Endpoint, parse_endpoint
 from gateway.security import identity as identities
-from gateway.standalone.filesystems import WANTED
+from gateway.volumes.attributes import FS_WANTED, Attributes
 
 DIRECTORY = "/filesystems"
 SERVICE, CEILINGS = "fs-service", "fs-ceilings"
@@ -70,7 +69,7 @@ def reachable(session: Session, registration: pb.Registration) -> list[Endpoint]
 def request_service(session: Session) -> None:
     """Asks `copygate up` to run a service. Other clusters ignore the request."""
     _create_directory(session, DIRECTORY)
-    Attributes(session, DIRECTORY).change({WANTED: b""})
+    Attributes(session, DIRECTORY).change({FS_WANTED: b""})
 
 
 class Stored(NamedTuple):

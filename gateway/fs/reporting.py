@@ -8,7 +8,7 @@ import contextlib
 import logging
 from collections.abc import Awaitable, Callable
 
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.daemon import installation
 from gateway.errors import CopygateError
 from gateway.proto.daemons_pb2 import FileServiceReport

@@ -9,13 +9,13 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from gateway.api.names import listed
-from gateway.api.progress import Monitor
-from gateway.api.session import Session
+from gateway.base.progress import Monitor
+from gateway.base.session import Session
 from gateway.errors import ExistsError, InvalidArgumentError, NotFoundError
 from gateway.fs.link import BlockingLink
 from gateway.fs.manage import open_link
 from gateway.proto import fs_pb2 as pb
+from gateway.volumes.names import listed
 
 EXPIRE_STEP = 25
 

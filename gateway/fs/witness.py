@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import NamedTuple
 
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.errors import ConfigError, CopygateError, UnavailableError
 from gateway.fs import layout, registry
 from gateway.fs.marks import Terms, term_of

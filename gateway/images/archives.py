@@ -15,7 +15,7 @@ from pathlib import PurePath
 from typing import IO, cast
 from urllib.parse import unquote
 
-from gateway.api.progress import Monitor
+from gateway.base.progress import Monitor
 from gateway.images import formats
 from gateway.images.disk import CHUNK
 from gateway.images.errors import ImageError, damaged

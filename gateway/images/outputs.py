@@ -11,7 +11,7 @@ import struct
 from collections.abc import Iterable
 from typing import IO
 
-from gateway.api.progress import Monitor
+from gateway.base.progress import Monitor
 from gateway.images.compression import Compressor
 from gateway.images.disk import BLOCK, CHUNK, ZEROS, data_runs
 from gateway.images.streams import descriptor_of, wait_for

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
-from gateway.api.progress import Monitor
+from gateway.base.progress import Monitor
 from gateway.errors import NotFoundError
 from gateway.images import archives, compression, containers, formats, qemu
 from gateway.images.disk import Disk, data_runs

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import IO, Any
 
-from gateway.api.progress import Monitor
+from gateway.base.progress import Monitor
 from gateway.errors import NoSpaceError
 from gateway.images.disk import CHUNK, data_runs
 from gateway.images.errors import damaged, is_full

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import IO, TypeAlias
 
-from gateway.api.progress import Monitor
+from gateway.base.progress import Monitor
 from gateway.errors import BusyError, ExistsError, NoSpaceError, NotFoundError
 from gateway.images import compression, formats, qemu
 from gateway.images.disk import CHUNK, data_runs

@@ -9,8 +9,8 @@ from concurrent.futures import Future
 from itertools import chain, dropwhile, takewhile
 from typing import TYPE_CHECKING
 
-from gateway.api.progress import Monitor
-from gateway.backup.streams import parallel, workers
+from gateway.base.progress import Monitor
+from gateway.base.streams import parallel, workers
 from gateway.images.disk import CHUNK, ZEROS, Disk, Range, data_runs
 
 if TYPE_CHECKING:

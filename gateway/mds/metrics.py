@@ -19,9 +19,9 @@ from google.protobuf.message import Message
 from prometheus_client import CollectorRegistry, Histogram
 from prometheus_client.core import GaugeMetricFamily, Metric
 
-from gateway.api import expiry, health
-from gateway.api.status import Pool, Status
 from gateway.daemon.metrics import render
+from gateway.health import expiry, health
+from gateway.health.status import Pool, Status
 from gateway.proto import cluster_pb2 as cl
 from gateway.rpc.service import Method, Peer, Reply
 

@@ -13,7 +13,9 @@ import sys
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, replace
 
-from gateway.daemon import background, installation
+from gateway.base import renewal
+from gateway.daemon import audit, background, installation
+from gateway.daemon.audit import AuditLog
 from gateway.daemon.metrics import JSON, Page, reached, serving
 from gateway.daemon.run_folder import for_user_and_group, run_folder
 from gateway.errors import ConfigError
@@ -36,8 +38,6 @@ from gateway.rpc.acceptor import PENDING_MAX, Acceptor
 from gateway.rpc.endpoint import ANYWHERE, Endpoint, host_of, parse_endpoint
 from gateway.rpc.server import BaiduServer, ServerLimits
 from gateway.rpc.sockets import share_of_files
-from gateway.security import audit, renewal
-from gateway.security.audit import AuditLog
 from gateway.security.identity import ANY
 
 log = logging.getLogger(__name__)

@@ -19,8 +19,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from gateway import core
-from gateway.api.core_client import RenewingClient
-from gateway.api.renewing import GRPC_VARIABLE, Target, needs_repair, repair
+from gateway.base.core_client import RenewingClient
+from gateway.base.renewing import GRPC_VARIABLE, Target, needs_repair, repair
 from gateway.errors import BusyError, FencedError, InvalidArgumentError, NotFoundError
 from gateway.nbd import callbacks
 from gateway.nbd.callbacks import Export

@@ -10,7 +10,7 @@ import signal
 import socket
 from pathlib import Path
 
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.daemon import background
 from gateway.daemon.child import IO_METRICS
 from gateway.daemon.lifecycle import Stopper
@@ -133,6 +133,6 @@ async def serve(
 
 
 async def _renew(identity: identities.Identity, session: Session) -> None:
-    from gateway.security.renewal import keep_renewed  # noqa: PLC0415 - imports gRPC
+    from gateway.base.renewal import keep_renewed  # noqa: PLC0415 - imports gRPC
 
     await keep_renewed(identity, session.grpc_address)

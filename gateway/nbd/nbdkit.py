@@ -21,7 +21,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from urllib.parse import quote
 
-from gateway.api.renewing import GRPC_VARIABLE
+from gateway.base.renewing import GRPC_VARIABLE
 from gateway.daemon.child import IO_METRICS, Launch, Supervisor, package_folder
 from gateway.errors import ConfigError, CopygateError
 from gateway.rpc.endpoint import Endpoint, parse_listen

@@ -16,13 +16,13 @@ import socket
 from pathlib import Path
 
 from gateway.daemon import background
+from gateway.daemon.audit import AuditLog
 from gateway.errors import CopygateError, reason_of
 from gateway.nbd.relay_access import Access
 from gateway.nbd.relay_client import Client
 from gateway.nbd.relay_settings import READY, Settings
 from gateway.nbd.relay_stream import ready
 from gateway.rpc.endpoint import written
-from gateway.security.audit import AuditLog
 
 log = logging.getLogger("gateway.nbd")
 

@@ -14,13 +14,13 @@ import socket
 from dataclasses import dataclass
 from typing import NoReturn
 
+from gateway.daemon.audit import AuditLog
 from gateway.errors import CopygateError
 from gateway.nbd import protocol as nbd
 from gateway.nbd.gnutls import TlsError
 from gateway.nbd.relay_access import Access, Peer, presented_name
 from gateway.nbd.relay_settings import Settings
 from gateway.nbd.relay_stream import Stream
-from gateway.security.audit import AuditLog
 
 HANDSHAKE_S = 9.0
 """From the connection to the end of the TLS handshake."""

@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.daemon import background
 from gateway.daemon.backoff import Backoff
 from gateway.errors import ConfigError, CopygateError, reason_of

@@ -15,7 +15,7 @@ from gateway.security import pem
 from gateway.textfile import TEXT_MAX, read_bytes, read_text
 
 if TYPE_CHECKING:
-    from gateway.api.session import Session
+    from gateway.base.session import Session
     from gateway.nbd.gnutls import Credentials
 
 Side = Literal["server", "client"]

@@ -11,17 +11,16 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.chunkserver.access import option_of
 from gateway.daemon.child import Launch, Supervisor, relay_log
 from gateway.daemon.run_folder import RunFolder
 from gateway.standalone.plan import Plan
+from gateway.volumes.attributes import FS_WANTED
 
 if TYPE_CHECKING:
     from gateway.mds.server import MdsServer
 
-WANTED = "fs-service-wanted"
-"""A client sets this attribute of a directory to ask for the service."""
 NAME = "the file metadata service"
 STOP_TIMEOUT_S = 30.0
 
@@ -59,7 +58,7 @@ class FileService:
         Path(self._metrics.path).unlink(missing_ok=True)
 
     def _on_attributes(self, changed: Mapping[bytes, bytes | None]) -> None:
-        if any(key[8:] == WANTED.encode() for key in changed):
+        if any(key[8:] == FS_WANTED.encode() for key in changed):
             self._launch()
 
     def _launch(self) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from gateway.api.results import NOT_IN_JSON
+from gateway.base.results import NOT_IN_JSON
 from gateway.chunkserver.access import authenticates
 from gateway.nbd.nbdkit import nbd_uri
 

@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.chunkserver.access import option_of
 from gateway.daemon.child import end_orphan
 from gateway.daemon.folder import make_folder

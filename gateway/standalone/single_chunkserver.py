@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.chunkserver.identity import Identity
 from gateway.daemon.run_folder import (
     chunkserver_socket,

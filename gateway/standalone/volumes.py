@@ -10,14 +10,14 @@ from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from gateway.api.cluster import Cluster
-from gateway.api.iscsi_gateway import access_of, default_gateway, running
-from gateway.api.names import volume_path
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.daemon.folder import exclusive, make_folder
 from gateway.errors import InvalidArgumentError
+from gateway.iscsi.host import access_of, default_gateway, running
 from gateway.standalone.plan import Plan, no_size
 from gateway.standalone.ready import IscsiVolume
 from gateway.units import format_size
+from gateway.volumes.names import volume_path
 
 if TYPE_CHECKING:
     from gateway.client.mds import MdsClient
@@ -122,8 +122,8 @@ async def serve_iscsi(
 
 
 def _record_exports(cluster: Cluster, plan: Plan, gateway: str) -> int:
-    from gateway.api.export_records import put_change  # noqa: PLC0415 - imports protobuf
     from gateway.iscsi import rules  # noqa: PLC0415
+    from gateway.iscsi.export_records import put_change  # noqa: PLC0415 - imports protobuf
     from gateway.iscsi.records import Change  # noqa: PLC0415
 
     revision = 0

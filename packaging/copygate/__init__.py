@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Copygate's Python API. Start with ``copygate.connect()``; see docs/python-api.md."""
 
-from gateway.api.public import *  # noqa: F403
-from gateway.api.public import __all__ as __all__
+from gateway.library.public import *  # noqa: F403
+from gateway.library.public import __all__ as __all__

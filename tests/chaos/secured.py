@@ -18,7 +18,7 @@ from support.process import Daemon
 from support.tools import CLEAN_ENV, COPYGATE, ROOT, run
 from support.waiting import LIMIT_S, wait_until
 
-from gateway.security import renewal
+from gateway.base import renewal
 from gateway.security.identity import VARIABLE, Identity
 
 LIFETIME_S = 90

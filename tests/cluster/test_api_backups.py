@@ -16,10 +16,10 @@ from support.up import Up
 from support.waiting import LIMIT_S, wait_until
 
 from gateway.api.backups import Backups
-from gateway.api.progress import Progress
 from gateway.api.replication import Replication
-from gateway.api.results import to_json
-from gateway.api.session import Session
+from gateway.base.progress import Progress
+from gateway.base.results import to_json
+from gateway.base.session import Session
 from gateway.errors import (
     AccessError,
     BusyError,

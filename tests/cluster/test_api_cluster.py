@@ -8,10 +8,10 @@ import pytest
 from support.stack import Stack, hanging
 from support.waiting import wait_until
 
-from gateway.api import balance, health, problems, recovery, rejoin, scrub, topology
+from gateway.api import balance, problems, recovery, rejoin, topology
 from gateway.api.copysets import Copysets, Retirement
-from gateway.api.results import to_json
-from gateway.api.session import Session
+from gateway.base.results import to_json
+from gateway.base.session import Session
 from gateway.errors import (
     ConfigError,
     CopygateError,
@@ -19,6 +19,7 @@ from gateway.errors import (
     NotFoundError,
     OperationCancelledError,
 )
+from gateway.health import health, scrub
 
 
 def connect(stack):

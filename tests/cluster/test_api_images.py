@@ -23,7 +23,7 @@ from support.tools import COPYGATE, run, same
 from support.waiting import LIMIT_S, wait_until
 
 from gateway.api.images import Images
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.errors import (
     BusyError,
     ExistsError,

@@ -20,11 +20,11 @@ from support.waiting import LIMIT_S, wait_until
 
 from gateway.api.clones import Clones
 from gateway.api.cluster import Cluster
-from gateway.api.results import to_json
-from gateway.api.session import Session
 from gateway.api.snapshots import ByteRange, KeepRule, Snapshots
 from gateway.api.volume_file import REQUEST_MAX
 from gateway.api.volumes import Volumes
+from gateway.base.results import to_json
+from gateway.base.session import Session
 from gateway.errors import (
     BusyError,
     ExistsError,

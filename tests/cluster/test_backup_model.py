@@ -16,11 +16,11 @@ from support import restore_backup
 from support.tools import same
 from support.up import Up
 
-from gateway.api import backup_plan
-from gateway.api.backup_results import BackupInfo
 from gateway.api.backups import Backups
-from gateway.api.session import Session
+from gateway.backup.operations import plan as backup_plan
+from gateway.backup.operations.results import BackupInfo
 from gateway.backup.repository import ABOUT, new_id
+from gateway.base.session import Session
 from gateway.client.mds import Snapshot
 from gateway.errors import InvalidArgumentError, OperationCancelledError
 

@@ -11,11 +11,11 @@ from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json, run, sam
 from support.up import Up
 from support.waiting import wait_until
 
-from gateway.api import health
 from gateway.api.backups import Backups
 from gateway.api.images import Images
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.errors import ExistsError, NotFoundError, OperationCancelledError, StorageError
+from gateway.health import health
 
 MIB = 1 << 20
 CONTENT = random.Random(1).randbytes(32 * MIB)

@@ -16,7 +16,7 @@ from support.waiting import wait_until
 
 from gateway.api.backup_schedule import BackupJob, run_backups
 from gateway.api.backups import Backups
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.errors import InvalidArgumentError, UnavailableError
 
 SIZE = 64 << 20

@@ -21,7 +21,7 @@ from support.tools import COPYGATE, run
 from support.waiting import wait_until
 from support.writer import Writer
 
-from gateway.api import health
+from gateway.health import health
 from gateway.mds.security import authority
 from gateway.mds.store import Space, put_record
 from gateway.mds.store.sqlite import SqliteStore

@@ -14,8 +14,8 @@ from support.secured import SecuredStack, unix_socket
 from support.stack import Stack
 from support.waiting import wait_until
 
-from gateway.api.loop import wait
 from gateway.api.snapshots import Snapshots
+from gateway.base.loop import wait
 from gateway.core import Client, Volume
 from gateway.errors import AccessError, ConfigError
 

@@ -8,10 +8,10 @@ from support.csi import GIB, MIB, block, controller, creation, mount, session_of
 from support.secured import SecuredStack
 from support.waiting import wait_until
 
-from gateway.api.connection import Connection
 from gateway.csi.catalog import Catalog
 from gateway.csi.publications import Publications
 from gateway.errors import FencedError
+from gateway.library.connection import Connection
 
 
 @pytest.fixture

@@ -9,12 +9,12 @@ from support.csi import GIB, creation, mount, session_of
 from support.waiting import wait_until
 
 from gateway.api import cluster as cluster_module
-from gateway.api.connection import Connection
 from gateway.csi.catalog import Catalog
 from gateway.csi.controller import Controller
 from gateway.csi.publications import Publications
 from gateway.csi.reaper import Reaper
 from gateway.errors import FencedError
+from gateway.library.connection import Connection
 from gateway.proto import csi_pb2 as csi
 
 

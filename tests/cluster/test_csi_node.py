@@ -12,12 +12,12 @@ from support import mounts
 from support.csi import GIB, MIB, Kubelet, block, mount, session_of, status
 from support.tools import run
 
-from gateway.api.connection import Connection
 from gateway.csi import filesystems, server
 from gateway.csi.catalog import Catalog
 from gateway.csi.controller import Controller
 from gateway.csi.node import Node
 from gateway.csi.reaper import Reaper
+from gateway.library.connection import Connection
 from gateway.rpc.endpoint import Endpoint
 
 

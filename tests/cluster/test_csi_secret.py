@@ -11,7 +11,7 @@ from support.csi import session_of
 from support.secured import SecuredStack
 from support.tools import run
 
-from gateway.api import loop
+from gateway.base import loop
 from gateway.csi import secret
 from gateway.security.identity import Identity
 

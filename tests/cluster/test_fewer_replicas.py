@@ -8,9 +8,9 @@ from support.stack import Stack
 from support.waiting import wait_until
 
 from gateway.api import balance
-from gateway.api.connection import Connection
 from gateway.api.copysets import Copysets
-from gateway.api.session import Session
+from gateway.base.session import Session
+from gateway.library.connection import Connection
 
 pytestmark = pytest.mark.timeout(600)
 

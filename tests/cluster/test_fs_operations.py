@@ -18,10 +18,12 @@ from support.tools import CLEAN_ENV, COPYGATE, ROOT, run
 from support.up import Up
 from support.waiting import LIMIT_S, wait_until
 
-from gateway.api import health, loop, system_files
+from gateway.api import system_files
+from gateway.base import loop
 from gateway.errors import BusyError, FencedError, UnavailableError
 from gateway.fs import layout, manage, registry, witness
 from gateway.fs.link import Link
+from gateway.health import health
 from gateway.proto import fs_pb2 as pb
 
 

@@ -16,8 +16,8 @@ from support.secured import SecuredStack
 from support.tools import copygate, same
 from support.waiting import LIMIT_S, wait_until
 
-from gateway.api import loop
-from gateway.api.session import Session
+from gateway.base import loop
+from gateway.base.session import Session
 from gateway.errors import AccessError, FencedError
 from gateway.fs import manage
 from gateway.fs.link import Link

@@ -14,7 +14,7 @@ from support.fs_model import snapshot
 from support.tools import run, same
 from support.waiting import wait_until
 
-from gateway.api.progress import Monitor
+from gateway.base.progress import Monitor
 from gateway.errors import CopygateError
 from gateway.fs.backup import Backups
 from gateway.fs.data.slices import Slices

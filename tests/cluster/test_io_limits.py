@@ -19,7 +19,7 @@ from support.stack import Stack
 from support.waiting import wait_until
 
 from gateway import core
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.proto import limits_pb2
 from gateway.proto import nameserver2_pb2 as ns
 

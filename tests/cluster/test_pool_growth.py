@@ -15,8 +15,8 @@ from support.waiting import wait_until
 from support.writer import Writer
 
 from gateway.api import balance
-from gateway.api.connection import Connection
-from gateway.api.session import Session
+from gateway.base.session import Session
+from gateway.library.connection import Connection
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -7,11 +7,11 @@ import pytest
 from support.secured import SecuredStack
 from support.waiting import wait_until
 
-from gateway.api.connection import Connection
 from gateway.api.recovery import recover_metadata
 from gateway.api.security import Security
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.errors import OperationCancelledError
+from gateway.library.connection import Connection
 
 pytestmark = pytest.mark.timeout(600)
 

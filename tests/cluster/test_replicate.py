@@ -16,13 +16,13 @@ from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json, same
 from support.up import Up
 from support.waiting import wait_until
 
-from gateway.api import replication_transfer as replica
 from gateway.api.replication import Replication
-from gateway.api.replication_transfer import _differing
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.client.mds import MdsClient
 from gateway.core import Client
 from gateway.errors import CopygateError, NotFoundError
+from gateway.transfer import replication as replica
+from gateway.transfer.replication import _differing
 
 MIB = 1 << 20
 SIZE = 64 * MIB

@@ -14,11 +14,11 @@ from support.tools import copygate, copygate_json, same
 from support.up import Up
 from support.waiting import LIMIT_S
 
-from gateway.api import restore_lazy
-from gateway.api.progress import Monitor
-from gateway.api.session import Session
+from gateway.backup.operations import restore_lazy
 from gateway.backup.repository import Repository
 from gateway.backup.target import Target
+from gateway.base.progress import Monitor
+from gateway.base.session import Session
 from gateway.core import Client
 from gateway.errors import CopygateError
 

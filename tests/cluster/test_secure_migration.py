@@ -13,10 +13,10 @@ from support.tools import copygate
 from support.waiting import wait_until
 from support.writer import Writer
 
-from gateway.api import health
 from gateway.api.security import Security
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.errors import BusyError
+from gateway.health import health
 
 pytestmark = pytest.mark.timeout(300)
 

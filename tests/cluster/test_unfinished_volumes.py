@@ -11,8 +11,8 @@ from support.up import Up
 from gateway.api.backup_schedule import BackupJob, run_backups
 from gateway.api.backups import Backups
 from gateway.api.images import Images
-from gateway.api.session import Session
 from gateway.api.volumes import Volumes
+from gateway.base.session import Session
 from gateway.errors import BusyError, OperationCancelledError
 
 DATA = b"data" * (1 << 18)

@@ -12,10 +12,11 @@ from support.secured import SecuredStack, unix_socket
 from support.stack import Stack, hanging
 from support.waiting import wait_until
 
-from gateway.api import health, join
-from gateway.api.loop import wait
-from gateway.api.session import Session
+from gateway.api import join
+from gateway.base.loop import wait
+from gateway.base.session import Session
 from gateway.errors import CopygateError
+from gateway.health import health
 from gateway.proto import cli2_pb2
 from gateway.proto import security_pb2 as sec
 from gateway.rpc import tls

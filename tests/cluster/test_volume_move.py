@@ -16,9 +16,9 @@ from support.stack import Stack
 from support.tools import COPYGATE
 from support.waiting import LIMIT_S, wait_until
 
-from gateway.api import move
 from gateway.api.cluster import Cluster
-from gateway.api.session import Session
+from gateway.base.session import Session
+from gateway.transfer import move
 
 pytestmark = pytest.mark.timeout(240)
 

@@ -23,12 +23,12 @@ from support.secured import SecuredStack, unix_socket
 from support.tools import ROOT, run
 
 from gateway.api import join
-from gateway.api.connection import Connection
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.csi.catalog import Catalog
 from gateway.csi.publications import Publications
 from gateway.csi.staged import StagedVolumes
 from gateway.errors import AccessError
+from gateway.library.connection import Connection
 from gateway.security.identity import VARIABLE, Identity
 
 ARCHIVE = ROOT / "tests/golden/cluster-f637c743.tar.xz"

@@ -134,7 +134,7 @@ def test_backup_plugin_checks_as_the_serving_process(up, directory):
     close(handle)
     copygate("--mds", up.ready["mds"], "backup", "create", "disk", directory / "target")
     (backup,) = (directory / "target/backups").iterdir()
-    plugin = ("python", str(package_folder() / "nbd/backup_plugin.py"))
+    plugin = ("python", str(package_folder() / "backup/operations/plugin.py"))
     words = ["nbdkit", *background(directory), *plugin, "target=target", f"backup={backup.stem}"]
     path = plugin_environment("python")["PYTHONPATH"]
 

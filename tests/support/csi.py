@@ -6,7 +6,7 @@ import contextlib
 import grpc
 import pytest
 
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.proto import csi_pb2 as csi
 from support.process import Daemon, unix_accepts
 from support.tools import COPYGATE

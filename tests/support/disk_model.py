@@ -7,7 +7,7 @@ judge the server's decisions and its health verdict without asking the server.
 
 from collections import Counter
 
-from gateway.api import health
+from gateway.health import health
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import pools_pb2
 from gateway.rpc.service import Peer

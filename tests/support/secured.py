@@ -19,8 +19,8 @@ from typing import Any
 
 from gateway.api import join
 from gateway.api.security import Security
-from gateway.api.session import Session
 from gateway.api.users import Users
+from gateway.base.session import Session
 from gateway.errors import UnavailableError
 from gateway.proto import security_pb2 as sec
 from gateway.security.identity import VARIABLE, Identity

@@ -3,8 +3,8 @@
 
 import json
 
-from gateway.security import audit
-from gateway.security.audit import AuditLog
+from gateway.daemon import audit
+from gateway.daemon.audit import AuditLog
 
 
 def read(path):

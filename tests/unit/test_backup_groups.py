@@ -8,12 +8,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateway.api import scrub, system_files
-from gateway.api.backup_prune import Policy
+from gateway.api import system_files
 from gateway.api.backups import Backups
-from gateway.api.retention import parse_keep
+from gateway.backup.operations.prune import Policy
 from gateway.backup.repository import Backup, Plan, Repository, new_id
 from gateway.backup.target import Target
+from gateway.health import scrub
+from gateway.volumes.retention import parse_keep
 
 DAY_US = 86_400 * 10**6
 

@@ -9,9 +9,9 @@ from support.backup_records import add, backup_id, record
 from support.tools import copygate
 
 from gateway.api.backups import Backups
-from gateway.api.session import Session
 from gateway.backup.repository import ABOUT, Repository
 from gateway.backup.target import Target
+from gateway.base.session import Session
 from gateway.errors import AccessError, InvalidArgumentError, NotFoundError
 
 KEY = bytes(range(32))

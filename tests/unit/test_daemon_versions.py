@@ -7,8 +7,8 @@ from gateway.proto.cluster_pb2 import SessionStatus
 from gateway.proto.daemons_pb2 import DaemonStatus, Installation
 from gateway.proto.nameserver2_pb2 import ClientProcess
 
-from gateway.api import daemons
 from gateway.daemon.installation import Installed
+from gateway.health import daemons
 
 
 def install(site, version):

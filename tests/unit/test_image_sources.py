@@ -17,7 +17,7 @@ from support import images
 from support.images import MIB, convert, make_disk, pipe_through, write
 from support.tools import run, same
 
-from gateway.api.progress import Monitor
+from gateway.base.progress import Monitor
 from gateway.images import formats
 from gateway.images.disk import BLOCK, CHUNK, Disk, data_runs
 from gateway.images.errors import ImageError

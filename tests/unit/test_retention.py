@@ -5,10 +5,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from gateway.api.replication_transfer import obsolete
-from gateway.api.retention import format_rule, parse_keep
 from gateway.errors import InvalidArgumentError
 from gateway.mds.volumes.schedule import expired
+from gateway.transfer.replication import obsolete
+from gateway.volumes.retention import format_rule, parse_keep
 
 
 @pytest.mark.parametrize(

@@ -10,9 +10,9 @@ import signal
 import sys
 from pathlib import Path
 
-from gateway.api.session import Session
 from gateway.attach import manager
 from gateway.attach.device import Way
+from gateway.base.session import Session
 from gateway.errors import BusyError
 
 

@@ -16,8 +16,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from gateway.api import loop
-from gateway.api.session import Session
+from gateway.base import loop
+from gateway.base.session import Session
 from gateway.daemon import background
 from gateway.daemon.lifecycle import Stopper
 from gateway.errors import CopygateError, InvalidArgumentError
@@ -145,7 +145,7 @@ async def _finish(mount: Mount) -> None:
 def _renew_certificate(stack: contextlib.AsyncExitStack, cluster: Session) -> None:
     identity = None if cluster.mds.startswith("unix:") else identities.find(cluster.identity)
     if identity is not None:
-        from gateway.security.renewal import keep_renewed  # noqa: PLC0415 - slow import
+        from gateway.base.renewal import keep_renewed  # noqa: PLC0415 - slow import
 
         _start(stack, loop.shared(keep_renewed(identity, cluster.grpc_address)), "the renewal")
 

@@ -11,8 +11,8 @@ import logging
 import threading
 from collections.abc import Iterable
 
-from gateway.api.session import Session
-from gateway.api.timeouts import STORE_TIMEOUT
+from gateway.base.session import Session
+from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.core import page_checksums
 from gateway.fs.data import volume
 from gateway.fs.data.backend import Backend, Bytes, DamagedError

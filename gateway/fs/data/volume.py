@@ -6,7 +6,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator, Sequence
 
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.errors import CopygateError, ExistsError, NotFoundError
 from gateway.fs import layout
 from gateway.fs.data.backend import Bytes

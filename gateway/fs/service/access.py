@@ -9,12 +9,12 @@ import time
 from dataclasses import dataclass
 
 from gateway.client.security import SecurityClient
+from gateway.daemon.audit import AuditLog
 from gateway.errors import CopygateError
 from gateway.fs.registry import DIRECTORY
 from gateway.proto import security_pb2 as sec
 from gateway.rpc.service import Peer
 from gateway.security import scope
-from gateway.security.audit import AuditLog
 from gateway.security.identity import ANY, Identity
 
 REFRESH_S = 2.0

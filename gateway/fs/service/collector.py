@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TypeVar
 
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.errors import CopygateError
 from gateway.fs.data.slices import Slices
 from gateway.fs.service import expiry, reclaim, systems

@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 
 from gateway.api.cluster import DEFAULT_POOL
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.fs.report import volume_of
 from gateway.proto import fs_pb2 as pb
 

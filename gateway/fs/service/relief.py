@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.fs.service import expiry, places, systems
 from gateway.fs.service.etcd_quota import EtcdQuota
 from gateway.fs.service.tree import Tree

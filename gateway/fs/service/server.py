@@ -16,8 +16,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from gateway.api.session import Session
-from gateway.daemon import background
+from gateway.base import renewal
+from gateway.base.session import Session
+from gateway.daemon import audit, background
+from gateway.daemon.audit import AuditLog
 from gateway.daemon.metrics import Page, reached, serving
 from gateway.daemon.run_folder import for_user_and_group, run_folder
 from gateway.errors import (
@@ -50,8 +52,6 @@ from gateway.rpc.endpoint import Endpoint
 from gateway.rpc.etcd import EtcdConfig
 from gateway.rpc.server import BaiduServer, ServerLimits
 from gateway.rpc.service import Peer, Reply, methods_of
-from gateway.security import audit, renewal
-from gateway.security.audit import AuditLog
 from gateway.security.identity import Identity
 
 log = logging.getLogger("gateway.fs")

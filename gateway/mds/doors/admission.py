@@ -8,13 +8,13 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
+from gateway.daemon.audit import AuditLog
 from gateway.errors import ConfigError
 from gateway.mds.security.rules import CHUNKSERVERS, EVERYONE
 from gateway.mds.security.users import User, Users
 from gateway.mds.store.refusal import DeniedError
 from gateway.rpc.service import Peer
 from gateway.security import identity as identities
-from gateway.security.audit import AuditLog
 from gateway.security.identity import ANY, Identity, plain_roles
 
 log = logging.getLogger(__name__)

@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from gateway.daemon.audit import AuditLog
 from gateway.mds.doors.admission import Admission, Caller, user_name
 from gateway.mds.doors.answers import answer, refused
 from gateway.mds.doors.context import Context
@@ -26,7 +27,6 @@ from gateway.proto import cluster_pb2 as cl
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.rpc import frame
 from gateway.rpc.service import Method, Peer, Reply, RpcError
-from gateway.security.audit import AuditLog
 from gateway.security.scope import allows
 
 

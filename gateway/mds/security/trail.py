@@ -7,10 +7,10 @@ from typing import Any
 
 from google.protobuf.json_format import MessageToDict
 
+from gateway.daemon.audit import TEXT_MAX
 from gateway.mds.security.rules import Rule
 from gateway.proto import export_pb2 as ex
 from gateway.proto import security_pb2 as sec
-from gateway.security.audit import TEXT_MAX
 from gateway.security.identity import describe as describe_certificate
 
 ITEMS_MAX = 64

@@ -22,7 +22,7 @@ from support.tools import run
 from chaos.operations.content import BLOCK, decode, store
 from gateway.api.copysets import Copysets
 from gateway.api.recovery import recover_metadata
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.core import Client
 
 

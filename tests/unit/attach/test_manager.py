@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 from support.waiting import LIMIT_S, wait_until
 
-from gateway.api.progress import Monitor
-from gateway.api.session import Session
 from gateway.attach import foreground, launch, manager, notes
 from gateway.attach.request import Request
+from gateway.base.progress import Monitor
+from gateway.base.session import Session
 from gateway.cli.app import App
 from gateway.cli.main import cli
 from gateway.errors import BusyError, InvalidArgumentError, OperationCancelledError

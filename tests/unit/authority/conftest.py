@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from support.secured import wait_for_tls
 
-from gateway.api.loop import wait
 from gateway.api.security import Security
-from gateway.api.session import Session
 from gateway.api.users import Users
+from gateway.base.loop import wait
+from gateway.base.session import Session
 from gateway.mds.config import MdsConfig
 from gateway.mds.server import MdsServer
 from gateway.security import identity

@@ -8,7 +8,7 @@ import pytest
 from support import pki
 from support.memory_store import MemoryStore
 
-from gateway.api import expiry
+from gateway.health import expiry
 from gateway.mds import metrics
 from gateway.mds.copysets.identity import settle
 from gateway.mds.security import authority, users

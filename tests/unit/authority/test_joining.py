@@ -10,9 +10,10 @@ from cryptography import x509
 from support import pki
 
 from gateway.api import join as joining
-from gateway.api.loop import wait
 from gateway.api.security import Security
 from gateway.api.users import Users
+from gateway.base import token as token_text
+from gateway.base.loop import wait
 from gateway.cli.main import cli
 from gateway.client import join as join_client
 from gateway.errors import (
@@ -25,7 +26,6 @@ from gateway.errors import (
 )
 from gateway.proto import security_pb2 as sec
 from gateway.security import certificates, directory, identity
-from gateway.security import token as token_text
 from gateway.security.identity import Identity
 
 

@@ -12,14 +12,14 @@ from support import pki
 from support.waiting import wait_until
 
 from gateway.api import join as joining
-from gateway.api import renewing
-from gateway.api.loop import wait
 from gateway.api.security import Security
 from gateway.api.users import Users
+from gateway.base import renewal, renewing
+from gateway.base import token as token_text
+from gateway.base.loop import wait
 from gateway.errors import AccessError, ConfigError, CopygateError
 from gateway.proto import security_pb2 as sec
-from gateway.security import certificates, directory, renewal
-from gateway.security import token as token_text
+from gateway.security import certificates, directory
 from gateway.security.identity import Identity
 
 DAY_S = 86400

@@ -3,10 +3,10 @@
 
 import pytest
 
-from gateway.api.loop import wait
 from gateway.api.security import Security
-from gateway.api.session import Session
 from gateway.api.users import Users
+from gateway.base.loop import wait
+from gateway.base.session import Session
 from gateway.errors import AccessError
 from gateway.mds.security import tokens
 from gateway.mds.store import Space, put_record

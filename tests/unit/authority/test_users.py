@@ -8,9 +8,10 @@ import pytest
 from support.waiting import eventually
 
 from gateway.api import join as joining
-from gateway.api.loop import wait
 from gateway.api.security import Security
 from gateway.api.users import ScopeEntry, Users
+from gateway.base import renewal
+from gateway.base.loop import wait
 from gateway.daemon import background
 from gateway.errors import (
     AccessError,
@@ -22,7 +23,7 @@ from gateway.errors import (
 )
 from gateway.mds.store import backup
 from gateway.proto import security_pb2 as sec
-from gateway.security import certificates, renewal
+from gateway.security import certificates
 from gateway.security.identity import Identity
 
 DAY_S = 86400

@@ -5,11 +5,11 @@ import json
 from dataclasses import replace
 from typing import Any
 
-from gateway.api import advice, health
-from gateway.api.from_json import from_json
-from gateway.api.results import to_json
+from gateway.base.from_json import from_json
+from gateway.base.results import to_json
 from gateway.cli import advice as former_advice
 from gateway.cli import status
+from gateway.health import advice, health
 from gateway.proto import cluster_pb2 as cl
 
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What `copygate cluster check` says of chunkservers."""
 
-from gateway.api import faults, health
+from gateway.health import faults, health
 from gateway.proto import cluster_pb2 as cl
 
 

@@ -4,7 +4,7 @@
 from types import SimpleNamespace
 
 from gateway.api import clones
-from gateway.api.progress import Monitor
+from gateway.base.progress import Monitor
 
 
 def test_only_the_clone_that_was_copied_is_let_go() -> None:

@@ -5,10 +5,10 @@ import pytest
 from support.nbd_tls import OwnAuthority
 from support.pki import Authority
 
-from gateway.api.session import Session
 from gateway.attach import launch, notes
 from gateway.attach.device import Device
 from gateway.attach.request import Request
+from gateway.base.session import Session
 from gateway.cli.app import App
 from gateway.cli.main import cli
 from gateway.errors import BusyError, ConfigError, InvalidArgumentError

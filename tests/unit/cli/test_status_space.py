@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from gateway.api import advice, health
 from gateway.chunkserver.reports import space_report
 from gateway.cli import status
+from gateway.health import advice, health
 from gateway.proto import cluster_pb2 as cl
 
 GIB = 1 << 30

@@ -3,7 +3,8 @@
 
 from support import pki
 
-from gateway.security import directory, renewal
+from gateway.base import renewal
+from gateway.security import directory
 
 
 async def test_read_only_identity_is_not_renewed_but_its_age_is_reported(

@@ -4,7 +4,7 @@
 from gateway.proto.daemons_pb2 import FileServiceReport
 from gateway.proto.fs_pb2 import Registration
 
-from gateway.api import faults, health
+from gateway.health import faults, health
 from gateway.mds.security.readiness import file_services_not_ready
 from gateway.mds.volumes.file_services import SILENCE_MS, FileServices
 from gateway.proto import cluster_pb2 as cl

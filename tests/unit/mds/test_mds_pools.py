@@ -9,9 +9,9 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from support.groups import World
 
-from gateway.api import health, problems, reachability, topology
+from gateway.api import problems, topology
 from gateway.api.pools import Pools
-from gateway.api.session import Session
+from gateway.base.session import Session
 from gateway.errors import (
     BusyError,
     ConfigError,
@@ -19,6 +19,7 @@ from gateway.errors import (
     NotFoundError,
     OperationCancelledError,
 )
+from gateway.health import health, reachability
 from gateway.mds import metrics
 from gateway.mds.volumes import provisioned
 from gateway.proto import cluster_pb2 as cl

@@ -3,8 +3,8 @@
 
 import pytest
 
-from gateway.api import health
 from gateway.errors import BusyError, NotFitError
+from gateway.health import health
 from gateway.mds.rebuild import absent
 from gateway.mds.security import users
 from gateway.proto import cluster_pb2 as cl

@@ -11,16 +11,16 @@ from support import pki
 from support.gated import Gated
 from support.waiting import LIMIT_S, eventually
 
-from gateway.api import health
-from gateway.api.session import Session
+from gateway.base.session import Session
+from gateway.daemon.audit import AuditLog
 from gateway.errors import ConfigError, InvalidArgumentError, UnavailableError
+from gateway.health import health
 from gateway.mds.config import MdsConfig
 from gateway.mds.doors.admission import Admission
 from gateway.mds.server import MdsServer
 from gateway.rpc import acceptor, tls
 from gateway.rpc.service import Peer
 from gateway.security import identity as identities
-from gateway.security.audit import AuditLog
 
 PORTS = ("baidu", "grpc")
 

@@ -4,7 +4,7 @@
 import pytest
 import pytest_asyncio
 
-from gateway.api.volume_pools import closest
+from gateway.backup.operations.volume_pools import closest
 from gateway.backup.records import Placement
 from gateway.errors import BusyError, FencedError, NoSpaceError, NotFoundError
 from gateway.proto import cluster_pb2 as cl

@@ -1,0 +1,47 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Writes a backup to a disk image, without a cluster."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import IO, TYPE_CHECKING
+
+from gateway.backup.serve import Content
+from gateway.images import target
+from gateway.images.disk import Disk
+from gateway.images.volume import read_chunks
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from gateway.backup.layout import Source
+    from gateway.backup.repository import Backup
+    from gateway.base.progress import Monitor
+    from gateway.images.formats import Format
+
+
+def write_image(
+    source: Source,
+    backup: Backup,
+    image: Path | IO[bytes],
+    chosen: Format,
+    *,
+    overwrite: bool,
+    streams: int,
+    monitor: Monitor,
+) -> int:
+    """Returns the number of bytes that are not holes."""
+    content = Content(source, source.pieces(backup.id))
+    disk = Disk(
+        backup.size,
+        lambda: content.ranges(0, backup.size),
+        lambda length, offset: content.read(offset, length),
+    )
+    data_bytes = disk.data_bytes()
+    # Four chunks of the image come from one object, so four threads wait for each transfer.
+    with contextlib.closing(read_chunks(disk, min(4 * streams, 64), monitor, "export")) as chunks:
+        target.write_image(
+            image, chosen, chunks, monitor,
+            size=disk.size, data_bytes=data_bytes, overwrite=overwrite,
+        )  # fmt: skip
+    return data_bytes

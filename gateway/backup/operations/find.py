@@ -1,0 +1,76 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Selects backups by ID, volume, cluster or age."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from gateway.errors import InvalidArgumentError, NotFoundError
+from gateway.volumes.names import volume_path
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from datetime import datetime
+
+    from gateway.backup.repository import Backup, Repository
+
+CLOCK_SKEW_S = 300
+"""A backup that is dated further ahead says nothing about its age."""
+
+
+def find(repository: Repository, name: str) -> Backup:
+    """A backup by its own name, or the last one of a volume."""
+    found = [b for b in repository.backups() if name == b.id or volume_path(name) == b.volume]
+    if not found:
+        raise NotFoundError(
+            f"no backup has the ID or volume name {name}",
+            context={"target": repository.target.url},
+            hint="see `copygate backup list`",
+        )
+    refuse_ambiguous(found, name, "specify a backup ID")
+    return found[-1]
+
+
+def refuse_ambiguous(backups: Sequence[Backup], name: str, advice: str) -> None:
+    """Raises InvalidArgumentError unless the backups are of one volume or from one cluster."""
+    last = {_source(backup): backup for backup in backups}
+    if len(last) > 1:
+        choices = (
+            f"{b.id} from {b.host} (cluster {b.origin.cluster[:8] or 'unknown'})"
+            for b in last.values()
+        )
+        raise InvalidArgumentError(
+            f"{len(last)} different volumes were backed up as {volume_path(name)}",
+            hint=f"{advice}; the latest of each volume: {', '.join(choices)}",
+        )
+
+
+def select(backups: Sequence[Backup], volume: str | None, cluster: str | None) -> list[Backup]:
+    """The backups of a volume, also under its former names, and of a cluster. None selects all.
+
+    `cluster` is a UUID or its beginning.
+    """
+    if cluster is not None:
+        backups = [b for b in backups if cluster and b.origin.cluster.startswith(cluster)]
+        if len({backup.origin.cluster for backup in backups}) > 1:
+            raise InvalidArgumentError(f"the IDs of several clusters begin with '{cluster}'")
+    if volume is None:
+        return list(backups)
+    names = {backup.volume_uuid: backup.volume for backup in backups}
+    return [b for b in backups if volume_path(volume) in (b.volume, names[b.volume_uuid])]
+
+
+def overdue(backups: Sequence[Backup], max_age_s: int, now: datetime) -> list[Backup]:
+    """The latest backup of each volume, if it is too old or dated in the future."""
+    names = {backup.volume_uuid: backup.volume for backup in backups}
+    last = {(_source(backup), names[backup.volume_uuid]): backup for backup in backups}
+    return [
+        backup
+        for backup in last.values()
+        if not -CLOCK_SKEW_S <= (now - backup.created).total_seconds() <= max_age_s
+    ]
+
+
+def _source(backup: Backup) -> str:
+    """Within a known cluster, a new volume succeeds the one whose name it takes."""
+    return backup.origin.cluster or backup.volume_uuid

@@ -1,0 +1,151 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Deletes old backups and the objects that no backup needs."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from functools import partial
+
+from gateway.backup.groups import complete_sets
+from gateway.backup.operations.find import refuse_ambiguous, select
+from gateway.backup.operations.results import Pruned, backup_info
+from gateway.backup.repository import Backup, Orphans, Repository
+from gateway.backup.target import Found
+from gateway.errors import InvalidArgumentError, NoSpaceError, NotFoundError, StorageError
+from gateway.mds.volumes.schedule import expired
+from gateway.proto.nameserver2_pb2 import SnapshotSchedule
+from gateway.volumes.names import volume_path
+
+
+@dataclass(frozen=True, slots=True)
+class Policy:
+    """Which backups to keep, and which volumes that applies to. The default keeps all."""
+
+    rules: Sequence[SnapshotSchedule.Keep] = ()
+    last: int = 0
+    volumes: Sequence[str] | None = None
+    cluster: str | None = None
+
+    def kept(self, backups: Sequence[Backup]) -> set[str]:
+        """The IDs to keep of one volume's backups, which are given oldest first."""
+        if not self.rules and not self.last:
+            return {backup.id for backup in backups}
+        old = expired([backup.created_us for backup in backups], self.rules)
+        first = len(backups) - self.last
+        return {b.id for place, b in enumerate(backups) if place not in old or place >= first}
+
+    def retained(self, backups: Sequence[Backup]) -> set[str]:
+        """The IDs to keep of the backups of any volumes, which are given oldest first.
+
+        The rules apply to each volume, and also to the complete sets of each group. Apart from the
+        last one, a set goes when it is older than all that its volumes keep by themselves. So a
+        group that is no longer backed up together does not keep its history forever.
+        """
+        volumes: dict[str, list[Backup]] = defaultdict(list)
+        for backup in backups:
+            volumes[backup.volume_uuid].append(backup)
+        kept: set[str] = set()
+        recent: set[str] = set()
+        for those in volumes.values():
+            ids = [backup.id for backup in those]
+            kept |= self.kept(those)
+            recent.update(ids[min(i for i, name in enumerate(ids) if name in kept) :])
+        for sets in complete_sets(backups):
+            chosen = self.kept([members[0] for members in sets])
+            for members in sets:
+                ids = [backup.id for backup in members]
+                if ids[0] in chosen and (members is sets[-1] or not recent.isdisjoint(ids)):
+                    kept.update(ids)
+        return kept
+
+
+def prune(
+    repository: Repository,
+    ids: Sequence[str],
+    policy: Policy,
+    give_up_s: int,
+    *,
+    restores: bool,
+    dry_run: bool,
+) -> Pruned:
+    """Deletes the backups `ids` and those that the policy does not keep."""
+    unknown = sorted(set(ids) - set(repository.ids()))
+    if unknown:
+        raise NotFoundError(
+            f"there is no backup {unknown[0]}", context={"target": repository.target.url}
+        )
+    backups = repository.backups()
+    selected = _selected(backups, policy)
+    outside = sorted(set(ids) & {backup.id for backup in backups} - selected)
+    if outside:
+        raise InvalidArgumentError(f"backup {outside[0]} is not of the given volumes or cluster")
+    # A backup that is deleted by its ID must not take the place of one that the policy keeps.
+    others = [backup for backup in backups if backup.id not in ids]
+    deleted = sorted({*ids, *(selected & _expired(repository, others, policy))})
+    sweep = partial(repository.sweep, timedelta(seconds=give_up_s), restores=restores)
+    found = sweep(look=True, deleting=deleted) if dry_run else _delete(repository, deleted, sweep)
+    return Pruned(
+        deleted=tuple(deleted),
+        orphans=tuple(orphan.name for orphan in found.objects),
+        size=sum(orphan.size for orphan in found.objects),
+        unfinished=tuple(found.unfinished),
+        needed=tuple(found.needed),
+        backups=tuple(backup_info(backup) for backup in backups if backup.id in deleted),
+    )
+
+
+def _selected(backups: Sequence[Backup], policy: Policy) -> set[str]:
+    selected = set()
+    volumes: Sequence[str | None] = (None,) if policy.volumes is None else policy.volumes
+    for volume in volumes:
+        found = select(backups, volume, policy.cluster)
+        if not found and (volume is not None or policy.cluster is not None):
+            of = "" if volume is None else f" of {volume_path(volume)}"
+            source = "" if policy.cluster is None else f" from cluster {policy.cluster}"
+            raise NotFoundError(
+                f"there is no backup{of}{source}", hint="see `copygate backup list`"
+            )
+        if volume is not None:
+            refuse_ambiguous(found, volume, "use --cluster, or specify backup IDs")
+        selected |= {backup.id for backup in found}
+    return selected
+
+
+def _expired(repository: Repository, backups: Sequence[Backup], policy: Policy) -> set[str]:
+    """Which are not kept. Damaged backups do not displace intact ones."""
+    old = {backup.id for backup in backups} - policy.retained(backups)
+    if damaged := repository.damage.pieces():
+        old -= policy.retained([b for b in backups if _is_intact(repository, b, damaged)])
+    return old
+
+
+def _is_intact(repository: Repository, backup: Backup, damaged: set[str]) -> bool:
+    try:
+        return damaged.isdisjoint(piece.name for piece in repository.pieces(backup.id))
+    except (NotFoundError, StorageError):
+        return False
+
+
+def _delete(repository: Repository, ids: Sequence[str], sweep: Callable[[], Orphans]) -> Orphans:
+    """Marks the backups and sweeps. If there is no space for the marks, frees some first."""
+    freed: list[Found] = []
+    while True:
+        try:
+            repository.mark_deleted(ids)
+            break
+        except NoSpaceError as error:
+            more = repository.delete_records(ids) + sweep().objects
+            ids = sorted(set(ids) & set(repository.ids()))
+            if ids and not more:
+                raise NoSpaceError(
+                    f"the target is full, and an unfinished backup or restore uses {ids[0]}",
+                    context={"target": repository.target.url},
+                    hint="delete another backup, or discard interrupted work with "
+                    "--give-up 1s --give-up-restores",
+                ) from error
+            freed += more
+    found = sweep()
+    return replace(found, objects=freed + found.objects)

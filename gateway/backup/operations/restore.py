@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Restores a backup to a new volume, which gets its name when it is complete."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING
+
+from gateway.backup.operations import restore_lazy
+from gateway.errors import CopygateError, NoSpaceError, NotFoundError, StorageError
+from gateway.volumes.names import volume_path
+from gateway.volumes.restore_state import part_path
+
+if TYPE_CHECKING:
+    from gateway.backup.layout import Source
+    from gateway.backup.repository import Backup
+    from gateway.backup.salvage import Salvage
+    from gateway.base.progress import Monitor
+    from gateway.base.session import Session
+
+
+def restore_whole(
+    session: Session,
+    source: Source,
+    backup: Backup,
+    new: str,
+    *,
+    streams: int,
+    monitor: Monitor,
+    salvage: Salvage | None = None,
+    pool: str | None = None,
+) -> int:
+    """Returns how many bytes were written. The next call resumes an interrupted restore.
+
+    A damaged backup or a full cluster deletes the incomplete volume, if this call created it.
+    """
+    cluster, part = session.cluster, part_path(new)
+    is_fresh = cluster.find(part) is None
+    try:
+        return restore_lazy.copy_missing(
+            session, source, backup, part, final=volume_path(new),
+            endpoint=restore_lazy.local_endpoint(), streams=streams, monitor=monitor,
+            salvage=salvage, pool=pool,
+        )  # fmt: skip
+    except (NoSpaceError, NotFoundError, StorageError):
+        if is_fresh:
+            with contextlib.suppress(CopygateError):
+                cluster.delete(part, permanent=True)
+        raise

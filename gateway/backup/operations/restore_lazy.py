@@ -1,0 +1,240 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""A volume is used while it is being restored: this process answers reads of what is not there yet,
+and writes it where the volume still has nothing."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING
+
+from gateway.backup.guard import ALL_VOLUMES, Guard
+from gateway.backup.serve import Content, Server
+from gateway.base.loop import wait
+from gateway.base.streams import parallel
+from gateway.base.timeouts import STORE_TIMEOUT
+from gateway.client.security import SecurityClient
+from gateway.daemon.run_folder import user_socket
+from gateway.errors import (
+    AccessError,
+    InvalidArgumentError,
+    NotFoundError,
+    StorageError,
+    UnsupportedError,
+)
+from gateway.proto.security_pb2 import GetSecurityRequest, SecurityState, UserRecord
+from gateway.rpc.endpoint import UNIX_PORT, Endpoint, parse_endpoint
+from gateway.rpc.resolve import published
+from gateway.security.identity import ANY, Identity, find
+from gateway.unfinished import RESTORE
+from gateway.volumes.names import volume_path
+from gateway.volumes.restore_state import SOURCE
+
+if TYPE_CHECKING:
+    from gateway.api.cluster import Cluster
+    from gateway.backup.layout import Piece, Source
+    from gateway.backup.repository import Backup
+    from gateway.backup.salvage import Salvage
+    from gateway.base.progress import Monitor
+    from gateway.base.session import Session
+    from gateway.client.mds import Volume as VolumeRecord
+    from gateway.core import Volume
+
+POLL_S = 0.2
+LOOKUP_TIMEOUT_S = 2.0
+
+
+def restore_lazily(
+    session: Session,
+    repository: Source,
+    backup: Backup,
+    new: str,
+    *,
+    listen: str | None,
+    streams: int,
+    monitor: Monitor,
+    on_ready: Callable[[], None] | None = None,
+    salvage: Salvage | None = None,
+    pool: str | None = None,
+) -> int:
+    """Returns how many bytes were written."""
+    path = volume_path(new)
+
+    def ready() -> None:
+        monitor.notify(f"{path} can be used now; its data is being restored in the background")
+        if on_ready is not None:
+            on_ready()
+
+    return copy_missing(
+        session, repository, backup, path, final=path, endpoint=lazy_endpoint(session, listen),
+        streams=streams, monitor=monitor, salvage=salvage, on_open=ready, pool=pool,
+    )  # fmt: skip
+
+
+def copy_missing(
+    session: Session,
+    source: Source,
+    backup: Backup,
+    path: str,
+    *,
+    final: str,
+    endpoint: Endpoint,
+    streams: int,
+    monitor: Monitor,
+    salvage: Salvage | None,
+    on_open: Callable[[], None] | None = None,
+    pool: str | None = None,
+) -> int:
+    """Creates or continues `path` as a clone of the backup, fills it and names it `final`."""
+    pieces = source.pieces(backup.id)
+    content = Content(source, pieces)
+    cluster = session.cluster
+
+    def report(done: int) -> None:
+        monitor.report("restore", done, 100, "percent")
+
+    with (
+        _guarding(session, path, endpoint) as guard,
+        Server(content, path, lambda: _SharedMds(cluster), guard).serving(endpoint) as bound,
+    ):
+        port = UNIX_PORT if bound.is_unix else bound.port
+        volume = cluster.restore_volume(
+            path,
+            backup.size,
+            SOURCE + backup.id,
+            bound.ip,
+            port,
+            pool=pool,
+            unfinished="" if final == path else RESTORE,
+        )
+        with (
+            session.core() as core,
+            core.open_volume(path, read_only=True, io_timeout=float(STORE_TIMEOUT)) as opened,
+        ):
+            if on_open is not None:
+                on_open()
+            written = _fill(content, pieces, opened, streams, report, salvage)
+        # Renamed first, because a detached volume no longer records its backup.
+        if final != path:
+            cluster.rename(path, final, own_id=volume.id)
+        cluster.detach_clone(final, volume.id)
+        while cluster.get(final).is_clone:  # clients that have it open may still read from here
+            monitor.sleep(POLL_S)
+    return written
+
+
+@contextlib.contextmanager
+def _guarding(session: Session, path: str, endpoint: Endpoint) -> Iterator[Guard | None]:
+    identity = None if endpoint.is_unix else find(session.identity)
+    if identity is None:
+        yield None
+        return
+    client = wait(_connect(session, identity))
+
+    async def lookup(credential_id: int) -> UserRecord | None:
+        # gRPC must stay on the session's event loop.
+        users = await asyncio.to_thread(lambda: wait(client.get_access([credential_id])))
+        return next((user for user in users if user.credential_id == credential_id), None)
+
+    try:
+        yield Guard(identity, path, lookup)
+    finally:
+        wait(client.close())
+
+
+async def _connect(session: Session, identity: Identity | None) -> SecurityClient:
+    return SecurityClient(session.grpc_address, identity, LOOKUP_TIMEOUT_S)
+
+
+async def _requires_tls(session: Session) -> bool:
+    async with SecurityClient(session.grpc_address, None) as client:
+        try:
+            state = await client.call("GetSecurity", GetSecurityRequest(), SecurityState)
+        except UnsupportedError:  # an earlier release
+            return False
+    return state.HasField("authority") and ANY not in state.allow_plain
+
+
+def _check_server_identity(session: Session) -> None:
+    """A caller on the MDS's Unix socket needs no identity, but the TCP server does."""
+    identity = find(session.identity)
+    if identity is None and not wait(_requires_tls(session)):
+        return
+    if identity is None or ALL_VOLUMES.isdisjoint(identity.roles):
+        raise AccessError(
+            "a lazy restore on a TCP address needs an identity with the role admin or gateway",
+            hint="specify the identity with --identity DIR",
+        )
+
+
+class _SharedMds:
+    """The session's connection, for the server's event loop. gRPC must stay on one loop."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    async def info(self, path: str) -> VolumeRecord:
+        return await asyncio.to_thread(self._cluster.get, path)
+
+    async def close(self) -> None:
+        """The session closes the connection."""
+
+
+def lazy_endpoint(session: Session, listen: str | None) -> Endpoint:
+    """An address at which all clients of the cluster can read the missing data."""
+    if listen is not None:
+        endpoint = published(parse_endpoint(listen, "--listen", any_port=True), "--listen")
+        if not endpoint.is_unix:
+            _check_server_identity(session)
+        return endpoint
+    if not all(parse_endpoint(text.strip(), "--mds").is_local for text in session.mds.split(",")):
+        raise InvalidArgumentError(
+            "remote clients must be able to read from this machine during a lazy restore",
+            hint="specify a local address with --lazy --listen HOST:PORT (port 0: any free port)",
+        )
+    return local_endpoint()
+
+
+def local_endpoint() -> Endpoint:
+    """An address that only this machine reaches."""
+    # Unique on the machine like a process ID, but several threads can each run a restore.
+    return user_socket(f"restore-{threading.get_native_id()}")
+
+
+def _fill(  # noqa: PLR0917
+    content: Content,
+    pieces: Sequence[Piece],
+    volume: Volume,
+    streams: int,
+    report: Callable[[int], None],
+    salvage: Salvage | None,
+) -> int:
+    def write(piece: Piece) -> int:
+        missing = [
+            (extent.offset, extent.length, part.start + extent.offset - part.offset)
+            for part in piece.parts
+            for extent in volume.block_status(part.length, part.offset)
+            if extent.inherited
+        ]
+        try:
+            data = memoryview(content.piece(piece) if missing else b"")
+        except (NotFoundError, StorageError) as error:
+            if salvage is None:
+                error.hint = "restore another backup, or add --skip-damaged to restore the rest"
+                raise
+            # The ranges stay missing, so a resumed restore reports them too.
+            salvage.skip((offset, length) for offset, length, _ in missing)
+            return 0
+        for offset, length, start in missing:
+            volume.write_missing(data[start : start + length], offset)
+        return sum(length for _, length, _ in missing)
+
+    written = 0
+    # Closing stops the threads before the volume is closed.
+    with contextlib.closing(parallel(write, pieces, streams)) as lengths:
+        for count, length in enumerate(lengths, 1):
+            written += length
+            report(100 * count // len(pieces))
+    return written

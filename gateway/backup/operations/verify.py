@@ -1,0 +1,28 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Checks that backups can be restored."""
+
+from __future__ import annotations
+
+from gateway.backup import read
+from gateway.backup.operations.find import find
+from gateway.backup.operations.results import DamagedObject, Verification
+from gateway.backup.repository import Repository
+from gateway.base.progress import Monitor
+
+
+def verify(
+    repository: Repository, name: str | None, *, deep: bool, streams: int, monitor: Monitor
+) -> Verification:
+    """Verifies one backup, or all of them if `name` is None."""
+
+    def report(done: int) -> None:
+        monitor.report("verify", done, 100, "percent")
+
+    ids = repository.ids()
+    if name:
+        # find() does not see a backup whose record is damaged.
+        ids = [name if name in ids else find(repository, name).id]
+    faults = read.verify(repository, ids, deep=deep, streams=streams, report=report)
+    return Verification(
+        tuple(ids), tuple(DamagedObject(f.object, f.problem, tuple(f.backups)) for f in faults)
+    )

@@ -1,0 +1,153 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The address of a cluster, the credentials for it, and the clients that operations need."""
+
+from __future__ import annotations
+
+import os
+import threading
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Self
+
+from gateway import forking
+from gateway.api.cluster import Cluster
+from gateway.base import loop
+from gateway.base.renewing import Renewer, Target
+from gateway.rpc.endpoint import parse_endpoint
+from gateway.rpc.sockets import accepts
+from gateway.textfile import PASSWORD_VARIABLE, read_secret
+
+if TYPE_CHECKING:
+    from gateway.client.mds import MdsClient
+    from gateway.core import Client
+
+
+@dataclass
+class Session:
+    """What every operation takes. It connects on first use, and threads can share it."""
+
+    given_mds: str | None = None
+    mds_grpc: str | None = None
+    owner: str = "copygate"
+    root_password_file: Path | None = None
+    password: str | None = field(default=None, kw_only=True, repr=False)
+    """The password of owner root, instead of a file."""
+    identity: str | None = field(default=None, kw_only=True)
+    """The identity directory, or "none". None: COPYGATE_IDENTITY, else the default directories."""
+    core_log_level: str | None = field(default=None, kw_only=True)
+    """From which level the IO core logs to standard error. None: it does not log."""
+    _client: MdsClient | None = field(default=None, init=False, repr=False, compare=False)
+    _renewer: Renewer | None = field(default=None, init=False, repr=False, compare=False)
+    _lock: threading.Lock = field(
+        default_factory=threading.Lock, init=False, repr=False, compare=False
+    )
+
+    @property
+    def mds(self) -> str:
+        """Where the MDS serves the data path: what was given, else the cluster of this machine.
+        Raises UnavailableError if there is none, InvalidArgumentError if there are several."""
+        from gateway.daemon.run_folder import asked_mds  # noqa: PLC0415
+
+        self.given_mds = asked_mds(self.given_mds, self.identity, self.mds_grpc)
+        return self.given_mds
+
+    @property
+    def grpc_address(self) -> str:
+        """Where the MDS answers gRPC: what was given, else beside `mds`; with commas if there are
+        several."""
+        self._keep_named_address()
+        return self.mds_grpc or Target(self.identity, self.mds).grpc_address
+
+    def root_password(self) -> str | None:
+        """The password of owner root: as given, from its file, or from COPYGATE_ROOT_PASSWORD."""
+        if self.password is not None:
+            return self.password
+        if self.root_password_file is None:
+            return os.environ.get(PASSWORD_VARIABLE)
+        return read_secret(self.root_password_file, "the root password file")
+
+    @property
+    def cluster(self) -> Cluster:
+        """Blocking calls of the MDS."""
+        forking.check_grpc()  # a thread of the parent may have held the lock
+        with self._lock:
+            if self._client is None:
+                address = self._find_server()
+                password = self.root_password()
+                self._client = loop.wait(_open(address, self.owner, password, self.identity))
+            client = self._client
+        self.keep_renewed()
+        return Cluster(client)
+
+    def keep_renewed(self) -> None:
+        """Renews the identity, if there is one, in the background until `close`."""
+        with self._lock:
+            if self._renewer is None or not self._renewer.is_running:
+                self._renewer = Renewer.start(Target(self.identity, self.given_mds, self.mds_grpc))
+
+    def core(self, *, errors_only: bool = False) -> Client:
+        """A new client of the IO core, which the caller closes."""
+        from gateway.base.core_client import RenewingClient  # noqa: PLC0415 - IO is rare
+
+        if forking.is_grpc_inherited():
+            forking.check_grpc()
+        level = "error" if errors_only and self.core_log_level else self.core_log_level
+        return RenewingClient(
+            Target(self.identity, self.mds, self.mds_grpc),
+            owner=self.owner,
+            root_password=self.root_password(),
+            log_level=level,
+        )
+
+    def close(self) -> None:
+        """Closes the connection to the MDS. A later call connects again."""
+        if forking.is_grpc_inherited():
+            return
+        with self._lock:
+            client, self._client = self._client, None
+            renewer, self._renewer = self._renewer, None
+        if renewer is not None:
+            renewer.stop()
+        if client is not None:
+            loop.wait(client.close())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _keep_named_address(self) -> None:
+        """The former gRPC address does not mean the local cluster if --mds names another MDS."""
+        from gateway.daemon import run_folder  # noqa: PLC0415
+
+        former, named = run_folder.FORMER_MDS, self.given_mds or "unix:"
+        is_other = named != str(former) and not named.startswith("unix:")
+        if is_other and self.mds_grpc == str(former.grpc_beside):
+            run_folder.keep_former_address()
+
+    def _find_server(self) -> str:
+        """Where gRPC is answered. A CurveBS cluster does that at the port of its data path, and
+        only by the metadata server that leads."""
+        if self.mds_grpc is None:
+            for text in self.mds.split(","):
+                endpoint = parse_endpoint(text.strip(), "--mds")
+                if accepts(endpoint.grpc_beside):
+                    break
+                if accepts(endpoint):
+                    return str(endpoint)
+        return self.grpc_address
+
+
+async def _open(
+    address: str, owner: str, root_password: str | None, identity: str | None
+) -> MdsClient:
+    from gateway.client.mds import MdsClient  # noqa: PLC0415 - imports gRPC
+
+    client = MdsClient(address, owner=owner, root_password=root_password, identity=identity)
+    if client.identity is not None:
+        from gateway.base.renewal import renew_if_due  # noqa: PLC0415
+
+        # A Unix socket may belong to another cluster than the default identity.
+        await renew_if_due(client.identity, address, quiet=address.startswith("unix:"))
+    return client

@@ -1,0 +1,176 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Assesses a cluster that is not healthy: how serious it is, and what to do next."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+
+from gateway.health import faults
+from gateway.health.status import Status
+
+SHOWN = 5
+"""Chunkservers that are named for each kind of trouble."""
+
+
+def severity(status: Status) -> str:
+    """One of: healthy; degraded (all IO goes on, but something is missing); full (what needs new
+    space is refused); unavailable (some IO waits, or volumes cannot be opened)."""
+    if status.healthy:
+        return "healthy"
+    servers = [s for s in status.chunkservers if s.needed]
+    if status.not_fit or status.zones_missing or status.copysets.leaderless or not servers:
+        return "unavailable"
+    if _etcd_refuses(status) or any(pool.unwritable for pool in status.pools):
+        return "unavailable"
+    if status.mds_unreachable or faults.cuts_off(servers):
+        return "unavailable"
+    full = status.metadata_full or status.copysets.full
+    return "full" if full else "degraded"
+
+
+def _etcd_refuses(status: Status) -> bool:
+    problems = [member.problem or "" for member in status.etcd]
+    return all(problems) and any(text.startswith(faults.REFUSES_WRITES) for text in problems)
+
+
+def headline(status: Status) -> str:
+    """The state in one line."""
+    match status.state:
+        case "healthy":
+            return "healthy"
+        case "full":
+            return "FULL: operations that need new space are refused"
+        case "degraded" if status.file_systems_wait:
+            return "DEGRADED: IO to volumes continues, but file systems are not served"
+        case "degraded":
+            return "DEGRADED: IO continues, but the cluster needs attention"
+    return f"UNAVAILABLE: {_outage(status)}"
+
+
+def _outage(status: Status) -> str:
+    counted = status.copysets
+    if counted.leaderless:
+        return f"IO to {counted.leaderless} of {counted.count} copysets is blocked"
+    if _etcd_refuses(status):
+        return "etcd refuses writes, so volumes cannot be opened or created"
+    if status.mds_unreachable:
+        return "this client cannot open volumes"
+    if cut_off := sum(s.leaders for s in status.chunkservers if s.unreachable):
+        return f"the leaders of {cut_off} of {counted.count} copysets cannot be reached"
+    unwritable = [pool.name for pool in status.pools if pool.unwritable]
+    if unwritable and counted.count and not status.not_fit:
+        return f"volumes in pool {', '.join(unwritable)} cannot be written"
+    return "volumes cannot be opened or written"
+
+
+def copyset_summary(status: Status) -> str:
+    """The number of copysets and their problems in one line."""
+    if status.zones_missing:
+        return f"none: chunkservers in {status.zones_missing} more zones are needed"
+    counted = status.copysets
+    parts = [str(counted.count)]
+    for number, what in (
+        (counted.without_majority, "without a majority: no IO"),
+        (counted.leaderless - counted.without_majority, "without a leader"),
+        (counted.degraded, "with a missing, offline or lagging member"),
+        (counted.full, "full: new data is refused"),
+        (counted.changing, "moving"),
+    ):
+        if number:
+            parts.append(f"{number} {what}")
+    if len(parts) > 1:
+        parts.append("see: copygate copyset list --unhealthy")
+    return "; ".join(parts)
+
+
+def steps(status: Status) -> list[str]:
+    """What to do, the most urgent first."""
+    if status.healthy:
+        return []
+    connections = [fault.hint for fault in faults.of_connections(status) if fault.hint][:SHOWN]
+    found = [*_metadata(status), *connections, *_disks(status), *_space(status), *_pools(status)]
+    found += (fault.hint for fault in faults.of_file_services(status) if fault.hint)
+    return found or ["wait for the replicas to catch up: copygate copyset list --unhealthy"]
+
+
+def keepers_away(status: Status) -> Iterator[tuple[str, str]]:
+    """Yields each metadata server or etcd member that has a problem, and the problem."""
+    for server in status.metadata_servers:
+        if server.problem:
+            yield f"the metadata server at {server.address}", server.problem
+    for member in status.etcd:
+        if member.problem:
+            yield f"the etcd member at {member.address}", member.problem
+
+
+def _metadata(status: Status) -> Iterator[str]:
+    if status.not_fit:
+        yield "start the correct metadata server, or run: copygate mds recover"
+    if status.damaged_records:
+        yield "recover the damaged records: copygate mds recover"
+    for server in status.metadata_servers:
+        if server.problem:
+            yield f"start the metadata server at {server.address}: {server.problem}"
+    for member in status.etcd:
+        if member.problem:
+            yield f"check the etcd member at {member.address}: {member.problem}"
+    if status.zones_missing and not status.not_fit:  # else it does not know them yet
+        yield f"start chunkservers in {status.zones_missing} more zones, such as other machines"
+
+
+def _pools(status: Status) -> Iterator[str]:
+    if not status.zones_missing and not status.not_fit:
+        for pool in status.pools:
+            yield from (fault.hint for fault in faults.of_pool(pool) if fault.hint)
+    if status.placement_faults:
+        yield "check the replica moves: copygate cluster operators"
+
+
+def _disks(status: Status) -> Iterator[str]:
+    away = [s for s in status.chunkservers if s.needed and not s.online]
+    failed = [s for s in status.chunkservers if s.copysets and s.disk_error and s.online]
+    refused = [s for s in away if s.refused]
+    for server in refused[:SHOWN]:
+        yield (
+            f"empty and resync chunkserver {server.id}: copygate rejoin {shlex.quote(server.data)}"
+        )
+    for server in [s for s in away if s not in refused and s.address][:SHOWN]:
+        yield f"start chunkserver {server.id}: {server.data} at {server.address}"
+    for server in failed[:SHOWN]:
+        yield f"replace the disk of chunkserver {server.id}: {server.disk_error}"
+    replicas = {pool.name: pool.replicas for pool in status.pools}
+    lost = [
+        str(server.id)
+        for server in [*away, *failed]
+        if server.copysets and replicas.get(server.pool or "", status.replicas) > 1
+    ]
+    if lost:
+        yield (
+            f"if {'its disk is' if len(lost) == 1 else 'their disks are'} lost: start a "
+            f"chunkserver on an empty disk, then run: copygate retire {lost[0]} --to NEW-ID"
+        )
+    for server in [s for s in away if not s.copysets][:SHOWN]:
+        yield f"if the empty chunkserver {server.id} is gone: copygate retire {server.id} --forget"
+    if lost and status.copysets.without_majority:
+        yield "only if they are permanently lost: copygate copyset force --all"
+    if any(s.scrub and s.scrub.bad_blocks for s in status.chunkservers):
+        yield "overwrite the bad blocks below, or restore their data from a backup"
+
+
+def _space(status: Status) -> Iterator[str]:
+    if status.metadata_full:
+        in_etcd = status.metadata_full.startswith("etcd")
+        yield (
+            "raise --quota-backend-bytes of the etcd members, or remove other data from etcd"
+            if in_etcd
+            else "free space on the metadata server's disk"
+        )
+    full = [
+        s
+        for s in status.chunkservers
+        if s.needed and s.space and (s.space.shortage or s.space.critical)
+    ]
+    if full:
+        ids = ", ".join(str(server.id) for server in full[:SHOWN])
+        yield f"free space on chunkserver {ids}: trim or delete volumes, or add a chunkserver"

@@ -1,0 +1,199 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Decides whether a cluster is healthy. Pure.
+
+A cluster is healthy if every pool can be written now and survives the failures that it was built
+for. `copygate status`, `copygate cluster check` and the metrics all use this one list of faults.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+
+from gateway.base.results import json_key
+from gateway.health.status import Chunkserver, Pool, Status
+from gateway.units import format_size
+
+REFUSES_WRITES = "refuses writes"
+"""The beginning of EtcdMember.problem if the member answers but accepts no change."""
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """A fault, or a warning if it is not serious."""
+
+    what: str
+    hint: str | None = field(default=None, metadata=json_key("mend"))
+    serious: bool = True
+
+
+def find(status: Status) -> list[Problem]:
+    """Returns every reason why the cluster is not healthy. Ignores the verdict in `status`."""
+    needed = [server for server in status.chunkservers if server.needed]
+    found = [*_metadata(status)]
+    for pool in status.pools:
+        found += of_pool(pool)
+    found += silent(needed)
+    found += of_connections(status)
+    for server in needed:
+        found += of_disk(server)
+    found += _copysets(status)
+    found += of_file_services(status)
+    found += (Problem(text, "see: copygate cluster operators") for text in status.placement_faults)
+    if not any(pool.zones_missing for pool in status.pools):  # an older MDS reports no pools
+        if status.zones_missing:
+            found.append(Problem(f"chunkservers in {status.zones_missing} more zones are needed"))
+        elif not needed:
+            found.append(Problem("the cluster has no chunkserver", "start a chunkserver"))
+    return found
+
+
+def of_pool(pool: Pool) -> Iterator[Problem]:
+    """Yields the faults of a pool's layout."""
+    if pool.zones_missing:
+        effect = "" if pool.copysets else " and cannot be written"
+        yield Problem(
+            f"pool {pool.name} is short of zones{effect}: it needs {pool.replicas} and has usable "
+            f"chunkservers in {pool.zones}",
+            f"start a chunkserver with --pool {pool.name} in {pool.zones_missing} more "
+            f"zone{'' if pool.zones_missing == 1 else 's'}, such as other machines",
+        )
+    elif pool.unwritable:
+        yield Problem(
+            f"pool {pool.name} has no copysets and cannot be written",
+            f"start the chunkservers of pool {pool.name}",
+        )
+    if pool.missing_replicas:
+        yield Problem(
+            f"pool {pool.name} lacks {pool.missing_replicas} of its "
+            f"{pool.copysets * pool.replicas} replicas",
+            "wait until the replicas are copied: copygate cluster operators",
+        )
+
+
+def silent(servers: Iterable[Chunkserver]) -> Iterator[Problem]:
+    """Yields the chunkservers that do not report, or their machine if all of its are silent."""
+    machines = defaultdict(list)
+    for server in servers:
+        if server.needed:
+            machines[server.server].append(server)
+    for machine, there in machines.items():
+        down = [s for s in there if not s.online]
+        offline = any(s.state == "offline" for s in down)
+        hint = "the replicas are re-created on other chunkservers" if offline else None
+        if len(down) == len(there) > 1:
+            yield Problem(f"machine {machine} with {len(there)} chunkservers is unreachable", hint)
+            continue
+        for server in down:
+            yield Problem(
+                f"chunkserver {server.id} ({server.address or 'unknown'}, {server.data}) "
+                f"is {server.state}",
+                hint or "start the chunkserver; it catches up automatically",
+            )
+
+
+def of_connections(status: Status) -> Iterator[Problem]:
+    """Yields the servers that run but cannot be reached."""
+    if status.mds_unreachable:
+        yield Problem(
+            f"this client cannot reach the data path of the MDS at {status.mds_unreachable}",
+            "check --mds and the firewall: volumes need that port as well as the gRPC port",
+        )
+    for server in (server for server in status.chunkservers if server.needed):
+        name = f"chunkserver {server.id} at {server.address}"
+        if server.self_check:
+            what = f"{name} accepts no new connections: {server.self_check}"
+            yield Problem(what, _connection_hint(server, server.self_check))
+        elif server.unreachable:
+            what = f"this client cannot reach {name}: {server.unreachable}"
+            yield Problem(what, _connection_hint(server, server.unreachable))
+
+
+def _connection_hint(server: Chunkserver, reason: str) -> str:
+    name = f"chunkserver {server.id}"
+    if server.address.startswith("unix:"):
+        return (
+            f"check that {name} runs; only its user and --group on its machine can use its Unix "
+            "socket, and other clients need --listen HOST:PORT"
+        )
+    if "certificate" in reason:
+        return (
+            f"check the clocks and the log of {name}; to replace an expired certificate, run "
+            "`copygate join` with a token from `copygate user rotate`"
+        )
+    if "identity" in reason:
+        return f"give both this client and {name} an enabled identity of this cluster"
+    secured = " with an identity" if "TLS" in reason else ""
+    return f"check that {name} runs{secured}, and check its --advertise, firewall and route"
+
+
+def cuts_off(servers: Iterable[Chunkserver]) -> bool:
+    """Whether this client cannot reach a leader, which blocks its IO."""
+    return any(server.unreachable and server.leaders for server in servers)
+
+
+def _metadata(status: Status) -> Iterator[Problem]:
+    for reason in filter(None, (status.not_fit, status.metadata_full)):
+        yield Problem(reason)
+    for record in status.damaged_records:
+        yield Problem(f"the metadata record of {record} is damaged", "run: copygate mds recover")
+    for server in status.metadata_servers:
+        if server.problem:
+            yield Problem(
+                f"the metadata server at {server.address} is unreachable: {server.problem}"
+            )
+    for member in status.etcd:
+        if member.problem:
+            yield Problem(f"the etcd member at {member.address}: {member.problem}")
+
+
+def of_disk(server: Chunkserver) -> Iterator[Problem]:
+    """Yields the faults of a chunkserver's disk."""
+    name = f"chunkserver {server.id}"
+    if server.disk_error:
+        yield Problem(
+            f"the disk of {name} ({server.data}) failed: {server.disk_error}",
+            "replace the disk; its replicas are re-created on other chunkservers",
+        )
+    if server.refused and not server.online:
+        yield Problem(f"the MDS refused to admit {name}: {server.refused}")
+    if server.scrub and server.scrub.bad_blocks:
+        yield Problem(f"{name} has {server.scrub.bad_blocks} bad blocks", "see: copygate status")
+    space = server.space
+    if space and (space.shortage or space.critical):
+        left = "" if space.shortage else f": {format_size(space.room)} left"
+        if not space.shortage and space.free_inodes is not None:
+            left += f", {space.free_inodes} inodes"
+        yield Problem(
+            f"the disk of {name} is {space.state}{left}", "free space on it, or add chunkservers"
+        )
+
+
+def of_file_services(status: Status) -> Iterator[Problem]:
+    """Yields a fault if file systems are not served."""
+    if not status.file_systems_wait:
+        return
+    services = sorted(status.file_services, key=lambda one: (not one.problem, not one.needed))
+    name = f"the file metadata service at {services[0].address}"
+    if services[0].problem:
+        problem, _, hint = services[0].problem.partition("; ")
+        yield Problem(f"{name} has stopped: {problem}", hint or "check its log")
+    elif services[0].state == "standby":
+        yield Problem(f"{name} runs but does not lead", "check its log, and its etcd")
+    else:
+        yield Problem(f"{name} is offline", "start `copygate fs serve`, or check its log")
+
+
+def _copysets(status: Status) -> Iterator[Problem]:
+    counted = status.copysets
+    for number, what in (
+        (counted.leaderless, "serve no IO"),
+        (counted.degraded, "have a missing, offline or lagging member"),
+        (counted.full, "refuse new data"),
+    ):
+        if number:
+            yield Problem(
+                f"{number} of {counted.count} copysets {what}",
+                "see: copygate copyset list --unhealthy",
+            )

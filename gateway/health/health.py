@@ -1,0 +1,330 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Queries the status of a cluster and decides whether it is healthy."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from gateway.base.session import Session
+from gateway.daemon import installation
+from gateway.health import advice, daemons, faults, reachability, restores, scrub
+from gateway.health.space import describe_space
+from gateway.health.status import (
+    Chunkserver,
+    ClientSession,
+    CopysetCounts,
+    EtcdMember,
+    FileService,
+    MetadataServer,
+    Pool,
+    Space,
+    Status,
+)
+from gateway.proto import cluster_pb2 as cl
+from gateway.proto import pools_pb2
+from gateway.proto.daemons_pb2 import FileServiceStatus
+from gateway.redundancy import tolerated_failures, two_replicas_warning
+from gateway.rpc.endpoint import host_of
+from gateway.security.identity import Identity
+from gateway.units import format_size
+
+__all__ = ["MISSED_SHOWN", "Status", "describe", "describe_pools", "status"]
+
+MISSED_SHOWN = 5
+CRITICAL_BYTES = 16 << 20
+CRITICAL_FRACTION = 0.01
+"""A disk with less than one chunk, or less than this part of its space or inodes, is a fault."""
+
+
+def status(session: Session) -> Status:
+    """Returns the health, capacity, servers and clients of the cluster, as this client sees it."""
+    from gateway.client.link import identity_for  # noqa: PLC0415 - imports gRPC
+
+    cluster = session.cluster
+    report, servers = cluster.status(), cluster.servers()
+    identity = identity_for(session.grpc_address, session.identity)
+    mds = session.mds if session.given_mds or not session.mds_grpc else None
+    unreachable = reachability.probe(report, mds, servers, identity)
+    found = describe(report, session.grpc_address, servers, unreachable)
+    running = daemons.describe(cluster.daemons(), report.sessions, installation.THIS.describe())
+    security, exposure = _security(report, session.grpc_address)
+    warnings = (
+        *exposure,
+        *_expiring(report, identity),
+        *found.warnings,
+        *daemons.warnings(running),
+    )
+    return replace(found, daemons=running, warnings=warnings, security=security)
+
+
+def _expiring(report: cl.ClusterStatusResponse, identity: Identity | None) -> list[str]:
+    if not report.security.has_authority:  # the default identity may be of another cluster
+        return []
+    from gateway.health import expiry  # noqa: PLC0415 - imports cryptography
+
+    return expiry.warnings(report, identity)
+
+
+def _security(report: cl.ClusterStatusResponse, address: str) -> tuple[str, list[str]]:
+    """Status.security and its warnings. An MDS of an earlier version is always open."""
+    told = report.security
+    if told.open or not report.HasField("security"):
+        addresses = [address, *(server.address for server in report.chunkservers)]
+        addresses += [one.report.address for one in report.file_services if one.report.open]
+        if not told.uses_tcp and all(a.startswith("unix:") for a in addresses if a):
+            return "local", []
+        return "open", [
+            "the cluster is open: any process that reaches its TCP ports can read, change and "
+            "delete every volume; secure it with `copygate cluster init`"
+        ]
+    warnings = []
+    if "any" in told.allow_plain:
+        warnings.append(
+            "the cluster still accepts plain connections from anywhere; when every process has "
+            "an identity, run `copygate cluster secure`"
+        )
+    elif told.allow_plain:
+        warnings.append(f"the cluster accepts plain connections from {', '.join(told.allow_plain)}")
+    if not told.has_authority:
+        warnings.append(
+            "the metadata has no certificate authority, so no user can connect over TLS; restore "
+            "a backup, or run `copygate cluster init`"
+        )
+    elif told.uses_tcp and not told.has_identity:
+        warnings.append("the leading MDS has no identity; run `copygate join` on its machine")
+    return "mixed" if told.allow_plain else "secured", warnings
+
+
+def describe(
+    report: cl.ClusterStatusResponse,
+    address: str,
+    servers_seen: Mapping[str, str],
+    unreachable: reachability.Unreachable | None = None,
+) -> Status:
+    """Converts the report of the MDS at `address`. `servers_seen` is from MdsClient.servers().
+
+    Without `unreachable`, the chunkservers' checks of their own addresses take its place.
+    """
+    servers = tuple(_chunkserver(server, unreachable) for server in report.chunkservers)
+    pools = _pools(report, servers)
+    counts = report.copysets
+    file_services = tuple(map(_file_service, report.file_services))
+    interrupted = restores.waiting(report)
+    resume = ("; ".join(restores.describe(restore)) for restore in interrupted)
+    found = Status(
+        healthy=False,
+        metadata_full=report.metadata_full or None,
+        warnings=(
+            *_pool_warnings(pools),
+            *_disk_warnings(servers),
+            *_missed(report.missed_schedules),
+            *resume,
+            *_file_service_warnings(file_services),
+        ),
+        not_fit=report.not_fit or None,
+        cluster=report.cluster_uuid or None,
+        mds_grpc=address,
+        metadata_servers=tuple(_metadata_server(*server) for server in servers_seen.items()),
+        etcd=tuple(EtcdMember(member.address, member.problem or None) for member in report.etcd),
+        version=report.version,
+        volumes=report.volumes,
+        allocated=report.allocated_bytes,
+        replicas=report.replicas,
+        zones_missing=report.zones_missing,
+        copysets=CopysetCounts(
+            count=counts.copysets,
+            leaderless=counts.leaderless,
+            without_majority=counts.without_majority,
+            degraded=counts.degraded,
+            changing=counts.changing,
+            full=counts.full,
+        ),
+        damaged_records=tuple(report.damaged_records),
+        chunkservers=servers,
+        sessions=tuple(map(_session, report.sessions)),
+        waiting_restores=interrupted,
+        pools=pools,
+        file_services=file_services,
+        placement_faults=tuple(report.placement_faults),
+        mds_unreachable=unreachable.mds if unreachable else None,
+    )
+    found = replace(found, faults=tuple(fault.what for fault in faults.find(found)))
+    if not found.faults:
+        return replace(found, healthy=True)
+    state = advice.severity(found)
+    since_s = {"unavailable": counts.unavailable_since_s, "degraded": counts.degraded_since_s}
+    since = scrub.iso_time(since_s.get(state, 0))
+    return replace(found, state=state, since=since, next=tuple(advice.steps(found)))
+
+
+def describe_pools(report: cl.ClusterStatusResponse) -> tuple[Pool, ...]:
+    """Converts the pools of a report. A fault of a chunkserver or replica degrades its pool."""
+    return _pools(report, [*map(_chunkserver, report.chunkservers)])
+
+
+def _pools(report: cl.ClusterStatusResponse, servers: Sequence[Chunkserver]) -> tuple[Pool, ...]:
+    return tuple(
+        _pool(pool, [s for s in servers if s.needed and s.pool == pool.name])
+        for pool in report.pools
+    )
+
+
+def _pool(report: pools_pb2.PoolReport, servers: Sequence[Chunkserver]) -> Pool:
+    return Pool(
+        name=report.name,
+        id=report.id,
+        state=_pool_state(report, servers),
+        replicas=report.replicas,
+        tolerated_failures=tolerated_failures(report.replicas),
+        chunkservers=report.chunkservers,
+        zones=report.zones,
+        copysets=report.copysets,
+        missing_replicas=report.missing_replicas,
+        missing_bytes=report.missing_bytes,
+        surplus_replicas=report.surplus_replicas,
+        raw=report.raw_bytes,
+        raw_used=report.raw_used_bytes,
+        usable=report.usable_bytes,
+        used=report.used_bytes,
+        free=report.free_bytes,
+    )
+
+
+def _pool_state(report: pools_pb2.PoolReport, servers: Sequence[Chunkserver]) -> str:
+    if report.unused:
+        return "unused"
+    if report.leaderless or not report.copysets or faults.cuts_off(servers):
+        return "unavailable"
+    if report.full:
+        return "full"
+    lacking = report.degraded or report.missing_replicas or report.zones < report.replicas
+    faulty = any(
+        not s.online or s.unreachable or s.self_check or any(faults.of_disk(s)) for s in servers
+    )
+    return "degraded" if lacking or faulty or report.misplaced else "healthy"
+
+
+def _chunkserver(
+    server: cl.ChunkserverStatus, unreachable: reachability.Unreachable | None = None
+) -> Chunkserver:
+    self_check = (server.online and server.unreachable) or None
+    return Chunkserver(
+        id=server.id,
+        address=server.address,
+        data=server.data_directory,
+        online=server.online,
+        state=cl.ChunkserverStatus.State.Name(server.state).lower(),
+        capacity=server.capacity_bytes,
+        used=server.used_bytes,
+        copysets=server.copysets,
+        leaders=server.leaders,
+        pool=server.pool or None,
+        zone=server.zone,
+        server=server.server or host_of(server.address),
+        retiring=server.retiring,
+        lagging=server.lagging,
+        disk_error=server.disk_error or None,
+        refused=server.refused or None,
+        scrub=scrub.describe(server.scrub) if server.HasField("scrub") else None,
+        space=_space(server.space, server.capacity_bytes) if server.HasField("space") else None,
+        last_heartbeat_ms_ago=(
+            server.last_heartbeat_ms_ago if server.HasField("last_heartbeat_ms_ago") else None
+        ),
+        unreachable=unreachable.chunkservers.get(server.id) if unreachable else self_check,
+        self_check=self_check,
+    )
+
+
+def _space(space: cl.SpaceReport, capacity: int) -> Space:
+    shortage = cl.SpaceReport.Shortage.Name(space.shortage).lower()
+    critical = (
+        space.room_bytes < max(CRITICAL_BYTES, CRITICAL_FRACTION * capacity)
+        or space.free_inodes < CRITICAL_FRACTION * space.total_inodes
+    )
+    return Space(
+        shortage=None if shortage == "none" else shortage,
+        nearly_full=space.nearly_full,
+        room=space.room_bytes,
+        free_inodes=space.free_inodes if space.total_inodes else None,
+        state=describe_space(space) or ("nearly full" if critical else ""),
+        critical=critical,
+    )
+
+
+def _session(session: cl.SessionStatus) -> ClientSession:
+    return ClientSession(
+        volume=session.volume,
+        session=session.session_id,
+        client=session.client,
+        host=session.process.host or None,
+        program=session.process.program or None,
+        pid=session.process.pid or None,
+        writes=session.writes,
+        opened=scrub.iso_time(session.opened_s),
+        expires_in_ms=session.expires_in_ms,
+    )
+
+
+def _metadata_server(address: str, state: str) -> MetadataServer:
+    if state in {"leads", "follows"}:
+        return MetadataServer(address, state, problem=None)
+    return MetadataServer(address, "away", problem=state)
+
+
+def _file_service(service: FileServiceStatus) -> FileService:
+    report = service.report
+    state = "unknown" if service.unknown else "offline"
+    if service.online:
+        state = "leads" if report.leads else "standby"
+    return FileService(
+        address=report.address,
+        host=report.installation.host or None,
+        data=report.data or None,
+        state=state,
+        problem=report.problem or None,
+        open=report.open,
+        needed=service.needed,
+        file_systems=report.file_systems if state == "leads" else None,
+        mounts=report.mounts if state == "leads" else None,
+    )
+
+
+def _file_service_warnings(services: Sequence[FileService]) -> Iterator[str]:
+    is_led = any(service.state == "leads" for service in services)
+    for service in services:
+        name = f"the file metadata service at {service.address}"
+        if service.state == "offline" and is_led:
+            yield f"{name} is offline: {service.problem or 'it cannot take over'}"
+        elif service.open and service.state != "offline":
+            yield (
+                f"{name} is open: any process that reaches it can list, change and delete every "
+                "file; restart it with an identity"
+            )
+
+
+def _pool_warnings(pools: Iterable[Pool]) -> Iterator[str]:
+    for pool in pools:
+        if pool.state == "unused":
+            yield f"pool {pool.name} has no chunkserver; a volume created in it cannot be written"
+        if warning := two_replicas_warning(pool.name, pool.replicas):
+            yield warning
+
+
+def _disk_warnings(servers: Iterable[Chunkserver]) -> Iterator[str]:
+    for server in (server for server in servers if server.needed):
+        space = server.space
+        if space and space.nearly_full and not (space.shortage or space.critical):
+            left = format_size(space.room)
+            yield f"the disk of chunkserver {server.id} is nearly full: {left} left"
+        if server.refused and server.online:
+            yield f"the MDS refused a second start of chunkserver {server.id}: {server.refused}"
+
+
+def _missed(schedules: Sequence[cl.MissedSchedule]) -> list[str]:
+    found = [
+        f"volume {missed.volume} missed a scheduled snapshot: {missed.reason}"
+        for missed in schedules[:MISSED_SHOWN]
+    ]
+    more = len(schedules) - len(found)
+    return [*found, f"{more} more volumes missed a scheduled snapshot"] if more else found

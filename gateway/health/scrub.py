@@ -1,0 +1,149 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The scrub, in which chunkservers read and verify all their blocks."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING
+
+from gateway import cancellation
+from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
+from gateway.base.session import Session
+
+if TYPE_CHECKING:
+    from gateway.proto import cluster_pb2 as cl
+
+BLOCK = 4096
+POLL_S = 0.5
+
+
+@dataclass(frozen=True, slots=True)
+class BadBlock:
+    """A damaged block, or a chunk with damaged metadata. Offsets are in bytes."""
+
+    volume: str | None
+    volume_id: int | None
+    volume_offset: int | None
+    chunk: int
+    copyset: str
+    offset: int | None
+    metadata: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Scrub:
+    """The current or last pass of a chunkserver. Sizes are in bytes and times in ISO 8601."""
+
+    rate: int
+    """Bytes per second. 0: the scrub is disabled."""
+    running: bool
+    request: int | None
+    completed_request: int | None
+    started: str | None
+    completed: str | None
+    checked: int
+    skipped: int
+    found: int
+    """Bad blocks that this pass discovered."""
+    bad_blocks: int
+    """All known bad blocks."""
+    bad_blocks_more: bool
+    """There are more bad blocks than the chunkserver can count."""
+    bad: tuple[BadBlock, ...]
+    """Some of the bad blocks."""
+
+
+@dataclass(frozen=True, slots=True)
+class ScrubRequest:
+    """A pass that was requested from these chunkservers."""
+
+    request: int
+    chunkservers: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ScrubResult:
+    """The completed pass of the chunkserver with this ID."""
+
+    id: int
+    scrub: Scrub
+    online: bool
+
+
+def iso_time(seconds: int) -> str | None:
+    """Converts seconds since 1970 to ISO 8601. The MDS reports "never" as 0."""
+    return datetime.fromtimestamp(seconds, UTC).isoformat() if seconds else None
+
+
+def describe(scrub: cl.ScrubReport) -> Scrub:
+    """Converts a chunkserver's report of its scrub."""
+    return Scrub(
+        rate=scrub.rate,
+        running=scrub.running,
+        request=scrub.request or None,
+        completed_request=scrub.completed_request or None,
+        started=iso_time(scrub.started_s),
+        completed=iso_time(scrub.completed_s),
+        checked=scrub.checked_blocks * BLOCK,
+        skipped=scrub.skipped_blocks * BLOCK,
+        found=scrub.found_blocks,
+        bad_blocks=scrub.bad_blocks,
+        bad_blocks_more=scrub.bad_blocks_more,
+        bad=tuple(map(_bad_block, scrub.bad)),
+    )
+
+
+def _bad_block(bad: cl.BadBlock) -> BadBlock:
+    return BadBlock(
+        volume=bad.volume or None,
+        volume_id=bad.file_id or None,
+        volume_offset=bad.volume_offset if bad.HasField("volume_offset") else None,
+        chunk=bad.chunk_id,
+        copyset=f"{bad.logical_pool_id}-{bad.copyset_id}",
+        offset=bad.offset if bad.HasField("offset") else None,
+        metadata=not bad.HasField("offset"),
+    )
+
+
+def start(session: Session, chunkservers: Sequence[int] | None = None) -> ScrubRequest:
+    """Requests a pass from the chunkservers with these IDs, by default from all that are online."""
+    if chunkservers is not None and not (chunkservers := tuple(chunkservers)):
+        return ScrubRequest(0, ())
+    reply = session.cluster.start_scrub(chunkservers or ())
+    return ScrubRequest(reply.request, tuple(reply.chunkserver_ids))
+
+
+@cancellation.operation
+def wait(
+    session: Session,
+    request: ScrubRequest,
+    *,
+    progress: ProgressCallback | None = None,
+    cancel: threading.Event | None = None,
+    notice: NoticeCallback | None = None,
+) -> Sequence[ScrubResult]:
+    """Waits for the requested pass. `cancel` ends only the wait; the scrub continues.
+
+    A chunkserver that is offline is waited for, unless another chunkserver has taken its address.
+    """
+    monitor = Monitor(progress, cancel, notice)
+    ids = list(request.chunkservers)
+    reported: set[int] = set()
+    while True:
+        status = monitor.persist(session.cluster.status)
+        servers = {server.id: server for server in status.chunkservers}
+        ids = [i for i in ids if i in servers and servers[i].address]
+        waiting = [i for i in ids if servers[i].scrub.completed_request < request.request]
+        monitor.report("scrubbing", len(ids) - len(waiting), len(ids), "chunkservers")
+        if not waiting:
+            return [ScrubResult(i, describe(servers[i].scrub), servers[i].online) for i in ids]
+        for i in waiting:
+            if servers[i].HasField("scrub") and not servers[i].online and i not in reported:
+                reported.add(i)
+                monitor.notify(
+                    f"chunkserver {i} is offline; its scrub resumes when it is back online"
+                )
+        monitor.sleep(POLL_S)

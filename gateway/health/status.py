@@ -1,0 +1,288 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The types that describe a cluster's status. Sizes are in bytes and times in ISO 8601."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from gateway.base.results import OMIT_IF_NONE
+from gateway.health.scrub import Scrub
+from gateway.units import format_period
+
+
+@dataclass(frozen=True, slots=True)
+class Space:
+    """The space that a chunkserver's disk has for new data."""
+
+    shortage: str | None
+    """Why new data is refused: "space" or "inodes"."""
+    nearly_full: bool
+    room: int
+    free_inodes: int | None
+    state: str
+    """The shortage in words. Empty if there is none."""
+    critical: bool = False
+    """So little is left that new data is about to be refused."""
+
+
+@dataclass(frozen=True, slots=True)
+class Chunkserver:
+    """A chunkserver as of its last heartbeat."""
+
+    id: int
+    address: str
+    data: str
+    """The data directory."""
+    online: bool
+    state: str
+    """One of online, unstable, offline and retired."""
+    capacity: int
+    used: int
+    copysets: int
+    leaders: int
+    pool: str | None
+    zone: str
+    server: str
+    """The machine."""
+    retiring: bool
+    lagging: int
+    """Replicas that are far behind their leader."""
+    disk_error: str | None
+    refused: str | None
+    """Why the MDS recently refused to admit this chunkserver."""
+    scrub: Scrub | None
+    space: Space | None
+    last_heartbeat_ms_ago: int | None
+    unreachable: str | None = None
+    """Why this client cannot connect to the chunkserver, although it is online."""
+    self_check: str | None = None
+    """Why the chunkserver cannot connect to its own address. It then yields leadership."""
+
+    @property
+    def needed(self) -> bool:
+        """False once the chunkserver is retired and empty, so that it can be removed."""
+        return bool(self.copysets) or not self.retiring
+
+    @property
+    def condition(self) -> str:
+        """The state and any problems in a few words, such as "online, nearly full"."""
+        if self.disk_error:
+            return f"retired: {self.disk_error}"
+        parts = ["online" if self.online else "offline"]
+        if self.state == "unstable":
+            silent_ms = self.last_heartbeat_ms_ago
+            silence = "a while" if silent_ms is None else format_period(silent_ms // 1000)
+            parts = [f"unstable: unreachable for {silence}"]
+        if self.unreachable or self.self_check:
+            parts.append("unreachable")
+        if self.retiring:
+            parts.append("retiring" if self.copysets else "retired")
+        if self.lagging:
+            parts.append(f"{self.lagging} replicas lagging")
+        if self.space and self.space.state:
+            parts.append(self.space.state)
+        if self.scrub and self.scrub.bad_blocks:
+            more = " or more" if self.scrub.bad_blocks_more else ""
+            parts.append(f"{self.scrub.bad_blocks}{more} bad blocks")
+        return ", ".join(parts)
+
+
+@dataclass(frozen=True, slots=True)
+class ClientSession:
+    """A client that has a volume open. CurveBS's clients report no host, program or PID."""
+
+    volume: str
+    session: str
+    client: str
+    host: str | None
+    program: str | None
+    pid: int | None
+    writes: bool
+    opened: str | None
+    expires_in_ms: int
+
+    @property
+    def process(self) -> str:
+        """The client's process in a few words."""
+        return f"{self.program} (pid {self.pid}) on {self.host}" if self.program else "unknown"
+
+
+@dataclass(frozen=True, slots=True)
+class CopysetCounts:
+    """The number of copysets, in total and with each problem."""
+
+    count: int
+    leaderless: int
+    """Includes those without a majority."""
+    without_majority: int
+    degraded: int
+    changing: int
+    full: int
+
+
+@dataclass(frozen=True, slots=True)
+class Pool:
+    """A pool. Chunkservers that are offline, failed or being retired do not count."""
+
+    name: str
+    id: int
+    """The first number in the names of its copysets."""
+    state: str
+    """One of healthy, degraded, full, unavailable and unused (no chunkserver and no volume)."""
+    replicas: int
+    tolerated_failures: int
+    """How many zones can fail without blocking IO, while the pool is healthy."""
+    chunkservers: int
+    zones: int
+    copysets: int
+    missing_replicas: int
+    missing_bytes: int
+    """Still to be copied for the missing replicas."""
+    surplus_replicas: int
+    raw: int
+    """The size of the disks."""
+    raw_used: int
+    usable: int
+    """The volume data that the empty disks would hold."""
+    used: int
+    """The volume data that is stored, counting one replica."""
+    free: int
+    """The volume data that still fits."""
+    provisioned: int | None = field(default=None, metadata=OMIT_IF_NONE)
+    """The total size of the volumes. Only Pools.list() sets this and `volumes`."""
+    volumes: int | None = field(default=None, metadata=OMIT_IF_NONE)
+
+    @property
+    def zones_missing(self) -> int:
+        """How many more zones need a chunkserver."""
+        return 0 if self.state == "unused" else max(0, self.replicas - self.zones)
+
+    @property
+    def unwritable(self) -> bool:
+        """Whether the pool is in use but has no copysets yet."""
+        return self.state != "unused" and not self.copysets
+
+    @property
+    def condition(self) -> str:
+        """The state and any change in a few words, such as "degraded, 8 replicas to add"."""
+        parts = [self.state]
+        if self.zones_missing:
+            parts.append("short of zones")
+        if self.missing_replicas:
+            parts.append(f"{self.missing_replicas} replicas to add")
+        if self.surplus_replicas:
+            parts.append(f"{self.surplus_replicas} replicas to remove")
+        return ", ".join(parts)
+
+
+@dataclass(frozen=True, slots=True)
+class Daemon:
+    """A running process. Earlier releases report no version."""
+
+    kind: str
+    """One of mds, chunkserver, iscsi, fs and client, such as an NBD server with an open volume."""
+    name: str
+    host: str | None
+    version: str | None
+    installed: str | None
+    """The version that it would run after a restart, if that is known."""
+    needs_restart: bool
+
+
+@dataclass(frozen=True, slots=True)
+class MetadataServer:
+    """A metadata server at one of the addresses that the caller gave."""
+
+    address: str
+    state: str
+    """One of leads, follows and away."""
+    problem: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class EtcdMember:
+    """A member of the etcd cluster that stores the metadata."""
+
+    address: str
+    problem: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class FileService:
+    """A metadata service of file systems."""
+
+    address: str
+    host: str | None
+    data: str | None
+    """The data directory."""
+    state: str
+    """One of leads, standby, offline and unknown (it has not reported to this MDS)."""
+    problem: str | None
+    """The error with which it has stopped."""
+    open: bool
+    """It serves TCP without an identity."""
+    needed: bool
+    """It has led last, and the cluster has file systems."""
+    file_systems: int | None
+    """Only the leader reports this and `mounts`."""
+    mounts: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class WaitingRestore:
+    """A volume that lacks data because its restore was interrupted."""
+
+    volume: str
+    backup: str
+    """The ID of the backup."""
+
+
+@dataclass(frozen=True, slots=True)
+class Status:
+    """The health, capacity and servers of a cluster."""
+
+    healthy: bool
+    metadata_full: str | None
+    """Why the metadata store accepts no new records."""
+    warnings: tuple[str, ...]
+    not_fit: str | None
+    """Why the MDS serves no requests."""
+    cluster: str | None
+    """The UUID."""
+    mds_grpc: str
+    metadata_servers: tuple[MetadataServer, ...]
+    etcd: tuple[EtcdMember, ...]
+    version: str
+    volumes: int
+    allocated: int
+    replicas: int
+    """Of the pool "default"."""
+    zones_missing: int
+    copysets: CopysetCounts
+    damaged_records: tuple[str, ...]
+    chunkservers: tuple[Chunkserver, ...]
+    sessions: tuple[ClientSession, ...]
+    state: str = "healthy"
+    """One of healthy, degraded, full and unavailable."""
+    since: str | None = None
+    """When the cluster became degraded or unavailable."""
+    next: tuple[str, ...] = ()
+    """What the operator should do, the most urgent step first."""
+    waiting_restores: tuple[WaitingRestore, ...] = ()
+    pools: tuple[Pool, ...] = ()
+    placement_faults: tuple[str, ...] = ()
+    """Broken placement rules, stalled moves and failed schedulers."""
+    faults: tuple[str, ...] = ()
+    """Every reason why the cluster is not healthy."""
+    daemons: tuple[Daemon, ...] = ()
+    security: str | None = None
+    """One of local (Unix sockets only), open, mixed (TLS and plain) and secured."""
+    file_services: tuple[FileService, ...] = ()
+    mds_unreachable: str | None = None
+    """Why this client cannot connect to the data path of the MDS."""
+
+    @property
+    def file_systems_wait(self) -> bool:
+        """Whether the cluster has file systems, and no service that serves them."""
+        is_served = any(one.state in {"leads", "unknown"} for one in self.file_services)
+        return not is_served and any(one.needed for one in self.file_services)

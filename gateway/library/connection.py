@@ -1,0 +1,107 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The library's entry point: ``connect()``."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from threading import Event
+from typing import Self
+
+from gateway.api.backup_schedule import BackupJob, BackupRun, run_backups
+from gateway.api.backups import Backups
+from gateway.api.clones import Clones
+from gateway.api.exports import Exports
+from gateway.api.images import Images
+from gateway.api.limits import Limits
+from gateway.api.pools import Pools
+from gateway.api.replication import Replication
+from gateway.api.security import Security
+from gateway.api.snapshots import Snapshots
+from gateway.api.users import Users
+from gateway.api.volumes import Volumes
+from gateway.base.progress import NoticeCallback, ProgressCallback
+from gateway.base.session import Session
+from gateway.health import health
+
+
+class Connection:
+    """A connection to one cluster. Its methods block, and threads can share it."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        session.keep_renewed()
+        self.volumes = Volumes(session)
+        self.snapshots = Snapshots(session)
+        self.clones = Clones(session)
+        self.images = Images(session)
+        self.pools = Pools(session)
+        self.limits = Limits(session)
+        self.exports = Exports(session)
+        self.replication = Replication(session)
+        self.users = Users(session)
+        self.security = Security(session)
+
+    def backups(
+        self,
+        target: str | os.PathLike[str],
+        *,
+        key_file: str | os.PathLike[str] | None = None,
+        endpoint: str | None = None,
+        region: str | None = None,
+    ) -> Backups:
+        """The backups in a directory or an S3 bucket. `key_file` encrypts and decrypts them."""
+        return Backups(self._session, os.fspath(target), key_file, endpoint=endpoint, region=region)
+
+    def run_backups(
+        self,
+        job: BackupJob,
+        *,
+        progress: ProgressCallback | None = None,
+        cancel: Event | None = None,
+        notice: NoticeCallback | None = None,
+    ) -> BackupRun:
+        """Backs up and prunes as `copygate backup run` does. Test `ok` in the result."""
+        return run_backups(self._session, job, progress=progress, cancel=cancel, notice=notice)
+
+    def status(self) -> health.Status:
+        """The health, capacity and servers of the cluster."""
+        return health.status(self._session)
+
+    def close(self) -> None:
+        """Closes the connection to the MDS. Open volumes stay open."""
+        self._session.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+def connect(
+    mds: str | None = None,
+    *,
+    mds_grpc: str | None = None,
+    owner: str = "copygate",
+    root_password: str | None = None,
+    root_password_file: str | os.PathLike[str] | None = None,
+    identity: str | os.PathLike[str] | None = None,
+) -> Connection:
+    """Returns a connection to the MDS at `mds`: HOST:PORT or unix:PATH, or several with commas.
+
+    Without `mds`, it uses COPYGATE_MDS or the cluster that runs on this machine. The first
+    operation contacts the MDS. `identity` is an identity directory or "none"; without it, the
+    connection uses COPYGATE_IDENTITY or a default directory. It renews the identity's certificate
+    until it is closed.
+    """
+    address = mds or os.environ.get("COPYGATE_MDS") or None
+    password_file = _path(root_password_file)
+    named = None if identity is None else os.fspath(identity)
+    return Connection(
+        Session(address, mds_grpc, owner, password_file, password=root_password, identity=named)
+    )
+
+
+def _path(path: str | os.PathLike[str] | None) -> Path | None:
+    return None if path is None else Path(path)

@@ -1,0 +1,128 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The names that ``import copygate`` offers."""
+
+from gateway.api.backup_schedule import BackupFailure, BackupJob, BackupRun
+from gateway.api.backups import Backups
+from gateway.api.clones import CloneResult, Clones, FlattenResult
+from gateway.api.export_script import ConnectScript
+from gateway.api.export_state import Export, ExportList
+from gateway.api.exports import Exported, Exports
+from gateway.api.images import ImageCopy, Images
+from gateway.api.join import LocalIdentity, Token
+from gateway.api.limits import Limit, Limits
+from gateway.api.pools import Pools, ReplicaChange
+from gateway.api.replication import Promoted, Replica, Replicated, Replication
+from gateway.api.security import Initialised, NotReady, PlainAccess, RenewedAuthority, Security
+from gateway.api.snapshots import RollbackResult, Schedule, SnapshotDiff, SnapshotInfo, Snapshots
+from gateway.api.users import Enrolment, ScopeEntry, UserInfo, Users
+from gateway.api.volume_file import EndOfVolumeError, VolumeFile
+from gateway.api.volumes import DirectoryInfo, VolumeDetails, VolumeInfo, Volumes
+from gateway.backup.operations.results import (
+    BackupInfo,
+    CreatedBackup,
+    ExportedBackup,
+    LostRange,
+    Pruned,
+    Restored,
+    ServedBackup,
+    Verification,
+)
+from gateway.base.progress import Progress
+from gateway.base.results import to_json
+from gateway.errors import (
+    AccessError,
+    BusyError,
+    ConfigError,
+    CopygateError,
+    DeadlineError,
+    ExistsError,
+    FencedError,
+    InvalidArgumentError,
+    NoSpaceError,
+    NotFoundError,
+    OperationCancelledError,
+    ProtocolError,
+    StorageError,
+    UnavailableError,
+    UnsupportedError,
+)
+from gateway.health.status import Pool, Status
+from gateway.library.connection import Connection, connect
+from gateway.transfer.move_result import MoveResult
+
+__all__ = [
+    "AccessError",
+    "BackupFailure",
+    "BackupInfo",
+    "BackupJob",
+    "BackupRun",
+    "Backups",
+    "BusyError",
+    "CloneResult",
+    "Clones",
+    "ConfigError",
+    "ConnectScript",
+    "Connection",
+    "CopygateError",
+    "CreatedBackup",
+    "DeadlineError",
+    "DirectoryInfo",
+    "EndOfVolumeError",
+    "Enrolment",
+    "ExistsError",
+    "Export",
+    "ExportList",
+    "Exported",
+    "ExportedBackup",
+    "Exports",
+    "FencedError",
+    "FlattenResult",
+    "ImageCopy",
+    "Images",
+    "Initialised",
+    "InvalidArgumentError",
+    "Limit",
+    "Limits",
+    "LocalIdentity",
+    "LostRange",
+    "MoveResult",
+    "NoSpaceError",
+    "NotFoundError",
+    "NotReady",
+    "OperationCancelledError",
+    "PlainAccess",
+    "Pool",
+    "Pools",
+    "Progress",
+    "Promoted",
+    "ProtocolError",
+    "Pruned",
+    "RenewedAuthority",
+    "Replica",
+    "ReplicaChange",
+    "Replicated",
+    "Replication",
+    "Restored",
+    "RollbackResult",
+    "Schedule",
+    "ScopeEntry",
+    "Security",
+    "ServedBackup",
+    "SnapshotDiff",
+    "SnapshotInfo",
+    "Snapshots",
+    "Status",
+    "StorageError",
+    "Token",
+    "UnavailableError",
+    "UnsupportedError",
+    "UserInfo",
+    "Users",
+    "Verification",
+    "VolumeDetails",
+    "VolumeFile",
+    "VolumeInfo",
+    "Volumes",
+    "connect",
+    "to_json",
+]

@@ -1,0 +1,79 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""One pass of a volume move: makes the copy equal to a snapshot of the volume, or to the volume."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Generator, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from gateway.backup.layout import intersection, union
+from gateway.backup.turns import Turns
+from gateway.base.streams import Rate, parallel
+from gateway.transfer.replication import Step, steps
+from gateway.transfer.rollback import write_differences
+
+if TYPE_CHECKING:
+    from gateway.core import Volume
+
+STREAMS = 16
+
+
+class Pass(NamedTuple):
+    """What is known before a pass. Snapshots are given by their numbers, which both volumes use."""
+
+    base: int | None
+    """The snapshot since which changes are copied. None: everything is."""
+    start: int = 0
+    """The offset up to which an interrupted pass has come."""
+
+
+def plan(source: Volume, copy: Volume | None, known: Pass) -> list[Step]:
+    """The ranges in which the copy may differ from the source, in order.
+
+    Without `copy`, this assumes that nothing was written to it since the base.
+    """
+    size = source.info().size
+    wanted = [(0, size)]
+    if known.base is not None:
+        written = copy.changes(known.base, size, 0) if copy is not None else []
+        wanted = union([*source.changes(known.base, size, 0), *written])
+    remaining = [(known.start, size - known.start)] if known.start < size else []
+    return list(steps(source, intersection(wanted, remaining), size))
+
+
+def data_bytes(planned: Sequence[Step]) -> int:
+    """How many bytes these steps read."""
+    return sum(step.length for step in planned if not step.zero)
+
+
+def run(
+    source: Volume,
+    copy: Volume,
+    planned: Sequence[Step],
+    rate: Rate,
+    *,
+    compare: bool,
+    polite: bool,
+) -> Generator[Step, None, None]:
+    """Yields each step when it and all earlier ones are durable in the copy.
+
+    With `compare`, only blocks that differ are written, so that the others stay shared with the
+    copy's snapshots. With `polite`, the pass pauses when it slows down other clients.
+    """
+    turns = Turns(source)
+
+    def apply(step: Step) -> Step:
+        if step.zero:
+            for extent in copy.data_extents(step.length, step.offset):
+                copy.write_zeroes(extent.length, extent.offset)
+            return step
+        rate.take(step.length)
+        with turns.work(step.offset) if polite else contextlib.nullcontext():
+            if compare:
+                write_differences(source, copy, step.offset, step.length)
+            else:
+                copy.pwrite(source.pread(step.length, step.offset), step.offset)
+        return step
+
+    return parallel(apply, planned, STREAMS)

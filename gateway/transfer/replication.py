@@ -1,0 +1,414 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""A volume's states in another cluster: what has changed since the last one is copied there.
+
+A state is a snapshot here and one of the replica there, with the same name. All that is known is in
+these names, so whoever goes on needs nothing else. While one is copied the replica has snapshots
+NAME.part-OFFSET: up to there it has the new state. What was written to the replica since the last
+snapshot, by whomever, is copied again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import re
+import secrets
+import time
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, NamedTuple
+
+from gateway.backup.layout import Range, intersection, union
+from gateway.backup.operations import volume_pools
+from gateway.backup.turns import Turns
+from gateway.base.streams import Rate, parallel
+from gateway.errors import (
+    BusyError,
+    CopygateError,
+    ExistsError,
+    FencedError,
+    InvalidArgumentError,
+)
+from gateway.unfinished import REPLICATION
+from gateway.volumes.names import MARK, torn_warning
+from gateway.volumes.writing import open_for_writing
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from gateway.api.cluster import Cluster
+    from gateway.base.progress import NoticeCallback
+    from gateway.client.mds import Snapshot
+    from gateway.client.mds import Volume as VolumeRecord
+    from gateway.core import Client, Volume
+    from gateway.proto.nameserver2_pb2 import SnapshotSchedule
+
+FOLDER = "/replicas"
+PART = ".part-"
+KEEP, LAST = "-keep", "-last"
+"""The endings of the names of states that were sent with and without retention rules."""
+NAME = re.compile(r"replica-\w+-\d{8}T\d{6}Z-")
+PIECE = 1 << 20
+"""Bytes that are read and written at a time."""
+STREAMS = 64
+"""The other cluster may be far: many small writes have to be under way."""
+NOTE_S = 60.0
+"""How often it is noted how far a copy is."""
+SESSION_S = 30.0
+"""For so long a process that was killed may still seem to write the replica."""
+PATIENCE_S = 60.0
+"""A request is repeated for so long when a cluster does not answer."""
+
+
+def replica_path(path: str) -> str:
+    """Where the other cluster has the states of a volume."""
+    return f"{FOLDER}{path}"
+
+
+def states(cluster: Cluster, path: str, prefix: str = "replica-") -> dict[str, Snapshot]:
+    """Of a volume or its replica, by name, oldest first; also parts."""
+    return {
+        found.name: found
+        for found in cluster.snapshots(path)
+        if found.name.startswith(prefix) and NAME.match(found.name) and not found.is_being_deleted
+    }
+
+
+def taken(name: str) -> datetime:
+    """When the volume was in the state with this name."""
+    return datetime.strptime(name.split("-")[2], "%Y%m%dT%H%M%SZ").replace(tzinfo=UTC)
+
+
+class Site(NamedTuple):
+    """One of the two clusters."""
+
+    cluster: Cluster
+    client: Client
+
+
+class Base(NamedTuple):
+    """What the volume and its replica had in common: numbers of snapshots; 0: the snapshots that
+    both are clones of."""
+
+    here: int
+    there: int
+
+
+@dataclass(frozen=True, slots=True)
+class Sent:
+    """A state that the other cluster has."""
+
+    path: str
+    replica: str
+    state: str
+    copied: int
+    """Bytes."""
+    resumed: bool
+    promoted: str
+    """The state from which the other cluster has made a volume of the same name, or ""."""
+    deleted: tuple[str, ...] = ()
+    """The older states that were deleted there."""
+
+
+class Transfer:
+    """Of one volume to one other cluster. ``keep``: which old states stay there; None leaves
+    those that were sent with rules. ``sleep`` does the waiting, and can raise to cancel. ``pool``
+    is that of a new replica; None keeps the redundancy of the volume."""
+
+    def __init__(
+        self,
+        source: Site,
+        target: Site,
+        path: str,
+        *,
+        rate: int = 0,
+        keep: Sequence[SnapshotSchedule.Keep] | None = None,
+        sleep: Callable[[float], None] = time.sleep,
+        pool: str | None = None,
+        notice: NoticeCallback | None = None,
+    ) -> None:
+        self._pool, self._notice = pool, notice
+        self._source, self._target = source, target
+        self._path, self._replica = path, replica_path(path)
+        self._rate, self._keep, self._sleep = Rate(rate, sleep), keep, sleep
+        ours, theirs = (site.cluster.status().cluster_uuid for site in (source, target))
+        if ours == theirs:
+            raise InvalidArgumentError(
+                "the destination is the volume's own cluster",
+                hint="specify another cluster with --to, or use snapshots within this cluster",
+            )
+        self._prefix = f"replica-{theirs[:8]}-"
+
+    def run(self, report: Callable[[int], None]) -> Sent:
+        """Sends the volume's state, or first ends an interrupted copy. Raises BusyError if another
+        one copies."""
+        self._prepare()
+        # The open replica keeps other transfers away from the snapshots in both clusters.
+        with self._open_replica() as replica:
+            return self._send(replica, report)
+
+    def _send(self, replica: Volume, report: Callable[[int], None]) -> Sent:
+        base = self._prepare()
+        here, there = self._states()
+        last = next(reversed(here), "")
+        noted = [
+            name
+            for name in there
+            if last not in there
+            and name.startswith(last + PART)
+            and not (here[last].is_suspect or there[name].is_suspect)
+        ]
+        if not noted:
+            for name in here.keys() - there.keys():  # nothing of them has arrived
+                if not here[name].is_suspect:  # _prepare looks for those
+                    with contextlib.suppress(CopygateError):
+                        self._source.cluster.delete_snapshot(here.pop(name).path)
+            last = f"{self._prefix}{datetime.now(UTC):%Y%m%dT%H%M%SZ}-{secrets.token_hex(3)}"
+            last += KEEP if self._keep else LAST
+            here[last] = _take(self._source.cluster, f"{self._path}{MARK}{last}")
+        if here[last].may_be_torn and self._notice is not None:
+            self._notice(torn_warning(here[last].path))
+        part = max((there[name] for name in noted), key=lambda s: s.number, default=None)
+        copied = self._copy(here[last], replica, base, part, report)
+        promoted, deleted = self._clean(last)
+        return Sent(self._path, self._replica, last, copied, part is not None, promoted, deleted)
+
+    def _states(self) -> tuple[dict[str, Snapshot], dict[str, Snapshot]]:
+        source, target = self._source.cluster, self._target.cluster
+        return states(source, self._path, self._prefix), states(target, self._replica, self._prefix)
+
+    def _prepare(self) -> Base | None:
+        """Makes the replica if there is none. Returns what both have in common; None: nothing."""
+        source, target = self._source.cluster, self._target.cluster
+        volume, replica = source.get_usable(self._path), target.find(self._replica)
+        # A volume that was made from a replica, and is to go back to where it came from.
+        origin = volume.parent.removeprefix(FOLDER) if volume.parent.startswith(FOLDER) else ""
+        if replica is None:
+            replica = self._create_replica(volume, origin)
+        volume_pools.check_unchanged(replica, self._replica, self._pool)
+        here, there = self._states()
+        common = [name for name in here if name in there]
+        if common:
+            last = here[common[-1]], there[common[-1]]
+            if any(snapshot.is_suspect for snapshot in last):
+                return None  # who knows what has changed since
+            return Base(last[0].number, last[1].number)
+        if origin and replica.parent == origin:
+            return Base(0, 0)
+        # With older metadata than the last state: what they both had may be unknown here.
+        restored = any(snapshot.is_suspect for snapshot in here.values())
+        if any(PART not in name for name in there) and not restored:
+            raise InvalidArgumentError(
+                "the replica belongs to another volume, or its latest snapshot was deleted "
+                "in the source cluster",
+                context={"volume": self._path, "replica": self._replica},
+                hint="to start again, rename or delete the replica in the destination cluster",
+            )
+        return None
+
+    def _create_replica(self, volume: VolumeRecord, origin: str) -> VolumeRecord:
+        target = self._target.cluster
+        placement = volume_pools.placement_of(self._source.cluster, volume)
+        is_return = bool(origin) and _has(target, origin)
+        if is_return and placement is not None:
+            placement = replace(placement, pool=target.get(origin).pool)
+        pool = volume_pools.choose(target, self._replica, self._pool, placement, self._notice)
+        _make_folders(target, self._replica)
+        if is_return:
+            return target.clone(origin, self._replica, pool=pool)
+        return target.create(self._replica, volume.size, pool=pool, unfinished=REPLICATION)
+
+    def _open_replica(self) -> Volume:
+        target, deadline = self._target, time.monotonic() + SESSION_S
+        while True:
+            try:
+                return open_for_writing(
+                    target.cluster, target.client, self._replica,
+                    take_over=False, io_timeout=PATIENCE_S,
+                )  # fmt: skip
+            except BusyError as error:
+                if time.monotonic() > deadline:
+                    raise BusyError(
+                        "the replica is in use: a transfer is in progress, or a client has it open",
+                        context={"replica": self._replica, "by": error.context.get("by", "")},
+                        hint="wait, or stop the client; the replica's snapshots are always usable",
+                    ) from error
+            self._sleep(0.5)
+
+    def _grow(self, there: Volume, size: int) -> None:
+        info, deadline = there.info(), time.monotonic() + PATIENCE_S
+        if info.size < size:
+            self._target.cluster.resize(self._replica, size, force=True, own_id=info.volume_id)
+        while there.info().size < size and time.monotonic() < deadline:
+            self._sleep(0.1)  # an open volume learns its size with the next lease
+
+    def _copy(
+        self,
+        state: Snapshot,
+        there: Volume,
+        base: Base | None,
+        part: Snapshot | None,
+        report: Callable[[int], None],
+    ) -> int:
+        """Returns how many bytes were copied."""
+        self._grow(there, state.size)
+        with self._source.client.open_volume(
+            state.path, read_only=True, io_timeout=PATIENCE_S
+        ) as here:
+            wanted, done = _differing(here, there, base), 0
+            if base is not None and self._prepare() != base:
+                raise BusyError(
+                    "the latest snapshot common to both clusters was deleted during the transfer",
+                    context={"volume": self._path, "replica": self._replica},
+                    hint="run the command again",
+                )
+            if part is not None:
+                done = int(part.name.rpartition("-")[2])
+                again = there.changes(part.number, done, 0) if done else []
+                wanted = union([*again, *intersection(wanted, [(done, state.size - done)])])
+            planned = list(steps(here, wanted, state.size))
+            copied, noted = 0, time.monotonic()
+            # Closing stops the threads before the volumes are closed.
+            with contextlib.closing(self._write(here, there, planned)) as lengths:
+                for count, length in enumerate(lengths, 1):
+                    copied += length
+                    report(100 * count // len(planned))
+                    at = planned[count].offset if count < len(planned) else 0
+                    if at > done and time.monotonic() - noted > NOTE_S:
+                        self._note(there, f"{state.name}{PART}{at}")
+                        noted = time.monotonic()
+            self._note(there, state.name)
+        return copied
+
+    def _write(
+        self, here: Volume, there: Volume, planned: Iterable[Step]
+    ) -> Generator[int, None, None]:
+        """Tells how many bytes each step has copied."""
+
+        turns = Turns(here)
+
+        def copy(step: Step) -> int:
+            if step.zero:
+                for extent in there.data_extents(step.length, step.offset):
+                    there.write_zeroes(extent.length, extent.offset)
+                return 0
+            self._rate.take(step.length)
+            with turns.work(step.offset):
+                there.pwrite(here.pread(step.length, step.offset), step.offset)
+            return step.length
+
+        return parallel(copy, planned, STREAMS)
+
+    def _note(self, there: Volume, name: str) -> None:
+        """Takes a snapshot of the replica. Raises FencedError if somebody else may have written."""
+        target = self._target.cluster
+        there.flush()
+        made = _take(target, f"{self._replica}{MARK}{name}")
+        if target.get(self._replica).epoch != there.info().epoch:
+            target.delete_snapshot(made.path)
+            raise FencedError(
+                "another client has taken the replica over",
+                context={"replica": self._replica},
+                hint="do not write to the replica; use its snapshots, or run `copygate promote`",
+            )
+        for old in states(target, self._replica, self._prefix).values():
+            if PART in old.name and old.name != name:
+                target.delete_snapshot(old.path)
+
+    def _clean(self, last: str) -> tuple[str, tuple[str, ...]]:
+        """Deletes old states. Returns which one the destination uses, and which it has lost."""
+        here, there = self._states()
+        volume = self._target.cluster.find(self._path)
+        origin = volume.parent if volume is not None else ""
+        promoted = origin.rpartition(MARK)[2] if origin.startswith(self._replica + MARK) else ""
+        old = obsolete([name for name in there if name != last], self._keep)
+        _delete(self._source.cluster, [here[name] for name in here.keys() - {last, promoted}])
+        deleted = _delete(self._target.cluster, [there[name] for name in old if name != promoted])
+        return promoted, deleted
+
+
+def obsolete(older: Sequence[str], keep: Sequence[SnapshotSchedule.Keep] | None) -> list[str]:
+    """Which of the states before the latest one, given oldest first, are to be deleted.
+
+    Without rules, these are only the states that no run with rules has decided to keep.
+    """
+    from gateway.mds.volumes.schedule import expired  # noqa: PLC0415
+
+    if keep is not None:
+        places = expired([int(taken(name).timestamp() * 1e6) for name in older], keep)
+        return [older[place] for place in sorted(places)]
+    if len(older) == 1 and not older[0].endswith(KEEP):
+        return list(older)  # earlier releases wrote no ending, and a single state is no history
+    return list(itertools.takewhile(lambda name: name.endswith(LAST), reversed(older)))[::-1]
+
+
+def _delete(cluster: Cluster, snapshots: Iterable[Snapshot]) -> tuple[str, ...]:
+    """Returns the names of the snapshots that could be deleted."""
+    deleted = []
+    for snapshot in snapshots:
+        with contextlib.suppress(CopygateError):  # protected, open or cloned: next time
+            cluster.delete_snapshot(snapshot.path)
+            deleted.append(snapshot.name)
+    return tuple(deleted)
+
+
+def _take(cluster: Cluster, path: str) -> Snapshot:
+    made = cluster.create_snapshot(path)
+    if made.is_pending:
+        cluster.delete_snapshot(path)
+        raise BusyError(
+            "cannot finalize the snapshot: the volume's writer does not respond",
+            context={"snapshot": path},
+            hint="see `copygate volume info`",
+        )
+    return made
+
+
+def _has(cluster: Cluster, snapshot: str) -> bool:
+    volume, _, name = snapshot.rpartition(MARK)
+    if cluster.find(volume) is None:
+        return False
+    found = states(cluster, volume).get(name)
+    return found is not None and not found.is_suspect
+
+
+def _make_folders(cluster: Cluster, path: str) -> None:
+    names = path.split("/")[1:-1]
+    for depth in range(1, len(names) + 1):
+        with contextlib.suppress(ExistsError):
+            cluster.create_folder("/" + "/".join(names[:depth]))
+
+
+def _differing(here: Volume, there: Volume, base: Base | None) -> list[Range]:
+    """Where the replica may have something else than the state ``here``."""
+    size = here.info().size
+    if base is None:
+        return [(0, size)]
+    if base == (0, 0):
+        own = (e for v in (here, there) for e in v.block_status(size, 0) if not e.inherited)
+        return union((extent.offset, extent.length) for extent in own)
+    return union([*here.changes(base.here, size, 0), *there.changes(base.there, size, 0)])
+
+
+class Step(NamedTuple):
+    """A range to copy, or to make zero."""
+
+    offset: int
+    length: int
+    zero: bool
+
+
+def steps(here: Volume, wanted: Iterable[Range], size: int) -> Iterator[Step]:
+    """The ranges in order, in pieces with data or without."""
+    ranges = list(wanted)
+    extents = here.block_status(size, 0) if ranges else []
+    found = [
+        Step(*part, zero)
+        for zero in (False, True)
+        for part in intersection(ranges, ((e.offset, e.length) for e in extents if e.zero == zero))
+    ]
+    for step in sorted(found):
+        limit = step.length if step.zero else PIECE
+        for offset in range(step.offset, step.offset + step.length, limit):
+            yield Step(offset, min(limit, step.offset + step.length - offset), step.zero)

@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Small records that the MDS keeps with a directory, and changes by compare-and-set."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from gateway.base.session import Session
+from gateway.proto import attributes_pb2 as at
+from gateway.volumes.names import volume_path
+
+FS_WANTED = "fs-service-wanted"
+"""A client sets this attribute to ask `copygate up` for a file metadata service."""
+Values = Mapping[str, bytes | None]
+"""None stands for a key that does not exist."""
+
+
+class Attributes:
+    """The attributes of one directory. They are deleted with it.
+
+    Every method raises NotFoundError if the directory does not exist.
+    """
+
+    def __init__(self, session: Session, directory: str) -> None:
+        self._session = session
+        self._directory = volume_path(directory)
+
+    def get(self, *keys: str) -> dict[str, bytes | None]:
+        """Reads up to eight keys at one point in time."""
+        found = self._session.cluster.attributes(self._directory, keys=keys) if keys else {}
+        return {key: found.get(key) for key in keys}
+
+    def scan(self, prefix: str, after: str = "", page: int = 0) -> Iterator[tuple[str, bytes]]:
+        """Yields the keys that have the prefix and follow `after`, in order, with their values."""
+        cluster = self._session.cluster
+        while found := cluster.attributes(self._directory, prefix=prefix, after=after, limit=page):
+            yield from found.items()
+            after = next(reversed(found))
+
+    def change(self, changes: Values, *, expect: Values | None = None) -> bool:
+        """Makes all changes at once. Returns False, and changes nothing, if a key of `expect` has
+        another value."""
+        return self._session.cluster.set_attributes(
+            self._directory, _messages(expect or {}), _messages(changes)
+        )
+
+
+def _messages(values: Values) -> list[at.Attribute]:
+    return [at.Attribute(key=key, value=value) for key, value in values.items()]

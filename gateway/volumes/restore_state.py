@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Finds restores that are not complete.
+
+A volume that is being restored is a clone of its backup. The MDS therefore knows the backup and
+the blocks that are still missing, and any machine can resume the restore.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from gateway.errors import ExistsError
+from gateway.volumes.names import volume_path
+
+if TYPE_CHECKING:
+    from gateway.api.cluster import Cluster
+
+SOURCE = "backup "
+"""The parent of a volume that is being restored is this text and the ID of the backup."""
+_NAME_MAX = 180
+"""Leaves room for the suffix in a name of 200 characters."""
+
+
+@dataclass(frozen=True, slots=True)
+class Unfinished:
+    """A volume whose restore is running or was interrupted."""
+
+    path: str
+    backup: str
+
+
+def part_path(new: str) -> str:
+    """The name of the volume `new` until a restore that is not lazy completes."""
+    path = volume_path(new)
+    directory, _, name = path.rpartition("/")
+    return f"{directory}/{name[:_NAME_MAX]}.part-{hashlib.sha256(name.encode()).hexdigest()[:8]}"
+
+
+def unfinished(cluster: Cluster, new: str) -> Unfinished | None:
+    """The incomplete restore to the name `new`. Raises ExistsError if another volume has it."""
+    for path in (volume_path(new), part_path(new)):
+        if (volume := cluster.find(path)) is None:
+            continue
+        if not (volume.is_clone and volume.parent.startswith(SOURCE)):
+            raise ExistsError("the volume already exists", context={"volume": path})
+        return Unfinished(path, volume.parent.removeprefix(SOURCE))
+    return None

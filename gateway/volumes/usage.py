@@ -1,0 +1,84 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""What the data of volumes and snapshots really take: the MDS knows only which segments, of 1 GiB
+each, a volume has."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from gateway.errors import CopygateError, UnavailableError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from gateway.base.session import Session
+    from gateway.client.mds import Snapshot
+    from gateway.core import Client, Volume
+
+PATIENCE_S = 5.0
+
+Ranges = list[tuple[int, int]]
+"""Offsets and lengths, in order."""
+
+
+def used_bytes(session: Session, paths: list[str]) -> dict[str, int | None]:
+    """Path -> the bytes that are written and not trimmed, one replica of them, as the chunkservers
+    tell; None where they do not answer. Blocks."""
+    found: dict[str, int | None] = dict.fromkeys(paths)
+    if not paths:
+        return found
+    with session.core(errors_only=True) as client:
+        for path in paths:
+            try:
+                found[path] = _used(client, path)
+            except UnavailableError:
+                break  # and the others would take as long
+            except CopygateError:
+                continue  # it was deleted meanwhile, or some of it cannot be read
+    return found
+
+
+def _used(client: Client, path: str) -> int:
+    with client.open_volume(
+        path, read_only=True, open_timeout=PATIENCE_S, io_timeout=PATIENCE_S
+    ) as volume:
+        extents = volume.data_extents(volume.info().size, 0)
+        return sum(extent.length for extent in extents if not extent.inherited)
+
+
+def held_alone(session: Session, volume: str, snapshots: Sequence[Snapshot]) -> list[int]:
+    """The bytes that each of a volume's snapshots, given oldest first, needs alone: what comes back
+    when it is deleted, of one replica. Raises CopygateError. Blocks."""
+    paths = [snapshot.path for snapshot in snapshots] + [volume]
+    found, older = [], 0
+    with session.core(errors_only=True) as client:
+        opened = client.open_volume(paths[0], read_only=True)
+        for snapshot, next_path in zip(snapshots, paths[1:], strict=True):
+            following = client.open_volume(next_path, read_only=True)
+            own = _data(opened, snapshot.size)
+            if older:  # what it does not share with the one before
+                own = list(_common(own, opened.changes(older, snapshot.size, 0)))
+            size = min(snapshot.size, following.info().size)
+            own = list(_common(own, following.changes(snapshot.number, size, 0)))
+            found.append(sum(length for _, length in own))
+            opened.close()
+            opened, older = following, snapshot.number
+        opened.close()
+    return found
+
+
+def _data(volume: Volume, size: int) -> Ranges:
+    return [(e.offset, e.length) for e in volume.data_extents(size, 0) if not e.inherited]
+
+
+def _common(some: Ranges, others: Ranges) -> Iterator[tuple[int, int]]:
+    """What is in both."""
+    at = 0
+    for offset, length in some:
+        while at < len(others) and sum(others[at]) <= offset:
+            at += 1
+        following = at
+        while following < len(others) and others[following][0] < offset + length:
+            start = max(offset, others[following][0])
+            yield start, min(offset + length, sum(others[following])) - start
+            following += 1
