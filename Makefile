@@ -39,7 +39,7 @@ export MESON_NUM_PROCESSES := $(JOBS)
 
 SOURCES := $(shell find csrc gateway packaging/copygate packaging/monitoring systemd udev \
 	-type f ! -name '*.pyc' 2>/dev/null) \
-	meson.build meson_options.txt pyproject.toml packaging/copygate.toml
+	meson.build meson_options.txt pyproject.toml packaging/copygate.toml packaging/call_stubs.py
 C_ONLY := -Dwerror=true -Dpython=false -Dtests=true
 
 .DEFAULT_GOAL := help
@@ -176,6 +176,7 @@ lint: $(VENV)/.built $(BUILD)/c/build.ninja ## ruff, clang-format, mypy on gatew
 	$(BIN)/ruff format --check .
 	cd $(VENV) && $(abspath $(BIN))/mypy --config-file $(CURDIR)/pyproject.toml -p gateway
 	$(BIN)/clang-format --dry-run -Werror $(C_FILES)
+	$(BIN)/lint-imports --no-cache
 	$(BIN)/python packaging/check_rooms.py
 	$(BIN)/python packaging/check_imports.py
 	meson compile -C $(BUILD)/c

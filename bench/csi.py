@@ -10,6 +10,8 @@ from support.csi import controller, session_of
 from support.stack import temporary_stack
 from targets import Target
 
+from gateway.api.volumes import Volumes
+
 CALLS = 100
 
 
@@ -26,7 +28,7 @@ def measure_csi(folder: Path, rounds: int) -> list[Target]:
             names = [f"pvc-{number}-{call}" for call in range(CALLS)]
             for times, create in (
                 (ours, lambda name: driver.create(name, iops="1000")),
-                (plain, lambda name: session.cluster.create(name, 1 << 30).id),
+                (plain, lambda name: Volumes(session).create(name, 1 << 30).id),
             ):
                 began = time.monotonic()
                 if len(set(pool.map(create, names))) != CALLS:

@@ -26,8 +26,8 @@ from support.writer import Mix, Writer
 from targets import Target
 
 from gateway.cli.app import App
-from gateway.cli.cluster import connect
 from gateway.core import Client
+from gateway.library.connection import Connection
 
 MIB = 1 << 20
 SPAN = "512M"
@@ -64,7 +64,7 @@ class SnapshotLoads:
     def __enter__(self) -> "SnapshotLoads":
         self._stack.start()
         app = App(self._stack.mds_address, f"127.0.0.1:{self._stack.grpc_port}")
-        self._cluster = self._open.enter_context(connect(app))
+        self._cluster = self._open.enter_context(Connection(app))
         return self
 
     def __exit__(
@@ -94,7 +94,7 @@ class SnapshotLoads:
             first = turn % len(names)  # what one leaves to be written home disturbs the next one
             for name in names[first:] + names[:first]:
                 if name == fresh:
-                    self._cluster.create_snapshot(f"{name}@s{turn}")
+                    self._cluster.snapshots.create(f"{name}@s{turn}")
                 if job == READ:
                     self._cache(name)
                 found[name].append(self._load(name, job, max(1.0, self._seconds / 2)))
@@ -121,7 +121,7 @@ class SnapshotLoads:
         """4 KiB: without a snapshot, right after one, and after one when all was written again."""
         for name in (PLAIN, FRESH, AGAIN):
             self._filled(name)
-        self._cluster.create_snapshot(f"{AGAIN}@now")
+        self._cluster.snapshots.create(f"{AGAIN}@now")
         self._write_all(AGAIN)
         return self._take_turns([PLAIN, FRESH, AGAIN], WRITE, fresh=FRESH)
 
@@ -131,7 +131,7 @@ class SnapshotLoads:
             self._filled(name, CACHED)
         with Client(self._stack.mds_address) as client, client.open_volume(SEVERAL) as volume:
             for number in range(MANY):
-                self._cluster.create_snapshot(f"{SEVERAL}@s{number}")
+                self._cluster.snapshots.create(f"{SEVERAL}@s{number}")
                 for _ in range(250):
                     volume.pwrite(os.urandom(4096), 4096 * _PICK.randrange(256 * MIB // 4096))
         for name in (NONE, SEVERAL):
@@ -146,8 +146,8 @@ class SnapshotLoads:
 
         def take(kind: str) -> None:
             began = time.monotonic()
-            made = self._cluster.create_snapshot(TAKEN)
-            assert not made.is_pending  # noqa: S101 - it would be no measurement
+            made = self._cluster.snapshots.create(TAKEN)
+            assert not made.pending  # noqa: S101 - it would be no measurement
             took[kind].append(time.monotonic() - began)
 
         for _ in range(4 * self._rounds):
@@ -178,7 +178,7 @@ class SnapshotLoads:
                     writer.stats.longest = 0.0
                 began = time.monotonic()
                 if kind == "grouped":
-                    self._cluster.create_snapshots([f"{name}@s{turn}" for name in names])
+                    self._cluster.snapshots.create_group(*[f"{name}@s{turn}" for name in names])
                 time.sleep(max(0.0, began + GROUP_WINDOW_S - time.monotonic()))
                 longest.append(max(writer.stats.longest for writer in writers))
         for writer in writers:
@@ -188,14 +188,14 @@ class SnapshotLoads:
     def clone(self) -> dict[str, list[float]]:
         """Seconds until it can be used: of the command with its start, and of the call alone."""
         self._stack.create_volume("large", "1T")
-        self._cluster.create_snapshot("large@now")
+        self._cluster.snapshots.create("large@now")
         took: dict[str, list[float]] = {"command": [], "call": []}
         for turn in range(2 * self._rounds):
             began = time.monotonic()
             self._stack.copygate("clone", "large@now", f"clone{turn}")
             took["command"].append(time.monotonic() - began)
             began = time.monotonic()
-            self._cluster.clone("large@now", f"called{turn}")
+            self._cluster.clones.create("large@now", f"called{turn}")
             took["call"].append(time.monotonic() - began)
         return took
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Checks the imports of the package (docs/internals/architecture.md): `make lint` runs it.
+"""Checks what the import-linter contracts in pyproject.toml cannot: `make lint` runs it.
 
-Only gateway.cli imports gateway.cli, click or rich. No modules import each other in a cycle, not
-even inside functions. The library leaves the process alone.
+No modules, Cython's included, import each other in a cycle at run time, not even inside functions.
+The library leaves the process alone.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 CLI = "gateway.cli"
-CLI_ONLY = (CLI, "click", "rich")
-LIBRARY = ("gateway.api", "gateway.backup", "gateway.images")
+LIBRARY: tuple[str, ...] = ("gateway.api", "gateway.backup", "gateway.base", "gateway.health")
+LIBRARY += ("gateway.images", "gateway.library", "gateway.transfer", "gateway.volumes")
 NOT_IN_LIBRARY = {"print", "sys.argv", "sys.exit", "signal.signal", "os.nice", "asyncio.run"}
 # This released module defines two functions that change the process. Only commands call them.
 FOR_COMMANDS = "gateway.backup.streams"
@@ -62,20 +62,14 @@ def check(root: Path) -> list[str]:
     for module, path in paths.items():
         text = path.read_text()
         if path.suffix == ".pyx":
-            used = graph[module] = {a or b for a, b in CYTHON_IMPORT.findall(text)}
+            graph[module] = {a or b for a, b in CYTHON_IMPORT.findall(text)}
         else:
             tree = ast.parse(text)
-            used, graph[module] = imports(ast.walk(tree), paths), imports(executed(tree), paths)
+            graph[module] = imports(executed(tree), paths)
             if within(module, LIBRARY) and module != FOR_COMMANDS:
                 named = (n for n in ast.walk(tree) if isinstance(n, ast.Name | ast.Attribute))
                 found = sorted(NOT_IN_LIBRARY.intersection(map(ast.unparse, named)))
                 wrong += [f"{path} uses {name}, which belongs in {CLI}" for name in found]
-        if not within(module, (CLI,)):
-            wrong += [
-                f"{path} imports {name}, which only {CLI} may import"
-                for name in sorted(used)
-                if within(name, CLI_ONLY)
-            ]
     try:
         graphlib.TopologicalSorter(graph).prepare()
     except graphlib.CycleError as error:

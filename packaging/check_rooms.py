@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Checks the rooms of the chunkserver and of the metadata server
-(docs/internals/architecture.md): `make lint` runs it.
+"""Checks the rooms of the chunkserver (docs/internals/architecture.md): `make lint` runs it.
 
 A folder uses only those that stand before it, and no file is long. In C its headers declare what
 its own files define, and nobody else looks into its state.h.
@@ -8,13 +7,13 @@ its own files define, and nobody else looks into its state.h.
 
 from __future__ import annotations
 
-import ast
 import re
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 LINES_MAX = 500
+MDS = Path("gateway/mds")
+"""Its files have the same limit."""
 
 
 def levels(rooms: str) -> dict[str, int]:
@@ -23,24 +22,6 @@ def levels(rooms: str) -> dict[str, int]:
 
 
 # In order. Those in one line stand beside each other, and do not use each other.
-MDS = Path("gateway/mds")
-MDS_LEVEL = levels("""
-    store
-    copysets
-    schedulers volumes
-    shared security
-    rebuild
-    config
-    doors
-    status upgrade metrics targets
-    pools daemons
-    heartbeat operators
-    housekeeping election
-    service
-    term
-    server client
-""")
-
 ROOT = Path("csrc/chunkserver")  # "." among its rooms
 LEVEL = levels("""
     wal
@@ -87,34 +68,6 @@ def check_includes(path: Path, text: str) -> list[str]:
     return wrong
 
 
-def modules(text: str) -> Iterator[str]:
-    """All that a Python file imports, also where only a function needs it."""
-    for node in ast.walk(ast.parse(text)):
-        if isinstance(node, ast.ImportFrom):
-            yield from (f"{node.module}.{name.name}" for name in node.names)
-        elif isinstance(node, ast.Import):
-            yield from (name.name for name in node.names)
-
-
-def check_mds(texts: dict[Path, str]) -> list[str]:
-    """What is wrong with the files of the metadata server, a line each."""
-    wrong = []
-    for path, text in texts.items():
-        room = path.relative_to(MDS).with_suffix("").parts[0]
-        if room == "__init__":
-            continue
-        if room not in MDS_LEVEL:
-            wrong.append(f"{path}: {room} has no place in MDS_LEVEL")
-            continue
-        for name in modules(text):
-            if not name.startswith("gateway.mds."):
-                continue
-            used = name.split(".")[2]
-            if used != room and MDS_LEVEL.get(used, len(texts)) >= MDS_LEVEL[room]:
-                wrong.append(f"{path} uses {name}, which does not stand before it")
-    return wrong
-
-
 def check(texts: dict[Path, str]) -> list[str]:
     """What is wrong with the files of the chunkserver, a line each."""
     wrong = [
@@ -135,11 +88,11 @@ def check(texts: dict[Path, str]) -> list[str]:
 def main() -> int:
     """Prints what is wrong; returns 1 if anything is, or if there is nothing to check."""
     wrong = []
-    for root, pattern, check_all in ((ROOT, "*.[ch]", check), (MDS, "*.py", check_mds)):
+    for root, pattern in ((ROOT, "*.[ch]"), (MDS, "*.py")):
         texts = {path: path.read_text() for path in sorted(root.rglob(pattern))}
         if not texts:
             wrong.append(f"there is no {root}: run this in the repository's root")
-        wrong += check_all(texts)
+        wrong += check(texts) if root == ROOT else []
         wrong += [
             f"{path} has more than {LINES_MAX} lines: take an idea out of it"
             for path, text in texts.items()

@@ -32,8 +32,9 @@ from gateway.errors import (
     OperationCancelledError,
 )
 from gateway.health import restores
+from gateway.proto import cluster_pb2 as cl
 from gateway.units import parse_size
-from gateway.volumes import restore_state
+from gateway.volumes import namespace, restore_state
 from gateway.volumes.names import volume_path
 
 if TYPE_CHECKING:
@@ -107,16 +108,16 @@ class Restoring:
 
         monitor = Monitor(progress, cancel, notice)
         _check_restore(lazy, listen, streams, monitor)
-        repository, cluster = self._repository(), self._session.cluster
-        begun = restore_state.unfinished(cluster, new)
+        repository, session = self._repository(), self._session
+        begun = restore_state.unfinished(session, new)
         backup = find(repository, name) if begun is None else _resumed(repository, name, begun)
         pool = self._pool(new, pool, begun, lambda: self._original(repository, backup), notice)
-        holder = f"{cluster.status().cluster_uuid} {volume_path(new)}"
+        holder = f"{session.call(cl.ClusterStatusRequest()).cluster_uuid} {volume_path(new)}"
 
         def outlasts(_error: BaseException) -> bool:
             """Whether a volume may still need the backup."""
             try:
-                return restore_state.unfinished(cluster, new) is not None
+                return restore_state.unfinished(session, new) is not None
             except CopygateError as failure:
                 return not isinstance(failure, ExistsError)
 
@@ -154,7 +155,7 @@ class Restoring:
         monitor = Monitor(progress, cancel, notice)
         _check_restore(lazy, listen, streams, monitor)
         source = CurveSnapshot(self._target(rooted=True), snapshot, parse_size(str(size)))
-        backup, begun = source.backup(), restore_state.unfinished(self._session.cluster, new)
+        backup, begun = source.backup(), restore_state.unfinished(self._session, new)
         if begun is not None and begun.backup != backup.id:
             raise _other_backup(begun)
         pool = self._pool(new, pool, begun, lambda: None, notice)
@@ -253,23 +254,25 @@ class Restoring:
         notice: NoticeCallback | None,
     ) -> str | None:
         """The pool of the restored volume. An interrupted restore has one already."""
-        cluster = self._session.cluster
+        session = self._session
         if begun is None:
-            return volume_pools.choose(cluster, volume_path(new), wanted, original(), notice)
+            return volume_pools.choose(session, volume_path(new), wanted, original(), notice)
         hint = f"omit --pool to resume the restore, or delete {begun.path}"
-        volume_pools.check_unchanged(cluster.get(begun.path), begun.path, wanted, hint=hint)
+        volume_pools.check_unchanged(
+            namespace.get(session, begun.path), begun.path, wanted, hint=hint
+        )
         return None
 
     def _original(self, repository: Repository, backup: Backup) -> Placement | None:
         """The placement in the backup. Without one, that of its volume, if this cluster has it."""
         from gateway.backup import placement
 
-        cluster, stored = self._session.cluster, placement.read(repository, backup.id)
+        session, stored = self._session, placement.read(repository, backup.id)
         if stored is None:
             with contextlib.suppress(AccessError, InvalidArgumentError):
-                volume = cluster.find(backup.volume)
+                volume = namespace.find(session, backup.volume)
                 if volume is not None and volume.uuid.hex() == backup.volume_uuid:
-                    return volume_pools.placement_of(cluster, volume)
+                    return volume_pools.placement_of(session, volume)
         return stored
 
     def _restore(
@@ -290,11 +293,14 @@ class Restoring:
         from gateway.backup.operations.restore import restore_whole
         from gateway.backup.operations.restore_lazy import lazy_endpoint, restore_lazily
 
-        cluster, path = self._session.cluster, volume_path(new)
+        session, path = self._session, volume_path(new)
         if begun is not None:
             if begun.path == path:
                 lazy = True  # clients may be using the volume
-            elif all(w.volume != begun.path for w in restores.waiting(cluster.status())):
+            elif all(
+                w.volume != begun.path
+                for w in restores.waiting(session.call(cl.ClusterStatusRequest()))
+            ):
                 raise BusyError(
                     "another process is restoring the volume",
                     context={"volume": path},
@@ -302,7 +308,9 @@ class Restoring:
                 )
             elif lazy:
                 lazy_endpoint(self._session, listen)  # a bad address changes nothing
-                cluster.rename(begun.path, path, own_id=cluster.get(begun.path).id)
+                namespace.rename(
+                    session, begun.path, path, own_id=namespace.get(session, begun.path).id
+                )
             monitor.notify(f"resuming the restore of {path} from backup {backup.id}")
         if lazy:
             written = restore_lazily(

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING
 
 from gateway import cancellation
 from gateway.api.backups import STREAMS, Backups
-from gateway.api.volumes import walk
 from gateway.backup.operations.results import CreatedBackup
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.errors import (
@@ -24,9 +23,12 @@ from gateway.errors import (
     OperationCancelledError,
     UnavailableError,
 )
+from gateway.proto import cluster_pb2 as cl
 from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.units import format_size, parse_period
+from gateway.volumes import namespace
 from gateway.volumes.names import MARK, volume_path
+from gateway.volumes.namespace import walk
 from gateway.volumes.retention import parse_keep
 
 if TYPE_CHECKING:
@@ -34,7 +36,7 @@ if TYPE_CHECKING:
     from threading import Event
 
     from gateway.base.session import Session
-    from gateway.client.mds import Volume
+    from gateway.records import Volume
 
 MAX_AGE = "36h"
 _INTERVAL_S = 3600
@@ -163,7 +165,7 @@ class _Run:
         try:
             self._select()
             self._write_metrics()
-            cluster_id = self._session.cluster.status().cluster_uuid
+            cluster_id = self._session.call(cl.ClusterStatusRequest()).cluster_uuid
             self._read_last_backups(cluster_id)
             for group in self._groups:
                 self._write_metrics()  # before each step that may hang or be killed
@@ -212,7 +214,7 @@ class _Run:
     def _volumes(self) -> dict[str, Volume]:
         return {
             path: item
-            for path, item in walk(self._session.cluster, "/", recursive=True)
+            for path, item in walk(self._session, "/", recursive=True)
             if not item.is_folder and not path.startswith(f"/{RECYCLE_BIN}/")
         }
 
@@ -223,12 +225,12 @@ class _Run:
         return any(fnmatchcase(path, p) or fnmatchcase(path, f"{p}/*") for p in omitted)
 
     def _all_volumes(self) -> dict[str, bytes]:
-        cluster, found = self._session.cluster, self._volumes()
+        session, found = self._session, self._volumes()
         paths = [path for path, item in found.items() if not item.unfinished]
         for path, item in found.items():
             if item.unfinished and not self._is_excluded(path):
                 self._monitor.notify(f"{path} is not backed up: unfinished {item.unfinished}")
-        if (hidden := cluster.status().volumes - len(found)) > 0:
+        if (hidden := session.call(cl.ClusterStatusRequest()).volumes - len(found)) > 0:
             self._monitor.notify(
                 f"{hidden} volumes of other owners are not backed up: run as owner root"
             )
@@ -242,13 +244,13 @@ class _Run:
 
     def _read_last_backups(self, cluster_id: str) -> None:
         """Backups of another cluster, or of an earlier volume of the same name, do not count."""
-        cluster, found = self._session.cluster, dict.fromkeys(self._paths(), 0.0)
+        session, found = self._session, dict.fromkeys(self._paths(), 0.0)
         with self._step("list"):
             latest: dict[str, datetime] = {}
             with contextlib.suppress(NotFoundError):  # the first backup initializes the target
                 latest = {b.volume: b.created for b in self._backups.list(cluster=cluster_id)}
             for path in found.keys() & latest.keys():
-                volume = cluster.find(path)
+                volume = namespace.find(session, path)
                 if volume is not None and latest[path] >= volume.created:
                     found[path] = latest[path].timestamp()
             self._metrics.last_backup = found
@@ -274,7 +276,7 @@ class _Run:
 
     def _is_at(self, path: str, uuid: bytes) -> bool:
         with contextlib.suppress(InvalidArgumentError):  # a directory has taken the name
-            found = self._session.cluster.find(path)
+            found = namespace.find(self._session, path)
             return found is not None and found.uuid == uuid
         return False
 

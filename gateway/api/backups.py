@@ -25,6 +25,7 @@ from gateway.backup.operations.results import (
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.errors import InvalidArgumentError
 from gateway.units import format_size, parse_period, parse_size
+from gateway.volumes import namespace
 from gateway.volumes.names import MARK, listed, volume_path
 from gateway.volumes.retention import parse_keep
 
@@ -197,7 +198,7 @@ class Backups(Restoring):
             )
         check_start(streams, monitor)
         for name in names:  # before a target is made for nothing
-            self._session.cluster.get_usable(name)
+            namespace.get_usable(self._session, name)
         repository = self._repository(create=True)
         if repository.is_new:  # the directory may be where a file system should be mounted
             monitor.notify(f"{self._url} contains no backups: initialized as a new target")

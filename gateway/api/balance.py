@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from gateway.base.session import Session
+from gateway.proto import cluster_pb2 as cl
 from gateway.units import parse_size
 
 if TYPE_CHECKING:
@@ -60,8 +61,10 @@ def configure(
     restores each chunkserver's own setting. `spread_leaders` balances the leaders immediately.
     """
     rate = parse_size(copy_rate) if isinstance(copy_rate, str) else copy_rate
-    reply = session.cluster.schedule(
-        paused=paused, copy_rate=rate, spread_leaders=spread_leaders, widths=True
+    reply = session.call(
+        cl.ScheduleRequest(
+            paused=paused, copy_rate=rate, spread_leaders=spread_leaders, widths=True
+        )
     )
     return describe(reply)
 

@@ -20,7 +20,9 @@ from gateway.base.session import Session
 from gateway.base.streams import Rate, parallel
 from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import InvalidArgumentError
+from gateway.proto import nameserver2_pb2 as ns
 from gateway.units import parse_size
+from gateway.volumes import namespace
 from gateway.volumes.names import torn_warning, volume_path
 
 PIECE = 1 << 20
@@ -80,9 +82,9 @@ class Clones:
         if limit and not full:
             raise InvalidArgumentError("rate requires full=True")
         monitor.check()
-        cluster = self._session.cluster
-        info = volume_info(cluster.clone(snapshot, name, pool=pool), volume_path(name))
-        if notice is not None and cluster.get(snapshot).may_be_torn:
+        session = self._session
+        info = volume_info(namespace.clone(session, snapshot, name, pool=pool), volume_path(name))
+        if notice is not None and namespace.get(session, snapshot).may_be_torn:
             notice(torn_warning(volume_path(snapshot)))
         if not full:
             return CloneResult(**vars(info), copied=None)
@@ -105,7 +107,7 @@ class Clones:
         still depend on the parent. Raises InvalidArgumentError if the volume is not a clone.
         """
         path, limit = volume_path(name), parse_size(str(rate or 0))
-        if not self._session.cluster.get(name).is_clone:
+        if not namespace.get(self._session, name).is_clone:
             raise InvalidArgumentError(
                 "the volume is not a clone, or is already flattened", context={"volume": path}
             )
@@ -150,11 +152,12 @@ def copy_missing(session: Session, path: str, rate: int, monitor: Monitor) -> tu
 def let_go(session: Session, path: str, volume_id: int, monitor: Monitor) -> None:
     """Tells that the clone has all its data, and waits until all who use it know: some seconds.
     Another one may have its name by now: that one is refused."""
-    cluster = session.cluster
-    volume = monitor.persist(lambda: cluster.get(path), LET_GO_S)
-    monitor.persist(lambda: cluster.detach_clone(path, volume_id), LET_GO_S)
+    volume = monitor.persist(lambda: namespace.get(session, path), LET_GO_S)
+    monitor.persist(
+        lambda: session.call(ns.DetachCloneRequest(fileName=path, fileId=volume_id)), LET_GO_S
+    )
     deadline = time.monotonic() + LET_GO_S
-    while monitor.persist(lambda: cluster.get(path), LET_GO_S).is_clone:
+    while monitor.persist(lambda: namespace.get(session, path), LET_GO_S).is_clone:
         if time.monotonic() > deadline:
             monitor.notify(
                 f"{volume.parent} cannot be deleted yet: the client that writes {path} does "

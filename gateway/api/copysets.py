@@ -8,13 +8,14 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from gateway import cancellation
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.base.results import json_key
 from gateway.base.session import Session
 from gateway.errors import DeadlineError, InvalidArgumentError, NotFoundError, UnavailableError
+from gateway.proto import cluster_pb2 as cl
 from gateway.units import format_size
 from gateway.volumes.names import listed
 
@@ -218,6 +219,11 @@ def _member(member: MemberStatus) -> Member:
     )
 
 
+def _named(copyset: CopysetId) -> dict[str, Any]:
+    """The fields that name a copyset in a request."""
+    return dict(zip(("logical_pool_id", "copyset_id"), parse_id(copyset), strict=True))
+
+
 class Copysets:
     """The copysets of a cluster.
 
@@ -230,13 +236,15 @@ class Copysets:
 
     def list(self, *, chunkserver: int | None = None, changing: bool = False) -> Sequence[Copyset]:
         """Returns all copysets, those of one chunkserver, or those whose members are changing."""
-        found = self._session.cluster.copysets(chunkserver=chunkserver, changing=changing)
+        found = self._session.call(
+            cl.ListCopysetsRequest(chunkserver_id=chunkserver, changing=changing)
+        ).copysets
         return [describe(status) for status in found]
 
     def get(self, copyset: CopysetId) -> Copyset:
         """Returns one copyset. Raises NotFoundError."""
         pool, number = parse_id(copyset)
-        found = self._session.cluster.copysets(copyset=(pool, number))
+        found = self._session.call(cl.ListCopysetsRequest(**_named(copyset))).copysets
         if not found:
             raise NotFoundError(f"there is no copyset {pool}-{number}")
         return describe(found[0])
@@ -259,7 +267,8 @@ class Copysets:
         """
         monitor = Monitor(progress, cancel, notice)
         monitor.check()
-        done = self._session.cluster.move_replica(parse_id(copyset), source, target)
+        request = cl.MoveReplicaRequest(**_named(copyset), source=source, target=target)
+        done = self._session.call(request).done
         if wait and not done:
             return self._await_move(monitor, copyset, source, target)
         return self.get(copyset)
@@ -285,14 +294,13 @@ class Copysets:
 
     def cancel_move(self, copyset: CopysetId) -> Copyset:
         """Cancels a move in progress. The new replica is removed and the old replica stays."""
-        self._session.cluster.cancel_change(parse_id(copyset))
+        self._session.call(cl.CancelChangeRequest(**_named(copyset)))
         return self.get(copyset)
 
     def transfer_leader(self, copyset: CopysetId, target: int) -> Copyset:
         """Makes chunkserver `target` the leader. Raises DeadlineError after ten seconds."""
-        cluster = self._session.cluster
         deadline = time.monotonic() + TRANSFER_TIMEOUT_S
-        cluster.transfer_leader(parse_id(copyset), target)
+        self._session.call(cl.TransferLeaderRequest(**_named(copyset), target=target))
         while (found := self.get(copyset)).leader != target:
             if time.monotonic() > deadline:
                 raise DeadlineError(
@@ -310,7 +318,7 @@ class Copysets:
             copysets = [c.copyset for c in self.list() if c.state == "no majority"]
         found = []
         for pool, number in map(parse_id, listed(copysets)):
-            reply = self._session.cluster.force_copyset((pool, number), look=True)
+            reply = self._session.call(cl.ForceCopysetRequest(**_named((pool, number)), look=True))
             missing = reply.missing if reply.HasField("missing") else None
             found.append(Loss(f"{pool}-{number}", reply.survivor, tuple(reply.lost), missing))
         return found
@@ -334,7 +342,7 @@ class Copysets:
         found = self.losses(listed(copysets))
         monitor.check()
         for loss in found:
-            self._session.cluster.force_copyset(parse_id(loss.copyset))
+            self._session.call(cl.ForceCopysetRequest(**_named(loss.copyset)))
         if wait:
             names = {loss.copyset for loss in found}
             _follow(monitor, lambda: [c for c in self.list(changing=True) if c.copyset in names])
@@ -354,19 +362,25 @@ class Copysets:
         """Moves all replicas off a chunkserver, to `target` or to the emptiest suitable disks."""
         monitor = Monitor(progress, cancel, notice)
         monitor.check()
-        moving = self._session.cluster.retire_chunkserver(chunkserver, target=target)
+        moving = self._session.call(
+            cl.RetireChunkserverRequest(chunkserver_id=chunkserver, target=target)
+        ).moving
         if wait:
             _follow(monitor, lambda: self.list(chunkserver=chunkserver))
         return Retirement(chunkserver, retiring=True, copysets=0 if wait else moving)
 
     def cancel_retirement(self, chunkserver: int) -> Retirement:
         """Cancels a retirement. Replicas that have not moved yet stay on the chunkserver."""
-        moving = self._session.cluster.retire_chunkserver(chunkserver, cancel=True)
+        moving = self._session.call(
+            cl.RetireChunkserverRequest(chunkserver_id=chunkserver, cancel=True)
+        ).moving
         return Retirement(chunkserver, retiring=False, copysets=moving)
 
     def forget(self, chunkserver: int) -> Retirement:
         """Removes a chunkserver that is empty and permanently gone from the status."""
-        moving = self._session.cluster.retire_chunkserver(chunkserver, forget=True)
+        moving = self._session.call(
+            cl.RetireChunkserverRequest(chunkserver_id=chunkserver, forget=True)
+        ).moving
         return Retirement(chunkserver, retiring=True, copysets=moving)
 
 

@@ -8,11 +8,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from gateway.api.cluster import Cluster
 from gateway.base.results import json_key
+from gateway.base.session import Session
 from gateway.errors import InvalidArgumentError, NotFoundError, StorageError
 from gateway.iscsi import connect_script as scripts
 from gateway.iscsi import records
+from gateway.iscsi.export_records import list_exports
+from gateway.volumes import namespace
 
 if TYPE_CHECKING:
     from gateway.iscsi.connect_script import Connection
@@ -38,12 +40,12 @@ class ConnectScript:
     script: str
 
 
-def generate(cluster: Cluster, path: str, system: str, addresses: Sequence[str]) -> ConnectScript:
+def generate(session: Session, path: str, system: str, addresses: Sequence[str]) -> ConnectScript:
     """`system` is "windows" or "linux"."""
     if system not in ("windows", "linux"):
         raise InvalidArgumentError(f"unknown system '{system}'", hint="use windows or linux")
-    serial = cluster.get(path).uuid.hex()
-    record = _find_export(cluster, path)
+    serial = namespace.get(session, path).uuid.hex()
+    record = _find_export(session, path)
     lun = next(lun for lun in record.luns if lun.volume == path)
     connection = scripts.Connection(
         iqn=record.iqn,
@@ -74,9 +76,9 @@ def generate(cluster: Cluster, path: str, system: str, addresses: Sequence[str])
     )
 
 
-def _find_export(cluster: Cluster, path: str) -> ExportRecord:
+def _find_export(session: Session, path: str) -> ExportRecord:
     """The record that exports a volume. It comes from the listing, which omits the secrets."""
-    _, entries = cluster.exports()
+    _, entries = list_exports(session)
     record = records.find((entry.record for entry in entries), path)
     if record is not None:
         return record

@@ -7,9 +7,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
-from gateway.api.cluster import Cluster
 from gateway.base.results import NOT_IN_JSON
+from gateway.base.session import Session
 from gateway.errors import CopygateError, NotFoundError
+from gateway.proto import shared_state_pb2 as ss
+from gateway.proto.iscsi_pb2 import LunState
+from gateway.volumes import namespace
 
 if TYPE_CHECKING:
     from gateway.proto.export_pb2 import ExportEntry, GatewayReport
@@ -75,7 +78,7 @@ class ExportList:
 
 
 def describe(
-    cluster: Cluster,
+    session: Session,
     entry: ExportEntry,
     here: dict[str, Any] | None,
     reports: Sequence[GatewayReport],
@@ -85,7 +88,7 @@ def describe(
     return Export(
         iqn=record.iqn,
         owner=entry.owner,
-        luns=tuple(_lun(cluster, lun) for lun in record.luns),
+        luns=tuple(_lun(session, lun) for lun in record.luns),
         gateways=tuple(_gateway(record.iqn, one, here, reports) for one in record.gateways),
         acl=tuple(record.acl),
         chap_user=record.chap_user or None,
@@ -120,14 +123,15 @@ def _gateway(
     return replace(found, state="not served", reason=target.reason or None)
 
 
-def _lun(cluster: Cluster, lun: ExportLun) -> ExportedLun:
+def _lun(session: Session, lun: ExportLun) -> ExportedLun:
     found = ExportedLun(lun.lun, lun.volume, lun.block_size or 512, lun.read_only)
     try:
-        volume = cluster.get(lun.volume)
+        volume = namespace.get(session, lun.volume)
         found = replace(found, size=volume.size)
         if lun.read_only:  # every gateway serves it
             return found
-        active, epoch = cluster.active_gateway(lun.volume)
+        state = LunState.FromString(session.call(ss.GetStateRequest(fileName=lun.volume)).state)
+        active, epoch = state.active_gateway or None, state.active_epoch
     except NotFoundError:
         return replace(found, problem="the volume does not exist")
     except CopygateError as error:

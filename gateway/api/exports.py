@@ -12,14 +12,17 @@ from typing import Any
 from gateway.api import export_script, export_state
 from gateway.api.export_script import ConnectScript
 from gateway.api.export_state import ExportList
+from gateway.api.volumes import Volumes
 from gateway.base.results import OMIT_IF_NONE
 from gateway.base.session import Session
 from gateway.errors import CopygateError, InvalidArgumentError, NotFoundError, UnavailableError
 from gateway.iscsi import control, records, rules
-from gateway.iscsi.export_records import put_change, remove_export
+from gateway.iscsi.export_records import list_exports, put_change, remove_export
 from gateway.iscsi.host import default_gateway
 from gateway.iscsi.plan import Account
+from gateway.proto import export_pb2 as ex
 from gateway.units import parse_size
+from gateway.volumes import namespace
 from gateway.volumes.names import listed, volume_path
 
 GATEWAY_PATIENCE_S = 3.0
@@ -171,12 +174,12 @@ class Exports:
             allow_remote=allow_remote,
             discovery_chap=discovery_chap,
         )
-        cluster = self._session.cluster
-        if cluster.get(change.volume).is_snapshot and read_only is None:
+        session = self._session
+        if namespace.get(session, change.volume).is_snapshot and read_only is None:
             change = replace(change, read_only=True)
         if gateway is not None:
             self._check_gateway(gateway)
-        done = put_change(cluster, change)
+        done = put_change(session, change)
         result = Exported(
             done.iqn,
             change.volume,
@@ -201,7 +204,7 @@ class Exports:
     def delete(self, volume: str, *, gateway: str | None = None) -> Unexported:
         """Removes a volume's export, or one gateway of it. Succeeds if there is no export."""
         path = volume_path(volume)
-        iqn, revision = remove_export(self._session.cluster, path, gateway)
+        iqn, revision = remove_export(self._session, path, gateway)
         if iqn is not None:
             self._local("settle", revision=revision)
         return Unexported(path, iqn, iqn is not None)
@@ -209,10 +212,10 @@ class Exports:
     def list(self) -> ExportList:
         """All exports of this owner, with the state of each gateway."""
         here = self._local("status")
-        cluster = self._session.cluster
-        _, entries = cluster.exports()
-        reports = cluster.gateways()
-        exports = tuple(export_state.describe(cluster, entry, here, reports) for entry in entries)
+        session = self._session
+        reply = session.call(ex.ListExportsRequest())
+        entries, reports = reply.exports, reply.gateways
+        exports = tuple(export_state.describe(session, entry, here, reports) for entry in entries)
         if here is None:
             return ExportList(None, exports)
         return ExportList(here["gateway"], exports, here["mds"]["problem"])
@@ -246,12 +249,12 @@ class Exports:
 
     def resize(self, volume: str, size: int | str) -> ExportResized:
         """Extends a volume. Initiators are notified within a few seconds."""
-        path, cluster = volume_path(volume), self._session.cluster
+        path, session = volume_path(volume), self._session
         wanted = parse_size(size) if isinstance(size, str) else size
-        before = cluster.get(volume).size
+        before = namespace.get(session, volume).size
         if wanted != before:
-            cluster.resize(volume, wanted)
-        found = [entry.record for entry in cluster.exports()[1]]
+            Volumes(session).resize(volume, wanted)
+        found = [entry.record for entry in list_exports(session)[1]]
         targets = tuple(r.iqn for r in found if any(lun.volume == path for lun in r.luns))
         return ExportResized(path, wanted, before, targets)
 
@@ -259,9 +262,7 @@ class Exports:
         self, volume: str, system: str, *, addresses: Sequence[str] = ()
     ) -> ConnectScript:
         """A script that connects a "windows" or "linux" initiator to the volume's export."""
-        return export_script.generate(
-            self._session.cluster, volume_path(volume), system, listed(addresses)
-        )
+        return export_script.generate(self._session, volume_path(volume), system, listed(addresses))
 
     def _ask(self, request: str, **fields: object) -> dict[str, Any]:
         return control.ask(control.folder_to_ask(self._run_dir), ask=request, **fields)
@@ -280,12 +281,12 @@ class Exports:
     def _check_gateway(self, gateway: str) -> None:
         """Refuses an unknown name if other gateways are known. Waits for one that is starting."""
         rules.check_gateway(gateway)
-        cluster = self._session.cluster
+        session = self._session
         deadline = time.monotonic() + GATEWAY_PATIENCE_S
         while True:
-            _, entries = cluster.exports()
-            known = {report.gateway for report in cluster.gateways()}
-            known |= {g.gateway for entry in entries for g in entry.record.gateways}
+            reply = session.call(ex.ListExportsRequest())
+            known = {report.gateway for report in reply.gateways}
+            known |= {g.gateway for entry in reply.exports for g in entry.record.gateways}
             if not known or gateway in known or gateway == default_gateway():
                 return
             if time.monotonic() > deadline:

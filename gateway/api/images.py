@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, TypeAlias
 
 from gateway import cancellation
-from gateway.api.cluster import DEFAULT_POOL
 from gateway.backup.operations import volume_pools
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.base.results import OMIT_IF_NONE
@@ -26,14 +25,17 @@ from gateway.images import volume as volume_io
 from gateway.images.disk import Disk, data_runs
 from gateway.images.errors import naming
 from gateway.images.source import check_source, open_source
+from gateway.proto import nameserver2_pb2 as ns
 from gateway.unfinished import IMPORT
 from gateway.units import format_size
+from gateway.volumes import namespace, space
 from gateway.volumes.names import MARK, volume_path
-from gateway.volumes.writing import open_for_writing
+from gateway.volumes.space import DEFAULT_POOL
+from gateway.volumes.writing import open_for_writing, refuse_in_use
 
 if TYPE_CHECKING:
     from gateway import core
-    from gateway.client.mds import Volume
+    from gateway.records import Volume
 
 ImageFile: TypeAlias = str | os.PathLike[str] | IO[bytes]
 
@@ -142,7 +144,7 @@ class Images:
         with naming(name):
             chosen = target.choose_format(file, wanted, monitor)
             target.check_target(file, overwrite=overwrite)
-            self._session.cluster.get_usable(path)
+            namespace.get_usable(self._session, path)
             began = time.monotonic()
             with self._session.core() as client, _open(client, path, read_only=True) as opened:
                 disk = volume_io.as_disk(opened, monitor)
@@ -176,8 +178,8 @@ class _Import:
                 context={"volume": self.path},
             )
         if self.pool is not None:
-            volume_pools.check_exists(self.session.cluster, self.pool)
-        existing = self.session.cluster.find(self.path)
+            volume_pools.check_exists(self.session, self.pool)
+        existing = namespace.find(self.session, self.path)
         if existing is not None:
             if not overwrite:
                 raise ExistsError(
@@ -185,9 +187,9 @@ class _Import:
                     context={"volume": self.path},
                     hint="add --overwrite to replace its contents",
                 )
-            self.session.cluster.get_usable(self.path)
+            namespace.get_usable(self.session, self.path)
             volume_pools.check_unchanged(existing, self.path, self.pool)
-            self.session.cluster.refuse_in_use(self.path, take_over=self.take_over)
+            refuse_in_use(self.session, self.path, take_over=self.take_over)
         return existing
 
     def run(self, content: Disk | Iterator[bytes], existing: Volume | None) -> tuple[int, int]:
@@ -217,7 +219,7 @@ class _Import:
         with self._part(formats.SIZE_MIN, existing) as (part, own_id):
 
             def open_at(size: int) -> core.Volume:
-                self.session.cluster.resize(part, size, force=True, own_id=own_id)
+                self.session.call(ns.ExtendFileRequest(fileName=part, newSize=size, fileId=own_id))
                 return _open(client, part)
 
             result = volume_io.write_stream(pieces, open_at, self.threads, self.monitor)
@@ -234,17 +236,17 @@ class _Import:
 
         Yields its path and, if the MDS has marked it as unfinished, its ID.
         """
-        cluster = self.session.cluster
+        session = self.session
         folder, _, name = self.path.rpartition("/")
         part = f"{folder}/{name[:_PART_NAME_MAX]}.part-{secrets.token_hex(4)}"
         pool = existing.pool or None if existing else self.pool
-        made = cluster.create(part, size, pool=pool, unfinished=IMPORT)
+        made = namespace.create(session, part, size, pool=pool, unfinished=IMPORT)
         own_id, keep = made.id if made.unfinished else None, False
         try:
             yield part, own_id
             if existing is None:
                 try:
-                    cluster.rename(part, self.path, own_id=own_id)
+                    namespace.rename(session, part, self.path, own_id=own_id)
                 except BusyError as error:  # an MDS without marks has let another client open it
                     keep = True
                     error.hint = (
@@ -255,16 +257,16 @@ class _Import:
         finally:
             try:
                 if not keep:
-                    cluster.delete(part, permanent=True, with_snapshots=True)
+                    namespace.destroy(session, part, with_snapshots=True)
             except CopygateError as error:
                 self.monitor.notify(f"cannot delete the temporary volume {part}: {error}")
 
     def _overwrite(self, client: core.Client, disk: Disk, existing: Volume) -> None:
         # Reading the image may have taken long.
-        cluster = self.session.cluster
-        self._check_same(cluster.get(self.path).id, existing)
+        session = self.session
+        self._check_same(namespace.get(session, self.path).id, existing)
         self.monitor.check()
-        with open_for_writing(cluster, client, self.path, take_over=self.take_over) as volume:
+        with open_for_writing(session, client, self.path, take_over=self.take_over) as volume:
             self._check_same(volume.info().volume_id, existing)
             try:
                 volume_io.erase(volume, self.monitor)
@@ -303,7 +305,7 @@ class _Import:
     def _check_space(self, disk: Disk, existing: Volume | None) -> None:
         pool = (existing.pool if existing else self.pool) or DEFAULT_POOL
         reusable = existing.allocated if existing else 0
-        free, needed = self.session.cluster.free_bytes(pool), disk.data_bytes() - reusable
+        free, needed = space.free_bytes(self.session, pool), disk.data_bytes() - reusable
         if free is None or needed <= free:
             return
         # A preallocated image can be mostly zeros, which take no space.

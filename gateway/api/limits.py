@@ -11,11 +11,12 @@ from typing import TYPE_CHECKING, Literal, TypedDict, Unpack, cast
 from gateway.base.session import Session
 from gateway.errors import InvalidArgumentError
 from gateway.limits import BURST_SECONDS_DEFAULT, KINDS, problem, title
+from gateway.proto.limits_pb2 import LimitChange, PoolLimitsRequest, SetVolumeLimitsRequest
+from gateway.records import Volume
 from gateway.units import parse_size
+from gateway.volumes import namespace
 
 if TYPE_CHECKING:
-    from gateway.client.mds import Volume
-    from gateway.proto.limits_pb2 import LimitChange
     from gateway.proto.nameserver2_pb2 import ThrottleParams, ThrottleType
 
 REMOVE = "default"
@@ -61,7 +62,7 @@ class Limits:
 
     def get(self, volume: str) -> tuple[Limit, ...]:
         """Returns the limits that apply to a volume or a snapshot: its own and its pool's."""
-        return limits_of(self._session.cluster.get(volume))
+        return limits_of(namespace.get(self._session, volume))
 
     def set(
         self, volume: str, *, clear: bool = False, **settings: Unpack[LimitSettings]
@@ -72,7 +73,8 @@ class Limits:
         true. "default" removes a limit, and "unlimited" also overrides the pool's default. Raises
         UnsupportedError on a CurveBS cluster or with an older MDS.
         """
-        return limits_of(self._session.cluster.set_limits(volume, limit_change(settings, clear)))
+        request = SetVolumeLimitsRequest(fileName=volume, change=limit_change(settings, clear))
+        return limits_of(Volume.of(self._session.call(request).fileInfo))
 
     def get_pool(self, pool: str) -> tuple[Limit, ...]:
         """Returns the default limits for each volume of a pool."""
@@ -87,7 +89,8 @@ class Limits:
     def _pool(self, pool: str, change: LimitChange | None) -> tuple[Limit, ...]:
         if not pool:
             raise InvalidArgumentError("the name of the pool is empty")
-        return _described(self._session.cluster.pool_limits(pool, change), inherited=~0)
+        reply = self._session.call(PoolLimitsRequest(pool=pool, change=change))
+        return _described(reply.limits, inherited=~0)
 
 
 def limits_of(volume: Volume) -> tuple[Limit, ...]:
@@ -121,8 +124,6 @@ def _rate(kind: str, value: object) -> int:
 
 def limit_change(settings: Mapping[str, object], clear: bool) -> LimitChange:
     """Converts the arguments of `Limits.set`. Raises InvalidArgumentError."""
-    from gateway.proto.limits_pb2 import LimitChange  # noqa: PLC0415 - slow import
-
     if unknown := settings.keys() - LimitSettings.__annotations__.keys():
         raise InvalidArgumentError(f"there is no limit named {min(unknown)}")
     seconds = settings.get("burst_seconds")

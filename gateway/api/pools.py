@@ -19,6 +19,7 @@ from gateway.errors import (
 )
 from gateway.health import faults, health
 from gateway.health.status import Pool
+from gateway.proto import cluster_pb2 as cl
 from gateway.proto import pools_pb2
 from gateway.redundancy import REPLICAS_MAX, two_replicas_warning
 
@@ -45,11 +46,13 @@ class Pools:
 
     def list(self) -> builtins.list[Pool]:
         """Returns all pools. The MDS reads every volume's record to add up their sizes."""
-        cluster = self._session.cluster
-        listed = {report.name: report for report in cluster.list_pools()}
+        session = self._session
+        listed = {
+            report.name: report for report in session.call(pools_pb2.ListPoolsRequest()).pools
+        }
         return [
             replace(pool, volumes=report.volumes, provisioned=report.provisioned_bytes)
-            for pool in health.describe_pools(cluster.status())
+            for pool in health.describe_pools(session.call(cl.ClusterStatusRequest()))
             if (report := listed.get(pool.name)) is not None
         ]
 
@@ -80,7 +83,7 @@ class Pools:
         monitor = Monitor(progress, cancel, notice)
         monitor.check()
         request = pools_pb2.SetPoolReplicasRequest(pool=pool, replicas=replicas, reduce=allow_fewer)
-        previous = self._session.cluster.set_pool_replicas(request).previous_replicas
+        previous = self._session.call(request).previous_replicas
         warnings = tuple(filter(None, [two_replicas_warning(pool, replicas)]))
         for warning in warnings:
             monitor.notify(f"warning: {warning}")
@@ -116,8 +119,8 @@ class Pools:
 
     def _look(self, name: str, replicas: int) -> tuple[Pool, builtins.list[str]]:
         """Returns the pool, and what may keep its replicas from being copied or removed."""
-        cluster = self._session.cluster
-        status = health.describe(cluster.status(), "", {})
+        session = self._session
+        status = health.describe(session.call(cl.ClusterStatusRequest()), "", {})
         pool = next((pool for pool in status.pools if pool.name == name), None)
         if pool is None:
             raise NotFoundError(f"the metadata server no longer reports pool {name}")
@@ -136,7 +139,7 @@ class Pools:
         if pool.zones_missing:
             obstacles.append(f"pool {name} is short of zones")
         obstacles += filter(None, (status.not_fit, status.metadata_full, *status.placement_faults))
-        if not status.not_fit and cluster.schedule().paused:
+        if not status.not_fit and session.call(cl.ScheduleRequest()).paused:
             obstacles.append("replica moves are paused; run: copygate cluster balance --resume")
         return pool, obstacles
 

@@ -11,6 +11,7 @@ from gateway import cancellation
 from gateway.base.progress import Monitor, NoticeCallback
 from gateway.base.session import Session
 from gateway.errors import CopygateError
+from gateway.proto import cluster_pb2 as cl
 
 if TYPE_CHECKING:
     from gateway.api.join import Token
@@ -55,8 +56,10 @@ def recover_metadata(
     monitor.check()
     reported = ""
     while True:
-        step = session.cluster.recover_metadata(
-            look=dry_run, incomplete=incomplete, cluster_uuid=cluster_uuid
+        step = session.call(
+            cl.RecoverRequest(
+                owner=session.owner, look=dry_run, incomplete=incomplete, cluster_uuid=cluster_uuid
+            )
         )
         if step.finished:
             return Recovery(not dry_run, tuple(step.done), tuple(step.unknown), *_access(session))

@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from gateway import cancellation
-from gateway.api.cluster import Cluster
 from gateway.api.copysets import describe
 from gateway.base.progress import Monitor
 from gateway.base.session import Session
@@ -25,6 +24,7 @@ from gateway.chunkserver import rejoin as directory
 from gateway.chunkserver.identity import Identity
 from gateway.daemon.folder import exclusive
 from gateway.errors import BusyError, InvalidArgumentError, OperationCancelledError
+from gateway.proto import cluster_pb2 as cl
 
 if TYPE_CHECKING:
     from gateway.proto.cluster_pb2 import ChunkserverStatus
@@ -60,13 +60,13 @@ def empty(
     Raises InvalidArgumentError if the cluster may need the data, unless `data_is_lost` is set.
     Raises BusyError if the chunkserver is running.
     """
-    path, monitor, cluster = Path(folder).resolve(), Monitor(cancel=cancel), session.cluster
+    path, monitor = Path(folder).resolve(), Monitor(cancel=cancel)
     with _held(path, monitor):
         disk = directory.disk_of(path)
-        found = _find(cluster, disk)
-        lives = found is not None and _lives(cluster, disk, monitor)
+        found = _find(session, disk)
+        lives = found is not None and _lives(session, disk, monitor)
         if found is not None and found.copysets and not lives and not data_is_lost:
-            _check_others(cluster, path, found.id)
+            _check_others(session, path, found.id)
         warning = f"Everything in {path} will be deleted and copied again from the other replicas."
         if lives:
             warning += "\nA copy of this directory is in use, so it will join as a new chunkserver."
@@ -117,28 +117,30 @@ def _held(folder: Path, monitor: Monitor) -> Iterator[None]:
         yield
 
 
-def _find(cluster: Cluster, disk: str) -> ChunkserverStatus | None:
-    return next((s for s in cluster.status().chunkservers if s.uuid == disk), None)
+def _find(session: Session, disk: str) -> ChunkserverStatus | None:
+    return next(
+        (s for s in session.call(cl.ClusterStatusRequest()).chunkservers if s.uuid == disk), None
+    )
 
 
-def _lives(cluster: Cluster, disk: str, monitor: Monitor) -> bool:
+def _lives(session: Session, disk: str, monitor: Monitor) -> bool:
     """Whether another process than that of this folder, which is stopped, reports as the disk."""
     while True:
-        found = _find(cluster, disk)
+        found = _find(session, disk)
         if found is None or not found.HasField("last_heartbeat_ms_ago"):
             return False
         before = found.last_heartbeat_ms_ago
         if before > SILENCE_MS:
             return False
         monitor.sleep(POLL_S)
-        found = _find(cluster, disk)
+        found = _find(session, disk)
         if found is not None and found.last_heartbeat_ms_ago < before:
             return True
 
 
-def _check_others(cluster: Cluster, folder: Path, chunkserver: int) -> None:
+def _check_others(session: Session, folder: Path, chunkserver: int) -> None:
     """Refuses while a copyset may need what is in the folder."""
-    if cluster.status().replicas == 1:
+    if session.call(cl.ClusterStatusRequest()).replicas == 1:
         raise InvalidArgumentError(
             "the cluster has only one replica, so no other chunkserver has this data",
             context={"folder": folder},
@@ -146,7 +148,9 @@ def _check_others(cluster: Cluster, folder: Path, chunkserver: int) -> None:
         )
     stuck = [
         found.copyset
-        for found in map(describe, cluster.copysets(chunkserver=chunkserver))
+        for found in map(
+            describe, session.call(cl.ListCopysetsRequest(chunkserver_id=chunkserver)).copysets
+        )
         if found.state in {"no majority", "leaderless"}
     ]
     if stuck:

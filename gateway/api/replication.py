@@ -32,13 +32,14 @@ from gateway.transfer.replication import (
     taken,
 )
 from gateway.units import parse_size
+from gateway.volumes import namespace
 from gateway.volumes.names import MARK, volume_path
+from gateway.volumes.namespace import walk
 from gateway.volumes.retention import parse_keep
 
 if TYPE_CHECKING:
     from threading import Event
 
-    from gateway.api.cluster import Cluster
     from gateway.base.session import Session
     from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 
@@ -144,7 +145,7 @@ class Replication:
         began, monitor = time.monotonic(), Monitor(progress, cancel)
         rules, limit = keep_rules(keep) if keep else None, parse_size(str(rate))
         monitor.check()
-        here = self._session.cluster
+        here = self._session
         with (
             destination(self._session, to, to_identity) as other,
             self._session.core() as reader,
@@ -153,7 +154,7 @@ class Replication:
             path = volume_path(volume)
             if to_identity is None:
                 _check_shared_identity(other, path)
-            sites = Site(here, reader), Site(other.cluster, writer)
+            sites = Site(here, reader), Site(other, writer)
             transfer = Transfer(
                 *sites, path, rate=limit, keep=rules, sleep=monitor.sleep, pool=pool, notice=notice
             )
@@ -169,7 +170,7 @@ class Replication:
 
         A named volume of which nothing has arrived is returned without snapshots.
         """
-        found = {replica.volume: replica for replica in _replicas(self._session.cluster, FOLDER)}
+        found = {replica.volume: replica for replica in _replicas(self._session, FOLDER)}
         return tuple(
             found.get(path) or Replica(path, None, None, None, 0, copying=False, suspect=False)
             for path in map(volume_path, volumes or found)
@@ -182,8 +183,8 @@ class Replication:
         completely, and ExistsError if the name is taken. Test `suspect` in the result. New data
         is stored in `pool`, by default in the pool of the replica.
         """
-        cluster, path, made = self._session.cluster, volume_path(volume), volume_path(new or volume)
-        replicas = _replicas(cluster, replica_path(path).rpartition("/")[0])
+        session, path, made = self._session, volume_path(volume), volume_path(new or volume)
+        replicas = _replicas(session, replica_path(path).rpartition("/")[0])
         found = next((replica for replica in replicas if replica.volume == path), None)
         if found is None or found.last is None or found.taken is None or found.age_s is None:
             raise NotFoundError(
@@ -191,13 +192,13 @@ class Replication:
                 context={"volume": path},
                 hint="see `copygate replicas`",
             )
-        if cluster.find(made) is not None:
+        if namespace.find(session, made) is not None:
             raise ExistsError(
                 "the volume already exists",
                 context={"volume": made},
                 hint=f"run `copygate promote {volume} NEW-NAME`, or rename the existing volume",
             )
-        cluster.clone(found.last, made, pool=pool)
+        namespace.clone(session, found.last, made, pool=pool)
         return Promoted(made, found.last, found.taken, found.age_s, found.suspect)
 
 
@@ -212,7 +213,7 @@ def destination(session: Session, to: str, identity: str | os.PathLike[str] | No
 def _check_shared_identity(other: Session, path: str) -> None:
     """Names the missing option, because an identity is valid in only one cluster."""
     try:
-        other.cluster.find(replica_path(path))
+        namespace.find(other, replica_path(path))
     except (AccessError, UnavailableError) as error:
         if isinstance(error, AccessError) or find(other.identity) is not None:
             error.hint = (
@@ -232,22 +233,21 @@ def keep_rules(keep: str | None, every_s: int | None = None) -> list[SnapshotSch
     return rules
 
 
-def _replicas(cluster: Cluster, folder: str) -> Iterator[Replica]:
+def _replicas(session: Session, folder: str) -> Iterator[Replica]:
     """The replicas in a directory and below it."""
     try:
-        entries = cluster.list(folder)
+        entries = list(walk(session, folder))
     except NotFoundError:
         return
-    for entry in entries:
-        path = f"{folder}/{entry.name}"
+    for path, entry in entries:
         if entry.is_folder:
-            yield from _replicas(cluster, path)
+            yield from _replicas(session, path)
         elif not entry.is_move_copy:
-            yield _replica(cluster, path)
+            yield _replica(session, path)
 
 
-def _replica(cluster: Cluster, path: str) -> Replica:
-    found = states(cluster, path)
+def _replica(session: Session, path: str) -> Replica:
+    found = states(session, path)
     # The sender deletes a snapshot that stays pending, so that one has not arrived yet.
     whole = [name for name, state in found.items() if PART not in name and not state.is_pending]
     last = whole[-1] if whole else None
@@ -260,7 +260,7 @@ def _replica(cluster: Cluster, path: str) -> Replica:
         taken=at,
         age_s=round((now - min(at, arrived)).total_seconds()) if at else None,
         states=len(whole),
-        copying=bool(cluster.sessions(path)),
+        copying=bool(namespace.clients(session, path)),
         suspect=last is not None and found[last].is_suspect,
         postdated=at is not None and (at - arrived).total_seconds() > CLOCK_SKEW_S,
     )

@@ -6,27 +6,28 @@ from __future__ import annotations
 import builtins
 import threading
 import uuid
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import TYPE_CHECKING
 
 from gateway import cancellation
-from gateway.api.cluster import RECYCLE_BIN, Cluster
-from gateway.api.volumes import DEPTH_MAX
 from gateway.backup.layout import union
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.base.results import json_key
 from gateway.base.session import Session
 from gateway.errors import InvalidArgumentError, NotFoundError
+from gateway.proto import cluster_pb2 as cl
+from gateway.proto import nameserver2_pb2 as ns
+from gateway.records import PAGE, Snapshot, Volume
+from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.transfer.rollback import roll_back
 from gateway.units import parse_period
+from gateway.volumes import namespace, snapshots
 from gateway.volumes.names import MARK, volume_path
+from gateway.volumes.namespace import DEPTH_MAX
 from gateway.volumes.retention import parse_keep
 from gateway.volumes.usage import held_alone
-
-if TYPE_CHECKING:
-    from gateway.client.mds import Snapshot
 
 
 @dataclass(frozen=True)
@@ -122,7 +123,7 @@ class Snapshots:
         If `name` is only a volume, the snapshot's number becomes its name. The result is
         ``pending`` if the volume's writer does not respond.
         """
-        return snapshot_info(self._session.cluster.create_snapshot(name))
+        return snapshot_info(snapshots.create(self._session, name))
 
     def create_group(self, name: str, *others: str) -> builtins.list[SnapshotInfo]:
         """Creates snapshots of several volumes at the same point in time, or none at all.
@@ -132,11 +133,11 @@ class Snapshots:
         """
         _, mark, own = name.rpartition(MARK)
         names = [name, *(o if MARK in o or not mark else o + mark + own for o in others)]
-        return [snapshot_info(s) for s in self._session.cluster.create_snapshots(names)]
+        return [snapshot_info(s) for s in snapshots.create_group(self._session, names)]
 
     def get(self, name: str) -> SnapshotInfo:
         """Returns a snapshot. Raises NotFoundError."""
-        return snapshot_info(find(self._session.cluster, name))
+        return snapshot_info(snapshots.find(self._session, name))
 
     def list(self, volume: str | None = None) -> builtins.list[SnapshotInfo]:
         """Lists the snapshots of one volume or of all volumes, oldest first for each volume."""
@@ -158,22 +159,23 @@ class Snapshots:
 
         Raises BusyError if the snapshot is protected or a clone depends on it.
         """
-        self._session.cluster.delete_snapshot(name)
+        self._session.call(ns.DeleteSnapShotRequest(fileName=name))
 
     def protect(self, name: str, *, protected: bool = True) -> None:
         """Protects a snapshot from deletion, or removes the protection."""
-        self._session.cluster.protect_snapshot(name, protected=protected)
+        kind = ns.ProtectSnapShotRequest if protected else ns.UnprotectSnapShotRequest
+        self._session.call(kind(snapFileName=name))
 
     def diff(self, older: str, newer: str | None = None) -> SnapshotDiff:
         """Compares the snapshot `older` with a later snapshot, or by default with its volume.
 
         Every range that was written counts as changed, even if its data is the same.
         """
-        cluster = self._session.cluster
-        base = find(cluster, older)
+        session = self._session
+        base = snapshots.find(session, older)
         volume = base.path.rpartition(MARK)[0]
         path = volume_path(newer) if newer else volume
-        _check_pair(cluster, base, volume, path)
+        _check_pair(session, base, volume, path)
         with self._session.core() as client, client.open_volume(path, read_only=True) as opened:
             changed = union(opened.changes(base.number, opened.info().size, 0))
         ranges = tuple(ByteRange(offset, length) for offset, length in changed)
@@ -199,8 +201,8 @@ class Snapshots:
         A failed or cancelled rollback can leave a mix of both states, and a note on the exception
         says so. To resume, call it again with ``keep_current=False``.
         """
-        cluster = self._session.cluster
-        base = find(cluster, name)
+        session = self._session
+        base = snapshots.find(session, name)
         volume = base.path.rpartition(MARK)[0]
         monitor = Monitor(progress, cancel, notice)
         written, kept = roll_back(
@@ -210,12 +212,12 @@ class Snapshots:
 
     def get_schedule(self, volume: str) -> Schedule:
         """Returns the snapshot schedule of a volume."""
-        cluster, path = self._session.cluster, volume_path(volume)
-        found = cluster.get(volume).schedule
+        session, path = self._session, volume_path(volume)
+        found = namespace.get(session, volume).schedule
         if found is None:
             return Schedule(path, None, (), None)
         keep = tuple(KeepRule(rule.count, rule.periodS) for rule in found.keep)
-        missed = cluster.status().missed_schedules
+        missed = session.call(cl.ClusterStatusRequest()).missed_schedules
         problem = next((m.reason for m in missed if m.volume == path), None)
         return Schedule(path, found.everyS, keep, problem)
 
@@ -225,21 +227,19 @@ class Snapshots:
         `every` is in seconds, or text such as "1h". A `keep` of "24h,7d" keeps the last snapshot of
         each of 24 hours and 7 days.
         """
-        from gateway.proto.nameserver2_pb2 import SnapshotSchedule  # noqa: PLC0415 - slow import
-
         every_s = parse_period(every if isinstance(every, str) else f"{every}s")
-        schedule = SnapshotSchedule(everyS=every_s, keep=parse_keep(keep, every_s))
-        self._session.cluster.schedule_snapshots(volume, schedule)
+        schedule = ns.SnapshotSchedule(everyS=every_s, keep=parse_keep(keep, every_s))
+        self._session.call(ns.ScheduleSnapshotsRequest(fileName=volume, schedule=schedule))
 
     def remove_schedule(self, volume: str) -> None:
         """Removes the schedule of a volume. Existing snapshots are kept."""
-        self._session.cluster.schedule_snapshots(volume, None)
+        self._session.call(ns.ScheduleSnapshotsRequest(fileName=volume))
 
     def _by_volume(self, volume: str | None) -> dict[str, Sequence[Snapshot]]:
-        cluster = self._session.cluster
+        session = self._session
         if volume is None:
-            return dict(_all_snapshots(cluster, ""))
-        return {volume_path(volume): cluster.snapshots(volume)}
+            return dict(_all_snapshots(session, ""))
+        return {volume_path(volume): snapshots.of_volume(session, volume)}
 
 
 def snapshot_info(found: Snapshot) -> SnapshotInfo:
@@ -260,47 +260,33 @@ def snapshot_info(found: Snapshot) -> SnapshotInfo:
     )
 
 
-def find(cluster: Cluster, name: str) -> Snapshot:
-    """The snapshot "volume@name"."""
-    path = volume_path(name)
-    volume, mark, own = path.rpartition(MARK)
-    if not mark:
-        raise InvalidArgumentError(
-            "expected a snapshot, not a volume",
-            context={"path": path},
-            hint=f"specify the snapshot as {path}@NAME",
-        )
-    found = [s for s in cluster.snapshots(volume) if s.name == own and not s.is_being_deleted]
-    if not found:
-        cluster.get(path)  # raises the MDS's own error, unless the snapshot was created just now
-        raise NotFoundError(f"snapshot {path} does not exist")
-    return found[0]
-
-
-def _all_snapshots(cluster: Cluster, folder: str) -> Iterator[tuple[str, Sequence[Snapshot]]]:
+def _all_snapshots(session: Session, folder: str) -> Iterator[tuple[str, Sequence[Snapshot]]]:
     """The path and snapshots of the caller's volumes below a directory. Omits the recycle bin."""
     after: str | None = ""
     while after is not None:
-        page = cluster.snapshot_page(folder or "/", after)
-        after = page.after or None
-        for item in page.entries:
+        request = ns.ListDirRequest(fileName=folder, after=after, limit=PAGE, withSnapshots=True)
+        page, found = session.call(request), defaultdict(list)
+        after = page.next or None
+        for info in page.snapshots:
+            found[info.id].append(info)
+        for item in map(Volume.of, page.fileInfo):
             path = f"{folder}/{item.name}"
             try:
                 if item.is_folder:
                     if path != f"/{RECYCLE_BIN}" and path.count("/") <= DEPTH_MAX:
-                        yield from _all_snapshots(cluster, path)
-                elif page.snapshots is None:
-                    yield path, cluster.snapshots(path)
+                        yield from _all_snapshots(session, path)
+                elif not page.withSnapshots:
+                    yield path, snapshots.of_volume(session, path)
                 else:
-                    yield path, page.snapshots.get(item.id, [])
+                    yield path, [Snapshot.of(info, path) for info in found[item.id]]
             except NotFoundError:
                 continue  # deleted or renamed since it was listed
 
 
-def _check_pair(cluster: Cluster, base: Snapshot, volume: str, path: str) -> None:
+def _check_pair(session: Session, base: Snapshot, volume: str, path: str) -> None:
     if path == volume:
         return
-    later = find(cluster, path)
+    later = snapshots.find(session, path)
     if later.path.rpartition(MARK)[0] != volume or later.number <= base.number:
         raise InvalidArgumentError(
             f"{path} is not a snapshot of {volume} that is newer than {base.path}",

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 from gateway.base.session import Session
 from gateway.errors import ConfigError
+from gateway.proto import cluster_pb2 as cl
 from gateway.redundancy import two_replicas_warning
 from gateway.textfile import read_text
 
@@ -42,7 +43,7 @@ class TopologyChanges:
 
 def current(session: Session) -> str:
     """Returns the cluster's topology as TOML, which apply() accepts."""
-    return render(session.cluster.topology())
+    return render(session.call(cl.GetTopologyRequest()).topology)
 
 
 def apply(
@@ -60,13 +61,15 @@ def apply(
         name = file if isinstance(file, str | os.PathLike) else "-"
         error.context = {"file": name, **error.context}
         raise
-    existing = {pool.name: pool.replicas for pool in session.cluster.topology().pools}
+    existing = {
+        pool.name: pool.replicas for pool in session.call(cl.GetTopologyRequest()).topology.pools
+    }
     warnings = (
         two_replicas_warning(pool.name, pool.replicas or existing["default"])
         for pool in wanted.pools
         if pool.name not in existing
     )
-    changes = session.cluster.apply_topology(wanted, look=dry_run)
+    changes = session.call(cl.ApplyTopologyRequest(topology=wanted, look=dry_run)).changes
     return TopologyChanges(tuple(changes), tuple(filter(None, warnings)))
 
 

@@ -4,9 +4,7 @@
 from __future__ import annotations
 
 import builtins
-import contextlib
 import uuid
-from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import islice
@@ -14,7 +12,6 @@ from typing import TYPE_CHECKING, Literal
 
 from gateway import cancellation
 from gateway.api import copysets
-from gateway.api.cluster import Cluster
 from gateway.api.limits import Limit, limits_of
 from gateway.api.volume_file import VolumeFile
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
@@ -22,19 +19,23 @@ from gateway.base.results import OMIT_IF_NONE, json_key
 from gateway.base.session import Session
 from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import BusyError, InvalidArgumentError, NotFoundError
+from gateway.proto import nameserver2_pb2 as ns
+from gateway.records import check_range
+from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.transfer.move_result import MoveResult
 from gateway.units import format_size, parse_size
+from gateway.volumes import namespace, space
 from gateway.volumes.names import MARK, volume_path
+from gateway.volumes.namespace import walk
 from gateway.volumes.usage import used_bytes
 from gateway.volumes.writing import open_for_writing
 
 if TYPE_CHECKING:
     from threading import Event
 
-    from gateway.client.mds import Volume
+    from gateway.records import Volume
 
-# What lists a folder must not run for ever in one that contains itself by some defect.
-DEPTH_MAX = 32
+OVERCOMMIT_MAX = 20
 
 
 @dataclass(frozen=True)
@@ -126,24 +127,24 @@ class Volumes:
         A striped volume needs both `stripe_unit` and `stripe_count`.
         """
         length, unit = parse_size(str(size)), parse_size(str(stripe_unit))
-        created = self._session.cluster.create(
-            name, length, stripe_unit=unit, stripe_count=stripe_count, pool=pool
+        created = namespace.create(
+            self._session, name, length, stripe=(unit, stripe_count), pool=pool
         )
         return volume_info(created, volume_path(name))
 
     def create_directory(self, name: str) -> DirectoryInfo:
         """Creates a directory in an existing directory. Raises ExistsError."""
-        return _directory_info(self._session.cluster.create_folder(name), volume_path(name))
+        return _directory_info(namespace.create_directory(self._session, name), volume_path(name))
 
     def get(self, name: str) -> VolumeInfo:
         """Returns a volume or a snapshot. Raises NotFoundError."""
-        return volume_info(self._session.cluster.get(name), volume_path(name))
+        return volume_info(namespace.get(self._session, name), volume_path(name))
 
     def details(self, name: str) -> VolumeDetails:
         """Like `get`, but also returns the volume's clients and queries the chunkservers."""
-        found = self._session.cluster.get(name)
+        found = namespace.get(self._session, name)
         info = volume_info(found, volume_path(name))
-        clients = tuple(self._session.cluster.sessions(name))
+        clients = tuple(namespace.clients(self._session, name))
         used = self.used(name)[info.path]
         return VolumeDetails(**vars(info), used=used, clients=clients, limits=limits_of(found))
 
@@ -162,14 +163,14 @@ class Volumes:
         """
         if after and recursive:
             raise InvalidArgumentError("after cannot be combined with recursive")
-        cluster = self._session.cluster
-        entries = walk(cluster, volume_path(directory), recursive=recursive, after=after or "")
+        session = self._session
+        entries = walk(session, volume_path(directory), recursive=recursive, after=after or "")
         return [entry_info(item, path) for path, item in islice(entries, limit)]
 
     def list_deleted(self) -> builtins.list[VolumeInfo]:
         """Lists the volumes in the recycle bin, under their original paths."""
-        deleted = self._session.cluster.list_deleted()
-        return [volume_info(item, item.original_path or item.name) for item in deleted]
+        deleted = walk(self._session, f"/{RECYCLE_BIN}")
+        return [volume_info(item, item.original_path or item.name) for _, item in deleted]
 
     def used(self, *names: str) -> dict[str, int | None]:
         """Queries the chunkservers for the bytes written to each volume, on one replica.
@@ -183,7 +184,8 @@ class Volumes:
 
         A volume cannot shrink, so a size of many times its pool's capacity requires `force`.
         """
-        current, text = self.get(name).size, str(size)
+        found, text = self.get(name), str(size)
+        current = found.size
         wanted = parse_size(text.removeprefix("+")) + (current if text.startswith("+") else 0)
         if wanted < current:
             raise InvalidArgumentError(
@@ -191,8 +193,18 @@ class Volumes:
                 context={"volume": volume_path(name), "size": size},
                 hint="create a smaller volume and copy the data to it",
             )
-        if wanted != current:
-            self._session.cluster.resize(name, wanted, force=force)
+        if wanted == current:
+            return found
+        capacity = None if force else space.capacity_bytes(self._session, found.pool)
+        if capacity and wanted > OVERCOMMIT_MAX * capacity:
+            raise InvalidArgumentError(
+                f"{format_size(wanted)} is {wanted // capacity} times the capacity of its pool, "
+                "and a volume cannot shrink",
+                context={"volume": volume_path(name)},
+                hint=f"to resize it anyway, run: copygate volume resize {name} {wanted} --force",
+            )
+        check_range("size", wanted)
+        self._session.call(ns.ExtendFileRequest(fileName=name, newSize=wanted))
         return self.get(name)
 
     def rename(self, old: str, new: str, *, force: bool = False) -> None:
@@ -200,13 +212,13 @@ class Volumes:
 
         An unfinished volume requires `force`, and becomes an ordinary one with its present data.
         """
-        cluster, own_id = self._session.cluster, None
-        if force and (found := cluster.get(old)).unfinished:
-            if clients := cluster.sessions(old):
+        session, own_id = self._session, None
+        if force and (found := namespace.get(session, old)).unfinished:
+            if clients := namespace.clients(session, old):
                 context = {"volume": volume_path(old), "by": ", ".join(clients)}
                 raise BusyError("the volume is in use", context=context)
             own_id = found.id
-        cluster.rename(old, new, own_id=own_id)
+        namespace.rename(session, old, new, own_id=own_id)
 
     @cancellation.operation
     def move(
@@ -241,7 +253,7 @@ class Volumes:
         """Gives up a move and frees the space that it uses. Does nothing if there is no move."""
         from gateway.transfer.move import cancel  # noqa: PLC0415 - slow import
 
-        cancel(self._session.cluster, volume_path(name))
+        cancel(self._session, volume_path(name))
         return self.get(name)
 
     def delete(
@@ -263,8 +275,31 @@ class Volumes:
             raise InvalidArgumentError(
                 "volume_id must be the ID of a deleted volume, and requires permanent=True"
             )
-        self._session.cluster.delete(
-            name, permanent=permanent, volume_id=volume_id, with_snapshots=with_snapshots
+        path = volume_path(name)
+        if not permanent:
+            self._session.call(ns.DeleteFileRequest(fileName=path, withSnapshots=with_snapshots))
+        elif path.startswith(f"/{RECYCLE_BIN}/"):
+            self._session.call(ns.DeleteFileRequest(fileName=path, forceDelete=True))
+        elif volume_id:
+            namespace.purge(self._session, path, volume_id)
+        else:
+            try:
+                namespace.destroy(self._session, path, with_snapshots=with_snapshots)
+            except NotFoundError as error:
+                # Without the ID, a repeated command would destroy an older volume of this name.
+                raise self._ask_for_id(path) or error from None
+
+    def _ask_for_id(self, path: str) -> BusyError | None:
+        """Refuses to guess what was meant, of those that were deleted at a path. None: none was."""
+        found = [item for item in self.list_deleted() if item.original_path == path]
+        if not found:
+            return None
+        which = "a volume was" if len(found) == 1 else f"{len(found)} volumes were"
+        commands = (f"copygate volume delete {path} --permanent --id {item.id}" for item in found)
+        return BusyError(
+            f"volume {path} does not exist, but {which} deleted at that path",
+            hint=f"to delete it permanently, run: {', or '.join(commands)}",
+            details={"code": "kFileNotExists"},
         )
 
     def recover(self, name: str, *, volume_id: int | None = None) -> VolumeInfo:
@@ -273,15 +308,15 @@ class Volumes:
         If several deleted volumes have that name, `volume_id` selects one. The default is the most
         recently deleted volume.
         """
-        cluster, path = self._session.cluster, volume_path(name)
-        if cluster.find(path) is not None:
+        session, path = self._session, volume_path(name)
+        if namespace.find(session, path) is not None:
             raise BusyError(
                 "the name is already in use",
                 context={"volume": path},
                 hint="rename the existing volume first",
             )
         try:
-            cluster.recover(path, volume_id or 0)
+            session.call(ns.RecoverFileRequest(fileName=path, fileId=volume_id or None))
         except NotFoundError as error:
             error.hint = error.hint or "see: copygate volume list --deleted"
             raise
@@ -289,15 +324,15 @@ class Volumes:
 
     def locate(self, name: str, offset: int | str) -> Location:
         """Returns the chunk that contains the byte at `offset`, and the chunk's replicas."""
-        cluster, at = self._session.cluster, parse_size(str(offset))
-        found = cluster.get(name)
+        session, at = self._session, parse_size(str(offset))
+        found = namespace.get(session, name)
         if at >= found.size:
             raise InvalidArgumentError(
                 "the offset is beyond the end of the volume",
                 context={"offset": at, "size": found.size},
             )
         number, inside = chunk_of(at, found.chunk_size, found.stripe_unit, found.stripe_count)
-        chunk = cluster.chunk(name, number, found)
+        chunk = self._chunk(name, number, found)
         return Location(
             path=volume_path(name),
             offset=at,
@@ -306,6 +341,20 @@ class Volumes:
             pool=found.pool or None,
             copyset=copysets.Copysets(self._session).get(chunk[:2]) if chunk else None,
         )
+
+    def _chunk(self, name: str, number: int, volume: Volume) -> tuple[int, int, int] | None:
+        """The pool, copyset and ID of a chunk. None: it is not allocated."""
+        index, position = divmod(number, volume.segment_size // volume.chunk_size)
+        request = ns.GetOrAllocateSegmentRequest(
+            fileName=name, offset=index * volume.segment_size, allocateIfNotExist=False
+        )
+        try:
+            segment = self._session.call(request).pageFileSegment
+        except NotFoundError:
+            self.get(name)  # unless the volume itself is gone
+            return None
+        chunk = segment.chunks[position]
+        return segment.logicalPoolID, chunk.copysetID, chunk.chunkID
 
     def open(
         self, name: str, mode: Literal["rb", "r+b"] = "rb", *, take_over: bool = False
@@ -330,7 +379,7 @@ class Volumes:
             if mode == "rb":
                 opened = client.open_volume(path, read_only=True, io_timeout=float(STORE_TIMEOUT))
             else:
-                opened = open_for_writing(self._session.cluster, client, path, take_over=take_over)
+                opened = open_for_writing(self._session, client, path, take_over=take_over)
             return VolumeFile(opened)
         except BaseException:
             client.close()
@@ -367,23 +416,6 @@ def entry_info(item: Volume, path: str) -> VolumeInfo | DirectoryInfo:
 
 def _directory_info(item: Volume, path: str) -> DirectoryInfo:
     return DirectoryInfo(path, item.id, item.owner, "folder", item.created)
-
-
-def walk(
-    cluster: Cluster, folder: str, *, recursive: bool, after: str = "", depth: int = 0
-) -> Iterator[tuple[str, Volume]]:
-    """What a folder has, behind the name ``after``, page by page; each folder before what is in
-    it."""
-    more = True
-    while more:
-        page, after = cluster.list_page(folder, after)
-        more = bool(after)
-        for item in page:
-            path = f"{folder.rstrip('/')}/{item.name}"
-            yield path, item
-            if recursive and item.is_folder and depth < DEPTH_MAX:
-                with contextlib.suppress(NotFoundError):  # deleted since it was listed
-                    yield from walk(cluster, path, recursive=True, depth=depth + 1)
 
 
 def chunk_of(offset: int, chunk_size: int, stripe_unit: int, stripe_count: int) -> tuple[int, int]:

@@ -19,9 +19,9 @@ from google.protobuf.message import Message
 
 from gateway.backup.guard import Guard
 from gateway.backup.layout import Part, Piece, Range, Source
-from gateway.client.mds import Volume
 from gateway.errors import CopygateError, NotFoundError, StorageError
 from gateway.proto import chunk_pb2, cli2_pb2
+from gateway.records import Volume
 from gateway.rpc.acceptor import Acceptor
 from gateway.rpc.endpoint import Endpoint
 from gateway.rpc.server import BaiduServer

@@ -37,9 +37,10 @@ def _submit(call: Coroutine[Any, Any, _T]) -> Future[_T]:
     return asyncio.run_coroutine_threadsafe(call, _loops[0])
 
 
-def wait(call: Coroutine[Any, Any, _T]) -> _T:
+def wait(call: Coroutine[Any, Any, _T], loop: asyncio.AbstractEventLoop | None = None) -> _T:
     """Returns the coroutine's result. Cancels it if the caller is interrupted or cancelled."""
-    began, future = time.monotonic(), _submit(call)
+    began = time.monotonic()
+    future = asyncio.run_coroutine_threadsafe(call, loop) if loop else _submit(call)
     try:
         while True:
             try:

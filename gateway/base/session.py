@@ -3,14 +3,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import threading
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from gateway import forking
-from gateway.api.cluster import Cluster
 from gateway.base import loop
 from gateway.base.renewing import Renewer, Target
 from gateway.rpc.endpoint import parse_endpoint
@@ -20,6 +20,7 @@ from gateway.textfile import PASSWORD_VARIABLE, read_secret
 if TYPE_CHECKING:
     from gateway.client.mds import MdsClient
     from gateway.core import Client
+    from gateway.proto.calls import Call
 
 
 @dataclass
@@ -37,6 +38,7 @@ class Session:
     core_log_level: str | None = field(default=None, kw_only=True)
     """From which level the IO core logs to standard error. None: it does not log."""
     _client: MdsClient | None = field(default=None, init=False, repr=False, compare=False)
+    _loop: asyncio.AbstractEventLoop | None = field(default=None, init=False, repr=False)
     _renewer: Renewer | None = field(default=None, init=False, repr=False, compare=False)
     _lock: threading.Lock = field(
         default_factory=threading.Lock, init=False, repr=False, compare=False
@@ -67,8 +69,26 @@ class Session:
         return read_secret(self.root_password_file, "the root password file")
 
     @property
-    def cluster(self) -> Cluster:
-        """Blocking calls of the MDS."""
+    def call(self) -> Call:
+        """Sends a request to the MDS and waits for its response; see MdsClient.call."""
+        return self._call
+
+    def _call(self, request: Any, *, method: str = "", wait_s: float = 0) -> Any:
+        return loop.wait(self.client.call(request, method=method, wait_s=wait_s), self._loop)
+
+    def through(self, client: MdsClient) -> Self:
+        """A session whose calls, from other threads, use a client in the running event loop.
+
+        If the background loop of a daemon that serves gRPC used gRPC too, both loops would wake
+        for every event.
+        """
+        other = replace(self)
+        other._client, other._loop = client, asyncio.get_running_loop()
+        return other
+
+    @property
+    def client(self) -> MdsClient:
+        """The connection, which belongs to the background loop."""
         forking.check_grpc()  # a thread of the parent may have held the lock
         with self._lock:
             if self._client is None:
@@ -76,8 +96,9 @@ class Session:
                 password = self.root_password()
                 self._client = loop.wait(_open(address, self.owner, password, self.identity))
             client = self._client
-        self.keep_renewed()
-        return Cluster(client)
+        if self._loop is None:
+            self.keep_renewed()
+        return client
 
     def keep_renewed(self) -> None:
         """Renews the identity, if there is one, in the background until `close`."""

@@ -122,7 +122,7 @@ def bench(
     with cancellation.scope(interrupted), app.core(errors_only=True) as client:
         if rw in WRITES:
             opened = open_for_writing(
-                app.cluster, client, volume_path(volume),
+                app, client, volume_path(volume),
                 take_over=take_over, io_timeout=None, inflight_max=inflight,
             )  # fmt: skip
         else:

@@ -30,7 +30,7 @@ from gateway.volumes.names import volume_path
 
 if TYPE_CHECKING:
     from gateway.api.images import ImageCopy
-    from gateway.client.mds import Volume
+    from gateway.records import Volume
 
 # A string, because Path would turn the file "./-" into "-".
 image_argument = click.argument("image", type=click.Path(readable=False, allow_dash=True))

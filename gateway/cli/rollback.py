@@ -16,8 +16,8 @@ from gateway.transfer import rollback
 from gateway.transfer.rollback import BLOCK, PARALLEL, PIECE, ZEROS
 
 if TYPE_CHECKING:
-    from gateway.api.cluster import Cluster
-    from gateway.client.mds import Snapshot
+    from gateway.base.session import Session
+    from gateway.records import Snapshot
 
 __all__ = ["BLOCK", "PARALLEL", "PIECE", "ZEROS", "printed_notes", "roll_back"]
 
@@ -34,7 +34,7 @@ def printed_notes() -> Iterator[None]:
 
 
 def roll_back(
-    app: App, cluster: Cluster, snapshot: Snapshot, path: str, *, keep: bool
+    app: App, session: Session, snapshot: Snapshot, path: str, *, keep: bool
 ) -> tuple[int, Snapshot | None]:
     with printed_notes(), progress_bar(app) as bar:
         monitor = Monitor(bar, notice=app.note)

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from gateway.api.snapshots import SnapshotInfo, Snapshots, SnapshotUsage, snapshot_info
-from gateway.api.snapshots import find as find  # noqa: PLC0414
 from gateway.backup.layout import union
 from gateway.base.results import to_json
 from gateway.cli.app import PERIOD, SNAPSHOT, VOLUME, App, pass_app, table, volume_path
@@ -19,9 +18,10 @@ from gateway.volumes.names import MARK as MARK  # noqa: PLC0414 - its former loc
 from gateway.volumes.retention import COUNT_MAX as COUNT_MAX  # noqa: PLC0414
 from gateway.volumes.retention import format_rule
 from gateway.volumes.retention import parse_keep as parse_keep  # noqa: PLC0414
+from gateway.volumes.snapshots import find as find  # noqa: PLC0414
 
 if TYPE_CHECKING:
-    from gateway.client.mds import Snapshot
+    from gateway.records import Snapshot
 
 merged = union
 

@@ -8,18 +8,18 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from gateway.api.volumes import DEPTH_MAX as DEPTH_MAX  # noqa: PLC0414 - its former location
 from gateway.api.volumes import DirectoryInfo, VolumeInfo, Volumes, entry_info
-from gateway.api.volumes import walk as walk  # noqa: PLC0414 - its former location
 from gateway.base.results import to_json
 from gateway.cli.app import SIZE, VOLUME, App, pairs, pass_app, table, volume_path
 from gateway.cli.limit import summary, volume_limit
 from gateway.cli.locate import locate
 from gateway.cli.move import move
 from gateway.units import format_size
+from gateway.volumes.namespace import DEPTH_MAX as DEPTH_MAX  # noqa: PLC0414 - its former location
+from gateway.volumes.namespace import walk as walk  # noqa: PLC0414 - its former location
 
 if TYPE_CHECKING:
-    from gateway.client.mds import Volume
+    from gateway.records import Volume
 
 SHOWN_MAX = 1000
 """Rows for people, if nothing else is said."""

@@ -3,16 +3,16 @@
 
 from __future__ import annotations
 
-import os
 import secrets
 import time
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
-from datetime import UTC, datetime
+from dataclasses import dataclass
 from types import TracebackType
-from typing import Any, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
 
+from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
+from google.protobuf.message_factory import GetMessageClass
 
 from gateway.client.link import identity_for
 from gateway.client.servers import Servers
@@ -37,16 +37,23 @@ from gateway.proto import export_pb2 as ex
 from gateway.proto import moves_pb2 as mv
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import shared_state_pb2 as ss
+from gateway.records import PAGE, Snapshot, Volume, check_range, describe_client, mark
 from gateway.rpc.curvebs import RECYCLE_BIN, ROOT_OWNER, sign
-from gateway.rpc.endpoint import written
-from gateway.unfinished import REPLICATION, operation_of
+
+if TYPE_CHECKING:
+    from gateway.proto.calls import AsyncCall
 
 M = TypeVar("M", bound=Message)
 
-DEFAULT_OWNER = "copygate"
-PAGE = 1000
-"""Entries of a folder that one call lists: as many as a server tells at once."""
+__all__ = ["PAGE", "MdsClient", "Snapshot", "SnapshotPage", "Volume", "Volumes", "describe_client"]
 
+DEFAULT_OWNER = "copygate"
+_METHODS: list[MethodDescriptor] = [
+    method
+    for module in (cl, ns, ex, mv, ss)
+    for service in module.DESCRIPTOR.services_by_name.values()
+    for method in service.methods
+]
 _BY_STATUS: dict[int, type[CopygateError]] = {
     ns.kFileExists: ExistsError,
     ns.kFileNotExists: NotFoundError,
@@ -75,126 +82,8 @@ _BY_STATUS: dict[int, type[CopygateError]] = {
 _CURVEBS_LENGTHS = "use a whole number of GiB; CurveBS usually requires at least 10 GiB"
 
 
-@dataclass(frozen=True, slots=True)
-class Volume:
-    """A volume or folder as the metadata server knows it; sizes in bytes."""
-
-    name: str
-    id: int
-    owner: str
-    is_folder: bool
-    size: int
-    allocated: int
-    created: datetime
-    epoch: int
-    stripe_unit: int
-    stripe_count: int
-    uuid: bytes
-    original_path: str
-    """In the recycle bin: where it was."""
-    is_being_purged: bool
-    pool: str = ""
-    segment_size: int = 0
-    chunk_size: int = 0
-    is_snapshot: bool = False
-    schedule: ns.SnapshotSchedule | None = None
-    """Of the snapshots that the server takes of it by itself."""
-    is_clone: bool = False
-    """It may lack data that its parent has."""
-    parent: str = ""
-    """Of a clone: what the snapshot was called from which it was made."""
-    moving_to: str = ""
-    """The pool to which the volume is being moved."""
-    is_move_copy: bool = False
-    """It is the incomplete copy of a volume that is being moved."""
-    may_be_torn: bool = False
-    """Of a snapshot, as in Snapshot."""
-    limits: tuple[ns.ThrottleParams, ...] = field(default=(), hash=False)
-    inherited_limits: int = 0
-    """As FileInfo.inheritedLimits."""
-    unfinished: str = ""
-    """The operation that has yet to complete the volume; see gateway.unfinished."""
-
-    @classmethod
-    def of(cls, info: ns.FileInfo) -> Volume:
-        move = mv.MoveRecord.FromString(info.move)
-        return cls(
-            name=info.fileName,
-            id=info.id,
-            owner=info.owner,
-            is_folder=info.fileType == ns.INODE_DIRECTORY,
-            size=info.length,
-            allocated=info.allocatedBytes,
-            created=datetime.fromtimestamp(info.ctime / 1e6, UTC),
-            epoch=info.epoch,
-            stripe_unit=info.stripeUnit,
-            stripe_count=info.stripeCount,
-            uuid=info.uuid,
-            original_path=info.originalFullPathName,
-            is_being_purged=info.fileStatus == ns.kFileDeleting,
-            pool=info.poolset,
-            segment_size=info.segmentSize,
-            chunk_size=info.chunkSize,
-            is_snapshot=info.fileType == ns.INODE_SNAPSHOT_PAGEFILE,
-            schedule=info.snapshotSchedule if info.HasField("snapshotSchedule") else None,
-            is_clone=info.clone and info.HasField("cloneSource"),
-            parent=info.cloneSource if info.clone else "",
-            moving_to=move.pool if move.copy_id else "",
-            is_move_copy=bool(move.source_id),
-            limits=tuple(info.throttleParams.throttleParams),
-            inherited_limits=info.inheritedLimits,
-            unfinished=operation_of(info),
-            may_be_torn=info.mayBeTorn,
-        )
-
-
-@dataclass(frozen=True, slots=True)
-class Snapshot:
-    """A snapshot of a volume; ``path`` is "/volume@name"."""
-
-    path: str
-    name: str
-    number: int
-    size: int
-    created: datetime
-    uuid: bytes
-    is_pending: bool
-    """A client that writes the volume has not said yet that it knows of the snapshot: what it
-    writes may still become a part of it."""
-    is_protected: bool
-    is_being_deleted: bool
-    is_suspect: bool
-    """Some of its data may be gone, and what has changed since cannot be told."""
-    may_be_torn: bool = False
-    """A writer could not be paused, so it may hold a write without an earlier one of another
-    client."""
-
-    @classmethod
-    def of(cls, info: ns.FileInfo, volume: str) -> Snapshot:
-        name = info.fileName.rpartition("@")[2]
-        return cls(
-            path=f"{volume}@{name}",
-            name=name,
-            number=info.seqNum,
-            size=info.length,
-            created=datetime.fromtimestamp(info.ctime / 1e6, UTC),
-            uuid=info.uuid,
-            is_pending=info.pending,
-            is_protected=info.isProtected,
-            is_being_deleted=info.fileStatus == ns.kFileDeleting,
-            is_suspect=info.suspect,
-            may_be_torn=info.mayBeTorn,
-        )
-
-
 Volumes: TypeAlias = list[Volume]
 """Named, because MdsClient has a method of the name list."""
-
-
-def _mark(operation: str) -> ns.Unfinished | None:
-    """Reserves a volume for this process. Any process may resume the transfer to a replica."""
-    pid = None if operation == REPLICATION else os.getpid()
-    return ns.Unfinished(operation=operation, pid=pid) if operation else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -279,39 +168,35 @@ class MdsClient:
 
         ``unfinished`` marks it as belonging to that operation.
         """
-        _check_range("size", size)
+        check_range("size", size)
         request = ns.CreateFileRequest(
-            fileName=_absolute(path),
+            fileName=path,
             fileType=ns.INODE_PAGEFILE,
             fileLength=size,
             stripeUnit=stripe_unit,
             stripeCount=stripe_count,
             poolset=pool,
-            unfinished=_mark(unfinished),
-            **self._credentials(),
+            unfinished=mark(unfinished),
         )
         return await self._made(request)
 
     async def _made(self, request: ns.CreateFileRequest) -> Volume:
-        response = await self._call("CreateFile", request, ns.CreateFileResponse)
+        response = await self.call(request)
         # CurveBS does not tell.
         known = response.HasField("fileInfo")
         return Volume.of(response.fileInfo) if known else await self.info(request.fileName)
 
     async def create_folder(self, path: str) -> Volume:
         """Makes a folder; the one it is in must exist."""
-        request = ns.CreateFileRequest(
-            fileName=_absolute(path), fileType=ns.INODE_DIRECTORY, **self._credentials()
-        )
+        request = ns.CreateFileRequest(fileName=path, fileType=ns.INODE_DIRECTORY)
         return await self._made(request)
 
     async def info(self, path: str) -> Volume:
         """What is at the path."""
-        request = ns.GetFileInfoRequest(fileName=_absolute(path), **self._credentials())
-        info = (await self._call("GetFileInfo", request, ns.GetFileInfoResponse)).fileInfo
+        info = (await self.call(ns.GetFileInfoRequest(fileName=path))).fileInfo
         if info.fileType == ns.INODE_PAGEFILE and not info.HasField("allocatedBytes"):  # CurveBS
-            size = ns.GetAllocatedSizeRequest(fileName=_absolute(path))
-            answer = await self._call("GetAllocatedSize", size, ns.GetAllocatedSizeResponse)
+            size = ns.GetAllocatedSizeRequest(fileName=path)
+            answer = await self.call(size)
             info.allocatedBytes = answer.allocatedSize
         return Volume.of(info)
 
@@ -320,15 +205,10 @@ class MdsClient:
         allocated."""
         count = volume.segment_size // volume.chunk_size
         request = ns.GetOrAllocateSegmentRequest(
-            fileName=_absolute(path),
-            offset=number // count * volume.segment_size,
-            allocateIfNotExist=False,
-            **self._credentials(),
+            fileName=path, offset=number // count * volume.segment_size, allocateIfNotExist=False
         )
         try:
-            response = await self._call(
-                "GetOrAllocateSegment", request, ns.GetOrAllocateSegmentResponse
-            )
+            response = await self.call(request)
         except NotFoundError:
             await self.info(path)  # unless the volume itself is not there
             return None
@@ -339,8 +219,8 @@ class MdsClient:
     async def clients(self, path: str, *, writers: bool = False) -> Sequence[str]:
         """Who has the volume open. ``writers`` omits readers, except on CurveBS and on an MDS of an
         earlier release."""
-        request = ns.FindFileMountPointRequest(fileName=_absolute(path), writers=writers or None)
-        response = await self._call("FindFileMountPoint", request, ns.FindFileMountPointResponse)
+        request = ns.FindFileMountPointRequest(fileName=path, writers=writers or None)
+        response = await self.call(request)
         return [describe_client(client) for client in response.clientInfo]
 
     async def list(self, folder: str = "/") -> Volumes:
@@ -357,19 +237,15 @@ class MdsClient:
     ) -> tuple[Volumes, str]:
         """Some of what `list` finds, behind the name ``after``; and the name to go on behind, ""
         after the last page. A page may be empty. CurveBS knows no pages and tells all at once."""
-        request = ns.ListDirRequest(
-            fileName=_absolute(folder), after=after, limit=limit, **self._credentials()
-        )
-        response = await self._call("ListDir", request, ns.ListDirResponse)
+        request = ns.ListDirRequest(fileName=folder, after=after, limit=limit)
+        response = await self.call(request)
         return [Volume.of(info) for info in response.fileInfo], response.next
 
     async def snapshot_page(self, folder: str, after: str) -> SnapshotPage:
         """As list_page, with the snapshots."""
         path = _absolute(folder)
-        request = ns.ListDirRequest(
-            fileName=path, after=after, limit=PAGE, withSnapshots=True, **self._credentials()
-        )
-        response = await self._call("ListDir", request, ns.ListDirResponse)
+        request = ns.ListDirRequest(fileName=path, after=after, limit=PAGE, withSnapshots=True)
+        response = await self.call(request)
         paths = {info.id: f"{path.rstrip('/')}/{info.fileName}" for info in response.fileInfo}
         found: dict[int, list[Snapshot]] = {}
         for info in response.snapshots:
@@ -383,60 +259,44 @@ class MdsClient:
 
     async def resize(self, path: str, size: int, *, own_id: int | None = None) -> None:
         """Makes a volume longer; it cannot shrink. An unfinished one requires its ID."""
-        _check_range("size", size)
-        request = ns.ExtendFileRequest(
-            fileName=_absolute(path), newSize=size, fileId=own_id, **self._credentials()
-        )
-        await self._call("ExtendFile", request, ns.ExtendFileResponse)
+        check_range("size", size)
+        request = ns.ExtendFileRequest(fileName=path, newSize=size, fileId=own_id)
+        await self.call(request)
 
     async def rename(self, old: str, new: str, *, own_id: int | None = None) -> None:
         """Gives a closed volume another path where nothing is.
 
         An unfinished volume requires its ID, and loses its mark.
         """
-        request = ns.RenameFileRequest(
-            oldFileName=_absolute(old),
-            newFileName=_absolute(new),
-            oldFileID=own_id,
-            **self._credentials(),
-        )
-        await self._call("RenameFile", request, ns.RenameFileResponse)
+        request = ns.RenameFileRequest(oldFileName=old, newFileName=new, oldFileID=own_id)
+        await self.call(request)
 
     async def delete(self, path: str, *, with_snapshots: bool = False) -> None:
         """Moves a closed volume to the recycle bin, or removes an empty folder. BusyError: it has
         snapshots, unless they are to go with it."""
-        request = ns.DeleteFileRequest(
-            fileName=_absolute(path), withSnapshots=with_snapshots, **self._credentials()
-        )
-        await self._call("DeleteFile", request, ns.DeleteFileResponse)
+        request = ns.DeleteFileRequest(fileName=path, withSnapshots=with_snapshots)
+        await self.call(request)
 
     async def purge(self, recycled_name: str) -> None:
         """Destroys a deleted volume for good; ``recycled_name`` is its name in list_deleted."""
         name = recycled_name.removeprefix(f"/{RECYCLE_BIN}/")
-        request = ns.DeleteFileRequest(
-            fileName=f"/{RECYCLE_BIN}/{name}", forceDelete=True, **self._credentials()
-        )
-        await self._call("DeleteFile", request, ns.DeleteFileResponse)
+        request = ns.DeleteFileRequest(fileName=f"/{RECYCLE_BIN}/{name}", forceDelete=True)
+        await self.call(request)
 
     async def recover(self, path: str, *, volume_id: int = 0) -> None:
         """Brings a deleted volume back to ``path``, where it was; with several, the one deleted
         last, or the one with ``volume_id``."""
-        request = ns.RecoverFileRequest(fileName=_absolute(path), **self._credentials())
+        request = ns.RecoverFileRequest(fileName=path)
         if volume_id:
             request.fileId = volume_id
-        await self._call("RecoverFile", request, ns.RecoverFileResponse)
+        await self.call(request)
 
     # Clones
 
     async def clone(self, snapshot: str, path: str, *, pool: str | None = None) -> Volume:
         """Makes a volume at ``path`` that has what "volume@name" shows, at once."""
-        request = ns.CloneFileRequest(
-            fileName=_absolute(snapshot),
-            newFileName=_absolute(path),
-            poolset=pool,
-            **self._credentials(),
-        )
-        response = await self._call("CloneFile", request, ns.CloneFileResponse)
+        request = ns.CloneFileRequest(fileName=snapshot, newFileName=path, poolset=pool)
+        response = await self.call(request)
         return Volume.of(response.fileInfo)
 
     async def restore_volume(
@@ -453,31 +313,27 @@ class MdsClient:
         """Makes a volume whose data are with whoever restores ``source``, at this address; or tells
         that the address is another one now."""
         request = ns.RestoreFileRequest(
-            fileName=_absolute(path),
+            fileName=path,
             fileLength=size,
             source=source,
             ip=ip,
             port=port,
             poolset=pool,
-            unfinished=_mark(unfinished),
-            **self._credentials(),
+            unfinished=mark(unfinished),
         )
-        response = await self._call("RestoreFile", request, ns.RestoreFileResponse)
+        response = await self.call(request)
         return Volume.of(response.fileInfo)
 
     async def detach_clone(self, path: str, volume_id: int) -> None:
         """The clone, which has this id, has all of its data now. After some seconds it
         ``is_clone`` no longer, and its parent may be deleted."""
-        request = ns.DetachCloneRequest(
-            fileName=_absolute(path), fileId=volume_id, **self._credentials()
-        )
-        await self._call("DetachClone", request, ns.DetachCloneResponse)
+        request = ns.DetachCloneRequest(fileName=path, fileId=volume_id)
+        await self.call(request)
 
     async def move_step(self, method: str, path: str, **fields: Any) -> mv.MoveResponse:
         """Calls a method of MoveService for a volume; ``fields`` are those of MoveRequest."""
-        request = mv.MoveRequest(fileName=_absolute(path), **fields, **self._credentials())
-        name = f"/{mv.DESCRIPTOR.package}.MoveService/{method}"
-        return await self._checked(name, request, mv.MoveResponse)
+        request = mv.MoveRequest(fileName=path, **fields)
+        return await self.call(request, method=method)
 
     # Snapshots
 
@@ -497,11 +353,8 @@ class MdsClient:
             others=names[1:],
             token=1 + secrets.randbits(63),
             waitMs=int(wait_s * 1000),
-            **self._credentials(),
         )
-        response = await self._call(
-            "CreateSnapShot", request, ns.CreateSnapShotResponse, wait_s=wait_s
-        )
+        response = await self.call(request, wait_s=wait_s)
         taken = zip(names, [response.snapShotFileInfo, *response.others], strict=True)
         return [
             Snapshot.of(info, f"{name.rpartition('/')[0]}/{info.fileName.rpartition('@')[0]}")
@@ -511,56 +364,37 @@ class MdsClient:
     async def list_snapshots(self, path: str) -> Sequence[Snapshot]:
         """A volume's snapshots, oldest first; also those that are being deleted."""
         path = _absolute(path)
-        request = ns.ListSnapShotFileInfoRequest(fileName=path, **self._credentials())
-        response = await self._call("ListSnapShot", request, ns.ListSnapShotFileInfoResponse)
+        response = await self.call(ns.ListSnapShotFileInfoRequest(fileName=path))
         return [Snapshot.of(info, path) for info in response.fileInfo]
 
     async def delete_snapshot(self, path: str) -> None:
         """Deletes "volume@name". Its space comes back in the background."""
-        request = ns.DeleteSnapShotRequest(fileName=_absolute(path), **self._credentials())
-        await self._call("DeleteSnapShot", request, ns.DeleteSnapShotResponse)
+        await self.call(ns.DeleteSnapShotRequest(fileName=path))
 
     async def schedule_snapshots(self, path: str, schedule: ns.SnapshotSchedule | None) -> None:
         """Has the server take snapshots of a volume by itself, or none any more."""
-        request = ns.ScheduleSnapshotsRequest(
-            fileName=_absolute(path), schedule=schedule, **self._credentials()
-        )
-        await self._call("ScheduleSnapshots", request, ns.ScheduleSnapshotsResponse)
+        request = ns.ScheduleSnapshotsRequest(fileName=path, schedule=schedule)
+        await self.call(request)
 
     async def protect_snapshot(self, path: str, *, protected: bool = True) -> None:
         """Protects "volume@name" from being deleted, or ends that."""
-        names = {"snapFileName": _absolute(path), **self._credentials()}
-        if protected:
-            protect = ns.ProtectSnapShotRequest(**names)
-            await self._call("ProtectSnapShot", protect, ns.ProtectSnapShotResponse)
-        else:
-            unprotect = ns.UnprotectSnapShotRequest(**names)
-            await self._call("UnprotectSnapShot", unprotect, ns.UnprotectSnapShotResponse)
+        kind = ns.ProtectSnapShotRequest if protected else ns.UnprotectSnapShotRequest
+        await self.call(kind(snapFileName=path))
 
     async def change_owner(self, path: str, new_owner: str) -> None:
         """Gives a volume or an empty folder away; only root may."""
-        credentials = self._credentials()
-        request = ns.ChangeOwnerRequest(
-            fileName=_absolute(path),
-            newOwner=new_owner,
-            rootOwner=self.owner,
-            signature=credentials["signature"],
-            date=credentials["date"],
-        )
-        await self._call("ChangeOwner", request, ns.ChangeOwnerResponse)
+        request = ns.ChangeOwnerRequest(fileName=path, newOwner=new_owner, rootOwner=self.owner)
+        await self.call(request)
 
     async def raise_epoch(self, path: str) -> int:
         """Takes a volume over: whoever has it open for writing is fenced. Returns the epoch."""
-        request = ns.IncreaseFileEpochRequest(fileName=_absolute(path), **self._credentials())
-        response = await self._call("IncreaseFileEpoch", request, ns.IncreaseFileEpochResponse)
+        response = await self.call(ns.IncreaseFileEpochRequest(fileName=path))
         return response.fileInfo.epoch
 
     async def shared_state(self, path: str) -> tuple[int, bytes]:
         """The revision and the bytes that those who have the volume open share; (0, b"") if nobody
         ever set them."""
-        request = ss.GetStateRequest(fileName=_absolute(path), **self._credentials())
-        name = f"/{ss.DESCRIPTOR.package}.SharedStateService/GetState"
-        response = await self._checked(name, request, ss.GetStateResponse)
+        response = await self.call(ss.GetStateRequest(fileName=path))
         return response.revision, response.state
 
     # Exports over iSCSI
@@ -575,11 +409,11 @@ class MdsClient:
         for another one, at most ``wait_s`` (10 at most), and returns None if there is none. Raises
         ForeignError when another cluster's server answers than the first time: what that one does
         not have may be served all the same. ``report`` is how the gateway that asks serves."""
-        request = ex.ListExportsRequest(report=report, **self._credentials())
+        request = ex.ListExportsRequest(report=report)
         if known_revision is not None:
             request.known_revision = known_revision
             request.wait_ms = int(wait_s * 1000)
-        response = await self._export("ListExports", request, ex.ListExportsResponse, wait_s)
+        response = await self.call(request, wait_s=wait_s)
         if self._exports_of and response.cluster_uuid not in ("", self._exports_of):
             raise ForeignError(
                 "the responding metadata server belongs to another cluster",
@@ -593,19 +427,17 @@ class MdsClient:
 
     async def list_gateways(self) -> Sequence[ex.GatewayReport]:
         """The iSCSI gateways that the server has heard of, and how they serve our exports."""
-        request = ex.ListExportsRequest(**self._credentials())
-        return (await self._export("ListExports", request, ex.ListExportsResponse)).gateways
+        return (await self.call(ex.ListExportsRequest())).gateways
 
     async def get_export(self, iqn: str) -> ex.ExportEntry:
         """An export with its secrets."""
-        request = ex.GetExportRequest(iqn=iqn, **self._credentials())
-        return (await self._export("GetExport", request, ex.GetExportResponse)).export
+        return (await self.call(ex.GetExportRequest(iqn=iqn))).export
 
     async def former_export(self, path: str) -> iscsi_pb2.ExportRecord | None:
         """The settings for a new export of a volume, see GetExportRequest.former_of."""
-        request = ex.GetExportRequest(iqn="", former_of=_absolute(path), **self._credentials())
+        request = ex.GetExportRequest(iqn="", former_of=_absolute(path))
         try:
-            response = await self._export("GetExport", request, ex.GetExportResponse)
+            response = await self.call(request)
         except NotFoundError:  # also from a server of an earlier release
             return None
         return response.export.record if response.HasField("export") else None
@@ -624,45 +456,34 @@ class MdsClient:
         """As put_export. The server gives the volume ``choose_lun_of`` a number that no other
         volume has had; a server of an earlier release keeps the record's number."""
         request = ex.PutExportRequest(
-            record=record,
-            expected_revision=expected_revision,
-            choose_lun_of=choose_lun_of,
-            **self._credentials(),
+            record=record, expected_revision=expected_revision, choose_lun_of=choose_lun_of
         )
-        return await self._export("PutExport", request, ex.PutExportResponse)
+        return await self.call(request)
 
     async def delete_export(self, iqn: str, expected_revision: int) -> None:
         """Removes an export. BusyError: it has another revision than the expected one."""
-        request = ex.DeleteExportRequest(
-            iqn=iqn, expected_revision=expected_revision, **self._credentials()
-        )
-        await self._export("DeleteExport", request, ex.DeleteExportResponse)
-
-    async def _export(
-        self, method: str, request: Message, response_type: type[M], wait_s: float = 0
-    ) -> M:
-        name = f"/{ex.DESCRIPTOR.package}.ExportService/{method}"
-        return await self._checked(name, request, response_type, wait_s)
+        request = ex.DeleteExportRequest(iqn=iqn, expected_revision=expected_revision)
+        await self.call(request)
 
     # The cluster
 
     async def register_chunkserver(
         self, request: cl.RegisterChunkserverRequest
     ) -> cl.RegisterChunkserverResponse:
-        return await self._cluster("RegisterChunkserver", request, cl.RegisterChunkserverResponse)
+        return await self.call(request)
 
     async def heartbeat(self, request: cl.HeartbeatRequest) -> cl.HeartbeatResponse:
-        return await self._cluster("Heartbeat", request, cl.HeartbeatResponse)
+        return await self.call(request)
 
     async def reclaim_done(self, request: cl.ReclaimDoneRequest) -> None:
-        await self._cluster("ReclaimDone", request, cl.ReclaimDoneResponse)
+        await self.call(request)
 
     async def prune_done(self, request: cl.PruneDoneRequest) -> None:
-        await self._cluster("PruneDone", request, cl.PruneDoneResponse)
+        await self.call(request)
 
     async def report_inventory(self, page: cl.InventoryPage) -> bool:
         """Sends a page of a copyset's chunks; whether the next one is wanted."""
-        return (await self._cluster("ReportInventory", page, cl.InventoryPageResponse)).more
+        return (await self.call(page)).more
 
     async def recover_metadata(
         self, *, look: bool = False, incomplete: bool = False, cluster_uuid: str | None = None
@@ -671,12 +492,11 @@ class MdsClient:
         request = cl.RecoverRequest(
             owner=self.owner, look=look, incomplete=incomplete, cluster_uuid=cluster_uuid
         )
-        return await self._cluster("Recover", request, cl.RecoverResponse)
+        return await self.call(request)
 
     async def start_scrub(self, chunkserver_ids: Iterable[int] = ()) -> cl.StartScrubResponse:
         """Asks chunkservers for a pass of the scrub: all that are online if none is named."""
-        request = cl.StartScrubRequest(chunkserver_ids=chunkserver_ids)
-        return await self._cluster("StartScrub", request, cl.StartScrubResponse)
+        return await self.call(cl.StartScrubRequest(chunkserver_ids=chunkserver_ids))
 
     async def servers(self) -> dict[str, str]:
         """The metadata servers by address: each "leads", "follows", or why it does not answer."""
@@ -684,8 +504,7 @@ class MdsClient:
 
     async def daemons(self) -> Sequence[daemons_pb2.DaemonStatus]:
         """The daemons with their versions. The standby servers are those that `servers` found."""
-        request, kind = daemons_pb2.ListDaemonsRequest(), daemons_pb2.ListDaemonsResponse
-        leader, *others = (await self._cluster("ListDaemons", request, kind)).daemons
+        leader, *others = (await self.call(daemons_pb2.ListDaemonsRequest())).daemons
         leader.name = self._servers.current
         standbys = [
             daemons_pb2.DaemonStatus(
@@ -696,10 +515,10 @@ class MdsClient:
         return [leader, *standbys, *others]
 
     async def report_file_service(self, report: daemons_pb2.FileServiceReport) -> None:
-        await self._cluster("ReportFileService", report, daemons_pb2.ReportFileServiceResponse)
+        await self.call(report)
 
     async def status(self) -> cl.ClusterStatusResponse:
-        return await self._cluster("Status", cl.ClusterStatusRequest(), cl.ClusterStatusResponse)
+        return await self.call(cl.ClusterStatusRequest())
 
     async def list_copysets(
         self,
@@ -713,7 +532,7 @@ class MdsClient:
         request = cl.ListCopysetsRequest(chunkserver_id=chunkserver_id, changing=changing)
         if copyset is not None:
             request.logical_pool_id, request.copyset_id = copyset
-        response = await self._cluster("ListCopysets", request, cl.ListCopysetsResponse)
+        response = await self.call(request)
         return response.copysets
 
     async def move_replica(self, copyset: tuple[int, int], source: int, target: int) -> bool:
@@ -721,19 +540,18 @@ class MdsClient:
         request = cl.MoveReplicaRequest(
             logical_pool_id=copyset[0], copyset_id=copyset[1], source=source, target=target
         )
-        return (await self._cluster("MoveReplica", request, cl.MoveReplicaResponse)).done
+        return (await self.call(request)).done
 
     async def cancel_change(self, copyset: tuple[int, int]) -> None:
         """Undoes a move that is under way."""
-        request = cl.CancelChangeRequest(logical_pool_id=copyset[0], copyset_id=copyset[1])
-        await self._cluster("CancelChange", request, cl.CancelChangeResponse)
+        await self.call(cl.CancelChangeRequest(logical_pool_id=copyset[0], copyset_id=copyset[1]))
 
     async def transfer_leader(self, copyset: tuple[int, int], target: int) -> bool:
         """Asks for another leader; True if it leads already."""
         request = cl.TransferLeaderRequest(
             logical_pool_id=copyset[0], copyset_id=copyset[1], target=target
         )
-        return (await self._cluster("TransferLeader", request, cl.TransferLeaderResponse)).done
+        return (await self.call(request)).done
 
     async def force_copyset(
         self, copyset: tuple[int, int], *, look: bool = False
@@ -743,7 +561,7 @@ class MdsClient:
         request = cl.ForceCopysetRequest(
             logical_pool_id=copyset[0], copyset_id=copyset[1], look=look
         )
-        return await self._cluster("ForceCopyset", request, cl.ForceCopysetResponse)
+        return await self.call(request)
 
     async def retire_chunkserver(
         self,
@@ -758,7 +576,7 @@ class MdsClient:
         request = cl.RetireChunkserverRequest(
             chunkserver_id=chunkserver_id, target=target, cancel=cancel, forget=forget
         )
-        response = await self._cluster("RetireChunkserver", request, cl.RetireChunkserverResponse)
+        response = await self.call(request)
         return response.moving
 
     async def schedule(
@@ -775,116 +593,100 @@ class MdsClient:
         request = cl.ScheduleRequest(
             paused=paused, copy_rate=copy_rate, spread_leaders=spread_leaders, widths=widths
         )
-        return await self._cluster("Schedule", request, cl.ScheduleResponse)
+        return await self.call(request)
 
     async def topology(self) -> cl.Topology:
         """The pools, and where chunkservers are."""
-        response = await self._cluster(
-            "GetTopology", cl.GetTopologyRequest(), cl.GetTopologyResponse
-        )
+        response = await self.call(cl.GetTopologyRequest())
         return response.topology
 
     async def list_pools(self) -> Sequence[pools_pb2.PoolVolumes]:
         """The volumes of each pool, counted."""
-        request = pools_pb2.ListPoolsRequest()
-        return (await self._cluster("ListPools", request, pools_pb2.ListPoolsResponse)).pools
+        return (await self.call(pools_pb2.ListPoolsRequest())).pools
 
     async def set_pool_replicas(
         self, request: pools_pb2.SetPoolReplicasRequest
     ) -> pools_pb2.SetPoolReplicasResponse:
         """Changes a pool's number of replicas. The scheduler then adds or removes them."""
-        return await self._cluster("SetPoolReplicas", request, pools_pb2.SetPoolReplicasResponse)
+        return await self.call(request)
 
     async def set_limits(self, path: str, change: limits_pb2.LimitChange) -> Volume:
         """Changes a volume's own IO limits."""
-        request = limits_pb2.SetVolumeLimitsRequest(
-            fileName=_absolute(path), change=change, **self._credentials()
-        )
-        name = f"/{cl.DESCRIPTOR.package}.ClusterService/SetVolumeLimits"
-        response = await self._checked(name, request, limits_pb2.SetVolumeLimitsResponse)
+        request = limits_pb2.SetVolumeLimitsRequest(fileName=path, change=change)
+        response = await self.call(request)
         return Volume.of(response.fileInfo)
 
     async def attributes(self, path: str, **selection: Any) -> dict[str, bytes]:
         """Reads attributes of a directory. ``selection`` has fields of GetAttributesRequest."""
-        request = at.GetAttributesRequest(
-            fileName=_absolute(path), **selection, **self._credentials()
-        )
-        name = f"/{cl.DESCRIPTOR.package}.ClusterService/GetAttributes"
-        response = await self._checked(name, request, at.GetAttributesResponse)
+        request = at.GetAttributesRequest(fileName=path, **selection)
+        response = await self.call(request)
         return {attribute.key: attribute.value for attribute in response.attributes}
 
     async def set_attributes(
         self, path: str, expect: Iterable[at.Attribute], change: Iterable[at.Attribute]
     ) -> bool:
         """Changes attributes of a directory. False: one of ``expect`` has another value."""
-        request = at.SetAttributesRequest(
-            fileName=_absolute(path), expect=expect, change=change, **self._credentials()
-        )
-        name = f"/{cl.DESCRIPTOR.package}.ClusterService/SetAttributes"
-        return (await self._checked(name, request, at.SetAttributesResponse)).applied
+        request = at.SetAttributesRequest(fileName=path, expect=expect, change=change)
+        return (await self.call(request)).applied
 
     async def pool_limits(
         self, pool: str, change: limits_pb2.LimitChange | None
     ) -> Sequence[ns.ThrottleParams]:
         """A pool's default IO limits, after the change if there is one."""
-        request = limits_pb2.PoolLimitsRequest(pool=pool, change=change)
-        return (await self._cluster("PoolLimits", request, limits_pb2.PoolLimitsResponse)).limits
+        return (await self.call(limits_pb2.PoolLimitsRequest(pool=pool, change=change))).limits
 
     async def apply_topology(self, wanted: cl.Topology, *, look: bool = False) -> Sequence[str]:
         """Makes everything as it is declared, or with ``look`` only tells what would be changed."""
-        request = cl.ApplyTopologyRequest(topology=wanted, look=look)
-        return (await self._cluster("ApplyTopology", request, cl.ApplyTopologyResponse)).changes
+        return (await self.call(cl.ApplyTopologyRequest(topology=wanted, look=look))).changes
 
     # How
 
-    def _credentials(self) -> dict[str, Any]:
-        date = self._now_us()
-        signature = ""
-        if self.owner == ROOT_OWNER and self._root_password is not None:
-            signature = sign(self._root_password, self.owner, date)
-        return {"owner": self.owner, "signature": signature, "date": date}
+    @property
+    def call(self) -> AsyncCall:
+        """Sends a request of any of the MDS's services, and returns its response.
 
-    async def _call(
-        self, method: str, request: Message, response_type: type[M], wait_s: float = 0
-    ) -> M:
-        name = f"/{ns.DESCRIPTOR.package}.CurveFSService/{method}"
-        return await self._checked(name, request, response_type, wait_s)
+        It completes the request's paths and credentials. ``method`` selects one of several methods
+        that take the same request. ``wait_s`` is how long the server may hold the request.
+        """
+        return self._call
 
-    async def _checked(
-        self, name: str, request: Message, response_type: type[M], wait_s: float = 0
-    ) -> M:
-        response, detail = await self._servers.call(name, request, response_type, wait_s)
+    async def _call(self, request: Any, *, method: str = "", wait_s: float = 0) -> Any:
+        described = method_of(request, method)
+        name = f"/{described.containing_service.full_name}/{described.name}"
+        kind = GetMessageClass(described.output_type)
+        if "statusCode" not in described.output_type.fields_by_name:
+            return (await self._servers.call(name, request, kind, interval_s=self.interval_s))[0]
+        self._complete(request)
+        response, detail = await self._servers.call(name, request, kind, wait_s)
         status = cast(Any, response).statusCode
         if status != ns.kOK:
-            kind = _BY_STATUS.get(status, InvalidArgumentError)
+            error = _BY_STATUS.get(status, InvalidArgumentError)
             label = ns.StatusCode.Name(status) if status in ns.StatusCode.values() else str(status)
             if detail:
-                raise kind(detail, details={"code": label})
+                raise error(detail, details={"code": label})
             # CurveBS's servers say no more.
-            what = f"the metadata server refused {name.rpartition('/')[2]}"
+            what = f"the metadata server refused {described.name}"
             hint = _CURVEBS_LENGTHS if status == ns.kFileLengthNotSupported else ""
-            raise kind(what, context={"code": label}, hint=hint)
+            raise error(what, context={"code": label}, hint=hint)
         return response
 
-    async def _cluster(self, method: str, request: Message, response_type: type[M]) -> M:
-        name = f"/{cl.DESCRIPTOR.package}.ClusterService/{method}"
-        servers, interval_s = self._servers, self.interval_s
-        return (await servers.call(name, request, response_type, interval_s=interval_s))[0]
+    def _complete(self, request: Any) -> None:
+        fields = request.DESCRIPTOR.fields_by_name
+        for name in ("fileName", "oldFileName", "newFileName", "snapFileName"):
+            if name in fields:
+                setattr(request, name, _absolute(getattr(request, name)))
+        if "owner" in fields:
+            request.owner = self.owner
+        if "date" in fields:
+            request.date, request.signature = self._now_us(), ""
+            if self.owner == ROOT_OWNER and self._root_password is not None:
+                request.signature = sign(self._root_password, self.owner, request.date)
 
 
-def describe_client(client: ns.ClientInfo) -> str:
-    """Who has a volume open, and from where; CurveBS's clients do not say which program it is."""
-    address = written(client.ip, client.port) if client.port else client.ip
-    process = client.process
-    if not process.program:
-        return address
-    return f"{process.program} (pid {process.pid}) on {process.host}, {address}"
+def method_of(request: Message, name: str = "") -> MethodDescriptor:
+    """The method of the MDS that takes a request. ``name`` selects one of several."""
+    return next(m for m in _METHODS if m.input_type is request.DESCRIPTOR and name in ("", m.name))
 
 
 def _absolute(path: str) -> str:
     return path if path.startswith("/") else "/" + path
-
-
-def _check_range(what: str, value: int) -> None:
-    if not 0 <= value < 1 << 64:
-        raise InvalidArgumentError(f"the {what} is out of range", context={what: value})

@@ -19,8 +19,9 @@ import secrets
 from collections.abc import Callable, Iterator
 from typing import TypeVar
 
+from gateway.api.snapshots import Snapshots
+from gateway.api.volumes import VolumeInfo, Volumes
 from gateway.base.session import Session
-from gateway.client.mds import Volume
 from gateway.errors import ExistsError, InvalidArgumentError, NotFoundError
 from gateway.volumes.attributes import Attributes, Values
 
@@ -71,6 +72,7 @@ class Catalog:
 
     def __init__(self, session: Session, directory: str) -> None:
         self.session = session
+        self.volumes, self.snapshots = Volumes(session), Snapshots(session)
         self.directory = directory.strip("/")
         if len(self.directory) > DIRECTORY_MAX or not is_path(self.directory):
             raise InvalidArgumentError(
@@ -91,11 +93,11 @@ class Catalog:
     def change(self, changes: Values, *, expect: Values | None = None) -> bool:
         return self._in_directory(lambda: self._attributes.change(changes, expect=expect))
 
-    def volume(self, volume_id: str) -> Volume:
+    def volume(self, volume_id: str) -> VolumeInfo:
         """A volume that Kubernetes may use. It need not be the driver's. Raises NotFoundError."""
         if is_path(volume_id) and self.get(GARBAGE + volume_id) is None:
             with contextlib.suppress(NotFoundError, InvalidArgumentError):
-                return self.session.cluster.get(volume_id)
+                return self.volumes.get(volume_id)
         raise NotFoundError(
             f"there is no volume with the ID {volume_id[:ID_MAX]!r}",
             hint="an ID is a path without its first slash" if volume_id.startswith("/") else "",
@@ -106,5 +108,5 @@ class Catalog:
             return call()
         except NotFoundError:
             with contextlib.suppress(ExistsError):
-                self.session.cluster.create_folder(self.directory)
+                self.volumes.create_directory(self.directory)
         return call()

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import TypeVar
 
-from gateway.api.cluster import DEFAULT_POOL
 from gateway.csi import arguments
 from gateway.csi.arguments import require
 from gateway.csi.catalog import Catalog
@@ -18,6 +17,8 @@ from gateway.csi.status import AbortedError
 from gateway.csi.volumes import Volumes
 from gateway.errors import InvalidArgumentError, UnavailableError
 from gateway.proto import csi_pb2 as csi
+from gateway.volumes import space
+from gateway.volumes.space import DEFAULT_POOL
 
 _T = TypeVar("_T")
 
@@ -42,7 +43,7 @@ class Controller:
 
     def get_capacity(self, request: csi.GetCapacityRequest) -> csi.GetCapacityResponse:
         pool = arguments.parameters(request.parameters).get("pool", DEFAULT_POOL)
-        response, cluster = csi.GetCapacityResponse(), self._catalog.session.cluster
+        response, session = csi.GetCapacityResponse(), self._catalog.session
         try:
             for capability in request.volume_capabilities:
                 # The provisioner sends a capability without an access mode.
@@ -50,9 +51,9 @@ class Controller:
                     arguments.check_capability(capability)
         except InvalidArgumentError:
             return response
-        if pool not in cluster.pool_replicas():
+        if pool not in space.pool_replicas(session):
             raise InvalidArgumentError(f"there is no pool {pool[:64]!r}")
-        if (free := cluster.free_bytes(pool)) is None:
+        if (free := space.free_bytes(session, pool)) is None:
             raise UnavailableError("not all chunkservers have reported their free space yet")
         response.available_capacity = free
         response.maximum_volume_size.value = arguments.SIZE_MAX if free else 0

@@ -8,7 +8,6 @@ import logging
 import threading
 import time
 
-from gateway.api.cluster import RECYCLE_BIN
 from gateway.csi.catalog import FORMATTING, GARBAGE, Catalog, hold_key
 from gateway.daemon.backoff import Backoff
 from gateway.errors import BusyError, CopygateError, NotFoundError
@@ -58,7 +57,7 @@ class Reaper:
         try:
             if MARK in path:
                 with contextlib.suppress(NotFoundError):
-                    self._catalog.session.cluster.delete_snapshot(path)
+                    self._catalog.snapshots.delete(path)
             elif next(self._catalog.scan(hold_key(path)), None) is None:
                 self._delete_volume(path)
             else:
@@ -70,9 +69,9 @@ class Reaper:
             return False
 
     def _delete_volume(self, path: str) -> None:
-        cluster = self._catalog.session.cluster
+        volumes = self._catalog.volumes
         with contextlib.suppress(NotFoundError):
-            cluster.delete(path, with_snapshots=True)
-        for found in () if self._recycle else cluster.list_deleted():
-            if found.original_path == volume_path(path) and not found.is_being_purged:
-                cluster.delete(f"/{RECYCLE_BIN}/{found.name}", permanent=True)
+            volumes.delete(path, with_snapshots=True)
+        for found in () if self._recycle else volumes.list_deleted():
+            if found.original_path == volume_path(path) and not found.purging:
+                volumes.delete(path, permanent=True, volume_id=found.id)

@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 
-from gateway.api import snapshots
 from gateway.csi import catalog as keys
 from gateway.csi.catalog import GARBAGE, HOLD, SNAPSHOT, Catalog, hold_key
 from gateway.csi.reaper import Reaper
@@ -55,16 +54,15 @@ class Snapshots:
 
     def take(self, path: str) -> None:
         """Ensures that the snapshot VOLUME@NAME exists and that its content is final."""
-        cluster = self._catalog.session.cluster
         try:
-            taken = cluster.create_snapshot(path)
+            taken = self._catalog.snapshots.create(path)
         except ExistsError:
-            taken = snapshots.find(cluster, path)
+            taken = self._catalog.snapshots.get(path)
         except InvalidArgumentError as error:
             if error.context.get("code") == "kNotSupported":  # too many snapshots
                 raise NoSpaceError(error.message) from error
             raise
-        if taken.is_pending:
+        if taken.pending:
             raise UnavailableError(f"the node that writes the volume has not confirmed {path} yet")
 
     def delete(self, snapshot_id: str) -> None:
@@ -132,13 +130,13 @@ class Snapshots:
         return discarded
 
     def _describe(self, snapshot_id: str, path: str) -> csi.Snapshot:
-        found = snapshots.find(self._catalog.session.cluster, path)
+        found = self._catalog.snapshots.get(path)
         seconds = int(found.created.timestamp())
         return csi.Snapshot(
             snapshot_id=snapshot_id,
             source_volume_id=path.partition(MARK)[0],
             size_bytes=found.size,
-            ready_to_use=not found.is_pending,
+            ready_to_use=not found.pending,
             creation_time=csi.Timestamp(seconds=seconds, nanos=1000 * found.created.microsecond),
         )
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator, Mapping
 
-from gateway.client.mds import Volume
+from gateway.api.clones import Clones
 from gateway.csi import arguments
 from gateway.csi import catalog as keys
 from gateway.csi.catalog import GARBAGE, PUBLISHED, VOLUME, Catalog
@@ -15,8 +15,10 @@ from gateway.csi.snapshots import Snapshots
 from gateway.csi.status import AbortedError, PreconditionError, RangeError, is_final
 from gateway.errors import CopygateError, ExistsError, InvalidArgumentError, NotFoundError
 from gateway.proto import csi_pb2 as csi
+from gateway.proto import limits_pb2
 from gateway.proto.csi_records_pb2 import PublicationRecord, VolumeRecord
 from gateway.units import format_size
+from gateway.volumes import namespace
 from gateway.volumes.names import MARK
 
 
@@ -75,7 +77,7 @@ class Volumes:
         size = arguments.size(wanted, least=current, default=current)
         if size > current:
             try:
-                self._catalog.session.cluster.resize(volume_id, size)
+                self._catalog.volumes.resize(volume_id, size)
             except InvalidArgumentError as error:
                 raise RangeError(error.message, hint=error.hint) from error
         return size
@@ -89,7 +91,7 @@ class Volumes:
         """The volumes, each with the position for `after`."""
         for position, stored in self._catalog.scan(VOLUME, after):
             record = VolumeRecord.FromString(stored)
-            if record.ready and (found := self._catalog.session.cluster.find(record.id)):
+            if record.ready and (found := namespace.find(self._catalog.session, record.id)):
                 yield position, _describe(record, found.size)
 
     def _stored(self, volume_id: str) -> bytes | None:
@@ -105,38 +107,37 @@ class Volumes:
         return stored
 
     def _build(self, record: VolumeRecord, request: csi.CreateVolumeRequest) -> None:
-        cluster, pool = self._catalog.session.cluster, record.parameters.get("pool")
+        session, pool = self._catalog.session, record.parameters.get("pool")
         has_source = record.HasField("source")
         try:
             if has_source:
                 self._clone(record, request.capacity_range, pool)
             else:
                 with contextlib.suppress(ExistsError):
-                    cluster.create(record.id, _new_size(record, request), pool=pool)
+                    self._catalog.volumes.create(record.id, _new_size(record, request), pool=pool)
         except NotFoundError as error:
             if error.context.get("code") == "kPoolsetNotExist":
                 raise InvalidArgumentError(error.message) from error
             raise
         limits = arguments.limits(record.parameters)
         if limits.put or has_source:  # a clone has inherited the limits of another StorageClass
-            cluster.set_limits(record.id, limits)
+            session.call(limits_pb2.SetVolumeLimitsRequest(fileName=record.id, change=limits))
 
     def _clone(self, record: VolumeRecord, wanted: csi.CapacityRange, pool: str | None) -> None:
-        cluster, temporary = self._catalog.session.cluster, _temporary_snapshot(record)
-        volume: Volume | None = cluster.find(record.id)
-        if volume is None:
+        session, temporary = self._catalog.session, _temporary_snapshot(record)
+        if namespace.find(session, record.id) is None:
             if temporary:
                 self._catalog.volume(record.source.volume.volume_id)
                 self._snapshots.take(temporary)
             parent = temporary or self._snapshots.path(record.source.snapshot.snapshot_id)
             with contextlib.suppress(ExistsError):
-                cluster.clone(parent, record.id, pool=pool)
-            volume = cluster.get(record.id)
+                Clones(session).create(parent, record.id, pool=pool)
+        volume = self._catalog.volumes.get(record.id)
         if temporary:
             self._catalog.change({GARBAGE + temporary: b""})
         size = arguments.size(wanted, least=volume.size, default=volume.size)
         if size > volume.size:
-            cluster.resize(record.id, size, force=True)
+            self._catalog.volumes.resize(record.id, size, force=True)
 
     def _resolve_race(self, key: str, record: VolumeRecord) -> None:
         """Another call has completed the volume, or has given it up."""

@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from gateway.api.volumes import Volumes
 from gateway.base.session import Session
 from gateway.errors import (
     BusyError,
@@ -191,4 +192,4 @@ def _forget(cluster: Session, link: BlockingLink, system: pb.FileSystem) -> None
         while link.call(destroy=pb.Empty()).next:
             pass
     with contextlib.suppress(NotFoundError, BusyError):  # other volumes may be in it
-        cluster.cluster.delete(registry.directory_of(system.name))
+        Volumes(cluster).delete(registry.directory_of(system.name))

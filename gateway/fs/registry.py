@@ -10,6 +10,7 @@ import contextlib
 import re
 from typing import NamedTuple
 
+from gateway.api.volumes import Volumes
 from gateway.base.session import Session
 from gateway.daemon.run_folder import belongs_to_other
 from gateway.errors import AccessError, ExistsError, InvalidArgumentError, NotFoundError
@@ -41,7 +42,9 @@ def find(session: Session, name: str = "") -> pb.Registration | None:
         return _read(session, DIRECTORY)
     names = [name] if name else []
     with contextlib.suppress(NotFoundError):
-        names = names or [entry.name for entry in session.cluster.list(DIRECTORY)[:1]]
+        names = names or [
+            e.path.rpartition("/")[2] for e in Volumes(session).list(DIRECTORY, limit=1)
+        ]
     if names and (found := _read(session, directory_of(names[0]))):
         return found
     with contextlib.suppress(AccessError):
@@ -108,4 +111,4 @@ def publish(session: Session, registration: bytes, name: str) -> None:
 
 def _create_directory(session: Session, path: str) -> None:
     with contextlib.suppress(ExistsError):
-        session.cluster.create_folder(path)
+        Volumes(session).create_directory(path)

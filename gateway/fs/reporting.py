@@ -57,6 +57,6 @@ class Reporter:
         report.CopyFrom(self.report)
         report.installation.CopyFrom(installation.THIS.describe())
         try:
-            await asyncio.to_thread(lambda: self._cluster.cluster.report_file_service(report))
+            await asyncio.to_thread(lambda: self._cluster.call(report))
         except CopygateError as error:
             log.debug("cannot report to the cluster's metadata server: %s", error)

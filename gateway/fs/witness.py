@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import NamedTuple
 
+from gateway.api.volumes import Volumes
 from gateway.base.session import Session
 from gateway.errors import ConfigError, CopygateError, UnavailableError
 from gateway.fs import layout, registry
@@ -121,7 +122,7 @@ class Witness:
         return await asyncio.to_thread(registry.load, self._cluster)
 
     def _has_directories(self) -> bool:
-        return bool(self._cluster.cluster.list(registry.DIRECTORY))
+        return bool(Volumes(self._cluster).list(registry.DIRECTORY))
 
     async def _refusal(self, known: pb.Registration) -> RefusedError | None:
         """Why this store does not continue the registered one."""

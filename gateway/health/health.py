@@ -3,11 +3,14 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
+from gateway.base import loop
 from gateway.base.session import Session
 from gateway.daemon import installation
+from gateway.errors import AccessError, UnsupportedError
 from gateway.health import advice, daemons, faults, reachability, restores, scrub
 from gateway.health.space import describe_space
 from gateway.health.status import (
@@ -23,7 +26,7 @@ from gateway.health.status import (
 )
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import pools_pb2
-from gateway.proto.daemons_pb2 import FileServiceStatus
+from gateway.proto.daemons_pb2 import DaemonStatus, FileServiceStatus
 from gateway.redundancy import tolerated_failures, two_replicas_warning
 from gateway.rpc.endpoint import host_of
 from gateway.security.identity import Identity
@@ -41,13 +44,12 @@ def status(session: Session) -> Status:
     """Returns the health, capacity, servers and clients of the cluster, as this client sees it."""
     from gateway.client.link import identity_for  # noqa: PLC0415 - imports gRPC
 
-    cluster = session.cluster
-    report, servers = cluster.status(), cluster.servers()
+    report, servers = session.call(cl.ClusterStatusRequest()), loop.wait(session.client.servers())
     identity = identity_for(session.grpc_address, session.identity)
     mds = session.mds if session.given_mds or not session.mds_grpc else None
     unreachable = reachability.probe(report, mds, servers, identity)
     found = describe(report, session.grpc_address, servers, unreachable)
-    running = daemons.describe(cluster.daemons(), report.sessions, installation.THIS.describe())
+    running = daemons.describe(_daemons(session), report.sessions, installation.THIS.describe())
     security, exposure = _security(report, session.grpc_address)
     warnings = (
         *exposure,
@@ -56,6 +58,13 @@ def status(session: Session) -> Status:
         *daemons.warnings(running),
     )
     return replace(found, daemons=running, warnings=warnings, security=security)
+
+
+def _daemons(session: Session) -> Sequence[DaemonStatus]:
+    """An MDS of an earlier version lists none, and only administrators and monitors see them."""
+    with contextlib.suppress(UnsupportedError, AccessError):
+        return loop.wait(session.client.daemons())
+    return []
 
 
 def _expiring(report: cl.ClusterStatusResponse, identity: Identity | None) -> list[str]:

@@ -7,14 +7,11 @@ import threading
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
 
 from gateway import cancellation
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.base.session import Session
-
-if TYPE_CHECKING:
-    from gateway.proto import cluster_pb2 as cl
+from gateway.proto import cluster_pb2 as cl
 
 BLOCK = 4096
 POLL_S = 0.5
@@ -112,7 +109,7 @@ def start(session: Session, chunkservers: Sequence[int] | None = None) -> ScrubR
     """Requests a pass from the chunkservers with these IDs, by default from all that are online."""
     if chunkservers is not None and not (chunkservers := tuple(chunkservers)):
         return ScrubRequest(0, ())
-    reply = session.cluster.start_scrub(chunkservers or ())
+    reply = session.call(cl.StartScrubRequest(chunkserver_ids=chunkservers or ()))
     return ScrubRequest(reply.request, tuple(reply.chunkserver_ids))
 
 
@@ -133,7 +130,7 @@ def wait(
     ids = list(request.chunkservers)
     reported: set[int] = set()
     while True:
-        status = monitor.persist(session.cluster.status)
+        status = monitor.persist(lambda: session.call(cl.ClusterStatusRequest()))
         servers = {server.id: server for server in status.chunkservers}
         ids = [i for i in ids if i in servers and servers[i].address]
         waiting = [i for i in ids if servers[i].scrub.completed_request < request.request]

@@ -3,12 +3,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 
-from gateway.api.cluster import Cluster
-from gateway.errors import BusyError
+from gateway.base.session import Session
+from gateway.errors import BusyError, NotFoundError
 from gateway.iscsi import records
 from gateway.iscsi.records import Change
+from gateway.proto import export_pb2 as ex
+from gateway.proto.iscsi_pb2 import ExportRecord
 
 # Another client may change a record between reading and writing it.
 CHANGE_TRIES = 5
@@ -25,18 +28,34 @@ class Recorded:
     lun_reused: bool = False
 
 
-def put_change(cluster: Cluster, change: Change) -> Recorded:
+def list_exports(session: Session) -> tuple[int, Sequence[ex.ExportEntry]]:
+    """The revision of all exports, and the caller's, without secrets."""
+    reply = session.call(ex.ListExportsRequest())
+    return reply.revision, reply.exports
+
+
+def _former(session: Session, path: str) -> ExportRecord | None:
+    try:
+        reply = session.call(ex.GetExportRequest(iqn="", former_of=path))
+    except NotFoundError:  # also from a server of an earlier release
+        return None
+    return reply.export.record if reply.HasField("export") else None
+
+
+def put_change(session: Session, change: Change) -> Recorded:
     """Records a change. A new export takes omitted settings from the volume's last one."""
     wanted = change
     for attempt in range(CHANGE_TRIES):
-        revision, entries = cluster.exports()
+        revision, entries = list_exports(session)
         shown = [entry.record for entry in entries]
         is_new = records.find(shown, wanted.volume) is None
-        former = cluster.former_export(wanted.volume) if is_new else None
+        former = _former(session, wanted.volume) if is_new else None
         change = wanted if former is None else records.resumed(wanted, former)
         chosen = records.choose(shown, change)
         known = next((entry for entry in entries if entry.record.iqn == chosen.iqn), None)
-        full = cluster.export(chosen.iqn) if known is not None else None
+        full = (
+            session.call(ex.GetExportRequest(iqn=chosen.iqn)).export if known is not None else None
+        )
         record = full.record if full is not None else chosen
         if full is None and former is not None and former.iqn == record.iqn:
             record = former
@@ -48,8 +67,12 @@ def put_change(cluster: Cluster, change: Change) -> Recorded:
             return Recorded(record.iqn, revision, changed=False, lun=number)
         automatic = change.lun is None and records.find([record], change.volume) is None
         try:
-            done = cluster.change_export(
-                new, full.revision if full else 0, change.volume if automatic else None
+            done = session.call(
+                ex.PutExportRequest(
+                    record=new,
+                    expected_revision=full.revision if full else 0,
+                    choose_lun_of=change.volume if automatic else None,
+                )
             )
             number = done.chosen_lun if done.HasField("chosen_lun") else number
             reused = number in done.reused_luns
@@ -60,24 +83,24 @@ def put_change(cluster: Cluster, change: Change) -> Recorded:
     raise AssertionError("the loop returns or raises")
 
 
-def remove_export(cluster: Cluster, path: str, gateway: str | None) -> tuple[str | None, int]:
+def remove_export(session: Session, path: str, gateway: str | None) -> tuple[str | None, int]:
     """Takes an export back; returns its target's name, None if there was none."""
     for attempt in range(CHANGE_TRIES):
-        revision, entries = cluster.exports()
+        revision, entries = list_exports(session)
         known = records.find((entry.record for entry in entries), path)
         if known is None:
             for entry in entries:
                 if entry.damaged:  # it may have the volume: says how to mend it
-                    cluster.export(entry.record.iqn)
+                    session.call(ex.GetExportRequest(iqn=entry.record.iqn))
             return None, revision
         try:
-            full = cluster.export(known.iqn)
+            full = session.call(ex.GetExportRequest(iqn=known.iqn)).export
             left = records.without(full.record, path, gateway)
             if left is None:
-                cluster.delete_export(known.iqn, full.revision)
+                session.call(ex.DeleteExportRequest(iqn=known.iqn, expected_revision=full.revision))
             else:
-                cluster.put_export(left, full.revision)
-            return known.iqn, cluster.exports()[0]
+                session.call(ex.PutExportRequest(record=left, expected_revision=full.revision))
+            return known.iqn, list_exports(session)[0]
         except BusyError:
             if attempt + 1 == CHANGE_TRIES:
                 raise

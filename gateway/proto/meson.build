@@ -48,8 +48,18 @@ if get_option('python')
   mypy_grpc_plugin = find_program('protoc-gen-mypy_grpc', dirs: [py_scripts])
   py_proto_dir = py.get_install_dir() / 'gateway/proto'
 
-  foreach name : proto_names + ['access', 'attributes', 'cluster', 'csi', 'csi_records', 'daemons', 'etcd',
-      'export', 'fs', 'limits', 'moves', 'pools', 'security', 'snapshotclone', 'store']
+  custom_target(
+    input: ['attributes.proto', 'cluster.proto', 'daemons.proto', 'export.proto', 'limits.proto', 'moves.proto',
+      'nameserver2.proto', 'pools.proto', 'shared_state.proto'],
+    output: 'calls.pyi',
+    command: [py, files('../../packaging/call_stubs.py'), '@INPUT@'],
+    capture: true,
+    install: true,
+    install_dir: py_proto_dir,
+    install_tag: 'python-runtime')
+
+  list_protos = 'from pathlib import Path; print(*sorted(path.stem for path in Path().glob("*.proto")))'
+  foreach name : run_command('env', '-C', meson.current_source_dir(), py, '-I', '-c', list_protos, check: true).stdout().split()
     custom_target(
       'python-' + name,
       input: [name + '.proto'],

@@ -6,10 +6,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from collections.abc import Callable
+from typing import TYPE_CHECKING, TypeVar
 
-from gateway.api.cluster import Cluster
+from gateway.api.volumes import Volumes
 from gateway.base.session import Session
 from gateway.daemon.folder import exclusive, make_folder
 from gateway.errors import InvalidArgumentError
@@ -17,10 +17,10 @@ from gateway.iscsi.host import access_of, default_gateway, running
 from gateway.standalone.plan import Plan, no_size
 from gateway.standalone.ready import IscsiVolume
 from gateway.units import format_size
+from gateway.volumes import namespace
 from gateway.volumes.names import volume_path
 
 if TYPE_CHECKING:
-    from gateway.client.mds import MdsClient
     from gateway.mds.server import MdsServer
 
 log = logging.getLogger("gateway.up")
@@ -28,52 +28,33 @@ log = logging.getLogger("gateway.up")
 _T = TypeVar("_T")
 
 
-class _ClientInThisLoop:
-    """Runs an MdsClient's calls in the event loop that created it, whichever loop awaits them.
-
-    The daemon's loop serves gRPC. If the library's background loop used gRPC too, both loops would
-    wake for every gRPC event for as long as the daemon runs.
-    """
-
-    def __init__(self, client: MdsClient) -> None:
-        self._client = client
-        self._loop = asyncio.get_running_loop()
-
-    def __getattr__(self, name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
-        async def call(*args: object, **kwargs: object) -> Any:
-            work = getattr(self._client, name)(*args, **kwargs)
-            return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._loop))
-
-        return call
-
-
-async def _with_cluster(session: Session, work: Callable[[Cluster], _T]) -> _T:
+async def _with_cluster(session: Session, work: Callable[[Session], _T]) -> _T:
     """Runs blocking library code in a thread."""
     from gateway.client.mds import MdsClient  # noqa: PLC0415 - imports gRPC
 
     password = session.root_password()
     async with MdsClient(session.grpc_address, owner=session.owner, root_password=password) as mds:
-        return await asyncio.to_thread(work, Cluster(cast("MdsClient", _ClientInThisLoop(mds))))
+        return await asyncio.to_thread(work, session.through(mds))
 
 
 async def ensure_volumes(session: Session, plan: Plan) -> None:
     """Creates or extends the volumes of the plan."""
 
-    def ensure(cluster: Cluster) -> None:
+    def ensure(session: Session) -> None:
         for name, size in plan.volumes:
-            _ensure_volume(cluster, name, size)
+            _ensure_volume(session, name, size)
 
     if plan.volumes:
         await _with_cluster(session, ensure)
 
 
-def _ensure_volume(cluster: Cluster, name: str, size: int | None) -> None:
+def _ensure_volume(session: Session, name: str, size: int | None) -> None:
     """The volume is there afterwards, with at least this size; it never becomes smaller."""
-    volume = cluster.find(name)
+    volume = namespace.find(session, name)
     if volume is None:
         if size is None:
             raise no_size(name)
-        cluster.create(name, size)
+        namespace.create(session, name, size)
         log.info("volume %s created, %s", name, format_size(size))
     elif size is not None and size < volume.size:
         raise InvalidArgumentError(
@@ -81,7 +62,7 @@ def _ensure_volume(cluster: Cluster, name: str, size: int | None) -> None:
             hint=f"omit the size, or delete the volume: copygate volume delete {name}",
         )
     elif size is not None and size > volume.size:
-        cluster.resize(name, size)
+        Volumes(session).resize(name, size)
         log.info(
             "volume %s extended from %s to %s",
             name,
@@ -121,7 +102,7 @@ async def serve_iscsi(
     }
 
 
-def _record_exports(cluster: Cluster, plan: Plan, gateway: str) -> int:
+def _record_exports(session: Session, plan: Plan, gateway: str) -> int:
     from gateway.iscsi import rules  # noqa: PLC0415
     from gateway.iscsi.export_records import put_change  # noqa: PLC0415 - imports protobuf
     from gateway.iscsi.records import Change  # noqa: PLC0415
@@ -141,5 +122,5 @@ def _record_exports(cluster: Cluster, plan: Plan, gateway: str) -> int:
             allow_remote=plan.allow_remote,
             anyone=True if plan.allow_remote else None,
         )
-        revision = put_change(cluster, change).revision
+        revision = put_change(session, change).revision
     return revision

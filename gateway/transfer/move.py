@@ -12,10 +12,9 @@ import math
 import secrets
 import time
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from gateway import cancellation
-from gateway.api.cluster import DEFAULT_POOL
 from gateway.base.streams import Rate
 from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import (
@@ -27,16 +26,18 @@ from gateway.errors import (
     UnavailableError,
 )
 from gateway.proto import moves_pb2 as mv
+from gateway.proto import nameserver2_pb2 as ns
 from gateway.transfer import move_copy
 from gateway.transfer.move_copy import Pass
 from gateway.transfer.move_result import MoveResult
 from gateway.units import format_size
+from gateway.volumes import namespace, snapshots, space
 from gateway.volumes.names import MARK
+from gateway.volumes.space import DEFAULT_POOL
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from gateway.api.cluster import Cluster
     from gateway.base.progress import Monitor
     from gateway.base.session import Session
     from gateway.core import Client, Volume
@@ -77,7 +78,7 @@ class Move:
     def __init__(
         self, session: Session, path: str, monitor: Monitor, *, rate: int, wait: bool
     ) -> None:
-        self._session, self._cluster = session, session.cluster
+        self._session = session
         self._path, self._monitor, self._wait = path, monitor, wait
         self._rate = Rate(rate, monitor.sleep)
         self._state = mv.MoveResponse()
@@ -88,7 +89,7 @@ class Move:
 
     def run(self, pool: str) -> MoveResult:
         """Begins or resumes the move, and completes it."""
-        began, volume = time.monotonic(), self._cluster.get(self._path)
+        began, volume = time.monotonic(), namespace.get(self._session, self._path)
         previous, resumed = volume.pool or DEFAULT_POOL, bool(volume.moving_to)
         self._call("BeginMove", pool=pool)
         self._copy_id = self._state.copy.id
@@ -110,8 +111,10 @@ class Move:
             seconds=round(time.monotonic() - began, 3),
         )
 
-    def _call(self, method: str, **fields: int | str) -> None:
-        self._state = self._cluster.move_step(method, self._path, copy_id=self._copy_id, **fields)
+    def _call(self, method: str, **fields: Any) -> None:
+        self._state = self._session.call(
+            mv.MoveRequest(fileName=self._path, copy_id=self._copy_id, **fields), method=method
+        )
 
     def _explain(self, error: BaseException, pool: str) -> None:
         """Says how to go on. IO errors do not tell that the move was cancelled; the MDS does."""
@@ -144,7 +147,7 @@ class Move:
             raise
         if resumed:
             self._monitor.notify(f"resuming the move of {self._path} to pool {pool}")
-        replicas = self._monitor.persist(self._cluster.pool_replicas, limit_s)
+        replicas = self._monitor.persist(lambda: space.pool_replicas(self._session), limit_s)
         if replicas[pool] < replicas[previous]:
             self._monitor.notify(
                 f"pool {pool} has fewer replicas than pool {previous}: {replicas[pool]} instead "
@@ -165,7 +168,7 @@ class Move:
             base = number
 
     def _check_space(self, pool: str) -> None:
-        needed, free = sum(self._expected.values()), self._cluster.free_bytes(pool)
+        needed, free = sum(self._expected.values()), space.free_bytes(self._session, pool)
         if free is not None and free < needed:
             raise NoSpaceError(
                 f"not enough free space in pool {pool}: {format_size(needed)} needed, "
@@ -192,12 +195,12 @@ class Move:
 
     def _mds_responds(self) -> bool:
         with contextlib.suppress(UnavailableError):
-            return self._cluster.find(self._path) is not None
+            return namespace.find(self._session, self._path) is not None
         return False
 
     def _is_switched(self) -> bool:
         """Whether the switch was made, though its answer was lost."""
-        if self._cluster.get(self._path).id != self._copy_id:
+        if namespace.get(self._session, self._path).id != self._copy_id:
             self._call("GetMove")
             return False
         self._call("FinishMove")  # a repetition only returns the state
@@ -238,7 +241,7 @@ class Move:
             if self._state.snapshots_full:
                 return
             before, name = self._done, self._state.own_prefix + secrets.token_hex(3)
-            taken = self._cluster.create_snapshot(f"{self._path}{MARK}{name}")
+            taken = snapshots.create(self._session, f"{self._path}{MARK}{name}")
             self._expected[taken.number] = self._expected.pop(0, 0)
             self._copy_snapshots(client)
             if self._done - before <= SMALL_PASS:
@@ -266,7 +269,7 @@ class Move:
         # Only the newest snapshot is needed as a base.
         for path in _own_snapshots(self._path, self._state, self._state.snapshots[:-1]):
             with contextlib.suppress(BusyError, NotFoundError):
-                self._cluster.delete_snapshot(path)
+                self._session.call(ns.DeleteSnapShotRequest(fileName=path))
 
     def _await_copy(self) -> None:
         """Gets the current state, as soon as no other process has the copy open."""
@@ -392,16 +395,16 @@ class Move:
         return opened
 
 
-def cancel(cluster: Cluster, path: str) -> None:
+def cancel(session: Session, path: str) -> None:
     """Destroys the copy and deletes the move's snapshots."""
-    state = cluster.move_step("CancelMove", path)
+    state = session.call(mv.MoveRequest(fileName=path), method="CancelMove")
     # A process that is moving the volume, or was killed, may still have one of them open.
     patience = _Patience(state.lease_ms / 1000 + 1)
     for snapshot in _own_snapshots(path, state, state.snapshots):
         while True:
             try:
                 with contextlib.suppress(NotFoundError):
-                    cluster.delete_snapshot(snapshot)
+                    session.call(ns.DeleteSnapShotRequest(fileName=snapshot))
                 break
             except BusyError:
                 if patience.is_over():

@@ -30,19 +30,22 @@ from gateway.errors import (
     FencedError,
     InvalidArgumentError,
 )
+from gateway.proto import cluster_pb2 as cl
+from gateway.proto import nameserver2_pb2 as ns
 from gateway.unfinished import REPLICATION
+from gateway.volumes import namespace, snapshots
 from gateway.volumes.names import MARK, torn_warning
 from gateway.volumes.writing import open_for_writing
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from gateway.api.cluster import Cluster
     from gateway.base.progress import NoticeCallback
-    from gateway.client.mds import Snapshot
+    from gateway.base.session import Session
     from gateway.client.mds import Volume as VolumeRecord
     from gateway.core import Client, Volume
     from gateway.proto.nameserver2_pb2 import SnapshotSchedule
+    from gateway.records import Snapshot
 
 FOLDER = "/replicas"
 PART = ".part-"
@@ -66,11 +69,11 @@ def replica_path(path: str) -> str:
     return f"{FOLDER}{path}"
 
 
-def states(cluster: Cluster, path: str, prefix: str = "replica-") -> dict[str, Snapshot]:
+def states(session: Session, path: str, prefix: str = "replica-") -> dict[str, Snapshot]:
     """Of a volume or its replica, by name, oldest first; also parts."""
     return {
         found.name: found
-        for found in cluster.snapshots(path)
+        for found in snapshots.of_volume(session, path)
         if found.name.startswith(prefix) and NAME.match(found.name) and not found.is_being_deleted
     }
 
@@ -83,7 +86,7 @@ def taken(name: str) -> datetime:
 class Site(NamedTuple):
     """One of the two clusters."""
 
-    cluster: Cluster
+    session: Session
     client: Client
 
 
@@ -132,7 +135,9 @@ class Transfer:
         self._source, self._target = source, target
         self._path, self._replica = path, replica_path(path)
         self._rate, self._keep, self._sleep = Rate(rate, sleep), keep, sleep
-        ours, theirs = (site.cluster.status().cluster_uuid for site in (source, target))
+        ours, theirs = (
+            site.session.call(cl.ClusterStatusRequest()).cluster_uuid for site in (source, target)
+        )
         if ours == theirs:
             raise InvalidArgumentError(
                 "the destination is the volume's own cluster",
@@ -163,10 +168,12 @@ class Transfer:
             for name in here.keys() - there.keys():  # nothing of them has arrived
                 if not here[name].is_suspect:  # _prepare looks for those
                     with contextlib.suppress(CopygateError):
-                        self._source.cluster.delete_snapshot(here.pop(name).path)
+                        self._source.session.call(
+                            ns.DeleteSnapShotRequest(fileName=here.pop(name).path)
+                        )
             last = f"{self._prefix}{datetime.now(UTC):%Y%m%dT%H%M%SZ}-{secrets.token_hex(3)}"
             last += KEEP if self._keep else LAST
-            here[last] = _take(self._source.cluster, f"{self._path}{MARK}{last}")
+            here[last] = _take(self._source.session, f"{self._path}{MARK}{last}")
         if here[last].may_be_torn and self._notice is not None:
             self._notice(torn_warning(here[last].path))
         part = max((there[name] for name in noted), key=lambda s: s.number, default=None)
@@ -175,13 +182,16 @@ class Transfer:
         return Sent(self._path, self._replica, last, copied, part is not None, promoted, deleted)
 
     def _states(self) -> tuple[dict[str, Snapshot], dict[str, Snapshot]]:
-        source, target = self._source.cluster, self._target.cluster
+        source, target = self._source.session, self._target.session
         return states(source, self._path, self._prefix), states(target, self._replica, self._prefix)
 
     def _prepare(self) -> Base | None:
         """Makes the replica if there is none. Returns what both have in common; None: nothing."""
-        source, target = self._source.cluster, self._target.cluster
-        volume, replica = source.get_usable(self._path), target.find(self._replica)
+        source, target = self._source.session, self._target.session
+        volume, replica = (
+            namespace.get_usable(source, self._path),
+            namespace.find(target, self._replica),
+        )
         # A volume that was made from a replica, and is to go back to where it came from.
         origin = volume.parent.removeprefix(FOLDER) if volume.parent.startswith(FOLDER) else ""
         if replica is None:
@@ -208,23 +218,25 @@ class Transfer:
         return None
 
     def _create_replica(self, volume: VolumeRecord, origin: str) -> VolumeRecord:
-        target = self._target.cluster
-        placement = volume_pools.placement_of(self._source.cluster, volume)
+        target = self._target.session
+        placement = volume_pools.placement_of(self._source.session, volume)
         is_return = bool(origin) and _has(target, origin)
         if is_return and placement is not None:
-            placement = replace(placement, pool=target.get(origin).pool)
+            placement = replace(placement, pool=namespace.get(target, origin).pool)
         pool = volume_pools.choose(target, self._replica, self._pool, placement, self._notice)
         _make_folders(target, self._replica)
         if is_return:
-            return target.clone(origin, self._replica, pool=pool)
-        return target.create(self._replica, volume.size, pool=pool, unfinished=REPLICATION)
+            return namespace.clone(target, origin, self._replica, pool=pool)
+        return namespace.create(
+            target, self._replica, volume.size, pool=pool, unfinished=REPLICATION
+        )
 
     def _open_replica(self) -> Volume:
         target, deadline = self._target, time.monotonic() + SESSION_S
         while True:
             try:
                 return open_for_writing(
-                    target.cluster, target.client, self._replica,
+                    target.session, target.client, self._replica,
                     take_over=False, io_timeout=PATIENCE_S,
                 )  # fmt: skip
             except BusyError as error:
@@ -239,7 +251,9 @@ class Transfer:
     def _grow(self, there: Volume, size: int) -> None:
         info, deadline = there.info(), time.monotonic() + PATIENCE_S
         if info.size < size:
-            self._target.cluster.resize(self._replica, size, force=True, own_id=info.volume_id)
+            self._target.session.call(
+                ns.ExtendFileRequest(fileName=self._replica, newSize=size, fileId=info.volume_id)
+            )
         while there.info().size < size and time.monotonic() < deadline:
             self._sleep(0.1)  # an open volume learns its size with the next lease
 
@@ -302,11 +316,11 @@ class Transfer:
 
     def _note(self, there: Volume, name: str) -> None:
         """Takes a snapshot of the replica. Raises FencedError if somebody else may have written."""
-        target = self._target.cluster
+        target = self._target.session
         there.flush()
         made = _take(target, f"{self._replica}{MARK}{name}")
-        if target.get(self._replica).epoch != there.info().epoch:
-            target.delete_snapshot(made.path)
+        if namespace.get(target, self._replica).epoch != there.info().epoch:
+            target.call(ns.DeleteSnapShotRequest(fileName=made.path))
             raise FencedError(
                 "another client has taken the replica over",
                 context={"replica": self._replica},
@@ -314,17 +328,17 @@ class Transfer:
             )
         for old in states(target, self._replica, self._prefix).values():
             if PART in old.name and old.name != name:
-                target.delete_snapshot(old.path)
+                target.call(ns.DeleteSnapShotRequest(fileName=old.path))
 
     def _clean(self, last: str) -> tuple[str, tuple[str, ...]]:
         """Deletes old states. Returns which one the destination uses, and which it has lost."""
         here, there = self._states()
-        volume = self._target.cluster.find(self._path)
+        volume = namespace.find(self._target.session, self._path)
         origin = volume.parent if volume is not None else ""
         promoted = origin.rpartition(MARK)[2] if origin.startswith(self._replica + MARK) else ""
         old = obsolete([name for name in there if name != last], self._keep)
-        _delete(self._source.cluster, [here[name] for name in here.keys() - {last, promoted}])
-        deleted = _delete(self._target.cluster, [there[name] for name in old if name != promoted])
+        _delete(self._source.session, [here[name] for name in here.keys() - {last, promoted}])
+        deleted = _delete(self._target.session, [there[name] for name in old if name != promoted])
         return promoted, deleted
 
 
@@ -343,20 +357,20 @@ def obsolete(older: Sequence[str], keep: Sequence[SnapshotSchedule.Keep] | None)
     return list(itertools.takewhile(lambda name: name.endswith(LAST), reversed(older)))[::-1]
 
 
-def _delete(cluster: Cluster, snapshots: Iterable[Snapshot]) -> tuple[str, ...]:
+def _delete(session: Session, snapshots: Iterable[Snapshot]) -> tuple[str, ...]:
     """Returns the names of the snapshots that could be deleted."""
     deleted = []
     for snapshot in snapshots:
         with contextlib.suppress(CopygateError):  # protected, open or cloned: next time
-            cluster.delete_snapshot(snapshot.path)
+            session.call(ns.DeleteSnapShotRequest(fileName=snapshot.path))
             deleted.append(snapshot.name)
     return tuple(deleted)
 
 
-def _take(cluster: Cluster, path: str) -> Snapshot:
-    made = cluster.create_snapshot(path)
+def _take(session: Session, path: str) -> Snapshot:
+    made = snapshots.create(session, path)
     if made.is_pending:
-        cluster.delete_snapshot(path)
+        session.call(ns.DeleteSnapShotRequest(fileName=path))
         raise BusyError(
             "cannot finalize the snapshot: the volume's writer does not respond",
             context={"snapshot": path},
@@ -365,19 +379,19 @@ def _take(cluster: Cluster, path: str) -> Snapshot:
     return made
 
 
-def _has(cluster: Cluster, snapshot: str) -> bool:
+def _has(session: Session, snapshot: str) -> bool:
     volume, _, name = snapshot.rpartition(MARK)
-    if cluster.find(volume) is None:
+    if namespace.find(session, volume) is None:
         return False
-    found = states(cluster, volume).get(name)
+    found = states(session, volume).get(name)
     return found is not None and not found.is_suspect
 
 
-def _make_folders(cluster: Cluster, path: str) -> None:
+def _make_folders(session: Session, path: str) -> None:
     names = path.split("/")[1:-1]
     for depth in range(1, len(names) + 1):
         with contextlib.suppress(ExistsError):
-            cluster.create_folder("/" + "/".join(names[:depth]))
+            namespace.create_directory(session, "/" + "/".join(names[:depth]))
 
 
 def _differing(here: Volume, there: Volume, base: Base | None) -> list[Range]:

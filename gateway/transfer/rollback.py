@@ -14,14 +14,15 @@ from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import NoSpaceError
 from gateway.images.volume import erase
 from gateway.units import format_size
+from gateway.volumes import namespace, snapshots, space
 from gateway.volumes.names import torn_warning
 from gateway.volumes.writing import open_for_writing
 
 if TYPE_CHECKING:
     from gateway.base.progress import Monitor
     from gateway.base.session import Session
-    from gateway.client.mds import Snapshot
     from gateway.core import Volume
+    from gateway.records import Snapshot
 
 BLOCK = 4096
 PIECE = 1 << 20
@@ -42,21 +43,21 @@ def roll_back(
     """Returns how many bytes were written; and the snapshot of before, which is taken to ``keep``
     that. Raises NoSpaceError before anything is changed if there is not enough for both. Once
     writing has begun, any exception carries a note that says how to resume or undo."""
-    cluster, patience = session.cluster, float(STORE_TIMEOUT)
+    patience = float(STORE_TIMEOUT)
     if snapshot.may_be_torn:
         monitor.notify(torn_warning(snapshot.path))
     monitor.check()  # opening the volume may fence its client
     with (
         session.core() as client,
         client.open_volume(snapshot.path, read_only=True, io_timeout=patience) as old,
-        open_for_writing(cluster, client, path, take_over=take_over) as volume,
+        open_for_writing(session, client, path, take_over=take_over) as volume,
     ):
         changed = union(volume.changes(snapshot.number, snapshot.size, 0))
         monitor.check()
         kept = None
         if keep:
-            _check_space(cluster.free_bytes(cluster.get(path).pool), old, changed)
-            kept = cluster.create_snapshot(path)
+            _check_space(space.free_bytes(session, namespace.get(session, path).pool), old, changed)
+            kept = snapshots.create(session, path)
             monitor.notify(f"current state of {path} saved as {kept.path}")
         try:
             written = _write(old, volume, changed, monitor)

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from typing import Any
 
 from gateway.base.session import Session
 from gateway.proto import attributes_pb2 as at
@@ -27,22 +28,26 @@ class Attributes:
 
     def get(self, *keys: str) -> dict[str, bytes | None]:
         """Reads up to eight keys at one point in time."""
-        found = self._session.cluster.attributes(self._directory, keys=keys) if keys else {}
+        found = self._read(keys=keys) if keys else {}
         return {key: found.get(key) for key in keys}
 
     def scan(self, prefix: str, after: str = "", page: int = 0) -> Iterator[tuple[str, bytes]]:
         """Yields the keys that have the prefix and follow `after`, in order, with their values."""
-        cluster = self._session.cluster
-        while found := cluster.attributes(self._directory, prefix=prefix, after=after, limit=page):
+        while found := self._read(prefix=prefix, after=after, limit=page):
             yield from found.items()
             after = next(reversed(found))
 
     def change(self, changes: Values, *, expect: Values | None = None) -> bool:
         """Makes all changes at once. Returns False, and changes nothing, if a key of `expect` has
         another value."""
-        return self._session.cluster.set_attributes(
-            self._directory, _messages(expect or {}), _messages(changes)
+        request = at.SetAttributesRequest(
+            fileName=self._directory, expect=_messages(expect or {}), change=_messages(changes)
         )
+        return self._session.call(request).applied
+
+    def _read(self, **selection: Any) -> dict[str, bytes]:
+        reply = self._session.call(at.GetAttributesRequest(fileName=self._directory, **selection))
+        return {attribute.key: attribute.value for attribute in reply.attributes}
 
 
 def _messages(values: Values) -> list[at.Attribute]:

@@ -12,10 +12,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from gateway.errors import ExistsError
+from gateway.volumes import namespace
 from gateway.volumes.names import volume_path
 
 if TYPE_CHECKING:
-    from gateway.api.cluster import Cluster
+    from gateway.base.session import Session
 
 SOURCE = "backup "
 """The parent of a volume that is being restored is this text and the ID of the backup."""
@@ -38,10 +39,10 @@ def part_path(new: str) -> str:
     return f"{directory}/{name[:_NAME_MAX]}.part-{hashlib.sha256(name.encode()).hexdigest()[:8]}"
 
 
-def unfinished(cluster: Cluster, new: str) -> Unfinished | None:
+def unfinished(session: Session, new: str) -> Unfinished | None:
     """The incomplete restore to the name `new`. Raises ExistsError if another volume has it."""
     for path in (volume_path(new), part_path(new)):
-        if (volume := cluster.find(path)) is None:
+        if (volume := namespace.find(session, path)) is None:
             continue
         if not (volume.is_clone and volume.parent.startswith(SOURCE)):
             raise ExistsError("the volume already exists", context={"volume": path})

@@ -12,8 +12,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from gateway.base.session import Session
-    from gateway.client.mds import Snapshot
     from gateway.core import Client, Volume
+    from gateway.records import Snapshot
 
 PATIENCE_S = 5.0
 

@@ -5,17 +5,30 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from gateway.api.cluster import IN_USE_HINT
 from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import BusyError
+from gateway.volumes import namespace
+from gateway.volumes.names import volume_path
 
 if TYPE_CHECKING:
-    from gateway.api.cluster import Cluster
+    from gateway.base.session import Session
     from gateway.core import Client, Volume
+
+IN_USE_HINT = "stop the client that uses it, or use --take-over to fence that client"
+
+
+def refuse_in_use(session: Session, name: str, *, take_over: bool) -> None:
+    """Raises BusyError if a client has the volume open for writing, unless `take_over`."""
+    if not take_over and (writers := namespace.clients(session, name, writers=True)):
+        raise BusyError(
+            "the volume is in use",
+            context={"volume": volume_path(name), "by": ", ".join(writers)},
+            hint=IN_USE_HINT,
+        )
 
 
 def open_for_writing(
-    cluster: Cluster,
+    session: Session,
     client: Client,
     path: str,
     *,
@@ -25,13 +38,13 @@ def open_for_writing(
 ) -> Volume:
     """Raises BusyError if another client has the volume open for writing, unless `take_over`."""
     # CurveBS and earlier releases do not refuse the opening.
-    cluster.refuse_in_use(path, take_over=take_over)
+    refuse_in_use(session, path, take_over=take_over)
     try:
         return client.open_volume(
             path, take_over=take_over, io_timeout=io_timeout, inflight_max=inflight_max
         )
     except BusyError as error:
         if not take_over:
-            cluster.refuse_in_use(path, take_over=False)  # names the client
+            refuse_in_use(session, path, take_over=False)  # names the client
             error.hint = IN_USE_HINT
         raise

@@ -17,6 +17,7 @@ from support.waiting import LIMIT_S, wait_until
 
 from gateway.api.backups import Backups
 from gateway.api.replication import Replication
+from gateway.api.volumes import Volumes
 from gateway.base.progress import Progress
 from gateway.base.results import to_json
 from gateway.base.session import Session
@@ -28,6 +29,7 @@ from gateway.errors import (
     NotFoundError,
     OperationCancelledError,
 )
+from gateway.volumes import namespace
 
 MIB = 1 << 20
 CONTENT = random.Random(1).randbytes(24 * MIB)
@@ -53,7 +55,7 @@ def destination(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Session]:
 def volume(session: Session) -> str:
     """The name of a new volume that holds CONTENT."""
     name = f"v{next(_numbers)}x"
-    session.cluster.create(name, 1 << 30)
+    Volumes(session).create(name, 1 << 30)
     with session.core() as core, core.open_volume(name) as opened:
         opened.pwrite(CONTENT, 0)
     return name
@@ -170,7 +172,7 @@ def test_ctrl_c_releases_the_backup_and_the_holds(
     with pytest.raises(KeyboardInterrupt):
         backups.export_image(volume, tmp_path / "image", progress=ctrl_c)
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        patch.setattr(type(session.cluster), "restore_volume", ctrl_c)
+        patch.setattr("gateway.proto.nameserver2_pb2.RestoreFileRequest", ctrl_c)
         backups.restore(volume, f"{volume}-new")
     assert backups.check().unfinished == ()
     with pytest.raises(KeyboardInterrupt):
@@ -212,7 +214,7 @@ def test_cancelled_lazy_restore_is_resumed(session: Session, volume: str, backup
     backups.create(volume)
     new = f"{volume}-new"
     cancelled(backups.restore, volume, new, lazy=True, streams=1)
-    assert session.cluster.get(new).is_clone
+    assert namespace.get(session, new).is_clone
     assert 0 < backups.restore(volume, new, lazy=True).written < len(CONTENT)
     assert holds_content(session, new)
 
@@ -266,12 +268,12 @@ def test_volume_is_replicated_and_promoted(
     assert [(r.volume, r.is_older_than(3600)) for r in there.list()] == [(f"/{volume}", True)]
     with pytest.raises(NotFoundError):
         there.promote(volume)
-    assert destination.cluster.get(f"replicas/{volume}").unfinished == "replication"
+    assert Volumes(destination).get(f"replicas/{volume}").unfinished == "replication"
 
     with ThreadPoolExecutor(1) as pool:
         sent = pool.submit(here.replicate, volume, destination.mds).result(LIMIT_S)
     assert sent.copied == len(CONTENT)
-    assert not destination.cluster.get(sent.replica).unfinished
+    assert not Volumes(destination).get(sent.replica).unfinished
     promoted = there.promote(volume)
     assert (promoted.state, promoted.taken) == (f"{sent.replica}@{sent.state}", sent.taken)
     assert holds_content(destination, promoted.path)

@@ -23,6 +23,7 @@ from support.tools import COPYGATE, run, same
 from support.waiting import LIMIT_S, wait_until
 
 from gateway.api.images import Images
+from gateway.api.volumes import Volumes
 from gateway.base.session import Session
 from gateway.errors import (
     BusyError,
@@ -57,8 +58,8 @@ class Site:
             return same(volume.pread(volume.info().size, 0), content)
 
     def names(self, prefix: str) -> list[str]:
-        found = [*self.session.cluster.list("/"), *self.session.cluster.list_deleted()]
-        return [name for item in found if prefix in (name := item.name.lstrip("/"))]
+        found = [*Volumes(self.session).list("/"), *Volumes(self.session).list_deleted()]
+        return [name for item in found if prefix in (name := item.path.lstrip("/"))]
 
     def shell(self, script: str, folder: Path, status: int = 0):
         prelude = f'cd {shlex.quote(str(folder))}; copygate() {{ {COPYGATE} "$@"; }}; '

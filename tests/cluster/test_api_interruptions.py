@@ -14,8 +14,8 @@ import pytest
 from support.stack import Stack, hanging
 from support.waiting import LIMIT_S
 
-from gateway.api.cluster import Cluster
 from gateway.core import Client
+from gateway.volumes import writing
 
 MIB = 1 << 20
 DATA = bytes(range(256)) * (4 * MIB // 256)
@@ -58,7 +58,7 @@ def signalled(handler=signal.default_int_handler, after_s=0.3):
 
 def test_one_of_simultaneous_writers_gets_the_volume(cg, monkeypatch):
     cg.volumes.create("race", MIB)
-    before, after, check = threading.Barrier(4), threading.Barrier(4), Cluster.refuse_in_use
+    before, after, check = threading.Barrier(4), threading.Barrier(4), writing.refuse_in_use
     waited = threading.local()
 
     def check_together(*arguments, **options):
@@ -76,7 +76,7 @@ def test_one_of_simultaneous_writers_gets_the_volume(cg, monkeypatch):
         with file:
             return file.write(b"x")
 
-    monkeypatch.setattr(Cluster, "refuse_in_use", check_together)
+    monkeypatch.setattr(writing, "refuse_in_use", check_together)
     with ThreadPoolExecutor(4) as pool:
         assert sorted(pool.map(use, range(4))) == [0, 0, 0, 1]
     assert not clients(cg, "race")

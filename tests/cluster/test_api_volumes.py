@@ -10,7 +10,6 @@ import random
 import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
@@ -19,7 +18,6 @@ from support.up import Up
 from support.waiting import LIMIT_S, wait_until
 
 from gateway.api.clones import Clones
-from gateway.api.cluster import Cluster
 from gateway.api.snapshots import ByteRange, KeepRule, Snapshots
 from gateway.api.volume_file import REQUEST_MAX
 from gateway.api.volumes import Volumes
@@ -34,6 +32,7 @@ from gateway.errors import (
     NotFoundError,
     OperationCancelledError,
 )
+from gateway.proto import nameserver2_pb2 as ns
 
 MIB = 1 << 20
 DATA = random.Random(1).randbytes(4 * MIB)
@@ -348,14 +347,14 @@ def test_all_snapshots_are_listed_without_a_call_per_volume(volumes, snapshots, 
     for name in ("listed/a", "listed/b", "listed/c"):
         volumes.create(name, MIB)
     made = [snapshots.create(name) for name in ("listed/a@y", "listed/a@x", "listed/c@x")]
-    monkeypatch.setattr("gateway.client.mds.PAGE", 2)
+    monkeypatch.setattr("gateway.api.snapshots.PAGE", 2)
     with monkeypatch.context() as patch:
-        patch.delattr(Cluster, "snapshots")
+        patch.delattr("gateway.volumes.snapshots.of_volume")
         found = snapshots.list()
     assert [s for s in found if s.path.startswith("/listed/")] == made
 
-    page = Cluster.snapshot_page  # as from an earlier release
-    monkeypatch.setattr(Cluster, "snapshot_page", lambda *a: replace(page(*a), snapshots=None))
+    request = ns.ListDirRequest  # an earlier release ignores the field
+    monkeypatch.setattr(ns, "ListDirRequest", lambda **k: request(**k | {"withSnapshots": None}))
     assert [s.path for s in snapshots.list() if s.volume.startswith("/listed/")] == [
         s.path for s in made
     ]

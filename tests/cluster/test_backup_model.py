@@ -17,12 +17,15 @@ from support.tools import same
 from support.up import Up
 
 from gateway.api.backups import Backups
+from gateway.api.volumes import Volumes
 from gateway.backup.operations import plan as backup_plan
 from gateway.backup.operations.results import BackupInfo
 from gateway.backup.repository import ABOUT, new_id
 from gateway.base.session import Session
 from gateway.client.mds import Snapshot
 from gateway.errors import InvalidArgumentError, OperationCancelledError
+from gateway.proto import cluster_pb2 as cl
+from gateway.volumes import snapshots
 
 MIB = 1 << 20
 USED = 9 * MIB
@@ -44,12 +47,12 @@ class Site:
     def __init__(self, session: Session, target: Path, names: list[str]) -> None:
         self.session, self.target = session, target
         self.backups = Backups(session, str(target))
-        self.cluster = session.cluster.status().cluster_uuid
+        self.cluster = session.call(cl.ClusterStatusRequest()).cluster_uuid
         self.volumes = {name: bytearray(USED) for name in names}
         self.states: dict[str, bytes] = {}
         """The hash of each snapshot that a backup began with, by its path, oldest first."""
         for name in names:
-            session.cluster.create(name, 1 << 30)
+            Volumes(session).create(name, 1 << 30)
 
     def write(self, pick: random.Random, name: str, count: int) -> None:
         with self.session.core() as core, core.open_volume(name) as volume:
@@ -82,7 +85,7 @@ class Site:
             assert len(self.live(name)) <= 2
 
     def live(self, name: str) -> list[str]:
-        return [s.path for s in self.session.cluster.snapshots(name) if not s.is_being_deleted]
+        return [s.path for s in snapshots.of_volume(self.session, name) if not s.is_being_deleted]
 
     def listed(self, name: str) -> tuple[BackupInfo, ...]:
         return self.backups.list(name, cluster=self.cluster)

@@ -13,9 +13,11 @@ from support.waiting import wait_until
 
 from gateway.api.backups import Backups
 from gateway.api.images import Images
+from gateway.api.volumes import Volumes
 from gateway.base.session import Session
 from gateway.errors import ExistsError, NotFoundError, OperationCancelledError, StorageError
 from gateway.health import health
+from gateway.volumes import namespace
 
 MIB = 1 << 20
 CONTENT = random.Random(1).randbytes(32 * MIB)
@@ -29,8 +31,8 @@ def session(tmp_path_factory):
 
 
 def write(session, name, data):
-    if session.cluster.find(name) is None:
-        session.cluster.create(name, 64 * MIB)
+    if namespace.find(session, name) is None:
+        Volumes(session).create(name, 64 * MIB)
     with session.core() as core, core.open_volume(name) as volume:
         volume.pwrite(data, 0)
 
@@ -83,7 +85,7 @@ def test_abandoned_restore_is_released_only_on_request(session, tmp_path):
     with pytest.raises(OperationCancelledError):
         backups.restore(made.id, "never", streams=1, cancel=cancel, progress=lambda _: cancel.set())
     (waiting,) = health.status(session).waiting_restores
-    session.cluster.delete(waiting.volume)
+    Volumes(session).delete(waiting.volume)
 
     assert backups.prune(made.id, give_up_restores=True).needed == (made.id,)
     backdate_holds(tmp_path)

@@ -16,6 +16,7 @@ from support.waiting import wait_until
 
 from gateway.api.backup_schedule import BackupJob, run_backups
 from gateway.api.backups import Backups
+from gateway.api.volumes import Volumes
 from gateway.base.session import Session
 from gateway.errors import InvalidArgumentError, UnavailableError
 
@@ -41,7 +42,7 @@ def last_backups(path: Path) -> dict[str, float]:
 
 def test_failing_volume_fails_the_run_but_not_the_others(session: Session, tmp_path: Path) -> None:
     for name in ("db", "log", "web"):
-        session.cluster.create(name, SIZE)
+        Volumes(session).create(name, SIZE)
     with session.core() as core, core.open_volume("web") as volume:
         volume.pwrite(b"page" * 1024, 0)
     key, metrics, target = tmp_path / "key", tmp_path / "backup.prom", str(tmp_path / "target")
@@ -67,7 +68,7 @@ def test_failing_volume_fails_the_run_but_not_the_others(session: Session, tmp_p
     names = re.compile(r"copygate_backup_\w+")
     assert set(names.findall(rules)) == set(names.findall(metrics.read_text()))
 
-    session.cluster.create("late", SIZE)
+    Volumes(session).create("late", SIZE)
     done = copygate_json("--config", config, "backup", "run")
     assert set(done["deleted"]) == {backup.id for backup in first.values()}
     assert {backup["id"] for backup in done["created"]} == {b.id for b in backups.list()}
@@ -79,9 +80,9 @@ def test_failing_volume_fails_the_run_but_not_the_others(session: Session, tmp_p
 
 def test_all_volumes_omits_replicas_and_excluded(session: Session, tmp_path: Path) -> None:
     for folder in ("all", "all/sub", "all/scratch", "replicas"):
-        session.cluster.create_folder(folder)
+        Volumes(session).create_directory(folder)
     for name in ("all/a", "all/sub/b", "all/scratch/c", "all/tmp-1", "replicas/d"):
-        session.cluster.create(name, SIZE)
+        Volumes(session).create(name, SIZE)
     exclude = ["all/scratch/", "*/tmp-*", "[!ar]*"]
     done = run_backups(session, BackupJob(target=str(tmp_path), all_volumes=True, exclude=exclude))
     assert done.ok
@@ -92,8 +93,8 @@ def test_other_backups_are_neither_pruned_nor_counted(session: Session, tmp_path
     target, metrics = str(tmp_path / "target"), tmp_path / "backup.prom"
     with Up(tmp_path / "other") as up, Session(up.ready["mds"]) as other:
         for owner in (session, other):
-            owner.cluster.create("same", SIZE)
-        session.cluster.create("manual", SIZE)
+            Volumes(owner).create("same", SIZE)
+        Volumes(session).create("manual", SIZE)
         kept = {
             Backups(owner, target).create(name).id
             for owner, name in [(other, "same"), (session, "manual")] * 2
@@ -107,7 +108,7 @@ def test_other_backups_are_neither_pruned_nor_counted(session: Session, tmp_path
 
 
 def test_metrics_survive_an_outage_but_not_a_lost_target(session: Session, tmp_path: Path) -> None:
-    session.cluster.create("outage", SIZE)
+    Volumes(session).create("outage", SIZE)
     metrics = tmp_path / "backup.prom"
     job = BackupJob(target=str(tmp_path / "target"), volumes=["outage"], metrics_file=metrics)
     (backup,) = run_backups(session, job).created
@@ -120,7 +121,7 @@ def test_metrics_survive_an_outage_but_not_a_lost_target(session: Session, tmp_p
 
 
 def test_killed_first_run_reports_no_backup(session: Session, tmp_path: Path) -> None:
-    session.cluster.create("slow", SIZE)
+    Volumes(session).create("slow", SIZE)
     with session.core() as core, core.open_volume("slow") as volume:
         volume.pwrite(b"data" * (8 << 20), 0)
     target, metrics = tmp_path / "target", tmp_path / "backup.prom"
@@ -137,7 +138,7 @@ def test_killed_first_run_reports_no_backup(session: Session, tmp_path: Path) ->
 
 
 def test_unwritable_metrics_do_not_prevent_backups(session: Session, tmp_path: Path) -> None:
-    session.cluster.create("plain", SIZE)
+    Volumes(session).create("plain", SIZE)
     job = BackupJob(target=str(tmp_path), volumes=["plain"], metrics_file=tmp_path / "no/file")
     done = run_backups(session, job)
     assert (len(done.created), [failure.step for failure in done.failures]) == (1, ["metrics"])

@@ -15,9 +15,11 @@ from support.stack import Stack
 from support.waiting import wait_until
 
 from gateway.api.snapshots import Snapshots
+from gateway.api.volumes import Volumes
 from gateway.base.loop import wait
 from gateway.core import Client, Volume
 from gateway.errors import AccessError, ConfigError
+from gateway.volumes import namespace
 
 MIB = 1 << 20
 MARK = b"a recognisable pattern of 32 B.."
@@ -56,7 +58,7 @@ def secured(relayed: tuple[SecuredStack, list[bytearray]]) -> SecuredStack:
 
 def writer(stack: SecuredStack, name: str) -> Path:
     """Creates a volume, and a user of the same name who may write it."""
-    stack.session.cluster.create(name, 1 << 30)
+    Volumes(stack.session).create(name, 1 << 30)
     return stack.user(name, write=[name])
 
 
@@ -112,7 +114,7 @@ def test_open_fails_with_the_reason_when_the_identity_is_unsuitable(
     secured: SecuredStack, tmp_path: Path
 ) -> None:
     own = writer(secured, "own")
-    secured.session.cluster.create("other", 1 << 30)
+    Volumes(secured.session).create("other", 1 << 30)
     foreign = Authority().identity(tmp_path / "foreign", "admin", ["admin"]).directory
     for identity, reason in (("none", "identity|TLS"), (foreign, "cluster"), (own, "own")):
         with (
@@ -130,7 +132,7 @@ def test_clone_is_read_through_a_parent_outside_the_scope(secured: SecuredStack)
     with opened(secured, writer(secured, "base"), "base") as volume:
         volume.pwrite(PATTERN, 0)
     Snapshots(secured.session).create("base@gold")
-    secured.session.cluster.clone("/base@gold", "/copy")
+    namespace.clone(secured.session, "/base@gold", "/copy")
     with opened(secured, secured.user("copy", write=["copy"]), "copy") as volume:
         volume.pwrite(b"changed", 5000)
         assert volume.pread(MIB, 0) == PATTERN[:5000] + b"changed" + PATTERN[5007:]
@@ -143,7 +145,7 @@ def test_io_fails_while_the_user_is_disabled(
     secured: SecuredStack, role: str, capfd: pytest.CaptureFixture[str]
 ) -> None:
     name = f"disabled-{role}"
-    secured.session.cluster.create(name, 1 << 30)
+    Volumes(secured.session).create(name, 1 << 30)
     identity = secured.user(name, [role], write=[name] if role == "client" else [])
     with opened(secured, identity, name) as volume:
         volume.pwrite(MARK, 0)

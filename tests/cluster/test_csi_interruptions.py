@@ -8,7 +8,7 @@ import pytest
 from support.csi import GIB, creation, mount, session_of
 from support.waiting import wait_until
 
-from gateway.api import cluster as cluster_module
+from gateway.base import loop
 from gateway.csi.catalog import Catalog
 from gateway.csi.controller import Controller
 from gateway.csi.publications import Publications
@@ -23,7 +23,7 @@ class Crash(BaseException):
 
 
 def test_every_request_can_be_repeated_after_a_crash_at_any_point(stack, monkeypatch):
-    session, real_wait = session_of(stack), cluster_module.wait
+    session, real_wait = session_of(stack), loop.wait
     catalog, cluster = Catalog(session, "kubernetes"), Connection(session)
     Publications(catalog).register("a")
     crashes = []
@@ -32,16 +32,16 @@ def test_every_request_can_be_repeated_after_a_crash_at_any_point(stack, monkeyp
         request = getattr(csi, method.title().replace("_", "") + "Request")(**fields)
         calls = itertools.count(1)
 
-        def crashing_wait(coroutine):
+        def crashing_wait(*arguments):
             try:
-                return real_wait(coroutine)
+                return real_wait(*arguments)
             finally:
                 if next(calls) == survives:
                     crashes.append(survives)
                     raise Crash
 
         with monkeypatch.context() as patch:
-            patch.setattr(cluster_module, "wait", crashing_wait)
+            patch.setattr(loop, "wait", crashing_wait)
             try:
                 return getattr(Controller(catalog, Reaper(catalog)), method)(request)
             except Crash:

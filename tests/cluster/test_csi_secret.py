@@ -14,6 +14,7 @@ from support.tools import run
 from gateway.base import loop
 from gateway.csi import secret
 from gateway.security.identity import Identity
+from gateway.volumes import namespace
 
 
 def test_renewed_identity_is_stored_in_the_secret_and_both_work(tmp_path):
@@ -55,4 +56,4 @@ def test_renewed_identity_is_stored_in_the_secret_and_both_work(tmp_path):
         for pem in (before, after):
             identity.pem_file.write_bytes(pem)
             with session_of(stack, identity.directory) as session:
-                assert session.cluster.find("kubernetes/absent") is None
+                assert namespace.find(session, "kubernetes/absent") is None

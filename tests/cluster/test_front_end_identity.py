@@ -21,6 +21,7 @@ from support.tools import run
 from support.waiting import wait_until
 
 from gateway.api.backups import Backups
+from gateway.api.volumes import Volumes
 from gateway.attach import ublk_server
 from gateway.core import Client
 from gateway.errors import AccessError
@@ -42,7 +43,7 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecuredStack]:
 
 
 def filled(stack: SecuredStack, name: str) -> None:
-    stack.session.cluster.create(name, 1 << 30)
+    Volumes(stack.session).create(name, 1 << 30)
     with stack.session.core() as client, client.open_volume(name) as volume:
         volume.pwrite(DATA, 0)
 

@@ -15,6 +15,8 @@ from support.stack import temporary_stack
 from support.tools import run, same
 from support.waiting import LIMIT_S, wait_until
 
+from gateway.volumes import space
+
 pytestmark = needs_fuse
 
 MIB = 1 << 20
@@ -88,7 +90,7 @@ def test_the_trash_gives_way_to_volumes_and_other_file_systems(shares):
     discard(old, 15, 10 * MIB)
     wait_until(lambda: len(trashed(shares, "old")) < 15, "eviction", interval=0.3)
     with session_of(shares.stack) as cluster:
-        wait_until(lambda: cluster.cluster.free_bytes() >= 64 * MIB, "headroom", interval=0.3)
+        wait_until(lambda: space.free_bytes(cluster) >= 64 * MIB, "headroom", interval=0.3)
     assert trashed(shares, "old")[-2:] == ["/13", "/14"]
     data = random.randbytes(10 * MIB) * 14
     (new / "large").write_bytes(data)

@@ -105,9 +105,9 @@ def test_mds_refuses_wrong_targets_and_values(stack, cluster, name):
     change = limits_pb2.LimitChange(put=[ns.ThrottleParams(type=ns.IOPS_TOTAL, limit=1)])
     with Session(stack.mds_address, f"127.0.0.1:{stack.grpc_port}") as session:
         with pytest.raises(InvalidArgumentError, match="between"):
-            session.cluster.set_limits(name, change)
+            session.call(limits_pb2.SetVolumeLimitsRequest(fileName=name, change=change))
         with pytest.raises(InvalidArgumentError, match="between"):
-            session.cluster.pool_limits("default", change)
+            session.call(limits_pb2.PoolLimitsRequest(pool="default", change=change))
 
 
 def test_limits_follow_renames_snapshots_and_clones(cluster, name):

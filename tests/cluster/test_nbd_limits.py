@@ -25,6 +25,8 @@ from support.process import free_port, runs, says
 from support.stack import Stack, hanging
 from support.waiting import wait_until
 
+from gateway.volumes import namespace
+
 KIB, MIB = 1 << 10, 1 << 20
 OLD, NEW, ZEROS = b"o" * 4096, b"n" * 4096, bytes(4096)
 NUMBERS = itertools.count()
@@ -349,7 +351,7 @@ def test_upgrade_passes_waiting_requests_on_and_keeps_the_limit(stack, cluster, 
 def await_takeover(server, name):
     """The first write takes the volume over on arrival, although it then waits for the limit."""
     with session_of(server.stack) as session:
-        wait_until(lambda: session.cluster.get(name).epoch > 0, "the takeover")
+        wait_until(lambda: namespace.get(session, name).epoch > 0, "the takeover")
 
 
 @pytest.mark.parametrize("has_written", [False, True], ids=["first write", "writer"])

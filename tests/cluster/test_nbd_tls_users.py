@@ -12,11 +12,13 @@ from support.secured import SecuredStack
 from support.stack import hanging
 from support.waiting import wait_until
 
+from gateway.api.volumes import Volumes
 from gateway.errors import AccessError
 from gateway.nbd.client import Connection
 from gateway.nbd.tls import Tls
 from gateway.rpc.endpoint import Endpoint
 from gateway.security.identity import Identity
+from gateway.volumes import snapshots
 
 VOLUMES = ["golden", "mine", "mine2", "secret", "team/a"]
 LIFETIME_S = 8
@@ -25,11 +27,11 @@ LIFETIME_S = 8
 @pytest.fixture(scope="module")
 def stack(tmp_path_factory):
     with SecuredStack(tmp_path_factory.mktemp("cluster")) as stack:
-        stack.session.cluster.create_folder("/team")
+        Volumes(stack.session).create_directory("/team")
         for name in VOLUMES:
-            stack.session.cluster.create(name, 1 << 30)
+            Volumes(stack.session).create(name, 1 << 30)
         for name in ("mine", "secret"):
-            stack.session.cluster.create_snapshot(f"{name}@monday")
+            snapshots.create(stack.session, f"{name}@monday")
         stack.audit = stack.folder / "nbd-audit.log"
         stack.server = serve_all(stack, "--default", "secret", "--audit-log", str(stack.audit))
         stack.port = stack.server.port

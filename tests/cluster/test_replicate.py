@@ -247,7 +247,7 @@ def test_a_state_that_is_deleted_meanwhile_is_noticed(
         Client(there.mds) as writer,
         pytest.raises(CopygateError, match="deleted"),
     ):
-        source, target = replica.Site(ours.cluster, reader), replica.Site(theirs.cluster, writer)
+        source, target = replica.Site(ours, reader), replica.Site(theirs, writer)
         replica.Transfer(source, target, "/vol1").run(lambda _: None)
 
 
@@ -267,8 +267,8 @@ def test_copies_that_never_begin_leave_one_snapshot(sites: tuple[Site, Site]) ->
             pytest.raises(_StoppedError),
         ):
             source, target = (
-                replica.Site(ours.cluster, reader),
-                replica.Site(theirs.cluster, writer),
+                replica.Site(ours, reader),
+                replica.Site(theirs, writer),
             )
             replica.Transfer(source, target, "/vol1").run(stop)
     assert _kept(here, "vol1") == 1
@@ -294,7 +294,7 @@ def test_an_interrupted_copy_goes_on_where_it_was(
         Client(here.mds) as reader,
         Client(there.mds) as writer,
     ):
-        sites_ = replica.Site(ours.cluster, reader), replica.Site(theirs.cluster, writer)
+        sites_ = replica.Site(ours, reader), replica.Site(theirs, writer)
         with pytest.raises(_StoppedError):
             replica.Transfer(*sites_, "/vol1").run(stop)
         (found,) = there.ask("replicas")

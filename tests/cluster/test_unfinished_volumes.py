@@ -14,6 +14,7 @@ from gateway.api.images import Images
 from gateway.api.volumes import Volumes
 from gateway.base.session import Session
 from gateway.errors import BusyError, OperationCancelledError
+from gateway.volumes import namespace
 
 DATA = b"data" * (1 << 18)
 
@@ -84,7 +85,7 @@ def test_interrupted_restore_is_skipped_and_can_be_resumed(session, tmp_path, la
 
 
 def test_unfinished_volume_is_renamed_only_by_force_and_when_closed(session):
-    session.cluster.create("left", 1 << 20, unfinished="import")
+    namespace.create(session, "left", 1 << 20, unfinished="import")
     rename = ("--mds", session.mds, "volume", "rename", "left", "kept")
     with pytest.raises(BusyError, match="unfinished"):
         Volumes(session).rename("left", "kept")

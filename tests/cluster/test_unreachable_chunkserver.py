@@ -18,6 +18,7 @@ from gateway.base.session import Session
 from gateway.errors import CopygateError
 from gateway.health import health
 from gateway.proto import cli2_pb2
+from gateway.proto import cluster_pb2 as cl
 from gateway.proto import security_pb2 as sec
 from gateway.rpc import tls
 from gateway.rpc.client import BaiduClient
@@ -49,10 +50,14 @@ def status(stack):
 
 def lead_everything(stack, number):
     def leads():
-        for copyset in stack.session.cluster.copysets():
+        for copyset in stack.session.call(cl.ListCopysetsRequest()).copysets:
             with contextlib.suppress(CopygateError):
-                stack.session.cluster.transfer_leader(
-                    (copyset.logical_pool_id, copyset.copyset_id), number
+                stack.session.call(
+                    cl.TransferLeaderRequest(
+                        logical_pool_id=copyset.logical_pool_id,
+                        copyset_id=copyset.copyset_id,
+                        target=number,
+                    )
                 )
         found = status(stack)
         return found.healthy and found.chunkservers[number - 1].leaders == COPYSETS
@@ -124,7 +129,10 @@ async def leaders(stack, keys):
 def test_expired_chunkserver_yields_without_the_mds(relayed):
     stack, _ = relayed
     lead_everything(stack, 2)
-    keys = [(one.logical_pool_id, one.copyset_id) for one in stack.session.cluster.copysets()]
+    keys = [
+        (one.logical_pool_id, one.copyset_id)
+        for one in stack.session.call(cl.ListCopysetsRequest()).copysets
+    ]
     identity = Identity(stack.identities / "chunkserver-2")
     local = Session(unix_socket(stack, stack.mds), identity=str(stack.admin))
 

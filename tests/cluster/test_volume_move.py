@@ -16,9 +16,11 @@ from support.stack import Stack
 from support.tools import COPYGATE
 from support.waiting import LIMIT_S, wait_until
 
-from gateway.api.cluster import Cluster
 from gateway.base.session import Session
+from gateway.iscsi.export_records import list_exports
+from gateway.proto import export_pb2 as ex
 from gateway.transfer import move
+from gateway.volumes import space
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -335,11 +337,11 @@ def test_export_and_lack_of_space_are_refused_before_any_copy(site, cg, monkeypa
     _write(cg, "refused", 0, MIB)
     record = ExportRecord(iqn="iqn.2026-01.test:refused", luns=[{"lun": 1, "volume": "/refused"}])
     with Session(site.mds_address, f"127.0.0.1:{site.grpc_port}") as session:
-        revision = session.cluster.put_export(record, 0)
+        revision = session.call(ex.PutExportRequest(record=record, expected_revision=0)).revision
         with pytest.raises(copygate.BusyError, match="exported over iSCSI"):
             cg.volumes.move("refused", "safe")
-        session.cluster.delete_export(record.iqn, revision)
-    monkeypatch.setattr(Cluster, "free_bytes", lambda _, pool: MIB // 2)
+        session.call(ex.DeleteExportRequest(iqn=record.iqn, expected_revision=revision))
+    monkeypatch.setattr(space, "free_bytes", lambda _, pool: MIB // 2)
     with pytest.raises(copygate.NoSpaceError, match="pool safe: 1 MiB needed"):
         cg.volumes.move("refused", "safe")
     assert not _leftovers(cg, "refused")
@@ -443,9 +445,9 @@ def test_moved_volume_keeps_its_own_limits_and_gets_the_new_pools_defaults(cg):
 
 def _export_record(site, name):
     with Session(site.mds_address, f"127.0.0.1:{site.grpc_port}") as session:
-        entries = session.cluster.exports()[1]
+        entries = list_exports(session)[1]
         iqn = next(e.record.iqn for e in entries if e.record.luns[0].volume == f"/{name}")
-        return session.cluster.export(iqn).record
+        return session.call(ex.GetExportRequest(iqn=iqn)).export.record
 
 
 def test_new_export_keeps_the_block_size_and_after_a_move_all_settings(site, cg):
@@ -472,18 +474,18 @@ def test_new_export_keeps_the_block_size_and_after_a_move_all_settings(site, cg)
 
 @pytest.mark.parametrize("lost", ["CopySnapshot", "FinishMove"])
 def test_move_resumes_when_an_answer_is_lost(cg, monkeypatch, lost):
-    name, step, losses = f"lost-{lost}", Cluster.move_step, [lost]
+    name, step, losses = f"lost-{lost}", Session._call, [lost]
     cg.volumes.create(name, MIB)
     _write(cg, name, 0, MIB)
 
-    def lose_answer(cluster, method, *arguments, **fields):
-        state = step(cluster, method, *arguments, **fields)
-        if method in losses:
+    def lose_answer(session, request, **options):
+        state = step(session, request, **options)
+        if options.get("method") in losses:
             losses.clear()
             raise copygate.UnavailableError("the answer was lost")
         return state
 
-    monkeypatch.setattr(Cluster, "move_step", lose_answer)
+    monkeypatch.setattr(Session, "_call", lose_answer)
     assert cg.volumes.move(name, "safe", wait=True).snapshots == 0
     assert (losses, cg.volumes.get(name).pool) == ([], "safe")
     assert _read(cg, name) == random.Random(1).randbytes(MIB)

@@ -8,7 +8,7 @@ from support.tools import ROOT, run
 
 
 def _problems(root, files):
-    for name, text in {"cli/app.py": "import click\n", **files}.items():
+    for name, text in files.items():
         path = root / "gateway" / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
@@ -20,9 +20,7 @@ def _problems(root, files):
 @pytest.mark.parametrize(
     ("files", "problem"),
     [
-        ({"mds/a.py": "def f():\n    import click\n"}, "imports click"),
-        ({"mds/a.py": "from gateway.cli import app\n"}, "imports gateway.cli.app"),
-        ({"core.pyx": "from gateway.cli.app import App\n"}, "imports gateway.cli.app"),
+        ({"core.pyx": "import gateway.a\n", "a.py": "import gateway.core\n"}, "import cycle"),
         ({"api/a.py": "import os\nos.nice(1)\n"}, "uses os.nice"),
         (
             {"a.py": "from gateway import b\n", "b.py": "def f():\n    from gateway.a import x\n"},

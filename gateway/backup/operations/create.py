@@ -24,6 +24,8 @@ from gateway.base.progress import Monitor
 from gateway.base.session import Session
 from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import BusyError, CopygateError
+from gateway.proto import cluster_pb2 as cl
+from gateway.volumes import namespace
 from gateway.volumes.names import MARK, torn_warning
 
 _lock = threading.Lock()
@@ -44,9 +46,9 @@ class Job:
 
     def back_up_snapshot(self, path: str) -> CreatedBackup:
         """Backs up "/volume@snapshot"."""
-        cluster, began = self.session.cluster, time.monotonic()
+        session, began = self.session, time.monotonic()
         with self._exclusive(path.rpartition(MARK)[0]):
-            plan, resumed = backup_plan.begin(cluster, self.repository, path, full=self.full)
+            plan, resumed = backup_plan.begin(session, self.repository, path, full=self.full)
             return _result(self._write(plan, resumed=resumed), began, resumed=resumed)
 
     def back_up_volumes(self, volumes: Sequence[str]) -> tuple[CreatedBackup, ...]:
@@ -55,34 +57,36 @@ class Job:
         Interrupted backups are completed first. They hold an earlier state, but the new backups
         build on them, so their data is not copied again.
         """
-        cluster, repository = self.session.cluster, self.repository
+        session, repository = self.session, self.repository
         began, made = time.monotonic(), []
         with contextlib.ExitStack() as stack:
             stack.enter_context(self._exclusive(*volumes))
             resumed = {volume for volume in volumes if self._resume(volume)}
-            waiting = stack.enter_context(backup_plan.new_snapshots(cluster, repository, volumes))
+            waiting = stack.enter_context(backup_plan.new_snapshots(session, repository, volumes))
             for volume in volumes:
                 self.monitor.check()
                 full = self.full and volume not in resumed  # only a full backup was resumed
-                plan = backup_plan.start(cluster, repository, waiting[0], full=full)
+                plan = backup_plan.start(session, repository, waiting[0], full=full)
                 del waiting[0]
                 made.append(_result(self._write(plan), began, resumed=volume in resumed))
                 began = time.monotonic()
         return tuple(made)
 
     def _exclusive(self, *volumes: str) -> contextlib.AbstractContextManager[None]:
-        cluster = self.session.cluster
-        return _exclusive(self.repository, {cluster.get(v).uuid.hex(): v for v in volumes})
+        session = self.session
+        return _exclusive(
+            self.repository, {namespace.get(session, v).uuid.hex(): v for v in volumes}
+        )
 
     def _resume(self, volume: str) -> bool:
-        cluster = self.session.cluster
-        plan = backup_plan.interrupted(cluster, self.repository, volume, full=self.full)
+        session = self.session
+        plan = backup_plan.interrupted(session, self.repository, volume, full=self.full)
         if plan is not None:
             self._write(plan, resumed=True)
         return plan is not None
 
     def _write(self, plan: Plan, *, resumed: bool = False) -> Backup:
-        cluster, repository, monitor = self.session.cluster, self.repository, self.monitor
+        session, repository, monitor = self.session, self.repository, self.monitor
         timeout_s = float(STORE_TIMEOUT)
         with (
             self.session.core() as core,
@@ -91,20 +95,22 @@ class Job:
             if resumed:
                 then = ", then backing up the current state" if plan.taken else ""
                 monitor.notify(f"resuming interrupted backup {plan.id}{then}")
-            snapshot = cluster.get(plan.snapshot)
+            snapshot = namespace.get(session, plan.snapshot)
             if snapshot.may_be_torn:
                 monitor.notify(torn_warning(plan.snapshot))
-            if (placed := volume_pools.placement_of(cluster, snapshot)) is not None:
+            if (placed := volume_pools.placement_of(session, snapshot)) is not None:
                 placement.write(repository, plan.id, placed)
-            origin = next_origin(repository.backups(), plan, cluster.status().cluster_uuid)
-            changed = backup_plan.changes(cluster, repository, plan, opened)
+            origin = next_origin(
+                repository.backups(), plan, session.call(cl.ClusterStatusRequest()).cluster_uuid
+            )
+            changed = backup_plan.changes(session, repository, plan, opened)
             writer = Writer(
                 repository, plan, opened,
                 streams=self.streams, rate=self.rate, sleep=monitor.sleep, origin=origin,
             )  # fmt: skip
             backup = writer.run(changed, lambda n: monitor.report("backup", n, 100, "percent"))
         if plan.taken:
-            backup_plan.delete_older(cluster, repository, plan)
+            backup_plan.delete_older(session, repository, plan)
         return backup
 
 

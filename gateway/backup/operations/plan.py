@@ -10,40 +10,42 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
-from gateway.api.snapshots import find
 from gateway.backup.history import position
 from gateway.backup.layout import Range, union
 from gateway.backup.repository import Plan, Repository, new_id
 from gateway.errors import BusyError, CopygateError, NotFoundError, StorageError
+from gateway.proto import nameserver2_pb2 as ns
+from gateway.volumes import namespace, snapshots
 from gateway.volumes.names import MARK
+from gateway.volumes.snapshots import find
 
 if TYPE_CHECKING:
-    from gateway.api.cluster import Cluster
-    from gateway.client.mds import Snapshot
+    from gateway.base.session import Session
     from gateway.core import Volume
+    from gateway.records import Snapshot
 
 
 def begin(
-    cluster: Cluster, repository: Repository, path: str, *, full: bool = False
+    session: Session, repository: Repository, path: str, *, full: bool = False
 ) -> tuple[Plan, bool]:
     """Begins a backup of "/volume", for which a snapshot is taken, or of "/volume@name"; or goes on
     with one that was interrupted, then it is True. A `full` backup has no base."""
-    plan = interrupted(cluster, repository, path, full=full)
+    plan = interrupted(session, repository, path, full=full)
     if plan is not None:
         return plan, True
     if MARK in path:
-        plan = _plan(cluster, find(cluster, path), new_id(datetime.now(UTC)), taken=False)
-        return start(cluster, repository, plan, full=full), False
-    with new_snapshots(cluster, repository, [path]) as waiting:
-        plan = start(cluster, repository, waiting[0], full=full)
+        plan = _plan(session, find(session, path), new_id(datetime.now(UTC)), taken=False)
+        return start(session, repository, plan, full=full), False
+    with new_snapshots(session, repository, [path]) as waiting:
+        plan = start(session, repository, waiting[0], full=full)
         waiting.clear()
     return plan, False
 
 
-def interrupted(cluster: Cluster, repository: Repository, path: str, *, full: bool) -> Plan | None:
+def interrupted(session: Session, repository: Repository, path: str, *, full: bool) -> Plan | None:
     """Takes over the interrupted backup of a volume or snapshot, if there is one."""
     volume = path.rpartition(MARK)[0] or path
-    uuid, snapshots = cluster.get(volume).uuid.hex(), _snapshots(cluster, volume)
+    uuid, snapshots = namespace.get(session, volume).uuid.hex(), _snapshots(session, volume)
     plan = repository.resume(uuid, volume, snapshots, path if MARK in path else None)
     if plan is not None and plan.base and full:
         repository.abandon(plan.id)
@@ -53,7 +55,7 @@ def interrupted(cluster: Cluster, repository: Repository, path: str, *, full: bo
 
 @contextlib.contextmanager
 def new_snapshots(
-    cluster: Cluster, repository: Repository, volumes: Sequence[str]
+    session: Session, repository: Repository, volumes: Sequence[str]
 ) -> Iterator[list[Plan]]:
     """Takes snapshots of the volumes at one moment, and yields a plan for each.
 
@@ -62,18 +64,22 @@ def new_snapshots(
     """
     ids = [new_id(datetime.now(UTC)) for _ in volumes]
     names = [f"{volume}{MARK}{_own(repository)}{ids[0]}" for volume in volumes]
-    taken = cluster.create_snapshots(names) if names[1:] else [cluster.create_snapshot(names[0])]
+    taken = (
+        snapshots.create_group(session, names)
+        if names[1:]
+        else [snapshots.create(session, names[0])]
+    )
     waiting = None
     try:
-        waiting = [_plan(cluster, s, i, taken=True) for s, i in zip(taken, ids, strict=True)]
+        waiting = [_plan(session, s, i, taken=True) for s, i in zip(taken, ids, strict=True)]
         yield waiting
     finally:
         for name in names if waiting is None else [plan.snapshot for plan in waiting]:
             with contextlib.suppress(CopygateError):
-                cluster.delete_snapshot(name)
+                session.call(ns.DeleteSnapShotRequest(fileName=name))
 
 
-def _plan(cluster: Cluster, snapshot: Snapshot, backup: str, *, taken: bool) -> Plan:
+def _plan(session: Session, snapshot: Snapshot, backup: str, *, taken: bool) -> Plan:
     if snapshot.is_pending:
         raise BusyError(
             "the snapshot is pending: it may still receive writes from a client",
@@ -84,7 +90,7 @@ def _plan(cluster: Cluster, snapshot: Snapshot, backup: str, *, taken: bool) -> 
     return Plan(
         id=backup,
         volume=volume,
-        volume_uuid=cluster.get(volume).uuid.hex(),
+        volume_uuid=namespace.get(session, volume).uuid.hex(),
         size=snapshot.size,
         snapshot=snapshot.path,
         snapshot_uuid=snapshot.uuid.hex(),
@@ -97,23 +103,23 @@ def _plan(cluster: Cluster, snapshot: Snapshot, backup: str, *, taken: bool) -> 
     )
 
 
-def start(cluster: Cluster, repository: Repository, plan: Plan, *, full: bool) -> Plan:
+def start(session: Session, repository: Repository, plan: Plan, *, full: bool) -> Plan:
     """Stores the plan at the target, with the best base unless the backup is `full`."""
-    return repository.begin_from(plan, [] if full else _bases(cluster, repository, plan))
+    return repository.begin_from(plan, [] if full else _bases(session, repository, plan))
 
 
-def _bases(cluster: Cluster, repository: Repository, plan: Plan) -> list[str]:
+def _bases(session: Session, repository: Repository, plan: Plan) -> list[str]:
     """Backups of the volume, the best to build on first: the last one whose snapshot is there. From
     others only equal pieces are taken."""
-    snapshots = _snapshots(cluster, plan.volume)
+    snapshots = _snapshots(session, plan.volume)
     found = [b for b in repository.backups() if b.volume_uuid == plan.volume_uuid]
     found.sort(key=lambda b: (_is_since(b, plan, snapshots), position(b)), reverse=True)
     return [backup.id for backup in found]
 
 
-def _snapshots(cluster: Cluster, volume: str) -> dict[str, Snapshot]:
+def _snapshots(session: Session, volume: str) -> dict[str, Snapshot]:
     """By uuid, those that a volume's state can be compared with."""
-    found = cluster.snapshots(volume)
+    found = snapshots.of_volume(session, volume)
     return {s.uuid.hex(): s for s in found if not (s.is_being_deleted or s.is_suspect)}
 
 
@@ -122,7 +128,7 @@ def _is_since(base: Plan, plan: Plan, snapshots: dict[str, Snapshot]) -> bool:
 
 
 def changes(
-    cluster: Cluster, repository: Repository, plan: Plan, snapshot: Volume
+    session: Session, repository: Repository, plan: Plan, snapshot: Volume
 ) -> list[Range] | None:
     """What has changed since the plan's base; None: that cannot be told any more."""
     if not plan.base:
@@ -133,20 +139,20 @@ def changes(
         return None
     if base.snapshot_uuid == plan.snapshot_uuid:
         return []
-    if not _is_since(base, plan, _snapshots(cluster, plan.volume)):
+    if not _is_since(base, plan, _snapshots(session, plan.volume)):
         return None
     found = union(snapshot.changes(base.snapshot_number, plan.size, 0))
     # Its versions may have been forgotten while we asked.
-    return found if _is_since(base, plan, _snapshots(cluster, plan.volume)) else None
+    return found if _is_since(base, plan, _snapshots(session, plan.volume)) else None
 
 
-def delete_older(cluster: Cluster, repository: Repository, plan: Plan) -> None:
+def delete_older(session: Session, repository: Repository, plan: Plan) -> None:
     """Of the snapshots that were taken for backups to this target only the last is needed."""
-    for found in cluster.snapshots(plan.volume):
+    for found in snapshots.of_volume(session, plan.volume):
         ours = found.name.startswith(_own(repository)) and found.number < plan.snapshot_number
         if ours and not found.is_being_deleted:
             with contextlib.suppress(CopygateError):  # protected or read by somebody: next time
-                cluster.delete_snapshot(found.path)
+                session.call(ns.DeleteSnapShotRequest(fileName=found.path))
 
 
 def _own(repository: Repository) -> str:

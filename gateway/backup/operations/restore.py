@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from gateway.backup.operations import restore_lazy
 from gateway.errors import CopygateError, NoSpaceError, NotFoundError, StorageError
+from gateway.volumes import namespace
 from gateway.volumes.names import volume_path
 from gateway.volumes.restore_state import part_path
 
@@ -34,8 +35,8 @@ def restore_whole(
 
     A damaged backup or a full cluster deletes the incomplete volume, if this call created it.
     """
-    cluster, part = session.cluster, part_path(new)
-    is_fresh = cluster.find(part) is None
+    part = part_path(new)
+    is_fresh = namespace.find(session, part) is None
     try:
         return restore_lazy.copy_missing(
             session, source, backup, part, final=volume_path(new),
@@ -45,5 +46,5 @@ def restore_whole(
     except (NoSpaceError, NotFoundError, StorageError):
         if is_fresh:
             with contextlib.suppress(CopygateError):
-                cluster.delete(part, permanent=True)
+                namespace.destroy(session, part)
         raise

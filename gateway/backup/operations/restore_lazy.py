@@ -24,22 +24,24 @@ from gateway.errors import (
     StorageError,
     UnsupportedError,
 )
+from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto.security_pb2 import GetSecurityRequest, SecurityState, UserRecord
+from gateway.records import Volume as VolumeRecord
+from gateway.records import mark
 from gateway.rpc.endpoint import UNIX_PORT, Endpoint, parse_endpoint
 from gateway.rpc.resolve import published
 from gateway.security.identity import ANY, Identity, find
 from gateway.unfinished import RESTORE
+from gateway.volumes import namespace
 from gateway.volumes.names import volume_path
 from gateway.volumes.restore_state import SOURCE
 
 if TYPE_CHECKING:
-    from gateway.api.cluster import Cluster
     from gateway.backup.layout import Piece, Source
     from gateway.backup.repository import Backup
     from gateway.backup.salvage import Salvage
     from gateway.base.progress import Monitor
     from gateway.base.session import Session
-    from gateway.client.mds import Volume as VolumeRecord
     from gateway.core import Volume
 
 POLL_S = 0.2
@@ -90,25 +92,26 @@ def copy_missing(
     """Creates or continues `path` as a clone of the backup, fills it and names it `final`."""
     pieces = source.pieces(backup.id)
     content = Content(source, pieces)
-    cluster = session.cluster
 
     def report(done: int) -> None:
         monitor.report("restore", done, 100, "percent")
 
     with (
         _guarding(session, path, endpoint) as guard,
-        Server(content, path, lambda: _SharedMds(cluster), guard).serving(endpoint) as bound,
+        Server(content, path, lambda: _SharedMds(session), guard).serving(endpoint) as bound,
     ):
         port = UNIX_PORT if bound.is_unix else bound.port
-        volume = cluster.restore_volume(
-            path,
-            backup.size,
-            SOURCE + backup.id,
-            bound.ip,
-            port,
-            pool=pool,
-            unfinished="" if final == path else RESTORE,
+        request = ns.RestoreFileRequest(
+            fileName=path,
+            fileLength=backup.size,
+            source=SOURCE + backup.id,
+            ip=bound.ip,
+            port=port,
+            poolset=pool,
+            unfinished=mark("" if final == path else RESTORE),
         )
+        made = VolumeRecord.of(session.call(request).fileInfo)
+        volume = namespace.in_pool(session, made, path, pool)
         with (
             session.core() as core,
             core.open_volume(path, read_only=True, io_timeout=float(STORE_TIMEOUT)) as opened,
@@ -118,9 +121,10 @@ def copy_missing(
             written = _fill(content, pieces, opened, streams, report, salvage)
         # Renamed first, because a detached volume no longer records its backup.
         if final != path:
-            cluster.rename(path, final, own_id=volume.id)
-        cluster.detach_clone(final, volume.id)
-        while cluster.get(final).is_clone:  # clients that have it open may still read from here
+            namespace.rename(session, path, final, own_id=volume.id)
+        session.call(ns.DetachCloneRequest(fileName=final, fileId=volume.id))
+        # Clients that have it open may still read from here.
+        while namespace.get(session, final).is_clone:
             monitor.sleep(POLL_S)
     return written
 
@@ -172,11 +176,11 @@ def _check_server_identity(session: Session) -> None:
 class _SharedMds:
     """The session's connection, for the server's event loop. gRPC must stay on one loop."""
 
-    def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
+    def __init__(self, session: Session) -> None:
+        self._session = session
 
     async def info(self, path: str) -> VolumeRecord:
-        return await asyncio.to_thread(self._cluster.get, path)
+        return await asyncio.to_thread(namespace.get, self._session, path)
 
     async def close(self) -> None:
         """The session closes the connection."""

@@ -7,22 +7,23 @@ import logging
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from gateway.api.cluster import DEFAULT_POOL
 from gateway.backup.records import Placement
 from gateway.errors import InvalidArgumentError, NotFoundError
+from gateway.volumes import space
+from gateway.volumes.space import DEFAULT_POOL
 
 if TYPE_CHECKING:
-    from gateway.api.cluster import Cluster
     from gateway.base.progress import NoticeCallback
-    from gateway.client.mds import Volume
+    from gateway.base.session import Session
+    from gateway.records import Volume
 
 log = logging.getLogger(__name__)
 
 
-def placement_of(cluster: Cluster, volume: Volume) -> Placement | None:
+def placement_of(session: Session, volume: Volume) -> Placement | None:
     """The pool of a volume and its number of replicas. None: the MDS does not report them."""
     name = volume.pool or DEFAULT_POOL
-    replicas = cluster.pool_replicas().get(name)
+    replicas = space.pool_replicas(session).get(name)
     return Placement(name, replicas) if replicas else None
 
 
@@ -41,7 +42,7 @@ def closest(pools: Mapping[str, int], source: Placement) -> str:
 
 
 def choose(
-    cluster: Cluster,
+    session: Session,
     path: str,
     wanted: str | None,
     source: Placement | None,
@@ -53,12 +54,12 @@ def choose(
     the caller asking for that, a warning goes to `notice`, or else to the log.
     """
     if wanted is not None:
-        check_exists(cluster, wanted)
+        check_exists(session, wanted)
         return wanted
-    pools, warn = cluster.pool_replicas(), notice or log.warning
+    pools, warn = space.pool_replicas(session), notice or log.warning
     if not pools:
         return None
-    staffed = cluster.pools_with_chunkservers()
+    staffed = space.pools_with_chunkservers(session)
     pools = {name: count for name, count in pools.items() if name in staffed} or pools
     if source is None:
         chosen = DEFAULT_POOL if DEFAULT_POOL in pools else max(pools, key=pools.__getitem__)
@@ -81,9 +82,9 @@ def _replicas(count: int) -> str:
     return "1 replica" if count == 1 else f"{count} replicas"
 
 
-def check_exists(cluster: Cluster, pool: str) -> None:
+def check_exists(session: Session, pool: str) -> None:
     """Raises NotFoundError unless the cluster has this pool, or does not report its pools."""
-    pools = cluster.pool_replicas()
+    pools = space.pool_replicas(session)
     if pools and pool not in pools:
         raise NotFoundError(f"there is no pool {pool!r}; available pools: {', '.join(pools)}")
 

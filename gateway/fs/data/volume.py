@@ -6,6 +6,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator, Sequence
 
+from gateway.api.volumes import Volumes
 from gateway.base.session import Session
 from gateway.errors import CopygateError, ExistsError, NotFoundError
 from gateway.fs import layout
@@ -13,6 +14,7 @@ from gateway.fs.data.backend import Bytes
 from gateway.fs.layout import Span
 from gateway.fs.report import volume_of
 from gateway.proto import fs_pb2 as pb
+from gateway.volumes import space
 
 STATUS_STEP = 1 << 30
 OPEN_TIMEOUT_S = 30.0
@@ -20,17 +22,17 @@ OPEN_TIMEOUT_S = 30.0
 
 def create(cluster: Session, system: pb.FileSystem) -> None:
     with contextlib.suppress(ExistsError):
-        cluster.cluster.create(volume_of(system), layout.ADDRESS_MAX, pool=system.pool or None)
+        Volumes(cluster).create(volume_of(system), layout.ADDRESS_MAX, pool=system.pool or None)
 
 
 def destroy(cluster: Session, system: pb.FileSystem) -> None:
     """Raises BusyError while a client has the volume open."""
     path = volume_of(system)
     with contextlib.suppress(NotFoundError):
-        cluster.cluster.delete(path, with_snapshots=True)
-    for found in cluster.cluster.list_deleted():
-        if found.original_path == path and not found.is_being_purged:
-            cluster.cluster.delete(path, permanent=True, volume_id=found.id)
+        Volumes(cluster).delete(path, with_snapshots=True)
+    for found in Volumes(cluster).list_deleted():
+        if found.original_path == path and not found.purging:
+            Volumes(cluster).delete(path, permanent=True, volume_id=found.id)
 
 
 class VolumeBackend:
@@ -74,7 +76,7 @@ class VolumeBackend:
 
     def free_bytes(self) -> int | None:
         with contextlib.suppress(CopygateError):
-            return self._cluster.cluster.free_bytes(self._cluster.cluster.get(self._path).pool)
+            return space.free_bytes(self._cluster, Volumes(self._cluster).get(self._path).pool)
         return None
 
     def close(self) -> None:

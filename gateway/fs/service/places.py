@@ -6,10 +6,12 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from gateway.api.cluster import DEFAULT_POOL
+from gateway.api.volumes import Volumes
 from gateway.base.session import Session
 from gateway.fs.report import volume_of
+from gateway.proto import cluster_pb2 as cl
 from gateway.proto import fs_pb2 as pb
+from gateway.volumes.space import DEFAULT_POOL
 
 HEADROOM_BYTES = 1 << 30
 
@@ -22,7 +24,7 @@ def headroom(size: int) -> int:
 def identify(cluster: Session, system: pb.FileSystem) -> str:
     """The value for FileSystem.place. Empty if the service cannot measure the place."""
     if not system.data:
-        return f"pool {cluster.cluster.get(volume_of(system)).pool or DEFAULT_POOL}"
+        return f"pool {Volumes(cluster).get(volume_of(system)).pool or DEFAULT_POOL}"
     folder = Path(system.data, system.uuid)
     try:
         return f"device {folder.stat().st_dev}" if folder.is_absolute() else ""
@@ -35,7 +37,7 @@ def lacking(cluster: Session, system: pb.FileSystem) -> int:
     if system.data:
         disk = os.statvfs(Path(system.data, system.uuid))
         return max(0, headroom(disk.f_blocks * disk.f_frsize) - disk.f_bavail * disk.f_frsize)
-    pool, status = system.place.removeprefix("pool "), cluster.cluster.status()
+    pool, status = system.place.removeprefix("pool "), cluster.call(cl.ClusterStatusRequest())
     replicas = next((one.replicas for one in status.pools if one.name == pool), status.replicas)
     # The pool's own figure leaves out disks that are offline, so an outage would empty the trash.
     disks = [

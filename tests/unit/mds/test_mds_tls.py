@@ -18,6 +18,7 @@ from gateway.health import health
 from gateway.mds.config import MdsConfig
 from gateway.mds.doors.admission import Admission
 from gateway.mds.server import MdsServer
+from gateway.proto import cluster_pb2 as cl
 from gateway.rpc import acceptor, tls
 from gateway.rpc.service import Peer
 from gateway.security import identity as identities
@@ -221,4 +222,4 @@ def test_remote_address_without_allow_remote_needs_an_identity_and_is_never_open
 def test_unusable_named_identity_is_an_error_for_tcp(tmp_path):
     session = Session(mds_grpc="127.0.0.1:1", identity=str(tmp_path))
     with pytest.raises(ConfigError, match="cannot use the identity"):
-        session.cluster.status()
+        session.call(cl.ClusterStatusRequest())

@@ -1,0 +1,150 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The requests on volumes and directories that several features make."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+
+from gateway.base.session import Session
+from gateway.errors import BusyError, InvalidArgumentError, NotFoundError, UnsupportedError
+from gateway.proto import nameserver2_pb2 as ns
+from gateway.records import PAGE, Volume, check_range, describe_client, mark
+from gateway.rpc.curvebs import RECYCLE_BIN
+from gateway.unfinished import LAZY_RESTORE, explain
+from gateway.volumes.names import volume_path
+
+# What lists a folder must not run for ever in one that contains itself by some defect.
+DEPTH_MAX = 32
+
+
+def entry(session: Session, name: str) -> Volume:
+    """A volume, snapshot or directory. Raises NotFoundError."""
+    info = session.call(ns.GetFileInfoRequest(fileName=name)).fileInfo
+    if info.fileType == ns.INODE_PAGEFILE and not info.HasField("allocatedBytes"):  # CurveBS
+        info.allocatedBytes = session.call(ns.GetAllocatedSizeRequest(fileName=name)).allocatedSize
+    return Volume.of(info)
+
+
+def get(session: Session, name: str) -> Volume:
+    """A volume. Raises NotFoundError; InvalidArgumentError when it is a folder."""
+    volume = entry(session, name)
+    if volume.is_folder:
+        raise InvalidArgumentError(
+            "the path is a directory, not a volume", context={"path": volume_path(name)}
+        )
+    return volume
+
+
+def get_usable(session: Session, name: str) -> Volume:
+    """Like `get`, but raises BusyError if only the operation that creates it may use it."""
+    volume = get(session, name)
+    if volume.unfinished not in ("", LAZY_RESTORE):
+        raise BusyError(explain(volume_path(name), volume.unfinished))
+    return volume
+
+
+def find(session: Session, name: str) -> Volume | None:
+    """A volume, or None."""
+    try:
+        return get(session, name)
+    except NotFoundError:
+        return None
+
+
+def walk(
+    session: Session, folder: str, *, recursive: bool = False, after: str = "", depth: int = 0
+) -> Iterator[tuple[str, Volume]]:
+    """What a folder has, behind the name ``after``, page by page; each folder before what is in
+    it."""
+    more = True
+    while more:
+        page = session.call(ns.ListDirRequest(fileName=folder, after=after, limit=PAGE))
+        more = bool(after := page.next)
+        for item in map(Volume.of, page.fileInfo):
+            path = f"{folder.rstrip('/')}/{item.name}"
+            yield path, item
+            if recursive and item.is_folder and depth < DEPTH_MAX:
+                with contextlib.suppress(NotFoundError):  # deleted since it was listed
+                    yield from walk(session, path, recursive=True, depth=depth + 1)
+
+
+def clients(session: Session, name: str, *, writers: bool = False) -> list[str]:
+    """Who has a volume open. `writers` omits readers, except on CurveBS and an older MDS."""
+    reply = session.call(ns.FindFileMountPointRequest(fileName=name, writers=writers or None))
+    return [describe_client(client) for client in reply.clientInfo]
+
+
+def create(
+    session: Session,
+    name: str,
+    size: int,
+    *,
+    stripe: tuple[int, int] = (0, 0),
+    pool: str | None = None,
+    unfinished: str = "",
+) -> Volume:
+    """Creates a volume. `stripe` is the unit and count; `unfinished` names an operation."""
+    check_range("size", size)
+    request = ns.CreateFileRequest(
+        fileName=name,
+        fileType=ns.INODE_PAGEFILE,
+        fileLength=size,
+        poolset=pool,
+        unfinished=mark(unfinished),
+    )
+    request.stripeUnit, request.stripeCount = stripe
+    return _created(session, request)
+
+
+def create_directory(session: Session, name: str) -> Volume:
+    """Creates a directory in an existing one."""
+    return _created(session, ns.CreateFileRequest(fileName=name, fileType=ns.INODE_DIRECTORY))
+
+
+def _created(session: Session, request: ns.CreateFileRequest) -> Volume:
+    if (reply := session.call(request)).HasField("fileInfo"):
+        return Volume.of(reply.fileInfo)
+    return entry(session, request.fileName)  # CurveBS
+
+
+def clone(session: Session, snapshot: str, name: str, *, pool: str | None = None) -> Volume:
+    """Creates a volume with the content of a snapshot, by default in the same pool."""
+    reply = session.call(ns.CloneFileRequest(fileName=snapshot, newFileName=name, poolset=pool))
+    return in_pool(session, Volume.of(reply.fileInfo), name, pool)
+
+
+def in_pool(session: Session, made: Volume, name: str, pool: str | None) -> Volume:
+    """Deletes a new volume again if an MDS of an earlier release has ignored its pool."""
+    if pool and made.pool != pool:
+        destroy(session, name)
+        raise UnsupportedError(
+            f"the metadata server is too old to create this volume in pool {pool}",
+            hint=f"upgrade the metadata server, or use --pool {made.pool}",
+        )
+    return made
+
+
+def rename(session: Session, old: str, new: str, *, own_id: int | None = None) -> None:
+    """Gives a volume a free name. An unfinished volume requires its ID, and loses its mark."""
+    session.call(ns.RenameFileRequest(oldFileName=old, newFileName=new, oldFileID=own_id))
+
+
+def destroy(session: Session, name: str, *, with_snapshots: bool = False) -> None:
+    """Deletes a volume permanently, or an empty directory."""
+    found = entry(session, name)
+    session.call(ns.DeleteFileRequest(fileName=name, withSnapshots=with_snapshots))
+    if not found.is_folder:
+        purge(session, volume_path(name), found.id)
+
+
+def purge(session: Session, path: str, volume_id: int) -> None:
+    """Removes a volume that was deleted at `path` from the recycle bin."""
+    for name, item in walk(session, f"/{RECYCLE_BIN}"):
+        if (item.original_path, item.id) == (path, volume_id):
+            session.call(ns.DeleteFileRequest(fileName=name, forceDelete=True))
+            return
+    raise NotFoundError(
+        f"no volume with ID {volume_id} was deleted at {path}",
+        hint="see: copygate volume list --deleted",
+    )

@@ -1,0 +1,64 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The replicas and the space of pools."""
+
+from __future__ import annotations
+
+import contextlib
+
+from gateway.base.session import Session
+from gateway.errors import UnsupportedError
+from gateway.proto import cluster_pb2 as cl
+
+DEFAULT_POOL = "default"
+
+
+def pool_replicas(session: Session) -> dict[str, int]:
+    """The number of replicas of each pool. Empty for CurveBS, which does not tell."""
+    with contextlib.suppress(UnsupportedError):
+        return {
+            pool.name: pool.replicas
+            for pool in session.call(cl.GetTopologyRequest()).topology.pools
+        }
+    return {}
+
+
+def pools_with_chunkservers(session: Session) -> set[str]:
+    """The pools that have a chunkserver that is not being retired."""
+    return {
+        s.pool or DEFAULT_POOL
+        for s in session.call(cl.ClusterStatusRequest()).chunkservers
+        if not s.retiring
+    }
+
+
+def _space(session: Session, pool: str | None) -> tuple[int | None, int | None]:
+    """The capacity and the free space of a pool, as `capacity_bytes` and `free_bytes`."""
+    name = pool or DEFAULT_POOL
+    try:
+        status = session.call(cl.ClusterStatusRequest())
+    except UnsupportedError:
+        return None, None
+    servers = [s for s in status.chunkservers if (s.pool or DEFAULT_POOL) == name]
+    online = [server for server in servers if server.online]
+    # After a start of the MDS, a chunkserver is unstable until it has reported its space.
+    expected = [s for s in servers if s.online or s.state == s.UNSTABLE]
+    is_known = all(server.HasField("space") for server in expected)
+    report = next((report for report in status.pools if report.name == name), None)
+    if report is not None:
+        return report.usable_bytes, report.free_bytes if is_known else None
+    # An MDS of an earlier release does not report pools.
+    replicas = pool_replicas(session).get(name) or max(1, status.replicas)
+    free = sum(server.space.room_bytes for server in online) // replicas
+    return sum(s.capacity_bytes for s in servers) // replicas, free if is_known else None
+
+
+def capacity_bytes(session: Session, pool: str | None = None) -> int | None:
+    """How much of volumes the disks of a pool hold when they are empty; None: CurveBS does not
+    tell."""
+    return _space(session, pool)[0]
+
+
+def free_bytes(session: Session, pool: str | None = None) -> int | None:
+    """How much more of volumes the disks of a pool hold that are online; None: not all of them
+    have told, or CurveBS, which does not."""
+    return _space(session, pool)[1]
