@@ -21,10 +21,12 @@ from gateway.cli.daemons import (
     REPLICAS,
     metrics_endpoint,
 )
+from gateway.cli.nbd_tls import tls_options
 from gateway.cli.nbdkit import plugin_options
 from gateway.cli.up_ready import tell
 from gateway.daemon.lifecycle import Stopper, run_daemon
 from gateway.nbd.nbdkit import parse_nbd
+from gateway.nbd.tls import Tls
 from gateway.standalone.plan import Plan, claim, default_folder, parse_volume
 from gateway.standalone.servers import FORM_TIMEOUT_S, start
 
@@ -53,6 +55,7 @@ async def run(app: App, plan: Plan, stopper: Stopper) -> None:
     "--nbd", metavar="unix:PATH|tcp:HOST:PORT|none",
     help="Address of the NBD server (default: unix:DATA/nbd.sock).",
 )  # fmt: skip
+@tls_options("nbd-")
 @click.option(
     "--iscsi", metavar="[ADDRESS:PORT]", is_flag=False, flag_value="",
     help="Also export the volumes over iSCSI. The first volume uses this portal (default: "
@@ -127,6 +130,9 @@ def up(
     metrics: str | None,
     group: str | None,
     fs_listen: str | None = None,
+    nbd_tls: bool = False,
+    nbd_tls_certificates: Path | None = None,
+    nbd_tls_psk: Path | None = None,
 ) -> None:
     """Run a single-machine cluster and serve its volumes.
 
@@ -144,8 +150,9 @@ def up(
     copygate up --volume vol1:10G --replicas 3
     """
     setup_log(app.log_level)
+    tls = Tls.chosen(app, nbd_tls, nbd_tls_certificates, nbd_tls_psk, prefix="nbd-", plugin=plugin)
     if nbd not in (None, "none"):  # in a plan, an empty address would select the default
-        parse_nbd(nbd, "--nbd", allow_remote=allow_remote)
+        parse_nbd(nbd, "--nbd", allow_remote=allow_remote or tls is not None)
     plan = Plan(
         folder=data or default_folder(),
         volumes=tuple(map(parse_volume, volume)),
@@ -168,6 +175,7 @@ def up(
         group=group,
         metrics=metrics_endpoint(metrics),
         fs_listen=fs_listen,
+        nbd_tls=tls,
     )
     with claim(plan, app.identity) as claimed:
         run_daemon(lambda stopper: run(app, claimed, stopper))

@@ -47,7 +47,9 @@ def tell(ready: dict[str, Any]) -> None:
         click.echo(f"  warning      any initiator can log in at {portal} without a secret")
     if ready["nbd"] and not uris:
         click.echo(f"  NBD          {ready['nbd_of_name']}  (copygate volume create NAME SIZE)")
-    if uris:
+    if (ready["nbd"] or "").startswith("nbds"):
+        click.echo("NBD clients need TLS credentials; see docs/nbd.md.")
+    elif uris:
         click.echo("Try:")
         click.echo(f"  URI={shlex.quote(uris[0])}")
         click.echo('  fio --name=t --ioengine=nbd --uri="$URI" --rw=randread --bs=4k --iodepth=32')

@@ -27,148 +27,40 @@ from gateway.textfile import read_text
 ENV_PREFIX = "COPYGATE"
 MAX_FILE_BYTES = 1 << 20
 
-# Table -> key -> the type of its value. "size" is a number of bytes or text such as "10G".
-SCHEMA: Mapping[str, Mapping[str, str]] = {
-    "client": {
-        "mds": "addresses",
-        "mds_grpc": "addresses",
-        "owner": "text",
-        "root_password_file": "text",
-        "identity": "text",
-        "log_level": "text",
-        "json": "boolean",
-    },
-    "up": {
-        "data": "text",
-        "volume": "list",
-        "nbd": "text",
-        "iscsi": "text",
-        "run_dir": "text",
-        "read_only": "boolean",
-        "plugin": "text",
-        "mds_listen": "text",
-        "grpc_listen": "text",
-        "chunkserver_listen": "text",
-        "fs_listen": "text",
-        "threads": "integer",
-        "timeout": "timeout",
-        "replicas": "integer",
-        "wal_size": "size",
-        "backlog": "text",
-        "chunk_cache": "size",
-        "scrub_rate": "size",
-        "allow_remote": "boolean",
-        "metrics": "text",
-        "group": "text",
-    },
-    "mds": {
-        "data": "text",
-        "listen": "text",
-        "grpc_listen": "text",
-        "advertise": "text",
-        "replicas": "integer",
-        "copysets": "integer",
-        "keep_deleted": "text",
-        "etcd": "addresses",
-        "etcd_prefix": "text",
-        "etcd_ca": "text",
-        "etcd_cert": "text",
-        "etcd_key": "text",
-        "etcd_user": "text",
-        "etcd_password_file": "text",
-        "etcd_discovery": "boolean",
-        "leader_lease": "integer",
-        "unstable_after": "text",
-        "offline_after": "text",
-        "allow_remote": "boolean",
-        "metrics": "text",
-        "group": "text",
-    },
-    "chunkserver": {
-        "data": "text",
-        "listen": "text",
-        "advertise": "text",
-        "pool": "text",
-        "server": "text",
-        "zone": "text",
-        "wal_size": "size",
-        "backlog": "text",
-        "chunk_cache": "size",
-        "memory": "size",
-        "reserve": "size",
-        "inflight_max": "integer",
-        "scrub_rate": "size",
-        "scrub_period": "text",
-        "copy_rate": "size",
-        "backend": "text",
-        "allow_remote": "boolean",
-        "metrics": "text",
-        "group": "text",
-    },
-    "nbd": {
-        "listen": "text",
-        "read_only": "boolean",
-        "default": "text",
-        "shared": "boolean",
-        "tls": "boolean",
-        "tls_certificates": "text",
-        "tls_psk": "text",
-        "audit_log": "text",
-        "plugin": "text",
-        "threads": "integer",
-        "timeout": "timeout",
-        "allow_remote": "boolean",
-        "metrics": "text",
-        "group": "text",
-    },
-    "fs": {
-        "data": "text",
-        "listen": "text",
-        "advertise": "text",
-        "etcd": "addresses",
-        "etcd_prefix": "text",
-        "etcd_ca": "text",
-        "etcd_cert": "text",
-        "etcd_key": "text",
-        "etcd_user": "text",
-        "etcd_password_file": "text",
-        "etcd_discovery": "boolean",
-        "lease": "text",
-        "allow_remote": "boolean",
-        "metrics": "text",
-        "group": "text",
-    },
-    "backup": {
-        "target": "text",
-        "volumes": "list",
-        "groups": "groups",
-        "all_volumes": "boolean",
-        "exclude": "list",
-        "key_file": "text",
-        "endpoint": "text",
-        "region": "text",
-        "keep": "text",
-        "keep_last": "integer",
-        "streams": "integer",
-        "rate": "size",
-        "metrics_file": "text",
-        "max_age": "text",
-    },
-    "replicate": {
-        "to": "addresses",
-        "to_identity": "text",
-        "every": "text",
-        "pool": "text",
-        "keep": "text",
-        "rate": "size",
-    },
-    "iscsi": {
-        "gateway": "text",
-        "metrics": "text",
-        "run_dir": "text",
-        "timeout": "timeout",
-    },
+_KEYS = {
+    "client": "mds mds_grpc owner root_password_file identity log_level json",
+    "up": "data volume nbd nbd_tls nbd_tls_certificates nbd_tls_psk iscsi run_dir read_only "
+    "plugin mds_listen grpc_listen chunkserver_listen fs_listen threads timeout replicas "
+    "wal_size backlog chunk_cache scrub_rate allow_remote metrics group",
+    "mds": "data listen grpc_listen advertise replicas copysets keep_deleted etcd etcd_prefix "
+    "etcd_ca etcd_cert etcd_key etcd_user etcd_password_file etcd_discovery leader_lease "
+    "unstable_after offline_after allow_remote metrics group",
+    "chunkserver": "data listen advertise pool server zone wal_size backlog chunk_cache memory "
+    "reserve inflight_max scrub_rate scrub_period copy_rate backend allow_remote metrics group",
+    "nbd": "listen read_only default shared tls tls_certificates tls_psk audit_log plugin "
+    "threads timeout allow_remote metrics group",
+    "fs": "data listen advertise etcd etcd_prefix etcd_ca etcd_cert etcd_key etcd_user "
+    "etcd_password_file etcd_discovery lease allow_remote metrics group",
+    "backup": "target volumes groups all_volumes exclude key_file endpoint region keep "
+    "keep_last streams rate metrics_file max_age",
+    "replicate": "to to_identity every pool keep rate",
+    "iscsi": "gateway metrics run_dir timeout",
 }
+# A key has the same type in every table. "size" is a number of bytes or text such as "10G".
+_NOT_TEXT = {
+    "addresses": "mds mds_grpc etcd to",
+    "boolean": "json nbd_tls read_only allow_remote etcd_discovery shared tls all_volumes",
+    "groups": "groups",
+    "integer": "threads replicas copysets leader_lease inflight_max keep_last streams",
+    "list": "volume volumes exclude",
+    "size": "wal_size chunk_cache scrub_rate memory reserve copy_rate rate",
+    "timeout": "timeout",
+}
+_TYPES = {key: kind for kind, keys in _NOT_TEXT.items() for key in keys.split()}
+SCHEMA: Mapping[str, Mapping[str, str]] = {
+    table: {key: _TYPES.get(key, "text") for key in keys.split()} for table, keys in _KEYS.items()
+}
+"""Table -> key -> the type of its value."""
 
 SUBCOMMANDS: Mapping[str, str] = {"nbd": "serve", "iscsi": "serve", "fs": "serve", "backup": "run"}
 """These tables apply to one subcommand of the command with their name."""

@@ -54,6 +54,25 @@ def start_server(
     )
 
 
+async def start_relay(
+    session: Session,
+    export: Export,
+    public: socket.socket,
+    tls: Tls,
+    stack: contextlib.AsyncExitStack,
+    *,
+    log_level: str,
+) -> socket.socket:
+    """Serves TLS at `public` until `stack` is closed. Returns the socket for `start_server`."""
+    sockets = Sockets.behind(public)
+    relay = RelayProcess(session, export, sockets, tls, log_level=log_level)
+    await stack.enter_async_context(relay)
+    if tls.kind == "cluster":
+        renewing = _renew(identities.Identity(Path(tls.path)), session)
+        stack.push_async_callback(background.stop, background.start(renewing, "the renewal"))
+    return stack.enter_context(sockets.private)
+
+
 async def _upgraded(
     server: Server,
     sock: socket.socket,

@@ -13,6 +13,7 @@ from gateway.chunkserver.access import choose_identity, option_of
 from gateway.daemon.folder import exclusive, make_folder
 from gateway.errors import ConfigError, InvalidArgumentError
 from gateway.nbd.nbdkit import parse_nbd
+from gateway.nbd.tls import Tls
 from gateway.rpc.endpoint import Endpoint, parse_endpoint, parse_listen
 from gateway.security.identity import Identity
 from gateway.standalone import chunkservers
@@ -49,6 +50,7 @@ class Plan:
     identity: Identity | None = None
     """Of the servers. `claim` finds it if they listen on TCP."""
     fs_listen: str | None = None
+    nbd_tls: Tls | None = None
 
     @property
     def listeners(self) -> dict[str, str]:
@@ -98,7 +100,7 @@ def claim(plan: Plan, named_identity: str | None = None) -> Iterator[Plan]:
         _check_fs_listen(plan, identity)
     portal = None if plan.iscsi is None else _check_iscsi(plan.iscsi, plan.allow_remote)
     if plan.nbd:
-        parse_nbd(plan.nbd, "--nbd", allow_remote=plan.allow_remote)
+        parse_nbd(plan.nbd, "--nbd", allow_remote=plan.allow_remote or plan.nbd_tls is not None)
     with exclusive(make_folder(folder, "the data directory"), "the data directory"):
         yield replace(plan, folder=folder, iscsi=portal, identity=identity)
 

@@ -6,6 +6,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING
 
 from gateway.base.results import NOT_IN_JSON
@@ -71,18 +72,19 @@ class Ready:
 def describe(plan: Plan, mds: MdsServer, disks: list[Disk], endpoint: Endpoint | None) -> Ready:
     """Describes the servers. The caller adds `iscsi`, `nbdkit_pid` and `seconds`."""
     names = [name.lstrip("/") for name, _ in plan.volumes]
+    uri = partial(nbd_uri, tls=plan.nbd_tls is not None)
     return Ready(
         data=str(plan.folder),
         mds=mds.address,
         mds_grpc=mds.grpc_address,
-        tcp=tuple(_over_tcp(plan, mds, disks, endpoint)),
+        tcp=tuple(_over_tcp(plan, mds, disks, None if plan.nbd_tls else endpoint)),
         group=plan.group,
         replicas=mds.replicas,
         chunkserver=disks[0].address,
         chunkservers=tuple(disks),
-        nbd=nbd_uri(endpoint) if endpoint else None,
-        nbd_of_name=nbd_uri(endpoint, "NAME") if endpoint else None,
-        volumes={name: nbd_uri(endpoint, name) if endpoint else None for name in names},
+        nbd=uri(endpoint) if endpoint else None,
+        nbd_of_name=uri(endpoint, "NAME") if endpoint else None,
+        volumes={name: uri(endpoint, name) if endpoint else None for name in names},
         iscsi=None,
         read_only=plan.read_only,
         plugin=plan.plugin,

@@ -90,9 +90,13 @@ async def start(session: Session, plan: Plan, stack: contextlib.AsyncExitStack) 
     file_service.start()
     nbdkit_pid = None
     if sock is not None and plan.plugin is None:
-        from gateway.nbd.host import start_server  # noqa: PLC0415 - the compiled part
+        from gateway.nbd.host import start_relay, start_server  # noqa: PLC0415 - the compiled part
 
         export = _export(local, plan, None)
+        if plan.nbd_tls is not None:
+            sock = await start_relay(
+                local, export, sock, plan.nbd_tls, stack, log_level=plan.log_level
+            )
         server = start_server(local, export, sock, log_level=plan.log_level, home=disks[0].home)
         stack.push_async_callback(asyncio.to_thread, server.stop)
         mds.page.add("nbd", partial(asyncio.to_thread, server.metrics))
@@ -179,7 +183,7 @@ def _nbd_endpoint(plan: Plan, sockets: RunFolder) -> Endpoint:
     """Where --nbd says, else in the data folder; beside the other sockets if that is for its user
     alone, or its path too long."""
     if plan.nbd:
-        return parse_nbd(plan.nbd, "--nbd", allow_remote=plan.allow_remote)
+        return parse_nbd(plan.nbd, "--nbd", allow_remote=True)  # `claim` has checked it
     path = plan.folder / "nbd.sock"
     if plan.group is not None or len(os.fsencode(path)) > UNIX_PATH_MAX:
         return sockets.endpoint("nbd")
