@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from gateway.base.progress import Monitor
 from gateway.cli import fs_backup, fs_mount, fs_serve, fs_trash
 from gateway.cli.app import PERIOD, SIZE, App, pairs, pass_app, table
 from gateway.cli.fs_options import OrNone, place_options, printable
@@ -19,6 +18,7 @@ if TYPE_CHECKING:
     from gateway.fs.check import Checked
     from gateway.fs.manage import Place
     from gateway.fs.report import FileSystemInfo
+    from gateway.library.filesystems import FileSystems
 
 # ruff: noqa: PLC0415 - the help of other commands must not wait for the file system's modules
 
@@ -59,10 +59,8 @@ def create(app: App, *, name: str, place: Place, capacity: int | None, trash: in
 
     Its root directory belongs to the user who runs the command.
     """
-    from gateway.fs import manage
-
-    trash_s = manage.TRASH_S if trash is None else trash
-    made = manage.create(app, name, place, capacity=capacity or 0, trash_s=trash_s)
+    kept = "1d" if trash is None else trash
+    made = _library(app).create(name, capacity=capacity or 0, trash=kept, **vars(place))
     app.emit(made, lambda: click.echo(f"created the file system {name} with data in {made.data}"))
 
 
@@ -70,9 +68,7 @@ def create(app: App, *, name: str, place: Place, capacity: int | None, trash: in
 @pass_app
 def list_file_systems(app: App) -> None:
     """List the file systems."""
-    from gateway.fs import manage
-
-    found = manage.list_all(app)
+    found = _library(app).list()
     columns = ["name", "state", ">files", ">live", ">capacity", ">mounts", "data"]
     rows = (
         [f.name, f.state, f.files, format_size(f.live_bytes), _limit(f), len(f.mounts), f.data]
@@ -86,9 +82,7 @@ def list_file_systems(app: App) -> None:
 @pass_app
 def info(app: App, *, name: str) -> None:
     """Show a file system's settings, space and mounts."""
-    from gateway.fs import manage
-
-    found = manage.info(app, name)
+    found = _library(app).get(name)
     app.emit(found, lambda: _show(found))
 
 
@@ -102,11 +96,9 @@ def set_options(app: App, *, name: str, capacity: int | None, trash: int | None)
 
     A shorter time or a lower capacity also applies to the files that are in the trash.
     """
-    from gateway.fs import manage
-
     if capacity is None and trash is None:
         raise click.UsageError("give --capacity or --trash", click.get_current_context())
-    found = manage.configure(app, name, capacity=capacity, trash_s=trash)
+    found = _library(app).set(name, capacity=capacity, trash=trash)
     app.emit(found, lambda: _show(found))
 
 
@@ -125,14 +117,12 @@ def delete(app: App, *, name: str, yes: bool, dry_run: bool, force: bool, keep_d
 
     This cannot be undone. After an interruption, run the command again.
     """
-    from gateway.fs import manage
-
-    found = manage.info(app, name)
+    found = _library(app).get(name)
     what = f"the file system {name} ({found.files} files, {format_size(found.live_bytes)})"
     if not dry_run:
         if not yes:
             app.confirm(f"Delete {what}?")
-        manage.delete(app, name, force=force, keep_data=keep_data)
+        _library(app).delete(name, force=force, keep_data=keep_data)
     text = f"{'would delete' if dry_run else 'deleted'} {what}"
     app.emit({"file_system": found, "dry_run": dry_run}, lambda: click.echo(text))
 
@@ -148,12 +138,16 @@ def check(app: App, *, name: str, deep: bool, dry_run: bool) -> int:
     The file system can stay in use. The exit status is 10 if a file is damaged or the metadata is
     inconsistent.
     """
-    from gateway.fs.check import check as run
-
     with progress_bar(app) as bar:
-        checked = run(app, name, deep=deep, dry_run=dry_run, monitor=Monitor(bar))
+        checked = _library(app).check(name, deep=deep, dry_run=dry_run, progress=bar)
     app.emit(checked, lambda: _show_check(checked))
     return 0 if checked.ok else StorageError.exit_code
+
+
+def _library(app: App) -> FileSystems:
+    from gateway.library.filesystems import FileSystems
+
+    return FileSystems(app)
 
 
 def _limit(found: FileSystemInfo) -> str:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Creates, lists, changes and deletes file systems. Each function can be repeated."""
+"""The steps of creating and deleting file systems. Each can be repeated."""
 
 from __future__ import annotations
 
@@ -20,12 +20,10 @@ from gateway.errors import (
 )
 from gateway.fs import registry
 from gateway.fs.data import volume
-from gateway.fs.layout import BLOCK
-from gateway.fs.link import PATIENCE_S, START_HINT, BlockingLink, NoServiceError
+from gateway.fs.link import PATIENCE_S, START_HINT, BlockingLink
 from gateway.fs.report import FileSystemInfo, info_of
 from gateway.proto import fs_pb2 as pb
 
-TRASH_S = 86_400
 RELEASE_TIMEOUT_S = 30.0
 """The data volume can stay open for this long after a mount was killed."""
 
@@ -56,16 +54,6 @@ class Place:
         if (self.endpoint or self.region) and not system.region:
             raise InvalidArgumentError("an endpoint or a region requires data in s3://BUCKET")
         return system
-
-
-def create(
-    cluster: Session, name: str, place: Place, *, capacity: int = 0, trash_s: int = TRASH_S
-) -> FileSystemInfo:
-    """The root directory belongs to the calling user. Raises ExistsError."""
-    wanted = place.record(name)
-    wanted.capacity, wanted.trash_s = _checked_capacity(capacity), trash_s
-    with creating(cluster, wanted) as (link, system):
-        return activate(link, system)
 
 
 @contextlib.contextmanager
@@ -100,29 +88,6 @@ def activate(link: BlockingLink, system: pb.FileSystem) -> FileSystemInfo:
     return info_of(link.call(configure=request).descriptions[0])
 
 
-def list_all(cluster: Session) -> list[FileSystemInfo]:
-    with contextlib.suppress(NoServiceError), BlockingLink(cluster, "") as link:
-        return [info_of(one) for one in link.call(list_file_systems=pb.Empty()).descriptions]
-    return []
-
-
-def info(cluster: Session, name: str) -> FileSystemInfo:
-    with open_link(cluster, name) as link:
-        return info_of(link.describe())
-
-
-def configure(
-    cluster: Session, name: str, *, capacity: int | None = None, trash_s: int | None = None
-) -> FileSystemInfo:
-    """Changes what is not None. A capacity of 0 removes the limit, and a time of 0 the trash."""
-    given = {"capacity": capacity and _checked_capacity(capacity), "trash_s": trash_s}
-    with open_link(cluster, name) as link:
-        values = pb.FileSystem(uuid=link.describe().file_system.uuid)
-        values.capacity, values.trash_s = given["capacity"] or 0, trash_s or 0
-        fields = [field for field, value in given.items() if value is not None]
-        return info_of(link.call(configure={"values": values, "fields": fields}).descriptions[0])
-
-
 def delete(cluster: Session, name: str, *, force: bool = False, keep_data: bool = False) -> None:
     """Destroys a file system. Raises BusyError if it is mounted, unless `force` is set."""
     with open_link(cluster, name) as link:
@@ -141,14 +106,6 @@ def open_link(cluster: Session, name: str) -> BlockingLink:
     """A link for a named file system. Raises InvalidArgumentError for a bad or empty name."""
     registry.directory_of(name)
     return BlockingLink(cluster, name)
-
-
-def _checked_capacity(capacity: int) -> int:
-    if capacity and not BLOCK <= capacity < 1 << 62:
-        raise InvalidArgumentError(
-            f"{capacity} bytes is not a possible capacity", hint="give a size such as 100G"
-        )
-    return capacity
 
 
 def _await_service(cluster: Session, name: str) -> None:

@@ -23,6 +23,7 @@ from gateway.api.volumes import Volumes
 from gateway.base.progress import NoticeCallback, ProgressCallback
 from gateway.base.session import Session
 from gateway.health import health
+from gateway.library.filesystems import FileSystems
 
 
 class Connection:
@@ -34,6 +35,7 @@ class Connection:
         self.volumes = Volumes(session)
         self.snapshots = Snapshots(session)
         self.clones = Clones(session)
+        self.filesystems = FileSystems(session)
         self.images = Images(session)
         self.pools = Pools(session)
         self.limits = Limits(session)

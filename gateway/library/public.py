@@ -46,8 +46,10 @@ from gateway.errors import (
     UnavailableError,
     UnsupportedError,
 )
+from gateway.fs.report import FileSystemInfo
 from gateway.health.status import Pool, Status
 from gateway.library.connection import Connection, connect
+from gateway.library.filesystems import FileSystems
 from gateway.transfer.move_result import MoveResult
 
 __all__ = [
@@ -76,6 +78,8 @@ __all__ = [
     "ExportedBackup",
     "Exports",
     "FencedError",
+    "FileSystemInfo",
+    "FileSystems",
     "FlattenResult",
     "ImageCopy",
     "Images",

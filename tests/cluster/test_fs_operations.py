@@ -21,9 +21,10 @@ from support.waiting import LIMIT_S, wait_until
 from gateway.api import system_files
 from gateway.base import loop
 from gateway.errors import BusyError, FencedError, UnavailableError
-from gateway.fs import layout, manage, registry, witness
+from gateway.fs import layout, registry, witness
 from gateway.fs.link import Link
 from gateway.health import health
+from gateway.library.filesystems import FileSystems
 from gateway.proto import fs_pb2 as pb
 
 
@@ -70,7 +71,7 @@ def connect(cluster):
 
 
 def create(cluster):
-    manage.create(cluster, "shared", manage.Place())
+    FileSystems(cluster).create("shared")
 
 
 def copy(shares, service, name):

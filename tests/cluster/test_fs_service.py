@@ -19,8 +19,8 @@ from support.waiting import LIMIT_S, wait_until
 from gateway.base import loop
 from gateway.base.session import Session
 from gateway.errors import AccessError, FencedError
-from gateway.fs import manage
 from gateway.fs.link import Link
+from gateway.library.filesystems import FileSystems
 from gateway.proto import fs_pb2 as pb
 
 pytestmark = needs_fuse
@@ -95,7 +95,9 @@ def test_a_mount_without_its_lease_returns_errors(shares):
         shares.mounts[there].send_signal(signal.SIGSTOP)
         try:  # A child process would close the descriptor, and wait for the stopped mount.
             (here / "file").unlink()
-            wait_until(lambda: not manage.info(cluster, "shared").reclaimable_bytes, interval=0.2)
+            wait_until(
+                lambda: not FileSystems(cluster).get("shared").reclaimable_bytes, interval=0.2
+            )
         finally:
             shares.mounts[there].send_signal(signal.SIGCONT)
     for action in (

@@ -15,6 +15,7 @@ from support.stack import temporary_stack
 from support.tools import run, same
 from support.waiting import LIMIT_S, wait_until
 
+from gateway.library.filesystems import FileSystems
 from gateway.volumes import space
 
 pytestmark = needs_fuse
@@ -64,7 +65,9 @@ def test_restoring_keeps_hard_links_and_the_trash_counts_in_the_capacity(shares)
         (point / other).hardlink_to(point / name)
     before = snapshot(point / "dir")
     shutil.rmtree(point / "dir")
-    assert len(shares.fs("trash", "restore", "shared", "dir")["restored"]) == 3
+    with session_of(shares.stack) as session:
+        assert len(FileSystems(session).list_trash("shared")) == 3
+        assert len(FileSystems(session).restore_files("shared", ["dir"]).restored) == 3
     assert snapshot(point / "dir") == before
     assert (point / "dir/one").samefile(point / "dir/two")
     assert (point / "dir/three").samefile(point / "outside")

@@ -1,0 +1,111 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The shared file systems of a cluster."""
+
+from __future__ import annotations
+
+import builtins
+import contextlib
+from collections.abc import Sequence
+from threading import Event
+
+from gateway import cancellation
+from gateway.base.progress import Monitor, ProgressCallback
+from gateway.base.session import Session
+from gateway.errors import InvalidArgumentError
+from gateway.fs import check, manage
+from gateway.fs import trash as trashed
+from gateway.fs.layout import BLOCK
+from gateway.fs.link import BlockingLink, NoServiceError
+from gateway.fs.report import FileSystemInfo, info_of
+from gateway.proto import fs_pb2 as pb
+from gateway.units import parse_period, parse_size
+from gateway.volumes.names import listed
+
+
+class FileSystems:
+    """A `capacity` is in bytes or text such as "10G", and 0 means no limit. `trash` is how long
+    deleted files are kept, in seconds or as text such as "7d", and 0 turns the trash off."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def create(
+        self,
+        name: str,
+        *,
+        capacity: int | str = 0,
+        trash: int | str = "1d",
+        pool: str | None = None,
+        data: str | None = None,
+        endpoint: str | None = None,
+        region: str | None = None,
+    ) -> FileSystemInfo:
+        """Creates a file system whose root belongs to the calling user. Raises ExistsError.
+
+        Its data is in a volume of `pool`, or in `data`: a directory or s3://BUCKET/PREFIX.
+        """
+        wanted = manage.Place(data, endpoint, region, pool).record(name)
+        wanted.capacity, wanted.trash_s = _bytes(capacity), _seconds(trash)
+        with manage.creating(self._session, wanted) as (link, system):
+            return manage.activate(link, system)
+
+    def get(self, name: str) -> FileSystemInfo:
+        """Returns a file system's settings, space and mounts. Raises NotFoundError."""
+        with manage.open_link(self._session, name) as link:
+            return info_of(link.describe())
+
+    def list(self) -> builtins.list[FileSystemInfo]:
+        """Lists the file systems that the caller may use."""
+        with contextlib.suppress(NoServiceError), BlockingLink(self._session, "") as link:
+            return [info_of(one) for one in link.call(list_file_systems=pb.Empty()).descriptions]
+        return []
+
+    def set(
+        self, name: str, *, capacity: int | str | None = None, trash: int | str | None = None
+    ) -> FileSystemInfo:
+        """Changes the given settings. The file system can stay mounted."""
+        given = {"capacity": capacity, "trash_s": trash}
+        change = pb.Configure(fields=[field for field in given if given[field] is not None])
+        change.values.capacity, change.values.trash_s = _bytes(capacity), _seconds(trash)
+        with manage.open_link(self._session, name) as link:
+            change.values.uuid = link.describe().file_system.uuid
+            return info_of(link.call(configure=change).descriptions[0])
+
+    def delete(self, name: str, *, force: bool = False, keep_data: bool = False) -> None:
+        """Destroys a file system. Raises BusyError if it is mounted, unless `force` is set."""
+        manage.delete(self._session, name, force=force, keep_data=keep_data)
+
+    @cancellation.operation
+    def check(
+        self,
+        name: str,
+        *,
+        deep: bool = False,
+        dry_run: bool = False,
+        progress: ProgressCallback | None = None,
+        cancel: Event | None = None,
+    ) -> check.Checked:
+        """Compares the metadata with the data, and reclaims leaks. Test `ok` in the result."""
+        monitor = Monitor(progress, cancel)
+        return check.check(self._session, name, deep=deep, dry_run=dry_run, monitor=monitor)
+
+    def list_trash(self, name: str) -> builtins.list[trashed.Trashed]:
+        """Lists the deleted files, oldest first."""
+        return trashed.list_files(self._session, name)
+
+    def restore_files(self, name: str, paths: Sequence[str]) -> trashed.Restored:
+        """Restores the latest deleted file of each path at or below `paths` from the trash."""
+        return trashed.restore(self._session, name, listed(paths), monitor=Monitor())
+
+
+def _bytes(size: int | str | None) -> int:
+    capacity = 0 if size is None else parse_size(str(size))
+    if capacity and not BLOCK <= capacity < 1 << 62:
+        raise InvalidArgumentError(
+            f"{capacity} bytes is not a possible capacity", hint="give a size such as 100G"
+        )
+    return capacity
+
+
+def _seconds(time: int | str | None) -> int:
+    return 0 if time in (None, 0) else parse_period(time if isinstance(time, str) else f"{time}s")
