@@ -148,6 +148,11 @@ def may_write(record: st.SessionRecord) -> bool:
     return bool(record.epoch) or shares(record) or not says
 
 
+def adopts_epoch(record: st.SessionRecord) -> bool:
+    """Whether it writes with an epoch that it does not own: it shares, or it is libcurve."""
+    return may_write(record) and not (record.epoch or record.snapshot)
+
+
 def _is_writer(record: st.SessionRecord, info: ns.FileInfo) -> bool:
     """Whether its client writes the volume or may begin to, and has not been fenced."""
     if record.snapshot or 0 < record.epoch < info.epoch:
@@ -234,8 +239,10 @@ def begin(
         snapshot=_snapshot_of(found.info) or None,
         watches=watches or None,
     )
-    if shares(record) and not record.snapshot:
+    # libcurve omits epoch 0 from its writes, so no takeover fences it then.
+    if adopts_epoch(record) and (watches or found.info.epoch):
         record.opened_epoch = found.info.epoch
+    if shares(record) and not record.snapshot:
         torn.mark_pending(txn, found.info)
     _put(txn, record)
     return record
@@ -361,6 +368,11 @@ def take_over(txn: Transaction, info: ns.FileInfo, request: ns.IncreaseFileEpoch
     if record is not None:
         record.epoch = info.epoch
         _put(txn, record)
+    elif not session_id:  # libcurve gives the epoch to its open session, which may be any of these
+        for other in of_file(txn, info.id):
+            if other.opened_epoch and not other.watches:
+                other.opened_epoch = info.epoch
+                _put(txn, other)
 
 
 def note_owner(txn: Transaction, file_id: int, epoch: int) -> None:

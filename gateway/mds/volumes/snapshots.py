@@ -95,17 +95,16 @@ def writers(txn: Transaction, info: ns.FileInfo, sessions: Sessions) -> list[st.
 
 
 def _shares_epoch(record: st.SessionRecord, info: ns.FileInfo) -> bool:
-    """Whether the client shares the volume, and no takeover has fenced it since."""
+    """Whether the client adopted the volume's epoch, and no takeover has fenced it since."""
     fenced = record.HasField("opened_epoch") and record.opened_epoch < info.epoch
-    return leases.shares(record) and not fenced
+    return leases.adopts_epoch(record) and not fenced
 
 
 def can_tear(txn: Transaction, info: ns.FileInfo, sessions: Sessions, *, paused: bool) -> bool:
     """Whether a snapshot of now may be torn (torn.py). ``paused``: all writers that the MDS can
     reach are paused for it."""
     clock = sessions.clock
-    # CurveBS's clients stop writing when their lease expires.
-    found = [r for r in writers(txn, info, sessions) if r.watches or leases.is_live(r, clock)]
+    found = writers(txn, info, sessions)
     if paused:
         return any(not leases.may_be_live(record, clock) for record in found)
     return len(found) > 1 and any(map(leases.shares, found))
@@ -118,7 +117,7 @@ def writers_below(
 
     Who has not written yet learns the number with the epoch. Who writes says it. CurveBS's clients
     do not say anything, nor do ours of earlier versions; they learn it when they renew their lease,
-    and have two of them for that.
+    and have two of them for that. They keep writing if they cannot renew it.
     """
     said, clock = sessions.said(info.id), sessions.clock
     waits, silent = [], ""
@@ -126,13 +125,13 @@ def writers_below(
         word = said.get(record.session_id)
         if word is not None and word.seqNum >= number:
             continue
-        if not record.watches:
-            left_us = since_us + 2 * clock.lease_us - clock.now_us
-            waits += [left_us] if left_us > 0 else []
-        elif leases.is_live(record, clock):
-            waits.append(leases.remaining_us(record, clock))
-        else:
+        left_us = since_us + 2 * clock.lease_us - clock.now_us
+        if not record.watches and left_us > 0:
+            waits.append(left_us)
+        elif not leases.is_live(record, clock):
             silent = record.client
+        elif record.watches:
+            waits.append(leases.remaining_us(record, clock))
     return Writers(min(waits) if waits else None, silent)
 
 

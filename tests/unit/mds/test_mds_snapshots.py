@@ -248,14 +248,17 @@ async def test_a_writer_that_is_cut_off_for_days_is_not_forgotten(mds, beat):
 async def test_clients_that_do_not_watch_have_two_leases_to_learn_of_a_snapshot(mds, curvebs):
     await mds.client.create_volume("/disk", GIB)
     if curvebs:
-        await mds.call(ns.OpenFileRequest(fileName="/disk"), ns.OpenFileResponse)
+        reply = await mds.call(ns.OpenFileRequest(fileName="/disk"), ns.OpenFileResponse)
+        session = reply.protoSession.sessionID
     else:
-        await opened(mds, watches=False)
+        session = await opened(mds, watches=False)
     made = await mds.call(ns.CreateSnapShotRequest(fileName="/disk"), ns.CreateSnapShotResponse)
     assert (made.statusCode, made.snapShotFileInfo.seqNum) == (ns.kOK, 1)
     mds.clock.move(1.5 * mds.config.lease_s)
     assert (await info(mds, "/disk@1")).pending
-    mds.clock.move(mds.config.lease_s)
+    refresh = ns.ReFreshSessionRequest(fileName="/disk", sessionID=session)
+    assert (await mds.call(refresh, ns.ReFreshSessionResponse)).statusCode == ns.kOK
+    mds.clock.move(0.6 * mds.config.lease_s)
 
     async def settled():
         return not (await info(mds, "/disk@1")).pending
