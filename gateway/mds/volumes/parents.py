@@ -109,7 +109,7 @@ def refuse_cloned(txn: Transaction, info: ns.FileInfo, snapshot: int | None = No
         ns.kDeleteFileBeingCloned,
         f"{what} {'are' if snapshot is None else 'is'} needed by {', '.join(names[:4])}, cloned "
         "from it; run copygate flatten CLONE and delete the clone's earlier snapshots, or delete "
-        "and purge the clone",
+        "the clone with copygate volume delete --permanent",
     )
 
 
