@@ -9,7 +9,6 @@
 #define RATE_MAX      (UINT64_C(1) << 50)
 #define UNITS_MAX     (UINT64_C(1) << 33)
 #define CREDIT_MAX_NS 1e18
-#define BURST_MAX_S   1e9
 
 static uint64_t smaller(uint64_t a, uint64_t b) {
     return a < b ? a : b;
@@ -47,15 +46,6 @@ bool cg_limiter_set(struct cg_limiter *limiter, enum cg_limit_kind kind,
         limiter->peak[kind].rate = smaller(limit.burst, RATE_MAX);
     }
     return true;
-}
-
-struct cg_rate_limit cg_limit_from_curvebs(struct cg_rate_limit limit) {
-    if (has_burst(limit)) {
-        double seconds =
-            (double)limit.burst * (double)limit.burst_s / (double)(limit.burst - limit.rate);
-        limit.burst_s = (uint64_t)(seconds < BURST_MAX_S ? seconds + 0.5 : BURST_MAX_S);
-    }
-    return limit;
 }
 
 bool cg_limiter_applies(const struct cg_limiter *limiter, enum cg_direction direction) {

@@ -53,10 +53,6 @@ struct cg_limiter {
 bool cg_limiter_set(struct cg_limiter *limiter, enum cg_limit_kind kind,
                     struct cg_rate_limit limit);
 
-// CurveBS's burstLength makes a bucket of burst * length units, which drains at `rate` during the
-// burst. Returns the limit whose burst lasts as long, to the second.
-struct cg_rate_limit cg_limit_from_curvebs(struct cg_rate_limit limit);
-
 bool cg_limiter_applies(const struct cg_limiter *limiter, enum cg_direction direction);
 
 // Chooses between two FIFO queues. `first` has the arrival number of each queue's first request, or

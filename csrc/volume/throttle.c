@@ -2,6 +2,7 @@
 #include "volume/throttle.h"
 
 #include <assert.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/log.h"
@@ -106,7 +107,21 @@ static void on_time(struct cg_timer *timer) {
     run(CG_CONTAINER_OF(timer, struct cg_volume, throttle.timer));
 }
 
+// Off by default, like libcurve's throttle.enable.
+static bool curvebs_throttle_enabled(void) {
+    const char *value = getenv("COPYGATE_CURVEBS_THROTTLE");
+    if (value == NULL || value[0] == '\0' || strcmp(value, "off") == 0) {
+        return false;
+    }
+    if (strcmp(value, "on") != 0) {
+        cg_log(CG_LOG_ERROR, "ignoring COPYGATE_CURVEBS_THROTTLE \"%s\": use on or off", value);
+        return false;
+    }
+    return true;
+}
+
 void vol_throttle_init(struct cg_volume *volume) {
+    volume->throttle.on_curvebs = curvebs_throttle_enabled();
     cg_list_init(&volume->throttle.queues[CG_DIRECTION_READ]);
     cg_list_init(&volume->throttle.queues[CG_DIRECTION_WRITE]);
     volume->throttle.timer.fire = on_time;
@@ -117,11 +132,13 @@ void vol_throttle_learn(struct cg_volume *volume, const struct cg_mds_file *file
     if (volume->native && !file->limits_resolved) {
         return; // this reply lacks the pool's defaults
     }
+    if (!file->limits_resolved && !throttle->on_curvebs) {
+        return; // only a Copygate MDS resolves limits
+    }
     bool changed = false;
     for (enum cg_limit_kind kind = 0; kind < CG_LIMIT_KINDS; kind++) {
         struct cg_rate_limit limit = file->limits[kind];
-        changed |= cg_limiter_set(&throttle->limiter, kind,
-                                  volume->native ? limit : cg_limit_from_curvebs(limit));
+        changed |= cg_limiter_set(&throttle->limiter, kind, limit);
         atomic_store_explicit(&volume->metrics.limits[kind], limit.rate, memory_order_relaxed);
     }
     if (!changed) {

@@ -18,6 +18,7 @@ struct vol_io;
 
 struct vol_throttle {
     bool active;               // some limit is set
+    bool on_curvebs;           // a CurveBS cluster's throttle parameters are enforced too
     atomic_bool reads_limited; // any thread: reads must go through the reactor
     bool lifted;               // nothing waits: the volume is being closed
     bool withdrawals;          // some waiting IO has CG_IO_WITHDRAWN

@@ -101,13 +101,6 @@ static void burst_lasts_its_length_and_returns_after_idle_time(void **state) {
     }
 }
 
-static void curvebs_burst_is_a_bucket_of_burst_times_length(void **state) {
-    (void)state;
-    struct cg_rate_limit limit = cg_limit_from_curvebs((struct cg_rate_limit){1000, 5000, 60});
-    assert_int_equal(limit.burst_s, 75);
-    assert_int_equal(cg_limit_from_curvebs((struct cg_rate_limit){9, 9, 5}).burst_s, 5);
-}
-
 static void huge_writes_take_turns_with_small_reads(void **state) {
     (void)state;
     struct load load = {.size = {4096, 32 * MIB}};
@@ -157,7 +150,6 @@ int main(void) {
         cmocka_unit_test(idle_time_earns_nothing_without_a_burst),
         cmocka_unit_test(the_tighter_limit_decides),
         cmocka_unit_test(burst_lasts_its_length_and_returns_after_idle_time),
-        cmocka_unit_test(curvebs_burst_is_a_bucket_of_burst_times_length),
         cmocka_unit_test(huge_writes_take_turns_with_small_reads),
         cmocka_unit_test(reads_use_what_limited_writes_leave),
         cmocka_unit_test(only_a_changed_limit_forgets_its_debt),

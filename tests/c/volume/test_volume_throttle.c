@@ -1,11 +1,14 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // IO that waits for a limit, on a cluster that reports throttle parameters as CurveBS does.
+#include <stdlib.h>
+
 #include "foreign.h"
 #include "volume/home.h"
 
 #define WRITES 4
 #define BLOCK  4096
+#define SWITCH "COPYGATE_CURVEBS_THROTTLE"
 
 struct writes {
     struct cg_io ios[WRITES];
@@ -137,7 +140,19 @@ static void a_continued_write_passes_the_queue(void **state) {
     assert_rest_ends(bench, &writes, -ESHUTDOWN);
 }
 
+static void curvebs_limits_are_ignored_unless_enabled(void **state) {
+    (void)state;
+    const char *values[] = {NULL, "off", "invalid"};
+    for (unsigned i = 0; i < sizeof(values) / sizeof(*values); i++) {
+        assert_int_equal(values[i] == NULL ? unsetenv(SWITCH) : setenv(SWITCH, values[i], 1), 0);
+        struct writes writes;
+        assert_rest_ends(submit(&writes, 1), &writes, 0);
+    }
+    setenv(SWITCH, "on", 1);
+}
+
 int main(void) {
+    setenv(SWITCH, "on", 1);
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(writes_keep_the_rate),
         cmocka_unit_test(reads_pass_and_removing_the_limit_starts_the_writes),
@@ -146,6 +161,7 @@ int main(void) {
         cmocka_unit_test(fencing_fails_waiting_writes),
         cmocka_unit_test(withdrawn_writes_end_and_the_others_keep_waiting),
         cmocka_unit_test(a_continued_write_passes_the_queue),
+        cmocka_unit_test(curvebs_limits_are_ignored_unless_enabled),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
