@@ -113,7 +113,7 @@ class Snapshot:
 
     @classmethod
     def of(cls, info: ns.FileInfo, volume: str) -> Snapshot:
-        name = info.fileName.rpartition("@")[2]
+        name = info.fileName.rpartition("@")[2] if "@" in info.fileName else str(info.seqNum)
         return cls(
             path=f"{volume}@{name}",
             name=name,

@@ -15,6 +15,7 @@ from typing import IO, TYPE_CHECKING, TypeAlias
 
 from gateway import cancellation
 from gateway.backup.operations import volume_pools
+from gateway.base.capabilities import Capability
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.base.results import OMIT_IF_NONE
 from gateway.base.session import Session
@@ -216,9 +217,10 @@ class _Import:
         """A stream can fail at its very end, so it never goes directly to an existing volume."""
         if existing is not None:
             pieces = self._limited(pieces, existing)
-        with self._part(formats.SIZE_MIN, existing) as (part, own_id):
+        with self._part(self._volume_size(formats.SIZE_MIN, existing), existing) as (part, own_id):
 
             def open_at(size: int) -> core.Volume:
+                size = self._volume_size(size, existing)
                 self.session.call(ns.ExtendFileRequest(fileName=part, newSize=size, fileId=own_id))
                 return _open(client, part)
 
@@ -228,7 +230,15 @@ class _Import:
                     disk = volume_io.as_disk(staged, self.monitor)
                     self._check_space(disk, existing)
                     self._overwrite(client, disk, existing)
+            elif (size := self._volume_size(result[0], None)) != result[0]:
+                self.monitor.notify(f"the volume is rounded up to {format_size(size)} for CurveBS")
         return result
+
+    def _volume_size(self, size: int, existing: Volume | None) -> int:
+        """A size that the MDS accepts for the temporary volume of a stream."""
+        if Capability.ANY_SIZE in self.session.capabilities:
+            return size
+        return existing.size if existing else max(10 << 30, size + -size % (1 << 30))
 
     @contextlib.contextmanager
     def _part(self, size: int, existing: Volume | None) -> Iterator[tuple[str, int | None]]:
@@ -256,8 +266,11 @@ class _Import:
                 keep = True
         finally:
             try:
-                if not keep:
+                if not keep and Capability.SYSTEM_DIRECTORIES in session.capabilities:
                     namespace.destroy(session, part, with_snapshots=True)
+                elif not keep:
+                    session.call(ns.DeleteFileRequest(fileName=part))
+                    self.monitor.notify(f"the temporary volume {part} is in the recycle bin")
             except CopygateError as error:
                 self.monitor.notify(f"cannot delete the temporary volume {part}: {error}")
 

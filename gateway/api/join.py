@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, TypeVar
 from google.protobuf.message import Message
 
 from gateway.base import token as token_text
+from gateway.base.capabilities import Capability
 from gateway.base.loop import wait
 from gateway.base.progress import Monitor, NoticeCallback
 from gateway.base.results import OMIT_IF_NONE
@@ -129,6 +130,8 @@ def call(session: Session, method: str, request: Message, kind: type[M]) -> M:
     if caller is not None:
         wait(renewal.renew_if_due(caller, address))
         session.keep_renewed()
+    elif not address.startswith("unix:"):
+        session.capabilities.require(Capability.SERVICES, method)
     return _with_client(address, caller, lambda client: client.call(method, request, kind))
 
 

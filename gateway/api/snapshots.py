@@ -13,6 +13,7 @@ from datetime import datetime
 
 from gateway import cancellation
 from gateway.backup.layout import union
+from gateway.base.capabilities import Capability
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.base.results import json_key
 from gateway.base.session import Session
@@ -145,6 +146,7 @@ class Snapshots:
 
     def usage(self, volume: str | None = None) -> builtins.list[SnapshotUsage]:
         """Like `list`, but also queries the chunkservers for the space of each snapshot."""
+        self._session.capabilities.require(Capability.SNAPSHOTS, "the usage of snapshots")
         usages = []
         for path, found in self._by_volume(volume).items():
             readable = [s for s in found if not s.is_being_deleted]
@@ -159,7 +161,13 @@ class Snapshots:
 
         Raises BusyError if the snapshot is protected or a clone depends on it.
         """
-        self._session.call(ns.DeleteSnapShotRequest(fileName=name))
+        request = ns.DeleteSnapShotRequest(fileName=name)
+        if Capability.SNAPSHOTS not in self._session.capabilities:
+            request.fileName, _, number = name.rpartition(MARK)
+            if not (request.fileName and number.isdecimal() and len(number) < 20):
+                raise InvalidArgumentError(f"a CurveBS snapshot is VOLUME@NUMBER, not {name}")
+            request.seq = int(number)
+        self._session.call(request)
 
     def protect(self, name: str, *, protected: bool = True) -> None:
         """Protects a snapshot from deletion, or removes the protection."""
@@ -251,7 +259,7 @@ def snapshot_info(found: Snapshot) -> SnapshotInfo:
         number=found.number,
         size=found.size,
         created=found.created,
-        uuid=str(uuid.UUID(bytes=found.uuid)),
+        uuid=str(uuid.UUID(bytes=found.uuid)) if found.uuid else "",
         protected=found.is_protected,
         pending=found.is_pending,
         deleting=found.is_being_deleted,

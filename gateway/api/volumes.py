@@ -14,6 +14,7 @@ from gateway import cancellation
 from gateway.api import copysets
 from gateway.api.limits import Limit, limits_of
 from gateway.api.volume_file import VolumeFile
+from gateway.base.capabilities import Capability
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.base.results import OMIT_IF_NONE, json_key
 from gateway.base.session import Session
@@ -291,6 +292,8 @@ class Volumes:
 
     def _ask_for_id(self, path: str) -> BusyError | None:
         """Refuses to guess what was meant, of those that were deleted at a path. None: none was."""
+        if Capability.SYSTEM_DIRECTORIES not in self._session.capabilities:
+            return None
         found = [item for item in self.list_deleted() if item.original_path == path]
         if not found:
             return None

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from gateway import forking
 from gateway.base import loop
+from gateway.base.capabilities import Capability, learn
 from gateway.base.renewing import Renewer, Target
 from gateway.rpc.endpoint import parse_endpoint
 from gateway.rpc.sockets import accepts
@@ -38,6 +39,7 @@ class Session:
     core_log_level: str | None = field(default=None, kw_only=True)
     """From which level the IO core logs to standard error. None: it does not log."""
     _client: MdsClient | None = field(default=None, init=False, repr=False, compare=False)
+    _capabilities: Capability | None = field(default=None, init=False, repr=False, compare=False)
     _loop: asyncio.AbstractEventLoop | None = field(default=None, init=False, repr=False)
     _renewer: Renewer | None = field(default=None, init=False, repr=False, compare=False)
     _lock: threading.Lock = field(
@@ -69,11 +71,22 @@ class Session:
         return read_secret(self.root_password_file, "the root password file")
 
     @property
+    def capabilities(self) -> Capability:
+        """What the MDS can do. It is asked once per connection."""
+        if (found := self._capabilities) is None:
+            learning = learn(self.client, None if self.mds_grpc else self.given_mds)
+            found = self._capabilities = loop.wait(learning, self._loop)
+        return found
+
+    @property
     def call(self) -> Call:
         """Sends a request to the MDS and waits for its response; see MdsClient.call."""
         return self._call
 
     def _call(self, request: Any, *, method: str = "", wait_s: float = 0) -> Any:
+        from gateway.client.mds import method_of  # noqa: PLC0415 - imports gRPC
+
+        self.capabilities.check(request, method_of(request, method).name)
         return loop.wait(self.client.call(request, method=method, wait_s=wait_s), self._loop)
 
     def through(self, client: MdsClient) -> Self:
@@ -92,7 +105,7 @@ class Session:
         forking.check_grpc()  # a thread of the parent may have held the lock
         with self._lock:
             if self._client is None:
-                address = self._find_server()
+                address = self.find_server()
                 password = self.root_password()
                 self._client = loop.wait(_open(address, self.owner, password, self.identity))
             client = self._client
@@ -125,7 +138,7 @@ class Session:
         if forking.is_grpc_inherited():
             return
         with self._lock:
-            client, self._client = self._client, None
+            client, self._client, self._capabilities = self._client, None, None
             renewer, self._renewer = self._renewer, None
         if renewer is not None:
             renewer.stop()
@@ -147,7 +160,7 @@ class Session:
         if is_other and self.mds_grpc == str(former.grpc_beside):
             run_folder.keep_former_address()
 
-    def _find_server(self) -> str:
+    def find_server(self) -> str:
         """Where gRPC is answered. A CurveBS cluster does that at the port of its data path, and
         only by the metadata server that leads."""
         if self.mds_grpc is None:

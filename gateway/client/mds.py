@@ -79,7 +79,12 @@ _BY_STATUS: dict[int, type[CopygateError]] = {
     ns.kStorageError: StorageError,
     ns.KInternalError: StorageError,
 }
-_CURVEBS_LENGTHS = "use a whole number of GiB; CurveBS usually requires at least 10 GiB"
+_CURVEBS_HINTS = {
+    ns.kFileLengthNotSupported: "use whole GiB, usually at least 10, within the free space",
+    ns.kExtentUnitError: "use a whole number of GiB",
+    ns.kFileUnderSnapShot: "delete the volume's snapshot; see: copygate snapshot list VOLUME",
+    ns.kOwnerAuthFail: "check --owner, the root password and this machine's clock",
+}
 
 
 Volumes: TypeAlias = list[Volume]
@@ -131,6 +136,7 @@ class MdsClient:
         addresses = asked_mds_grpc(address, identity)
         self.identity = identity_for(addresses, identity)
         self._servers = Servers(addresses, timeout_s, self.identity)
+        self.probe = self._servers.probe
         self.interval_s = 0.0
         """Of a chunkserver's heartbeats. It tries its calls again at leisure, see Servers.call."""
 
@@ -665,9 +671,10 @@ class MdsClient:
             if detail:
                 raise error(detail, details={"code": label})
             # CurveBS's servers say no more.
+            if (described.name, status) == ("FindFileMountPoint", ns.kFileNotExists):
+                return response  # no client has the volume open
             what = f"the metadata server refused {described.name}"
-            hint = _CURVEBS_LENGTHS if status == ns.kFileLengthNotSupported else ""
-            raise error(what, context={"code": label}, hint=hint)
+            raise error(what, context={"code": label}, hint=_CURVEBS_HINTS.get(status, ""))
         return response
 
     def _complete(self, request: Any) -> None:

@@ -8,7 +8,8 @@ answers or the time is over. So a command outlives an election.
 from __future__ import annotations
 
 import asyncio
-from typing import TypeVar
+from types import SimpleNamespace
+from typing import TypeVar, cast
 
 import grpc
 import grpc.aio
@@ -131,6 +132,24 @@ class Servers:
                 context={"address": ",".join(self._addresses), "seconds": timeout_s},
                 hint="check that the server is running and that this is its gRPC address",
             )
+
+    async def probe(self, data_addresses: str | None) -> bool:
+        """Whether the servers have Copygate's services. If not, later calls go to `data_addresses`:
+        CurveBS answers gRPC there, and has only its dummy server one port above."""
+        if self._identity is not None or self._current.startswith("unix:"):
+            return True  # CurveBS has neither TLS nor Unix sockets
+        # Every release rejects this request before it checks access or does any work.
+        unparsable = cast(Message, SimpleNamespace(SerializeToString=lambda: b"\xff"))
+        try:
+            await self.call("/copygate.ClusterService/Status", unparsable, ns.FileInfo)
+        except InvalidArgumentError:
+            pass
+        except UnsupportedError:
+            if data_addresses:
+                self._addresses = [address.strip() for address in data_addresses.split(",")]
+                self._current = self._addresses[0]
+            return False
+        return True
 
     async def look(self) -> dict[str, str]:
         """By address: "leads", "follows", or why it does not answer."""

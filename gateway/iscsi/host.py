@@ -11,8 +11,9 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from gateway.base.capabilities import Capability, learn
 from gateway.base.session import Session
-from gateway.errors import ConfigError, InvalidArgumentError
+from gateway.errors import ConfigError, CopygateError, InvalidArgumentError
 from gateway.security.identity import find
 from gateway.textfile import PASSWORD_VARIABLE
 
@@ -70,6 +71,11 @@ async def running(
     from gateway.iscsi.gateway import Gateway  # noqa: PLC0415
 
     password = await asyncio.to_thread(app.root_password)
+    found, address = Capability.SERVICES, await asyncio.to_thread(app.find_server)
+    with contextlib.suppress(CopygateError):  # the gateway waits for an MDS that is down
+        async with MdsClient(address, timeout_s=2, identity=access.identity) as probe:
+            found = await learn(probe)
+    found.require(Capability.SERVICES, "iSCSI exports")
     async with contextlib.AsyncExitStack() as stack:
         client = await stack.enter_async_context(
             MdsClient(

@@ -21,7 +21,7 @@ from typing import Any
 from gateway import core
 from gateway.base.core_client import RenewingClient
 from gateway.base.renewing import GRPC_VARIABLE, Target, needs_repair, repair
-from gateway.errors import BusyError, FencedError, InvalidArgumentError, NotFoundError
+from gateway.errors import AccessError, BusyError, FencedError, InvalidArgumentError, NotFoundError
 from gateway.nbd import callbacks
 from gateway.nbd.callbacks import Export
 from gateway.nbd.options import Options
@@ -95,7 +95,11 @@ class Exports:
         """What there is to choose from."""
         if self._options.volume is not None:
             return [plain_name(self._options.volume)]
-        return [plain_name(name) for name in self._client.volume_names()]
+        try:
+            return [plain_name(name) for name in self._client.volume_names()]
+        except AccessError as error:
+            error.hint = error.hint or "on CurveBS, only owner=root may list; or set volume=NAME"
+            raise
 
     def choose(self, export_name: str) -> str:
         """The volume that a client means. Raises NotFoundError, InvalidArgumentError."""

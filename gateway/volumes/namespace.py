@@ -6,8 +6,15 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 
+from gateway.base.capabilities import Capability
 from gateway.base.session import Session
-from gateway.errors import BusyError, InvalidArgumentError, NotFoundError, UnsupportedError
+from gateway.errors import (
+    BusyError,
+    ExistsError,
+    InvalidArgumentError,
+    NotFoundError,
+    UnsupportedError,
+)
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.records import PAGE, Volume, check_range, describe_client, mark
 from gateway.rpc.curvebs import RECYCLE_BIN
@@ -20,9 +27,14 @@ DEPTH_MAX = 32
 
 def entry(session: Session, name: str) -> Volume:
     """A volume, snapshot or directory. Raises NotFoundError."""
-    info = session.call(ns.GetFileInfoRequest(fileName=name)).fileInfo
+    return _record(session, name, session.call(ns.GetFileInfoRequest(fileName=name)).fileInfo)
+
+
+def _record(session: Session, name: str, info: ns.FileInfo) -> Volume:
     if info.fileType == ns.INODE_PAGEFILE and not info.HasField("allocatedBytes"):  # CurveBS
-        info.allocatedBytes = session.call(ns.GetAllocatedSizeRequest(fileName=name)).allocatedSize
+        with contextlib.suppress(NotFoundError):  # deleted since it was listed
+            reply = session.call(ns.GetAllocatedSizeRequest(fileName=name))
+            info.allocatedBytes = reply.allocatedSize
     return Volume.of(info)
 
 
@@ -61,8 +73,10 @@ def walk(
     while more:
         page = session.call(ns.ListDirRequest(fileName=folder, after=after, limit=PAGE))
         more = bool(after := page.next)
-        for item in map(Volume.of, page.fileInfo):
-            path = f"{folder.rstrip('/')}/{item.name}"
+        for info in page.fileInfo:
+            path = f"{folder.rstrip('/')}/{info.fileName}"
+            is_complete = Capability.SERVICES in session.capabilities
+            item = Volume.of(info) if is_complete else _record(session, path, info)
             yield path, item
             if recursive and item.is_folder and depth < DEPTH_MAX:
                 with contextlib.suppress(NotFoundError):  # deleted since it was listed
@@ -127,12 +141,23 @@ def in_pool(session: Session, made: Volume, name: str, pool: str | None) -> Volu
 
 def rename(session: Session, old: str, new: str, *, own_id: int | None = None) -> None:
     """Gives a volume a free name. An unfinished volume requires its ID, and loses its mark."""
-    session.call(ns.RenameFileRequest(oldFileName=old, newFileName=new, oldFileID=own_id))
+    request = ns.RenameFileRequest(oldFileName=old, newFileName=new, oldFileID=own_id)
+    if Capability.SAFE_RENAME not in session.capabilities:
+        request.newFileID = 2**64 - 1  # only a destination with this ID would be replaced
+    try:
+        session.call(request)
+    except NotFoundError as error:
+        if error.context.get("code") == "kFileIdNotMatch":
+            raise ExistsError(f"{volume_path(new)} already exists") from None
+        raise
 
 
 def destroy(session: Session, name: str, *, with_snapshots: bool = False) -> None:
     """Deletes a volume permanently, or an empty directory."""
     found = entry(session, name)
+    if not found.is_folder:
+        hint = "omit --permanent, or use --owner root"
+        session.capabilities.require(Capability.SYSTEM_DIRECTORIES, "delete permanently", hint)
     session.call(ns.DeleteFileRequest(fileName=name, withSnapshots=with_snapshots))
     if not found.is_folder:
         purge(session, volume_path(name), found.id)

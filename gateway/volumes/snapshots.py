@@ -6,6 +6,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Sequence
 
+from gateway.base.capabilities import Capability
 from gateway.base.session import Session
 from gateway.errors import InvalidArgumentError, NotFoundError
 from gateway.proto import nameserver2_pb2 as ns
@@ -37,7 +38,11 @@ def create_group(session: Session, names: Sequence[str]) -> list[Snapshot]:
 
 def of_volume(session: Session, name: str) -> list[Snapshot]:
     """A volume's snapshots, oldest first, including those that are being deleted."""
-    reply = session.call(ns.ListSnapShotFileInfoRequest(fileName=name))
+    request = ns.ListSnapShotFileInfoRequest(fileName=name)
+    if Capability.SNAPSHOTS not in session.capabilities:
+        # CurveBS lists only the given numbers. A volume has at most one snapshot, its latest.
+        request.seq.append(session.call(ns.GetFileInfoRequest(fileName=name)).fileInfo.seqNum - 1)
+    reply = session.call(request)
     return [Snapshot.of(info, volume_path(name)) for info in reply.fileInfo]
 
 
@@ -51,6 +56,7 @@ def find(session: Session, name: str) -> Snapshot:
             context={"path": path},
             hint=f"specify the snapshot as {path}@NAME",
         )
+    session.capabilities.require(Capability.SNAPSHOTS, "this use of a snapshot")
     found = [s for s in of_volume(session, volume) if s.name == own and not s.is_being_deleted]
     if not found:
         namespace.get(

@@ -70,7 +70,7 @@ def other_site(site, tmp_path_factory):
     """One pool with one replica. Replication would look for gRPC at the port after the MDS's."""
     with _stack(tmp_path_factory.mktemp("other")) as stack, pytest.MonkeyPatch.context() as patch:
         grpc = {one.mds_address: f"127.0.0.1:{one.grpc_port}" for one in (site, stack)}
-        patch.setattr(Session, "_find_server", lambda session: grpc[session.mds])
+        patch.setattr(Session, "find_server", lambda session: grpc[session.mds])
         yield stack
 
 

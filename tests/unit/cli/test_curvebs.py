@@ -1,97 +1,120 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The command on a CurveBS cluster: one port for everything, and only CurveBS's messages."""
+"""The commands of docs/curvebs.md, against a stand-in for CurveBS."""
 
 import asyncio
+import gzip
+import io
 import json
-from dataclasses import replace
+import os
+import subprocess
 
 import pytest
-import pytest_asyncio
+from support.curvebs import GIB, PASSWORD, CurveBS
 from support.tools import CLEAN_ENV, COPYGATE
 
-from gateway.mds.config import MdsConfig
-from gateway.mds.copysets import identity, pool
-from gateway.mds.doors.context import Context
-from gateway.mds.doors.grpc_server import GrpcServer
-from gateway.mds.service import MetadataService
-from gateway.mds.store.sqlite import SqliteStore
-from gateway.mds.volumes import tree
-from gateway.rpc.endpoint import Endpoint
-from gateway.rpc.service import Reply
-
-GIB = 1 << 30
-OUR_FIELDS = 1000
+from gateway.api.images import Images
+from gateway.api.snapshots import Snapshots
+from gateway.api.volumes import Volumes
+from gateway.base.loop import wait
+from gateway.base.session import Session
+from gateway.errors import AccessError, BusyError, ExistsError, InvalidArgumentError
+from gateway.proto import nameserver2_pb2 as ns
 
 
-def strip(message):
-    """Takes out what CurveBS does not have."""
-    for field, value in message.ListFields():
-        if field.number >= OUR_FIELDS:
-            message.ClearField(field.name)
-        elif field.message_type is not None and not field.message_type.GetOptions().map_entry:
-            for part in value if field.is_repeated else [value]:
-                strip(part)
+def serve():
+    serving = CurveBS().serving()
+    yield wait(serving.__aenter__())
+    wait(serving.__aexit__(None, None, None))
 
 
-def as_curvebs(method):
-    """One of our methods, as CurveBS answers it: without a sentence in a refusal."""
-
-    async def handle(request, attachment, peer):
-        strip(request)
-        reply = await method.handler(request, attachment, peer)
-        strip(reply.message)
-        return Reply(reply.message)
-
-    return replace(method, handler=handle)
+curve = pytest.fixture(serve, name="curve")
+standby = pytest.fixture(serve, name="standby")
 
 
-@pytest_asyncio.fixture
-async def curvebs(tmp_path):
-    """The address of a metadata server that looks like CurveBS's."""
-    store = await SqliteStore.open(tmp_path / "mds.db")
-    await store.run(lambda txn: tree.initialise(txn, 0))
-    await store.run(lambda txn: pool.settle(txn, 1))
-    await store.run(identity.settle)
-    context = Context(store, MdsConfig(store=tmp_path / "mds.db"))
-    await context.begin()
-    service = MetadataService(context)
-    methods = [m for m in service.wire_methods() if m.service.startswith("curve.")]
-    server = GrpcServer(map(as_curvebs, methods))
-    address = await server.listen(Endpoint(host="127.0.0.1", port=0))
-    await server.start()
-    yield str(address)
-    await server.close()
-    await store.close()
+@pytest.fixture
+def session(curve):
+    with Session(curve.address, identity="none") as made:
+        Volumes(made).create("a", "10G")
+        yield made
 
 
-async def run(address, *words):
-    """Runs the command with --json; returns its exit status and what it answered."""
-    process = await asyncio.create_subprocess_exec(
-        *(COPYGATE, "--mds", address, "--json", *words),
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.PIPE,
-        env=CLEAN_ENV,
-    )
-    out, _ = await process.communicate()
-    return process.returncode, json.loads(out)
+def test_volume_commands_work_for_any_owner(session):
+    volumes = Volumes(session)
+    assert volumes.details("a").clients == ()
+    with pytest.raises(InvalidArgumentError, match="kExtentUnitError"):
+        volumes.resize("a", "+1M")
+    volumes.resize("a", "11G")
+    volumes.create_directory("d")
+    volumes.rename("a", "d/b")
+    volumes.delete("d/b")
+    assert volumes.list("d") == []
+    volumes.recover("d/b")
+    assert [(v.path, v.size) for v in volumes.list("d")] == [("/d/b", 11 * GIB)]
 
 
-async def test_volumes_are_made_and_shown(curvebs):
-    status, made = await run(curvebs, "volume", "create", "disk", "10G")
-    assert (status, made["size"]) == (0, 10 * GIB)
-    status, shown = await run(curvebs, "volume", "info", "disk")
-    assert status == 0
-    assert (shown["size"], shown["allocated"], shown["sessions"]) == (10 * GIB, 0, [])
-    for words in (("resize", "disk", "11G"), ("rename", "disk", "other")):
-        assert (await run(curvebs, "volume", *words))[0] == 0
-    status, listed = await run(curvebs, "volume", "list")
-    assert [(volume["path"], volume["size"]) for volume in listed] == [("/other", 11 * GIB)]
-    assert (await run(curvebs, "volume", "delete", "other"))[0] == 0
+def test_leader_is_found_behind_a_standby(curve, standby):
+    async def stand_by():
+        standby.front.close()
+        await asyncio.sleep(0)
+
+    wait(stand_by())
+    with Session(f"{standby.address},{curve.address}", identity="none") as session:
+        Volumes(session).create("a", "10G")
+    assert "/a" in curve.files
 
 
-@pytest.mark.parametrize("words", [("status",), ("iscsi", "list")])
-async def test_what_curvebs_does_not_have_is_said(curvebs, words):
-    status, answer = await run(curvebs, *words)
-    assert status == 11
-    assert "it is a CurveBS server" in answer["error"]["message"]
-    assert "docs/curvebs.md" in answer["error"]["hint"]
+def test_only_root_lists_and_deletes_permanently(curve, session):
+    volumes = Volumes(session)
+    for call in (volumes.list, volumes.list_deleted, lambda: volumes.delete("a", permanent=True)):
+        with pytest.raises(AccessError, match="only the owner root"):
+            call()
+    curve.segments[curve.files["/a"].id].add(0)
+    with Session(curve.address, owner="root", password=PASSWORD, identity="none") as root:
+        assert Volumes(root).list()[-1].allocated == GIB
+        Volumes(root).delete("a", permanent=True)
+    assert set(curve.files) == {"/", "/RecycleBin"}
+
+
+def test_rename_keeps_an_existing_destination(session):
+    other = Volumes(session).create("b", "10G")
+    with pytest.raises(ExistsError):
+        Volumes(session).rename("a", "b")
+    assert Volumes(session).get("b") == other
+
+
+def test_leftover_snapshot_can_be_deleted(curve, session):
+    curve.CreateSnapShot(ns.CreateSnapShotRequest(fileName="/a"), ns.CreateSnapShotResponse())
+    with pytest.raises(BusyError, match="kFileUnderSnapShot"):
+        Volumes(session).delete("a")
+    assert [s.path for s in Snapshots(session).list("a")] == ["/a@1"]
+    Snapshots(session).delete("a@1")
+    Volumes(session).delete("a")
+
+
+@pytest.mark.parametrize("name", ["new", "a"])
+def test_compressed_stream_is_imported(curve, session, name):
+    data = os.urandom(1 << 16)
+    Images(session).import_image(io.BytesIO(gzip.compress(data)), name, overwrite=True)
+    with Volumes(session).open(name) as file:
+        assert file.read(len(data) + 4096) == data + bytes(4096)
+    assert not [path for path in curve.files if path.startswith(f"/{name}.part")]
+
+
+def test_import_keeps_a_volume_that_took_its_name(curve, session):
+    def take_name(_):
+        if "/a" in curve.files:
+            Volumes(session).rename("a", "new")
+
+    before, image = Volumes(session).get("a"), io.BytesIO(gzip.compress(os.urandom(8192)))
+    with pytest.raises(ExistsError):
+        Images(session).import_image(image, "new", notice=take_name)
+    assert Volumes(session).get("new").id == before.id
+
+
+@pytest.mark.parametrize("line", ["status", "snapshot create a", "user list", "iscsi serve"])
+def test_unsupported_command_sends_nothing(curve, line):
+    command = [COPYGATE, "--mds", curve.address, "--json", *line.split()]
+    done = subprocess.run(command, capture_output=True, env=CLEAN_ENV, timeout=60, check=False)
+    assert done.returncode == 11, done
+    assert "CurveBS" in json.loads(done.stdout)["error"]["message"]
+    assert curve.calls == []
