@@ -138,7 +138,8 @@ void nbd_volumes_stop(void) {
 int nbd_volumes_list(char ***names, unsigned *count) {
     int r = cg_volume_names(client, names, count);
     if (r < 0) {
-        nbd_log_error("cannot list the volumes (mds=%s): %s", settings->mds, strerror(-r));
+        nbd_log_error("cannot list the volumes (mds=%s): %s%s", settings->mds, strerror(-r),
+                      r == -EACCES ? "; on CurveBS, only the owner root may list them" : "");
     }
     return r < 0 ? -1 : 0;
 }

@@ -160,8 +160,9 @@ static void on_names(void *user, int result, char **names, unsigned count) {
         nbd_handshake_list(connection->handshake, names, count);
     } else if (connection->fd >= 0) {
         char reason[256];
-        snprintf(reason, sizeof(reason), "cannot list the volumes (mds=%s): %s",
-                 connection->server->options.mds, strerror(-result));
+        snprintf(reason, sizeof(reason), "cannot list the volumes (mds=%s): %s%s",
+                 connection->server->options.mds, strerror(-result),
+                 result == -EACCES ? "; on CurveBS, only the owner root may list them" : "");
         nbd_server_complain(connection->server, reason);
         nbd_handshake_refuse(connection->handshake, NBD_REP_ERR_SHUTDOWN, reason);
     }
