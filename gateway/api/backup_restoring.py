@@ -32,7 +32,6 @@ from gateway.errors import (
     OperationCancelledError,
 )
 from gateway.health import restores
-from gateway.proto import cluster_pb2 as cl
 from gateway.units import parse_size
 from gateway.volumes import namespace, restore_state
 from gateway.volumes.names import volume_path
@@ -112,7 +111,7 @@ class Restoring:
         begun = restore_state.unfinished(session, new)
         backup = find(repository, name) if begun is None else _resumed(repository, name, begun)
         pool = self._pool(new, pool, begun, lambda: self._original(repository, backup), notice)
-        holder = f"{session.call(cl.ClusterStatusRequest()).cluster_uuid} {volume_path(new)}"
+        holder = f"{session.status().cluster_uuid} {volume_path(new)}"
 
         def outlasts(_error: BaseException) -> bool:
             """Whether a volume may still need the backup."""
@@ -297,10 +296,7 @@ class Restoring:
         if begun is not None:
             if begun.path == path:
                 lazy = True  # clients may be using the volume
-            elif all(
-                w.volume != begun.path
-                for w in restores.waiting(session.call(cl.ClusterStatusRequest()))
-            ):
+            elif all(w.volume != begun.path for w in restores.waiting(session.status())):
                 raise BusyError(
                     "another process is restoring the volume",
                     context={"volume": path},

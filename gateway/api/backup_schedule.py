@@ -23,7 +23,6 @@ from gateway.errors import (
     OperationCancelledError,
     UnavailableError,
 )
-from gateway.proto import cluster_pb2 as cl
 from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.units import format_size, parse_period
 from gateway.volumes import namespace
@@ -165,7 +164,7 @@ class _Run:
         try:
             self._select()
             self._write_metrics()
-            cluster_id = self._session.call(cl.ClusterStatusRequest()).cluster_uuid
+            cluster_id = self._session.status().cluster_uuid
             self._read_last_backups(cluster_id)
             for group in self._groups:
                 self._write_metrics()  # before each step that may hang or be killed
@@ -230,7 +229,7 @@ class _Run:
         for path, item in found.items():
             if item.unfinished and not self._is_excluded(path):
                 self._monitor.notify(f"{path} is not backed up: unfinished {item.unfinished}")
-        if (hidden := session.call(cl.ClusterStatusRequest()).volumes - len(found)) > 0:
+        if (hidden := session.status().volumes - len(found)) > 0:
             self._monitor.notify(
                 f"{hidden} volumes of other owners are not backed up: run as owner root"
             )

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
 from gateway import cancellation
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
@@ -16,11 +16,9 @@ from gateway.base.results import json_key
 from gateway.base.session import Session
 from gateway.errors import DeadlineError, InvalidArgumentError, NotFoundError, UnavailableError
 from gateway.proto import cluster_pb2 as cl
+from gateway.proto.cluster_pb2 import ChangeStatus, CopysetStatus, MemberStatus
 from gateway.units import format_size
 from gateway.volumes.names import listed
-
-if TYPE_CHECKING:
-    from gateway.proto.cluster_pb2 import ChangeStatus, CopysetStatus, MemberStatus
 
 POLL_S = 0.2
 TRANSFER_TIMEOUT_S = 10.0
@@ -236,9 +234,8 @@ class Copysets:
 
     def list(self, *, chunkserver: int | None = None, changing: bool = False) -> Sequence[Copyset]:
         """Returns all copysets, those of one chunkserver, or those whose members are changing."""
-        found = self._session.call(
-            cl.ListCopysetsRequest(chunkserver_id=chunkserver, changing=changing)
-        ).copysets
+        request = cl.ListCopysetsRequest(chunkserver_id=chunkserver, changing=changing)
+        found = self._session.call(request).copysets
         return [describe(status) for status in found]
 
     def get(self, copyset: CopysetId) -> Copyset:
@@ -362,25 +359,22 @@ class Copysets:
         """Moves all replicas off a chunkserver, to `target` or to the emptiest suitable disks."""
         monitor = Monitor(progress, cancel, notice)
         monitor.check()
-        moving = self._session.call(
-            cl.RetireChunkserverRequest(chunkserver_id=chunkserver, target=target)
-        ).moving
+        request = cl.RetireChunkserverRequest(chunkserver_id=chunkserver, target=target)
+        moving = self._session.call(request).moving
         if wait:
             _follow(monitor, lambda: self.list(chunkserver=chunkserver))
         return Retirement(chunkserver, retiring=True, copysets=0 if wait else moving)
 
     def cancel_retirement(self, chunkserver: int) -> Retirement:
         """Cancels a retirement. Replicas that have not moved yet stay on the chunkserver."""
-        moving = self._session.call(
-            cl.RetireChunkserverRequest(chunkserver_id=chunkserver, cancel=True)
-        ).moving
+        request = cl.RetireChunkserverRequest(chunkserver_id=chunkserver, cancel=True)
+        moving = self._session.call(request).moving
         return Retirement(chunkserver, retiring=False, copysets=moving)
 
     def forget(self, chunkserver: int) -> Retirement:
         """Removes a chunkserver that is empty and permanently gone from the status."""
-        moving = self._session.call(
-            cl.RetireChunkserverRequest(chunkserver_id=chunkserver, forget=True)
-        ).moving
+        request = cl.RetireChunkserverRequest(chunkserver_id=chunkserver, forget=True)
+        moving = self._session.call(request).moving
         return Retirement(chunkserver, retiring=True, copysets=moving)
 
 

@@ -5,18 +5,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from gateway.base.results import NOT_IN_JSON
 from gateway.base.session import Session
 from gateway.errors import CopygateError, NotFoundError
 from gateway.proto import shared_state_pb2 as ss
-from gateway.proto.iscsi_pb2 import LunState
+from gateway.proto.export_pb2 import ExportEntry, GatewayReport
+from gateway.proto.iscsi_pb2 import ExportLun, GatewayPortals, LunState
 from gateway.volumes import namespace
-
-if TYPE_CHECKING:
-    from gateway.proto.export_pb2 import ExportEntry, GatewayReport
-    from gateway.proto.iscsi_pb2 import ExportLun, GatewayPortals
 
 AWAY_MS = 15_000
 """A gateway reports every 5 s."""

@@ -6,18 +6,16 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal, TypedDict, Unpack, cast
+from typing import Literal, TypedDict, Unpack, cast
 
 from gateway.base.session import Session
 from gateway.errors import InvalidArgumentError
 from gateway.limits import BURST_SECONDS_DEFAULT, KINDS, problem, title
 from gateway.proto.limits_pb2 import LimitChange, PoolLimitsRequest, SetVolumeLimitsRequest
+from gateway.proto.nameserver2_pb2 import ThrottleParams, ThrottleType
 from gateway.records import Volume
 from gateway.units import parse_size
 from gateway.volumes import namespace
-
-if TYPE_CHECKING:
-    from gateway.proto.nameserver2_pb2 import ThrottleParams, ThrottleType
 
 REMOVE = "default"
 UNLIMITED = "unlimited"

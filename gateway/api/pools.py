@@ -52,7 +52,7 @@ class Pools:
         }
         return [
             replace(pool, volumes=report.volumes, provisioned=report.provisioned_bytes)
-            for pool in health.describe_pools(session.call(cl.ClusterStatusRequest()))
+            for pool in health.describe_pools(session.status())
             if (report := listed.get(pool.name)) is not None
         ]
 
@@ -120,7 +120,7 @@ class Pools:
     def _look(self, name: str, replicas: int) -> tuple[Pool, builtins.list[str]]:
         """Returns the pool, and what may keep its replicas from being copied or removed."""
         session = self._session
-        status = health.describe(session.call(cl.ClusterStatusRequest()), "", {})
+        status = health.describe(session.status(), "", {})
         pool = next((pool for pool in status.pools if pool.name == name), None)
         if pool is None:
             raise NotFoundError(f"the metadata server no longer reports pool {name}")

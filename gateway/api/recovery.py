@@ -56,11 +56,10 @@ def recover_metadata(
     monitor.check()
     reported = ""
     while True:
-        step = session.call(
-            cl.RecoverRequest(
-                owner=session.owner, look=dry_run, incomplete=incomplete, cluster_uuid=cluster_uuid
-            )
+        request = cl.RecoverRequest(
+            owner=session.owner, look=dry_run, incomplete=incomplete, cluster_uuid=cluster_uuid
         )
+        step = session.call(request)
         if step.finished:
             return Recovery(not dry_run, tuple(step.done), tuple(step.unknown), *_access(session))
         text = step.stage

@@ -14,7 +14,6 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from gateway import cancellation
 from gateway.api.copysets import describe
@@ -25,9 +24,7 @@ from gateway.chunkserver.identity import Identity
 from gateway.daemon.folder import exclusive
 from gateway.errors import BusyError, InvalidArgumentError, OperationCancelledError
 from gateway.proto import cluster_pb2 as cl
-
-if TYPE_CHECKING:
-    from gateway.proto.cluster_pb2 import ChunkserverStatus
+from gateway.proto.cluster_pb2 import ChunkserverStatus
 
 # `copygate up` starts a chunkserver that was refused again and again: its lock is free in between.
 LOCK_PATIENCE_S = 30.0
@@ -118,9 +115,7 @@ def _held(folder: Path, monitor: Monitor) -> Iterator[None]:
 
 
 def _find(session: Session, disk: str) -> ChunkserverStatus | None:
-    return next(
-        (s for s in session.call(cl.ClusterStatusRequest()).chunkservers if s.uuid == disk), None
-    )
+    return next((s for s in session.status().chunkservers if s.uuid == disk), None)
 
 
 def _lives(session: Session, disk: str, monitor: Monitor) -> bool:
@@ -140,7 +135,7 @@ def _lives(session: Session, disk: str, monitor: Monitor) -> bool:
 
 def _check_others(session: Session, folder: Path, chunkserver: int) -> None:
     """Refuses while a copyset may need what is in the folder."""
-    if session.call(cl.ClusterStatusRequest()).replicas == 1:
+    if session.status().replicas == 1:
         raise InvalidArgumentError(
             "the cluster has only one replica, so no other chunkserver has this data",
             context={"folder": folder},

@@ -9,11 +9,12 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
+from threading import Event
 
 from gateway import cancellation
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.base.results import NOT_IN_JSON
+from gateway.base.session import Session
 from gateway.errors import (
     AccessError,
     ExistsError,
@@ -21,6 +22,7 @@ from gateway.errors import (
     NotFoundError,
     UnavailableError,
 )
+from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 from gateway.security.identity import find
 from gateway.transfer.replication import (
     FOLDER,
@@ -36,12 +38,6 @@ from gateway.volumes import namespace
 from gateway.volumes.names import MARK, volume_path
 from gateway.volumes.namespace import walk
 from gateway.volumes.retention import parse_keep
-
-if TYPE_CHECKING:
-    from threading import Event
-
-    from gateway.base.session import Session
-    from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 
 CLOCK_SKEW_S = 300
 """How far the source's clock may be ahead before the date of a snapshot counts as wrong."""

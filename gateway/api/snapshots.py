@@ -18,7 +18,6 @@ from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.base.results import json_key
 from gateway.base.session import Session
 from gateway.errors import InvalidArgumentError, NotFoundError
-from gateway.proto import cluster_pb2 as cl
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.records import PAGE, Snapshot, Volume
 from gateway.rpc.curvebs import RECYCLE_BIN
@@ -225,7 +224,7 @@ class Snapshots:
         if found is None:
             return Schedule(path, None, (), None)
         keep = tuple(KeepRule(rule.count, rule.periodS) for rule in found.keep)
-        missed = session.call(cl.ClusterStatusRequest()).missed_schedules
+        missed = session.status().missed_schedules
         problem = next((m.reason for m in missed if m.volume == path), None)
         return Schedule(path, found.everyS, keep, problem)
 

@@ -9,16 +9,14 @@ import os
 import tomllib
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import Any, BinaryIO
 
 from gateway.base.session import Session
 from gateway.errors import ConfigError
 from gateway.proto import cluster_pb2 as cl
+from gateway.proto.cluster_pb2 import Topology
 from gateway.redundancy import two_replicas_warning
 from gateway.textfile import read_text
-
-if TYPE_CHECKING:
-    from gateway.proto.cluster_pb2 import Topology
 
 FILE_MAX = 16 << 20
 

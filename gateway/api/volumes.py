@@ -8,7 +8,8 @@ import uuid
 from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import islice
-from typing import TYPE_CHECKING, Literal
+from threading import Event
+from typing import Literal
 
 from gateway import cancellation
 from gateway.api import copysets
@@ -21,7 +22,7 @@ from gateway.base.session import Session
 from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import BusyError, InvalidArgumentError, NotFoundError
 from gateway.proto import nameserver2_pb2 as ns
-from gateway.records import check_range
+from gateway.records import Volume, check_range
 from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.transfer.move_result import MoveResult
 from gateway.units import format_size, parse_size
@@ -30,11 +31,6 @@ from gateway.volumes.names import MARK, volume_path
 from gateway.volumes.namespace import walk
 from gateway.volumes.usage import used_bytes
 from gateway.volumes.writing import open_for_writing
-
-if TYPE_CHECKING:
-    from threading import Event
-
-    from gateway.records import Volume
 
 OVERCOMMIT_MAX = 20
 

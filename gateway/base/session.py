@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from gateway.client.mds import MdsClient
     from gateway.core import Client
     from gateway.proto.calls import Call
+    from gateway.proto.cluster_pb2 import ClusterStatusResponse
 
 
 @dataclass
@@ -88,6 +89,12 @@ class Session:
 
         self.capabilities.check(request, method_of(request, method).name)
         return loop.wait(self.client.call(request, method=method, wait_s=wait_s), self._loop)
+
+    def status(self) -> ClusterStatusResponse:
+        """The MDS's report on the cluster."""
+        from gateway.proto.cluster_pb2 import ClusterStatusRequest  # noqa: PLC0415 - slow import
+
+        return self.call(ClusterStatusRequest())
 
     def through(self, client: MdsClient) -> Self:
         """A session whose calls, from other threads, use a client in the running event loop.

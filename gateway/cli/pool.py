@@ -17,7 +17,6 @@ from gateway.cli.limit import pool_limit
 from gateway.cli.progress import progress_bar
 from gateway.health import health
 from gateway.health.status import Pool
-from gateway.proto import cluster_pb2 as cl
 from gateway.redundancy import REPLICAS_MAX
 from gateway.units import format_size
 
@@ -80,7 +79,7 @@ def set_pool(app: App, *, name: str, replicas: int, wait: bool, yes: bool) -> No
     \b
     copygate pool set default --replicas 3
     """
-    pools = health.describe_pools(app.call(cl.ClusterStatusRequest()))
+    pools = health.describe_pools(app.status())
     before = next((p.replicas for p in pools if p.name == name), replicas)
     if replicas < before and not yes:
         app.confirm(f"Delete {before - replicas} of the {before} replicas of pool {name}?")

@@ -8,17 +8,14 @@ from typing import Any
 
 import click
 
-from gateway.base import loop
 from gateway.base.from_json import from_json
 from gateway.base.results import to_json
-from gateway.base.session import Session
 from gateway.cli.app import App, pairs, pass_app, table
 from gateway.cli.pool import show_pools
 from gateway.health import advice, daemons, health
 from gateway.health import scrub as api_scrub
 from gateway.health.scrub import Scrub
 from gateway.health.status import Chunkserver, ClientSession, Daemon, FileService, Status
-from gateway.proto import cluster_pb2 as cl
 from gateway.units import format_size
 
 FAILING = 1
@@ -167,14 +164,6 @@ BLOCK, MISSED_SHOWN = api_scrub.BLOCK, health.MISSED_SHOWN
 
 def describe(status: Any, address: str, servers_seen: Mapping[str, str]) -> Any:
     return to_json(health.describe(status, address, servers_seen))
-
-
-def look(app: App, session: Session) -> Any:
-    return describe(
-        session.call(cl.ClusterStatusRequest()),
-        app.grpc_address,
-        loop.wait(session.client.servers()),
-    )
 
 
 def describe_scrub(scrub: Any) -> Any:

@@ -44,7 +44,7 @@ def status(session: Session) -> Status:
     """Returns the health, capacity, servers and clients of the cluster, as this client sees it."""
     from gateway.client.link import identity_for  # noqa: PLC0415 - imports gRPC
 
-    report, servers = session.call(cl.ClusterStatusRequest()), loop.wait(session.client.servers())
+    report, servers = session.status(), loop.wait(session.client.servers())
     identity = identity_for(session.grpc_address, session.identity)
     mds = session.mds if session.given_mds or not session.mds_grpc else None
     unreachable = reachability.probe(report, mds, servers, identity)

@@ -130,7 +130,7 @@ def wait(
     ids = list(request.chunkservers)
     reported: set[int] = set()
     while True:
-        status = monitor.persist(lambda: session.call(cl.ClusterStatusRequest()))
+        status = monitor.persist(session.status)
         servers = {server.id: server for server in status.chunkservers}
         ids = [i for i in ids if i in servers and servers[i].address]
         waiting = [i for i in ids if servers[i].scrub.completed_request < request.request]

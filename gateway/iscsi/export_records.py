@@ -53,9 +53,7 @@ def put_change(session: Session, change: Change) -> Recorded:
         change = wanted if former is None else records.resumed(wanted, former)
         chosen = records.choose(shown, change)
         known = next((entry for entry in entries if entry.record.iqn == chosen.iqn), None)
-        full = (
-            session.call(ex.GetExportRequest(iqn=chosen.iqn)).export if known is not None else None
-        )
+        full = session.call(ex.GetExportRequest(iqn=chosen.iqn)).export if known else None
         record = full.record if full is not None else chosen
         if full is None and former is not None and former.iqn == record.iqn:
             record = former
@@ -67,13 +65,12 @@ def put_change(session: Session, change: Change) -> Recorded:
             return Recorded(record.iqn, revision, changed=False, lun=number)
         automatic = change.lun is None and records.find([record], change.volume) is None
         try:
-            done = session.call(
-                ex.PutExportRequest(
-                    record=new,
-                    expected_revision=full.revision if full else 0,
-                    choose_lun_of=change.volume if automatic else None,
-                )
+            request = ex.PutExportRequest(
+                record=new,
+                expected_revision=full.revision if full else 0,
+                choose_lun_of=change.volume if automatic else None,
             )
+            done = session.call(request)
             number = done.chosen_lun if done.HasField("chosen_lun") else number
             reused = number in done.reused_luns
             return Recorded(record.iqn, done.revision, changed=True, lun=number, lun_reused=reused)

@@ -112,9 +112,8 @@ class Move:
         )
 
     def _call(self, method: str, **fields: Any) -> None:
-        self._state = self._session.call(
-            mv.MoveRequest(fileName=self._path, copy_id=self._copy_id, **fields), method=method
-        )
+        request = mv.MoveRequest(fileName=self._path, copy_id=self._copy_id, **fields)
+        self._state = self._session.call(request, method=method)
 
     def _explain(self, error: BaseException, pool: str) -> None:
         """Says how to go on. IO errors do not tell that the move was cancelled; the MDS does."""

@@ -30,7 +30,6 @@ from gateway.errors import (
     FencedError,
     InvalidArgumentError,
 )
-from gateway.proto import cluster_pb2 as cl
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.unfinished import REPLICATION
 from gateway.volumes import namespace, snapshots
@@ -135,9 +134,7 @@ class Transfer:
         self._source, self._target = source, target
         self._path, self._replica = path, replica_path(path)
         self._rate, self._keep, self._sleep = Rate(rate, sleep), keep, sleep
-        ours, theirs = (
-            site.session.call(cl.ClusterStatusRequest()).cluster_uuid for site in (source, target)
-        )
+        ours, theirs = (site.session.status().cluster_uuid for site in (source, target))
         if ours == theirs:
             raise InvalidArgumentError(
                 "the destination is the volume's own cluster",
@@ -168,9 +165,8 @@ class Transfer:
             for name in here.keys() - there.keys():  # nothing of them has arrived
                 if not here[name].is_suspect:  # _prepare looks for those
                     with contextlib.suppress(CopygateError):
-                        self._source.session.call(
-                            ns.DeleteSnapShotRequest(fileName=here.pop(name).path)
-                        )
+                        request = ns.DeleteSnapShotRequest(fileName=here.pop(name).path)
+                        self._source.session.call(request)
             last = f"{self._prefix}{datetime.now(UTC):%Y%m%dT%H%M%SZ}-{secrets.token_hex(3)}"
             last += KEEP if self._keep else LAST
             here[last] = _take(self._source.session, f"{self._path}{MARK}{last}")
@@ -188,10 +184,8 @@ class Transfer:
     def _prepare(self) -> Base | None:
         """Makes the replica if there is none. Returns what both have in common; None: nothing."""
         source, target = self._source.session, self._target.session
-        volume, replica = (
-            namespace.get_usable(source, self._path),
-            namespace.find(target, self._replica),
-        )
+        volume = namespace.get_usable(source, self._path)
+        replica = namespace.find(target, self._replica)
         # A volume that was made from a replica, and is to go back to where it came from.
         origin = volume.parent.removeprefix(FOLDER) if volume.parent.startswith(FOLDER) else ""
         if replica is None:
@@ -251,9 +245,10 @@ class Transfer:
     def _grow(self, there: Volume, size: int) -> None:
         info, deadline = there.info(), time.monotonic() + PATIENCE_S
         if info.size < size:
-            self._target.session.call(
-                ns.ExtendFileRequest(fileName=self._replica, newSize=size, fileId=info.volume_id)
+            request = ns.ExtendFileRequest(
+                fileName=self._replica, newSize=size, fileId=info.volume_id
             )
+            self._target.session.call(request)
         while there.info().size < size and time.monotonic() < deadline:
             self._sleep(0.1)  # an open volume learns its size with the next lease
 

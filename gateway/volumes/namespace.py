@@ -147,7 +147,7 @@ def rename(session: Session, old: str, new: str, *, own_id: int | None = None) -
     try:
         session.call(request)
     except NotFoundError as error:
-        if error.context.get("code") == "kFileIdNotMatch":
+        if error.context.get("code") == "kFileIdNotMatch" and request.newFileID:
             raise ExistsError(f"{volume_path(new)} already exists") from None
         raise
 

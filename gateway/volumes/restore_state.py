@@ -9,14 +9,11 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
+from gateway.base.session import Session
 from gateway.errors import ExistsError
 from gateway.volumes import namespace
 from gateway.volumes.names import volume_path
-
-if TYPE_CHECKING:
-    from gateway.base.session import Session
 
 SOURCE = "backup "
 """The parent of a volume that is being restored is this text and the ID of the backup."""

@@ -59,8 +59,6 @@ def find(session: Session, name: str) -> Snapshot:
     session.capabilities.require(Capability.SNAPSHOTS, "this use of a snapshot")
     found = [s for s in of_volume(session, volume) if s.name == own and not s.is_being_deleted]
     if not found:
-        namespace.get(
-            session, path
-        )  # raises the MDS's own error, unless the snapshot was created just now
+        namespace.get(session, path)  # raises the MDS's own error, unless it was just created
         raise NotFoundError(f"snapshot {path} does not exist")
     return found[0]

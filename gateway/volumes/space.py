@@ -24,18 +24,14 @@ def pool_replicas(session: Session) -> dict[str, int]:
 
 def pools_with_chunkservers(session: Session) -> set[str]:
     """The pools that have a chunkserver that is not being retired."""
-    return {
-        s.pool or DEFAULT_POOL
-        for s in session.call(cl.ClusterStatusRequest()).chunkservers
-        if not s.retiring
-    }
+    return {s.pool or DEFAULT_POOL for s in session.status().chunkservers if not s.retiring}
 
 
 def _space(session: Session, pool: str | None) -> tuple[int | None, int | None]:
     """The capacity and the free space of a pool, as `capacity_bytes` and `free_bytes`."""
     name = pool or DEFAULT_POOL
     try:
-        status = session.call(cl.ClusterStatusRequest())
+        status = session.status()
     except UnsupportedError:
         return None, None
     servers = [s for s in status.chunkservers if (s.pool or DEFAULT_POOL) == name]

@@ -24,7 +24,6 @@ from gateway.base.progress import Monitor
 from gateway.base.session import Session
 from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import BusyError, CopygateError
-from gateway.proto import cluster_pb2 as cl
 from gateway.volumes import namespace
 from gateway.volumes.names import MARK, torn_warning
 
@@ -100,9 +99,7 @@ class Job:
                 monitor.notify(torn_warning(plan.snapshot))
             if (placed := volume_pools.placement_of(session, snapshot)) is not None:
                 placement.write(repository, plan.id, placed)
-            origin = next_origin(
-                repository.backups(), plan, session.call(cl.ClusterStatusRequest()).cluster_uuid
-            )
+            origin = next_origin(repository.backups(), plan, session.status().cluster_uuid)
             changed = backup_plan.changes(session, repository, plan, opened)
             writer = Writer(
                 repository, plan, opened,

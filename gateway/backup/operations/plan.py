@@ -64,11 +64,7 @@ def new_snapshots(
     """
     ids = [new_id(datetime.now(UTC)) for _ in volumes]
     names = [f"{volume}{MARK}{_own(repository)}{ids[0]}" for volume in volumes]
-    taken = (
-        snapshots.create_group(session, names)
-        if names[1:]
-        else [snapshots.create(session, names[0])]
-    )
+    taken = snapshots.create_group(session, names)
     waiting = None
     try:
         waiting = [_plan(session, s, i, taken=True) for s, i in zip(taken, ids, strict=True)]

@@ -46,11 +46,7 @@ def serve(
         ready_file = Path(directory, "ready")
         command = [
             *(program, "--foreground", "--exit-with-parent", "--readonly"),
-            *(
-                "python",
-                str(Path(__file__).with_name("plugin.py")),
-                f"ready-file={ready_file}",
-            ),
+            *("python", str(Path(__file__).parent / "plugin.py"), f"ready-file={ready_file}"),
             *(f"{key}={value}" for key, value in parameters.items() if value is not None),
         ]
         if key is not None:  # the user's key file may be a pipe, which can be read only once

@@ -9,7 +9,6 @@ from pathlib import Path
 from gateway.api.volumes import Volumes
 from gateway.base.session import Session
 from gateway.fs.report import volume_of
-from gateway.proto import cluster_pb2 as cl
 from gateway.proto import fs_pb2 as pb
 from gateway.volumes.space import DEFAULT_POOL
 
@@ -37,7 +36,7 @@ def lacking(cluster: Session, system: pb.FileSystem) -> int:
     if system.data:
         disk = os.statvfs(Path(system.data, system.uuid))
         return max(0, headroom(disk.f_blocks * disk.f_frsize) - disk.f_bavail * disk.f_frsize)
-    pool, status = system.place.removeprefix("pool "), cluster.call(cl.ClusterStatusRequest())
+    pool, status = system.place.removeprefix("pool "), cluster.status()
     replicas = next((one.replicas for one in status.pools if one.name == pool), status.replicas)
     # The pool's own figure leaves out disks that are offline, so an outage would empty the trash.
     disks = [

@@ -5,14 +5,16 @@ from types import SimpleNamespace
 
 from gateway.api import clones
 from gateway.base.progress import Monitor
+from gateway.proto import nameserver2_pb2 as ns
 
 
 def test_only_the_clone_that_was_copied_is_let_go() -> None:
     """Another one may have its name by now, and would lose what it shares with its parent."""
-    told: list[tuple[str, int]] = []
-    cluster = SimpleNamespace(
-        get=lambda _: SimpleNamespace(id=8, is_clone=False, parent=""),
-        detach_clone=lambda path, volume_id: told.append((path, volume_id)),
-    )
-    clones.let_go(SimpleNamespace(cluster=cluster), "/copy", 7, Monitor())  # type: ignore[arg-type]
-    assert told == [("/copy", 7)]
+    sent = []
+
+    def call(request):
+        sent.append(request)
+        return ns.GetFileInfoResponse(fileInfo={"id": 8, "fileType": 1, "allocatedBytes": 0})
+
+    clones.let_go(SimpleNamespace(call=call), "/copy", 7, Monitor())  # type: ignore[arg-type]
+    assert [one.fileId for one in sent if isinstance(one, ns.DetachCloneRequest)] == [7]

@@ -20,7 +20,8 @@ def cluster_with(*states):
         for n, state in enumerate(states, 1)
     ]
     return SimpleNamespace(
-        status=lambda: SimpleNamespace(replicas=3), copysets=lambda chunkserver: copysets
+        status=lambda: SimpleNamespace(replicas=3),
+        call=lambda _: SimpleNamespace(copysets=copysets),
     )
 
 

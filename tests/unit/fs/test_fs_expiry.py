@@ -208,5 +208,5 @@ def test_a_pool_is_short_if_a_majority_of_the_replicas_is(rooms, lacking):
     for room in rooms:
         server = status.chunkservers.add(capacity_bytes=100 * GIB, online=room is not None)
         server.space.room_bytes = room or 0
-    cluster = SimpleNamespace(cluster=SimpleNamespace(status=lambda: status))
+    cluster = SimpleNamespace(status=lambda: status)
     assert places.lacking(cluster, pb.FileSystem(place="pool default")) == lacking
