@@ -129,7 +129,11 @@ deb: ## Build Debian packages for the running release in dist/
 	@packaging/install-deps.sh build deb
 	packaging/build-deb.sh dist
 
-image: deb ## Build a container image from the packages, and save it in dist/; needs root
+PACKAGE := $(or $(wildcard dist/copygate_*.deb),dist/copygate.deb)
+$(PACKAGE): $(SOURCES) $(shell find docs packaging -type f ! -name '*.pyc') CHANGELOG.md README.md
+	$(MAKE) deb
+
+image: $(PACKAGE) ## Build a container image from the packages, and save it in dist/; needs root
 	@packaging/install-deps.sh image
 	packaging/build-image.sh dist $(BASE)
 

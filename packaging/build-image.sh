@@ -34,8 +34,10 @@ buildah=(buildah --root "$work/store" --runroot "$work/run" --storage-driver vfs
 if [[ -z $base ]]; then
     base=localhost/debian:$release
     echo "build-image: creating a root file system for Debian $release"
+    # mmdebstrap copies two files from this machine. A container engine supplies its own.
     mmdebstrap --quiet --variant=minbase --aptopt='Acquire::Languages "none"' \
         --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
+        --customize-hook='cd "$1/etc" && rm -f hostname resolv.conf && touch hostname resolv.conf' \
         "$release" "$work/base.tar"
     container=$("${buildah[@]}" from scratch)
     "${buildah[@]}" add --quiet "$container" "$work/base.tar" /

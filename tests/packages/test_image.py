@@ -58,6 +58,8 @@ def test_image_serves_verified_io_and_stops_cleanly(tmp_path, packages):
     shutil.copytree(packages, context, ignore=shutil.ignore_patterns("debug"))
     run(ROOT / "packaging/build-image.sh", context, timeout=10 * LIMIT_S)
     image = unpack(context / "copygate-image.tar", bundle / "rootfs")
+    for copied_from_the_builder in ("hostname", "resolv.conf"):
+        assert (bundle / "rootfs/etc" / copied_from_the_builder).read_text() == ""
     write_bundle(bundle, image, data)
     runc, name = ["runc", "--root", str(tmp_path / "runc")], f"copygate-{tmp_path.name}"
     kind, health = image["Healthcheck"]["Test"]
