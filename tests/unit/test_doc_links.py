@@ -38,6 +38,12 @@ def test_links_lead_to_existing_files_and_headings():
     assert not broken, "\n".join(broken)
 
 
+def test_the_manual_links_only_to_what_the_package_ships_with_it():
+    manual = ROOT / "docs"
+    targets = {target for page in manual.rglob("*.md") for target, _ in links(page)}
+    assert {target for target in targets if not target.is_relative_to(manual)} == set()
+
+
 def test_every_page_is_in_an_index():
     indexes = [page for page in PAGES if page.name == "README.md"]
     listed = {target for index in indexes for target, _ in links(index)}
