@@ -144,6 +144,7 @@ class VolumeType(click.ParamType):  # type: ignore[type-arg]  # generic from cli
 
 VOLUME = VolumeType("volume")
 SNAPSHOT = VolumeType("snapshot")
+FILE_SYSTEM = VolumeType("file system")
 
 
 class PeriodType(click.ParamType):  # type: ignore[type-arg]  # generic from click 8.4 on

@@ -3,7 +3,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+import threading
 from collections.abc import Iterator
 
 import click
@@ -19,8 +21,8 @@ PATIENCE_S = 1.0
 
 
 def names(ctx: click.Context, incomplete: str, *, of: str) -> list[str]:
-    """The names of volumes that begin so, or of "snapshot"s, for the shell; none if the store does
-    not answer at once."""
+    """The names of volumes that begin so, or of "snapshot"s or "file system"s, for the shell; none
+    if the store does not answer at once."""
     given = next(filter(None, (c.params.get("mds_address") for c in _chain(ctx))), None)
     try:
         file = config.find_file()
@@ -29,11 +31,29 @@ def names(ctx: click.Context, incomplete: str, *, of: str) -> list[str]:
             given_mds=given or os.environ.get("COPYGATE_MDS") or configured.get("mds"),
             mds_grpc=os.environ.get("COPYGATE_MDS_GRPC") or configured.get("mds_grpc"),
         )
+        if of == "file system":
+            return [name for name in _file_systems(session) if name.startswith(incomplete)]
         return matching_names(
             session.grpc_address, incomplete, PATIENCE_S, snapshots=of == "snapshot"
         )
     except CopygateError:
         return []  # there is nobody to tell: the line that is being typed would be torn
+
+
+def _file_systems(session: Session) -> list[str]:
+    """Asks in a thread, because the listing waits for a failover and the shell must not."""
+    from gateway.library.filesystems import FileSystems  # noqa: PLC0415 - slow import
+
+    found: list[str] = []
+
+    def ask() -> None:
+        with contextlib.suppress(CopygateError):
+            found.extend(system.name for system in FileSystems(session).list())
+
+    thread = threading.Thread(target=ask, daemon=True)
+    thread.start()
+    thread.join(PATIENCE_S)
+    return found
 
 
 def _chain(ctx: click.Context | None) -> Iterator[click.Context]:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from gateway.cli import fs_backup, fs_mount, fs_serve, fs_trash
-from gateway.cli.app import PERIOD, SIZE, App, pairs, pass_app, table
+from gateway.cli.app import FILE_SYSTEM, PERIOD, SIZE, App, pairs, pass_app, table
 from gateway.cli.fs_options import OrNone, place_options, printable
 from gateway.cli.progress import progress_bar
 from gateway.errors import StorageError
@@ -78,7 +78,7 @@ def list_file_systems(app: App) -> None:
 
 
 @fs.command("info")
-@click.argument("name")
+@click.argument("name", type=FILE_SYSTEM)
 @pass_app
 def info(app: App, *, name: str) -> None:
     """Show a file system's settings, space and mounts."""
@@ -87,7 +87,7 @@ def info(app: App, *, name: str) -> None:
 
 
 @fs.command("set")
-@click.argument("name")
+@click.argument("name", type=FILE_SYSTEM)
 @_capacity
 @_trash
 @pass_app
@@ -103,7 +103,7 @@ def set_options(app: App, *, name: str, capacity: int | None, trash: int | None)
 
 
 @fs.command("delete")
-@click.argument("name")
+@click.argument("name", type=FILE_SYSTEM)
 @click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--dry-run", is_flag=True, help="Show what would be deleted, and change nothing.")
 @click.option("--force", is_flag=True, help="End the leases of its mounts.")
@@ -128,7 +128,7 @@ def delete(app: App, *, name: str, yes: bool, dry_run: bool, force: bool, keep_d
 
 
 @fs.command("check")
-@click.argument("name")
+@click.argument("name", type=FILE_SYSTEM)
 @click.option("--deep", is_flag=True, help="Also read all data and verify its checksums.")
 @click.option("--dry-run", is_flag=True, help="Report leaked space, but do not reclaim it.")
 @pass_app

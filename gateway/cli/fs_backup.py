@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from gateway.base.progress import Monitor
-from gateway.cli.app import App, pass_app, table
+from gateway.cli.app import FILE_SYSTEM, App, pass_app, table
 from gateway.cli.fs_options import Command, place_options
 from gateway.cli.progress import progress_bar
 from gateway.config.environment import FS_KEY_VARIABLES, check_backup_variables
@@ -42,7 +42,7 @@ def _open(app: App, target: str, key_file: Path | None, s3: dict[str, str | None
 
 
 @click.command("backup")
-@click.argument("name")
+@click.argument("name", type=FILE_SYSTEM)
 @_target
 @_key_file
 @click.option(

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from gateway.cli.app import SIZE, App, pass_app, setup_log
+from gateway.cli.app import FILE_SYSTEM, SIZE, App, pass_app, setup_log
 from gateway.cli.daemons import METRICS, metrics_endpoint
 from gateway.cli.fs_options import OrNone, printable
 from gateway.daemon.lifecycle import run_daemon
@@ -23,7 +23,7 @@ _directory = click.argument("directory", metavar="DIR", type=click.UNPROCESSED)
 
 
 @click.command("mount")
-@click.argument("name")
+@click.argument("name", type=FILE_SYSTEM)
 @_directory
 @click.option("--read-only", is_flag=True, help="Mount the file system read-only.")
 @click.option(

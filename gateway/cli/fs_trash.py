@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from gateway.base.progress import Monitor
-from gateway.cli.app import PERIOD, App, pass_app
+from gateway.cli.app import FILE_SYSTEM, PERIOD, App, pass_app
 from gateway.cli.fs_options import printable
 from gateway.cli.progress import progress_bar
 from gateway.errors import ExistsError, NotFoundError
@@ -35,7 +35,7 @@ def trash() -> None:
 
 
 @trash.command("list")
-@click.argument("name")
+@click.argument("name", type=FILE_SYSTEM)
 @_paths
 @pass_app
 def list_files(app: App, *, name: str, paths: tuple[str, ...]) -> None:
@@ -47,7 +47,7 @@ def list_files(app: App, *, name: str, paths: tuple[str, ...]) -> None:
 
 
 @trash.command("restore")
-@click.argument("name")
+@click.argument("name", type=FILE_SYSTEM)
 @_paths
 @click.option(
     "--id", "ids", type=click.IntRange(1), multiple=True,
@@ -89,7 +89,7 @@ def restore(
 
 
 @trash.command("empty")
-@click.argument("name")
+@click.argument("name", type=FILE_SYSTEM)
 @_paths
 @click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--dry-run", is_flag=True, help="Show what would be removed, and change nothing.")

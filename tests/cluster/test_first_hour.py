@@ -53,6 +53,9 @@ def test_names_are_completed(up: Up) -> None:
     }  # fmt: skip
     patient = copygate_after(f"import gateway.cli.completion as c; c.PATIENCE_S = {LIMIT_S}")
     assert run(*patient, env=environment).stdout.split() == ["plain,data", "plain,disk"]
+    copygate("fs", "create", "documents")
+    environment["COMP_WORDS"] = "copygate fs mount d"
+    assert run(*patient, env=environment).stdout.split() == ["plain,documents"]
 
 
 def test_a_server_for_what_is_not_there_ends_with_the_documented_codes(up: Up) -> None:
