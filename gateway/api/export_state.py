@@ -72,6 +72,8 @@ class ExportList:
     exports: tuple[Export, ...]
     mds_problem: str | None = field(default=None, metadata=NOT_IN_JSON)
     """Why that gateway cannot reach the MDS."""
+    others_running: bool = field(default=False, metadata=NOT_IN_JSON)
+    """Without `gateway`: whether one of another machine or user reports to the MDS."""
 
 
 def describe(

@@ -217,7 +217,8 @@ class Exports:
         entries, reports = reply.exports, reply.gateways
         exports = tuple(export_state.describe(session, entry, here, reports) for entry in entries)
         if here is None:
-            return ExportList(None, exports)
+            running = any(report.heard_ms_ago <= export_state.AWAY_MS for report in reports)
+            return ExportList(None, exports, others_running=running)
         return ExportList(here["gateway"], exports, here["mds"]["problem"])
 
     def sessions(self) -> GatewaySessions:

@@ -66,7 +66,7 @@ def show(found: ExportList) -> None:
         if export.damaged:
             click.echo(f"The record of {export.iqn} is damaged.")
             click.echo("  To remove it, run: copygate mds recover")
-    if found.gateway is None:
+    if found.gateway is None and not found.others_running:
         click.echo("No local gateway is running. To start one, run: copygate iscsi serve")
     elif found.mds_problem is not None:
         click.echo(f"The local gateway cannot reach the MDS: {found.mds_problem}")

@@ -115,6 +115,12 @@ def ask(folder: Path, **request: Any) -> dict[str, Any]:
             raise DeadlineError(
                 "the iSCSI gateway does not respond", context={"socket": path}
             ) from error
+        except PermissionError as error:
+            raise UnavailableError(
+                "this user may not ask the iSCSI gateway of this machine",
+                context={"socket": path},
+                hint="run the command as root or as the gateway's user",
+            ) from error
         except OSError as error:
             raise UnavailableError(
                 "no iSCSI gateway is running on this machine",

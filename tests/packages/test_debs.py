@@ -103,6 +103,7 @@ def check_installation(system):
         cd /usr/share
         ls man/man1/copygate.1.gz man/man5/copygate.toml.5.gz bash-completion/completions/copygate
         ls copygate/monitoring/copygate-rules.yml /lib/udev/rules.d/60-copygate.rules
+        ls copygate/helm/copygate-csi/Chart.yaml copygate/helm/copygate-csi/templates/node.yaml
         ls /usr/include/copygate.h /usr/lib/*/pkgconfig/copygate.pc /usr/lib/*/libcopygate.so.0
         /opt/copygate/bin/python -c 'import copygate'
     """)
@@ -141,6 +142,9 @@ def test_install_upgrade_reboot_and_purge(system):
     system.sh("systemctl enable --now copygate-nbd@two copygate-iscsi; copygate iscsi export lun")
     check_nbdkit(system)
     over_iscsi(system, "write -P 0x5a 0 1M")
+    as_member = "setpriv --reuid=nobody --regid=copygate --clear-groups --reset-env copygate"
+    assert "iscsi serve" not in system.sh(f"{as_member} iscsi list")
+    assert "may not ask" in system.sh(f"{as_member} iscsi sessions 2>&1 || true")
 
     own_socket = "/run/copygate-nbd/two/nbd.sock"
     one, two = Load(uri(system, "one")), Load(uri(system, "two", own_socket))
