@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from gateway.cli.app import App, pass_app
+from gateway.cli.csi_attachments import attachment
 from gateway.daemon.lifecycle import run_daemon
 from gateway.errors import InvalidArgumentError
 from gateway.nbd.nbdkit import parse_nbd
@@ -20,9 +21,9 @@ if TYPE_CHECKING:
     from gateway.csi.driver import Role
 
 
-@click.command("csi")
+@click.group("csi", invoke_without_command=True, commands=[attachment])
 @click.option(
-    "--endpoint", metavar="unix:PATH", envvar="CSI_ENDPOINT", required=True,
+    "--endpoint", metavar="unix:PATH", envvar="CSI_ENDPOINT",
     help="Unix socket to serve at (default: the value of CSI_ENDPOINT).",
 )  # fmt: skip
 @click.option(
@@ -65,7 +66,7 @@ if TYPE_CHECKING:
 def csi(
     app: App,
     *,
-    endpoint: str,
+    endpoint: str | None,
     role: Role,
     driver_name: str,
     directory: str,
@@ -76,12 +77,16 @@ def csi(
     nbd_server: str | None,
     state_dir: Path,
 ) -> None:
-    """Run the CSI driver for Kubernetes.
+    """Run the CSI driver for Kubernetes, or manage it.
 
     The driver creates, expands, snapshots and mounts volumes on request. The Helm chart runs it as
     a controller and on every node; see docs/kubernetes.md. Mounted volumes stay mounted when the
     driver stops.
     """
+    if click.get_current_context().invoked_subcommand is not None:
+        return
+    if endpoint is None:
+        raise click.UsageError("Missing option '--endpoint'.")
     from gateway.csi import driver  # noqa: PLC0415 - imports gRPC
 
     server = parse_nbd(nbd_server, "--nbd-server", allow_remote=True) if nbd_server else None
