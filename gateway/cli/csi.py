@@ -20,6 +20,11 @@ if TYPE_CHECKING:
     from gateway.attach.device import Way
     from gateway.csi.driver import Role
 
+READY_FILE = click.option(
+    "--ready-file", type=click.Path(path_type=Path, dir_okay=False),
+    help="Create this empty file once the process is ready to work, for a startup probe.",
+)  # fmt: skip
+
 
 @click.group("csi", invoke_without_command=True, commands=[attachment])
 @click.option(
@@ -62,6 +67,7 @@ if TYPE_CHECKING:
     help="Node: directory for the records of staged volumes. It must outlive the driver (default: "
     "/run/copygate-csi).",
 )  # fmt: skip
+@READY_FILE
 @pass_app
 def csi(
     app: App,
@@ -76,6 +82,7 @@ def csi(
     by: Way,
     nbd_server: str | None,
     state_dir: Path,
+    ready_file: Path | None,
 ) -> None:
     """Run the CSI driver for Kubernetes, or manage it.
 
@@ -101,8 +108,30 @@ def csi(
         by=by,
         nbd_server=server,
         state_dir=state_dir,
+        ready_file=ready_file,
     )
     run_daemon(lambda stopper: driver.serve(app, settings, stopper))
+
+
+@csi.command("mounts")
+@click.option(
+    "--state-dir", type=click.Path(path_type=Path, file_okay=False),
+    help="The state directory of the node's driver (default: /run/copygate-csi).",
+)  # fmt: skip
+@READY_FILE
+@pass_app
+def mounts(app: App, *, state_dir: Path | None, ready_file: Path | None) -> None:
+    """Serve the mounts of a node's ReadWriteMany claims.
+
+    The Helm chart runs it apart from the driver, so that the driver can restart; see
+    docs/kubernetes-shared.md. It requires root. Its mounts end when it stops.
+    """
+    from gateway.csi.shared_mounts import serve  # noqa: PLC0415 - imports gRPC
+
+    context = click.get_current_context()
+    of_group = (context.parent or context).params
+    state, ready = state_dir or of_group["state_dir"], ready_file or of_group["ready_file"]
+    run_daemon(lambda stopper: serve(app, state, ready, app.log_level, stopper))
 
 
 def _socket(text: str) -> Endpoint:

@@ -13,12 +13,15 @@ from typing import Literal
 from gateway.attach.device import Way, need_root
 from gateway.base import loop, renewal
 from gateway.base.session import Session
-from gateway.csi import secret, server
+from gateway.csi import readiness, secret, server
 from gateway.csi.catalog import Catalog
 from gateway.csi.controller import Controller
 from gateway.csi.devices import Devices
 from gateway.csi.node import Node
 from gateway.csi.reaper import Reaper
+from gateway.csi.shared import Router
+from gateway.csi.shared_controller import SharedController
+from gateway.csi.shared_node import SharedNode
 from gateway.daemon import background
 from gateway.daemon.folder import hold, make_folder
 from gateway.daemon.lifecycle import Stopper
@@ -48,10 +51,13 @@ class Settings:
     by: Way
     nbd_server: Endpoint | None
     state_dir: Path
+    ready_file: Path | None = None
 
 
 async def serve(session: Session, settings: Settings, stopper: Stopper) -> None:
     """Serves until a signal arrives. Starts also while the cluster is unreachable."""
+    if settings.ready_file is not None:
+        readiness.withdraw(settings.ready_file)
     catalog, address = Catalog(session, settings.directory), session.grpc_address
     services: dict[str, object] = {"Identity": server.Identity(settings.driver_name)}
     identity = identities.find(session.identity)
@@ -61,7 +67,9 @@ async def serve(session: Session, settings: Settings, stopper: Stopper) -> None:
         services["Node"] = _node(catalog, settings)
     reaper = Reaper(catalog, recycle=settings.recycle_bin)
     if settings.role != "node":
-        services["Controller"] = Controller(catalog, reaper)
+        block = Controller(catalog, reaper)
+        shared = SharedController(catalog, block, keep=settings.recycle_bin)
+        services["Controller"] = Router(block, shared)
     renewing = None
     if identity is not None:
         work = (
@@ -76,16 +84,21 @@ async def serve(session: Session, settings: Settings, stopper: Stopper) -> None:
     if settings.role != "node":
         threading.Thread(target=reaper.run, name="reaper", daemon=True).start()
     log.info("serving %s at %s", ", ".join(services), settings.endpoint)
+    if settings.ready_file is not None:
+        checked = settings.ready_file, catalog, settings.nbd_server
+        threading.Thread(target=readiness.announce, args=checked, daemon=True).start()
     await stopper.wait()
     await asyncio.to_thread(running.stop(STOP_TIMEOUT_S).wait)
     await background.stop(renewing)
 
 
-def _node(catalog: Catalog, settings: Settings) -> Node:
+def _node(catalog: Catalog, settings: Settings) -> Router:
     need_root()
     state = make_folder(settings.state_dir, "the state directory", "--state-dir")
     hold(state, "the state directory", "--state-dir")
     devices = Devices(catalog.session, settings.by, settings.nbd_server)
     node = Node(catalog, settings.node_id, devices, state)
     node.resume()
-    return node
+    shared = SharedNode(state)
+    shared.resume()
+    return Router(node, shared)

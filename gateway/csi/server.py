@@ -63,7 +63,7 @@ class Identity:
         return response
 
 
-class _Turns:
+class Turns:
     """Lets one call at a time change each object."""
 
     def __init__(self) -> None:
@@ -96,10 +96,12 @@ def start(endpoint: Endpoint, services: Mapping[str, object]) -> grpc.Server:
 
 
 def _handler(name: str, service: object) -> grpc.GenericRpcHandler:
-    descriptor, turns = csi.DESCRIPTOR.services_by_name[name], _Turns()
+    descriptor, turns = csi.DESCRIPTOR.services_by_name[name], Turns()
     methods: dict[str, grpc.RpcMethodHandler[Any, Any]] = {}
     for method in descriptor.methods:
-        function = getattr(service, re.sub("(?<!^)([A-Z])", r"_\1", method.name).lower())
+        function = getattr(service, re.sub("(?<!^)([A-Z])", r"_\1", method.name).lower(), None)
+        if function is None:  # gRPC answers UNIMPLEMENTED
+            continue
         methods[method.name] = grpc.unary_unary_rpc_method_handler(
             partial(_call, method.name, function, turns),
             request_deserializer=getattr(csi, method.input_type.name).FromString,
@@ -111,7 +113,7 @@ def _handler(name: str, service: object) -> grpc.GenericRpcHandler:
 def _call(
     method: str,
     function: Callable[[Any], Message],
-    turns: _Turns,
+    turns: Turns,
     request: Any,
     context: grpc.ServicerContext,
 ) -> Message:

@@ -81,10 +81,13 @@ def creating(
         yield link, system
 
 
-def activate(link: BlockingLink, system: pb.FileSystem) -> FileSystemInfo:
-    """Makes a new file system mountable."""
+def activate(
+    link: BlockingLink, system: pb.FileSystem, owner: tuple[int, int] | None = None
+) -> FileSystemInfo:
+    """Makes a new file system mountable. `owner` has the user and the group of its root."""
+    uid, gid = owner or (os.getuid(), os.getgid())
     values = pb.FileSystem(uuid=system.uuid, state=pb.FileSystem.READY)
-    request = pb.Configure(values=values, fields=["state"], uid=os.getuid(), gid=os.getgid())
+    request = pb.Configure(values=values, fields=["state"], uid=uid, gid=gid)
     return info_of(link.call(configure=request).descriptions[0])
 
 

@@ -77,8 +77,11 @@ def resolve(given: str) -> Path:
 
 
 def find(path: Path) -> Mounted | None:
-    found = [mounted for where, mounted in _mounts(Path("/proc/self")) if where == path]
-    return found[-1] if found else None
+    return table().get(path)
+
+
+def table() -> dict[Path, Mounted]:
+    return dict(_mounts(Path("/proc/self")))
 
 
 def _mounts(process: Path) -> Iterator[tuple[Path, Mounted]]:
@@ -177,8 +180,10 @@ def _has_exited(path: Path, gone: Mounted) -> bool:
     return True
 
 
-def start(cluster: Session, options: Options, log_level: str) -> None:
-    """Starts the mount's process in the background, and returns when the mount is usable.
+def spawn(
+    cluster: Session, options: Options, log_level: str, stderr: int
+) -> subprocess.Popen[bytes]:
+    """Starts the mount's process, which prints a line when the mount is usable.
 
     It stays in this process group until it has mounted: an automount point blocks all others.
     """
@@ -196,16 +201,21 @@ def start(cluster: Session, options: Options, log_level: str) -> None:
     }
     if (password := cluster.root_password()) is not None:
         environment["COPYGATE_ROOT_PASSWORD"] = password
+    return subprocess.Popen(
+        [*words, "--", options.name, options.path],
+        env=environment,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=stderr,
+    )
+
+
+def start(cluster: Session, options: Options, log_level: str) -> None:
+    """Starts the mount's process in the background, and returns when the mount is usable."""
     log = run_directory(options.path) / "log"
     with log.open("ab") as log_file:
         known = log_file.tell()
-        process = subprocess.Popen(
-            [*words, "--", options.name, options.path],
-            env=environment,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=log_file,
-        )
+        process = spawn(cluster, options, log_level, log_file.fileno())
     assert process.stdout is not None  # noqa: S101 - a pipe
     try:
         is_mounted = bool(process.stdout.readline())
@@ -214,10 +224,10 @@ def start(cluster: Session, options: Options, log_level: str) -> None:
         raise
     if not is_mounted:
         status = process.wait()
-        raise _failure(log.read_bytes()[known:].decode(errors="replace"), status)
+        raise failure(log.read_bytes()[known:].decode(errors="replace"), status)
 
 
-def _failure(output: str, status: int) -> CopygateError:
+def failure(output: str, status: int) -> CopygateError:
     """The error that a mount's process has printed, with its exit status."""
     before, _, text = output.rpartition("copygate: ")
     message, _, hint = text.strip().partition("\n")

@@ -19,14 +19,34 @@ def render(*options, status=0):
 
 
 def test_containers_use_this_version_and_its_options():
-    text = render(*NEEDED, "--set", "recycleBin=true")
-    assert text.count(f'"example.org/copygate:{version("copygate")}"') == 3
-    assert text.count('value: "a:6700,b:6700"') == 3
-    calls = re.findall(r"- (csi|nbd\s+- serve)\n((?:\s+- \"?--.*\n)+)", text)
-    assert len(calls) == 3
+    text = render(*NEEDED, "--set", "recycleBin=true,shared.enabled=true")
+    assert text.count(f'"example.org/copygate:{version("copygate")}"') == 4
+    assert text.count('value: "a:6700,b:6700"') == 4
+    calls = re.findall(r"- (csi|csi\s+- mounts|nbd\s+- serve)\n((?:\s+- \"?--.*\n)+)", text)
+    assert len(calls) == 4
     for command, options in calls:
         known = re.findall(r"--[a-z-]+", copygate(*re.findall(r"\w+", command), "--help").stdout)
         assert set(re.findall(r"- \"?(--[a-z-]+)", options)) <= set(known)
+
+
+def test_shared_claims_add_a_class_and_pods_that_an_upgrade_leaves_running():
+    without = render(*NEEDED)
+    options = "shared.enabled=true,shared.storageClass.parameters.trash=7d"
+    objects = render(*NEEDED, "--set", options).split("---\n")
+    storage_class, pods = (one for one in objects if one.strip() not in without)
+    assert 'name: "copygate-shared"' in storage_class
+    assert '  type: shared\n  "trash": "7d"' in storage_class
+    assert "updateStrategy: {type: OnDelete}" in pods
+
+
+def test_values_of_an_earlier_release_can_be_reused():
+    assert render(*NEEDED, "--set", "shared=null") == render(*NEEDED)
+
+
+def test_only_the_start_is_probed():
+    text = render(*NEEDED, "--set", "shared.enabled=true")
+    assert re.findall(r"\w+Probe", text) == ["startupProbe"] * 3
+    assert re.findall(r"test, -e, (.*)]", text) == re.findall("--ready-file=(.*)", text)
 
 
 def test_snapshots_follow_the_installed_api():

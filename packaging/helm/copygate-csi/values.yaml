@@ -30,6 +30,20 @@ storageClass:
   parameters: {}
   mountOptions: [discard]
 
+# ReadWriteMany claims; see docs/kubernetes-shared.md.
+shared:
+  enabled: false
+  storageClass:
+    create: true
+    name: copygate-shared
+    reclaimPolicy: Delete
+    # pool and trash.
+    parameters: {}
+    mountOptions: []
+  # Of the container `mounts` on each node. Set no memory limit: its mounts fail when it restarts.
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+
 snapshots:
   # true, false, or auto: if the VolumeSnapshot API is installed.
   enabled: auto

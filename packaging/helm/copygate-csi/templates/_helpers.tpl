@@ -61,3 +61,23 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 {{- end }}
+
+{{/*
+For a container with --ready-file=/tmp/ready. The probe ends with its first success and practically
+never gives up, so an outage of the cluster neither restarts a pod nor makes it unready. A rolling
+update would replace all unready pods at the same time.
+*/}}
+{{- define "copygate.probe" -}}
+startupProbe:
+  exec: {command: [test, -e, /tmp/ready]}
+  periodSeconds: 10
+  timeoutSeconds: 30
+  failureThreshold: 10000000
+{{- end }}
+
+{{- define "copygate.parameters" -}}
+{{- range $key, $value := . }}
+{{- /* Helm reads numbers as floats, and would print a million as 1e+06. */}}
+  {{ quote $key }}: {{ kindIs "string" $value | ternary $value (int64 $value) | quote }}
+{{- end }}
+{{- end }}

@@ -13,10 +13,23 @@ reclaimPolicy: {{ $class.reclaimPolicy }}
 mountOptions: {{ toJson $class.mountOptions }}
 parameters:
   csi.storage.k8s.io/fstype: {{ $class.fsType }}
-  {{- range $key, $value := $class.parameters }}
-  {{- /* Helm reads numbers as floats, and would print a million as 1e+06. */}}
-  {{ quote $key }}: {{ kindIs "string" $value | ternary $value (int64 $value) | quote }}
-  {{- end }}
+  {{- include "copygate.parameters" $class.parameters }}
+{{- end }}
+{{- if and (.Values.shared).enabled .Values.shared.storageClass.create }}
+{{- $class := .Values.shared.storageClass }}
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: {{ $class.name | quote }}
+  labels: {{- include "copygate.labels" . | nindent 4 }}
+provisioner: {{ .Values.driverName | quote }}
+allowVolumeExpansion: true
+reclaimPolicy: {{ $class.reclaimPolicy }}
+mountOptions: {{ toJson $class.mountOptions }}
+parameters:
+  type: shared
+  {{- include "copygate.parameters" $class.parameters }}
 {{- end }}
 {{- if include "copygate.snapshots" . }}
 ---

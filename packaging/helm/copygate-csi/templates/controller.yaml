@@ -8,6 +8,7 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "copygate.labels" . | nindent 4 }}
 spec:
+  minReadySeconds: 10
   replicas: {{ .Values.controller.replicas }}
   selector:
     matchLabels:
@@ -48,6 +49,7 @@ spec:
             - csi
             - --role=controller
             - --endpoint=unix:///csi/csi.sock
+            - --ready-file=/tmp/ready
             - {{ print "--driver-name=" .Values.driverName | quote }}
             - {{ print "--directory=" .Values.directory | quote }}
             {{- with .Values.identitySecret }}
@@ -56,6 +58,7 @@ spec:
             {{- if .Values.recycleBin }}
             - --recycle-bin
             {{- end }}
+          {{- include "copygate.probe" . | nindent 10 }}
           resources: {{ toJson .Values.controller.resources }}
           {{- include "copygate.unprivileged" . | nindent 10 }}
           volumeMounts:

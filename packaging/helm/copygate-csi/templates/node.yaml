@@ -7,6 +7,8 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "copygate.labels" . | nindent 4 }}
 spec:
+  minReadySeconds: 10
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 1}}
   selector:
     matchLabels:
       {{- include "copygate.selector" . | nindent 6 }}
@@ -52,11 +54,13 @@ spec:
             - csi
             - --role=node
             - --endpoint=unix:///csi/csi.sock
+            - --ready-file=/tmp/ready
             - --node-id=$(NODE_NAME)
             - --nbd-server=unix:/run/nbd.sock
             - --by={{ .Values.node.attachBy }}
             - {{ print "--driver-name=" .Values.driverName | quote }}
             - {{ print "--directory=" .Values.directory | quote }}
+          {{- include "copygate.probe" . | nindent 10 }}
           resources: {{ toJson .Values.node.resources }}
           securityContext: {privileged: true}
           volumeMounts:

@@ -1,0 +1,52 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Reports through a file that the driver's settings work, so that a probe need not start Python."""
+
+from __future__ import annotations
+
+import logging
+import time
+from pathlib import Path
+
+from gateway.csi.catalog import Catalog
+from gateway.csi.status import message_of
+from gateway.errors import CopygateError, InvalidArgumentError, UnavailableError
+from gateway.rpc.endpoint import Endpoint, parse_endpoint
+from gateway.rpc.sockets import accepts
+
+log = logging.getLogger("gateway.csi")
+
+RETRY_S = 2.0
+
+
+def withdraw(file: Path) -> None:
+    """Removes the file of an earlier run."""
+    if not file.parent.is_dir() or (file.exists() and (not file.is_file() or file.stat().st_size)):
+        raise InvalidArgumentError(
+            f"{file} cannot be the --ready-file", hint="name a new file in an existing directory"
+        )
+    file.unlink(missing_ok=True)
+
+
+def announce(file: Path, catalog: Catalog, nbd_server: Endpoint | None) -> None:
+    """Waits until the driver can work, and creates the file. A later outage does not remove it."""
+    problem = ""
+    while True:
+        try:
+            _check(catalog, nbd_server)
+            file.touch()
+        except (CopygateError, OSError) as error:
+            if problem != (problem := message_of(error)):
+                log.warning("not ready: %s", problem)
+            time.sleep(RETRY_S)
+        else:
+            log.info("ready")
+            return
+
+
+def _check(catalog: Catalog, nbd_server: Endpoint | None) -> None:
+    mds = catalog.session.mds  # the data path's address; calls can use another one
+    if not any(accepts(parse_endpoint(text.strip(), "--mds")) for text in mds.split(",")):
+        raise UnavailableError(f"no metadata server listens at {mds}")
+    if nbd_server is not None and not accepts(nbd_server):
+        raise UnavailableError(f"no NBD server listens at {nbd_server}")
+    catalog.change({"probe": None})  # changes nothing, but needs write access
