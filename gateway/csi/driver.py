@@ -7,6 +7,7 @@ import asyncio
 import logging
 import threading
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Literal
 
@@ -85,8 +86,8 @@ async def serve(session: Session, settings: Settings, stopper: Stopper) -> None:
         threading.Thread(target=reaper.run, name="reaper", daemon=True).start()
     log.info("serving %s at %s", ", ".join(services), settings.endpoint)
     if settings.ready_file is not None:
-        checked = settings.ready_file, catalog, settings.nbd_server
-        threading.Thread(target=readiness.announce, args=checked, daemon=True).start()
+        write_nothing = partial(catalog.change, {"probe": None})
+        readiness.announce(settings.ready_file, session, write_nothing, settings.nbd_server)
     await stopper.wait()
     await asyncio.to_thread(running.stop(STOP_TIMEOUT_S).wait)
     await background.stop(renewing)

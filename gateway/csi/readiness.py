@@ -4,10 +4,12 @@
 from __future__ import annotations
 
 import logging
+import threading
 import time
+from collections.abc import Callable
 from pathlib import Path
 
-from gateway.csi.catalog import Catalog
+from gateway.base.session import Session
 from gateway.csi.status import message_of
 from gateway.errors import CopygateError, InvalidArgumentError, UnavailableError
 from gateway.rpc.endpoint import Endpoint, parse_endpoint
@@ -27,26 +29,33 @@ def withdraw(file: Path) -> None:
     file.unlink(missing_ok=True)
 
 
-def announce(file: Path, catalog: Catalog, nbd_server: Endpoint | None) -> None:
-    """Waits until the driver can work, and creates the file. A later outage does not remove it."""
-    problem = ""
-    while True:
-        try:
-            _check(catalog, nbd_server)
-            file.touch()
-        except (CopygateError, OSError) as error:
-            if problem != (problem := message_of(error)):
-                log.warning("not ready: %s", problem)
-            time.sleep(RETRY_S)
-        else:
-            log.info("ready")
-            return
+def announce(
+    file: Path, session: Session, call: Callable[[], object], nbd_server: Endpoint | None = None
+) -> None:
+    """Creates the file in the background, once the servers listen and `call` has succeeded. A later
+    outage does not remove it."""
+
+    def wait() -> None:
+        problem = ""
+        while True:
+            try:
+                _require_servers(session.mds, nbd_server)
+                call()
+                file.touch()
+            except (CopygateError, OSError) as error:
+                if problem != (problem := message_of(error)):
+                    log.warning("not ready: %s", problem)
+                time.sleep(RETRY_S)
+            else:
+                log.info("ready")
+                return
+
+    threading.Thread(target=wait, name="readiness", daemon=True).start()
 
 
-def _check(catalog: Catalog, nbd_server: Endpoint | None) -> None:
-    mds = catalog.session.mds  # the data path's address; calls can use another one
+def _require_servers(mds: str, nbd_server: Endpoint | None) -> None:
+    """Calls can succeed with a wrong `mds`, because gRPC can have its own address."""
     if not any(accepts(parse_endpoint(text.strip(), "--mds")) for text in mds.split(",")):
         raise UnavailableError(f"no metadata server listens at {mds}")
     if nbd_server is not None and not accepts(nbd_server):
         raise UnavailableError(f"no NBD server listens at {nbd_server}")
-    catalog.change({"probe": None})  # changes nothing, but needs write access

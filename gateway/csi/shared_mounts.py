@@ -51,7 +51,7 @@ async def serve(
     running = server.start(endpoint, {"Node": service})
     log.info("serving the mounts of shared claims at %s", endpoint)
     if ready_file is not None:
-        await asyncio.to_thread(ready_file.touch)
+        readiness.announce(ready_file, session, session.status)
     await stopper.wait()
     running.stop(0)
     await asyncio.to_thread(service.stop)

@@ -135,4 +135,5 @@ def _call(state: Path, method: str, request: Message) -> None:
             call = channel.unary_unary(f"/csi.v1.Node/{method}")
             call(request.SerializeToString(), timeout=CALL_TIMEOUT_S)
         except grpc.RpcError as error:
-            raise _ERRORS.get(error.code(), UnavailableError)(error.details() or "") from error
+            message = f"`copygate csi mounts` reports: {error.details()}"
+            raise _ERRORS.get(error.code(), UnavailableError)(message) from error

@@ -38,6 +38,7 @@ class Node(Kubelet):
         def container(kind, *options):
             log = stack.folder / f"{name}-{kind}.log"
             argv = [*words, *options, f"--state-dir={stack.sockets / name}"]
+            argv.append(f"--ready-file={log.with_suffix('.ready')}")
             return Daemon(kind, argv, log, lambda: says(log, "serving"), stack.env)
 
         self.mounts = container("mounts", "mounts")
