@@ -52,6 +52,8 @@ class Mounted:
     read_only: bool
     device: str
     is_automount: bool = False
+    is_part: bool = False
+    """It is a bind mount of a file or a subdirectory."""
 
 
 @dataclass(frozen=True)
@@ -90,7 +92,8 @@ def _mounts(process: Path) -> Iterator[tuple[Path, Mounted]]:
         kind, source = map(os.fsdecode, words[words.index(b"-", 6) + 1 :][:2])
         where = re.sub(rb"\\([0-7]{3})", lambda match: bytes([int(match[1], 8)]), words[4])
         read_only, device = b"ro" in words[5].split(b","), words[2].decode()
-        mounted = Mounted(source, kind == f"fuse.{SUBTYPE}", read_only, device, kind == "autofs")
+        is_ours, is_part = kind == f"fuse.{SUBTYPE}", words[3] != b"/"
+        mounted = Mounted(source, is_ours, read_only, device, kind == "autofs", is_part)
         yield Path(os.fsdecode(where)), mounted
 
 

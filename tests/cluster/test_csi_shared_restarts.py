@@ -8,10 +8,11 @@ import signal
 import subprocess
 
 import pytest
-from support.csi import controller, mount, status
+from support.csi import mount, status
 from support.csi_shared import MANY, descendants, kubernetes
 from support.fs import needs_fuse, opened, raises_errno
-from support.process import says
+from support.process import free_address, says
+from support.tools import run
 from support.waiting import wait_until
 
 from gateway.csi.shared import name_of
@@ -127,11 +128,55 @@ def test_outage_replaces_no_mount_and_lets_pods_be_deleted(kube):
     kube.a.leave(volume, "outage")
 
 
-def test_driver_that_starts_during_an_outage_of_the_mds_is_ready_after_it(kube, tmp_path):
-    ready = tmp_path / "ready"
-    kube.stack.mds.kill()
-    with controller(kube.stack, "--ready-file", ready, name="late") as driver:
-        wait_until(lambda: says(driver.daemon.log, "not ready"))
-        assert not ready.exists()
+def test_sub_path_that_another_node_has_deleted_is_stale(kube):
+    """With ENOENT, the kubelet would skip the unmount, and the pod would never end."""
+    volume, bound = kube.claim("sub"), kube.a.root / "sub-path"
+    uncached = mount("", "cache-seconds=0", mode="MULTI_NODE_MULTI_WRITER")
+    first, second = kube.a.use(volume, "sub", uncached), kube.b.use(volume, "sub")
+    for directory in (first / "part", bound):
+        directory.mkdir()
+    run("mount", "--bind", first / "part", bound)
+    with opened(first / "part", os.O_PATH) as held:
+        (second / "part").rmdir()
+        assert not (first / "part").exists()
+        with raises_errno(errno.ESTALE):
+            wait_until(lambda: not bound.stat())
+        run("umount", bound)
+        with raises_errno(errno.ENOENT):
+            os.fstat(held)
+    for node in (kube.a, kube.b):
+        node.leave(volume, "sub")
+
+
+def is_ready(daemon):
+    return daemon.log.with_suffix(".ready").exists()
+
+
+@pytest.mark.parametrize("wrong", ["--mds={}", "--identity=none", "--nbd-server=tcp:{}"])
+def test_driver_with_a_wrong_setting_runs_but_is_not_ready(kube, wrong):
+    driver = kube.b.driver
+    wait_until(lambda: is_ready(driver))
+    driver.stop()
+    driver.argv.append(wrong.format(free_address()))
+    driver.start().argv.pop()
+    wait_until(lambda: says(driver.log, "not ready"))
+    assert not is_ready(driver)
+    assert driver.stop() == 0
+    driver.start()
+
+
+def test_outage_of_the_mds_delays_only_containers_that_start(kube):
+    volume = kube.claim("mds")
+    running, starting = ((node.driver, node.mounts) for node in (kube.a, kube.b))
+    wait_until(lambda: all(map(is_ready, running)))
+    with opened(kube.a.use(volume, "mds") / "file", os.O_WRONLY | os.O_CREAT | os.O_SYNC) as file:
+        kube.stack.mds.kill()
+        for daemon in starting:
+            daemon.stop()
+            daemon.start()
+        wait_until(lambda: all(says(daemon.log, "not ready") for daemon in starting))
+        assert list(map(is_ready, running + starting)) == [True, True, False, False]
         kube.stack.mds.start()
-        wait_until(ready.exists)
+        wait_until(lambda: all(map(is_ready, starting)))
+        os.write(file, b"x")
+    kube.a.leave(volume, "mds")

@@ -76,7 +76,7 @@ class Dispatcher:
         except OSError as error:
             number = error.errno or errno.EIO
             # The inode is gone. After ESTALE the kernel repeats an open, which may create it anew.
-            if number == errno.ESTALE and request.operation not in ("open", "create"):
+            if number == errno.ESTALE and request.operation not in ("open", "create", "getattr"):
                 number = errno.ENOENT
         except asyncio.CancelledError:
             number = errno.EINTR

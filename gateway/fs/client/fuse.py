@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
 import stat
@@ -162,7 +163,15 @@ class Operations(FileOperations):
     # Attributes
 
     async def getattr(self, request: Request, node: int) -> None:
-        found = await self._mount.stat(self.nodes.inode(node))
+        """A deleted inode is stale if it may be the root of a bind mount. ENOENT would tell a
+        kubelet that the mount point is gone, and it would never unmount it."""
+        try:
+            found = await self._mount.stat(self.nodes.inode(node))
+        except OSError as error:
+            kernel = self._mount.pages.kernel
+            if error.errno != errno.ESTALE or await asyncio.to_thread(kernel.has_bound_parts):
+                raise
+            raise OSError(errno.ENOENT, "it has been deleted") from error
         await self._refresh_pages(found)
         request.reply_attributes(_attributes(found.inode), found.valid_s)
 

@@ -40,6 +40,11 @@ class Kernel:
         self._connection, self._path, self.mounted = connection, path, mountpoints.find(path)
         self._start()
 
+    def has_bound_parts(self) -> bool:
+        """Whether a file or a subdirectory is the root of a bind mount."""
+        devices = {one.device for one in mountpoints.table().values() if one.is_part}
+        return self.mounted is not None and self.mounted.device in devices
+
     def drop_attributes(self, number: int) -> None:
         self._connection.invalidate_attributes(number)
 
