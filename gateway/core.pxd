@@ -146,6 +146,9 @@ cdef extern from "copygate.h" nogil:
 
     const char *cg_version()
 
+cdef extern from "volume/claim.h" nogil:
+    enum: CG_IO_TAKE_OVER
+
 cdef extern from "volume/interrupt.h" nogil:
     ctypedef int cg_wait_check(double waited_s) noexcept nogil
     void cg_wait_check_set(cg_wait_check *check)

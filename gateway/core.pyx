@@ -579,6 +579,17 @@ cdef class Volume:
             context["length"] = length
         return error_from_errno(result, context)
 
+    def take_over(self):
+        """With ``on_write``: fences the clients that opened the volume earlier, and changes no data.
+        Raises FencedError if a client that opened it later has taken it over."""
+        cdef int result
+        cdef cg_volume *volume = self.enter()
+        with nogil:
+            result = cg_write_zeroes(volume, 0, 0, CG_IO_TAKE_OVER)
+        self.leave()
+        if result < 0:
+            raise self.failure(result, "take over", None, None)
+
     def reopen(self):
         """Counts as having opened the volume just now, see ``on_write`` of Client.open_volume."""
         cdef int result

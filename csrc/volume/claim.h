@@ -25,4 +25,8 @@ int cg_volume_join_start(struct cg_volume *volume, uint64_t *position,
 // never blocks. Any thread.
 void cg_volume_claim(struct cg_volume *volume, uint64_t position);
 
+// Flag of an empty WRITE_ZEROES: takes the volume over as the handle's first write would, but
+// changes no data and ignores IO limits. Does nothing if the handle already writes.
+#define CG_IO_TAKE_OVER (1U << 27)
+
 #endif

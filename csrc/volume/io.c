@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <string.h>
 
+#include "volume/claim.h"
 #include "volume/client.h"
 #include "volume/home.h"
 #include "volume/interrupt.h"
@@ -258,6 +259,10 @@ static void on_range_deadline(struct cg_timer *timer) {
 // What changes data takes its range: plain writes share, what reads first excludes.
 void vol_io_change(struct vol_io *state) {
     struct vol_transfer *transfer = &state->transfer;
+    if (transfer->length == 0) { // CG_IO_TAKE_OVER
+        vol_io_end(state, 0);
+        return;
+    }
     enum way way = choose(transfer->volume, vol_io_public(state));
     struct cg_volume *volume = transfer->volume;
     uint64_t start = transfer->offset;
@@ -307,6 +312,11 @@ void vol_io_begin(struct cg_volume *volume, struct cg_io *io) {
     volume->end.ios++;
     cg_count(&volume->metrics.inflight, 1);
     int error = check(volume, io);
+    if (error == 0 && io->length == 0 && (io->flags & CG_IO_TAKE_OVER) != 0 && volume->reads_only) {
+        transfer->deadline_ns = state->began_ns + volume->io_timeout_ns;
+        vol_first_write_wait(state);
+        return;
+    }
     if (error != 0 || io->length == 0 || io->op == CG_OP_FLUSH ||
         (writes_only_missing(io) && !volume->ancestry.needed)) {
         // FLUSH: every completed write is durable already.

@@ -21,7 +21,9 @@ FILE_SYSTEMS = ("ext4", "xfs")
 """The first one is the default."""
 SIZE_DEFAULT = 1 << 30
 SIZE_MAX = 1 << 50
-SIZE_MIN = {"ext4": 4 << 20, "xfs": 300 << 20}
+SIZE_MIN = {"ext4": 8 << 20, "xfs": 300 << 20}
+"""A smaller ext4 would have no journal."""
+SIZE_TO_ADD_JOURNAL = 16 << 20
 BLOCK = 4096
 MIB = 1 << 20
 
@@ -111,6 +113,16 @@ def mount_flags(capability: csi.VolumeCapability) -> list[str]:
     """The mount options, one in each item. A quoted value, such as an SELinux context, is whole."""
     text = ",".join(capability.mount.mount_flags)
     return [flag.strip() for flag in re.findall(r'(?:[^,"]|"[^"]*")+', text) if flag.strip()]
+
+
+def same_access(one: csi.VolumeCapability, other: csi.VolumeCapability) -> bool:
+    """Ignores the mount options but `ro`. They can be edited while a volume is mounted, and a
+    kubelet repeats its calls with the new ones."""
+
+    def access(of: csi.VolumeCapability) -> tuple[object, ...]:
+        return of.HasField("block"), of.mount.fs_type, of.access_mode.mode, "ro" in mount_flags(of)
+
+    return access(one) == access(other)
 
 
 def size(wanted: csi.CapacityRange, least: int = BLOCK, default: int = SIZE_DEFAULT) -> int:

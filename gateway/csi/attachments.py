@@ -11,7 +11,6 @@ from gateway.csi.catalog import PUBLISHED, Catalog
 from gateway.csi.publications import Publications
 from gateway.errors import NotFoundError
 from gateway.proto.csi_records_pb2 import Grant, PublicationRecord
-from gateway.volumes import namespace
 
 _STATES = {Grant.PREPARING: "attaching", Grant.ACTIVE: "attached", Grant.REVOKED: "detaching"}
 
@@ -31,11 +30,11 @@ class Attachments:
 
     def __init__(self, session: Session, directory: str) -> None:
         self._catalog = Catalog(session, directory)
-        if namespace.find(session, self._catalog.directory) is None:
-            raise NotFoundError(
-                f"there is no directory {self._catalog.directory}",
-                hint="give the driver's directory with --directory",
-            )
+        try:
+            self._catalog.volumes.list(self._catalog.directory, limit=1)
+        except NotFoundError as error:
+            error.hint = "give the driver's directory with --directory"
+            raise
 
     def list(self) -> builtins.list[Attachment]:
         return [

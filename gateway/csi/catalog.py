@@ -4,7 +4,7 @@
 volume/STEM         VolumeRecord. STEM is derived from the name in the request.
 snapshot/STEM       SnapshotRecord
 hold/VOLUME@ID      The snapshot ID exists or is being created, so its volume must stay.
-garbage/PATH        The volume or snapshot is deleted for Kubernetes, but still in the cluster.
+garbage/PATH        GarbageRecord. The volume or snapshot is deleted only for Kubernetes so far.
 published/VOLUME    PublicationRecord
 formatting/VOLUME   The UUID of a file system whose creation has not completed.
 node/ID             The node runs the driver.
@@ -23,6 +23,7 @@ from gateway.api.snapshots import Snapshots
 from gateway.api.volumes import VolumeInfo, Volumes
 from gateway.base.session import Session
 from gateway.errors import ExistsError, InvalidArgumentError, NotFoundError
+from gateway.proto.csi_records_pb2 import VolumeRecord
 from gateway.volumes.attributes import Attributes, Values
 
 _T = TypeVar("_T")
@@ -102,6 +103,11 @@ class Catalog:
             f"there is no volume with the ID {volume_id[:ID_MAX]!r}",
             hint="an ID is a path without its first slash" if volume_id.startswith("/") else "",
         )
+
+    def volume_record(self, volume_id: str) -> bytes | None:
+        """The stored VolumeRecord. None: the driver has not created the volume."""
+        stored = self.get(VOLUME + stem_of_id(volume_id))
+        return stored if stored and VolumeRecord.FromString(stored).id == volume_id else None
 
     def _in_directory(self, call: Callable[[], _T]) -> _T:
         try:

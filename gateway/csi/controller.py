@@ -31,6 +31,7 @@ class Controller:
 
     def __init__(self, catalog: Catalog, reaper: Reaper) -> None:
         self._catalog = catalog
+        self._reaper = reaper
         self._snapshots = Snapshots(catalog, reaper)
         self._volumes = Volumes(catalog, self._snapshots, reaper)
         self._publications = Publications(catalog)
@@ -56,7 +57,7 @@ class Controller:
         if (free := space.free_bytes(session, pool)) is None:
             raise UnavailableError("not all chunkservers have reported their free space yet")
         response.available_capacity = free
-        response.maximum_volume_size.value = arguments.SIZE_MAX if free else 0
+        response.maximum_volume_size.value = self._volumes.size_max(pool) if free else 0
         return response
 
     def create_volume(self, request: csi.CreateVolumeRequest) -> csi.CreateVolumeResponse:
@@ -120,6 +121,9 @@ class Controller:
     ) -> csi.ControllerPublishVolumeResponse:
         require(request, "volume_id", "node_id", "volume_capability")
         arguments.check_capability(request.volume_capability)
+        writes = not (request.readonly or arguments.only_reads(request.volume_capability))
+        if writes and request.volume_capability.HasField("mount"):
+            self._volumes.make_room_for_journal(request.volume_id)
         self._publications.publish(
             request.volume_id,
             request.node_id,
@@ -133,6 +137,7 @@ class Controller:
     ) -> csi.ControllerUnpublishVolumeResponse:
         require(request, "volume_id")
         self._publications.unpublish(request.volume_id, request.node_id)
+        self._reaper.wake()
         return csi.ControllerUnpublishVolumeResponse()
 
     def create_snapshot(self, request: csi.CreateSnapshotRequest) -> csi.CreateSnapshotResponse:

@@ -94,11 +94,12 @@ class Devices:
         with contextlib.closing(Kernel()) as kernel:
             kernel.resize(device, size)
 
-    def detach(self, volume: str) -> None:
-        """Raises BusyError if the device is in use. It stays supervised then."""
+    def detach(self, volume: str, *, force: bool = False) -> None:
+        """Raises BusyError if the device is in use. It stays supervised then. With `force`, it
+        fails all requests instead, and may exist until its last user closes it."""
         self._detaching.add(volume)
         try:
-            manager.detach(volume)
+            manager.detach(volume, force=force)
             self._stop(volume)
         finally:
             self._detaching.discard(volume)

@@ -3,19 +3,30 @@
 
 from __future__ import annotations
 
+import logging
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from gateway.base.session import Session
+from gateway.csi import mounts
+from gateway.csi.arguments import SIZE_TO_ADD_JOURNAL
 from gateway.csi.programs import run
 from gateway.csi.status import PreconditionError
 from gateway.errors import CopygateError
 
+log = logging.getLogger("gateway.csi")
+
+SKIP_REPLAY = ("norecovery", "noload")
 READ_BYTES = 1 << 20
 IO_TIMEOUT_S = 60.0
 _NOTHING_FOUND, _AMBIGUOUS = 2, 8
 """Exit statuses of blkid. It also reports the first one for a device that it cannot read."""
+
+
+class MountError(CopygateError):
+    """The kernel has refused to mount the file system."""
 
 
 @dataclass(frozen=True)
@@ -76,19 +87,43 @@ def mount(device: Path, path: Path, kind: str, flags: Sequence[str], *, read_onl
     try:
         run("mount", "--no-mtab", "-t", kind, "-o", ",".join(options), "--", device, path)
     except CopygateError as error:
-        error.hint = "check the mount options and the node's kernel log"
-        if read_only:
-            error.hint += (
-                "; a file system that was not unmounted, as in a snapshot, has to be mounted "
-                "read-write once, or with the option norecovery"
-            )
-        raise
+        hint = "check the mount options and the node's kernel log"
+        raise MountError(error.message, hint=hint) from error
     if not read_only:
         grow(device, path, kind)
 
 
-def _check_ext4(device: Path) -> None:
-    done = run("e2fsck", "-p", device, accept=(0, 1, 2, 3, 4))
+def has_failed(path: Path, *, read_only: bool) -> bool:
+    """Whether the kernel has stopped a mounted file system after an error. Does no IO."""
+    try:
+        path.stat()
+    except OSError:
+        return True
+    return not read_only and bool(mounts.options_at(path) & {"ro", "emergency_ro", "shutdown"})
+
+
+def size_of(device: Path) -> int:
+    return 512 * int(Path("/sys/block", device.name, "size").read_text())
+
+
+def add_journal(device: Path) -> None:
+    """Gives an unmounted ext4 a journal if it has none. One that is too full stays usable."""
+    header = run("dumpe2fs", "-h", device, accept=range(256)).stdout
+    fields = dict(re.findall(r"^(.+?): +(.*)$", header, re.MULTILINE))
+    if "has_journal" in fields.get("Filesystem features", "has_journal"):
+        return
+    _check_ext4(device, "-f")
+    size = min(size_of(device), SIZE_TO_ADD_JOURNAL)
+    if int(fields["Block count"]) * int(fields["Block size"]) < size:
+        run("resize2fs", device, f"{size >> 10}K")
+    try:
+        run("tune2fs", "-O", "has_journal", device)
+    except CopygateError as error:
+        log.warning("cannot add a journal to %s: %s; expand the claim", device, error)
+
+
+def _check_ext4(device: Path, *options: str) -> None:
+    done = run("e2fsck", "-p", *options, device, accept=(0, 1, 2, 3, 4))
     if done.returncode == 4:
         raise PreconditionError(
             "the file system has errors that cannot be repaired automatically",

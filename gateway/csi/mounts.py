@@ -4,6 +4,7 @@ have failed."""
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import os
 import re
@@ -28,14 +29,25 @@ def resolve(text: str) -> Path:
     return path.parent.resolve() / path.name
 
 
-def file_system_at(path: Path) -> str | None:
-    """The type of the file system that is mounted there, if there is one."""
+def _entry(path: Path) -> list[bytes]:
+    """The type, the source and the options of the file system there, or an empty list."""
     escaped = re.sub(rb"[ \t\n\\]", lambda match: b"\\%03o" % ord(match[0]), bytes(path))
     for line in reversed(Path("/proc/self/mountinfo").read_bytes().split(b"\n")):
         words = line.split(b" ")
         if words[4:5] == [escaped]:
-            return words[words.index(b"-", 6) + 1].decode()
-    return None
+            return words[words.index(b"-", 6) + 1 :]
+    return []
+
+
+def file_system_at(path: Path) -> str | None:
+    """The type of the file system that is mounted there, if there is one."""
+    entry = _entry(path)
+    return entry[0].decode() if entry else None
+
+
+def options_at(path: Path) -> set[str]:
+    """The options of the file system itself, which all its mounts share."""
+    return set(os.fsdecode(b"".join(_entry(path)[2:])).split(","))
 
 
 def is_mounted(path: Path) -> bool:
@@ -43,9 +55,18 @@ def is_mounted(path: Path) -> bool:
 
 
 def unmount(path: Path) -> None:
-    """Removes all mounts at the path."""
+    """Removes all mounts at the path. A file that is open there keeps its file system alive."""
     while is_mounted(path):
-        run("umount", "--no-canonicalize", "--", path)
+        run("umount", "--lazy", "--no-canonicalize", "--", path)
+
+
+def drop_copies(path: Path) -> None:
+    """Unmounts a former mount point in all other mount namespaces. The kernel does that when the
+    directory is removed. The directory belongs to the kubelet, so it is created again."""
+    with contextlib.suppress(OSError):
+        mode = path.stat().st_mode
+        path.rmdir()
+        path.mkdir(mode)
 
 
 def bind(source: Path, target: Path, flags: Iterable[str]) -> None:

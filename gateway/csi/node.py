@@ -7,11 +7,12 @@ import contextlib
 import os
 from pathlib import Path
 
-from gateway.csi import arguments, mounts
+from gateway.csi import arguments, filesystems, mounts
 from gateway.csi.arguments import Mode, require
 from gateway.csi.catalog import ID_MAX, Catalog
 from gateway.csi.devices import Devices
 from gateway.csi.publications import Publications
+from gateway.csi.registration import Registration
 from gateway.csi.staging import Staging, is_read_only
 from gateway.csi.status import PreconditionError, RangeError
 from gateway.errors import ExistsError, InvalidArgumentError, NotFoundError
@@ -32,7 +33,7 @@ class Node:
             raise InvalidArgumentError(f"the node ID must have 1 to {ID_MAX} bytes")
         self._catalog = catalog
         self._id = node_id
-        self._devices = devices
+        self._registration = Registration(Publications(catalog), node_id)
         self._staging = Staging(catalog, node_id, devices, state)
         self._records = self._staging.records
 
@@ -47,7 +48,7 @@ class Node:
         return response
 
     def node_get_info(self, _: object) -> csi.NodeGetInfoResponse:
-        Publications(self._catalog).register(self._id)
+        self._registration.start()
         return csi.NodeGetInfoResponse(node_id=self._id, max_volumes_per_node=VOLUMES_MAX)
 
     def node_stage_volume(self, request: csi.NodeStageVolumeRequest) -> csi.NodeStageVolumeResponse:
@@ -81,7 +82,12 @@ class Node:
             capability=request.volume_capability, read_only=request.readonly
         )
         if mounts.is_mounted(target):
-            if record.targets.get(str(target)) != wanted:
+            earlier = record.targets.get(str(target))
+            if (
+                earlier is None
+                or earlier.read_only != wanted.read_only
+                or not arguments.same_access(earlier.capability, wanted.capability)
+            ):
                 raise ExistsError(f"{target} is in use with another volume or other options")
             return csi.NodePublishVolumeResponse()
         for path, other in record.targets.items():
@@ -116,7 +122,9 @@ class Node:
         self, request: csi.NodeExpandVolumeRequest
     ) -> csi.NodeExpandVolumeResponse:
         require(request, "volume_id", "volume_path")
-        record = self._staged_at(request.volume_id, request.volume_path)
+        record = self._staged_at(
+            request.volume_id, request.volume_path, request.staging_target_path
+        )
         size = self._catalog.volume(request.volume_id).size
         if not arguments.fits(size, request.capacity_range):
             raise RangeError(f"the volume has a size of {format_size(size)}")
@@ -128,15 +136,14 @@ class Node:
     ) -> csi.NodeGetVolumeStatsResponse:
         require(request, "volume_id", "volume_path")
         record = self._staged_at(request.volume_id, request.volume_path)
-        problem, device = self._staging.problem(record), self._devices.path(record.volume_id)
+        problem, device = self._staging.problem(record), self._staging.device(record)
         response = csi.NodeGetVolumeStatsResponse()
         response.volume_condition.abnormal = bool(problem)
         response.volume_condition.message = problem or "the volume is usable"
         if problem or device is None:
             return response
         if record.grant.block:
-            sectors = int(Path("/sys/block", device.name, "size").read_text())
-            response.usage.add(unit=csi.VolumeUsage.BYTES, total=512 * sectors)
+            response.usage.add(unit=csi.VolumeUsage.BYTES, total=filesystems.size_of(device))
         else:
             response.usage.extend(_usage(os.statvfs(record.path)))
         return response
@@ -150,15 +157,18 @@ class Node:
             raise PreconditionError(f"the volume is not staged at {request.staging_target_path}")
         if record.grant.block != request.volume_capability.HasField("block"):
             raise PreconditionError("the volume is staged with another access type")
+        kind = arguments.file_system(record.capability, request.volume_context)
+        record = self._staging.repair(record, kind)
         if problem := self._staging.problem(record):
             raise PreconditionError(problem)
         return record
 
-    def _staged_at(self, volume_id: str, text: str) -> StagedRecord:
+    def _staged_at(self, volume_id: str, text: str, staging: str = "") -> StagedRecord:
+        """For a raw volume, a kubelet also passes paths of its own, and those of former pods."""
         record = self._records.get(volume_id)
         if record is not None and text.startswith("/"):
-            path = mounts.resolve(text)
-            if str(path) == record.path or str(path) in record.targets:
+            paths = {str(mounts.resolve(one)) for one in (text, staging) if one}
+            if record.grant.block or paths & {record.path, *record.targets}:
                 return record
         raise NotFoundError(f"the volume {volume_id[:ID_MAX]!r} is not at {text[:ID_MAX]!r}")
 
@@ -170,7 +180,7 @@ class Node:
             target.mkdir(mode=0o750, exist_ok=True)
             mounts.bind(Path(record.path), target, [*flags, "ro"] if read_only else flags)
             return
-        device = self._devices.path(record.volume_id)
+        device = self._staging.device(record)
         if device is None:
             raise PreconditionError("the volume has no device on this node")
         if read_only and not record.grant.read_only:

@@ -11,6 +11,10 @@ import time
 from gateway.csi.catalog import FORMATTING, GARBAGE, Catalog, hold_key
 from gateway.daemon.backoff import Backoff
 from gateway.errors import BusyError, CopygateError, NotFoundError
+from gateway.proto import nameserver2_pb2 as ns
+from gateway.proto.csi_records_pb2 import GarbageRecord
+from gateway.rpc.curvebs import RECYCLE_BIN
+from gateway.volumes import namespace
 from gateway.volumes.names import MARK, volume_path
 
 log = logging.getLogger("gateway.csi")
@@ -19,6 +23,7 @@ PAUSE_MIN_S = 0.2
 PAUSE_MAX_S = 60.0
 REST = 9
 """After a pass, the reaper rests for this multiple of the time that the pass took."""
+SCRATCH = GarbageRecord(scratch=True).SerializeToString()
 
 
 class Reaper:
@@ -51,6 +56,10 @@ class Reaper:
     def remove(self, path: str) -> None:
         """Removes a volume or snapshot that is marked as garbage, now or as soon as possible."""
         self._try(path)
+        self.wake()
+
+    def wake(self) -> None:
+        """Starts a pass soon, because there may be new garbage."""
         self._changed.set()
 
     def _try(self, path: str) -> bool:
@@ -69,9 +78,21 @@ class Reaper:
             return False
 
     def _delete_volume(self, path: str) -> None:
-        volumes = self._catalog.volumes
-        with contextlib.suppress(NotFoundError):
-            volumes.delete(path, with_snapshots=True)
-        for found in () if self._recycle else volumes.list_deleted():
-            if found.original_path == volume_path(path) and not found.purging:
-                volumes.delete(path, permanent=True, volume_id=found.id)
+        """Raises BusyError while it has snapshots. The driver's own have their own marks."""
+        if (stored := self._catalog.get(GARBAGE + path)) is None:
+            return
+        session, mark = self._catalog.session, GarbageRecord.FromString(stored)
+        found = namespace.find(session, path)
+        if found is not None and mark.uuid in (b"", found.uuid):
+            with contextlib.suppress(NotFoundError):
+                session.call(ns.DeleteFileRequest(fileName=volume_path(path), fileId=found.id))
+        if self._recycle and not mark.scratch:
+            return
+        for name, item in namespace.walk(session, f"/{RECYCLE_BIN}"):
+            is_ours = item.original_path == volume_path(path) and mark.uuid in (b"", item.uuid)
+            # With snapshots, an administrator has put it there and may want to recover it.
+            if is_ours and not item.is_being_purged and not self._has_snapshots(name):
+                session.call(ns.DeleteFileRequest(fileName=name, forceDelete=True))
+
+    def _has_snapshots(self, path: str) -> bool:
+        return any(not one.deleting for one in self._catalog.snapshots.list(path))

@@ -42,7 +42,7 @@ class Snapshots:
             raise ExistsError(f"a snapshot with this name exists of the volume {record.volume_id}")
         if not record.ready:
             try:
-                self.take(_path(record))
+                take(self._catalog, _path(record))
             except CopygateError as error:
                 if is_final(error) or isinstance(error, NoSpaceError):
                     self._discard(key, stored)
@@ -51,19 +51,6 @@ class Snapshots:
             if not self._catalog.change({key: record.SerializeToString()}, expect={key: stored}):
                 self._resolve_race(record)
         return self._describe(record.id, _path(record))
-
-    def take(self, path: str) -> None:
-        """Ensures that the snapshot VOLUME@NAME exists and that its content is final."""
-        try:
-            taken = self._catalog.snapshots.create(path)
-        except ExistsError:
-            taken = self._catalog.snapshots.get(path)
-        except InvalidArgumentError as error:
-            if error.context.get("code") == "kNotSupported":  # too many snapshots
-                raise NoSpaceError(error.message) from error
-            raise
-        if taken.pending:
-            raise UnavailableError(f"the node that writes the volume has not confirmed {path} yet")
 
     def delete(self, snapshot_id: str) -> None:
         key = SNAPSHOT + keys.stem_of_id(snapshot_id)
@@ -139,6 +126,20 @@ class Snapshots:
             ready_to_use=not found.pending,
             creation_time=csi.Timestamp(seconds=seconds, nanos=1000 * found.created.microsecond),
         )
+
+
+def take(catalog: Catalog, path: str) -> None:
+    """Ensures that the snapshot VOLUME@NAME exists and that its content is final."""
+    try:
+        taken = catalog.snapshots.create(path)
+    except ExistsError:
+        taken = catalog.snapshots.get(path)
+    except InvalidArgumentError as error:
+        if error.context.get("code") == "kNotSupported":  # too many snapshots
+            raise NoSpaceError(error.message) from error
+        raise
+    if taken.pending:
+        raise UnavailableError(f"the node that writes the volume has not confirmed {path} yet")
 
 
 def _path(record: SnapshotRecord) -> str:

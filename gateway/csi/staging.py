@@ -5,22 +5,27 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import time
 import uuid
 from functools import partial
 from pathlib import Path
 
-from gateway.csi import arguments, filesystems, mounts
+from gateway.csi import arguments, filesystems, mounts, replay
 from gateway.csi.catalog import Catalog
 from gateway.csi.devices import Devices
 from gateway.csi.programs import run
 from gateway.csi.publications import Publications
 from gateway.csi.staged import StagedVolumes
 from gateway.csi.status import PreconditionError, message_of
-from gateway.errors import CopygateError, ExistsError, FencedError, UnavailableError
+from gateway.errors import BusyError, CopygateError, ExistsError, FencedError, UnavailableError
 from gateway.proto import csi_pb2 as csi
 from gateway.proto.csi_records_pb2 import StagedRecord
+from gateway.units import format_size
 
 log = logging.getLogger("gateway.csi")
+
+RELEASE_TIMEOUT_S = 5.0
+"""How long unstaging waits for other users of the device."""
 
 
 class Staging:
@@ -37,8 +42,11 @@ class Staging:
     def resume(self) -> None:
         """Supervises the devices that an earlier run of the driver has left."""
         for record in self.records.all():
-            if self._devices.path(record.volume_id) is not None:
-                self._devices.supervise(record.volume_id, partial(self._admit, record))
+            if self.device(record) is not None:
+                self._devices.supervise(_attached(record), partial(self._admit, record))
+
+    def device(self, record: StagedRecord) -> Path | None:
+        return self._devices.path(_attached(record))
 
     def stage(
         self, volume_id: str, path: Path, capability: csi.VolumeCapability, kind: str
@@ -50,10 +58,16 @@ class Staging:
             raise PreconditionError(f"the volume {volume_id} is published with another access type")
         if (earlier := self.records.get(volume_id)) is not None:
             if earlier.grant.token == grant.token and self._is_intact(earlier):
-                if (earlier.path, earlier.capability) != (str(path), capability):
-                    raise ExistsError(f"the volume is staged at {earlier.path} in another way")
+                is_same = arguments.same_access(earlier.capability, capability)
+                if earlier.path != str(path) or not is_same:
+                    raise ExistsError(
+                        f"the volume is staged at {earlier.path} in another way",
+                        hint="stop all pods that use it on this node",
+                    )
                 return
             self.unstage(earlier)
+            if (device := self.device(earlier)) is not None:
+                raise _held(volume_id, device)
         elif self._devices.path(volume_id) is not None:
             raise PreconditionError(
                 f"the volume {volume_id} was attached on this node by another program",
@@ -75,6 +89,18 @@ class Staging:
         record.complete = True
         self.records.put(record)
 
+    def repair(self, record: StagedRecord, kind: str) -> StagedRecord:
+        """Stages a volume again that has failed or is partly unstaged. A kubelet omits that."""
+        if self._is_intact(record) or any(mounts.is_mounted(Path(one)) for one in record.targets):
+            return record
+        try:
+            self.stage(record.volume_id, Path(record.path), record.capability, kind)
+        finally:
+            if self.records.get(record.volume_id) is None:  # the next call has to try again
+                record.complete = False
+                self.records.put(record)
+        return self.records.get(record.volume_id) or record
+
     def unstage(self, record: StagedRecord) -> None:
         """Does not need the cluster if no data remains to be written."""
         for target in record.targets:
@@ -85,17 +111,41 @@ class Staging:
                 )
         record.complete = False
         self.records.put(record)
-        mounts.unmount(Path(record.path))
-        device = self._devices.path(record.volume_id)
+        path, device = Path(record.path), self.device(record)
+        if mounts.is_mounted(path):
+            # Unmounting writes nothing while another mount exists. A fenced volume cannot sync.
+            run("sync", "--file-system", path, accept=(0, 1))
+            mounts.unmount(path)
+        mounts.drop_copies(path)
         for view in mounts.read_only_views(device) if device and record.grant.block else ():
             run("losetup", "--detach", view)
-        self._devices.detach(record.volume_id)
-        self.records.remove(record.volume_id)
+        self._detach(record)
+        if self.device(record) is None:
+            self.records.remove(record.volume_id)
+
+    def _detach(self, record: StagedRecord) -> None:
+        """A file system was synced, so its remaining users can be cut off. What the user of a raw
+        device has yet to write is unknown."""
+        deadline = time.monotonic() + RELEASE_TIMEOUT_S
+        while True:
+            with contextlib.suppress(BusyError):
+                self._devices.detach(_attached(record))
+                return
+            if time.monotonic() > deadline:
+                break
+            time.sleep(0.2)
+        held = _held(record.volume_id, self.device(record))
+        if record.grant.block:
+            raise held
+        log.warning("%s; disconnecting the device", held)
+        self._devices.detach(_attached(record), force=True)
 
     def problem(self, record: StagedRecord) -> str:
         """Why the staged volume cannot be used, or an empty string."""
         if not self._is_intact(record):
-            return self._devices.trouble(record.volume_id) or "the volume is not staged completely"
+            return self._devices.trouble(_attached(record)) or (
+                "the volume has failed or is not staged completely; stop its pods on this node"
+            )
         try:
             self._admit(record)
         except FencedError as error:
@@ -106,7 +156,7 @@ class Staging:
 
     def expand(self, record: StagedRecord, size: int) -> None:
         """Grows the device and the file system to the volume's size."""
-        device, path = self._devices.path(record.volume_id), Path(record.path)
+        device, path = self.device(record), Path(record.path)
         if device is None or not self._is_intact(record):
             raise PreconditionError(self.problem(record))
         if not record.grant.block and is_read_only(record):
@@ -122,16 +172,16 @@ class Staging:
         self._publications.grant(record.volume_id, self._node, record.grant.token)
 
     def _is_intact(self, record: StagedRecord) -> bool:
-        return (
-            record.complete
-            and self._devices.path(record.volume_id) is not None
-            and not self._devices.trouble(record.volume_id)
-            and (record.grant.block or mounts.is_mounted(Path(record.path)))
+        path, read_only = Path(record.path), is_read_only(record)
+        if not record.complete or not self.device(record):
+            return False
+        return not self._devices.trouble(_attached(record)) and (
+            record.grant.block
+            or (mounts.is_mounted(path) and not filesystems.has_failed(path, read_only=read_only))
         )
 
     def _set_up(self, record: StagedRecord, kind: str) -> None:
-        volume_id, read_only = record.volume_id, is_read_only(record)
-        admit = partial(self._admit, record)
+        volume_id, admit = record.volume_id, partial(self._admit, record)
         device = self._devices.attach(volume_id, admit, read_only=record.grant.read_only)
         unfinished = self._publications.formatting(volume_id)
         if not record.grant.block:
@@ -140,9 +190,33 @@ class Staging:
         if not record.grant.read_only:
             self._set_formatting(record, "")
         if not record.grant.block:
-            Path(record.path).mkdir(mode=0o750, exist_ok=True)
-            flags = arguments.mount_flags(record.capability)
-            filesystems.mount(device, Path(record.path), kind, flags, read_only=read_only)
+            self._mount(record, device, kind)
+
+    def _mount(self, record: StagedRecord, device: Path, kind: str) -> None:
+        path, read_only = Path(record.path), is_read_only(record)
+        flags = arguments.mount_flags(record.capability)
+        mount = partial(filesystems.mount, path=path, kind=kind, read_only=read_only)
+        path.mkdir(mode=0o750, exist_ok=True)
+        if kind == "ext4" and not read_only and self._catalog.volume_record(record.volume_id):
+            filesystems.add_journal(device)
+        if record.grant.read_only:
+            # Skipping the replay hides synced files, so it is the last resort.
+            replaying = [flag for flag in flags if flag not in filesystems.SKIP_REPLAY]
+            with contextlib.suppress(filesystems.MountError):
+                return mount(device, flags=replaying)
+            device = self._attach_replay_clone(record)
+            if replaying != flags:
+                with contextlib.suppress(filesystems.MountError):
+                    return mount(device, flags=replaying)
+        return mount(device, flags=flags)
+
+    def _attach_replay_clone(self, record: StagedRecord) -> Path:
+        """Replaces the read-only device, on which the kernel cannot replay a journal."""
+        self._detach(record)
+        clone = replay.create_clone(self._catalog, record.volume_id, self._node, record.grant.token)
+        record.attached = clone
+        self.records.put(record)
+        return self._devices.attach(clone, partial(self._admit, record), read_only=False)
 
     def _file_system(self, record: StagedRecord, device: Path, wanted: str, unfinished: str) -> str:
         """Returns the type of the device's file system, which it creates if that is safe."""
@@ -163,6 +237,11 @@ class Staging:
         if is_read_only(record):
             raise PreconditionError(f"the read-only volume {volume_id} has no file system")
         kind, identifier = wanted or arguments.FILE_SYSTEMS[0], unfinished or str(uuid.uuid4())
+        if filesystems.size_of(device) < (least := arguments.SIZE_MIN[kind]):
+            raise PreconditionError(
+                f"the volume {volume_id} is too small for {kind} with a journal",
+                hint=f"expand it to at least {format_size(least)}",
+            )
         log.info("formatting the volume %s with %s", volume_id, kind)
         self._set_formatting(record, identifier)
         filesystems.create(device, kind, identifier, blank=not is_remains)
@@ -172,6 +251,18 @@ class Staging:
         self._publications.set_formatting(
             record.volume_id, self._node, record.grant.token, identifier
         )
+
+
+def _attached(record: StagedRecord) -> str:
+    """The volume that has the device."""
+    return record.attached or record.volume_id
+
+
+def _held(volume_id: str, device: Path | None) -> BusyError:
+    return BusyError(
+        f"the device {device} of the volume {volume_id} is still held on this node",
+        hint="stop the pod or process that has it open, or deactivate what lsblk shows on it",
+    )
 
 
 def is_read_only(record: StagedRecord) -> bool:

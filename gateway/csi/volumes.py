@@ -7,18 +7,20 @@ import contextlib
 from collections.abc import Iterator, Mapping
 
 from gateway.api.clones import Clones
+from gateway.api.volumes import OVERCOMMIT_MAX
 from gateway.csi import arguments
 from gateway.csi import catalog as keys
 from gateway.csi.catalog import GARBAGE, PUBLISHED, VOLUME, Catalog
+from gateway.csi.publications import withdrawal_hint
 from gateway.csi.reaper import Reaper
-from gateway.csi.snapshots import Snapshots
+from gateway.csi.snapshots import Snapshots, take
 from gateway.csi.status import AbortedError, PreconditionError, RangeError, is_final
 from gateway.errors import CopygateError, ExistsError, InvalidArgumentError, NotFoundError
 from gateway.proto import csi_pb2 as csi
 from gateway.proto import limits_pb2
-from gateway.proto.csi_records_pb2 import PublicationRecord, VolumeRecord
+from gateway.proto.csi_records_pb2 import GarbageRecord, PublicationRecord, VolumeRecord
 from gateway.units import format_size
-from gateway.volumes import namespace
+from gateway.volumes import namespace, space
 from gateway.volumes.names import MARK
 
 
@@ -58,10 +60,13 @@ class Volumes:
     def delete(self, volume_id: str) -> None:
         """The volume stays in the cluster while snapshots or clones depend on it."""
         key = VOLUME + keys.stem_of_id(volume_id)
-        while (stored := self._stored(volume_id)) is not None:
+        while (stored := self._catalog.volume_record(volume_id)) is not None:
             if published := self._catalog.get(PUBLISHED + volume_id):
-                nodes = ", ".join(sorted(PublicationRecord.FromString(published).nodes))
-                raise PreconditionError(f"the volume {volume_id} is published on {nodes}")
+                nodes = sorted(PublicationRecord.FromString(published).nodes)
+                raise PreconditionError(
+                    f"the volume {volume_id} is published on {', '.join(nodes)}",
+                    hint=withdrawal_hint(self._catalog, volume_id, nodes[0]),
+                )
             if self._discard(key, stored):
                 return
         with contextlib.suppress(NotFoundError):
@@ -84,7 +89,7 @@ class Volumes:
 
     def parameters(self, volume_id: str) -> Mapping[str, str] | None:
         """Those with which the volume was created. None: the driver has not created it."""
-        stored = self._stored(volume_id)
+        stored = self._catalog.volume_record(volume_id)
         return None if stored is None else dict(VolumeRecord.FromString(stored).parameters)
 
     def list(self, after: str) -> Iterator[tuple[str, csi.Volume]]:
@@ -94,9 +99,24 @@ class Volumes:
             if record.ready and (found := namespace.find(self._catalog.session, record.id)):
                 yield position, _describe(record, found.size)
 
-    def _stored(self, volume_id: str) -> bytes | None:
-        stored = self._catalog.get(VOLUME + keys.stem_of_id(volume_id))
-        return stored if stored and VolumeRecord.FromString(stored).id == volume_id else None
+    def make_room_for_journal(self, volume_id: str) -> None:
+        """Grows a volume that an earlier release has created too small for a journal."""
+        is_small = self._catalog.volume(volume_id).size < arguments.SIZE_MIN["ext4"]
+        if is_small and self._catalog.volume_record(volume_id):
+            self._catalog.volumes.resize(volume_id, arguments.SIZE_TO_ADD_JOURNAL, force=True)
+
+    def size_max(self, pool: str | None) -> int:
+        """The size beyond which a request counts as a mistake, as it does for an expansion."""
+        capacity = space.capacity_bytes(self._catalog.session, pool) or arguments.SIZE_MAX
+        return min(OVERCOMMIT_MAX * capacity, arguments.SIZE_MAX)
+
+    def _check_size(self, size: int, pool: str | None) -> None:
+        if size > (limit := self.size_max(pool)):
+            raise RangeError(
+                f"{format_size(size)} is more than {OVERCOMMIT_MAX} times the capacity of the "
+                "pool, and a volume cannot shrink",
+                hint=f"request at most {format_size(limit)}",
+            )
 
     def _claim(self, key: str, wanted: VolumeRecord) -> bytes:
         while (stored := self._catalog.get(key)) is None:
@@ -113,8 +133,10 @@ class Volumes:
             if has_source:
                 self._clone(record, request.capacity_range, pool)
             else:
+                size = _new_size(record, request)
+                self._check_size(size, pool)
                 with contextlib.suppress(ExistsError):
-                    self._catalog.volumes.create(record.id, _new_size(record, request), pool=pool)
+                    self._catalog.volumes.create(record.id, size, pool=pool)
         except NotFoundError as error:
             if error.context.get("code") == "kPoolsetNotExist":
                 raise InvalidArgumentError(error.message) from error
@@ -128,7 +150,7 @@ class Volumes:
         if namespace.find(session, record.id) is None:
             if temporary:
                 self._catalog.volume(record.source.volume.volume_id)
-                self._snapshots.take(temporary)
+                take(self._catalog, temporary)
             parent = temporary or self._snapshots.path(record.source.snapshot.snapshot_id)
             with contextlib.suppress(ExistsError):
                 Clones(session).create(parent, record.id, pool=pool)
@@ -137,6 +159,7 @@ class Volumes:
             self._catalog.change({GARBAGE + temporary: b""})
         size = arguments.size(wanted, least=volume.size, default=volume.size)
         if size > volume.size:
+            self._check_size(size, volume.pool)
             self._catalog.volumes.resize(record.id, size, force=True)
 
     def _resolve_race(self, key: str, record: VolumeRecord) -> None:
@@ -148,9 +171,11 @@ class Volumes:
 
     def _discard(self, key: str, stored: bytes) -> bool:
         record = VolumeRecord.FromString(stored)
-        changes = {key: None, GARBAGE + record.id: b""}
+        found = namespace.find(self._catalog.session, record.id)
+        mark = GarbageRecord(uuid=found.uuid if found else b"")
+        changes = {key: None, GARBAGE + record.id: mark.SerializeToString()}
         source = record.source.volume.volume_id
-        if keys.is_path(source) and not record.ready:
+        if keys.is_path(source):
             changes[GARBAGE + _temporary_snapshot(record)] = b""
         expect = {key: stored, PUBLISHED + record.id: None}
         if discarded := self._catalog.change(changes, expect=expect):

@@ -1,15 +1,20 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The CSI controller, called through gRPC, on a real cluster."""
 
+import json
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support.csi import GIB, MIB, block, controller, creation, mount, session_of, status
 from support.secured import SecuredStack
+from support.tools import COPYGATE, run
 from support.waiting import wait_until
 
+from gateway.csi import replay
+from gateway.csi.attachments import Attachments
 from gateway.csi.catalog import Catalog
 from gateway.csi.publications import Publications
+from gateway.csi.reaper import Reaper
 from gateway.errors import FencedError
 from gateway.library.connection import Connection
 
@@ -70,6 +75,8 @@ def test_volume_is_created_expanded_and_deleted_however_often_it_is_asked(driver
 
 def test_refused_requests_leave_nothing_behind(driver, cluster):
     big = driver.create("big", GIB)
+    too_large = 2 * driver.GetCapacity().maximum_volume_size.value
+    assert too_large < 1 << 50
     for code, fields in [
         ("INVALID_ARGUMENT", creation("")),
         ("INVALID_ARGUMENT", creation("v") | {"volume_capabilities": []}),
@@ -85,6 +92,8 @@ def test_refused_requests_leave_nothing_behind(driver, cluster):
         ("NOT_FOUND", creation("v", clone="kubernetes/absent")),
         ("NOT_FOUND", creation("v", clone="../ä@")),
         ("OUT_OF_RANGE", creation("v", 1 << 51)),
+        ("OUT_OF_RANGE", creation("v", too_large)),
+        ("OUT_OF_RANGE", creation("v", too_large, clone=big)),
         ("OUT_OF_RANGE", creation("v", clone=big) | {"capacity_range": {"limit_bytes": MIB}}),
     ]:
         with status(code):
@@ -282,8 +291,68 @@ def test_scoped_identity_sets_limits_that_yield_to_the_administrators(tmp_path):
             Publications(Catalog(stack.session, "kubernetes")).register("a")
             driver.publish(clone, "a")
             driver.unpublish(clone, "a")
+            driver.publish(clone, "a", readonly=True)
+            with session_of(stack, identity) as scoped:
+                catalog = Catalog(scoped, "kubernetes")
+                token = Publications(catalog).grant(clone, "a").token
+                assert rates(replay.create_clone(catalog, clone, "a", token)) == rates(clone)
+                attachments = Attachments(scoped, "kubernetes")
+                attachments.withdraw(*attachments.find("a", clone))
             with status("PERMISSION_DENIED"):
                 driver.publish("private", "a")
             for one in (clone, volume):
                 driver.DeleteVolume(volume_id=one)
             wait_until(lambda: is_empty(admin))
+
+
+def test_other_snapshots_keep_a_deleted_volume_until_they_are_gone(driver, cluster):
+    volume = driver.create("v")
+    write(cluster, volume, b"kept")
+    cluster.snapshots.create(f"{volume}@admin")
+    driver.DeleteSnapshot(snapshot_id=driver.snapshot("own", volume))
+    driver.DeleteVolume(volume_id=volume)
+    assert not driver.ListVolumes().entries
+    with status("NOT_FOUND"):
+        driver.publish(volume, "a")
+    copy = driver.create("copy", snapshot=f"{volume}@admin")
+    assert read(cluster, copy) == b"kept"
+    driver.DeleteVolume(volume_id=copy)
+    wait_until(lambda: not cluster.volumes.list_deleted())
+    cluster.snapshots.delete(f"{volume}@admin")
+    wait_until(lambda: is_empty(cluster))
+
+
+def test_reaper_spares_what_an_administrator_does_with_a_hidden_volume(stack, session, cluster):
+    with controller(stack) as driver:
+        binned, replaced = driver.create("binned"), driver.create("replaced")
+        for volume in (binned, replaced):
+            cluster.snapshots.create(f"{volume}@admin")
+            driver.DeleteVolume(volume_id=volume)
+    cluster.volumes.delete(binned, with_snapshots=True)
+    cluster.volumes.rename(replaced, "rescued")
+    cluster.volumes.create(replaced, "1M")
+    assert Reaper(Catalog(session, "kubernetes")).sweep() == 2
+    cluster.volumes.recover(binned)
+    assert len(cluster.snapshots.list()) == len(cluster.volumes.list("kubernetes")) == 2
+
+
+def test_command_lists_attachments_and_withdraws_them_with_fencing(stack, driver, session):
+    def command(*words, status=0):
+        program = [COPYGATE, "--mds", session.mds, "--mds-grpc", session.grpc_address, "--json"]
+        program += ["--identity", session.identity, "csi", "attachment"]
+        return json.loads(run(*program, *words, status=status).stdout)
+
+    first, second, third = (driver.create(f"v{number}") for number in range(3))
+    for volume, node in [(first, "a"), (second, "a"), (third, "b")]:
+        driver.publish(volume, node)
+    with session.core() as client, client.open_volume(first, on_write=True) as old:
+        command("withdraw", first, "--node", "a", status=2)
+        command("withdraw", first, "--node", "b", "--yes", status=3)
+        old.pwrite(b"a", 0)
+        assert command("withdraw", first, "--node", "a", "--yes")["volumes"] == [first]
+        with pytest.raises(FencedError):
+            old.pwrite(b"x", 0)
+    assert command("withdraw", "--all", "--node", "a", "--yes")["volumes"] == [second]
+    left = {"volume": third, "node": "b", "read_only": False, "state": "attached"}
+    assert command("list") == [left]
+    driver.publish(first, "b")

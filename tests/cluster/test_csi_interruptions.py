@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A controller crashes after each of its calls to the cluster in turn, and a new one repeats the
-request."""
+request. Or it is delayed there, while another controller continues."""
 
+import contextlib
 import itertools
 
 import pytest
@@ -9,11 +10,13 @@ from support.csi import GIB, creation, mount, session_of
 from support.waiting import wait_until
 
 from gateway.base import loop
+from gateway.csi import replay
 from gateway.csi.catalog import Catalog
 from gateway.csi.controller import Controller
 from gateway.csi.publications import Publications
 from gateway.csi.reaper import Reaper
-from gateway.errors import FencedError
+from gateway.csi.status import AbortedError, PreconditionError
+from gateway.errors import CopygateError, FencedError
 from gateway.library.connection import Connection
 from gateway.proto import csi_pb2 as csi
 
@@ -86,3 +89,95 @@ def test_every_request_can_be_repeated_after_a_crash_at_any_point(stack, monkeyp
             break
     assert n > 10
     session.close()
+
+
+@contextlib.contextmanager
+def interruption(number, action):
+    """Runs the action after the call with this number. Yields a list that gets its result."""
+    real_wait, calls, results = loop.wait, itertools.count(1), []
+
+    def wait(*arguments):
+        result = real_wait(*arguments)
+        if next(calls) == number:
+            results.append(action())
+        return result
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(loop, "wait", wait)
+        yield results
+
+
+@pytest.fixture
+def catalog(stack):
+    with session_of(stack) as session:
+        made = Catalog(session, "kubernetes")
+        for node in "ab":
+            Publications(made).register(node)
+        made.volumes.create("v", "64M")
+        yield made
+
+
+@pytest.mark.parametrize("rightful", ["a", "b"])
+@pytest.mark.parametrize("delayed", ["publish", "unpublish"])
+def test_delayed_controller_never_fences_the_rightful_node(catalog, delayed, rightful):
+    publications = Publications(catalog)
+
+    def publish(node):
+        publications.publish("v", node, csi.VolumeCapability(**mount()), read_only=False)
+
+    def other_controller():
+        publications.unpublish("v", "a")
+        publish(rightful)
+        return client.open_volume("v", on_write=True), catalog.volumes.get("v").epoch
+
+    for n in itertools.count(1):
+        with catalog.session.core() as client:
+            publications.unpublish("v", "")
+            if delayed == "unpublish":
+                publish("a")
+            refusals = contextlib.suppress(AbortedError, PreconditionError)
+            with interruption(n, other_controller) as results, refusals:
+                publish("a") if delayed == "publish" else publications.unpublish("v", "a")
+            if not results:
+                break
+            [(node, epoch)] = results
+            assert catalog.volumes.get("v").epoch == epoch
+            publications.grant("v", rightful)
+            node.pwrite(b"data", 0)
+    assert n > 5
+
+
+@pytest.mark.parametrize("event", ["crash", "withdrawal"])
+def test_interrupted_reader_leaves_no_clone_or_snapshot(catalog, event):
+    publications = Publications(catalog)
+    readers = csi.VolumeCapability(**mount(mode="MULTI_NODE_READER_ONLY"))
+
+    def prepare(node):
+        return replay.create_clone(catalog, "v", node, publications.grant("v", node).token)
+
+    def interrupt():
+        happened.append(n)
+        if event == "crash":
+            raise Crash
+        publications.unpublish("v", "")
+        Reaper(catalog).sweep()
+
+    def is_clean():
+        Reaper(catalog).sweep()
+        return all(one.deleting for one in catalog.snapshots.list("v"))
+
+    happened = []
+    for n in itertools.count(1):
+        for node in "ab":
+            publications.publish("v", node, readers, read_only=True)
+        with interruption(n, interrupt), contextlib.suppress(Crash, CopygateError):
+            prepare("a")
+        if event == "crash":
+            first, second = (catalog.volumes.get(prepare(node)) for node in "ba")
+            assert (first.path != second.path, first.parent) == (True, second.parent)
+        publications.unpublish("v", "")
+        wait_until(is_clean)
+        assert not catalog.volumes.list("kubernetes")
+        if n not in happened:
+            break
+    assert n > 5

@@ -4,19 +4,22 @@ loop devices on nbdfuse. tests/vm/test_csi.py uses the real ones."""
 
 import contextlib
 import os
-import shutil
+import subprocess
+import threading
 from pathlib import Path
 
 import pytest
 from support import mounts
 from support.csi import GIB, MIB, Kubelet, block, mount, session_of, status
 from support.tools import run
+from support.waiting import wait_until
 
 from gateway.csi import filesystems, server
 from gateway.csi.catalog import Catalog
 from gateway.csi.controller import Controller
 from gateway.csi.node import Node
 from gateway.csi.reaper import Reaper
+from gateway.errors import BusyError
 from gateway.library.connection import Connection
 from gateway.rpc.endpoint import Endpoint
 
@@ -34,13 +37,21 @@ class LoopDevices:
     def attach(self, volume, admit, *, read_only):
         undo, gateway = contextlib.ExitStack(), self.stack.gateway(volume)
         undo.callback(gateway.daemon.stop)
-        undo.callback(shutil.rmtree, place := self.directory / f"fuse{len(self.stack.gateways)}")
-        self.attached[volume] = Path(undo.enter_context(mounts.device(gateway.uri, place))), undo
+        place = self.directory / f"fuse{len(self.stack.gateways)}"
+        device = mounts.device(gateway.uri, place, *["--read-only"] * read_only)
+        self.attached[volume] = Path(undo.enter_context(device)), undo
         admit()
         return self.path(volume)
 
+    def grow(self, volume, size):
+        """nbdfuse cannot grow."""
+
     def detach(self, volume):
         if volume in self.attached:
+            try:
+                os.close(os.open(self.path(volume), os.O_RDONLY | os.O_EXCL))
+            except OSError as error:
+                raise BusyError("the device is in use") from error
             self.attached.pop(volume)[1].close()
 
 
@@ -59,13 +70,16 @@ def node(stack, tmp_path):
         running = server.start(Endpoint(path=socket), services)
         kubelet = Kubelet(f"unix:{socket}", root)
         kubelet.cluster, kubelet.devices = Connection(session), devices
+        kubelet.catalog = catalog
         kubelet.NodeGetInfo()
         yield kubelet
         running.stop(0).wait()
         for path in root.iterdir():
             run("umount", path, status=None)
-        for volume in list(devices.attached):
-            devices.detach(volume)
+            with contextlib.suppress(OSError):
+                path.rmdir()
+        for _, undo in devices.attached.values():
+            undo.close()
 
 
 def start(node, volume, pod, capability=None, **context):
@@ -103,8 +117,9 @@ def test_file_system_is_created_once_and_restored_beside_its_source(node, kind):
         (reader / "file").write_text("other")
     with status("ALREADY_EXISTS"):
         node.give(volume, "reader", capability)
+    start(node, volume, "pod", mount(kind, "discard"))  # mountOptions were edited
     with status("ALREADY_EXISTS"):
-        node.stage(volume, mount(kind))
+        node.stage(volume, mount(kind, "ro"))
     with status("FAILED_PRECONDITION", "still in use"):
         node.unstage(volume)
     node.take(volume, "reader")
@@ -201,8 +216,12 @@ def test_raw_device_is_published_untouched_and_read_only_on_request(node):
         device.write(b"x")
     loop = node.devices.path(volume)
     node.take(volume, "reader")
+    for path in ("reader", "volumeDevices/pv/dev"):
+        assert node.grow(volume, path) == node.stats(volume, path).usage[0].total == 64 * MIB
     stop(node, volume, "pod")
     assert not run("losetup", "--associated", loop).stdout
+    with status("NOT_FOUND"):
+        node.stats(volume, "pod")
 
 
 def test_node_refuses_what_the_controller_has_not_granted(node):
@@ -242,3 +261,87 @@ def test_unpublishing_never_deletes_files(node):
     with status("INTERNAL", "not empty"):
         node.take("v", "pod")
     assert (node.root / "pod/file").exists()
+
+
+def test_volume_is_unstaged_while_another_mount_namespace_has_its_mounts(node):
+    volume = node.create("v")
+    (start(node, volume, "pod") / "file").write_text("data")
+    words = ["unshare", "--mount", "sh", "-c", "echo; cat"]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as collector:
+        collector.stdout.readline()
+        stop(node, volume, "pod")
+        assert node.devices.path(volume) is None
+        assert (start(node, volume, "pod") / "file").read_text() == "data"
+
+
+@pytest.mark.parametrize(("kind", "flags"), [("ext4", []), ("xfs", ["norecovery"])])
+def test_snapshot_of_a_mounted_volume_is_restored_for_readers(node, kind, flags):
+    volume = node.create("v", capability=mount(kind))
+    with (start(node, volume, "pod", mount(kind)) / "file").open("wb", buffering=0) as file:
+        file.write(b"synced")
+        os.fsync(file.fileno())
+    readers = mount(kind, *flags, mode="MULTI_NODE_READER_ONLY")
+    copy = node.create("copy", GIB, readers, snapshot=node.snapshot("snap", volume))
+    for _ in range(2):
+        pod = start(node, copy, "reader", readers)
+        assert (pod / "file").read_text() == "synced"
+        assert not node.stats(copy, "reader").volume_condition.abnormal
+        with pytest.raises(OSError, match="Read-only"):
+            (pod / "new").touch()
+        node.take(copy, "reader")
+        node.unstage(copy)
+    node.unpublish(copy, "a")
+    assert node.cluster.volumes.get(copy).allocated == 0
+
+    def is_clean():
+        Reaper(node.catalog, recycle=True).sweep()
+        return not node.cluster.snapshots.list(copy) and not node.cluster.volumes.list_deleted()
+
+    wait_until(is_clean)
+    assert len(node.cluster.volumes.list("kubernetes")) == 2
+
+
+def test_every_ext4_claim_has_a_journal(node, tmp_path):
+    (tmp_path / "files").mkdir()
+    (tmp_path / "files/file").write_bytes(data := os.urandom(3 * MIB))
+    run("mkfs.ext4", "-q", "-b", "4096", "-d", tmp_path / "files", tmp_path / "image", "4M")
+    blank, formatted = (node.create(name, 4 * MIB, block()) for name in ("blank", "formatted"))
+    with node.cluster.volumes.open(formatted, "r+b") as file:
+        file.write((tmp_path / "image").read_bytes())
+    for number, volume in enumerate([node.create("new", MIB), blank, formatted]):
+        pod = start(node, volume, f"pod{number}")
+        assert "has_journal" in run("dumpe2fs", "-h", node.devices.path(volume)).stdout
+    assert ((pod / "file").read_bytes() == data) is True
+    node.cluster.volumes.create("existing", "4M")
+    with status("FAILED_PRECONDITION", "too small"):
+        start(node, "existing", "pod")
+
+
+@pytest.mark.parametrize(
+    ("kind", "fault"),
+    [("ext4", "umount"), ("ext4", "mount -o remount,ro"), ("xfs", "xfs_io -x -c shutdown")],
+)
+def test_failed_file_system_is_reported_and_mounted_again_for_the_next_pod(node, kind, fault):
+    volume = node.create("v", capability=mount(kind))
+    pod = start(node, volume, "pod", mount(kind))
+    (pod / "file").write_text("data")
+    run("sync", "-f", pod)
+    run(*fault.split(), node.staging(volume))
+    assert node.stats(volume, "pod").volume_condition.abnormal
+    with status("FAILED_PRECONDITION", "has failed"):
+        node.give(volume, "next", mount(kind))
+    node.take(volume, "pod")
+    with Path(node.give(volume, "next", mount(kind)), "file").open("r+") as file:
+        assert file.read() == "data"
+
+
+def test_node_answers_without_the_mds_and_registers_later(stack, tmp_path, caplog, monkeypatch):
+    monkeypatch.setattr("gateway.csi.registration.WAIT_S", 0.1)
+    stack.mds.kill()
+    with session_of(stack) as session:
+        catalog = Catalog(session, "kubernetes")
+        assert Node(catalog, "new", None, tmp_path).node_get_info(None).node_id == "new"
+        wait_until(lambda: "cannot register" in caplog.text)
+        stack.mds.start()
+        wait_until(lambda: all(one.name != "registration" for one in threading.enumerate()))
+        assert catalog.get("node/new") is not None

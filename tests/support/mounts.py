@@ -24,14 +24,14 @@ def missing() -> str | None:
 
 
 @contextlib.contextmanager
-def device(uri: str, folder: Path) -> Iterator[str]:
+def device(uri: str, folder: Path, *options: str) -> Iterator[str]:
     """A volume as a block device."""
     folder.mkdir(parents=True)
     file = folder / "nbd"
     with subprocess.Popen(["nbdfuse", str(folder), uri]) as nbdfuse:
         try:
             wait_until(file.exists, "the volume as a file")
-            loop = run("losetup", "--find", "--show", file).stdout.strip()
+            loop = run("losetup", "--find", "--show", *options, file).stdout.strip()
             try:
                 yield loop
             finally:

@@ -84,9 +84,10 @@ def test_volumes_survive_restarts_growth_and_a_move_to_another_node(nodes, contr
     assert checksum(a, "copy/file") == sums["xfs"] != checksum(a, "xfs/file")
     sums["xfs"] = checksum(a, "xfs/file")
     a.leave(control, copy, "copy")
+    copy = control.create("readers", GIB, snapshot=control.snapshot("mounted", volumes["xfs"]))
     readers = mount(mode="MULTI_NODE_READER_ONLY")
     assert a.use(control, copy, "copy", readers) == b.use(control, copy, "copy", readers)
-    assert checksum(a, "copy/file") == checksum(b, "copy/file")
+    assert checksum(a, "copy/file") == checksum(b, "copy/file") == sums["xfs"]
 
     # Kubernetes gives up node a, which keeps running. One of its devices has never been written.
     idle = control.create("idle", capability=block())
@@ -114,6 +115,28 @@ def test_volumes_survive_restarts_growth_and_a_move_to_another_node(nodes, contr
     b.leave(control, volumes["ext4"], "ext4")
     a.use(control, volumes["ext4"], "ext4")
     assert checksum(a, "ext4/file") == latest
+
+
+def test_volume_comes_free_while_another_pod_has_a_file_open(nodes, control):
+    [node] = nodes("a")
+    volume = control.create("v")
+    pod = node.use(control, volume, "pod")
+    node.run(f"echo unsynced > {pod}/file")
+    holder = node.run(f"exec 3<{pod}/file; unshare --mount sleep 9999 >/dev/null 2>&1 & echo $!")
+    node.leave(control, volume, "pod")
+    node.unstage(volume)
+
+    copy = control.create("copy", clone=volume)
+    reader = node.use(control, copy, "reader", mount(mode="MULTI_NODE_READER_ONLY"))
+    node.kill("nbd", "csi")
+    node.start()
+    assert node.run(f"cat {reader}/file") == "unsynced"
+    node.leave(control, copy, "reader")
+
+    with status("ABORTED", "still held"):
+        node.use(control, volume, "pod")
+    node.run(f"kill {holder}")
+    assert node.run(f"cat {node.use(control, volume, 'pod')}/file") == "unsynced"
 
 
 def test_ublk_volume_survives_a_restart_and_grows_when_it_is_staged_again(nodes, control):
