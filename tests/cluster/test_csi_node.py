@@ -345,3 +345,21 @@ def test_node_answers_without_the_mds_and_registers_later(stack, tmp_path, caplo
         stack.mds.start()
         wait_until(lambda: all(one.name != "registration" for one in threading.enumerate()))
         assert catalog.get("node/new") is not None
+
+
+def test_volume_with_an_open_file_is_synced_before_it_is_disconnected(node, monkeypatch):
+    volume, detach = node.create("v"), node.devices.detach
+    pod = start(node, volume, "pod")
+    daemon = node.devices.stack.gateways[-1].daemon
+
+    def detach_or_disconnect(name, force=False):
+        return daemon.kill() if force else detach(name)
+
+    monkeypatch.setattr("gateway.csi.staging.RELEASE_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(node.devices, "detach", detach_or_disconnect)
+    (pod / "file").write_text("unsynced")
+    with (pod / "file").open():
+        stop(node, volume, "pod")
+        with status("ABORTED", "still held"):
+            start(node, volume, "pod")
+    assert (start(node, volume, "pod") / "file").read_text() == "unsynced"
