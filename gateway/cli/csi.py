@@ -67,6 +67,11 @@ READY_FILE = click.option(
     help="Node: directory for the records of staged volumes. It must outlive the driver (default: "
     "/run/copygate-csi).",
 )  # fmt: skip
+@click.option(
+    "--host-init", type=click.Path(path_type=Path, file_okay=False, exists=True),
+    help="Node: where the host's /proc/1 is mounted. If the driver stops because the host shuts "
+    "down, it then disconnects the remaining devices, so that the shutdown does not hang.",
+)  # fmt: skip
 @READY_FILE
 @pass_app
 def csi(
@@ -82,6 +87,7 @@ def csi(
     by: Way,
     nbd_server: str | None,
     state_dir: Path,
+    host_init: Path | None,
     ready_file: Path | None,
 ) -> None:
     """Run the CSI driver for Kubernetes, or manage it.
@@ -109,6 +115,7 @@ def csi(
         nbd_server=server,
         state_dir=state_dir,
         ready_file=ready_file,
+        host_init=host_init,
     )
     run_daemon(lambda stopper: driver.serve(app, settings, stopper))
 

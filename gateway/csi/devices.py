@@ -5,9 +5,11 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import os
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from gateway.attach import manager, supervisor
@@ -32,6 +34,7 @@ log = logging.getLogger("gateway.csi")
 
 POLL_S = 1.0
 SIZE_TIMEOUT_S = 30.0
+SYNC_TIMEOUT_S = 10.0
 
 Admit = Callable[[], object]
 """Raises FencedError if the node may no longer use the volume."""
@@ -103,6 +106,20 @@ class Devices:
             self._stop(volume)
         finally:
             self._detaching.discard(volume)
+
+    def abandon(self) -> None:
+        """Tries to sync, and then fails the requests of all supervised devices. Each detachment
+        waits for the device's users, which may wait for another device."""
+        if not (volumes := list(self._stops)):
+            return
+        log.warning("the node shuts down with attached volumes: %s", ", ".join(volumes))
+        syncing = threading.Thread(target=os.sync, daemon=True)
+        syncing.start()
+        syncing.join(SYNC_TIMEOUT_S)
+        with ThreadPoolExecutor(len(volumes)) as pool:
+            detachments = [pool.submit(self.detach, volume, force=True) for volume in volumes]
+        for detachment in detachments:
+            detachment.result()
 
     def _stop(self, volume: str) -> None:
         if (stop := self._stops.pop(volume, None)) is not None:

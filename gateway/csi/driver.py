@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Literal
 
+from gateway.attach import shutdown
 from gateway.attach.device import Way, need_root
 from gateway.base import loop, renewal
 from gateway.base.session import Session
@@ -53,6 +54,7 @@ class Settings:
     nbd_server: Endpoint | None
     state_dir: Path
     ready_file: Path | None = None
+    host_init: Path | None = None
 
 
 async def serve(session: Session, settings: Settings, stopper: Stopper) -> None:
@@ -64,8 +66,9 @@ async def serve(session: Session, settings: Settings, stopper: Stopper) -> None:
     identity = identities.find(session.identity)
     if settings.identity_secret is not None and identity is None:
         raise ConfigError("--identity-secret requires --identity, the directory of that Secret")
+    devices = Devices(session, settings.by, settings.nbd_server)
     if settings.role != "controller":
-        services["Node"] = _node(catalog, settings)
+        services["Node"] = _node(catalog, devices, settings)
     reaper = Reaper(catalog, recycle=settings.recycle_bin)
     if settings.role != "node":
         block = Controller(catalog, reaper)
@@ -89,15 +92,17 @@ async def serve(session: Session, settings: Settings, stopper: Stopper) -> None:
         write_nothing = partial(catalog.change, {"probe": None})
         readiness.announce(settings.ready_file, session, write_nothing, settings.nbd_server)
     await stopper.wait()
+    init = settings.host_init
+    if init is not None and await asyncio.to_thread(shutdown.is_in_progress, init):
+        await asyncio.to_thread(devices.abandon)
     await asyncio.to_thread(running.stop(STOP_TIMEOUT_S).wait)
     await background.stop(renewing)
 
 
-def _node(catalog: Catalog, settings: Settings) -> Router:
+def _node(catalog: Catalog, devices: Devices, settings: Settings) -> Router:
     need_root()
     state = make_folder(settings.state_dir, "the state directory", "--state-dir")
     hold(state, "the state directory", "--state-dir")
-    devices = Devices(catalog.session, settings.by, settings.nbd_server)
     node = Node(catalog, settings.node_id, devices, state)
     node.resume()
     shared = SharedNode(state)

@@ -55,6 +55,7 @@ spec:
             - --role=node
             - --endpoint=unix:///csi/csi.sock
             - --ready-file=/tmp/ready
+            - --host-init=/host-init
             - --node-id=$(NODE_NAME)
             - --nbd-server=unix:/run/nbd.sock
             - --by={{ .Values.node.attachBy }}
@@ -68,6 +69,7 @@ spec:
             - {name: kubelet, mountPath: {{ quote $kubelet }}, mountPropagation: Bidirectional}
             - {name: run, mountPath: /run}
             - {name: dev, mountPath: /dev}
+            - {name: host-init, mountPath: /host-init, readOnly: true}
             - {name: modules, mountPath: /lib/modules, readOnly: true}
             {{- include "copygate.identityMount" . | nindent 12 }}
         - name: registrar
@@ -87,5 +89,6 @@ spec:
         # The state of the devices outlives the pod, and ends with the devices when the node restarts.
         - {name: run, hostPath: {path: /run/{{ .Values.driverName }}, type: DirectoryOrCreate}}
         - {name: dev, hostPath: {path: /dev, type: Directory}}
+        - {name: host-init, hostPath: {path: /proc/1, type: Directory}}
         - {name: modules, hostPath: {path: /lib/modules, type: Directory}}
         {{- include "copygate.identityVolume" . | nindent 8 }}
