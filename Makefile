@@ -34,7 +34,11 @@ BASE ?=
 # Seeds of whole stores on simulated disks, which make sim runs after that.
 STORE_SEEDS ?= 2000
 
-export PATH := $(abspath $(BIN)):$(PATH)
+KUBERNETES := $(abspath $(BUILD))/kubernetes/bin
+KUBERNETES_NEEDS := $(if $(shell command -v kubelet),,$(KUBERNETES)/kubelet)
+VM_NEEDS := $(VENV)/.deps-vm $(if $(shell command -v micromamba),$(KUBERNETES_NEEDS))
+
+export PATH := $(abspath $(BIN)):$(PATH):$(KUBERNETES)
 export MESON_NUM_PROCESSES := $(JOBS)
 
 SOURCES := $(shell find csrc gateway packaging/copygate packaging/monitoring systemd udev \
@@ -46,7 +50,7 @@ C_ONLY := -Dwerror=true -Dpython=false -Dtests=true
 .DELETE_ON_ERROR:
 .PHONY: help deps venv build demo demo-debian test test-integration test-all test-failed test-seeds test-c \
 	test-python test-lowest test-asan test-tsan lint lint-test-calls \
-	format surface reference man deb image lock test-packages bench bench-mds \
+	format surface reference man deb image lock test-packages test-kubernetes bench bench-mds \
 	sim fuzz crash chaos operations power boot check-tgt-abi install-plugin clean
 
 help: ## List the targets
@@ -104,7 +108,7 @@ test: $(QUICK_NEEDS) ## Unit and property tests, and one end-to-end test of each
 test-integration: $(INTEGRATION_NEEDS) ## Real clusters, etcd, external clients, short crash and chaos runs
 	@$(RUN_TESTS) --tier integration -- $(PYTEST_ARGS)
 
-test-all: $(INTEGRATION_NEEDS) $(if $(filter no,$(VM)),,$(VENV)/.deps-vm) $(VENV)/.deps-packages ## Both, plus slow tests, virtual machines and the other Debian release
+test-all: $(INTEGRATION_NEEDS) $(if $(filter no,$(VM)),,$(VM_NEEDS)) $(VENV)/.deps-packages ## Both, plus slow tests, virtual machines and the other Debian release
 	@$(RUN_TESTS) --tier quick --tier integration --tier slow -- $(PYTEST_ARGS)
 
 test-failed: $(QUICK_NEEDS) ## Only the tests that failed in the last run
@@ -142,6 +146,15 @@ lock: ## Update the Python dependencies that the packages contain
 
 test-packages: $(VENV)/.built $(VENV)/.deps-packages ## Install, upgrade and purge the packages on Debian 12 and 13, and run the image
 	$(BIN)/pytest tests/packages $(PYTEST_ARGS)
+
+# Debian has no kubelet. Without one in PATH, micromamba installs conda-forge's.
+$(KUBERNETES)/kubelet:
+	@command -v micromamba >/dev/null || { echo "Install micromamba, or put Kubernetes and Helm into PATH." >&2; exit 1; }
+	micromamba create --yes --quiet --prefix $(dir $(KUBERNETES)) --override-channels --channel conda-forge \
+		$(foreach part,node server client,kubernetes-$(part)=1.34) kubernetes-helm
+
+test-kubernetes: $(VENV)/.built $(addprefix $(VENV)/.deps-,test integration vm) $(KUBERNETES_NEEDS) ## Run the image and the chart under a kubelet in a virtual machine
+	$(BIN)/pytest tests/kubernetes $(PYTEST_ARGS)
 
 test-c: $(BUILD)/c/build.ninja ## The C tests of all tiers
 	meson test -C $(BUILD)/c --print-errorlogs --timeout-multiplier 5

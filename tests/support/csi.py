@@ -51,7 +51,8 @@ def creation(name, size=64 * MIB, capability=None, *, snapshot=None, clone=None,
 class Client:
     """Has each RPC as a method that takes the request's fields."""
 
-    def __init__(self, target):
+    def __init__(self, target, wait=True):
+        self.wait = wait
         options = [("grpc.max_reconnect_backoff_ms", 200), ("grpc.enable_http_proxy", 0)]
         self.channel = grpc.insecure_channel(target, options)
 
@@ -63,7 +64,8 @@ class Client:
             getattr(csi, method.output_type.name).FromString,
         )
         request = getattr(csi, method.input_type.name)
-        return lambda **fields: call(request(**fields), timeout=2 * LIMIT_S, wait_for_ready=True)
+        options = {"timeout": 2 * LIMIT_S, "wait_for_ready": self.wait}
+        return lambda **fields: call(request(**fields), **options)
 
     def create(self, *arguments, **options):
         """Takes the arguments of `creation`, and returns the volume's ID."""

@@ -4,6 +4,7 @@ folder that is gone afterwards, a script of ours as process 1. It has to start w
 
 import lzma
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 
 from virtme.cpiowriter import CpioWriter
@@ -40,7 +41,8 @@ mount --bind {modules} /usr/lib/modules
 """
 
 
-def _initramfs(path: Path, modules: Path, start: Path) -> None:
+def write_initramfs(path: Path, modules: Path, names: Sequence[str], init: str) -> None:
+    """It holds busybox, the script `init`, and the modules `names`, which /order lists."""
     with path.open("wb") as file:
         archive = CpioWriter(file)
         for folder in ("bin", "dev", "proc", "lower", "upper", "newroot"):
@@ -49,14 +51,14 @@ def _initramfs(path: Path, modules: Path, start: Path) -> None:
         busybox = Path(which("busybox") or "busybox").read_bytes()
         archive.write_file(b"bin/busybox", body=busybox, mode=0o755)
         order = []
-        for name in MODULES:
+        for name in names:
             for module in modules.rglob(f"{name}.ko*"):
                 data = module.read_bytes()
                 data = lzma.decompress(data) if module.suffix == ".xz" else data
                 archive.write_file(f"{name}.ko".encode(), body=data, mode=0o644)
                 order.append(name)
         archive.write_file(b"order", body=" ".join(order).encode(), mode=0o644)
-        archive.write_file(b"init", body=INIT.format(start=start).encode(), mode=0o755)
+        archive.write_file(b"init", body=init.encode(), mode=0o755)
         archive.write_trailer()
 
 
@@ -68,7 +70,8 @@ def command(
     modules = kernel.parents[1] / "lib/modules"
     first, initramfs = folder / "start.sh", folder / "initramfs"
     first.write_text(START.format(modules=modules) + start)
-    _initramfs(initramfs, modules / kernel.name.removeprefix("vmlinuz-"), first)
+    version = kernel.name.removeprefix("vmlinuz-")
+    write_initramfs(initramfs, modules / version, MODULES, INIT.format(start=first))
     words = ["qemu-system-x86_64", "-machine", "q35", "-accel", "tcg,thread=multi", "-cpu", "max"]
     words += ["-m", "1536M", "-smp", str(cpus), "-display", "none", "-monitor", "none"]
     words += ["-no-reboot", "-serial", f"file:{log}"]
