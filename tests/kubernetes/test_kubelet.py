@@ -184,7 +184,8 @@ def test_bad_upgrade_is_not_ready_and_can_be_undone(cluster, api, writer):
 
     def complains():
         with contextlib.suppress(ApiError):  # the container is starting
-            return "not ready" in api.request("GET", f"{DRIVER_PODS}/{pod}/log?container=driver")
+            log = api.request("GET", f"{DRIVER_PODS}/{pod}/log?container=driver")
+            return "not ready" in (log or "")
 
     try:
         wait(complains, "the driver's complaint")
