@@ -307,8 +307,9 @@ void vol_request_send(struct vol_request *request) {
     }
     uint8_t message[VOL_MESSAGE_MAX];
     struct cg_rpc_call *call = &request->call;
-    uint64_t timeout = RPC_TIMEOUT_NS << (request->timeouts < RPC_TIMEOUT_MAX ? request->timeouts
-                                                                              : RPC_TIMEOUT_MAX);
+    // A lazy restore has one server, which may be slow. Early retries only lengthen its queue.
+    bool longest = server->source || request->timeouts >= RPC_TIMEOUT_MAX;
+    uint64_t timeout = RPC_TIMEOUT_NS << (longest ? RPC_TIMEOUT_MAX : request->timeouts);
     call->request = message;
     call->request_length = vol_request_encode(request, message);
     call->timeout_ns = timeout < deadline - now ? timeout : deadline - now;

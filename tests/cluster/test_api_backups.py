@@ -6,6 +6,7 @@ import os
 import random
 import socket
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -18,6 +19,7 @@ from support.waiting import LIMIT_S, wait_until
 from gateway.api.backups import Backups
 from gateway.api.replication import Replication
 from gateway.api.volumes import Volumes
+from gateway.backup.serve import Content
 from gateway.base.progress import Progress
 from gateway.base.results import to_json
 from gateway.base.session import Session
@@ -237,6 +239,24 @@ def test_concurrent_lazy_restores_serve_their_volumes(
         assert list(pool.map(restore, (f"{volume}-a", f"{volume}-b"))) == [len(CONTENT)] * 2
     # gRPC logs errors if the servers use it from event loops of their own.
     assert not caplog.records
+
+
+def test_read_from_a_slow_backup_is_not_repeated(session, volume, backups, monkeypatch):
+    backups.create(volume)
+    read, offsets = Content.read, []
+
+    def slow_read(content, offset, length):
+        offsets.append(offset)
+        time.sleep(1.5)  # a chunkserver would be asked again after a second
+        return read(content, offset, length)
+
+    def use():
+        with session.core() as core, core.open_volume(f"{volume}-a") as opened:
+            assert same(opened.pread(4096, 0), CONTENT[:4096])
+
+    monkeypatch.setattr(Content, "read", slow_read)
+    backups.restore(volume, f"{volume}-a", lazy=True, on_ready=use)
+    assert offsets == [0]
 
 
 def test_verify_and_prune_need_no_cluster(volume: str, backups: Backups, tmp_path: Path) -> None:
