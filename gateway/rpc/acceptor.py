@@ -68,8 +68,13 @@ class Acceptor:
         """Serves a bound TCP socket. ``serve`` creates the protocol for each connection."""
         keep_alive(sock)
         server = await asyncio.get_running_loop().create_server(
-            lambda: _Accepted(self, serve), sock=sock, backlog=ACCEPTED_AT_ONCE
+            lambda: _Accepted(self, serve), sock=sock, backlog=ACCEPTED_AT_ONCE, start_serving=False
         )
+        try:
+            await server.start_serving()
+        except BaseException:
+            server.close()  # after a cancellation, asyncio would keep listening
+            raise
         sock.listen(BACKLOG)
         return server
 
