@@ -39,8 +39,6 @@ class Load(NamedTuple):
 LOADS = {
     "1M uncached read, depth 8": Load(False, _MIB, 8, 2048, 1.0),
     "4K uncached read, depth 32": Load(False, 4 * _KIB, 32, 60_000, 1.3),
-    "64K durable write, depth 8": Load(True, 64 * _KIB, 8, 12_000, 0.9),
-    "4K durable write, depth 1": Load(True, 4 * _KIB, 1, 8_000, 1.0),
     "4K durable write, depth 32": Load(True, 4 * _KIB, 32, 40_000, 1.48),
 }
 
@@ -53,26 +51,32 @@ def command(url: str, load: Load) -> list[str]:
     return [*words, *(("-w", "--pattern=165") if load.write else ()), url]
 
 
-def rate(url: str, load: Load, folder: Path) -> float:
-    """Requests per second."""
-    if not load.write:
-        drop_cached(folder)
+def run_seconds(url: str, load: Load) -> float:
+    """Runs the load and returns its duration."""
     printed = run(*command(url, load), timeout=600).stdout
     seconds = re.search(r"Run completed in ([\d.]+) seconds", printed)
     if seconds is None:
         raise RuntimeError(f"qemu-img bench printed no time: {printed}")
+    return float(seconds[1])
+
+
+def rate(url: str, load: Load, folder: Path) -> float:
+    """Requests per second."""
+    if not load.write:
+        drop_cached(folder)
+    seconds = run_seconds(url, load)
     if load.write:
         settle(folder)
-    return load.requests / float(seconds[1])
+    return load.requests / seconds
 
 
 @contextlib.contextmanager
-def serving(folder: Path) -> Iterator[dict[str, Tgtd]]:
+def serving(folder: Path, span: int = _SPAN) -> Iterator[dict[str, Tgtd]]:
     """Both targets, filled, with the same iSCSI parameters."""
     with Stack(folder / "store") as stack, contextlib.ExitStack() as running:
-        stack.create_volume("disk", str(_SPAN))
+        stack.create_volume("disk", str(span))
         with (folder / "file").open("wb") as file:
-            file.truncate(_SPAN)
+            file.truncate(span)
         luns = {
             OURS: ["--bstype", "copygate", "-b", "disk", "--bsopts", f"mds={stack.mds_address}"],
             PEER: ["--bstype", "rdwr", "-b", str(folder / "file"), "--bsoflags", "direct:sync"],
@@ -83,7 +87,7 @@ def serving(folder: Path) -> Iterator[dict[str, Tgtd]]:
             running.callback(targets[name].kill)
             say(f"  filling: {name}")
             # Overwrites make the log grow to its full size.
-            count = _SPAN // _MIB * (2 if name == OURS else 1)
+            count = span // _MIB * (2 if name == OURS else 1)
             rate(targets[name].url, Load(True, _MIB, 8, count, 0), folder)
         yield targets
 

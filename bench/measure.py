@@ -65,6 +65,11 @@ def memory_bytes(pids: Sequence[int]) -> tuple[int, int]:
     return rss, pss
 
 
+def peak_memory_bytes(pid: int) -> int:
+    """The largest resident memory that a process has had."""
+    return int(Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0]) << 10
+
+
 @dataclasses.dataclass
 class Result:
     """One run. CPU in microseconds an IO: of each process, and of the whole machine."""
@@ -76,6 +81,7 @@ class Result:
     machine_us: float
     # Cores that programs which have nothing to do with it took meanwhile: what spoils figures.
     disturbance: float = 0.0
+    ios: int = 0  # known only for a single run of fio
 
     def as_dict(self) -> dict[str, Any]:
         """For JSON."""
@@ -124,12 +130,13 @@ class Job:
     io_size: str | None = None
     offset: str = "0"
     align: str | None = None
+    same_offsets: bool = True  # in every run of a random load
 
     def options(self) -> list[str]:
         """The options of fio for it."""
         words = [f"--rw={self.rw}", f"--bs={self.block}", f"--iodepth={self.depth}"]
         words += [f"--size={self.span}", "--norandommap=1", "--random_generator=tausworthe64"]
-        words.append(f"--offset={self.offset}")
+        words += [f"--offset={self.offset}", f"--randrepeat={self.same_offsets:d}"]
         if self.seconds is not None:
             words += ["--time_based=1", f"--runtime={self.seconds}"]
         if self.align is not None:
@@ -154,8 +161,10 @@ def _result(job: dict[str, Any], meter: CpuMeter) -> Result:
         for name, key in (("p50", "50.000000"), ("p99", "99.000000"), ("p99.9", "99.900000"))
         if key in percentiles
     }
+    latency["max"] = side["clat_ns"]["max"] / 1000
     machine = cpu.pop("machine")
-    return Result(side["iops"], side["bw_bytes"], latency, cpu, machine, meter.disturbance())
+    rates = side["iops"], side["bw_bytes"]
+    return Result(*rates, latency, cpu, machine, meter.disturbance(), side["total_ios"])
 
 
 def _total(job: dict[str, Any]) -> int:
@@ -285,14 +294,15 @@ def median_result(results: Sequence[Result]) -> Result:
     )
 
 
-def drop_cached(folder: Path) -> None:
-    """Takes the files of a folder out of the page cache, after their data is on the disk."""
+def drop_cached(folder: Path, *, sync: bool = True) -> None:
+    """Takes the files of a folder out of the page cache. Without `sync`, dirty pages may stay."""
     for path in folder.rglob("*"):
         if path.is_file():
             with contextlib.suppress(OSError):
                 descriptor = os.open(path, os.O_RDONLY)
                 try:
-                    os.fdatasync(descriptor)
+                    if sync:
+                        os.fdatasync(descriptor)
                     os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
                 finally:
                     os.close(descriptor)

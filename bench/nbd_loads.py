@@ -78,7 +78,8 @@ class NbdLoads:
         for folder in (self._sockets, self._folder):
             shutil.rmtree(folder, ignore_errors=True)
 
-    def _one(self, name: str, job: Job) -> Result:
+    def run(self, name: str, job: Job) -> Result:
+        """One run of fio on the server `name`."""
         socket = self._sockets / str(list(self._servers).index(name))
         export = "v" if name in _OURS else ""
         server, *children = processes_of(self._servers[name].pid)
@@ -92,12 +93,12 @@ class NbdLoads:
         for turn in range(self._rounds):
             for name in names:
                 if cached:
-                    self._one(name, CACHE_IT)
+                    self.run(name, CACHE_IT)
                 elif cached is not None:
                     drop_cached(self._folder)
                 elif name in _OURS:
-                    self._one(name, job)  # an empty log takes some writes without a checkpoint
-                results[name].append(self._one(name, job))
+                    self.run(name, job)  # an empty log takes some writes without a checkpoint
+                results[name].append(self.run(name, job))
                 if cached is None:
                     settle(self._folder)
                 say(f"  {what}, turn {turn + 1}: {name}: {results[name][-1].iops:,.0f}/s")
@@ -107,7 +108,7 @@ class NbdLoads:
         """All of it, in turns."""
         for name in self._servers:
             say(f"  filling: {name}")
-            self._one(name, Job("write", "1m", 8, SPAN, io_size="4g"))  # the log grows, too
+            self.run(name, Job("write", "1m", 8, SPAN, io_size="4g"))  # the log grows, too
         small, seconds = "4k", self._seconds
         writers = (UP, UP_NBDKIT, QEMU, FILE)
         found = {
@@ -136,7 +137,7 @@ class NbdLoads:
         span, names = f"{self._gib}g", (UP, QEMU, FILE)
         for name in names:
             say(f"  filling: {name}")
-            self._one(name, Job("write:2044k", "4k", 32, span, io_size=f"{self._gib * 2}m"))
+            self.run(name, Job("write:2044k", "4k", 32, span, io_size=f"{self._gib * 2}m"))
         write, read = (
             Job(rw, "4k", 32, span, seconds=self._seconds, align="2m")
             for rw in ("randwrite", "randread")

@@ -39,13 +39,15 @@ from replica_report import EVENTS, judge_replicas, print_replicas
 from replicas import ReplicaLoads
 from snapshots import SnapshotLoads, judge_snapshots
 from steady import measure_steady
+from support.tools import COPYGATE
 from targets import Target, judge, print_details, print_targets
 from tls import judge_tls, measure_tls
 from windows import judge_windows, measure_windows
+from writes import WRITE_PARTS, measure_writes
 
 _PARTS = ("nbd", "large", "random", "sequential", "iscsi", "up", "split", "snapshots", "replicas")
-_PARTS += ("windows", "images", "limits", "iscsi-direct", "steady", "steady-large", "csi")
-_PARTS += ("fs", "fs-large", "iscsi-copy")
+_PARTS += ("windows", "images", "limits", "iscsi-direct", "steady", "csi")
+_PARTS += ("fs", "fs-large", "iscsi-copy", "writes", *WRITE_PARTS)
 _PARTS += (
     "replica-loads",
     "replica-pauses",
@@ -79,6 +81,7 @@ def machine() -> dict[str, Any]:
         platform.machine(),
     )
     return {
+        "copygate": COPYGATE,
         "cores": os.cpu_count(),
         "cpu": cpu,
         "kernel": platform.release(),
@@ -138,8 +141,8 @@ def measure_ratios(folder: Path, only: set[str], rounds: int, seconds: float) ->
         found += measure_iscsi_copy(folder, rounds)
     if not only or "iscsi-direct" in only:
         found += measure_iscsi_direct(folder, rounds)
-    if not only or only & {"steady", "steady-large"}:
-        found += measure_steady(folder, rounds, seconds, large=not only or "steady-large" in only)
+    if not only or "steady" in only:
+        found += measure_steady(folder, rounds, seconds)
     return found
 
 
@@ -157,18 +160,31 @@ def disturbance(details: dict[str, Any]) -> float:
     return max((float(row["disturbance"]) for row in rows), default=0.0)
 
 
+def print_report(details: dict[str, Any], targets: list[Target]) -> None:
+    """Prints all tables."""
+    print_details(details)
+    print_replicas(details.get("replicas", {}))
+    print_targets(targets)
+    if details:
+        taken = disturbance(details)
+        print(f"Other programs took up to {taken:.2f} of {os.cpu_count()} cores meanwhile.")
+
+
 def options() -> argparse.Namespace:
     """The command line."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--quick", action="store_true", help="shorter runs")
     parser.add_argument("--rounds", type=int, default=3, help="turns of each contender (3)")
-    parser.add_argument("--seconds", type=float, default=None, help="of one run (5 or 15; quick 2)")
+    parser.add_argument("--seconds", type=float, default=None, help="of one run (5 to 15; quick 2)")
     parser.add_argument("--folder", type=Path, default=None, help="on the disk to measure")
     parser.add_argument("--output", type=Path, default=Path("build/bench.json"), help="JSON report")
     parser.add_argument("--only", default="", help=f"of {','.join(_PARTS)}")
     parser.add_argument("--build", type=Path, default=Path("build/c"), help="meson's build folder")
     parser.add_argument("--strict", action="store_true", help="exit 1 if a target is missed")
-    return parser.parse_args()
+    arguments = parser.parse_args()
+    if unknown := set(arguments.only.split(",")) - {"", *_PARTS}:
+        parser.error(f"--only: unknown part {', '.join(sorted(unknown))}; --help lists the parts")
+    return arguments
 
 
 def main() -> int:
@@ -181,6 +197,7 @@ def main() -> int:
     folder = make_folder(arguments.folder or Path.cwd() / "build")
     about = machine()
     print(f"{about['cores']} cores, {about['cpu']}, Linux {about['kernel']}; store in {folder}")
+    print(f"Measuring {COPYGATE}")
     details: dict[str, Any] = {}
     try:
         details |= measure_nbd(folder, only, arguments.rounds, sustained)
@@ -209,18 +226,16 @@ def main() -> int:
         if replicas := measure_replicas(folder, only, arguments.rounds, sustained, arguments.quick):
             details["replicas"] = replicas
         targets = measure_ratios(folder, only, arguments.rounds, sustained)
+        targets += measure_writes(
+            folder, only, arguments.rounds, arguments.seconds, arguments.quick
+        )
         targets += judge(details) + judge_replicas(replicas) + judge_tls(replicas)
         targets += judge_snapshots(details.get("snapshots", {}))
         targets += judge_windows(details.get("windows", {}))
         targets += judge_images(details.get("images", {})) + judge_limits(details.get("limits", {}))
     finally:
         shutil.rmtree(folder, ignore_errors=True)
-    print_details(details)
-    print_replicas(details.get("replicas", {}))
-    print_targets(targets)
-    print(
-        f"Other programs took up to {disturbance(details):.2f} of {about['cores']} cores meanwhile."
-    )
+    print_report(details, targets)
     arguments.output.parent.mkdir(parents=True, exist_ok=True)
     report = {"machine": about, "targets": [t.as_dict() for t in targets], "details": details}
     arguments.output.write_text(json.dumps(report, indent=2) + "\n")

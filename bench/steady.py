@@ -12,7 +12,6 @@ from targets import Target
 from window import settle
 
 _SPAN = "2g"
-_LARGE_GIB = 256
 _DEPTH = 32
 _IDLE_S = 5
 _AFTER_BURST_S = 12
@@ -64,32 +63,11 @@ def _small(volume: Volume, folder: Path, rounds: int, seconds: float) -> list[Ta
     ]
 
 
-def _large(small: Volume, large: Volume, folder: Path, rounds: int, seconds: float) -> Target:
-    """One block in every 2 MiB: all chunks are in use, and the disk need not hold them."""
-    span = f"{_LARGE_GIB}g"
-    say(f"  filling: {_LARGE_GIB} GiB")
-    large.run(Job("write:2044k", "4k", _DEPTH, span, io_size=f"{_LARGE_GIB * 2}m"))
-    scattered = Job("randwrite", "4k", _DEPTH, span, seconds=seconds, align="2m")
-    rates: dict[Volume, list[float]] = {small: [], large: []}
-    for turn in range(1, rounds + 1):
-        for volume, job in ((small, _burst(seconds)), (large, scattered)):
-            settle(folder)
-            rates[volume].append(volume.sustain(job).iops)
-        say(f"  turn {turn}: {rates[small][-1]:,.0f}/s small, {rates[large][-1]:,.0f}/s large")
-    narrow, wide = (statistics.median(rates[volume]) for volume in (small, large))
-    what = f"3 replicas, 4K write, depth {_DEPTH}: over {_LARGE_GIB} GiB / over 2 GiB"
-    return Target(what, 0.7, wide / narrow, True, "x", f"{wide:,.0f} to {narrow:,.0f}/s")
-
-
-def measure_steady(folder: Path, rounds: int, seconds: float, *, large: bool) -> list[Target]:
+def measure_steady(folder: Path, rounds: int, seconds: float) -> list[Target]:
     """`seconds` is the length of a run of writes. It should span a checkpoint."""
     with Stack(folder / "steady", replicas=3) as stack:
         small = Volume(stack, "small", "2G")
         say("  filling: 2 GiB")
         small.run(Job("write", "1m", 8, _SPAN, io_size="3g"))  # overwrites make the log grow
         settle(folder)
-        found = _small(small, folder, rounds, seconds)
-        if large:
-            wide = Volume(stack, "large", f"{_LARGE_GIB}G")
-            found.append(_large(small, wide, folder, rounds, seconds))
-    return found
+        return _small(small, folder, rounds, seconds)

@@ -17,7 +17,7 @@ class Target:
     """One line of the table; `value` and `limit` in the same unit."""
 
     what: str
-    limit: float
+    limit: float | None  # None: the figure is only reported
     value: float
     at_least: bool
     unit: str
@@ -26,6 +26,8 @@ class Target:
     @property
     def met(self) -> bool:
         """Whether the target is reached."""
+        if self.limit is None:
+            return True
         return self.value >= self.limit if self.at_least else self.value < self.limit
 
     def as_dict(self) -> dict[str, Any]:
@@ -37,7 +39,6 @@ class Target:
 _RATIOS = (
     ("NBD, 4K durable write, depth 1", "nbd-randwrite-1", UP, QEMU, 1.0),
     ("NBD, 4K durable write, depth 32", "nbd-randwrite-32", UP, FILE, 1.5),
-    ("NBD, 1M sequential write", "nbd-write-1m", UP, QEMU, 1.0),
     ("NBD, 4K uncached read, depth 32", "nbd-uncached-32", UP, QEMU, 1.1),
     ("NBD, 4K cached read, depth 32", "nbd-randread-32", UP, FILE, 1.2),
     ("NBD, 4K cached read, depth 32", "nbd-randread-32", UP, NBD_MEMORY, 1.2),
@@ -131,11 +132,12 @@ def print_targets(targets: list[Target]) -> None:
         table.add_column(name, justify="right" if name in {"wanted", "reached"} else "left")
     for target in targets:
         sign = ">=" if target.at_least else "<"
+        met = "[green]yes[/]" if target.met else "[bold red]NO[/]"
         table.add_row(
             target.what,
-            f"{sign} {target.limit:g} {target.unit}",
+            "" if target.limit is None else f"{sign} {target.limit:g} {target.unit}",
             f"{target.value:.2f} {target.unit}",
-            "[green]yes[/]" if target.met else "[bold red]NO[/]",
+            "" if target.limit is None else met,
             target.measured,
         )
     console().print(table)

@@ -9,6 +9,7 @@ import dataclasses
 import json
 import os
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -31,6 +32,7 @@ class Counters:
     device_writes: int
     device_bytes: int
     device_flushes: int
+    device_read_bytes: int
 
     @classmethod
     def now(cls, folder: Path) -> "Counters":
@@ -45,21 +47,44 @@ class Counters:
         # Documentation/block/stat.rst of the kernel. A file system over several disks has none.
         fields = [int(word) for word in block.read_text().split()] if block.exists() else [0] * 17
         times = time.monotonic(), machine_busy_seconds(), machine_stolen_seconds()
-        return cls(*times, switches, fields[4], fields[6] * _SECTOR, fields[15])
+        return cls(
+            *times, switches, fields[4], fields[6] * _SECTOR, fields[15], fields[2] * _SECTOR
+        )
 
 
-def settle(folder: Path) -> None:
-    """Waits until stores have written what their last turn left: it would spoil the next one's.
+def settle(folder: Path, pending: Callable[[], bool] = lambda: False) -> float:
+    """Waits for the write-back that the last run left behind, and while `pending()` is true.
 
-    A chunkserver brings its backlog home when it has been quiet for a second or two.
+    Returns the seconds in which the disk was written. Pauses do not count: a chunkserver writes
+    its backlog back only when it has been quiet for a second or two.
     """
-    time.sleep(2.5)
-    os.sync()
-    for _ in range(120):
+    busy_s = _sync_seconds() + _writing_seconds(folder, 2.5) + _sync_seconds()
+    for _ in range(240):
         before = Counters.now(folder).device_bytes
-        time.sleep(0.5)
-        if Counters.now(folder).device_bytes - before < 1 << 20:
-            return
+        busy_s += _writing_seconds(folder, 0.5)
+        if Counters.now(folder).device_bytes - before < 1 << 20 and not pending():
+            break
+    else:
+        print("  warning: the write-back did not end, so figures are unreliable", file=sys.stderr)
+    return busy_s
+
+
+def _sync_seconds() -> float:
+    began = time.monotonic()
+    os.sync()
+    return time.monotonic() - began
+
+
+def _writing_seconds(folder: Path, seconds: float) -> float:
+    """Waits for `seconds`. Returns for how many of them the disk was written."""
+    first = last = Counters.now(folder)
+    busy_s = 0.0
+    while last.at - first.at < seconds:
+        time.sleep(0.05)
+        before, last = last, Counters.now(folder)
+        if last.device_bytes - before.device_bytes >= 64 << 10:
+            busy_s += last.at - before.at
+    return busy_s
 
 
 @dataclasses.dataclass
