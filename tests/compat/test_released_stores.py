@@ -11,8 +11,8 @@ import pytest
 from compat import workload
 from compat.embedded import FREE_PORTS, Embedded
 from compat.releases import BUILD_TIMEOUT_S, CURRENT, RELEASES, Build
-from compat.workload import BLOCK, GIB, Change, Model
-from support.process import runs
+from compat.workload import BLOCK, GIB, KIB, MIB, Change, Model
+from support.process import runs, tail
 from support.stack import processes_of
 from support.tools import ROOT, run
 from support.waiting import LIMIT_S, wait_until
@@ -65,6 +65,11 @@ class Cluster(Embedded):
         """Changes every volume."""
         volumes = {name: model.size for name, model in self.models.items() if "@" not in name}
         self.send([c for name in volumes for c in workload.changes(name, volumes[name], phase)])
+
+    def overwrite(self, seed: int) -> None:
+        """Writes 512 KiB at a time across a chunk boundary. Each seed starts 1 MiB later."""
+        offsets = range(seed * MIB, 40 * MIB, 512 * KIB)
+        self.send([Change("plain", "write", at, 512 * KIB, at + seed) for at in offsets])
 
     def snapshot(self, name: str) -> None:
         self.command("snapshot", "create", name)
@@ -126,6 +131,65 @@ def test_released_store_keeps_every_byte_after_upgrade(
         new.write(3)
         new.stop()
     with Cluster(CURRENT, data_folder, replicas, models) as new:
+        new.compare()
+        new.stop()
+
+
+def data_format(cluster: Cluster) -> int:
+    [file] = cluster.data.glob("*/format")
+    return int.from_bytes(file.read_bytes()[8:12], "little")
+
+
+@pytest.fixture(scope="module")
+def current_format(tmp_path_factory: pytest.TempPathFactory) -> int:
+    with Cluster(CURRENT, tmp_path_factory.mktemp("fresh"), 1, {}) as fresh:
+        return data_format(fresh)
+
+
+def kill_during_migration(cluster: Cluster, moment: str) -> None:
+    library = cluster.data.with_name("kill_at_migration.so")
+    source = Path(__file__).with_name("kill_at_migration.c")
+    run("cc", "-shared", "-fPIC", f"-DKILL_{moment.upper()}", "-o", library, source)
+    daemon = cluster.daemon
+    daemon.environment["LD_PRELOAD"] = f"{os.environ.get('LD_PRELOAD', '')} {library}"
+    daemon.launch()
+    try:
+        assert daemon.wait() == -signal.SIGKILL, tail(daemon.log)
+    finally:
+        daemon.kill()
+
+
+@pytest.mark.parametrize("moment", ["before_rename", "after_rename"])
+@pytest.mark.parametrize(
+    ("release", "old_format"), [("46a71d0", 1), ("f637c743", 2)], indirect=["release"]
+)
+def test_store_takes_large_overwrites_after_killed_migration(
+    release: Build, old_format: int, current_format: int, moment: str, data_folder: Path
+) -> None:
+    models: dict[str, Model] = {}
+    with Cluster(release, data_folder, 1, models) as old:
+        old.command("volume", "create", "plain", str(GIB))
+        models["plain"] = Model(GIB)
+        old.overwrite(0)
+        old.stop()
+    with Cluster(release, data_folder, 1, models) as old:
+        old.overwrite(1)
+        old.write(0)
+        old.send([Change("plain", "write", 200 * MIB, MIB, seed=2)])  # may bypass the log
+        old.crash()
+    assert data_format(old) == old_format
+
+    if old_format != current_format:
+        kill_during_migration(Cluster(CURRENT, data_folder, 1, models), moment)
+        assert data_format(old) == (old_format if moment == "before_rename" else current_format)
+
+    with Cluster(CURRENT, data_folder, 1, models) as new:
+        assert data_format(new) == current_format
+        new.compare()
+        for seed in range(2, 7):  # more than the log holds
+            new.overwrite(seed)
+        new.crash()
+    with Cluster(CURRENT, data_folder, 1, models) as new:
         new.compare()
         new.stop()
 
