@@ -148,6 +148,11 @@ static int disk_rename(struct cg_disk *disk, const char *from, const char *to) {
     return renameat(folder, from, folder, to) < 0 ? -errno : 0;
 }
 
+static int disk_link(struct cg_disk *disk, const char *from, const char *to) {
+    int folder = real(disk)->folder;
+    return linkat(folder, from, folder, to, 0) < 0 ? -errno : 0;
+}
+
 static int disk_unlink(struct cg_disk *disk, const char *path) {
     return unlinkat(real(disk)->folder, path, 0) < 0 ? -errno : 0;
 }
@@ -344,6 +349,7 @@ static const struct cg_disk_ops real_disk_ops = {
     .close = disk_close,
     .rename = disk_rename,
     .replace = disk_replace,
+    .link = disk_link,
     .unlink = disk_unlink,
     .mkdir = disk_mkdir,
     .sync_directory = disk_sync_directory,

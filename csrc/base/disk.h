@@ -23,9 +23,11 @@ struct cg_disk_ops {
     int (*open)(struct cg_disk *disk, const char *path, int flags);
     void (*close)(struct cg_disk *disk, int handle);
     int (*rename)(struct cg_disk *disk, const char *from, const char *to);
-    // The same within a folder, durably. -EIO: it may have happened, or come to nothing later;
+    // The same, and syncs the folder of `to`. -EIO: it may have happened, or come to nothing later;
     // after any other failure it has not.
     int (*replace)(struct cg_disk *disk, const char *from, const char *to);
+    // Gives the file a second name, which must not exist.
+    int (*link)(struct cg_disk *disk, const char *from, const char *to);
     int (*unlink)(struct cg_disk *disk, const char *path);
     int (*mkdir)(struct cg_disk *disk, const char *path); // 0 also when it is there already
     // Makes creations, renames and removals in the folder durable. "" is the disk's own folder. A

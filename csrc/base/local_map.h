@@ -21,7 +21,8 @@
 //  - its copyset's lease has ended or ends within CG_LOCAL_LEASE_MARGIN_NS (CLOCK_BOOTTIME): the
 //    replica may no longer be the leader. Looked at after the data: what is read while the lease
 //    holds is what was acknowledged last, by whomever;
-//  - the slot holds another chunk, its version is odd or changed, or a block's CRC does not match.
+//  - the slot holds another chunk or file, its version is odd or changed, or a block's CRC does not
+//    match.
 #ifndef CG_BASE_LOCAL_MAP_H
 #define CG_BASE_LOCAL_MAP_H
 
@@ -29,7 +30,8 @@
 #include <stdint.h>
 
 #define CG_LOCAL_MAGIC      UINT64_C(0x70616d6c61636f6c) // "localmap"
-#define CG_LOCAL_VERSION    2U
+#define CG_LOCAL_VERSION    3U
+#define CG_LOCAL_UNSTAMPED  2U // the version without `file_stamp`
 #define CG_LOCAL_BLOCK      4096U
 #define CG_LOCAL_BLOCKS_MAX 4096U // of a chunk: 16 MiB
 #define CG_LOCAL_SLOTS_MAX  (1U << 20)
@@ -71,7 +73,9 @@ struct cg_local_slot {
     // Where in the file blocks are that were written after a snapshot: the region, four bits for
     // each block. Readers of earlier versions look in region 0, where the checksum does not match.
     uint8_t region[CG_LOCAL_BLOCKS_MAX / 2];
-    uint8_t reserved[4096 - 32 - CG_LOCAL_BLOCKS_MAX / 2 - CG_LOCAL_BLOCKS_MAX / 8];
+    // Changes when the chunk gets another file. Earlier descriptors may show another chunk's data.
+    _Atomic uint64_t file_stamp;
+    uint8_t reserved[4096 - 40 - CG_LOCAL_BLOCKS_MAX / 2 - CG_LOCAL_BLOCKS_MAX / 8];
     uint8_t allocated[CG_LOCAL_BLOCKS_MAX / 8]; // bit i % 8 of byte i / 8: block i holds data
     uint32_t crc[CG_LOCAL_BLOCKS_MAX];
 };

@@ -258,6 +258,7 @@ void cg_collect_stats(struct cg_chunkserver *server, struct cg_chunkserver_stats
         .scrub = store.scrub,
         .log = store.log,
         .backlog = store.backlog,
+        .shadows = store.shadows,
         .chunk_cache_bytes = store.chunk_cache_bytes,
         .chunk_evictions = store.chunk_evictions,
         .dirty_chunks = store.dirty_chunks,

@@ -127,7 +127,8 @@ static const void *map_file(int fd, size_t length) {
 static bool map_parts(struct local_map *map, int header_fd, int slots_fd) {
     map->header = map_file(header_fd, sizeof(struct cg_local_header));
     const struct cg_local_header *header = map->header;
-    if (header == NULL || header->magic != CG_LOCAL_MAGIC || header->version != CG_LOCAL_VERSION ||
+    if (header == NULL || header->magic != CG_LOCAL_MAGIC ||
+        (header->version != CG_LOCAL_VERSION && header->version != CG_LOCAL_UNSTAMPED) ||
         header->slot_size != sizeof(struct cg_local_slot) ||
         header->slot_count > CG_LOCAL_SLOTS_MAX || header->lease_count != CG_LOCAL_LEASES) {
         return false;
@@ -187,13 +188,13 @@ static unsigned place_for(struct cg_local_reader *reader, uint64_t key) {
 }
 
 static void install_chunk(struct cg_local_door *door, const struct local_question *question,
-                          uint32_t slot, int fd) {
+                          const struct cg_local_answer *answer, int fd) {
     struct cg_local_reader *reader = door->reader;
     const struct local_map *map = atomic_load(&door->map);
     uint64_t group = (uint64_t)question->ask.pool << 32 | question->ask.copyset;
     const struct cg_local_lease *lease = map != NULL ? find_lease(map, group) : NULL;
     struct local_chunk *chunk = calloc(1, sizeof(*chunk));
-    if (lease == NULL || slot >= map->header->slot_count || chunk == NULL) {
+    if (lease == NULL || answer->slot >= map->header->slot_count || chunk == NULL) {
         free(chunk);
         close(fd);
         return;
@@ -204,7 +205,8 @@ static void install_chunk(struct cg_local_door *door, const struct local_questio
     chunk->lease = lease;
     chunk->door = door;
     chunk->map = map;
-    chunk->slot = &map->slots[slot];
+    chunk->slot = &map->slots[answer->slot];
+    chunk->file_stamp = map->header->version == CG_LOCAL_UNSTAMPED ? 0 : answer->file_stamp;
     chunk->fd = fd;
     atomic_fetch_add(&open_files, 1);
     unsigned place = place_for(reader, chunk->key);
@@ -225,7 +227,7 @@ static void take_answer(struct cg_local_door *door, const struct cg_local_answer
             return;
         }
         if (question.ask.question == CG_LOCAL_ASK_CHUNK) {
-            install_chunk(door, &question, answer->slot, fds[0]);
+            install_chunk(door, &question, answer, fds[0]);
             fds[0] = -1;
         } else if (fds[1] >= 0) {
             install_map(door, fds[0], fds[1]);

@@ -40,7 +40,8 @@ struct local_chunk {
     const struct cg_local_slot *slot;
     const struct cg_local_lease *lease;
     int fd;
-    atomic_bool stale; // a reader found that the slot has another chunk now
+    uint64_t file_stamp; // the slot's, when `fd` was opened
+    atomic_bool stale;   // a reader found that the slot has another chunk now
     struct local_chunk *next_retired;
     unsigned retired_phase;
 };

@@ -97,6 +97,7 @@ static int look(struct local_chunk *chunk, uint64_t *version) {
         return -EAGAIN;
     }
     if (atomic_load_explicit(&slot->chunk_id, memory_order_relaxed) != chunk->chunk_id ||
+        atomic_load_explicit(&slot->file_stamp, memory_order_relaxed) != chunk->file_stamp ||
         atomic_load_explicit(&slot->group, memory_order_relaxed) != chunk->group) {
         atomic_store_explicit(&chunk->stale, true, memory_order_relaxed);
         return -EAGAIN;

@@ -19,6 +19,7 @@
 #include "base/bytes.h"
 #include "base/log.h"
 #include "chunkserver/checkpoint/state.h"
+#include "chunkserver/chunks/shadow.h"
 #include "chunkserver/chunks/space.h"
 #include "chunkserver/copyset/bookkeeping.h"
 #include "chunkserver/log/record.h"
@@ -49,6 +50,13 @@ static void begin_wanted(struct cg_deferred *deferred) {
     }
 }
 
+static void shadow_settled(struct cg_deferred *deferred) {
+    struct cg_store *store = CG_CONTAINER_OF(deferred, struct cg_store, shadow_work);
+    if (store->checkpoint->stage == CG_CHECKPOINT_FLUSH) {
+        advance(store);
+    }
+}
+
 int cg_checkpoint_create(struct cg_store *store) {
     struct cg_checkpoint *checkpoint = calloc(1, sizeof(*checkpoint));
     store->checkpoint = checkpoint;
@@ -57,6 +65,7 @@ int cg_checkpoint_create(struct cg_store *store) {
     }
     checkpoint->store = store;
     store->checkpoint_work.run = begin_wanted;
+    store->shadow_work.run = shadow_settled;
     cg_list_init(&checkpoint->chunks);
     for (unsigned i = 0; i < CG_FLUSHES; i++) {
         struct cg_flush *flush = &checkpoint->flush[i];
@@ -77,6 +86,7 @@ void cg_checkpoint_destroy(struct cg_store *store) {
         return;
     }
     cg_reactor_undefer(&store->checkpoint_work);
+    cg_reactor_undefer(&store->shadow_work);
     for (unsigned i = 0; i < CG_FLUSHES; i++) {
         free(checkpoint->flush[i].data);
         free(checkpoint->flush[i].home.data);
@@ -220,6 +230,9 @@ void cg_store_checkpoint(struct cg_store *store) {
         begin(store, true);
         return;
     }
+    if (!checkpoint->hurried) {
+        cg_reactor_defer(store->reactor, &store->shadow_work);
+    }
     checkpoint->hurried = true;
     for (unsigned i = 0; i < CG_FLUSHES; i++) {
         cg_flush_go_on(&checkpoint->flush[i]);
@@ -283,6 +296,7 @@ static void recycle(struct cg_store *store) {
         needed = lsn < needed ? lsn : needed;
     }
     cg_wal_recycle(store->wal, needed);
+    cg_shadows_saved(store, checkpoint->copysets);
 }
 
 static void save_failed(struct cg_store *store, struct cg_file_op *op) {
@@ -346,16 +360,27 @@ static bool all_applied(struct cg_store *store) {
     return true;
 }
 
+// NULL: none is left, or all wait for their swap.
+static struct cg_chunk *next_chunk(struct cg_checkpoint *checkpoint) {
+    CG_LIST_FOREACH (node, &checkpoint->chunks) {
+        struct cg_chunk *chunk = CG_CONTAINER_OF(node, struct cg_chunk, dirty);
+        if (!cg_shadow_delays_flush(chunk, checkpoint->hurried)) {
+            return chunk;
+        }
+    }
+    return NULL;
+}
+
 static void flush_next(struct cg_store *store) {
     struct cg_checkpoint *checkpoint = store->checkpoint;
     for (unsigned i = 0; i < CG_FLUSHES && cg_flush_has_room(checkpoint); i++) {
         if (checkpoint->flush[i].chunk != NULL) {
             continue;
         }
-        if (cg_list_empty(&checkpoint->chunks) || checkpoint->abandoned || store->disk_error != 0) {
+        struct cg_chunk *chunk = next_chunk(checkpoint);
+        if (chunk == NULL || checkpoint->abandoned || store->disk_error != 0) {
             return;
         }
-        struct cg_chunk *chunk = CG_CONTAINER_OF(checkpoint->chunks.next, struct cg_chunk, dirty);
         if (!cg_flush_start(&checkpoint->flush[i], chunk)) {
             checkpoint->abandoned = true;
         }
@@ -394,7 +419,7 @@ static void advance(struct cg_store *store) {
                 end(store);
             } else if (checkpoint->abandoned) {
                 abandon(store, "a chunk cannot be saved now");
-            } else {
+            } else if (cg_list_empty(&checkpoint->chunks)) {
                 save(store);
             }
         }

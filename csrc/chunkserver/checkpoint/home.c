@@ -172,7 +172,7 @@ int cg_home_step_start(struct cg_home_step *step) {
     chunk->moving_end = step->block;
     struct cg_backlog_block next;
     while (step->count < step->blocks_max && cg_backlog_next_due(chunk, chunk->moving_end, &next)) {
-        cg_wal_gather_add(step->gather, next.lsn, data_at(step, step->count));
+        cg_backlog_gather(store, step->gather, next.lsn, data_at(step, step->count));
         step->cell[step->count++] = next.cell;
         chunk->moving_end = cg_cell_block(next.cell) + 1;
     }

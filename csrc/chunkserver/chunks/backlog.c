@@ -21,6 +21,16 @@ uint64_t cg_backlog_find(const struct cg_chunk *chunk, uint32_t cell) {
     return found.cell == cell ? found.lsn : 0;
 }
 
+void cg_backlog_gather(struct cg_store *store, struct cg_wal_gather *gather, uint64_t lsn,
+                       uint8_t *data) {
+    if (cg_backlog_shadow(lsn) == 0) {
+        cg_wal_gather_add(gather, lsn, data);
+        return;
+    }
+    struct cg_shadow *shadow = cg_shadow_find(store, cg_backlog_shadow(lsn));
+    cg_wal_gather_add_file(gather, shadow->handle, cg_location_offset(lsn), &shadow->users, data);
+}
+
 void cg_backlog_publish(struct cg_chunk *chunk, uint32_t block) {
     uint8_t region = cg_versions_region(&chunk->versions, block);
     bool home = cg_backlog_find(chunk, cg_cell(region, block)) == 0 || CG_DEFECT(BACKLOG_HIDDEN);
@@ -85,6 +95,9 @@ void cg_backlog_drop(struct cg_chunk *chunk, uint32_t first, uint32_t count) {
 }
 
 void cg_backlog_clear(struct cg_chunk *chunk) {
+    if (chunk->shadow != NULL) {
+        cg_shadow_detach(chunk);
+    }
     if (chunk->backlog.count > 0) {
         cg_backlog_of(chunk)->stats.blocks -= chunk->backlog.count;
     }
@@ -99,13 +112,19 @@ void cg_backlog_checkpoint(struct cg_store *store, uint64_t lsn, uint64_t tail) 
     backlog->due_lsn = tail;
     backlog->from_lsn = lsn > backlog->from_lsn ? lsn : backlog->from_lsn;
     backlog->read_before = backlog->stats.read_blocks;
+    CG_LIST_FOREACH (node, &store->shadows->all) {
+        struct cg_shadow *shadow = CG_CONTAINER_OF(node, struct cg_shadow, node);
+        shadow->due = shadow->applied > 0;
+    }
 }
 
 bool cg_backlog_next_due(const struct cg_chunk *chunk, uint32_t block,
                          struct cg_backlog_block *out) {
     for (; (block = cg_block_index_next(&chunk->backlog, block)) < CG_BLOCKMAP_BLOCKS; block++) {
         *out = block_at(chunk, block);
-        if (out->lsn < cg_backlog_of(chunk)->due_lsn) {
+        uint32_t shadow = cg_backlog_shadow(out->lsn);
+        if (shadow != 0 ? cg_shadow_find(chunk->copyset->store, shadow)->due
+                        : out->lsn < cg_backlog_of(chunk)->due_lsn) {
             return true;
         }
     }

@@ -16,8 +16,18 @@
 #define CG_CHUNKSERVER_CHUNKS_BACKLOG_H
 
 #include "chunkserver/chunks/chunk.h"
+#include "chunkserver/chunks/shadow.h"
+#include "chunkserver/wal/gather.h"
 
 #define CG_BACKLOG_BLOCKS_MAX (1U << 19) // of all chunks
+
+// An `lsn` with this bit is a location in a shadow file instead (shadow.h).
+#define CG_BACKLOG_SHADOW (UINT64_C(1) << 63)
+
+// The number of that shadow, or 0.
+static inline uint32_t cg_backlog_shadow(uint64_t lsn) {
+    return (lsn & CG_BACKLOG_SHADOW) != 0 ? cg_location_shadow(lsn & ~CG_BACKLOG_SHADOW) : 0;
+}
 
 struct cg_backlog_block {
     uint64_t lsn;  // where the log has it
@@ -37,6 +47,9 @@ void cg_backlog_clear(struct cg_chunk *chunk);
 // Where the log has the cell's content; 0: the file has it.
 uint64_t cg_backlog_find(const struct cg_chunk *chunk, uint32_t cell);
 
+// As cg_wal_gather_add, for a result of cg_backlog_find.
+void cg_backlog_gather(struct cg_store *store, struct cg_wal_gather *gather, uint64_t lsn,
+                       uint8_t *data);
 // Tells local readers where the block's present version is: in which region, or not in the file.
 void cg_backlog_publish(struct cg_chunk *chunk, uint32_t block);
 

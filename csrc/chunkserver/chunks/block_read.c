@@ -127,6 +127,10 @@ static void finish(struct cg_block_read *read, cg_status status) {
 
 static void filled(struct cg_block_read *read) {
     struct cg_chunk *chunk = read->chunk;
+    if (read->file_stamp != chunk->slot->file_stamp) {
+        attempt(read); // the file that was read may belong to another chunk by now
+        return;
+    }
     if (verify(read)) {
         finish(read, CG_STATUS(SUCCESS));
         return;
@@ -171,7 +175,8 @@ static int prepare_gather(struct cg_block_read *read) {
     for (uint32_t at = 0; at < read->count; at++) {
         uint64_t lsn = lsn_of(read, at);
         if (lsn != 0) {
-            cg_wal_gather_add(read->gather, lsn, read->data + (size_t)at * CG_BLOCK_SIZE);
+            cg_backlog_gather(read->chunk->copyset->store, read->gather, lsn,
+                              read->data + (size_t)at * CG_BLOCK_SIZE);
         }
     }
     cg_backlog_note_read(read->chunk, count);
@@ -323,6 +328,7 @@ static void read_file(struct cg_block_read *read) {
 static void attempt(struct cg_block_read *read) {
     struct cg_chunk *chunk = read->chunk;
     read->changes = chunk->changes;
+    read->file_stamp = chunk->slot->file_stamp;
     read->filled = 0;
     read->unreadable = 0;
     bool holes =

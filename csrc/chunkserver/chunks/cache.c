@@ -134,6 +134,7 @@ static void slot_assign(struct cg_chunk *chunk, uint64_t id) {
     struct cg_local_slot *slot = chunk->slot;
     cg_local_slot_begin(slot, &chunk->slot_pending);
     atomic_store_explicit(&slot->chunk_id, id, memory_order_relaxed);
+    atomic_fetch_add(&slot->file_stamp, 1);
     cg_chunk_met(chunk->copyset->store, id);
     atomic_store_explicit(&slot->group, chunk->copyset->group, memory_order_relaxed);
     atomic_store_explicit(&slot->file_id, chunk->file_id, memory_order_relaxed);
@@ -186,6 +187,7 @@ void cg_chunk_replaced(struct cg_chunk *chunk) {
     struct cg_copyset_log_status status;
     cg_copyset_log_status(chunk->copyset->log, &status);
     chunk->copyset->homeless_end = status.last_index;
+    atomic_fetch_add(&chunk->slot->file_stamp, 1);
     chunk->named = false;
 }
 
@@ -297,6 +299,7 @@ static void grow(struct cg_chunk_cache *cache) {
     cg_list_init(&chunk->unloadable);
     cg_list_init(&chunk->woken);
     cg_list_init(&chunk->naming);
+    cg_list_init(&chunk->waiting_payloads);
     cg_list_init(&chunk->waiting_writes);
     cg_list_push_front(&cache->free, &chunk->lru);
 }
@@ -384,6 +387,8 @@ static void reset(struct cg_chunk *chunk, struct cg_copyset *copyset, uint64_t i
     chunk->refs = 0;
     chunk->changes = 0;
     chunk->readers_until_ns = 0;
+    chunk->stream_end = 0;
+    chunk->stream_blocks = 0;
     chunk->applying_count = 0;
     chunk->decided = 0;
     chunk->sn = 0;

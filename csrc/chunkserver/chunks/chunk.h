@@ -92,6 +92,11 @@ struct cg_chunk {
     uint32_t moving_end;   // 0: none
     uint64_t readers_until_ns;
 
+    // ---- Sequential overwrites (shadow.h)
+    struct cg_shadow *shadow; // attached, or NULL
+    uint32_t stream_end;      // the block after the last large overwrite
+    uint32_t stream_blocks;   // of the contiguous overwrites that end there
+
     // ---- Its metadata on its way into memory (load.c)
     struct cg_file_op load;
     struct iovec load_iov;
@@ -102,17 +107,18 @@ struct cg_chunk {
     uint32_t load_unreadable; // blocks of the metadata that the disk did not give back
 
     // ---- ops/: who holds ranges, and who waits
-    struct cg_list woken;         // on store->woken
-    bool stalled;                 // something committed cannot be applied to it now
-    uint32_t decided;             // of those being applied, wait for their range
-    uint64_t proposed_sn;         // in the term proposed_term
-    uint64_t proposed_term;       // of leadership here
-    struct cg_list inflight;      // operations that hold ranges
-    struct cg_list waiting;       // operations that wait for ranges, first come first served
-    struct cg_list waiting_reads; // for the metadata, or for committed writes to be applied
-    struct cg_list waiting_home;  // operations whose blocks are `moving`
-    struct cg_list unloadable;    // its metadata has to be read again
-    struct cg_list naming;        // payloads that bypass the log, and wait until it is `named`
+    struct cg_list woken;            // on store->woken
+    bool stalled;                    // something committed cannot be applied to it now
+    uint32_t decided;                // of those being applied, wait for their range
+    uint64_t proposed_sn;            // in the term proposed_term
+    uint64_t proposed_term;          // of leadership here
+    struct cg_list inflight;         // operations that hold ranges
+    struct cg_list waiting;          // operations that wait for ranges, first come first served
+    struct cg_list waiting_reads;    // for the metadata, or for committed writes to be applied
+    struct cg_list waiting_home;     // operations whose blocks are `moving`
+    struct cg_list unloadable;       // its metadata has to be read again
+    struct cg_list naming;           // payloads that bypass the log, and wait until it is `named`
+    struct cg_list waiting_payloads; // that may bypass the log once the metadata is loaded
 };
 
 // ---- cache.c
@@ -274,6 +280,7 @@ struct cg_block_read {
     uint32_t filled;              // bytes
     uint32_t changes;
     unsigned attempts;
+    uint64_t file_stamp;
     uint32_t unreadable; // blocks that the disk did not give back
 };
 

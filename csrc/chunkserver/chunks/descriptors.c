@@ -90,7 +90,9 @@ static void close_oldest(struct cg_store *store) {
 }
 
 void cg_chunks_close_surplus(struct cg_store *store) {
-    while (store->cache->opened_count > store->options.descriptors_max) {
+    uint32_t most = store->options.descriptors_max;
+    most -= store->shadows->count < most / 2 ? store->shadows->count : most / 2;
+    while (store->cache->opened_count > most) {
         close_oldest(store);
     }
 }

@@ -16,7 +16,8 @@
 void cg_chunk_wake(struct cg_chunk *chunk) {
     struct cg_store *store = chunk->copyset->store;
     bool waited_for = !cg_list_empty(&chunk->waiting) || !cg_list_empty(&chunk->waiting_reads) ||
-                      !cg_list_empty(&chunk->waiting_home);
+                      !cg_list_empty(&chunk->waiting_home) ||
+                      !cg_list_empty(&chunk->waiting_payloads);
     if (waited_for && !cg_list_linked(&chunk->woken)) {
         chunk->refs++;
         cg_list_push_back(&store->woken, &chunk->woken);

@@ -231,7 +231,7 @@ static bool answer(struct door_connection *connection, const struct cg_local_ans
 
 static bool handle(struct door_connection *connection, const struct cg_local_ask *ask) {
     struct cg_local_share *share = connection->share;
-    struct cg_local_answer reply = {.tag = ask->tag, .chunk_id = ask->chunk_id};
+    struct cg_local_answer reply = {.tag = ask->tag};
     if (ask->question == CG_LOCAL_ASK_MAP) {
         int fds[] = {share->header_fd, share->slots_fd};
         return answer(connection, &reply, fds, 2);
@@ -241,6 +241,7 @@ static bool handle(struct door_connection *connection, const struct cg_local_ask
     }
     int fd = share->find(share->context, ask->pool, ask->copyset, ask->chunk_id, &reply.slot);
     reply.status = fd < 0 ? fd : 0;
+    reply.file_stamp = fd < 0 ? 0 : share->slots[reply.slot].file_stamp;
     bool sent = answer(connection, &reply, &fd, fd < 0 ? 0 : 1);
     if (fd >= 0) {
         close(fd);

@@ -9,6 +9,7 @@
 #include "chunkserver/chunks/backlog.h"
 #include "chunkserver/chunks/chunk.h"
 #include "chunkserver/chunks/reserve.h"
+#include "chunkserver/chunks/shadow.h"
 #include "chunkserver/chunks/space.h"
 
 // Of all chunks.
@@ -56,6 +57,43 @@ static inline struct cg_backlog *cg_backlog_of(const struct cg_chunk *chunk) {
 
 // Writes through the page cache that waited go on.
 void cg_cached_writes_admit(struct cg_deferred *deferred);
+
+#define CG_SHADOW_FOLDER "shadows"
+#define CG_SWAP_COUNTS   256U
+
+struct cg_shadows {
+    struct cg_store *store;
+    struct cg_list all;
+    uint32_t count;
+    uint32_t highest;          // number in the directory or the log
+    uint64_t wanted_until_ns;  // free ones are kept ready until then
+    struct cg_shadow *working; // being created or deleted by `op`, or NULL
+    struct cg_file_op op;
+    bool failed; // `op` is not tried again before the next tick
+    bool stopped;
+    bool streaming;       // the last shadow ended in a swap
+    struct cg_timer poll; // while any is attached
+    _Atomic uint32_t swap_count[CG_SWAP_COUNTS];
+    struct cg_shadow_stats stats;
+};
+
+static inline uint64_t cg_shadow_length(const struct cg_store *store) {
+    return CG_CHUNK_DATA_OFFSET + (uint64_t)store->format.chunk_size;
+}
+
+// A shadow with a new number and no file yet, or NULL.
+struct cg_shadow *cg_shadow_add(struct cg_shadows *pool);
+// A free shadow, now open and used. NULL: none is ready yet.
+struct cg_shadow *cg_shadow_take(struct cg_shadows *pool);
+void cg_shadow_detach(struct cg_chunk *chunk);
+// Starts the next creation or deletion.
+void cg_shadows_tend(struct cg_shadows *pool);
+// Whether the chunk has neither holes nor block versions.
+bool cg_shadow_is_plain(const struct cg_chunk *chunk);
+// Whether a shadow could replace the chunk's file. If so, that file is open.
+bool cg_shadow_fits(struct cg_chunk *chunk);
+// Starts the swap of an attached shadow, which is detached at its end. False: not possible now.
+bool cg_shadow_swap(struct cg_shadow *shadow);
 
 struct cg_space {
     struct cg_store *store;

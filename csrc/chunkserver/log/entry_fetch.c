@@ -6,6 +6,7 @@
 #include <errno.h>
 
 #include "base/clock.h"
+#include "chunkserver/log/defect.h"
 #include "chunkserver/log/state.h"
 
 #define RETRY_NS (10 * CG_NS_PER_MS)
@@ -180,6 +181,7 @@ static void read_at_home(struct cg_file_op *op) {
     log->fetch_bare = NULL;
     entry->damaged =
         !cg_log_payload_intact(entry->payload, entry->payload_length, entry->block_crcs);
+    entry->damaged = entry->damaged && !CG_DEFECT(STALE_PAYLOAD_SENT);
     int status = entry->damaged && entry->index <= log->delivered ? -ESTALE : 0;
     status = op->result != 0 ? -ENOMEM : status;
     if (slot != NULL && status == 0) {

@@ -197,7 +197,7 @@ static void apply_next(struct cg_op *op) {
             cg_step_note(op);
         } else if (cg_step_may_stay_in_log(op)) {
             cg_step_leave_in_log(op);
-        } else {
+        } else if (!cg_step_leave_in_shadow(op)) {
             cg_step_write(op);
             return;
         }

@@ -146,6 +146,22 @@ void cg_step_leave_in_log(struct cg_op *op) {
     cg_step_note(op);
 }
 
+bool cg_step_leave_in_shadow(struct cg_op *op) {
+    const struct cg_log_entry *logged = op->logged_entry;
+    if (cg_location_shadow(logged->home_offset) == 0 || logged->damaged) {
+        return false;
+    }
+    struct cg_step_run run = cg_step_run_at(op, op->change.offset, op->change.length);
+    uint32_t count = op->change.length / CG_BLOCK_SIZE;
+    if (run.place != CG_VERSION_PRESENT || !cg_step_can_note(op) ||
+        !cg_shadow_apply(op->chunk, run.cell, count, logged->home_offset)) {
+        return false;
+    }
+    cg_step_note_written(op, run.cell, count, logged->block_crcs);
+    cg_step_note(op);
+    return true;
+}
+
 void cg_step_drop_backlog(struct cg_op *op, uint32_t offset, uint32_t length) {
     while (length > 0 && op->chunk->backlog.count > 0 && !CG_DEFECT(BACKLOG_NOT_DROPPED)) {
         struct cg_step_run run = cg_step_run_at(op, offset, length);

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// Where payloads go that bypass the log (log/bypass.h): to cells of their chunk's file that hold
-// nothing. The chunk's metadata learn of them when the entry is applied; until then, and for good
+// Where payloads go that bypass the log (log/bypass.h): to unused cells of their chunk's file, or
+// to its shadow. The chunk's metadata changes when the entry is applied. Until then, and for good
 // if it never is, the blocks read as they did.
 #include <assert.h>
 #include <errno.h>
@@ -14,9 +14,13 @@
 struct home_write {
     struct cg_log_entry *entry; // the log holds it
     struct cg_chunk *chunk;     // a reference, like the next
-    struct cg_chunk_file *file;
-    uint32_t generation; // of the chunk when this began
-    unsigned pending;    // of the write and the folder's sync
+    struct cg_chunk_file *file; // NULL with a shadow
+    struct cg_shadow *shadow;
+    struct cg_chunk_op change;
+    uint64_t location;
+    struct cg_list loading; // on the chunk's waiting_payloads
+    uint32_t generation;    // of the chunk when this began
+    unsigned pending;       // of the write and the folder's sync
     bool failed;
     struct cg_file_op write;
     struct iovec iov;
@@ -48,8 +52,10 @@ static void part_done(struct home_write *home, bool good) {
     }
     struct cg_store *store = home->chunk->copyset->store;
     bool there = !home->failed && home->generation == home->chunk->generation;
-    cg_bypass_written(home->entry, there ? home->write.offset : 0);
-    cg_chunk_file_unref(store, home->file);
+    cg_bypass_written(home->entry, there ? home->location : 0);
+    if (home->file != NULL) {
+        cg_chunk_file_unref(store, home->file);
+    }
     cg_chunk_put(home->chunk);
     store->file_ops--;
     free(home);
@@ -57,7 +63,11 @@ static void part_done(struct home_write *home, bool good) {
 
 static void written(struct cg_file_op *op) {
     struct home_write *home = CG_CONTAINER_OF(op, struct home_write, write);
-    cg_direct_write_end(home->chunk, 0);
+    if (home->shadow != NULL) {
+        home->shadow->users--;
+    } else {
+        cg_direct_write_end(home->chunk, 0);
+    }
     if (op->result < 0) {
         (void)cg_store_fault(home->chunk->copyset->store, CG_CALL_WRITE, op->result,
                              "writing a chunk");
@@ -104,98 +114,125 @@ static void await_name(struct home_write *home) {
     }
 }
 
-// Where in the file the write will be applied, if that is one piece which holds nothing: holes, or
-// the room for a version behind one that a snapshot needs. Otherwise 0.
-static uint64_t vacant_offset(const struct cg_chunk *chunk, const struct cg_chunk_op *change) {
-    uint32_t first = change->offset / CG_BLOCK_SIZE;
-    uint32_t count = change->length / CG_BLOCK_SIZE;
-    struct cg_version_target target = {.place = CG_VERSION_PRESENT};
-    if (chunk->exists && cg_versions_run(&chunk->versions, first, count, change->sn,
-                                         change->snapshot, &target) < count) {
-        return 0;
-    }
-    bool holes = !chunk->exists || !cg_blockmap_any(chunk->slot->allocated, first, count) ||
-                 CG_DEFECT(BYPASS_OVER_DATA);
-    bool vacant = target.place == CG_VERSION_NEXT || (target.place == CG_VERSION_PRESENT && holes);
-    return vacant ? cg_region_offset(chunk->copyset->store->format.chunk_size, target.region, first)
-                  : 0;
+static void submit(struct home_write *home, int handle, uint64_t location) {
+    struct cg_disk *disk = home->chunk->copyset->store->disk;
+    bool lazy =
+        home->shadow != NULL ? CG_DEFECT(SHADOW_NOT_DURABLE) : CG_DEFECT(PAYLOAD_NOT_DURABLE);
+    home->location = location;
+    home->generation = home->chunk->generation;
+    // It is only read from.
+    home->iov = (struct iovec){(void *)(uintptr_t)home->entry->payload, home->change.length};
+    home->write = (struct cg_file_op){.opcode = CG_FILE_WRITE,
+                                      .fd = handle,
+                                      .iov = &home->iov,
+                                      .iovcnt = 1,
+                                      .offset = cg_location_offset(location),
+                                      .rw_flags = lazy ? 0 : RWF_DSYNC,
+                                      .done = written};
+    disk->ops->submit(disk, &home->write);
 }
 
 // Whatever is wrong with the file is met again, and told, when the entry is applied.
-static bool open_file(struct cg_chunk *chunk) {
-    struct cg_store *store = chunk->copyset->store;
-    // A disk's last space is for what is committed, and for the log, should all be recalled.
-    return cg_space_has_room(store, store->options.wal_bytes, !chunk->exists) &&
-           (chunk->exists || cg_chunk_table_set(&chunk->copyset->unborn, chunk->id, 0) == 0) &&
-           cg_chunk_open_to_write(chunk) == 0;
-}
-
-// True: it has taken the caller's reference of the chunk.
-static bool begin_write(struct cg_chunk *chunk, struct cg_log_entry *entry, uint64_t offset) {
-    struct cg_store *store = chunk->copyset->store;
-    struct home_write *home = malloc(sizeof(*home));
-    if (home == NULL) {
+static bool write_to_chunk(struct home_write *home, uint64_t offset) {
+    struct cg_chunk *chunk = home->chunk;
+    if ((!chunk->exists && cg_chunk_table_set(&chunk->copyset->unborn, chunk->id, 0) != 0) ||
+        cg_chunk_open_to_write(chunk) != 0) {
         return false;
     }
     struct cg_chunk_file *file = cg_chunk_file_ref(chunk->file);
     int handle = cg_direct_write_begin(chunk, file, 0); // the log would hold its memory as long
     if (handle < 0) {
-        cg_chunk_file_unref(store, file);
-        free(home);
+        cg_chunk_file_unref(chunk->copyset->store, file);
         return false;
     }
-    *home = (struct home_write){
-        .entry = entry,
-        .chunk = chunk,
-        .file = file,
-        .generation = chunk->generation,
-        .pending = 1,
-        .write = {.opcode = CG_FILE_WRITE,
-                  .fd = handle,
-                  .iov = &home->iov,
-                  .iovcnt = 1,
-                  .offset = offset,
-                  .rw_flags = CG_DEFECT(PAYLOAD_NOT_DURABLE) ? 0 : RWF_DSYNC,
-                  .done = written},
-        .iov = {(void *)(uintptr_t)entry->payload, entry->payload_length}, // it is only read from
-    };
-    store->file_ops++;
-    store->disk->ops->submit(store->disk, &home->write);
+    home->file = file;
+    submit(home, handle, offset);
     if (!chunk->named && !CG_DEFECT(NAME_NOT_DURABLE)) {
         await_name(home);
     }
     return true;
 }
 
+// Starts the write if the entry will be applied to one contiguous range of the chunk's file.
+static bool begin_write(struct home_write *home) {
+    struct cg_chunk *chunk = home->chunk;
+    struct cg_store *store = chunk->copyset->store;
+    const struct cg_chunk_op *change = &home->change;
+    uint32_t first = change->offset / CG_BLOCK_SIZE;
+    uint32_t count = change->length / CG_BLOCK_SIZE;
+    struct cg_version_target target = {.place = CG_VERSION_PRESENT};
+    // A disk's last space is for what is committed, and for the log, should all be recalled.
+    if (chunk->state != CG_CHUNK_READY ||
+        !cg_space_has_room(store, store->options.wal_bytes, !chunk->exists) ||
+        (chunk->exists && cg_versions_run(&chunk->versions, first, count, change->sn,
+                                          change->snapshot, &target) < count)) {
+        return false;
+    }
+    uint64_t offset = cg_region_offset(store->format.chunk_size, target.region, first);
+    bool holes = !chunk->exists || !cg_blockmap_any(chunk->slot->allocated, first, count) ||
+                 CG_DEFECT(BYPASS_OVER_DATA);
+    if (target.place == CG_VERSION_NEXT || (target.place == CG_VERSION_PRESENT && holes)) {
+        return chunk->shadow == NULL && write_to_chunk(home, offset); // a swap would lose it
+    }
+    if (target.place == CG_VERSION_PRESENT && target.region == 0) {
+        home->shadow = cg_shadow_for_write(chunk, home->entry->index, first, count);
+    }
+    if (home->shadow != NULL) {
+        home->shadow->users++;
+        submit(home, home->shadow->handle, cg_location(home->shadow->number, offset));
+    }
+    return home->shadow != NULL;
+}
+
+static bool may_write(struct cg_copyset *copyset) {
+    return copyset->store->disk_error == 0 && !copyset->paused &&
+           !copyset->store->format.outdated && cg_copyset_recovered(copyset);
+}
+
+void cg_bypass_pump(struct cg_chunk *chunk) {
+    struct cg_list *node;
+    while (chunk->load_file == NULL &&
+           (node = cg_list_pop_front(&chunk->waiting_payloads)) != NULL) {
+        struct home_write *home = CG_CONTAINER_OF(node, struct home_write, loading);
+        if (!may_write(chunk->copyset) || !begin_write(home)) {
+            part_done(home, false);
+        }
+    }
+}
+
 static bool write_home(void *context, struct cg_log_entry *entry) {
     struct cg_copyset *copyset = context;
     struct cg_store *store = copyset->store;
     struct cg_chunk_op change;
-    if (entry->type != CG_ENTRY_WRITE || store->disk_error != 0 || copyset->paused ||
-        store->format.outdated || !cg_copyset_recovered(copyset) ||
+    if (entry->type != CG_ENTRY_WRITE || !may_write(copyset) ||
         cg_chunk_op_decode(entry->type, entry->meta, entry->meta_length, entry->payload_length,
                            store->format.chunk_size, &change) != 0) {
         return false;
     }
-    struct cg_chunk *chunk = cg_chunk_get(copyset, change.chunk_id, false);
+    struct home_write *home = malloc(sizeof(*home));
+    struct cg_chunk *chunk = home != NULL ? cg_chunk_get(copyset, change.chunk_id, false) : NULL;
     if (chunk == NULL) {
+        free(home);
         return false;
     }
-    uint64_t offset = chunk->state == CG_CHUNK_READY ? vacant_offset(chunk, &change) : 0;
-    bool begun = offset != 0 && open_file(chunk) && begin_write(chunk, entry, offset);
-    if (!begun) {
+    *home = (struct home_write){.entry = entry, .chunk = chunk, .change = change, .pending = 1};
+    // Only a read of the metadata is waited for. A repair may itself need the log to advance.
+    if (chunk->load_file != NULL) {
+        cg_list_push_back(&chunk->waiting_payloads, &home->loading);
+    } else if (!begin_write(home)) {
         cg_chunk_put(chunk);
+        free(home);
+        return false;
     }
-    return begun;
+    store->file_ops++;
+    return true;
 }
 
 // ---- Reading
 
-// Bytes, or -errno. The chunk need not be in memory, nor exist.
-static int64_t read_file(const struct cg_copyset *copyset, const struct cg_home_read *read) {
-    struct cg_disk *disk = copyset->store->disk;
-    char path[CG_CHUNK_PATH_MAX];
-    cg_chunk_path(copyset, read->chunk_id, path);
+// Bytes, or -errno.
+static int64_t read_file(struct cg_disk *disk, const char *path, const struct cg_home_read *read) {
+    uint32_t offset = cg_location_offset(read->offset);
     int handle = disk->ops->open(disk, path, O_RDONLY | O_DIRECT);
     if (handle == -EINVAL || handle == -EOPNOTSUPP) { // the folder is on another file system now
         handle = disk->ops->open(disk, path, O_RDONLY);
@@ -203,19 +240,34 @@ static int64_t read_file(const struct cg_copyset *copyset, const struct cg_home_
     if (handle < 0) {
         return handle;
     }
-    int64_t got = disk->ops->read(disk, handle, read->data, read->length, read->offset);
+    int64_t got = disk->ops->read(disk, handle, read->data, read->length, offset);
     if (got < 0) {
         uint32_t unreadable = 0;
-        got = cg_read_around(disk, handle, read->data, read->length, read->offset, &unreadable);
+        got = cg_read_around(disk, handle, read->data, read->length, offset, &unreadable);
     }
     disk->ops->close(disk, handle);
     return got;
 }
 
+// The chunk need not be in memory, nor exist. A missing shadow was swapped or written back.
+static int64_t read_payload(const struct cg_copyset *copyset, const struct cg_home_read *read) {
+    char path[CG_CHUNK_PATH_MAX];
+    int64_t got = -ENOENT;
+    if (cg_location_shadow(read->offset) != 0) {
+        cg_shadow_path(cg_location_shadow(read->offset), path);
+        got = read_file(copyset->store->disk, path, read);
+    }
+    cg_chunk_path(copyset, read->chunk_id, path);
+    return got == -ENOENT ? read_file(copyset->store->disk, path, read) : got;
+}
+
 // On a pool thread.
 static void read_call(struct cg_file_op *op) {
     const struct cg_home_read *read = CG_CONTAINER_OF(op, struct cg_home_read, op);
-    int64_t got = read_file(read->context, read);
+    const struct cg_copyset *copyset = read->context;
+    uint32_t swaps = cg_shadow_swap_count(copyset->store, read->chunk_id);
+    int64_t got = read_payload(copyset, read);
+    got = cg_shadow_swap_count(copyset->store, read->chunk_id) == swaps ? got : -EAGAIN;
     uint32_t filled = got > 0 ? (uint32_t)got : 0;
     cg_fill_unreadable(read->data + filled, read->length - filled);
     op->result = got < 0 && cg_disk_fault(CG_CALL_READ, got) == CG_FAULT_PASSING ? got : 0;

@@ -37,6 +37,7 @@ static void go_on_with_woken(struct cg_deferred *deferred) {
     struct cg_list *node;
     while ((node = cg_list_pop_front(&store->woken)) != NULL) {
         struct cg_chunk *chunk = CG_CONTAINER_OF(node, struct cg_chunk, woken);
+        cg_bypass_pump(chunk);
         look_at(chunk);
         cg_chunk_put(chunk);
     }

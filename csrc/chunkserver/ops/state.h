@@ -8,6 +8,7 @@
 #define CG_CHUNKSERVER_OPS_STATE_H
 
 #include "chunkserver/chunks/backlog.h"
+#include "chunkserver/chunks/shadow.h"
 #include "chunkserver/chunks/space.h"
 #include "chunkserver/ops/op.h"
 
@@ -207,6 +208,11 @@ void cg_ops_fail_waiting(struct cg_chunk *chunk, cg_status status);
 // The range is locked: takes the operation up to the log, or ends it.
 void cg_op_start(struct cg_op *op);
 
+// ---- bypass.c
+
+// Continues with the payloads that waited for the chunk's metadata.
+void cg_bypass_pump(struct cg_chunk *chunk);
+
 // ---- commit.c
 // Copysets whose log waited until an operation or a chunk can be had.
 void cg_commit_resume(struct cg_deferred *deferred);
@@ -255,6 +261,8 @@ struct cg_step_run cg_step_run_at(const struct cg_op *op, uint32_t offset, uint3
 // which has to follow at once: it is in the backlog then, and noted.
 bool cg_step_may_stay_in_log(struct cg_op *op);
 void cg_step_leave_in_log(struct cg_op *op);
+// Applies a write whose payload is in the chunk's shadow. False: nothing was done.
+bool cg_step_leave_in_shadow(struct cg_op *op);
 // The file is about to be changed there, where cg_step_run_at says: the backlog's is older.
 void cg_step_drop_backlog(struct cg_op *op, uint32_t offset, uint32_t length);
 

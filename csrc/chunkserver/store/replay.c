@@ -73,6 +73,10 @@ static int replay_record(void *context, uint64_t lsn, const struct cg_wal_record
     if (lsn < copyset->member.from_lsn) {
         return 0; // of a replica that was removed before this one came
     }
+    struct cg_record_bypass bypass;
+    if (cg_record_bypass_decode(record, &bypass) == 0) {
+        cg_shadows_restore(copyset, record->index, bypass.offset);
+    }
     int result = note_deletion(copyset, record);
     if (result != 0) {
         return refuse(replay, result, record, strerror(-result));

@@ -45,6 +45,7 @@ static void tick(struct cg_timer *timer) {
     cg_store_unblock(store);
     cg_ops_tick(store);
     cg_backlog_tick(store);
+    cg_shadows_tick(store);
     cg_checkpoint_tick(store);
     for (uint32_t i = 0; i < store->copyset_count; i++) {
         cg_chunks_remove_unborn(store->copysets[i]);
@@ -89,6 +90,7 @@ static void init_lists(struct cg_store *store) {
     cg_list_init(&store->fault_work.node);
     cg_list_init(&store->checkpoint_work.node);
     cg_list_init(&store->woken_work.node);
+    cg_list_init(&store->shadow_work.node);
     cg_list_init(&store->blocked_work.node);
     store->fault_work.run = disk_retired;
     store->tick.fire = tick;
@@ -114,6 +116,7 @@ static void free_parts(struct cg_store *store) {
     cg_scrub_destroy(store);
     cg_ops_destroy(store);
     cg_chunk_cache_destroy(store);
+    cg_shadows_destroy(store);
     cg_checkpoint_destroy(store);
     while (store->copyset_count > 0) {
         cg_copyset_destroy(store->copysets[store->copyset_count - 1]);
@@ -139,6 +142,11 @@ static int open_all(struct cg_store *store, char *error, size_t error_size) {
     result = cg_space_open(store);
     if (result != 0) {
         snprintf(error, error_size, "cannot use the reserve: %s", strerror(-result));
+        return result;
+    }
+    result = cg_shadows_open(store);
+    if (result != 0) {
+        snprintf(error, error_size, "cannot list the shadow files: %s", strerror(-result));
         return result;
     }
     uint64_t lsn;
@@ -221,6 +229,7 @@ bool cg_store_idle(const struct cg_store *store) {
 }
 
 void cg_store_stop(struct cg_store *store) {
+    cg_shadows_stop(store);
     for (uint32_t i = 0; i < store->copyset_count; i++) {
         if (store->copysets[i]->log != NULL) {
             cg_copyset_log_stop(store->copysets[i]->log);
@@ -288,6 +297,7 @@ void cg_store_stats(const struct cg_store *store, struct cg_store_stats *out) {
     cg_wal_stats(store->wal, &out->wal);
     cg_log_set_stats(store->log_set, &out->log);
     out->backlog = cg_backlog_stats(store);
+    out->shadows = cg_shadow_stats(store);
     out->chunk_cache_bytes = cg_chunks_cached(store) * CG_CACHED_CHUNK_BYTES;
     out->chunk_evictions = cg_chunks_evicted(store);
     out->wal_used = cg_wal_used(store->wal);

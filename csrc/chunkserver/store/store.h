@@ -12,6 +12,7 @@
 #include "chunkserver/checkpoint/checkpoint.h"
 #include "chunkserver/chunks/backlog.h"
 #include "chunkserver/chunks/bad_blocks.h"
+#include "chunkserver/chunks/shadow.h"
 #include "chunkserver/ops/op.h"
 #include "chunkserver/scrub/scrub.h"
 
@@ -95,6 +96,7 @@ struct cg_store_stats {
     struct cg_wal_stats wal;
     struct cg_log_set_stats log;
     struct cg_backlog_stats backlog;
+    struct cg_shadow_stats shadows;
     uint64_t chunk_cache_bytes, chunk_evictions;
     uint64_t wal_used, wal_capacity;
     uint64_t log_position; // cg_wal_durable

@@ -15,7 +15,8 @@ struct run {
     struct cg_file_op op;
     struct iovec iov;
     struct cg_wal_gather *gather;
-    struct wal_segment *segment;
+    struct wal_segment *segment; // NULL: another file
+    uint32_t *users;             // of that file
     uint32_t unreadable;
 };
 
@@ -46,7 +47,11 @@ void cg_wal_gather_destroy(struct cg_wal_gather *gather) {
     }
     assert(gather->begun == gather->ended);
     for (uint32_t i = 0; i < gather->count; i++) {
-        wal_unpin(gather->wal, gather->run[i].segment);
+        if (gather->run[i].segment != NULL) {
+            wal_unpin(gather->wal, gather->run[i].segment);
+        } else {
+            --*gather->run[i].users;
+        }
     }
     free(gather->scratch);
     free(gather);
@@ -92,31 +97,47 @@ static void read_done(struct cg_file_op *op) {
     }
 }
 
-void cg_wal_gather_add(struct cg_wal_gather *gather, uint64_t lsn, uint8_t *data) {
-    struct wal_segment *segment = wal_segments_find(&gather->wal->segments, lsn);
-    assert(segment != NULL && lsn < gather->wal->durable_lsn);
-    assert(gather->begun == 0 && ((uintptr_t)data | lsn) % CG_WAL_BLOCK == 0);
-    uint64_t offset = wal_segment_offset(segment, lsn);
+// Returns the new run, or NULL if the block extends the last one.
+static struct run *add(struct cg_wal_gather *gather, int handle, uint64_t offset, uint8_t *data) {
+    assert(gather->begun == 0 && ((uintptr_t)data | offset) % CG_WAL_BLOCK == 0);
     struct run *last = gather->count > 0 ? &gather->run[gather->count - 1] : NULL;
-    if (last != NULL && last->segment == segment && last->op.offset + last->iov.iov_len == offset &&
+    if (last != NULL && last->op.fd == handle && last->op.offset + last->iov.iov_len == offset &&
         (uint8_t *)last->iov.iov_base + last->iov.iov_len == data) {
         last->iov.iov_len += CG_WAL_BLOCK;
-        return;
+        return NULL;
     }
     assert(gather->count < gather->capacity);
     struct run *run = &gather->run[gather->count++];
     *run = (struct run){
         .op = {.opcode = CG_FILE_READ,
-               .fd = segment->handle,
+               .fd = handle,
                .iov = &run->iov,
                .iovcnt = 1,
                .offset = offset,
                .done = read_done},
         .iov = {data, CG_WAL_BLOCK},
         .gather = gather,
-        .segment = segment,
     };
-    segment->readers++;
+    return run;
+}
+
+void cg_wal_gather_add(struct cg_wal_gather *gather, uint64_t lsn, uint8_t *data) {
+    struct wal_segment *segment = wal_segments_find(&gather->wal->segments, lsn);
+    assert(segment != NULL && lsn < gather->wal->durable_lsn);
+    struct run *run = add(gather, segment->handle, wal_segment_offset(segment, lsn), data);
+    if (run != NULL) {
+        run->segment = segment;
+        segment->readers++;
+    }
+}
+
+void cg_wal_gather_add_file(struct cg_wal_gather *gather, int handle, uint64_t offset,
+                            uint32_t *users, uint8_t *data) {
+    struct run *run = add(gather, handle, offset, data);
+    if (run != NULL) {
+        run->users = users;
+        ++*users;
+    }
 }
 
 struct cg_wal_gather *cg_wal_gather_sample(struct cg_wal *wal, uint32_t blocks) {

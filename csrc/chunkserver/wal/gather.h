@@ -18,6 +18,10 @@ void cg_wal_gather_destroy(struct cg_wal_gather *gather);
 // CG_WAL_BLOCK. Its segment is not used again until the gather is destroyed.
 void cg_wal_gather_add(struct cg_wal_gather *gather, uint64_t lsn, uint8_t *data);
 
+// The same for a block at `offset` of another file. *users is raised until the gather is destroyed.
+void cg_wal_gather_add_file(struct cg_wal_gather *gather, int handle, uint64_t offset,
+                            uint32_t *users, uint8_t *data);
+
 // One that reads so many blocks from all over what the log needs, for whoever wants to know how
 // long that takes. NULL: out of memory, or the log has too few.
 struct cg_wal_gather *cg_wal_gather_sample(struct cg_wal *wal, uint32_t blocks);

@@ -28,6 +28,12 @@ static const char *const descriptions[CG_DEFECTS_END] = {
     [CG_DEFECT_OVERTAKES_BACKLOG] = "a write overtakes an older one on its way home",
     [CG_DEFECT_SNAPSHOT_DISPLACED] = "the index loses a version that a snapshot needs",
     [CG_DEFECT_BACKLOG_HIDDEN] = "local readers are not told that a block is in the log alone",
+    [CG_DEFECT_SHADOW_NOT_DURABLE] = "a record is durable before its payload in a shadow",
+    [CG_DEFECT_SHADOW_FREED_EARLY] = "a shadow is freed while the log needs it",
+    [CG_DEFECT_SWAPPED_BEFORE_SYNC] = "a shadow replaces its chunk before it is synced",
+    [CG_DEFECT_REUSED_BEFORE_SWAP] = "the old chunk file is reused before the swap is durable",
+    [CG_DEFECT_SWAP_OVER_PAYLOAD] = "a swap copies over a payload that is not applied",
+    [CG_DEFECT_STALE_PAYLOAD_SENT] = "a lagging follower gets the content of a reused place",
 };
 
 static bool passes(void (*run_seed)(uint64_t seed), uint64_t seed, enum cg_store_defect defect) {

@@ -11,7 +11,7 @@
 #include "chunkserver/wal/state.h"
 
 struct logplace {
-    char path[32];
+    char path[CG_CHUNK_PATH_MAX];
     uint64_t offset;
 };
 
@@ -19,6 +19,11 @@ struct logplace {
 static inline struct logplace logplace_of(const struct cg_chunk *chunk, uint32_t cell) {
     uint64_t lsn = cg_backlog_find(chunk, cell);
     assert(lsn != 0);
+    if (cg_backlog_shadow(lsn) != 0) {
+        struct logplace place = {.offset = cg_location_offset(lsn)};
+        cg_shadow_path(cg_backlog_shadow(lsn), place.path);
+        return place;
+    }
     const struct wal_segment *segment =
         wal_segments_find(&chunk->copyset->store->wal->segments, lsn);
     struct logplace place = {.offset = wal_segment_offset(segment, lsn)};

@@ -39,3 +39,16 @@ void mutation_vacate(struct cg_mutation *mutation, uint32_t chunk_size, bool may
     mutation->offset = 0;
     mutation->size = chunk_size;
 }
+
+uint32_t mutation_stream_next(struct mutation_stream *stream, struct cg_mutation *mutation,
+                              uint32_t chunk_size) {
+    uint32_t chunk = stream->chunk;
+    uint32_t size = chunk_size / 8 * (1 + mutation->offset / 4096 % 5);
+    mutation->kind = CG_MUTATE_WRITE;
+    mutation->no_hole = false;
+    mutation->offset = stream->offset;
+    mutation->size = size < chunk_size - stream->offset ? size : chunk_size - stream->offset;
+    stream->offset = (stream->offset + mutation->size) % chunk_size;
+    stream->chunk += stream->offset == 0;
+    return chunk;
+}

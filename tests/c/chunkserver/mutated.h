@@ -14,4 +14,14 @@ bool mutated_bytes(uint8_t *chunk, size_t chunk_size, const struct cg_mutation *
 // Makes it one that leaves nothing in the chunk, as far as its volume allows.
 void mutation_vacate(struct cg_mutation *mutation, uint32_t chunk_size, bool may_delete);
 
+// Overwrites chunks from start to end, one after the other.
+struct mutation_stream {
+    uint32_t chunk; // counts up without limit
+    uint32_t offset;
+};
+
+// Makes the mutation the stream's next write, and returns its chunk.
+uint32_t mutation_stream_next(struct mutation_stream *stream, struct cg_mutation *mutation,
+                              uint32_t chunk_size);
+
 #endif

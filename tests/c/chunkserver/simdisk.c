@@ -108,6 +108,20 @@ static int sim_rename(struct cg_disk *disk, const char *from, const char *to) {
     return 0;
 }
 
+static int sim_link(struct cg_disk *disk, const char *from, const char *to) {
+    struct simdisk *sim = sim_of(disk);
+    const struct name *name = simdisk_find(&sim->seen, from);
+    if (name == NULL || simdisk_find(&sim->seen, to) != NULL) {
+        return name == NULL ? -ENOENT : -EEXIST;
+    }
+    if (power(sim) != POWER_ON) {
+        return -EIO;
+    }
+    simdisk_name_add(&sim->seen, to, name->inode, false);
+    simdisk_change_note(sim, CHANGE_ADD, to, NULL, name->inode, false);
+    return 0;
+}
+
 static int sim_unlink(struct cg_disk *disk, const char *path) {
     struct simdisk *sim = sim_of(disk);
     struct name *name = simdisk_find(&sim->seen, path);
@@ -456,6 +470,7 @@ static const struct cg_disk_ops sim_ops = {
     .close = sim_close,
     .rename = sim_rename,
     .replace = sim_replace,
+    .link = sim_link,
     .unlink = sim_unlink,
     .mkdir = sim_mkdir,
     .sync_directory = sim_sync_directory,

@@ -336,6 +336,12 @@ void storemodel_mutate(struct storemodel *model) {
         mutation_vacate(m, MODEL_CHUNK_SIZE, m->snapshot == 0 && storemodel_pick(model, 2) == 0);
         model->fallow[op->copyset] = op->chunk;
     }
+    if (model->streams && storemodel_pick(model, 8) > 0) {
+        op->chunk =
+            mutation_stream_next(&model->stream[op->copyset], m, MODEL_CHUNK_SIZE) % MODEL_CHUNKS;
+        m->chunk_id = op->chunk + 1;
+        m->place = cg_place_of_offset((uint64_t)op->chunk * MODEL_CHUNK_SIZE);
+    }
     if (model->clone) {
         choose_for_clone(model, m);
     }

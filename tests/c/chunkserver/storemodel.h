@@ -11,6 +11,7 @@
 #include <stdint.h>
 
 #include "chunkserver/store/store.h"
+#include "mutated.h"
 #include "simdisk.h"
 
 #define MODEL_COPYSETS   2U
@@ -59,6 +60,8 @@ struct storemodel {
     // With options.bypass_bytes: the chunk that was emptied last is left alone, so that writes find
     // blocks which nothing has touched since a checkpoint.
     uint32_t fallow[MODEL_COPYSETS];
+    bool streams; // most mutations are sequential overwrites
+    struct mutation_stream stream[MODEL_COPYSETS];
     uint64_t sequence;
     uint64_t sn;                                       // the volume's
     struct model_snapshot *snapshots[MODEL_SNAPSHOTS]; // ascending

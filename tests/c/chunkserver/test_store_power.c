@@ -25,7 +25,7 @@ struct counts {
     uint64_t acknowledged, refused, reads, uncertain, checkpoints, deaths;
     uint64_t scrubs, scrubbed, scrub_skipped;
     uint64_t spoiled, unreadable;
-    uint64_t bypassed_bytes;
+    uint64_t bypassed_bytes, swaps;
 };
 
 static struct counts *counts; // shared with the children
@@ -104,7 +104,10 @@ static void work(struct storemodel *model, bool failures, bool crowded) {
             }
             break;
         }
-        storemodel_run(model, (unsigned)storemodel_pick(model, 12));
+        if (model->streams && turns % 2 == 0) {
+            cg_store_checkpoint(model->store); // or the overwrites would all be logged
+        }
+        storemodel_run(model, (unsigned)storemodel_pick(model, model->streams ? 100 : 12));
         if (model->options.scrub_rate != 0) {
             simreactor_advance(model->reactor, CG_NS_PER_MS / 2); // its next piece
         }
@@ -125,6 +128,7 @@ static void end_life(struct storemodel *model, bool failures) {
     cg_store_stats(model->store, &stats);
     counts->checkpoints += stats.checkpoints;
     counts->bypassed_bytes += stats.log.bypassed_bytes;
+    counts->swaps += stats.shadows.swaps;
     check_scrub(model, &stats.scrub);
     if (stats.disk_error != 0 && !failures) {
         storemodel_fail(model, "the disk is retired for what passes");
@@ -207,6 +211,7 @@ static void run_seed(uint64_t seed) {
     bool spoils = !failures && !full && !crowded && !clone && seed % 3 != 0 && seed % 5 >= 2;
     storemodel_init(model, &disk, &options);
     model->clone = clone;
+    model->streams = seed % 7 >= 5;
     model->full_disk = full || crowded;
     for (int life = 0; life < LIVES; life++) {
         must_open(model);
@@ -325,9 +330,10 @@ int main(int argc, char **argv) {
            " refused, %" PRIu64 " without an answer found applied, %" PRIu64
            " reads checked, %" PRIu64 " checkpoints, %" PRIu64 " blocks scrubbed, %" PRIu64
            " passed over, %" PRIu64 " chunks spoiled, %" PRIu64
-           " of their blocks unreadable, %" PRIu64 " KiB bypassed the log\n",
+           " of their blocks unreadable, %" PRIu64 " KiB bypassed the log, %" PRIu64
+           " files swapped\n",
            seeds, counts->deaths, counts->acknowledged, counts->refused, counts->uncertain,
            counts->reads, counts->checkpoints, counts->scrubbed, counts->scrub_skipped,
-           counts->spoiled, counts->unreadable, counts->bypassed_bytes >> 10);
+           counts->spoiled, counts->unreadable, counts->bypassed_bytes >> 10, counts->swaps);
     return 0;
 }

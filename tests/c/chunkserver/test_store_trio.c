@@ -205,6 +205,7 @@ static void run_seed(uint64_t seed) {
         options.checkpoint_interval_ns = 1; // with each tick
     }
     trio_init(trio, seed, &options);
+    trio->streams = seed % 7 >= 5;
     restart_due(trio, true);
     for (unsigned turn = 0; turn < TURNS; turn++) {
         switch (trio_pick(trio, 8)) {
@@ -227,6 +228,10 @@ static void run_seed(uint64_t seed) {
                 trio_mutate(trio);
             }
             break;
+        }
+        // Only blocks that a checkpoint contains can be overwritten through a shadow.
+        if (trio->streams && trio->node[turn % TRIO_NODES].up && trio_pick(trio, 2) == 0) {
+            cg_store_checkpoint(trio->node[turn % TRIO_NODES].store);
         }
         // One after the other reads slowly for some turns: blocks are long on their way home.
         struct simdisk *slow = trio->node[turn / 4 % TRIO_NODES].sim;
@@ -255,6 +260,7 @@ static void run_seed(uint64_t seed) {
     counts->leaders += trio->counts.leaders;
     counts->checkpoints += trio->counts.checkpoints;
     counts->copies += trio->counts.copies;
+    counts->swaps += trio->counts.swaps;
     counts->bypassed_bytes += trio->counts.bypassed_bytes;
     counts->recalled_bytes += trio->counts.recalled_bytes;
     counts->backlog_blocks += trio->counts.backlog_blocks;
@@ -440,10 +446,10 @@ int main(int argc, char **argv) {
            " mutations acknowledged, %" PRIu64 " refused, %" PRIu64 " sent, %" PRIu64
            " redirected; %" PRIu64 " reads checked, %" PRIu64 " checkpoints, %" PRIu64
            " states copied; %" PRIu64 " KiB bypassed the log, %" PRIu64 " recalled; %" PRIu64
-           " blocks stayed in it, %" PRIu64 " were read there\n",
+           " blocks stayed in it, %" PRIu64 " were read there; %" PRIu64 " files swapped\n",
            seeds, counts->deaths, counts->leaders, counts->acknowledged, counts->refused,
            counts->retried, counts->redirected, counts->reads, counts->checkpoints, counts->copies,
            counts->bypassed_bytes >> 10, counts->recalled_bytes >> 10, counts->backlog_blocks,
-           counts->backlog_reads);
+           counts->backlog_reads, counts->swaps);
     return 0;
 }

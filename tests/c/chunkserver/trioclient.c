@@ -360,6 +360,12 @@ void trio_mutate(struct trio *trio) {
     if (vacates) {
         mutation_vacate(m, TRIO_CHUNK_SIZE, !trio->with_snapshots && trio_pick(trio, 2) == 0);
     }
+    struct mutation_stream stream = trio->stream[fresh.copyset];
+    if (trio->streams && trio_pick(trio, 8) > 0) {
+        fresh.chunk = mutation_stream_next(&stream, m, TRIO_CHUNK_SIZE) % TRIO_CHUNKS;
+        m->chunk_id = fresh.chunk + 1;
+        m->place = cg_place_of_offset((uint64_t)fresh.chunk * TRIO_CHUNK_SIZE);
+    }
     if (m->kind == CG_MUTATE_EPOCH) {
         m->epoch += trio_pick(trio, 2);
     } else {
@@ -388,6 +394,7 @@ void trio_mutate(struct trio *trio) {
     if (vacates) {
         trio->fallow[fresh.copyset] = fresh.chunk;
     }
+    trio->stream[fresh.copyset] = stream;
     fresh.low_epoch = trio->epoch[fresh.copyset];
     choose_data(trio, &fresh);
     fresh.used = true;

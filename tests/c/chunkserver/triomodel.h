@@ -12,6 +12,7 @@
 #include <stdint.h>
 
 #include "chunkserver/store/store.h"
+#include "mutated.h"
 #include "simdisk.h"
 
 #define TRIO_NODES      3U
@@ -86,6 +87,8 @@ struct trio {
     // With options.bypass_bytes: the chunk that was emptied last is left alone, so that writes find
     // blocks which nothing has touched since a checkpoint.
     uint32_t fallow[TRIO_COPYSETS];
+    bool streams; // most mutations are sequential overwrites
+    struct mutation_stream stream[TRIO_COPYSETS];
     uint64_t sequence;
     uint64_t serial;
     bool with_snapshots;
@@ -99,7 +102,7 @@ struct trio {
     struct trio_copy *copy[TRIO_NODES][TRIO_COPYSETS]; // to a node
     struct trio_counts {
         uint64_t acknowledged, refused, redirected, retried, reads, deaths, leaders, checkpoints,
-            copies, bypassed_bytes, recalled_bytes, backlog_blocks, backlog_reads;
+            copies, bypassed_bytes, recalled_bytes, backlog_blocks, backlog_reads, swaps;
     } counts;
 };
 
