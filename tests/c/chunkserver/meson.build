@@ -79,6 +79,10 @@ test('store-bypass', executable('test_store_bypass', 'test_store_bypass.c', 'sim
   'dropped_stores.c', 'simreactor.c', simdisk_sources,
   dependencies: [store_dep, cmocka_dep]), timeout: 60)
 
+test('store-shadow', executable('test_store_shadow', 'test_store_shadow.c', 'simstore.c',
+  'dropped_stores.c', 'simreactor.c', simdisk_sources,
+  dependencies: [store_dep, cmocka_dep]), timeout: 60)
+
 test('store-backlog', executable('test_store_backlog', 'test_store_backlog.c', 'simstore.c',
   'dropped_stores.c', 'simreactor.c', simdisk_sources,
   dependencies: [store_dep, cmocka_dep]), timeout: 60)

@@ -567,6 +567,15 @@ unsigned simdisk_pending(const struct simdisk *sim) {
     return sim->queued + sim->effected_count;
 }
 
+static bool all_are_reads(const struct simdisk *sim) {
+    CG_LIST_FOREACH (node, &sim->queue) {
+        if (CG_CONTAINER_OF(node, struct cg_file_op, node)->opcode != CG_FILE_READ) {
+            return false;
+        }
+    }
+    return sim->effected_count == 0;
+}
+
 bool simdisk_step(struct simdisk *sim) {
     if (sim->effected_count > 0 && (sim->queued == 0 || simdisk_random(sim) % 2 == 0)) {
         struct cg_list *first = cg_list_pop_front(&sim->effected);
@@ -585,7 +594,7 @@ bool simdisk_step(struct simdisk *sim) {
     }
     struct cg_file_op *op = CG_CONTAINER_OF(node, struct cg_file_op, node);
     if (sim->hold_reads && op->opcode == CG_FILE_READ) {
-        return true;
+        return !all_are_reads(sim); // then time passes
     }
     if (sim->delay != 0) {
         sim->delay--;

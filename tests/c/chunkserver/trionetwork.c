@@ -70,6 +70,13 @@ void trio_send(void *context, uint64_t group, const struct cg_raft_message *mess
                struct cg_log_entry *const *entries) {
     struct trio_node *node = context;
     struct trio *trio = node->trio;
+    // Later entries would hide it, unless the receiver is read or copied before it has them.
+    for (uint32_t i = 0; message->type == CG_RAFT_APPEND && i < message->count; i++) {
+        if (!cg_log_payload_intact(entries[i]->payload, entries[i]->payload_length,
+                                   entries[i]->block_crcs)) {
+            trio_fail(trio, "an entry is sent with another payload than was logged");
+        }
+    }
     if (trio->cut[node->at][message->to - 1] || trio_pick(trio, 1000) < trio->lose) {
         return;
     }

@@ -1,0 +1,225 @@
+// SPDX-License-Identifier: BSD-3-Clause
+//
+// Sequential overwrites through shadow files (chunks/shadow.h), on the simulated disk.
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "simdisk_internal.h"
+#include "simstore.h"
+
+#define BLOCKS (SIMSTORE_CHUNK / CG_BLOCK_SIZE)
+#define PIECE  (BLOCKS / 4)
+#define CHUNKS 6U
+#define IDLE   400U // turns, after which a shadow is swapped or detached
+
+static struct cg_store_stats stats_of(const struct simstore *s) {
+    struct cg_store_stats stats;
+    cg_store_stats(s->store, &stats);
+    return stats;
+}
+
+static void write_pieces(struct simstore *s, uint64_t chunk, uint32_t first, uint32_t end,
+                         uint8_t fill) {
+    for (uint32_t i = first; i < end; i++) {
+        assert_int_equal(CG_STATUS(SUCCESS), simstore_mutate_patiently(s, CG_MUTATE_WRITE, chunk,
+                                                                       i * PIECE, PIECE, fill));
+    }
+}
+
+static void overwrite(struct simstore *s, uint64_t chunk, uint32_t pieces, uint8_t fill) {
+    write_pieces(s, chunk, 0, pieces, fill);
+    simstore_run(s, 40);
+}
+
+// The first pieces have the new byte, and the others the initial one.
+static void expect(struct simstore *s, uint64_t chunk, uint32_t pieces, int fill) {
+    for (uint32_t block = 0; block < BLOCKS; block++) {
+        simstore_expect(s, chunk, block, block < pieces * PIECE ? fill : 1);
+    }
+}
+
+static void lose_power(struct simstore *s, enum simdisk_crash mode) {
+    simdisk_crash(s->sim, mode);
+    assert_int_equal(0, simstore_restart(s));
+}
+
+static void make_shadows_ready(struct simstore *s) {
+    assert_true(simstore_checkpoint(s));
+    overwrite(s, CHUNKS, 1, 1);
+    assert_true(simstore_checkpoint(s));
+}
+
+// All chunks are filled with ones. Checksums do not tell any two blocks apart.
+static struct simstore *filled(void **state) {
+    struct simstore *s = *state;
+    s->options.bypass_bytes = PIECE * CG_BLOCK_SIZE;
+    s->own_checksums = true;
+    lose_power(s, SIMDISK_KEEP_ALL);
+    simstore_run(s, 3000); // the log creates its segments
+    for (uint64_t chunk = 1; chunk <= CHUNKS; chunk++) {
+        overwrite(s, chunk, 4, 1);
+    }
+    make_shadows_ready(s);
+    return s;
+}
+
+static void overwrites_are_written_once_in_bounded_space(void **state) {
+    struct simstore *s = filled(state);
+    uint64_t logged = stats_of(s).wal.bytes;
+    for (uint8_t i = 0; i < 5 * CHUNKS; i++) {
+        overwrite(s, 1 + i % CHUNKS, 4, i);
+        assert_in_range(stats_of(s).shadows.bytes, 1, 4 * SIMSTORE_CHUNK);
+    }
+    assert_int_equal(5 * CHUNKS * SIMSTORE_CHUNK, stats_of(s).shadows.swapped_bytes);
+    assert_int_equal(0, stats_of(s).backlog.home_blocks);
+    assert_true(stats_of(s).wal.bytes - logged < 2 * SIMSTORE_CHUNK);
+    lose_power(s, SIMDISK_DROP_ALL);
+    for (uint8_t i = 4 * CHUNKS; i < 5 * CHUNKS; i++) {
+        expect(s, 1 + i % CHUNKS, 4, i);
+    }
+}
+
+static void the_smaller_part_is_copied(void **state) {
+    struct simstore *s = filled(state);
+    overwrite(s, 1, 3, 2);
+    overwrite(s, 2, 1, 3);
+    expect(s, 1, 3, 2);
+    expect(s, 2, 1, 3);
+    simstore_run(s, IDLE);
+    assert_true(simstore_checkpoint(s));
+    assert_int_equal(1, stats_of(s).shadows.swaps);
+    assert_int_equal(PIECE, stats_of(s).backlog.home_blocks);
+    lose_power(s, SIMDISK_DROP_ALL);
+    expect(s, 1, 3, 2);
+    expect(s, 2, 1, 3);
+}
+
+static void a_snapshot_keeps_blocks_that_are_in_a_shadow(void **state) {
+    struct simstore *s = filled(state);
+    overwrite(s, 1, 3, 2);
+    s->sn++;
+    write_pieces(s, 1, 2, 4, 3);
+    simstore_run(s, IDLE);
+    assert_true(simstore_checkpoint(s));
+    lose_power(s, SIMDISK_DROP_ALL);
+    simstore_expect(s, 1, BLOCKS - 1, 3);
+    s->shown = 1;
+    expect(s, 1, 3, 2);
+}
+
+static void a_trim_is_not_undone_by_a_swap(void **state) {
+    struct simstore *s = filled(state);
+    overwrite(s, 1, 3, 2);
+    assert_int_equal(CG_STATUS(SUCCESS),
+                     simstore_mutate(s, CG_MUTATE_TRIM, 1, 3 * PIECE, PIECE, 0));
+    simstore_run(s, IDLE);
+    assert_int_equal(0, stats_of(s).shadows.swaps);
+    simstore_expect(s, 1, 0, 2);
+    simstore_expect(s, 1, BLOCKS - 1, 0);
+}
+
+static void an_unreadable_old_block_costs_only_itself(void **state) {
+    struct simstore *s = filled(state);
+    char path[CG_CHUNK_PATH_MAX];
+    simstore_path(1, path);
+    assert_int_equal(
+        0, simdisk_lose(s->sim, path, cg_region_offset(SIMSTORE_CHUNK, 0, BLOCKS - 1), 0));
+    overwrite(s, 1, 3, 2);
+    simstore_run(s, IDLE);
+    assert_true(simstore_checkpoint(s));
+    simstore_expect(s, 1, 0, 2);
+    simstore_expect(s, 1, BLOCKS - 2, 1);
+    assert_int_equal(CG_STATUS(CRC_FAIL), simstore_read_patiently(s, 1, BLOCKS - 1, 1));
+}
+
+static void note_byte(void *user, const struct cg_read_result *result) {
+    *(int *)user = result->status == CG_STATUS(SUCCESS) ? result->data[0] : -1;
+}
+
+static void a_slow_read_does_not_see_the_next_use_of_its_file(void **state) {
+    struct simstore *s = filled(state);
+    int bytes[32] = {0}; // some are served from the page cache at once
+    simdisk_hold_reads(s->sim, true);
+    for (unsigned i = 0; i < 32; i++) {
+        cg_store_read(s->store, &(struct cg_query){.copyset = simstore_copyset(s, 1),
+                                                   .chunk_id = 1,
+                                                   .size = CG_BLOCK_SIZE,
+                                                   .done = note_byte,
+                                                   .user = &bytes[i]});
+    }
+    for (uint8_t chunk = 1; chunk <= CHUNKS; chunk++) {
+        overwrite(s, chunk, 4, chunk + 1);
+        simstore_run(s, IDLE);
+    }
+    simdisk_hold_reads(s->sim, false);
+    simstore_run(s, IDLE);
+    assert_true(stats_of(s).shadows.swaps >= 4);
+    for (unsigned i = 0; i < 32; i++) {
+        assert_in_range(bytes[i], 1, 2);
+    }
+}
+
+// The process dies at each step of a swap. The power fails then, or after further overwrites.
+static void an_interrupted_swap_loses_nothing(void **state) {
+    struct simstore *s = filled(state);
+    for (uint8_t round = 0; round < 10 * (SIMDISK_CRASH_MODES + 1); round++) {
+        overwrite(s, 1, 3, round);
+        simdisk_power_off(s->sim, round % 10U);
+        simstore_run(s, IDLE);
+        if (round / 10 < SIMDISK_CRASH_MODES) {
+            simdisk_crash(s->sim, (enum simdisk_crash)(round / 10));
+        }
+        assert_int_equal(0, simstore_restart(s));
+        make_shadows_ready(s);
+        overwrite(s, 2, 4, 200);
+        overwrite(s, 3, 4, 201);
+        lose_power(s, SIMDISK_ANY_WRITES);
+        expect(s, 1, 3, round);
+        make_shadows_ready(s);
+    }
+}
+
+static void idle_shadows_are_deleted_also_after_a_crash(void **state) {
+    struct simstore *s = filled(state);
+    overwrite(s, 1, 1, 2);
+    lose_power(s, SIMDISK_KEEP_ALL);
+    make_shadows_ready(s);
+    simstore_run(s, 7000);
+    lose_power(s, SIMDISK_KEEP_ALL);
+    assert_int_equal(0, stats_of(s).shadows.bytes);
+    expect(s, 1, 1, 2);
+}
+
+static void a_full_disk_gets_the_space_back_and_writes_are_logged(void **state) {
+    struct simstore *s = filled(state);
+    overwrite(s, 1, 1, 2);
+    s->sim->options.capacity_bytes = simdisk_used(s->sim) + SIMSTORE_CHUNK;
+    simstore_run(s, 1500);
+    assert_int_equal(0, stats_of(s).shadows.bytes);
+    uint64_t bypassed = stats_of(s).log.bypassed_bytes;
+    overwrite(s, 2, 4, 3);
+    assert_int_equal(bypassed, stats_of(s).log.bypassed_bytes);
+    expect(s, 1, 1, 2);
+    expect(s, 2, 4, 3);
+}
+
+#define TEST(name) cmocka_unit_test_setup_teardown(name, simstore_setup, simstore_teardown)
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        TEST(overwrites_are_written_once_in_bounded_space),
+        TEST(the_smaller_part_is_copied),
+        TEST(a_snapshot_keeps_blocks_that_are_in_a_shadow),
+        TEST(a_trim_is_not_undone_by_a_swap),
+        TEST(an_unreadable_old_block_costs_only_itself),
+        TEST(a_slow_read_does_not_see_the_next_use_of_its_file),
+        TEST(an_interrupted_swap_loses_nothing),
+        TEST(idle_shadows_are_deleted_also_after_a_crash),
+        TEST(a_full_disk_gets_the_space_back_and_writes_are_logged),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
