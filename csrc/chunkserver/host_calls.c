@@ -240,6 +240,7 @@ void cg_collect_stats(struct cg_chunkserver *server, struct cg_chunkserver_stats
         .wal_batches = store.wal.batches,
         .wal_records = store.wal.records,
         .wal_bytes = store.wal.bytes,
+        .wal_throttled_ns = store.wal.throttled_ns,
         .wal_used = store.wal_used,
         .wal_capacity = store.wal_capacity,
         .log_position = store.log_position,

@@ -152,6 +152,11 @@ static void write_latencies(FILE *out, const struct cg_chunkserver *server,
     name = PREFIX "wal_write_duration_seconds";
     cg_metrics_head(out, name, "histogram", "Time that the disk takes for one log write.");
     cg_metrics_latency(out, name, "", &stats->wal_latency);
+    name = PREFIX "wal_throttled_seconds_total";
+    cg_metrics_head(out, name, "counter",
+                    "Time that log writes waited for a checkpoint to advance.");
+    uint64_t throttled_ms = stats->wal_throttled_ns / 1000000;
+    fprintf(out, "%s %" PRIu64 ".%03" PRIu64 "\n", name, throttled_ms / 1000, throttled_ms % 1000);
 }
 
 // ---- Copysets

@@ -408,7 +408,6 @@ static void advance(struct cg_store *store) {
             };
             checkpoint->moved_ns = cg_reactor_now(store->reactor);
             checkpoint->flush_tail = cg_wal_tail(store->wal);
-            checkpoint->long_one = cg_chunks_dirty(store) > store->options.chunks_kept;
             checkpoint->stage = CG_CHECKPOINT_FLUSH;
         }
     }

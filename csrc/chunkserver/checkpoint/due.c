@@ -68,10 +68,9 @@ uint64_t cg_checkpoint_room(const struct cg_wal *wal) {
     return (left < most ? left : most) / 4 * ROOM_QUARTERS;
 }
 
-bool cg_checkpoint_falls_behind(const struct cg_store *store) {
+bool cg_checkpoint_falls_behind(const struct cg_store *store, uint64_t lsn) {
     const struct cg_checkpoint *checkpoint = store->checkpoint;
-    return checkpoint->stage == CG_CHECKPOINT_FLUSH && checkpoint->long_one &&
+    return checkpoint->flushing > 0 && lsn > checkpoint->flush_tail &&
            cg_reactor_now(store->reactor) - checkpoint->moved_ns < STANDS_STILL_NS &&
-           cg_schedule_overrun(&checkpoint->schedule,
-                               cg_wal_tail(store->wal) - checkpoint->flush_tail);
+           cg_schedule_overrun(&checkpoint->schedule, lsn - checkpoint->flush_tail);
 }

@@ -55,7 +55,7 @@ static inline void cg_schedule_rest(struct cg_schedule *schedule, uint64_t began
 }
 
 // How far the log may be ahead. The room is three quarters of what is free: this fits beside it.
-#define CG_SCHEDULE_AHEAD_MAX 0.25
+#define CG_SCHEDULE_AHEAD_MAX 0.125
 
 // Whether, with `logged` bytes since it began, the log would be full before its end.
 static inline bool cg_schedule_overrun(const struct cg_schedule *schedule, uint64_t logged) {

@@ -62,7 +62,6 @@ struct cg_checkpoint {
     unsigned rereads; // of blocks that the log did not give back as they were
     struct cg_flush flush[CG_FLUSHES];
     struct cg_schedule schedule; // its steps are blocks
-    bool long_one;               // it has so many chunks that writes cannot wait for its end
     uint64_t flush_tail;         // of the log, when it began with them
     uint64_t moved_ns;           // when it began with them, or was last through with one
     bool hurried;                // somebody waits for its end

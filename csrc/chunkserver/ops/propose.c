@@ -86,8 +86,7 @@ static cg_status admit(struct cg_op *op) {
         return cg_stall_status(store);
     }
     uint64_t used = cg_wal_used(store->wal) + store->ops->logging_bytes + op->logged;
-    if (used > cg_wal_capacity(store->wal) ||
-        (op->chunk != NULL && cg_checkpoint_falls_behind(store))) {
+    if (used > cg_wal_capacity(store->wal)) {
         op->logged = 0;
         op->claimed = 0;
         cg_store_checkpoint(store);

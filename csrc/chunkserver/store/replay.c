@@ -102,6 +102,10 @@ static void log_full(void *context) {
     cg_store_want_checkpoint(context);
 }
 
+static bool log_throttles(void *context, uint64_t lsn) {
+    return cg_checkpoint_falls_behind(context, lsn);
+}
+
 static int make_logs(struct cg_store *store, char *error, size_t error_size) {
     for (uint32_t i = 0; i < store->copyset_count; i++) {
         struct cg_copyset *copyset = store->copysets[i];
@@ -227,6 +231,7 @@ int cg_store_replay(struct cg_store *store, uint64_t from_lsn, char *error, size
         .make_room = make_room,
         .room_context = store,
         .full = log_full,
+        .throttles = log_throttles,
         .full_context = store,
     };
     int result = make_logs(store, error, error_size);

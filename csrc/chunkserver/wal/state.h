@@ -75,9 +75,12 @@ struct cg_wal {
     bool sealed; // the last batch was a seal, or nothing was written
 
     void (*full)(void *context); // see cg_wal_options
+    bool (*throttles)(void *context, uint64_t lsn);
     void *full_context;
-    bool starved;        // there was no segment for the next batch
-    uint64_t starved_ns; // since when
+    struct cg_timer throttle_timer;
+    uint64_t throttled_since_ns; // the first batch in the queue; 0: it is not
+    bool starved;                // there was no segment for the next batch
+    uint64_t starved_ns;         // since when
 
     struct wal_segment *opening; // its header is being written; batches wait for it
     uint64_t opening_ns;         // since when

@@ -11,6 +11,9 @@
 #include "base/log.h"
 #include "chunkserver/wal/state.h"
 
+#define THROTTLE_POLL_NS CG_NS_PER_MS
+#define THROTTLE_MAX_NS  (100 * CG_NS_PER_MS) // votes queue behind the batch
+
 // ---- Appending
 
 static void defer_flush(struct cg_wal *wal) {
@@ -224,6 +227,21 @@ static void submit_batch(struct cg_wal *wal, struct wal_batch *batch,
     wal->disk->ops->submit(wal->disk, &batch->op);
 }
 
+static void throttle_over(struct cg_timer *timer) {
+    wal_resume(CG_CONTAINER_OF(timer, struct cg_wal, throttle_timer));
+}
+
+static bool is_throttled(struct cg_wal *wal, const struct wal_batch *batch) {
+    uint64_t now = cg_reactor_now(wal->reactor);
+    uint64_t since = wal->throttled_since_ns != 0 ? wal->throttled_since_ns : now;
+    bool waits = batch->payload > 0 && now - since < THROTTLE_MAX_NS && wal->throttles != NULL &&
+                 wal->throttles(wal->full_context, wal->next_lsn) &&
+                 cg_timer_arm(wal->reactor, &wal->throttle_timer, now + THROTTLE_POLL_NS) == 0;
+    wal->throttled_since_ns = waits ? since : 0;
+    wal->stats.throttled_ns += waits ? 0 : now - since;
+    return waits;
+}
+
 static void flush(struct cg_deferred *deferred) {
     struct cg_wal *wal = CG_CONTAINER_OF(deferred, struct cg_wal, flush);
     add_waiting(wal);
@@ -231,6 +249,9 @@ static void flush(struct cg_deferred *deferred) {
            wal->in_flight_count < wal->batches_in_flight) {
         struct wal_batch *batch = CG_CONTAINER_OF(wal->queue.next, struct wal_batch, node);
         const struct wal_segment *current = wal_segments_current(&wal->segments);
+        if (is_throttled(wal, batch)) {
+            break;
+        }
         wal_batch_decide_front(wal, batch);
         if (write_offset(wal, current) + wal_batch_bytes(batch) > current->size) {
             switch_segment(wal);
@@ -331,6 +352,7 @@ int wal_writer_init(struct cg_wal *wal) {
     cg_list_init(&wal->flush.node);
     wal->flush.run = flush;
     wal->seal_timer.fire = seal_fire;
+    wal->throttle_timer.fire = throttle_over;
     wal->sealed = true;
     wal->segments.prepared = prepared;
     wal->segments.context = wal;
@@ -350,6 +372,7 @@ int wal_writer_init(struct cg_wal *wal) {
 
 void wal_writer_destroy(struct cg_wal *wal) {
     cg_timer_disarm(&wal->seal_timer);
+    cg_timer_disarm(&wal->throttle_timer);
     cg_reactor_undefer(&wal->flush);
     struct cg_list *node;
     while ((node = cg_list_pop_front(&wal->queue)) != NULL ||

@@ -147,36 +147,45 @@ static void a_checkpoint_hurries_before_the_cache_is_full(void **state) {
     simdisk_hold_reads(s->sim, false);
 }
 
-// A long checkpoint does not get on, and a write was refused with half of the log free.
+static bool write_is_delayed(struct simstore *s) {
+    struct cg_wal_stats before, after;
+    cg_wal_stats(s->store->wal, &before);
+    assert_int_equal(CG_STATUS(SUCCESS), simstore_write(s, MANY, 16, 8, 3));
+    cg_wal_stats(s->store->wal, &after);
+    return after.throttled_ns > before.throttled_ns;
+}
+
+// A checkpoint of one chunk does not advance, and a write was delayed with half of the log free.
 static struct simstore *overrun_a_checkpoint(void **state) {
     struct simstore *s = begin(state, 4 * MANY);
-    write_all(s, 1, 2);
+    write_blocks(s, 1, 12, 2);
+    assert_true(simstore_checkpoint(s));
+    write_blocks(s, 1, 12, 2);
     simdisk_hold_reads(s->sim, true);
     cg_store_checkpoint(s->store);
-    while (simstore_write(s, MANY, 16, 8, 3) == CG_STATUS(SUCCESS)) {
+    while (!write_is_delayed(s)) {
         assert_true(cg_wal_used(s->store->wal) < cg_wal_capacity(s->store->wal) / 2);
     }
-    assert_int_equal(CG_STATUS(OVERLOAD), s->status);
     return s;
 }
 
 static void writes_do_not_wait_for_a_checkpoint_that_stands_still(void **state) {
     struct simstore *s = overrun_a_checkpoint(state);
     simreactor_advance(s->reactor, CG_NS_PER_S);
-    cg_status status = simstore_write(s, MANY, 16, 8, 4);
+    bool delayed = write_is_delayed(s);
     simdisk_hold_reads(s->sim, false);
-    assert_int_equal(CG_STATUS(SUCCESS), status);
+    assert_false(delayed);
 }
 
 // If they took all of the log first they would have to wait for its end.
 static void writes_keep_step_with_a_long_checkpoint(void **state) {
     struct simstore *s = overrun_a_checkpoint(state);
     simdisk_hold_reads(s->sim, false);
-    while (cg_checkpoint_falls_behind(s->store)) {
+    while (cg_checkpoint_falls_behind(s->store, cg_wal_tail(s->store->wal))) {
         simstore_turn(s);
     }
-    assert_true(cg_chunks_dirty(s->store) > MANY / 4);
-    assert_int_equal(CG_STATUS(SUCCESS), simstore_write(s, MANY, 16, 8, 4));
+    assert_int_equal(1, s->store->checkpoint->flushing);
+    assert_false(write_is_delayed(s));
 }
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, simstore_setup, simstore_teardown)
