@@ -47,7 +47,7 @@ struct cg_store_options {
     uint32_t operations_max;  // mutations known at once, those being applied included; 0: 8192
     uint32_t direct_bytes;    // writes of this length go past the page cache, and reads of
                               // snapshots of 16 times that; 0: 64 KiB
-    uint32_t bypass_bytes;    // first writes of this length go past the log; 0: its default
+    uint32_t bypass_bytes;    // writes of this length may go past the log; 0: its default
     enum cg_backlog_use backlog;
     uint32_t backlog_blocks; // the longest write that CG_BACKLOG_AUTO leaves in the log; 0: 1
     uint64_t reserve_bytes; // new blocks are refused when less is free; chunks/reserve.h holds most

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// A long payload for blocks that hold nothing bypasses the log on disk: it is written home, to its
-// chunk file, and the log gets a record that says where it is (decision 46). Each member decides
-// that for itself; the entry is the same for all. Three rules keep it as good as one that is logged
-// whole, committed or not, until a checkpoint contains it:
+// A long payload bypasses the log on disk if there is a place for it that holds no data: in its
+// chunk file (decision 46) or in the chunk's shadow (decision 67). The log gets a record that says
+// where it is. Each member decides that for itself; the entry is the same for all. Three rules keep
+// it as good as one that is logged whole, committed or not, until a checkpoint contains it:
 //
 // 1. No entry since the last checkpoint touches its blocks: a start would apply that one again.
 // 2. The payload is durable before the record is written. The group's later records wait.
@@ -24,10 +24,10 @@ struct cg_log_range {
 
 struct cg_home_read {
     uint64_t chunk_id;
-    uint64_t offset; // in the chunk's file; bytes, like the next
-    uint32_t length;
-    uint8_t *data; // aligned to CG_WAL_BLOCK
-    void *context; // as in struct cg_copyset_log_events
+    uint64_t offset; // as given to cg_bypass_written
+    uint32_t length; // bytes
+    uint8_t *data;   // aligned to CG_WAL_BLOCK
+    void *context;   // as in struct cg_copyset_log_events
     // `op.done` is the log's. `op.result`: 0, and what the disk does not give back is a pattern; or
     // -errno of a shortage that passes.
     struct cg_file_op op;
@@ -44,7 +44,7 @@ struct cg_log_home {
     void (*read)(struct cg_home_read *read);
 };
 
-// `offset`: of the payload in its chunk's file. 0: it could not be written, and is logged.
+// `offset`: the payload's location (chunks/shadow.h). 0: it could not be written, and is logged.
 void cg_bypass_written(struct cg_log_entry *entry, uint64_t offset);
 
 // Whether an entry since the last checkpoint may be about the chunk, be it void by now.

@@ -8,7 +8,7 @@
 #include "chunkserver/log/state.h"
 
 #define CACHE_BYTES_DEFAULT  (32U << 20)
-#define BYPASS_BYTES_DEFAULT (256U << 10)
+#define BYPASS_BYTES_DEFAULT (64U << 10)
 
 static uint64_t boottime(void *context) {
     (void)context;

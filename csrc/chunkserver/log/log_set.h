@@ -38,7 +38,7 @@ struct cg_log_set_options {
     void *now_context;
 
     uint64_t cache_bytes;  // of durable entries in memory; 0: 32 MiB
-    uint32_t bypass_bytes; // payloads of this length may bypass the log (bypass.h); 0: 256 KiB
+    uint32_t bypass_bytes; // payloads of this length may bypass the log (bypass.h); 0: 64 KiB
 
     // Of every group; 0: the default.
     uint64_t election_timeout_ns;   // 450 ms; drawn from [this, twice this)

@@ -57,7 +57,7 @@ int cg_record_unwrap(const struct cg_wal_record *record, struct cg_wal_record *e
 
 struct cg_record_bypass {
     struct cg_wal_record entry; // points into the record, and to block_crcs
-    uint64_t offset;            // of the payload in its chunk's file, bytes; not 0
+    uint64_t offset;            // the payload's location (bypass.h); not 0
     uint32_t block_crcs[CG_WAL_PAYLOAD_BLOCKS_MAX];
 };
 
