@@ -24,6 +24,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from support.cells import default_layout
+from support.filler import Filler
 from support.process import Daemon
 from support.stack import Gateway, Stack
 from support.writer import Writer, WriterStats
@@ -64,6 +65,7 @@ class Campaign:
             )
             self.gateways.append(gateway)
             self.writers.append(writer.start())
+        self.overwriter = Filler(self.gateways[0].uri, 128 << 20, 64 << 20, overwrites=True)
 
     def _victims(self) -> list[Daemon]:
         """What dies this round, in the order in which it is started again."""
@@ -86,6 +88,7 @@ class Campaign:
         """One round; returns a line that says what died and how long the longest IO took."""
         for writer in self.writers:
             writer.stats.longest = 0.0
+        self.overwriter.start()
         time.sleep(self.random.uniform(0.02, 0.8))
         victims = self._victims()
         for victim in victims:
@@ -101,6 +104,8 @@ class Campaign:
         self.check_alive()
         for writer in self.writers:
             writer.verify()
+        self.overwriter.stop()
+        self.overwriter.verify()
         longest = max(writer.stats.longest for writer in self.writers)
         return f"{'+'.join(victim.name for victim in victims)}, longest IO {longest:.2f} s"
 

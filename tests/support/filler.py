@@ -13,9 +13,14 @@ _BLOCK = 4096
 
 
 class Filler:
-    """Writes `length` bytes from `offset` on, piece by piece, around and around."""
+    """Writes `length` bytes from `offset` on, piece by piece, around and around.
 
-    def __init__(self, uri: str, offset: int, length: int) -> None:
+    With `overwrites`, nothing is trimmed and few pieces are patched, so later laps use shadows.
+    """
+
+    def __init__(self, uri: str, offset: int, length: int, *, overwrites: bool = False) -> None:
+        self._overwrites = overwrites
+        self._patched_every = 101 if overwrites else 4
         self._uri = uri
         self._offsets = range(offset, offset + length, PIECE)
         self._next = 0
@@ -43,10 +48,11 @@ class Filler:
         numbers, self.acknowledged = self.acknowledged, []
         handle = connect(self._uri)
         for number in numbers:
-            whole, patch = _content(number)
+            whole, patch = _content(number, self._patched_every)
             found = handle.pread(PIECE, self._offset(number))
             assert same(found, patch + whole[len(patch) :]), f"long write {number} is lost"
-            handle.trim(PIECE, self._offset(number))
+            if not self._overwrites:
+                handle.trim(PIECE, self._offset(number))
         close(handle)
         return len(numbers)
 
@@ -59,7 +65,7 @@ class Filler:
             while self._next < end and not self._stopping.is_set():
                 number = self._next
                 self._next += 1
-                for data in filter(None, _content(number)):
+                for data in filter(None, _content(number, self._patched_every)):
                     handle.pwrite(data, self._offset(number))
                 self.acknowledged.append(number)
             close(handle)
@@ -67,7 +73,7 @@ class Filler:
             self.error = error
 
 
-def _content(number: int) -> tuple[bytes, bytes]:
+def _content(number: int, patched_every: int) -> tuple[bytes, bytes]:
     """A piece, and what is written over its beginning."""
     source = random.Random(number)
-    return source.randbytes(PIECE), source.randbytes(_BLOCK if number % 4 == 3 else 0)
+    return source.randbytes(PIECE), source.randbytes(_BLOCK if number % patched_every == 3 else 0)

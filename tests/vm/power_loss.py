@@ -132,6 +132,7 @@ def campaign(folder: Path, rounds: int, seed: int, replicas: int = 1) -> None:
         log=folder / "writer.bin",
     )
     filler = Filler(writer.uri, VOLUME_SIZE // 4, VOLUME_SIZE // 2)  # between the writer's regions
+    overwriter = Filler(writer.uri, VOLUME_SIZE // 8, 48 << 20, overwrites=True)
     began = time.monotonic()
     try:
         machine.boot()
@@ -146,6 +147,8 @@ def campaign(folder: Path, rounds: int, seed: int, replicas: int = 1) -> None:
             enough = writer.stats.acknowledged + WRITES_MIN
             wait_until(partial(has_written, writer, enough), "writes", interval=0.1)
             time.sleep(pick.uniform(1, 6))
+            overwriter.start()
+            wait_until(lambda: len(overwriter.acknowledged) > 48, "overwrites", limits=BOOT_LIMITS)
             filler.start()
             wait_until(lambda: len(filler.acknowledged) > 4, "long writes", interval=0.1)
             time.sleep(pick.uniform(0, 1))
@@ -154,13 +157,14 @@ def campaign(folder: Path, rounds: int, seed: int, replicas: int = 1) -> None:
             done = writer.stats.acknowledged
             machine.pull_the_plug()
             filler.stop()
+            overwriter.stop()
             machine.boot()
             writer.verify()  # it boots first
-            pieces = filler.verify()
+            pieces = filler.verify() + overwriter.verify()
             machine.check()
             print(
                 f"[{time.monotonic() - began:6.1f} s] round {number}/{rounds}: "
-                f"{done} acknowledged writes and {pieces} long first ones survived",
+                f"{done} acknowledged writes and {pieces} long ones survived",
                 flush=True,
             )
         writer.stop()
