@@ -653,7 +653,8 @@ static void a_full_disk_says_so_though_an_entry_waits_for_something_else(void **
     // for it.
     uint64_t known = chunk - 1;
     while (cg_chunk_find(copyset(&f), known) != NULL &&
-           cg_chunk_find(copyset(&f), known)->file != NULL) {
+           (cg_chunk_find(copyset(&f), known)->file != NULL ||
+            !cg_chunk_find(copyset(&f), known)->exists)) {
         known--;
     }
     assert_non_null(cg_chunk_find(copyset(&f), known));
