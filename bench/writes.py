@@ -74,8 +74,12 @@ class Plan:
         return Job("write", block, 8, str(self.size(gib)), io_size=str(self.size(total_gib)))
 
     def fill(self, gib: int) -> Job:
-        """Fills a volume, and overwrites enough for the log to reach its full size."""
-        return self.sequential("1m", gib, gib + _LOG_GIB)
+        """Fills a volume."""
+        return self.sequential("1m", gib, gib)
+
+    def grow_log(self) -> Job:
+        """Brings the log to its full size: blocks that were just written cannot bypass it."""
+        return Job("write", "1m", 8, "16m", io_size=str(self.size(_LOG_GIB)))
 
     def timed(self, rw: str, block: str, depth: int, gib: int, default_s: float) -> Job:
         """A load whose length --seconds can change."""
@@ -169,6 +173,7 @@ def _overwrite_reads(plan: Plan) -> list[Target]:
 def _changing_load(plan: Plan) -> list[Target]:
     with Stack(plan.folder, replicas=3) as stack:
         volume = plan.volume(stack, "disk", plan.fill(_CHANGING_GIB))
+        volume.run(plan.grow_log())
         large = partial(volume.run, plan.timed("write", "512k", 8, _CHANGING_GIB, 10))
 
         def small(rw: str) -> None:
@@ -211,6 +216,7 @@ def _nbd(plan: Plan, what: str, peer: str, job: Job) -> list[Target]:
     with NbdLoads(plan.folder, rounds=plan.rounds, seconds=0, gib=_SMALL_GIB) as servers:
         for name in (UP, peer):
             servers.run(name, plan.fill(_SMALL_GIB))
+        servers.run(UP, plan.grow_log())
         runs = plan.alternate({name: partial(servers.run, name, job) for name in (UP, peer)})
     return [_ratio(f"NBD, {what} / {peer}", 1.0, runs)]
 
@@ -245,6 +251,7 @@ def _large_volume(plan: Plan) -> list[Target]:
     scattered = dataclasses.replace(dense, span=str(size), align="2m")
     with Stack(plan.folder, replicas=3) as stack:
         small = plan.volume(stack, "small", plan.fill(_SMALL_GIB))
+        small.run(plan.grow_log())
         large = plan.volume(stack, "large", sparse)
 
         def unsaved() -> bool:
