@@ -50,9 +50,9 @@ bool cg_copyset_fills_log(const struct cg_copyset *copyset, uint64_t more_bytes)
 
 // True if a checkpoint would have something to save.
 bool cg_store_unsaved(const struct cg_store *store);
-// Whether the log, written up to `lsn`, fills faster than the running checkpoint advances. Writes
-// then wait for its next step, rather than for its end when the log is full.
-bool cg_checkpoint_falls_behind(const struct cg_store *store, uint64_t lsn);
+// The delay of log writes at `lsn` that keeps them in step with the running checkpoint. Otherwise
+// they would fill the log and wait for its end.
+uint64_t cg_checkpoint_delay_ns(const struct cg_store *store, uint64_t lsn);
 
 // ---- file.c
 

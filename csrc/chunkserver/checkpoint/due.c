@@ -68,9 +68,12 @@ uint64_t cg_checkpoint_room(const struct cg_wal *wal) {
     return (left < most ? left : most) / 4 * ROOM_QUARTERS;
 }
 
-bool cg_checkpoint_falls_behind(const struct cg_store *store, uint64_t lsn) {
+uint64_t cg_checkpoint_delay_ns(const struct cg_store *store, uint64_t lsn) {
     const struct cg_checkpoint *checkpoint = store->checkpoint;
-    return checkpoint->flushing > 0 && lsn > checkpoint->flush_tail &&
-           cg_reactor_now(store->reactor) - checkpoint->moved_ns < STANDS_STILL_NS &&
-           cg_schedule_overrun(&checkpoint->schedule, lsn - checkpoint->flush_tail);
+    bool works = checkpoint->flushing > 0 || checkpoint->stage == CG_CHECKPOINT_FOLDERS;
+    if (!works || checkpoint->schedule.steps == 0 || lsn <= checkpoint->flush_tail ||
+        cg_reactor_now(store->reactor) - checkpoint->moved_ns >= STANDS_STILL_NS) {
+        return 0;
+    }
+    return cg_schedule_delay_ns(&checkpoint->schedule, lsn - checkpoint->flush_tail);
 }

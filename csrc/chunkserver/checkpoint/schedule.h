@@ -54,13 +54,22 @@ static inline void cg_schedule_rest(struct cg_schedule *schedule, uint64_t began
     schedule->rests_until_ns = until < latest ? until : latest;
 }
 
-// How far the log may be ahead. The room is three quarters of what is free: this fits beside it.
-#define CG_SCHEDULE_AHEAD_MAX 0.125
+// How far the log may be ahead without a delay, and at most. The room is three quarters of what is
+// free, so that a third of it fits beside it.
+#define CG_SCHEDULE_AHEAD_FREE 0.125
+#define CG_SCHEDULE_AHEAD_MAX  0.3
+#define CG_SCHEDULE_DELAY_NS   (100 * CG_NS_PER_MS) // halfway between the two
 
-// Whether, with `logged` bytes since it began, the log would be full before its end.
-static inline bool cg_schedule_overrun(const struct cg_schedule *schedule, uint64_t logged) {
-    return cg_schedule_part(logged, schedule->room) >
-           cg_schedule_part(schedule->done, schedule->steps) + CG_SCHEDULE_AHEAD_MAX;
+// The delay of a log write, with `logged` bytes since it began. It rises gradually: a hard limit
+// would queue entries on the slowest follower, in front of the writes that it leads.
+static inline uint64_t cg_schedule_delay_ns(const struct cg_schedule *schedule, uint64_t logged) {
+    double ahead = cg_schedule_part(logged, schedule->room) -
+                   cg_schedule_part(schedule->done, schedule->steps);
+    double over = ahead - CG_SCHEDULE_AHEAD_FREE;
+    double left = CG_SCHEDULE_AHEAD_MAX - ahead;
+    return over <= 0      ? 0
+           : left < 0.001 ? UINT64_MAX
+                          : (uint64_t)(CG_SCHEDULE_DELAY_NS * over / left);
 }
 
 #endif

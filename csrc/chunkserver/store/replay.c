@@ -102,8 +102,8 @@ static void log_full(void *context) {
     cg_store_want_checkpoint(context);
 }
 
-static bool log_throttles(void *context, uint64_t lsn) {
-    return cg_checkpoint_falls_behind(context, lsn);
+static uint64_t log_delay_ns(void *context, uint64_t lsn) {
+    return cg_checkpoint_delay_ns(context, lsn);
 }
 
 static int make_logs(struct cg_store *store, char *error, size_t error_size) {
@@ -231,7 +231,7 @@ int cg_store_replay(struct cg_store *store, uint64_t from_lsn, char *error, size
         .make_room = make_room,
         .room_context = store,
         .full = log_full,
-        .throttles = log_throttles,
+        .delay_ns = log_delay_ns,
         .full_context = store,
     };
     int result = make_logs(store, error, error_size);

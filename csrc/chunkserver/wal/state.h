@@ -33,7 +33,8 @@ struct wal_batch {
     uint32_t record_count;
     int iovcnt; // the region's included
     bool complete;
-    uint64_t lsn; // from submission on
+    uint64_t lsn;         // from submission on
+    uint64_t appended_ns; // its first payload
     uint64_t submitted_ns;
     struct iovec iov[WAL_BATCH_PIECES];
 };
@@ -75,7 +76,7 @@ struct cg_wal {
     bool sealed; // the last batch was a seal, or nothing was written
 
     void (*full)(void *context); // see cg_wal_options
-    bool (*throttles)(void *context, uint64_t lsn);
+    uint64_t (*delay_ns)(void *context, uint64_t lsn);
     void *full_context;
     struct cg_timer throttle_timer;
     uint64_t throttled_since_ns; // the first batch in the queue; 0: it is not

@@ -164,7 +164,7 @@ int cg_wal_open(struct cg_disk *disk, struct cg_reactor *reactor,
     wal->batches_in_flight = complete.batches_in_flight;
     wal->batch_bytes_max = complete.batch_bytes_max;
     wal->full = complete.full;
-    wal->throttles = complete.throttles;
+    wal->delay_ns = complete.delay_ns;
     wal->full_context = complete.full_context;
     wal_fetch_init(wal);
     int status = open_log(wal, &complete, replay, error, error_size);

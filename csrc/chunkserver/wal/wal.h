@@ -80,9 +80,9 @@ struct cg_wal_options {
     // Called from the reactor, but not again while the disk has no space for it: the owner looks
     // at cg_wal_full now and then. NULL: it always does.
     void (*full)(void *context);
-    // Whether payloads should wait before they are written at `lsn`, because space is used faster
-    // than it is freed. Asked again every millisecond, for at most 100 ms a batch. May be NULL.
-    bool (*throttles)(void *context, uint64_t lsn);
+    // How long after their append payloads may be written at `lsn`: more than 0 while space is used
+    // faster than it is freed. A batch holds up the queue for 100 ms at most. May be NULL.
+    uint64_t (*delay_ns)(void *context, uint64_t lsn);
     void *full_context;         // of both
     unsigned batches_in_flight; // 0: 2
     uint32_t batch_bytes_max;   // 0: 4 MiB
@@ -207,7 +207,7 @@ struct cg_wal_stats {
     uint64_t records;
     uint64_t bytes;            // written, headers included
     struct cg_latency latency; // of batches, at the disk
-    uint64_t throttled_ns;     // see cg_wal_options.throttles
+    uint64_t throttled_ns;     // see cg_wal_options.delay_ns
 };
 void cg_wal_stats(const struct cg_wal *wal, struct cg_wal_stats *out);
 

@@ -49,6 +49,9 @@ static bool add(struct cg_wal *wal, struct cg_wal_append *append, uint32_t encod
         batch = wal_batch_push(wal);
     }
     if (batch != NULL) {
+        if (batch->payload == 0) {
+            batch->appended_ns = cg_reactor_now(wal->reactor);
+        }
         wal_batch_add(wal, batch, append, encoded);
     }
     return batch != NULL;
@@ -234,8 +237,8 @@ static void throttle_over(struct cg_timer *timer) {
 static bool is_throttled(struct cg_wal *wal, const struct wal_batch *batch) {
     uint64_t now = cg_reactor_now(wal->reactor);
     uint64_t since = wal->throttled_since_ns != 0 ? wal->throttled_since_ns : now;
-    bool waits = batch->payload > 0 && now - since < THROTTLE_MAX_NS && wal->throttles != NULL &&
-                 wal->throttles(wal->full_context, wal->next_lsn) &&
+    bool waits = batch->payload > 0 && now - since < THROTTLE_MAX_NS && wal->delay_ns != NULL &&
+                 now - batch->appended_ns < wal->delay_ns(wal->full_context, wal->next_lsn) &&
                  cg_timer_arm(wal->reactor, &wal->throttle_timer, now + THROTTLE_POLL_NS) == 0;
     wal->throttled_since_ns = waits ? since : 0;
     wal->stats.throttled_ns += waits ? 0 : now - since;

@@ -181,7 +181,7 @@ static void writes_do_not_wait_for_a_checkpoint_that_stands_still(void **state) 
 static void writes_keep_step_with_a_long_checkpoint(void **state) {
     struct simstore *s = overrun_a_checkpoint(state);
     simdisk_hold_reads(s->sim, false);
-    while (cg_checkpoint_falls_behind(s->store, cg_wal_tail(s->store->wal))) {
+    while (cg_checkpoint_delay_ns(s->store, cg_wal_tail(s->store->wal)) > 0) {
         simstore_turn(s);
     }
     assert_int_equal(1, s->store->checkpoint->flushing);
