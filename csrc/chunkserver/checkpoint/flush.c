@@ -21,6 +21,8 @@
 // Chunks that are saved side by side. Where each has only a few blocks, as after random writes all
 // over a large volume, they are more: their syncs are what takes the time, and the disk joins them.
 #define FLUSHES_MIN 2U
+// One more for each such delay of log writes: they wait for the checkpoint anyway.
+#define DELAY_PER_FLUSH_NS (15 * CG_NS_PER_MS)
 
 // Of the backlog a step takes so many blocks, and all that it can when it lags by so much.
 #define STEP_MIN     16U
@@ -388,9 +390,11 @@ bool cg_flush_has_room(const struct cg_checkpoint *checkpoint) {
     if (checkpoint->flushing < FLUSHES_MIN) {
         return true;
     }
+    uint64_t flushes =
+        FLUSHES_MIN + cg_checkpoint_delay_ns(store, cg_wal_tail(store->wal)) / DELAY_PER_FLUSH_NS;
     // Each keeps up to two descriptors open: half of the chunks' are left to requests.
     return checkpoint->flushing < store->options.descriptors_max / 4 &&
-           checkpoint->weight < FLUSHES_MIN * SLICE_MAX && !yields(store) &&
+           checkpoint->weight < flushes * SLICE_MAX && !yields(store) &&
            (checkpoint->hurried ||
             cg_schedule_lag(&checkpoint->schedule, cg_checkpoint_progress(store),
                             cg_reactor_now(store->reactor)) >= 0);

@@ -54,19 +54,17 @@ static inline void cg_schedule_rest(struct cg_schedule *schedule, uint64_t began
     schedule->rests_until_ns = until < latest ? until : latest;
 }
 
-// How far the log may be ahead without a delay, and at most. The room is three quarters of what is
-// free, so that a third of it fits beside it.
+// In units of the room: how far the log may be ahead without a delay, and when it is almost full.
 #define CG_SCHEDULE_AHEAD_FREE 0.125
-#define CG_SCHEDULE_AHEAD_MAX  0.3
-#define CG_SCHEDULE_DELAY_NS   (100 * CG_NS_PER_MS) // halfway between the two
+#define CG_SCHEDULE_FULL       1.3
+#define CG_SCHEDULE_DELAY_NS   (300 * CG_NS_PER_MS) // halfway between the two
 
 // The delay of a log write, with `logged` bytes since it began. It rises gradually: a hard limit
 // would queue entries on the slowest follower, in front of the writes that it leads.
 static inline uint64_t cg_schedule_delay_ns(const struct cg_schedule *schedule, uint64_t logged) {
-    double ahead = cg_schedule_part(logged, schedule->room) -
-                   cg_schedule_part(schedule->done, schedule->steps);
-    double over = ahead - CG_SCHEDULE_AHEAD_FREE;
-    double left = CG_SCHEDULE_AHEAD_MAX - ahead;
+    double used = cg_schedule_part(logged, schedule->room);
+    double over = used - cg_schedule_part(schedule->done, schedule->steps) - CG_SCHEDULE_AHEAD_FREE;
+    double left = CG_SCHEDULE_FULL - used;
     return over <= 0      ? 0
            : left < 0.001 ? UINT64_MAX
                           : (uint64_t)(CG_SCHEDULE_DELAY_NS * over / left);
