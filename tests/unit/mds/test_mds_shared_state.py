@@ -426,8 +426,9 @@ async def test_restarted_server_waits_for_followers_of_before(open_gateway, mds)
 async def test_restarted_server_gives_followers_a_whole_lease(open_gateway, mds):
     one, two = await open_gateway(), await open_gateway()
     await two.follow(UNKNOWN)
-    mds.clock.move(30)
-    await mds.restart()
+    await mds.stop()
+    mds.clock.move(30)  # a running server would mark the session as expired
+    await mds.start()
     await one.reconnect()
     await one.set(0, b"a")
     mds.clock.move(15)
