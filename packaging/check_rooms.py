@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Checks the rooms of the chunkserver (docs/internals/architecture.md): `make lint` runs it.
+"""Checks the layers of the chunkserver and the IO core (docs/internals/architecture.md).
 
 A folder uses only those that stand before it, and no file is long. In C its headers declare what
 its own files define, and nobody else looks into its state.h.
@@ -39,6 +39,19 @@ LEVEL = levels("""
 
 # The store of a disk is one struct, which its rooms share.
 SHARED_STATE = "copyset/state.h"
+
+CORE = Path("csrc/volume")
+CORE_LEVEL = levels("""
+    util
+    mds
+    loop
+    session
+    io
+    chunks rbd
+    .
+""")
+CORE_INTERFACES = {"claim.h", "home.h", "seen.h"}
+"""Like copygate.h, these declare functions of several layers for the front ends."""
 
 INCLUDE = re.compile(r'^#include "chunkserver/([^"]+)"', re.MULTILINE)
 FUNCTION = (
@@ -85,9 +98,34 @@ def check(texts: dict[Path, str]) -> list[str]:
     return wrong
 
 
+def check_core(texts: dict[Path, str]) -> list[str]:
+    """The headers and functions that files of the IO core use against the order of layers."""
+    layers = {path: path.parent.relative_to(CORE).as_posix() for path in texts}
+    home = {
+        name: layers[path]
+        for path, text in texts.items()
+        for name in DEFINED.findall(text.replace("CG_API ", ""))
+    }
+    wrong = []
+    for path, text in texts.items():
+        own = layers[path]
+        if own not in CORE_LEVEL:
+            return [f"{path}: its directory has no place in CORE_LEVEL"]
+        code = re.sub(r"//.*", "", text)
+        used = {name: home[name] for name in re.findall(r"(?<!struct )\b\w+", code) if name in home}
+        for header in set(re.findall(r'#include "volume/(.+)"', code)) - CORE_INTERFACES:
+            used[header] = Path(header).parent.as_posix()
+        wrong += [
+            f"{path} uses {name} of {layer}/, which is not a lower layer"
+            for name, layer in used.items()
+            if layer != own and CORE_LEVEL.get(layer, 0) >= CORE_LEVEL[own]
+        ]
+    return wrong
+
+
 def main() -> int:
     """Prints what is wrong; returns 1 if anything is, or if there is nothing to check."""
-    wrong = []
+    wrong = check_core({path: path.read_text() for path in sorted(CORE.rglob("*.[ch]"))})
     for root, pattern in ((ROOT, "*.[ch]"), (MDS, "*.py")):
         texts = {path: path.read_text() for path in sorted(root.rglob(pattern))}
         if not texts:

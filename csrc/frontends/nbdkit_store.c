@@ -7,7 +7,7 @@
 #include <nbdkit-plugin.h>
 
 #include "rpc/tls.h"
-#include "volume/local_mds.h"
+#include "volume/mds/local_mds.h"
 
 // An unusable identity is reported when the client is created.
 static bool is_foreign(const struct cg_local_mds *found, const char *directory) {

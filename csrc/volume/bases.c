@@ -8,8 +8,8 @@
 
 #include "base/clock.h"
 #include "gateway/proto/nameserver2.pb.h"
-#include "volume/client.h"
-#include "volume/mds.h"
+#include "volume/loop/client.h"
+#include "volume/mds/mds.h"
 
 #define TIMEOUT_NS (5 * CG_NS_PER_S)
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-3-Clause
-#include "volume/client.h"
+#include "volume/loop/client.h"
 
 #include <assert.h>
 #include <errno.h>
@@ -9,11 +9,11 @@
 
 #include "base/log.h"
 #include "volume/abi.h"
+#include "volume/chunks/chunks.h"
 #include "volume/home.h"
-#include "volume/local_mds.h"
-#include "volume/opening.h"
-#include "volume/session.h"
-#include "volume/volume.h"
+#include "volume/lifecycle.h"
+#include "volume/mds/local_mds.h"
+#include "volume/session/session.h"
 
 #define OWNER_DEFAULT    "copygate"
 #define OWNER_LENGTH_MAX 256U

@@ -3,26 +3,15 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "volume/client.h"
-#include "volume/clone.h"
 #include "volume/home.h"
 #include "volume/interrupt.h"
-#include "volume/session.h"
-#include "volume/volume.h"
+#include "volume/io/io.h"
+#include "volume/lifecycle.h"
+#include "volume/loop/client.h"
+#include "volume/session/session.h"
 
 #define CLOSE_TIMEOUT_NS (2 * CG_NS_PER_S)
 #define HURRIED_NS       (100 * CG_NS_PER_MS)
-
-void vol_free(struct cg_volume *volume) {
-    vol_metrics_hide(&volume->metrics);
-    vol_segments_free(volume);
-    vol_copysets_free(volume);
-    vol_merge_free(volume);
-    vol_clone_free(volume);
-    free(volume->sending.requests);
-    free(volume->path);
-    free(volume);
-}
 
 static void on_closed(struct cg_mds_call *call, int result) {
     // Unanswered: the session runs out by itself.
@@ -36,16 +25,7 @@ static void on_closed(struct cg_mds_call *call, int result) {
     volume->end.closed(volume);
 }
 
-// No IO is left.
-static void on_drained(struct cg_volume *volume) {
-    vol_session_end(volume);
-    vol_first_write_stop(volume, -ESHUTDOWN);
-    vol_events_stop(volume);
-    vol_local_close(volume);
-    vol_segments_stop(volume);
-    vol_copysets_stop(volume);
-    vol_clone_stop(volume);
-    vol_access_stop(volume);
+static void close_session(struct cg_volume *volume) {
     struct cg_mds_call *call = &volume->lease.call;
     if (volume->passed_on) {
         on_closed(call, 0);
@@ -59,6 +39,19 @@ static void on_drained(struct cg_volume *volume) {
         cg_reactor_now(volume->reactor) + (volume->end.hurried ? HURRIED_NS : CLOSE_TIMEOUT_NS);
     call->done = on_closed;
     cg_mds_call_start(call);
+}
+
+// No IO is left.
+static void on_drained(struct cg_volume *volume) {
+    vol_session_end(volume);
+    vol_first_write_stop(volume, -ESHUTDOWN);
+    vol_events_stop(volume);
+    vol_merge_free(volume);
+    if (volume->engine != NULL) {
+        volume->engine->close(volume, close_session);
+    } else {
+        close_session(volume);
+    }
 }
 
 static void end_io(struct cg_volume *volume) {
@@ -146,7 +139,7 @@ CG_API int cg_volume_close_start(struct cg_volume *volume, void (*done)(void *us
 }
 
 int cg_volume_session(struct cg_volume *volume, struct cg_volume_session *out) {
-    if (volume->fenced != 0 || !volume->native) {
+    if (volume->fenced != 0 || !volume->can.hand_over) {
         return volume->fenced != 0 ? volume->fenced : -ENOTSUP;
     }
     // Done late, under the same epoch, it would take away what the other program has written.

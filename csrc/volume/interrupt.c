@@ -1,9 +1,8 @@
 // SPDX-License-Identifier: BSD-3-Clause
 #include "volume/interrupt.h"
 
-#include "volume/client.h"
-#include "volume/clone.h"
-#include "volume/volume.h"
+#include "volume/io/io.h"
+#include "volume/loop/client.h"
 
 #define CHECK_NS (50 * CG_NS_PER_MS)
 
@@ -13,36 +12,15 @@ void cg_wait_check_set(cg_wait_check *check) {
     thread_check = check;
 }
 
-static void fail_io(struct cg_volume *volume) {
-    volume->interrupted = true;
-    vol_io_fail_all(volume);
-    // Requests that pause before another try. Moving an armed timer allocates nothing.
-    for (uint32_t i = 0; i < volume->sending.inflight_max; i++) {
-        struct cg_timer *timer = &volume->sending.requests[i].timer;
-        if (cg_timer_armed(timer)) {
-            (void)cg_timer_arm(volume->reactor, timer, cg_reactor_now(volume->reactor));
-        }
-    }
-}
-
 void vol_interrupt(struct cg_volume *volume) {
     if (volume->end.ios == 0) {
         return;
     }
     volume->end.ios++; // the interruption must not end halfway through
     cg_count(&volume->metrics.inflight, 1);
-    fail_io(volume);
-    if (volume->clone != NULL) {
-        fail_io(volume->clone->source);
-    }
+    volume->interrupted = true;
+    vol_io_fail_all(volume);
     vol_io_delivered(volume);
-}
-
-void vol_interrupt_end(struct cg_volume *volume) {
-    volume->interrupted = false;
-    if (volume->clone != NULL) {
-        volume->clone->source->interrupted = false;
-    }
 }
 
 struct stopping {

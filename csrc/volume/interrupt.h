@@ -29,9 +29,6 @@ void cg_volume_interrupt(struct cg_volume *volume);
 // The same on the driver.
 void vol_interrupt(struct cg_volume *volume);
 
-// The last IO has ended.
-void vol_interrupt_end(struct cg_volume *volume);
-
 // As cg_client_wait. If the thread's check asks for it, `stop` runs once on the driver, unless the
 // waiter is done by then, and has to bring its end about.
 void vol_wait(struct cg_client *client, struct cg_waiter *waiter,

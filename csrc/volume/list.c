@@ -8,8 +8,8 @@
 
 #include "base/log.h"
 #include "gateway/proto/nameserver2.pb.h"
-#include "volume/client.h"
-#include "volume/volume.h"
+#include "volume/io/io.h"
+#include "volume/loop/client.h"
 
 #define NAMES_MAX   10000U // as many as nbdkit puts in one list
 #define DEPTH_MAX   8U

@@ -10,14 +10,10 @@
 #include <sys/random.h>
 
 #include "gateway/proto/nameserver2.pb.h"
-#include "volume/client.h"
-#include "volume/clone.h"
-#include "volume/opening.h"
-#include "volume/parents.h"
-#include "volume/session.h"
-#include "volume/volume.h"
-
-#define FEATURE_NATIVE 1U // FileInfo.features: operations and fields from 1000 on
+#include "volume/chunks/chunks.h"
+#include "volume/lifecycle.h"
+#include "volume/loop/client.h"
+#include "volume/session/session.h"
 
 static void finish(struct vol_opening *opening, int result) {
     struct cg_volume *volume = opening->volume;
@@ -28,10 +24,9 @@ static void finish(struct vol_opening *opening, int result) {
     if (result == 0) {
         cg_list_push_back(&volume->client->volumes, &volume->node);
         vol_metrics_show(&volume->metrics, volume->path);
-        vol_local_open(volume);
         vol_session_begin(volume);
-    } else {
-        vol_access_stop(volume);
+    } else if (volume->engine != NULL) {
+        volume->engine->close(volume, NULL);
     }
     opening->ended(opening); // it may free the volume
 }
@@ -52,7 +47,6 @@ static void fail_mds(struct vol_opening *opening, const struct cg_mds_call *call
            vol_mds_failure(opening->volume, call, result, opening->error, opening->error_size));
 }
 
-// `volume` is the one to open, or its source.
 static void start_call(struct vol_opening *opening, struct cg_volume *volume, enum cg_mds_op op,
                        void (*done)(struct cg_mds_call *call, int result)) {
     struct cg_mds_call *call = &volume->lease.call;
@@ -69,55 +63,6 @@ static void start_call(struct vol_opening *opening, struct cg_volume *volume, en
     call->deadline_ns = opening->deadline_ns;
     call->done = done;
     cg_mds_call_start(call);
-}
-
-// "the same on every gateway": a UUID of version 8 out of the file's id, where none was told.
-static void derive_uuid(uint64_t id, uint8_t uuid[16]) {
-    static const uint8_t prefix[8] = {'c', 'g', 'v', 'o', 'l', 0, 0x80, 0};
-    memcpy(uuid, prefix, sizeof(prefix));
-    for (unsigned i = 0; i < 8; i++) {
-        uuid[8 + i] = (uint8_t)(id >> (56 - 8 * i));
-    }
-    uuid[8] = (uint8_t)((uuid[8] & 0x3f) | 0x80);
-}
-
-static bool sane(struct cg_volume *volume, const struct cg_mds_file *file) {
-    if (cg_layout_init(&volume->layout, file->chunk_size, file->stripe_unit, file->stripe_count) !=
-        0) {
-        return false;
-    }
-    bool block_fits = file->block_size == 0 ||
-                      (file->block_size <= VOL_BLOCK && VOL_BLOCK % file->block_size == 0);
-    return block_fits && file->chunk_size % VOL_BLOCK == 0 &&
-           volume->layout.stripe_unit % VOL_BLOCK == 0 && file->segment_size != 0 &&
-           file->segment_size % file->chunk_size == 0 &&
-           file->segment_size / file->chunk_size <= CG_MDS_CHUNKS_MAX &&
-           file->length / file->segment_size <= VOL_SEGMENTS_MAX;
-}
-
-bool vol_take_file(struct cg_volume *volume, const struct cg_mds_file *file) {
-    if (!sane(volume, file)) {
-        return false;
-    }
-    volume->file_id = file->id;
-    volume->size = file->length;
-    volume->epoch = file->epoch;
-    vol_writers_learn(volume, file);
-    volume->seq = file->seq;
-    volume->snapshots.newest = file->newest_snapshot;
-    volume->snapshots.suspect = file->suspect;
-    volume->block_size = VOL_BLOCK;
-    volume->segment_size = file->segment_size;
-    volume->chunks_per_segment = file->segment_size / file->chunk_size;
-    volume->native = (file->features & FEATURE_NATIVE) != 0;
-    vol_ancestry_learn(volume, file);
-    volume->max_request = volume->native ? VOL_REQUEST_NATIVE : VOL_REQUEST_CURVEBS;
-    if (file->has_uuid) {
-        memcpy(volume->uuid, file->uuid, sizeof(volume->uuid));
-    } else {
-        derive_uuid(file->id, volume->uuid);
-    }
-    return true;
 }
 
 // It is as it was, for everybody: nothing is written, and nobody is disturbed.
@@ -153,23 +98,6 @@ static void take_over(struct vol_opening *opening) {
     vol_takeover_begin(&opening->takeover);
 }
 
-// The source of a clone (clone.c).
-static void on_source(struct cg_mds_call *call, int result) {
-    struct cg_volume *source = CG_CONTAINER_OF(call, struct cg_volume, lease.call);
-    struct vol_opening *opening = source->opening;
-    source->opening = NULL;
-    if (result != 0) {
-        fail_mds(opening, call, result);
-        return;
-    }
-    result = vol_clone_take_source(opening->volume, call, opening->error, opening->error_size);
-    if (result != 0) {
-        finish(opening, result);
-    } else {
-        take_over(opening);
-    }
-}
-
 // The session was another program's. A number of an opening goes with its session (first_write.c):
 // without it nobody can tell whether who has written since had opened the volume after us.
 static void go_on_with(struct vol_opening *opening) {
@@ -178,14 +106,25 @@ static void go_on_with(struct vol_opening *opening) {
     bool others = volume->epoch > session->epoch;
     bool counts =
         volume->exclusive || (volume->reads_only && (opening->session_lost || session->goes_on));
-    if (!volume->native) {
-        fail(opening, -ENOTSUP, "%s: a CurveBS session cannot be handed over", volume->path);
+    if (!volume->can.hand_over) {
+        fail(opening, -ENOTSUP, "%s: the session of this volume cannot be handed over",
+             volume->path);
     } else if (others && counts) {
         fail(opening, -ESTALE, "%s: another client has taken it over", volume->path);
     } else {
         volume->first_write.epoch_seen = volume->first_write.since = volume->epoch;
         volume->first_write.goes_on = session->goes_on;
         finish(opening, 0);
+    }
+}
+
+static void on_attached(struct vol_opening *opening, int result) {
+    if (result != 0) {
+        finish(opening, result);
+    } else if (opening->session != NULL) {
+        go_on_with(opening);
+    } else {
+        take_over(opening);
     }
 }
 
@@ -230,19 +169,12 @@ static void on_opened(struct cg_mds_call *call, int result) {
     if (opening->session != NULL) {
         volume->first_write.number = opening->session->number;
         volume->first_write.renumbered = opening->session->renumbered || opening->session_lost;
-        go_on_with(opening);
-        return;
-    }
-    volume->first_write.number = call->file.last_opening;
-    result = vol_clone_take(volume, call, opening->error, opening->error_size);
-    if (result < 0) {
-        finish(opening, result);
-    } else if (result == 1) {
-        volume->clone->source->opening = opening;
-        start_call(opening, volume->clone->source, CG_MDS_INFO, on_source);
     } else {
-        take_over(opening);
+        volume->first_write.number = call->file.last_opening;
     }
+    opening->attached = on_attached;
+    volume->engine = &vol_chunks_engine;
+    volume->engine->open(opening, call);
 }
 
 static void propose_id(struct vol_opening *opening) {
@@ -276,9 +208,5 @@ void vol_opening_begin(struct vol_opening *opening) {
 void vol_opening_cancel(struct vol_opening *opening) {
     struct cg_volume *volume = opening->volume;
     cg_mds_call_cancel(&volume->lease.call);
-    if (volume->clone != NULL) {
-        cg_mds_call_cancel(&volume->clone->source->lease.call);
-        cg_mds_call_free(&volume->clone->source->lease.call);
-    }
     fail(opening, -ECANCELED, "%s: the open request was cancelled", volume->path);
 }

@@ -7,79 +7,18 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/random.h>
 
-#include "base/limit.h"
 #include "base/log.h"
 #include "gateway/proto/nameserver2.pb.h"
 #include "volume/abi.h"
 #include "volume/claim.h"
-#include "volume/client.h"
 #include "volume/interrupt.h"
-#include "volume/opening.h"
-#include "volume/parents.h"
-#include "volume/session.h"
-#include "volume/volume.h"
+#include "volume/io/io.h"
+#include "volume/lifecycle.h"
+#include "volume/loop/client.h"
+#include "volume/session/session.h"
 
-#define PATH_LENGTH_MAX 1024U
-#define ERROR_LENGTH    512U
-
-static char *normal_path(const char *path) {
-    size_t length = path != NULL ? strlen(path) : 0;
-    if (length == 0 || length > PATH_LENGTH_MAX || path[length - 1] == '/') {
-        return NULL;
-    }
-    char *out = malloc(length + 2);
-    if (out != NULL) {
-        snprintf(out, length + 2, "%s%s", path[0] == '/' ? "" : "/", path);
-    }
-    return out;
-}
-
-int vol_create(struct cg_client *client, const struct cg_volume_options *options,
-               struct cg_volume **out) {
-    struct cg_volume *volume = calloc(1, sizeof(*volume));
-    if (volume == NULL) {
-        return -ENOMEM;
-    }
-    volume->client = client;
-    volume->reactor = client->reactor;
-    volume->flags = options->flags;
-    volume->reads_only = (options->flags & CG_OPEN_ON_WRITE) != 0;
-    volume->exclusive = (options->flags & ~(uint32_t)CG_OPEN_NO_TAKEOVER) == 0;
-    volume->send_epoch = (options->flags & (CG_OPEN_READ_ONLY | CG_OPEN_ON_WRITE)) == 0;
-    volume->io_timeout_ns =
-        (options->io_timeout_ms != 0 ? options->io_timeout_ms : VOL_IO_TIMEOUT_MS) * CG_NS_PER_MS;
-    volume->sending.inflight_max = cg_limit(options->inflight_max, VOL_INFLIGHT_DEFAULT, 1);
-    volume->path = normal_path(options->path);
-    vol_events_init(volume, options);
-    cg_list_init(&volume->node);
-    cg_list_init(&volume->sending.unsettled);
-    cg_list_init(&volume->sending.free);
-    cg_list_init(&volume->sending.queue);
-    cg_list_init(&volume->sending.paused);
-    cg_list_init(&volume->sending.unsure);
-    cg_list_init(&volume->snapshots.waiting);
-    cg_list_init(&volume->first_write.waiting);
-    vol_throttle_init(volume);
-    cg_list_init(&volume->shared.calls);
-    vol_ancestry_init(volume);
-    cg_range_lock_init(&volume->merging.ranges);
-    for (unsigned i = 0; i < VOL_COPYSET_BUCKETS; i++) {
-        cg_list_init(&volume->copysets[i]);
-    }
-    volume->sending.next_sequence = 1;
-    bool random = getrandom(&volume->sending.client_id, sizeof(volume->sending.client_id), 0) ==
-                  (ssize_t)sizeof(volume->sending.client_id);
-    volume->sending.client_id |= 1; // never 0, which reads as absent
-    volume->random = (uint32_t)(volume->sending.client_id >> 32);
-    if (volume->path == NULL || !random || vol_requests_create(volume) != 0) {
-        vol_free(volume);
-        return -ENOMEM;
-    }
-    *out = volume;
-    return 0;
-}
+#define ERROR_LENGTH 512U
 
 // Takes options of this version or an earlier one; what that did not have is zero.
 static int take_options(const struct cg_volume_options *given, struct cg_volume_options *options,
@@ -101,9 +40,9 @@ static int check_options(const struct cg_client *client, const struct cg_volume_
     size_t length = path != NULL ? strlen(path) : 0;
     if (options->on_event != NULL && client->mode != CG_CLIENT_FOREIGN_LOOP) {
         snprintf(error, size, "on_event requires a client in CG_CLIENT_FOREIGN_LOOP mode");
-    } else if (length == 0 || length > PATH_LENGTH_MAX || path[length - 1] == '/') {
+    } else if (length == 0 || length > CG_MDS_PATH_MAX || path[length - 1] == '/') {
         snprintf(error, size, "a volume name must have 1 to %u bytes and must not end in /",
-                 PATH_LENGTH_MAX);
+                 CG_MDS_PATH_MAX);
     } else if (options->inflight_max > VOL_INFLIGHT_MAX) {
         snprintf(error, size, "inflight_max is %u, but the maximum is %u", options->inflight_max,
                  VOL_INFLIGHT_MAX);

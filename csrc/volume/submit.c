@@ -4,9 +4,10 @@
 #include <errno.h>
 #include <stddef.h>
 
-#include "volume/client.h"
 #include "volume/interrupt.h"
-#include "volume/volume.h"
+#include "volume/io/io.h"
+#include "volume/lifecycle.h"
+#include "volume/loop/client.h"
 
 // Takes the line over and begins its IO in the order of submission.
 static void take_submitted(struct cg_task *task) {
@@ -75,10 +76,12 @@ static int read_directly(struct cg_volume *volume, void *data, uint64_t length, 
     if (atomic_load_explicit(&volume->throttle.reads_limited, memory_order_relaxed)) {
         return -EAGAIN; // the limiter belongs to the reactor's thread
     }
+    if (volume->engine->read_now == NULL) {
+        return -EAGAIN;
+    }
     uint64_t began_ns = cg_now_ns();
-    int result = vol_local_read(volume, data, length, offset, may_wait);
+    int result = volume->engine->read_now(volume, data, length, offset, may_wait);
     if (result == 0) {
-        vol_local_count(volume);
         cg_latency_add_shared(&volume->metrics.direct_reads, cg_now_ns() - began_ns);
         atomic_fetch_add_explicit(&volume->metrics.direct_bytes, length, memory_order_relaxed);
     }
@@ -93,11 +96,6 @@ CG_API int cg_read_now(struct cg_volume *volume, void *data, uint64_t length, ui
 }
 
 // ---- Blocking calls
-
-void cg_blocking_done(struct cg_io *io) {
-    struct cg_waiter *waiter = io->user;
-    cg_waiter_done(vol_io_of(io)->transfer.volume->client, waiter);
-}
 
 static int run(struct cg_volume *volume, struct cg_io *io) {
     struct cg_waiter waiter;

@@ -13,7 +13,7 @@ from support.crc import crc32c_by_bits
 
 crc_ffi, crc = internals(("base/crc32c.h",), ("base/crc32c.c",), ("isal",))
 hist_ffi, hist = internals(("base/histogram.h",), ("base/histogram.c",))
-sign_ffi, sign = internals(("volume/signature.h",), ("volume/signature.c",), ("nettle",))
+sign_ffi, sign = internals(("volume/util/signature.h",), ("volume/util/signature.c",), ("nettle",))
 
 
 def test_crc32c_of_the_standard_vectors() -> None:

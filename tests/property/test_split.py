@@ -7,7 +7,7 @@ from hypothesis import assume, given
 from hypothesis import strategies as st
 from support.cbinding import internals
 
-ffi, lib = internals(("volume/split.h",), ("volume/split.c",))
+ffi, lib = internals(("volume/util/split.h",), ("volume/util/split.c",))
 
 MIB = 1 << 20
 GIB = 1 << 30

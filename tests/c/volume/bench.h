@@ -27,7 +27,7 @@
 #include "base/clock.h"
 #include "copygate.h"
 #include "fake.h"
-#include "volume/client.h"
+#include "volume/loop/client.h"
 
 #define MIB (1U << 20)
 

@@ -10,8 +10,9 @@
 #include <string.h>
 #include <time.h>
 
-#include "volume/client.h"
-#include "volume/volume.h"
+#include "volume/chunks/chunks.h"
+#include "volume/lifecycle.h"
+#include "volume/loop/client.h"
 
 #define BATCH    32U
 #define CHUNK    (16U << 20)
@@ -104,7 +105,7 @@ static struct cg_volume *make_volume(void) {
     volume->seq = 1;
     volume->sending.client_id = UINT64_MAX;
     volume->sending.next_sequence = 1000000;
-    volume->native = true;
+    volume->native = volume->can.write_unaligned = volume->can.zero = true;
     volume->exclusive = true;
     volume->send_epoch = true;
     volume->lease.granted = true;
@@ -119,10 +120,7 @@ static struct cg_volume *make_volume(void) {
     cg_list_init(&volume->sending.paused);
     cg_list_init(&volume->sending.unsure);
     cg_range_lock_init(&volume->merging.ranges);
-    for (unsigned i = 0; i < VOL_COPYSET_BUCKETS; i++) {
-        cg_list_init(&volume->copysets[i]);
-    }
-    if (vol_requests_create(volume) != 0) {
+    if (vol_chunks_init(volume) != 0) {
         abort();
     }
     cg_list_init(&client.servers);

@@ -9,7 +9,7 @@
 #include <cmocka.h>
 
 #include "base/clock.h"
-#include "volume/limiter.h"
+#include "volume/util/limiter.h"
 
 #define MIB   (UINT64_C(1) << 20)
 #define READ  CG_DIRECTION_READ

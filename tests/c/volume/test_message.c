@@ -15,9 +15,9 @@
 
 #include "gateway/proto/chunk.pb.h"
 #include "rpc/chunk_status.h"
-#include "volume/clone.h"
-#include "volume/signature.h"
-#include "volume/volume.h"
+#include "volume/chunks/chunks.h"
+#include "volume/chunks/clone.h"
+#include "volume/util/signature.h"
 
 static struct cg_volume volume;
 static struct vol_copyset copyset = {.pool = 1, .id = 11};

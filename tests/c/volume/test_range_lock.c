@@ -8,7 +8,7 @@
 
 #include <cmocka.h>
 
-#include "volume/range_lock.h"
+#include "volume/util/range_lock.h"
 
 static void shared_ranges_overlap_and_exclusive_ones_do_not(void **state) {
     (void)state;

@@ -10,7 +10,7 @@
 
 #include <cmocka.h>
 
-#include "volume/split.h"
+#include "volume/util/split.h"
 
 static uint64_t random_state = 88172645463325252ULL;
 

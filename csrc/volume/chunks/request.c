@@ -1,0 +1,727 @@
+// SPDX-License-Identifier: BSD-3-Clause
+//
+// One request to a chunkserver, from the first try to its end.
+#include <assert.h>
+#include <errno.h>
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/log.h"
+#include "gateway/proto/chunk.pb.h"
+#include "rpc/chunk_status.h"
+#include "volume/chunks/chunks.h"
+#include "volume/chunks/clone.h"
+#include "volume/chunks/parents.h"
+#include "volume/home.h"
+
+// CurveBS's constants (reference: client rules).
+#define RPC_TIMEOUT_NS     (1 * CG_NS_PER_S)
+#define RPC_TIMEOUT_MAX    3U // doublings: 8 s
+#define RETRY_DELAY_NS     (100 * CG_NS_PER_MS)
+#define REDIRECT_DELAY_NS  (10 * CG_NS_PER_MS)
+#define REDIRECTS_AT_ONCE  3U // of one request; those after them are followed after a pause
+#define DELAY_DOUBLINGS    3U
+#define OVERLOAD_DELAY_NS  (100 * CG_NS_PER_MS)
+#define OVERLOAD_MAX_NS    (8 * CG_NS_PER_S)
+#define OVERLOAD_DOUBLINGS 7U
+// Reads of our own store, which send no data in vain; changes stand in line (line.c).
+#define OVERLOAD_OURS_MAX_NS (400 * CG_NS_PER_MS)
+
+#define CHUNK_SERVICE "curve.chunkserver.ChunkService"
+
+static const struct cg_rpc_method methods[] = {
+    [VOL_READ] = {CHUNK_SERVICE, "ReadChunk"},
+    [VOL_WRITE] = {CHUNK_SERVICE, "WriteChunk"},
+    [VOL_WRITE_ZERO_DATA] = {CHUNK_SERVICE, "WriteChunk"},
+    [VOL_WRITE_ZEROES] = {CHUNK_SERVICE, "WriteZeroesChunk"},
+    [VOL_TRIM] = {CHUNK_SERVICE, "TrimChunk"},
+    [VOL_COMPARE_AND_WRITE] = {CHUNK_SERVICE, "CompareAndWriteChunk"},
+    [VOL_BLOCK_STATUS] = {CHUNK_SERVICE, "GetBlockStatus"},
+    [VOL_ORIGIN] = {CHUNK_SERVICE, "GetBlockStatus"},
+};
+
+// The data of VOL_WRITE_ZERO_DATA, whatever its length.
+static const uint8_t zeros[VOL_REQUEST_CURVEBS];
+
+static const struct cg_rpc_method read_snapshot = {CHUNK_SERVICE, "ReadChunkSnapshot"};
+
+static void on_reply(struct cg_rpc_call *call);
+static void on_timer(struct cg_timer *timer);
+
+struct vol_request *vol_request_get(struct cg_volume *volume) {
+    struct cg_list *node = cg_list_pop_front(&volume->sending.free);
+    return node == NULL ? NULL : CG_CONTAINER_OF(node, struct vol_request, node);
+}
+
+// The part of the transfer's memory from `skip` on, put behind `before` entries already there.
+static int slice_into(struct vol_request *request, uint64_t skip, uint64_t length, int before) {
+    const struct vol_transfer *transfer = request->transfer;
+    int count = vol_iov_slice(transfer->iov, transfer->iovcnt, skip, length, NULL);
+    struct iovec *out = request->iov_heap != NULL ? request->iov_heap : request->iov;
+    if (before + count > VOL_REQUEST_IOV) {
+        struct iovec *heap = malloc((size_t)(before + count) * sizeof(*heap));
+        if (heap == NULL) {
+            return -ENOMEM;
+        }
+        memcpy(heap, out, (size_t)before * sizeof(*heap));
+        free(request->iov_heap);
+        request->iov_heap = heap;
+        out = heap;
+    }
+    vol_iov_slice(transfer->iov, transfer->iovcnt, skip, length, out + before);
+    request->iovcnt = before + count;
+    return 0;
+}
+
+int vol_request_slice(struct vol_request *request, uint64_t skip, uint32_t length) {
+    const struct vol_transfer *transfer = request->transfer;
+    request->iovcnt = 0;
+    request->iov_heap = NULL;
+    switch (transfer->kind) {
+    case VOL_READ:
+    case VOL_WRITE:
+        // The common case: one piece of memory.
+        if (transfer->iovcnt == 1) {
+            request->iov[0] = (struct iovec){(uint8_t *)transfer->iov->iov_base + skip, length};
+            request->iovcnt = 1;
+            return 0;
+        }
+        return slice_into(request, skip, length, 0);
+    case VOL_COMPARE_AND_WRITE: {
+        int error = slice_into(request, skip, length, 0);
+        return error != 0 ? error
+                          : slice_into(request, transfer->length + skip, length, request->iovcnt);
+    }
+    case VOL_WRITE_ZERO_DATA:
+        assert(length <= sizeof(zeros));
+        request->iov[0] = (struct iovec){(void *)(uintptr_t)zeros, length};
+        request->iovcnt = 1;
+        return 0;
+    default:
+        return 0;
+    }
+}
+
+static void finish(struct vol_request *request, int result) {
+    struct cg_volume *volume = request->volume;
+    struct vol_transfer *transfer = request->transfer;
+    struct vol_segment *segment = request->segment;
+    assert(!request->in_flight);
+    if (request->waiting || request->paused || request->in_line) {
+        request->waiting = false;
+        request->paused = false;
+        request->in_line = false;
+        cg_list_remove(&request->node);
+    }
+    cg_timer_disarm(&request->timer);
+    cg_list_remove(&request->unsettled);
+    if (request->iov_heap != NULL) {
+        free(request->iov_heap);
+        request->iov_heap = NULL;
+    }
+    segment->requests--;
+    if (vol_kind_changes(request->kind)) {
+        vol_snapshots_ended(volume, request->sn);
+        if (result != 0 && segment->parents != NULL) {
+            segment->parents->unsure = true; // it may take effect yet
+        }
+    }
+    if (result == 0 && (request->kind == VOL_TRIM || transfer->trims)) {
+        vol_trim_mark(segment, request->segment_offset, request->length);
+    }
+    if (result == 0 && request->hole && request->kind == VOL_READ) {
+        for (int i = 0; i < request->call.receive_iovcnt; i++) {
+            memset(request->call.receive_iov[i].iov_base, 0, request->call.receive_iov[i].iov_len);
+        }
+    }
+    if (result == -EILSEQ) {
+        struct vol_io *io = CG_CONTAINER_OF(transfer, struct vol_io, transfer);
+        vol_io_public(io)->mismatch_offset = request->mismatch;
+    }
+    // First in, first out: the one just used is warm in the cache.
+    cg_list_push_front(&volume->sending.free, &request->node);
+    vol_transfer_request_done(transfer, request, result);
+    if (!cg_list_empty(&volume->sending.queue)) {
+        vol_queue_run(volume);
+    }
+}
+
+static void vol_snapshots_number(struct vol_request *request) {
+    struct cg_volume *volume = request->volume;
+    request->sn = volume->seq;
+    request->newest_snapshot = volume->snapshots.newest;
+}
+
+void vol_request_start(struct vol_request *request) {
+    struct cg_volume *volume = request->volume;
+    request->timeouts = 0;
+    request->overloads = 0;
+    request->called = false;
+    request->redirects = 0;
+    request->failures = 0;
+    request->doubts = 0;
+    request->retry_delay_ns = 0;
+    request->sent_to = NULL;
+    request->refusal.since_ns = 0;
+    request->hole = false;
+    request->runs_length = 0;
+    struct cg_rpc_call *call = &request->call;
+    bool of_snapshot =
+        request->kind == VOL_READ && (request->parent != NULL || volume->snapshots.shown != 0);
+    request->lacks =
+        request->kind == VOL_READ && request->parent == NULL && vol_inherits(request->segment);
+    call->method = of_snapshot ? &read_snapshot : &methods[request->kind];
+    call->send_buffer = NULL;
+    if (request->transfer->buffered && request->kind == VOL_WRITE) {
+        call->send_buffer = ((const struct cg_buffered *)request->transfer->iov)->buffer;
+    }
+    if (request->kind == VOL_READ) {
+        call->receive_iov = request->iov;
+        if (request->iov_heap != NULL) {
+            call->receive_iov = request->iov_heap;
+        }
+        call->receive_iovcnt = request->iovcnt;
+        call->receive_capacity = request->length;
+        call->send_iovcnt = 0;
+        call->send_length = 0;
+    } else {
+        call->receive_iovcnt = 0;
+        call->receive_capacity = 0;
+        call->send_iov = request->iov_heap != NULL ? request->iov_heap : request->iov;
+        call->send_iovcnt = request->iovcnt;
+        call->send_length = request->iovcnt == 0                     ? 0
+                            : request->kind == VOL_COMPARE_AND_WRITE ? 2 * request->length
+                                                                     : request->length;
+    }
+    if (vol_kind_changes(request->kind)) {
+        request->sequence = volume->sending.next_sequence++;
+        vol_snapshots_number(request);
+        vol_parents_changing(request);
+        cg_list_push_back(&volume->sending.unsettled, &request->unsettled);
+        if (request->segment->trim != NULL && request->kind != VOL_TRIM &&
+            !request->transfer->trims) {
+            vol_trim_clear(request->segment, request->segment_offset, request->length);
+        }
+    }
+    vol_request_send(request);
+}
+
+static bool arm(struct vol_request *request, uint64_t at) {
+    request->timer.fire = on_timer;
+    return cg_timer_arm(request->volume->reactor, &request->timer, at) == 0;
+}
+
+bool vol_request_wait(struct vol_request *request) {
+    if (!arm(request, request->transfer->deadline_ns)) {
+        finish(request, -ENOMEM);
+        return false;
+    }
+    return true;
+}
+
+// Waits on a list until somebody wakes it or its IO's deadline passes.
+static bool wait_on(struct vol_request *request, struct cg_list *list) {
+    if (!vol_request_wait(request)) {
+        return false;
+    }
+    cg_list_push_back(list, &request->node);
+    return true;
+}
+
+// The clone has all its data now. The parent may be gone: the volume is asked. What was still
+// missing when it was read may have been written, and trimmed, since.
+static bool is_over(struct vol_request *request) {
+    bool of_parent = request->parent != NULL || request->transfer->only_missing;
+    if (!of_parent || request->volume->ancestry.needed) {
+        return false;
+    }
+    request->transfer->again = request->kind == VOL_READ;
+    request->hole = true;
+    finish(request, 0);
+    return true;
+}
+
+// A writer's change that a chunkserver may still execute. Only a reply or a new epoch settles it,
+// so it is retried even when the shared state is unknown: whoever fences its initiator waits for
+// it.
+static bool must_settle(const struct vol_request *request) {
+    return request->doubts > 0 && vol_kind_changes(request->kind) && request->volume->native &&
+           request->volume->exclusive;
+}
+
+void vol_request_send(struct vol_request *request) {
+    struct cg_volume *volume = request->volume;
+    uint64_t now = cg_reactor_now(volume->reactor);
+    uint64_t deadline = request->transfer->deadline_ns;
+    if (vol_io_error(volume) != 0) {
+        finish(request, vol_io_error(volume));
+        return;
+    }
+    if (now >= deadline) {
+        finish(request, -ETIMEDOUT);
+        return;
+    }
+    if (request->transfer->withdrawn && request->doubts == 0) {
+        finish(request, -ECANCELED);
+        return;
+    }
+    if (request->transfer->view != volume->shared.view && !must_settle(request)) {
+        finish(request, -EAGAIN);
+        return;
+    }
+    if (is_over(request)) {
+        return;
+    }
+    if (request->sent_to != NULL && !vol_may_go_on(volume) && !must_settle(request)) {
+        request->paused = wait_on(request, &volume->sending.paused);
+        return;
+    }
+    if (vol_line_join(request)) {
+        return;
+    }
+    struct vol_server *server = vol_copyset_leader(request->copyset);
+    if (server == NULL) {
+        request->waiting = wait_on(request, &request->copyset->waiting);
+        if (request->waiting) {
+            vol_copyset_find_leader(request->copyset, NULL);
+        }
+        return;
+    }
+    uint8_t message[VOL_MESSAGE_MAX];
+    struct cg_rpc_call *call = &request->call;
+    // A lazy restore has one server, which may be slow. Early retries only lengthen its queue.
+    bool longest = server->source || request->timeouts >= RPC_TIMEOUT_MAX;
+    uint64_t timeout = RPC_TIMEOUT_NS << (longest ? RPC_TIMEOUT_MAX : request->timeouts);
+    call->request = message;
+    call->request_length = vol_request_encode(request, message);
+    call->timeout_ns = timeout < deadline - now ? timeout : deadline - now;
+    cg_count(&volume->metrics.requests, 1);
+    if (request->sent_to != NULL) {
+        cg_count(&volume->metrics.retries, 1);
+    }
+    request->sent_to = server;
+    request->doubts++;
+    request->in_flight = true;
+    request->copyset->outstanding++;
+    vol_server_sent(server, request);
+    vol_local_sending(request);
+    vol_access_present(volume, server);
+    cg_channel_call(server->channel, call);
+}
+
+static void retry_after(struct vol_request *request, uint64_t delay_ns) {
+    uint64_t at = cg_reactor_now(request->volume->reactor) + delay_ns;
+    uint64_t deadline = request->transfer->deadline_ns;
+    if (!arm(request, at < deadline ? at : deadline)) {
+        finish(request, -ENOMEM);
+    }
+}
+
+static void on_timer(struct cg_timer *timer) {
+    struct vol_request *request = CG_CONTAINER_OF(timer, struct vol_request, timer);
+    if (request->waiting || request->paused || request->in_line) {
+        finish(request, -ETIMEDOUT);
+    } else {
+        vol_request_send(request);
+    }
+}
+
+// Growing from the first to the longest with each time that something has happened before.
+static uint64_t growing_delay(uint64_t first, uint32_t times) {
+    uint64_t delay = first << (times < DELAY_DOUBLINGS ? times : DELAY_DOUBLINGS);
+    return delay < RETRY_DELAY_NS ? delay : RETRY_DELAY_NS;
+}
+
+// The pause before the same leader is asked again that gave no answer. Our own may have become the
+// leader anew; libcurve's is constant.
+static uint64_t failure_delay(struct vol_request *request) {
+    return request->volume->native ? growing_delay(REDIRECT_DELAY_NS, request->failures++)
+                                   : RETRY_DELAY_NS;
+}
+
+// The leader did not do: find out who leads now. If it is another one, it is asked at once.
+static void reroute(struct vol_request *request, uint64_t delay_if_same_ns) {
+    struct vol_copyset *copyset = request->copyset;
+    struct vol_server *leader = vol_copyset_leader(copyset);
+    if (leader != NULL && leader != request->sent_to) {
+        vol_request_send(request); // another request has found it out already
+        return;
+    }
+    request->retry_delay_ns = delay_if_same_ns;
+    request->waiting = wait_on(request, &copyset->waiting);
+    if (request->waiting) {
+        vol_copyset_find_leader(copyset, request->sent_to);
+    }
+}
+
+void vol_request_routed(struct vol_request *request) {
+    assert(request->waiting);
+    request->waiting = false;
+    cg_list_remove(&request->node);
+    cg_timer_disarm(&request->timer);
+    if (vol_copyset_leader(request->copyset) == request->sent_to && request->sent_to != NULL) {
+        retry_after(request, request->retry_delay_ns);
+    } else {
+        vol_request_send(request);
+    }
+}
+
+void vol_request_move(struct vol_request *request) {
+    assert(request->in_flight && !request->moving);
+    request->moving = true;
+    cg_channel_cancel(request->sent_to->channel, &request->call);
+    request->moving = false;
+    vol_local_failed(request);
+    vol_request_send(request);
+}
+
+// It is led by another one: by the one that the answer names, or as another request has found out.
+static void follow(struct vol_request *request, const struct vol_reply *reply) {
+    struct vol_copyset *copyset = request->copyset;
+    cg_count(&request->volume->metrics.redirects, 1);
+    bool at_once = request->redirects < REDIRECTS_AT_ONCE;
+    uint64_t delay =
+        growing_delay(REDIRECT_DELAY_NS, at_once ? 0 : request->redirects - REDIRECTS_AT_ONCE);
+    request->redirects++;
+    const struct vol_server *leader = vol_copyset_leader(copyset);
+    if ((leader == NULL || leader == request->sent_to) &&
+        !vol_copyset_take_hint(copyset, request->sent_to, reply->redirect,
+                               reply->redirect_length)) {
+        reroute(request, delay);
+    } else if (at_once) {
+        vol_request_send(request);
+    } else {
+        retry_after(request, delay); // they send each other's away
+    }
+}
+
+void vol_requests_resume(struct cg_volume *volume) {
+    struct cg_list ready;
+    cg_list_init(&ready);
+    cg_list_splice_back(&ready, &volume->sending.paused);
+    while (!cg_list_empty(&ready)) {
+        struct vol_request *request = CG_CONTAINER_OF(ready.next, struct vol_request, node);
+        cg_list_remove(&request->node);
+        cg_timer_disarm(&request->timer);
+        request->paused = false;
+        vol_request_send(request);
+    }
+}
+
+void vol_requests_fail_waiting(struct cg_volume *volume, int error) {
+    for (uint32_t i = 0; i < volume->sending.inflight_max; i++) {
+        struct vol_request *request = &volume->sending.requests[i];
+        if ((request->waiting || request->in_line) && (error != -EAGAIN || !must_settle(request))) {
+            finish(request, error);
+        }
+    }
+}
+
+void vol_requests_fail_leaderless(struct vol_copyset *copyset, int error) {
+    struct cg_list failing; // completions may add new requests
+    cg_list_init(&failing);
+    cg_list_splice_back(&failing, &copyset->waiting);
+    while (!cg_list_empty(&failing)) {
+        finish(CG_CONTAINER_OF(failing.next, struct vol_request, node), error);
+    }
+}
+
+void vol_requests_cancel(struct cg_volume *volume) {
+    assert(vol_io_error(volume) != 0);
+    for (uint32_t i = 0; i < volume->sending.inflight_max; i++) {
+        struct vol_request *request = &volume->sending.requests[i];
+        if (request->in_flight) {
+            cg_channel_cancel(request->sent_to->channel, &request->call);
+        }
+    }
+}
+
+uint64_t vol_scatter(struct cg_volume *volume, uint64_t pause_ns) {
+    volume->random = volume->random * 1664525U + 1013904223U;
+    return pause_ns - pause_ns / 10 + (uint64_t)(volume->random >> 8) % (pause_ns / 5);
+}
+
+static void on_overload(struct vol_request *request) {
+    struct cg_volume *volume = request->volume;
+    cg_count(&volume->metrics.overloads, 1);
+    request->doubts--; // this try was refused before it was logged
+    if (request->transfer->withdrawn && request->doubts == 0) {
+        finish(request, -ECANCELED);
+        return;
+    }
+    if (vol_line_refused(request)) {
+        return;
+    }
+    uint32_t doublings =
+        request->overloads < OVERLOAD_DOUBLINGS ? request->overloads : OVERLOAD_DOUBLINGS;
+    request->overloads++;
+    uint64_t delay = OVERLOAD_DELAY_NS << doublings;
+    uint64_t longest = volume->native ? OVERLOAD_OURS_MAX_NS : OVERLOAD_MAX_NS;
+    retry_after(request, vol_scatter(volume, delay < longest ? delay : longest));
+}
+
+// The chunk that the metadata server names for this place is another one's.
+static void on_other_volume(struct vol_request *request) {
+    const struct cg_volume *volume = request->volume;
+    cg_log(
+        CG_LOG_ERROR,
+        "%s (volume %" PRIu64 "): the metadata server maps chunk %" PRIu64 " to offset %" PRIu64
+        ", but the chunkserver %s has it for another volume or offset; see that chunkserver's log",
+        volume->path, volume->file_id, request->chunk_id, vol_request_chunk_start(request),
+        request->sent_to->address);
+    finish(request, -EIO);
+}
+
+static void refuse(struct vol_request *request, uint32_t status, int error) {
+    cg_log(CG_LOG_ERROR,
+           "%s: chunk %" PRIu64 " at offset %u, %u bytes: the chunkserver %s returned status %u",
+           request->volume->path, request->chunk_id, request->chunk_offset, request->length,
+           request->sent_to->address, status);
+    finish(request, error);
+}
+
+// The rest of what was read is a parent's.
+static void read_missing(struct vol_request *request) {
+    int error = vol_parents_read_missing(request);
+    if (error == -EPROTO) {
+        cg_log(CG_LOG_ERROR,
+               "%s is a clone, but the chunkserver %s does not report missing blocks: check "
+               "whether it runs an old version",
+               request->volume->path, request->sent_to->address);
+        error = -EIO;
+    }
+    finish(request, error);
+}
+
+static void on_missing_chunk(struct vol_request *request) {
+    if (request->lacks) {
+        request->hole = true;
+        read_missing(request);
+        return;
+    }
+    if (request->kind == VOL_WRITE || request->kind == VOL_WRITE_ZERO_DATA ||
+        request->kind == VOL_COMPARE_AND_WRITE || vol_clone_names_source(request)) {
+        refuse(request, CG_STATUS(CHUNK_NOTEXIST), -EIO);
+        return;
+    }
+    if (!request->volume->send_epoch && !vol_lease_holds(request->volume)) {
+        // Never written, or the volume was deleted: a reader learns that with the lease only.
+        request->paused = wait_on(request, &request->volume->sending.paused);
+        return;
+    }
+    request->hole = true; // never written: zeros
+    finish(request, 0);
+}
+
+static void on_success(struct vol_request *request) {
+    if (request->kind == VOL_READ && request->call.received_length != request->length) {
+        cg_log(CG_LOG_ERROR, "%s: %s sent %u bytes of %u", request->volume->path,
+               request->sent_to->address, request->call.received_length, request->length);
+        finish(request, -EIO);
+        return;
+    }
+    if (request->volume->snapshots.shown != 0 && !vol_lease_holds(request->volume)) {
+        // The snapshot may have been deleted before it was read.
+        request->paused = wait_on(request, &request->volume->sending.paused);
+        return;
+    }
+    vol_local_answered(request);
+    if (request->lacks) {
+        read_missing(request);
+    } else {
+        finish(request, 0);
+    }
+}
+
+// It was too late for a snapshot: the chunk was written with a higher number, or the snapshot read.
+static void on_backward(struct vol_request *request, uint64_t number) {
+    struct cg_volume *volume = request->volume;
+    if (number > volume->seq) {
+        vol_snapshots_learn(volume,
+                            &(struct cg_mds_file){.seq = number, .newest_snapshot = number - 1});
+    }
+    if (request->sn == volume->seq) {
+        vol_session_refresh_now(volume);
+        retry_after(request, RETRY_DELAY_NS);
+        return;
+    }
+    vol_snapshots_ended(volume, request->sn);
+    vol_snapshots_number(request);
+    vol_request_send(request);
+}
+
+static void on_old_epoch(struct vol_request *request) {
+    struct cg_volume *volume = request->volume;
+    if (request->transfer->only_missing && !volume->send_epoch) {
+        vol_session_refresh_now(volume); // somebody has begun to write the volume: so he may
+        retry_after(request, RETRY_DELAY_NS);
+        return;
+    }
+    vol_fence(volume, -ESTALE, "another client has taken it over");
+    finish(request, volume->fenced);
+}
+
+static void on_status(struct vol_request *request, const struct vol_reply *reply) {
+    struct cg_volume *volume = request->volume;
+    uint32_t status = reply->status;
+    if (request->parent != NULL && !vol_parents_stay(volume)) {
+        // The parent may have been deleted before it was read.
+        request->paused = wait_on(request, &volume->sending.paused);
+        return;
+    }
+    if (is_over(request)) {
+        return;
+    }
+    switch (status) {
+    case CG_STATUS(SUCCESS):
+        on_success(request);
+        return;
+    case CG_STATUS(REDIRECTED):
+        follow(request, reply);
+        return;
+    case CG_STATUS(CHUNK_NOTEXIST):
+        on_missing_chunk(request);
+        return;
+    case CG_STATUS(OVERLOAD):
+        on_overload(request);
+        return;
+    case CG_STATUS(BACKWARD):
+        on_backward(request, reply->volume_sn);
+        return;
+    case CG_STATUS(EPOCH_TOO_OLD):
+        on_old_epoch(request);
+        return;
+    case CG_STATUS(NOSPACE):
+        finish(request, -ENOSPC);
+        return;
+    case CG_STATUS(MISCOMPARE):
+        finish(request, -EILSEQ);
+        return;
+    case CG_STATUS(CRC_FAIL):
+        refuse(request, status, -EBADMSG);
+        return;
+    case CG_STATUS(OTHER_VOLUME):
+        on_other_volume(request);
+        return;
+    case CG_STATUS(COPYSET_NOTEXIST):
+        vol_copyset_fetch_peers(request->copyset); // it has moved
+        reroute(request, RETRY_DELAY_NS);
+        return;
+    case CG_STATUS(FAILURE_UNKNOWN):
+        retry_after(request, RETRY_DELAY_NS);
+        return;
+    case CG_STATUS(DISK_FAIL):
+        if (volume->native && request->copyset->peer_count > 1) {
+            reroute(request, failure_delay(request)); // the others choose another leader
+            return;
+        }
+        refuse(request, status, -EIO);
+        return;
+    default:
+        // INVALID_REQUEST, CHUNK_EXIST; SETTLED, which cannot be for one that we wait for.
+        refuse(request, status, -EIO);
+        return;
+    }
+}
+
+static void on_refused(struct vol_request *request) {
+    if (vol_access_refused(request->volume, request->sent_to, &request->refusal,
+                           request->call.error_text)) {
+        finish(request, -EACCES);
+    } else {
+        // The server refuses before it checks whether it still leads.
+        reroute(request, RETRY_DELAY_NS);
+    }
+}
+
+// No answer to be understood came.
+static void on_failure(struct vol_request *request, int status) {
+    struct cg_volume *volume = request->volume;
+    if (status == -ECANCELED) {
+        finish(request, vol_io_error(volume) != 0 ? vol_io_error(volume) : -ESHUTDOWN);
+        return;
+    }
+    if (status == -EMSGSIZE) {
+        refuse(request, 0, -EIO); // more data than was asked for
+        return;
+    }
+    vol_local_failed(request);
+    // If there are other replicas, the search for a leader shows whether they refuse TLS too.
+    if (cg_is_refusal(&request->call) ||
+        (cg_is_tls_failure(&request->call) && request->copyset->peer_count == 1)) {
+        on_refused(request);
+        return;
+    }
+    if (status == -ETIMEDOUT) {
+        cg_count(&volume->metrics.timeouts, 1);
+        request->timeouts++;
+    }
+    if (vol_server_is_loss(status) ||
+        (status == -ETIMEDOUT && vol_server_timed_out(request->sent_to, request->sent_ns))) {
+        vol_server_lost(request->sent_to);
+    }
+    reroute(request, failure_delay(request));
+}
+
+// Only the leader answers so.
+static bool is_leaders(uint32_t status) {
+    return status == CG_STATUS(SUCCESS) || status == CG_STATUS(CHUNK_NOTEXIST) ||
+           status == CG_STATUS(MISCOMPARE);
+}
+
+static void on_reply(struct cg_rpc_call *call) {
+    struct vol_request *request = CG_CONTAINER_OF(call, struct vol_request, call);
+    request->in_flight = false;
+    request->copyset->outstanding--;
+    cg_list_remove(&request->node);
+    if (request->moving) {
+        return;
+    }
+    struct vol_reply reply;
+    int status = call->status;
+    if (status == 0 || status == -EREMOTEIO) {
+        vol_server_heard(request->sent_to);
+    }
+    vol_server_track_refusal(request->sent_to, call, false);
+    if (status == 0) {
+        request->refusal.since_ns = 0;
+        status = vol_reply_decode(call->reply, call->reply_length, &reply);
+    }
+    if (status != 0) {
+        on_failure(request, status);
+        return;
+    }
+    if (is_leaders(reply.status)) {
+        vol_copyset_confirm(request->copyset, request->sent_to);
+    }
+    request->mismatch = reply.mismatch;
+    request->runs = reply.runs;
+    request->runs_length = reply.runs_length;
+    if (reply.served_requests != 0) {
+        atomic_store_explicit(&request->volume->metrics.served_requests, reply.served_requests,
+                              memory_order_relaxed);
+    }
+    if (vol_kind_changes(request->kind) && is_leaders(reply.status)) {
+        vol_line_advance(request->copyset);
+    }
+    on_status(request, &reply);
+}
+
+int vol_requests_create(struct cg_volume *volume) {
+    volume->sending.requests =
+        calloc(volume->sending.inflight_max, sizeof(*volume->sending.requests));
+    if (volume->sending.requests == NULL) {
+        return -ENOMEM;
+    }
+    for (uint32_t i = 0; i < volume->sending.inflight_max; i++) {
+        struct vol_request *request = &volume->sending.requests[i];
+        request->volume = volume;
+        request->call.done = on_reply;
+        cg_list_init(&request->node);
+        cg_list_init(&request->unsettled);
+        cg_list_init(&request->call.node);
+        cg_list_push_back(&volume->sending.free, &request->node);
+    }
+    return 0;
+}

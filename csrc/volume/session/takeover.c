@@ -1,0 +1,155 @@
+// SPDX-License-Identifier: BSD-3-Clause
+#include "volume/session/takeover.h"
+
+#include <assert.h>
+#include <errno.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "gateway/proto/nameserver2.pb.h"
+#include "volume/loop/client.h"
+#include "volume/session/session.h"
+
+// ---- Ends
+
+void vol_takeover_cancel(struct vol_takeover *takeover) {
+    cg_mds_call_cancel(&takeover->call);
+    cg_mds_call_free(&takeover->call);
+    if (takeover->stop_fencing != NULL) {
+        takeover->stop_fencing(takeover);
+        takeover->stop_fencing = NULL;
+    }
+}
+
+bool vol_takeover_active(const struct vol_takeover *takeover) {
+    return takeover->call.active || takeover->stop_fencing != NULL;
+}
+
+void vol_takeover_finish(struct vol_takeover *takeover, int result) {
+    vol_takeover_cancel(takeover);
+    takeover->ended(takeover, result);
+}
+
+void vol_takeover_fail(struct vol_takeover *takeover, int result, const char *format, ...) {
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(takeover->error, takeover->error_size, format, arguments);
+    va_end(arguments);
+    vol_takeover_finish(takeover, result);
+}
+
+// ---- The metadata server
+
+int vol_mds_failure(const struct cg_volume *volume, const struct cg_mds_call *call, int result,
+                    char *error, size_t error_size) {
+    const char *text = call->last_text;
+    if (result == -EACCES) {
+        snprintf(error, error_size, "%s: access denied: %s%s", volume->path, text,
+                 call->last_error == -EPROTONOSUPPORT
+                     ? "; for CurveBS or a cluster that is not secured, use the identity \"none\""
+                     : "");
+        return result;
+    }
+    if (result != 0) {
+        snprintf(error, error_size,
+                 "%s: no metadata server responds: %s; check that one is running and that mds= is "
+                 "correct",
+                 volume->path, text[0] != '\0' ? text : strerror(-call->last_error));
+        return result;
+    }
+    int number = cg_mds_status_errno(call->status);
+    const char *colon = text[0] != '\0' ? ": " : "";
+    switch (number) {
+    case -ENOENT:
+        snprintf(error, error_size, "there is no volume %s", volume->path);
+        break;
+    case -EACCES:
+        snprintf(error, error_size, "%s: owner \"%s\" is not allowed to open it%s%s", volume->path,
+                 volume->client->mds.owner, colon, text);
+        break;
+    case -EBUSY:
+        snprintf(error, error_size, "%s: the volume is in use", volume->path);
+        break;
+    case -ESTALE:
+        snprintf(error, error_size, "%s: another client has taken it over", volume->path);
+        break;
+    default:
+        snprintf(error, error_size,
+                 "%s: the metadata server refused the request with status %d%s%s", volume->path,
+                 call->status, colon, text);
+        break;
+    }
+    return number;
+}
+
+static void on_raised(struct cg_mds_call *call, int result) {
+    struct vol_takeover *takeover = CG_CONTAINER_OF(call, struct vol_takeover, call);
+    struct cg_volume *volume = takeover->volume;
+    if (result == 0 && call->status == curve_mds_StatusCode_kSessionNotExist) {
+        vol_takeover_fail(takeover, -EAGAIN, "%s: the session has expired", volume->path);
+    } else if (result != 0 || call->status != curve_mds_StatusCode_kOK) {
+        vol_takeover_finish(
+            takeover, vol_mds_failure(volume, call, result, takeover->error, takeover->error_size));
+    } else if (!call->file.present || call->file.epoch == 0 || call->file.id != volume->file_id) {
+        vol_takeover_fail(takeover, -EIO, "%s: the metadata server did not return the new epoch",
+                          volume->path);
+    } else {
+        volume->epoch = call->file.epoch;
+        vol_writers_learn(volume, &call->file);
+        vol_snapshots_learn(volume, &call->file);
+        volume->engine->fence(takeover);
+    }
+}
+
+static void start_call(struct vol_takeover *takeover, enum cg_mds_op op,
+                       void (*done)(struct cg_mds_call *call, int result)) {
+    struct cg_volume *volume = takeover->volume;
+    struct cg_mds_call *call = &takeover->call;
+    cg_mds_call_free(call);
+    call->mds = &volume->client->mds;
+    call->op = op;
+    call->path = volume->path;
+    call->session_id = volume->lease.session;
+    call->numbered = takeover->numbered;
+    call->opening = volume->writers.own;
+    call->has_since = volume->first_write.goes_on;
+    call->since = volume->first_write.since;
+    call->deadline_ns = takeover->deadline_ns;
+    call->done = done;
+    cg_mds_call_start(call);
+}
+
+// The session now has the highest number, so the metadata server would accept any takeover. The
+// reply has the epoch at that moment, which shows whether the writer opened after our position.
+static void on_renumbered(struct cg_mds_call *call, int result) {
+    struct vol_takeover *takeover = CG_CONTAINER_OF(call, struct vol_takeover, call);
+    struct cg_volume *volume = takeover->volume;
+    if (result == 0 && call->status == curve_mds_StatusCode_kSessionNotExist) {
+        vol_takeover_fail(takeover, -EAGAIN, "%s: the session has expired", volume->path);
+    } else if (result != 0 || call->status != curve_mds_StatusCode_kOK) {
+        vol_takeover_finish(
+            takeover, vol_mds_failure(volume, call, result, takeover->error, takeover->error_size));
+    } else if (!call->file.present) {
+        vol_takeover_fail(takeover, -EIO, "%s: the metadata server did not report the epoch",
+                          volume->path);
+    } else if (call->file.epoch > takeover->position) {
+        vol_takeover_fail(takeover, -ESTALE,
+                          "%s: a client that connected later has taken the volume over",
+                          volume->path);
+    } else {
+        volume->first_write.number = call->file.last_opening;
+        volume->first_write.renumbered = false;
+        start_call(takeover, CG_MDS_RAISE_EPOCH, on_raised);
+    }
+}
+
+void vol_takeover_begin(struct vol_takeover *takeover) {
+    assert(!takeover->call.active && takeover->stop_fencing == NULL);
+    assert(takeover->numbered || takeover->position == 0);
+    if (takeover->position != 0) {
+        start_call(takeover, CG_MDS_REFRESH, on_renumbered);
+    } else {
+        start_call(takeover, CG_MDS_RAISE_EPOCH, on_raised);
+    }
+}
