@@ -214,12 +214,16 @@ CG_API void cg_volume_info_sized(const struct cg_volume *volume, struct cg_volum
         .stripe_count = (uint32_t)volume->layout.stripe_count,
         .max_io = volume->max_request,
         .read_only = (volume->flags & CG_OPEN_READ_ONLY) != 0,
-        .native = volume->native,
+        .native = volume->can.zero,
         .suspect = volume->snapshots.suspect,
         .snapshot = volume->snapshots.shown,
     };
     memcpy(info.uuid, volume->uuid, sizeof(info.uuid));
     cg_abi_copy(out, out_size, &info, sizeof(info));
+}
+
+uint64_t cg_volume_grace_ns(const struct cg_volume *volume) {
+    return volume->engine->grace_ns;
 }
 
 static uint64_t value(const _Atomic uint64_t *counter) {

@@ -34,7 +34,7 @@ struct cg_volume_session {
     bool renumbered; // the session was replaced, and the new one has a higher number
 };
 
-// The volume's session. 0; its errno if the volume is fenced; -ENOTSUP on a CurveBS cluster;
+// The volume's session. 0; its errno if the volume is fenced; -ENOTSUP if its engine cannot;
 // -EBUSY: not now, a segment is being given back or the volume is being taken over. No IO may be
 // under way, and none may follow unless cg_volume_stay is called first.
 int cg_volume_session(struct cg_volume *volume, struct cg_volume_session *out);
@@ -72,6 +72,10 @@ int cg_volume_open_again_start(struct cg_client *client, const struct cg_volume_
                                const struct cg_volume_seen *seen, cg_open_done *done, void *user);
 
 // ---- IO that waits
+
+// How much longer than the chunk store the volume's engine may be silent while it recovers from the
+// loss of one server. Add it to every limit that detects an outage; the default IO timeout has it.
+uint64_t cg_volume_grace_ns(const struct cg_volume *volume);
 
 // Any IO of the volume may have to wait for its limits. The reactor's thread.
 bool cg_volume_is_limited(const struct cg_volume *volume);

@@ -174,6 +174,9 @@ static void on_opened(struct cg_mds_call *call, int result) {
     }
     opening->attached = on_attached;
     volume->engine = &vol_chunks_engine;
+    if (volume->io_timeout_ns == 0) {
+        volume->io_timeout_ns = VOL_IO_TIMEOUT_MS * CG_NS_PER_MS + volume->engine->grace_ns;
+    }
     volume->engine->open(opening, call);
 }
 

@@ -27,6 +27,8 @@ struct vol_capabilities {
 };
 
 struct vol_engine {
+    uint64_t grace_ns; // cg_volume_grace_ns
+
     // Sets the capabilities and fills sending.free. `reply` is valid inside the call. Ends with
     // opening->attached, possibly inside the call, unless `close` comes first.
     void (*open)(struct vol_opening *opening, const struct cg_mds_call *reply);

@@ -37,8 +37,7 @@ int vol_create(struct cg_client *client, const struct cg_volume_options *options
     volume->reads_only = (options->flags & CG_OPEN_ON_WRITE) != 0;
     volume->exclusive = (options->flags & ~(uint32_t)CG_OPEN_NO_TAKEOVER) == 0;
     volume->send_epoch = (options->flags & (CG_OPEN_READ_ONLY | CG_OPEN_ON_WRITE)) == 0;
-    volume->io_timeout_ns =
-        (options->io_timeout_ms != 0 ? options->io_timeout_ms : VOL_IO_TIMEOUT_MS) * CG_NS_PER_MS;
+    volume->io_timeout_ns = options->io_timeout_ms * CG_NS_PER_MS; // 0: set with the engine
     volume->sending.inflight_max = cg_limit(options->inflight_max, VOL_INFLIGHT_DEFAULT, 1);
     volume->path = normal_path(options->path);
     vol_events_init(volume, options);
