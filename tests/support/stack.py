@@ -8,6 +8,7 @@
 
 With replicas=3 there are three chunkservers, in zones of their own; `add_chunkserver` starts more.
 With the addresses of etcd there are three metadata servers.
+With a Ceph cluster there is no chunkserver, and `create_volume` links a new image.
 Everything listens on free ports of 127.0.0.1 and on unix sockets. Usable from scripts.
 """
 
@@ -26,6 +27,7 @@ from types import TracebackType
 from typing import Any
 
 from gateway.client.mds import MdsClient
+from support.ceph import POOL, USER, Ceph
 from support.doors import choice
 from support.etcd import Etcd
 from support.libnbd import unix_uri
@@ -59,13 +61,16 @@ class Stack:
         data: Path | None = None,
         replicas: int = 1,
         etcd: Sequence[str] = (),
+        ceph: Ceph | None = None,
     ) -> None:
         self.folder = folder
         self.folder.mkdir(parents=True, exist_ok=True)
         self.replicas = replicas
         # Unix socket paths hold 107 bytes at most, pytest's folders can be longer.
         self.sockets = Path(tempfile.mkdtemp(prefix="cg-", dir="/tmp"))
-        self.env = {**CLEAN_ENV, **(env or {})}
+        self.env = {**(ceph.env if ceph else CLEAN_ENV), **(env or {})}
+        self.ceph = ceph
+        self.images: dict[str, str] = {}
         self.gateways: list[Gateway] = []
         self.mds_ports: list[int] = []
         self.grpc_ports: list[int] = []
@@ -78,7 +83,7 @@ class Stack:
         self.chunkserver_ports: list[int] = []
         self.chunkservers: list[Daemon] = []
         self._chunkserver_options = chunkserver_options
-        for number in range(1, replicas + 1):
+        for number in () if ceph else range(1, replicas + 1):
             name = "chunkserver" if replicas == 1 else f"chunkserver-{number}"
             self._new_chunkserver(name, data or folder / name, ())
 
@@ -185,7 +190,8 @@ class Stack:
         for daemon in self.chunkservers:
             daemon.start()
             wait_until(lambda log=daemon.log: says(log, REGISTERED), "registration")
-        self.wait_for_leaders()
+        if self.chunkservers:
+            self.wait_for_leaders()
         return self
 
     def wait_for_leaders(self) -> None:
@@ -264,7 +270,11 @@ class Stack:
 
     def create_volume(self, name: str, size: str) -> None:
         """Creates a volume; the size as people write it."""
-        self.copygate("volume", "create", name, size)
+        if self.ceph:
+            image = self.images[name] = self.ceph.create_image(size)
+            self.copygate("volume", "link", name, f"rbd:{POOL}/{image}", "--ceph-user", USER)
+        else:
+            self.copygate("volume", "create", name, size)
 
     def gateway_daemon(
         self,

@@ -1,0 +1,166 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""A real Ceph cluster on 127.0.0.1: one monitor, some OSDs and the pool `rbd`.
+
+    with Ceph(folder) as ceph:
+        image = ceph.create_image("1G")
+        ceph.rbd("info", image)
+
+Clients need CEPH_CONF set to `ceph.conf`. Its keyring has the users `admin` and `copygate`.
+"""
+
+import base64
+import itertools
+import os
+import struct
+import uuid
+from pathlib import Path
+
+from support.process import Daemon, free_port, says, tcp_accepts
+from support.tools import CLEAN_ENV, run
+
+POOL = "rbd"
+USER = "copygate"
+OSD_BYTES = 8 << 30
+
+_SETTINGS = """\
+[global]
+fsid = {fsid}
+mon_host = v2:127.0.0.1:{port}
+public_addr = 127.0.0.1
+cluster_addr = 127.0.0.1
+ms_bind_msgr1 = false
+keyring = {folder}/keyring
+run_dir = {folder}
+crash_dir = {folder}
+admin_socket = ""
+log_to_file = false
+osd_pool_default_size = {osds}
+osd_pool_default_pg_autoscale_mode = off
+osd_crush_chooseleaf_type = 0
+
+[mon]
+mon_data = {folder}/mon
+mon_cluster_log_to_file = false
+mon_data_avail_crit = 0
+mon_data_avail_warn = 0
+mon_osd_reporter_subtree_level = osd
+auth_allow_insecure_global_id_reclaim = false
+paxos_propose_interval = 0.1
+
+[osd]
+osd_data = {folder}/osd-$id
+osd_objectstore = {store}
+osd_class_dir = {classes}
+osd_op_queue = wpq
+osd_mclock_skip_benchmark = true
+memstore_device_bytes = {size}
+bluestore_block_size = {size}
+bluestore_cache_autotune = false
+bluestore_cache_size = 134217728
+bluestore_fsck_on_mkfs = false
+"""
+
+
+def _keyring_entry(name, **capabilities):
+    # Key type (AES), creation time in seconds and nanoseconds, length, secret.
+    key = base64.b64encode(struct.pack("<HIIH", 1, 0, 0, 16) + os.urandom(16)).decode()
+    lines = [f'caps {service} = "{granted}"' for service, granted in capabilities.items()]
+    return "\n".join([f"[{name}]", f"key = {key}", *lines, ""])
+
+
+class Ceph:
+    """`mon` and `osds[i]` are Daemons. Only a `durable` OSD keeps its data when it is killed."""
+
+    def __init__(self, folder, osds=1, durable=False):
+        self.folder = Path(folder).resolve()
+        self.conf = self.folder / "ceph.conf"
+        self.fsid = str(uuid.uuid4())
+        self.env = {**CLEAN_ENV, "CEPH_CONF": str(self.conf), "CEPH_ARGS": ""}
+        self._durable = durable
+        self._port = free_port()
+        self._image_numbers = itertools.count(1)
+        self.mon = self._daemon("mon", "a", lambda _log: tcp_accepts(self._port))
+        self.osds = [
+            self._daemon("osd", str(number), lambda log: says(log, "booting -> active"))
+            for number in range(osds)
+        ]
+
+    def _daemon(self, kind, name, ready):
+        log = self.folder / f"{kind}-{name}.log"
+        argv = [f"ceph-{kind}", "-d", "-i", name]
+        return Daemon(f"{kind}.{name}", argv, log, lambda: ready(log), env=self.env)
+
+    def _run(self, *argv, **kwargs):
+        return run(*argv, env=self.env, **kwargs).stdout
+
+    def rbd(self, *arguments, **kwargs):
+        """Runs `rbd` as the administrator and returns its output."""
+        return self._run("rbd", *arguments, **kwargs)
+
+    def ceph(self, *arguments, **kwargs):
+        """Runs `ceph` as the administrator and returns its output."""
+        return self._run("ceph", *arguments, **kwargs)
+
+    def create_image(self, size, *options):
+        """Creates an image in POOL and returns its new name. A size without a unit is in bytes."""
+        name = f"image{next(self._image_numbers)}"
+        size = f"{size}B" if str(size).isdigit() else size.removesuffix("iB")
+        self.rbd("create", "--size", size, *options, name)
+        return name
+
+    def _configure(self):
+        self.folder.mkdir(parents=True, exist_ok=True)
+        self.conf.write_text(
+            _SETTINGS.format(
+                fsid=self.fsid,
+                port=self._port,
+                folder=self.folder,
+                osds=len(self.osds),
+                store="bluestore" if self._durable else "memstore",
+                # The default of Debian 13's build is not where its package puts them.
+                classes=next(Path("/usr/lib").glob("*/rados-classes"), ""),
+                size=OSD_BYTES,
+            )
+        )
+        entries = [
+            _keyring_entry("mon.", mon="allow *"),
+            _keyring_entry("client.admin", mon="allow *", osd="allow *", mgr="allow *"),
+            _keyring_entry(f"client.{USER}", mon="profile rbd", osd=f"profile rbd pool={POOL}"),
+            *(_keyring_entry(osd.name, mon="profile osd", osd="allow *") for osd in self.osds),
+        ]
+        (self.folder / "keyring").write_text("".join(entries))
+
+    def start(self):
+        """Creates the cluster. The pool takes IO afterwards."""
+        self._configure()
+        monmap = self.folder / "monmap"
+        address = f"[v2:127.0.0.1:{self._port}]"
+        self._run("monmaptool", "--create", "--fsid", self.fsid, "--addv", "a", address, monmap)
+        self._run("ceph-mon", "-i", "a", "--mkfs", "--monmap", monmap)
+        self.mon.start()
+        for number, osd in enumerate(self.osds):
+            identity = uuid.uuid4()
+            (self.folder / f"osd-{number}").mkdir()
+            self.ceph("osd", "new", identity, number)
+            self._run("ceph-osd", "-i", number, "--mkfs", "--osd-uuid", identity)
+            osd.launch()
+        for osd in self.osds:
+            osd.wait_ready()
+        self.ceph("osd", "pool", "create", POOL, 8)
+        self.rbd("pool", "init", POOL)
+        return self
+
+    def stop(self):
+        """Kills the daemons."""
+        for daemon in (*self.osds, self.mon):
+            daemon.kill()
+
+    def __enter__(self):
+        try:
+            return self.start()
+        except BaseException:
+            self.stop()
+            raise
+
+    def __exit__(self, *_):
+        self.stop()
