@@ -56,6 +56,8 @@ class Volume:
     """As FileInfo.inheritedLimits."""
     unfinished: str = ""
     """The operation that has yet to complete the volume; see gateway.unfinished."""
+    link: ns.RbdLink | None = field(default=None, hash=False)
+    """The Ceph image that holds the data."""
 
     @classmethod
     def of(cls, info: ns.FileInfo) -> Volume:
@@ -86,6 +88,7 @@ class Volume:
             limits=tuple(info.throttleParams.throttleParams),
             inherited_limits=info.inheritedLimits,
             unfinished=operation_of(info),
+            link=info.link if info.HasField("link") else None,
             may_be_torn=info.mayBeTorn,
         )
 

@@ -26,7 +26,7 @@ from gateway.records import Volume, check_range
 from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.transfer.move_result import MoveResult
 from gateway.units import format_size, parse_size
-from gateway.volumes import namespace, space
+from gateway.volumes import links, namespace, space
 from gateway.volumes.names import MARK, volume_path
 from gateway.volumes.namespace import walk
 from gateway.volumes.usage import used_bytes
@@ -44,6 +44,22 @@ class DirectoryInfo:
     owner: str
     type: Literal["folder"]
     created: datetime
+
+
+@dataclass(frozen=True)
+class LinkInfo:
+    """The Ceph RBD image of a linked volume. The link follows the IDs if the image is renamed."""
+
+    image: str
+    """rbd:POOL[/NAMESPACE]/IMAGE[@SNAPSHOT], with the names at the time of linking."""
+    ceph_user: str
+    fsid: str
+    pool_id: int
+    image_id: str
+    snapshot_id: int | None
+    """Set if the volume is a read-only link to a snapshot."""
+    writer: str | None
+    """The Ceph address of the gateway that may write to the image."""
 
 
 @dataclass(frozen=True)
@@ -74,6 +90,8 @@ class VolumeInfo:
     unfinished: str | None = field(default=None, kw_only=True, metadata=OMIT_IF_NONE)
     """The running or interrupted operation that has yet to complete the volume: "import",
     "restore", "lazy restore", "move", "replication" or "clone"."""
+    link: LinkInfo | None = field(default=None, kw_only=True, metadata=OMIT_IF_NONE)
+    """For a linked volume, which has no pool and allocates nothing: its Ceph image."""
 
 
 @dataclass(frozen=True)
@@ -132,6 +150,16 @@ class Volumes:
     def create_directory(self, name: str) -> DirectoryInfo:
         """Creates a directory in an existing directory. Raises ExistsError."""
         return _directory_info(namespace.create_directory(self._session, name), volume_path(name))
+
+    @cancellation.operation
+    def link(self, name: str, image: str, *, ceph_user: str = "admin") -> VolumeInfo:
+        """Creates a volume that serves the Ceph image "rbd:POOL[/NAMESPACE]/IMAGE[@SNAPSHOT]".
+
+        Repeating the call is harmless. Raises ExistsError if the name is taken or the image has
+        another link, and BusyError if another Ceph client uses the image.
+        """
+        path = volume_path(name)
+        return volume_info(links.link(self._session, path, image, ceph_user), path)
 
     def get(self, name: str) -> VolumeInfo:
         """Returns a volume or a snapshot. Raises NotFoundError."""
@@ -405,6 +433,19 @@ def volume_info(volume: Volume, path: str) -> VolumeInfo:
         purging=volume.is_being_purged if volume.original_path else None,
         moving_to=None if volume.is_snapshot else volume.moving_to or None,
         unfinished=volume.unfinished or None,
+        link=None if volume.link is None else _link_info(volume.link),
+    )
+
+
+def _link_info(link: ns.RbdLink) -> LinkInfo:
+    return LinkInfo(
+        image=f"rbd:{link.name}",
+        ceph_user=link.user,
+        fsid=link.fsid,
+        pool_id=link.poolId,
+        image_id=link.imageId,
+        snapshot_id=link.snapshotId if link.HasField("snapshotId") else None,
+        writer=link.writer or None,
     )
 
 

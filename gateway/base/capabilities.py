@@ -37,7 +37,7 @@ class Capability(Flag):
 
     def check(self, request: Any, method: str) -> None:
         """Refuses a request that the server cannot serve."""
-        if not request.DESCRIPTOR.full_name.startswith("curve."):
+        if not request.DESCRIPTOR.full_name.startswith("curve.") or method == "CreateLink":
             self.require(Capability.SERVICES, method)
         elif method in _SNAPSHOT_METHODS:
             self.require(Capability.SNAPSHOTS, method)

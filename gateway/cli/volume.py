@@ -12,6 +12,7 @@ from gateway.api.volumes import DirectoryInfo, VolumeInfo, Volumes, entry_info
 from gateway.base.results import to_json
 from gateway.cli.app import SIZE, VOLUME, App, pairs, pass_app, table, volume_path
 from gateway.cli.limit import summary, volume_limit
+from gateway.cli.link import link
 from gateway.cli.locate import locate
 from gateway.cli.move import move
 from gateway.units import format_size
@@ -59,6 +60,7 @@ def volume() -> None:
 
 
 volume.add_command(volume_limit)
+volume.add_command(link)
 volume.add_command(locate)
 volume.add_command(move)
 

@@ -16,7 +16,7 @@ from gateway.api.security import Initialised, NotReady, PlainAccess, RenewedAuth
 from gateway.api.snapshots import RollbackResult, Schedule, SnapshotDiff, SnapshotInfo, Snapshots
 from gateway.api.users import Enrolment, ScopeEntry, UserInfo, Users
 from gateway.api.volume_file import EndOfVolumeError, VolumeFile
-from gateway.api.volumes import DirectoryInfo, VolumeDetails, VolumeInfo, Volumes
+from gateway.api.volumes import DirectoryInfo, LinkInfo, VolumeDetails, VolumeInfo, Volumes
 from gateway.backup.operations.results import (
     BackupInfo,
     CreatedBackup,
@@ -87,6 +87,7 @@ __all__ = [
     "InvalidArgumentError",
     "Limit",
     "Limits",
+    "LinkInfo",
     "LocalIdentity",
     "LostRange",
     "MoveResult",

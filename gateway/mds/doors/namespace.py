@@ -23,6 +23,8 @@ from gateway.mds.volumes import (
     holes,
     leases,
     limits,
+    linked,
+    links,
     prune,
     recycle,
     rules,
@@ -157,8 +159,13 @@ def _add_snapshots(txn: Transaction, caller: rules.Caller, page: ns.ListDirRespo
 def _increase_file_epoch(
     txn: Transaction, call: Call, request: ns.IncreaseFileEpochRequest
 ) -> ns.IncreaseFileEpochResponse:
-    info = tree.find_open_to_io(txn, request.fileName, call.caller(request)).info
+    found = tree.find_open_to_io(txn, request.fileName, call.caller(request))
+    info = found.info
+    if not request.sessionID:  # libcurve takes a volume over before it opens it
+        linked.refuse_client(found)
     leases.take_over(txn, info, request)
+    if info.HasField("link"):
+        return ns.IncreaseFileEpochResponse(statusCode=ns.kOK, fileInfo=info)
     pool_id = tree.pool_of(txn, info)
     holders, enough = chunkservers.epoch_holders(
         txn, pool_id, call.table.holders(pool_id), call.table.fewest_voters(pool_id)
@@ -326,6 +333,20 @@ def _detach_clone(
     return ns.DetachCloneResponse(statusCode=ns.kOK)
 
 
+def _create_link(
+    txn: Transaction, call: Call, request: ns.CreateLinkRequest
+) -> ns.CreateLinkResponse:
+    info = links.create(txn, call.caller(request), request, call.clock.date_us)
+    return ns.CreateLinkResponse(statusCode=ns.kOK, fileInfo=limits.resolved(txn, info))
+
+
+def _update_link(
+    txn: Transaction, call: Call, request: ns.UpdateLinkRequest
+) -> ns.UpdateLinkResponse:
+    writer = links.update(txn, call.caller(request), request)
+    return ns.UpdateLinkResponse(statusCode=ns.kOK, writer=writer or None)
+
+
 _NAMESPACE: dict[str, Callable[[Transaction, Call, Any], Message]] = {
     "CreateFile": _create_file,
     "DeleteFile": _delete_file,
@@ -354,6 +375,8 @@ _NAMESPACE: dict[str, Callable[[Transaction, Call, Any], Message]] = {
     "CloneFile": _clone_file,
     "RestoreFile": _restore_file,
     "DetachClone": _detach_clone,
+    "CreateLink": _create_link,
+    "UpdateLink": _update_link,
 }
 
 

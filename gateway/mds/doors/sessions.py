@@ -11,6 +11,7 @@ from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import (
     leases,
     limits,
+    linked,
     moving,
     tree,
     unfinished,
@@ -48,6 +49,8 @@ def _process(told: ns.ClientProcess, peer: Peer) -> ns.ClientProcess | None:
 def open_file(txn: Transaction, call: Call, request: ns.OpenFileRequest) -> ns.OpenFileResponse:
     found = tree.find_open_to_reads(txn, request.fileName, call.caller(request))
     unfinished.check_opening(found, request.process)
+    if not request.links:
+        linked.refuse_client(found)
     if found.info.clone and not request.clones:
         raise RefusalError(
             ns.kClientVersionNotMatch,
@@ -88,6 +91,8 @@ def refresh_session(
     txn: Transaction, call: Call, request: ns.ReFreshSessionRequest
 ) -> ns.ReFreshSessionResponse:
     found = tree.find_open_to_reads(txn, request.fileName, call.caller(request))
+    if not request.sessionID:
+        linked.refuse_client(found)
     client = _client(call, request)
     record = leases.refresh(
         txn,

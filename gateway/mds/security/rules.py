@@ -148,6 +148,8 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "DetachClone": _change_file,
         # It makes other processes connect to an address that the caller chooses.
         "RestoreFile": _unscoped(ALL_VOLUMES),
+        "CreateLink": _unscoped(ADMIN),  # it lends the gateways' Ceph keys
+        "UpdateLink": lambda r: _change_file(r) if r.writer or r.released else _io(r, write=False),
         "ChangeOwner": _unscoped(ADMIN),
     },
     "curve.mds.topology.TopologyService": {"GetChunkServerListInCopySets": Rule(READERS)},

@@ -8,6 +8,7 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from gateway.linked import Action
 from gateway.mds.copysets import pool
 from gateway.mds.store import Space, Transaction, add_u64, next_ids
 from gateway.mds.store.refusal import RefusalError
@@ -16,6 +17,7 @@ from gateway.mds.volumes import (
     exported,
     leases,
     limits,
+    linked,
     moving,
     recycle,
     rules,
@@ -176,6 +178,7 @@ def extend(
 ) -> ns.FileInfo:
     """Makes a volume longer; open clients learn it when they refresh their session."""
     found = tree.find_open_to_io(txn, path, caller)
+    linked.refuse(found, Action.RESIZE)
     info = found.info
     if not unfinished.is_owned(info, file_id):
         unfinished.refuse(found)
@@ -233,6 +236,7 @@ def _replace(
     found = tree.find(txn, target.path, caller, expected_id)
     if not expected_id or found.info.fileType != ns.INODE_PAGEFILE:
         raise RefusalError(ns.kFileExists, f"{target.path} already exists")
+    linked.refuse(found, Action.REPLACE)
     if found.info.newestSnapshot:
         raise RefusalError(ns.kFileUnderSnapShot, f"{target.path} has snapshots; delete them first")
     recycle.delete(txn, found, clock)

@@ -21,7 +21,7 @@ def resolved(txn: Transaction, info: ns.FileInfo) -> ns.FileInfo:
     reply.CopyFrom(info)
     reply.inheritedLimits = 0
     applied = {limit.type: limit for limit in info.throttleParams.throttleParams}
-    record = pool.find(txn, info.poolset)
+    record = None if info.HasField("link") else pool.find(txn, info.poolset)
     defaults = record.limits if record is not None else ()
     for default in defaults:
         own = applied.get(default.type)

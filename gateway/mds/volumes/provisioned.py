@@ -17,7 +17,7 @@ STEP = 2000
 
 @dataclass(slots=True)
 class Provisioned:
-    """Totals by pool name. Volumes in the recycle bin do not count."""
+    """Totals by pool name. Linked volumes and those in the recycle bin do not count."""
 
     volumes: Counter[str] = field(default_factory=Counter)
     size_bytes: Counter[str] = field(default_factory=Counter)
@@ -29,6 +29,8 @@ def count_some(txn: Transaction, after: bytes = b"") -> tuple[Provisioned, bytes
     found, last = Provisioned(), None
     for key, value in txn.scan(Space.FILES, after=after, limit=STEP, skip_damaged=True):
         info, last = parse(ns.FileInfo, value), key
+        if info.HasField("link"):
+            continue
         if info.fileType == ns.INODE_PAGEFILE and info.parentId != tree.RECYCLE_BIN_ID:
             name = info.poolset if info.poolset in names else pool.DEFAULT  # as tree.pool_of()
             found.volumes[name] += 1

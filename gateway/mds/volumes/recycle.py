@@ -14,6 +14,7 @@ from gateway.mds.volumes import (
     exported,
     former_exports,
     leases,
+    linked,
     moving,
     parents,
     rules,
@@ -132,6 +133,7 @@ def delete(txn: Transaction, found: tree.Found, clock: leases.Clock) -> None:
     leases.refuse_open(txn, found, clock)
     exported.refuse_exported(txn, found.info)
     parents.refuse_cloned(txn, found.info)
+    linked.refuse_unfenced(found)
     moving.before_deletion(txn, found)
     epochs.raise_epoch(txn, found.info)
     leases.end_all(txn, found.info.id)
@@ -219,4 +221,5 @@ def _purge_some(txn: Transaction, key: bytes, file_key: bytes) -> None:
     former_exports.forget(txn, file_id)
     txn.delete(Space.PURGES, key)
     if info is not None:
+        linked.forget(txn, info)
         tree.remove(txn, info)

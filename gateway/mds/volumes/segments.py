@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
 from gateway.errors import StorageError
+from gateway.linked import Action
 from gateway.mds.copysets import changes, pool
 from gateway.mds.copysets.table import Usable
 from gateway.mds.store import (
@@ -24,6 +25,7 @@ from gateway.mds.volumes import (
     holes,
     layout,
     leases,
+    linked,
     parents,
     reclaim,
     rules,
@@ -119,7 +121,9 @@ def get_or_allocate(
     """The segment at an offset; made if asked for, and if the caller's epoch is not too old.
     ``choose`` says where new ones go. Of a clone, also where the rest of its data may be."""
     find = tree.find_open_to_io if request.allocateIfNotExist else tree.find_open_to_reads
-    info = find(txn, request.fileName, caller).info
+    found = find(txn, request.fileName, caller)
+    linked.refuse(found, Action.LOCATE)
+    info = found.info
     if request.allocateIfNotExist and request.HasField("epoch"):
         epochs.check(txn, info, request.epoch)
     rules.check_segment_offset(request.offset, info.length)
@@ -196,7 +200,9 @@ def _why_none(txn: Transaction, pool_id: int) -> str:
 def deallocate(txn: Transaction, caller: Caller, request: ns.DeAllocateSegmentRequest) -> None:
     """Gives a segment up: its range reads as zeros, its chunks go to the list of those to
     delete, and their ids are never used again."""
-    info = tree.find_open_to_io(txn, request.fileName, caller).info
+    found = tree.find_open_to_io(txn, request.fileName, caller)
+    linked.refuse(found, Action.LOCATE)
+    info = found.info
     if info.newestSnapshot:
         raise RefusalError(
             ns.kFileUnderSnapShot,

@@ -32,7 +32,7 @@ TABLE = {
         GetFileInfo ListDir GetAllocatedSize GetFileSize FindFileMountPoint ListSnapShot GetState
         CheckSnapShotStatus GetSnapShotFileSegment GetOrAllocateSegment ListExports
         GetChunkServerListInCopySets GetTopology PoolLimits GetAttributes""",
-    "admin gateway writer reader": "OpenFile RefreshSession WatchFile CloseFile",
+    "admin gateway writer reader": "OpenFile RefreshSession WatchFile CloseFile UpdateLink",
     "admin gateway writer": """
         CreateFile DeleteFile RecoverFile RenameFile ExtendFile DeAllocateSegment IncreaseFileEpoch
         CreateSnapShot DeleteSnapShot ProtectSnapShot UnprotectSnapShot ScheduleSnapshots CloneFile
@@ -44,7 +44,7 @@ TABLE = {
         ChangeOwner PutExport DeleteExport BeginMove NoteMove CopySnapshot FenceMove FinishMove
         CancelMove Recover ForceCopyset ApplyTopology StartScrub MoveReplica CancelChange
         TransferLeader SetPoolReplicas RetireChunkserver InitAuthority SetPolicy CreateToken
-        RenewAuthority
+        RenewAuthority CreateLink
         ListTokens RevokeToken CreateUser ChangeUser RotateUser DeleteUser SetVolumeLimits""",
     "chunkserver": "RegisterChunkserver Heartbeat ReclaimDone PruneDone ReportInventory",
 }
@@ -189,6 +189,8 @@ async def test_bad_certificate_is_refused_on_both_ports(gated, fault):
         ("client", "CloseFile", {"fileName": "/v", "sessionID": ""}),
         ("client", "CloseFile", {"fileName": "/v", "sessionID": "@127.0.0.1:9000"}),
         ("client", "GetState", {"fileName": "/v", "follow": True}),
+        ("client", "UpdateLink", {"fileName": "/v", "writer": "127.0.0.1:0/1"}),
+        ("client", "UpdateLink", {"fileName": "/v", "released": "127.0.0.1:0/1"}),
     ],
 )
 def test_changing_form_of_a_reading_method_needs_more(role, name, fields):

@@ -1,0 +1,48 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""What other operations have to observe for a volume that is linked to a Ceph RBD image."""
+
+from __future__ import annotations
+
+from gateway.linked import Action, explain
+from gateway.mds.store import Space, Transaction, get_u64
+from gateway.mds.store.refusal import RefusalError
+from gateway.mds.volumes import tree
+from gateway.proto import nameserver2_pb2 as ns
+
+
+def key(link: ns.RbdLink) -> bytes:
+    """The key in Space.LINKS. Renaming the image or its pool does not change it."""
+    snapshot = link.snapshotId if link.HasField("snapshotId") else ""
+    return f"{link.fsid}\0{link.poolId}\0{link.poolNamespace}\0{link.imageId}\0{snapshot}".encode()
+
+
+def refuse(found: tree.Found, action: Action) -> None:
+    """Refuses (kNotSupported) a linked volume."""
+    if found.info.HasField("link"):
+        raise RefusalError(ns.kNotSupported, explain(found.path, found.info.link, action))
+
+
+def refuse_client(found: tree.Found) -> None:
+    """Refuses a linked volume to a client that would look for its data on the chunkservers."""
+    if found.info.HasField("link"):
+        raise RefusalError(
+            ns.kClientVersionNotMatch,
+            f"{found.path} is linked to a Ceph image, which this client cannot use; upgrade the "
+            "client",
+        )
+
+
+def refuse_unfenced(found: tree.Found) -> None:
+    """Refuses to remove the only record of a gateway that can still write to the image."""
+    if writer := found.info.link.writer:
+        raise RefusalError(
+            ns.kFileOccupied,
+            f"the gateway with the Ceph address {writer} has not closed {found.path} and could "
+            f"still write to its image; to fence it, run: copygate volume unlink {found.path}",
+        )
+
+
+def forget(txn: Transaction, info: ns.FileInfo) -> None:
+    """The volume has been purged. Its image may already have a new link."""
+    if info.HasField("link") and get_u64(txn, Space.LINKS, key(info.link)) == info.id:
+        txn.delete(Space.LINKS, key(info.link))

@@ -1,0 +1,118 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Creates and updates volumes whose data is in a Ceph RBD image (decision 68)."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+
+from gateway.mds.store import Space, Transaction, get_u64, u64
+from gateway.mds.store.refusal import RefusalError
+from gateway.mds.volumes import epochs, files, linked, rules, tree
+from gateway.proto import nameserver2_pb2 as ns
+
+SECTOR_SIZE = 512
+BYTES_MAX = {"fsid": 36, "poolNamespace": 127, "imageId": 63, "user": 127, "name": 511}
+"""As in nameserver2.options. The IO core cannot decode a reply with a longer string."""
+_ADDRESS = re.compile(r"(?:([0-9.]+)|\[([0-9a-f]*:[0-9a-f:.]+)\]):([0-9]{1,5})/([1-9][0-9]{0,9})")
+
+
+def create(
+    txn: Transaction, caller: rules.Caller, request: ns.CreateLinkRequest, now_us: int
+) -> ns.FileInfo:
+    """Creates a link, or returns the identical one at the path. Refuses a second link to an image,
+    because two volumes would not fence each other."""
+    link = request.link
+    _check_link(link)
+    if request.length % SECTOR_SIZE:
+        raise RefusalError(
+            ns.kFileLengthNotSupported,
+            f"rbd:{link.name} has {request.length} bytes, which is not a multiple of "
+            f"{SECTOR_SIZE}; extend it with `rbd resize`",
+        )
+    file_id = get_u64(txn, Space.LINKS, linked.key(link))
+    for path, info in tree.by_id(txn, [file_id] if file_id else []).values():
+        if info.fileStatus != ns.kFileDeleting:
+            _check_repetition(path, info, request)
+            tree.check_owner(info, path, caller)
+            return info
+    if request.usedBy:
+        raise RefusalError(
+            ns.kFileOccupied,
+            f"rbd:{link.name} is in use by {request.usedBy[:256]}; stop that client, and check "
+            "with `rbd status` and `rbd lock list`",
+        )
+    new = files.NewFile(request.fileName, ns.INODE_PAGEFILE, request.length)
+    info = files.create(txn, caller, new, now_us)
+    info.link.CopyFrom(link)
+    info.ClearField("poolset")
+    tree.put(txn, info)
+    txn.put(Space.LINKS, linked.key(link), u64(info.id))
+    return info
+
+
+def _check_link(link: ns.RbdLink) -> None:
+    for field, limit in BYTES_MAX.items():
+        value = getattr(link, field)  # bytes if it is not UTF-8
+        if not isinstance(value, str) or not value.isprintable() or len(value.encode()) > limit:
+            raise RefusalError(
+                ns.kParaError, f"the link's {field} must be printable text of at most {limit} bytes"
+            )
+        if not value and field != "poolNamespace":
+            raise RefusalError(ns.kParaError, f"the link's {field} is empty")
+    if not link.HasField("poolId") or link.poolId < 0 or link.HasField("writer"):
+        raise RefusalError(ns.kParaError, "a new link must have a pool ID and no writer")
+
+
+def _check_repetition(path: str, info: ns.FileInfo, request: ns.CreateLinkRequest) -> None:
+    taken = f"rbd:{request.link.name} is already linked as"
+    if old := info.originalFullPathName:
+        raise RefusalError(
+            ns.kFileExists,
+            f"{taken} the deleted volume {old}; recover that volume, or run: "
+            f"copygate volume delete {old} --permanent --id {info.id}",
+        )
+    if path != request.fileName:
+        raise RefusalError(ns.kFileExists, f"{taken} {path}")
+    if info.link.user != request.link.user:
+        raise RefusalError(
+            ns.kFileExists, f"{taken} {path} with the Ceph user {info.link.user}; unlink it first"
+        )
+
+
+def update(txn: Transaction, caller: rules.Caller, request: ns.UpdateLinkRequest) -> str:
+    """Applies a gateway's report. Returns the Ceph address that may write, or ""."""
+    found = tree.find_open_to_io(txn, request.fileName, caller)
+    info, before = found.info, found.info.SerializeToString()
+    if info.id != request.fileId:
+        raise RefusalError(ns.kFileNotExists, f"{found.path} is another volume now")
+    if not info.HasField("link"):
+        raise RefusalError(ns.kNotSupported, f"{found.path} is not a linked volume")
+    if request.HasField("length"):
+        rules.check_extension(0, request.length)
+        info.length = request.length
+    if request.released == info.link.writer:
+        info.link.ClearField("writer")
+    if request.writer:
+        _check_address(request.writer)
+        if info.link.HasField("snapshotId"):
+            raise RefusalError(ns.kNotSupported, f"{found.path} is linked to a read-only snapshot")
+        epochs.check(txn, info, request.epoch, exactly=True)
+        info.link.writer = info.link.writer or request.writer
+    if info.SerializeToString() != before:
+        tree.put(txn, info)
+    return info.link.writer
+
+
+def _check_address(address: str) -> None:
+    """The next writer blocklists the address. Without a nonce, Ceph would block a whole host."""
+    match = _ADDRESS.fullmatch(str(address))
+    try:
+        if match and int(match[3]) < 2**16 and int(match[4]) < 2**32:
+            ipaddress.ip_address(match[1] or match[2])
+            return
+    except ValueError:
+        pass
+    raise RefusalError(
+        ns.kParaError, f"{address[:100]!r} is not a Ceph client address such as 10.0.0.1:0/12345"
+    )
