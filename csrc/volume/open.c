@@ -13,6 +13,7 @@
 #include "volume/chunks/chunks.h"
 #include "volume/lifecycle.h"
 #include "volume/loop/client.h"
+#include "volume/rbd/rbd.h"
 #include "volume/session/session.h"
 
 static void finish(struct vol_opening *opening, int result) {
@@ -67,7 +68,6 @@ static void start_call(struct vol_opening *opening, struct cg_volume *volume, en
 
 // It is as it was, for everybody: nothing is written, and nobody is disturbed.
 static void show_snapshot(struct cg_volume *volume) {
-    volume->snapshots.shown = volume->seq;
     volume->flags = CG_OPEN_READ_ONLY;
     volume->exclusive = false;
     volume->reads_only = false;
@@ -156,7 +156,8 @@ static void on_opened(struct cg_mds_call *call, int result) {
              call->file.stripe_unit, call->file.stripe_count, call->file.block_size);
         return;
     }
-    if (snapshot) {
+    volume->snapshots.shown = snapshot ? volume->seq : 0;
+    if (snapshot || (call->link != NULL && call->link->has_snapshotId)) {
         show_snapshot(volume);
     }
     if (call->op == CG_MDS_OPEN) {
@@ -173,7 +174,7 @@ static void on_opened(struct cg_mds_call *call, int result) {
         volume->first_write.number = call->file.last_opening;
     }
     opening->attached = on_attached;
-    volume->engine = &vol_chunks_engine;
+    volume->engine = call->file.linked ? &vol_rbd_engine : &vol_chunks_engine;
     if (volume->io_timeout_ns == 0) {
         volume->io_timeout_ns = VOL_IO_TIMEOUT_MS * CG_NS_PER_MS + volume->engine->grace_ns;
     }

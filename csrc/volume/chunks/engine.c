@@ -40,8 +40,11 @@ static void chunks_open(struct vol_opening *opening, const struct cg_mds_call *r
         return;
     }
     if (volume->native) {
-        volume->can = (struct vol_capabilities){
-            .read_unaligned = true, .zero = true, .snapshots = true, .hand_over = true};
+        volume->can = (struct vol_capabilities){.read_unaligned = true,
+                                                .zero = true,
+                                                .zero_allocated = true,
+                                                .snapshots = true,
+                                                .hand_over = true};
     }
     vol_ancestry_learn(volume, &reply->file);
     vol_local_open(volume);

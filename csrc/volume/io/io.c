@@ -72,7 +72,8 @@ static int check(const struct cg_volume *volume, const struct cg_io *io) {
         }
         return io->extents != NULL && io->extent_capacity > 0 && io->since > 0 ? 0 : -EINVAL;
     case CG_OP_WRITE_ZEROES:
-        if ((io->flags & CG_IO_FAST_ZERO) != 0 && !volume->can.zero) {
+        if ((io->flags & CG_IO_FAST_ZERO) != 0 &&
+            !((io->flags & CG_IO_NO_HOLE) != 0 ? volume->can.zero_allocated : volume->can.zero)) {
             return -ENOTSUP;
         }
         return 0;

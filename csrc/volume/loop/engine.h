@@ -20,10 +20,11 @@ struct vol_transfer;
 struct vol_capabilities {
     bool read_unaligned;
     bool write_unaligned;
-    bool zero;      // VOL_WRITE_ZEROES and VOL_TRIM
-    bool compare;   // VOL_COMPARE_AND_WRITE within one request
-    bool snapshots; // CG_OP_CHANGES and CG_IO_ONLY_MISSING
-    bool hand_over; // another process can continue the session
+    bool zero;           // VOL_WRITE_ZEROES and VOL_TRIM
+    bool zero_allocated; // CG_IO_NO_HOLE without writing data
+    bool compare;        // VOL_COMPARE_AND_WRITE within one request
+    bool snapshots;      // CG_OP_CHANGES and CG_IO_ONLY_MISSING
+    bool hand_over;      // another process can continue the session
 };
 
 struct vol_engine {

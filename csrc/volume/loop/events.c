@@ -24,7 +24,7 @@ void vol_events_init(struct cg_volume *volume, const struct cg_volume_options *o
 }
 
 void vol_event(struct cg_volume *volume, enum cg_event event) {
-    if (volume->told.on_event != NULL && !volume->closing) {
+    if (volume->told.on_event != NULL && !volume->closing && volume->opening == NULL) {
         volume->told.due |= 1U << event;
         cg_reactor_defer(volume->reactor, &volume->told.work);
     }

@@ -368,6 +368,7 @@ struct cg_volume {
     bool passed_on;   // closing leaves the session as it is
     struct vol_opening *opening;
 
+    struct vol_rbd *rbd;           // of a linked volume
     struct vol_clone *clone;       // NULL: all the volume's data is its own
     struct cg_local_reader *local; // NULL: all reads go by request
     struct vol_metrics metrics;

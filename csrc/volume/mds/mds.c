@@ -396,6 +396,8 @@ void cg_mds_call_free(struct cg_mds_call *call) {
     free(call->clone_source);
     free(call->source_segments);
     free(call->entries);
+    free(call->link);
+    call->link = NULL;
     free(call->ticket);
     call->ticket = NULL;
     call->entries = NULL;

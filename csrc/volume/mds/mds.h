@@ -63,6 +63,7 @@ enum cg_mds_op {
     CG_MDS_PEERS,
     CG_MDS_LIST,
     CG_MDS_SNAPSHOTS,
+    CG_MDS_UPDATE_LINK,
     CG_MDS_STATE_GET,
     CG_MDS_STATE_SET,
     CG_MDS_STATE_AWAIT,
@@ -91,6 +92,15 @@ struct cg_mds_state {
     bool silent_owner; // only the volume's writer is waited for, and has no lease
 };
 
+// UpdateLinkRequest. Zero and NULL are not sent.
+struct cg_mds_link_update {
+    uint64_t file_id;
+    uint64_t length;
+    const char *released;
+    const char *writer;
+    char recorded[CG_MDS_ADDRESS_MAX]; // the answer
+};
+
 struct cg_mds_file {
     uint64_t id;
     uint64_t length;
@@ -114,6 +124,7 @@ struct cg_mds_file {
     uint64_t writers[CG_MDS_WRITERS_MAX]; // FileInfo
     struct cg_rate_limit limits[CG_LIMIT_KINDS];
     bool limits_resolved; // they include the pool's defaults
+    bool linked;          // to a Ceph image
     bool present;
     bool has_uuid;
     uint8_t uuid[16];
@@ -176,6 +187,8 @@ struct cg_mds_call {
     uint32_t copyset_count;
     const char *after;          // LIST: a page behind this name; NULL: from the first one on
     struct cg_mds_state *state; // STATE_*
+
+    struct cg_mds_link_update update; // UPDATE_LINK
     // 0: answered, see `status`; last_text may say what the server has against it. -ETIMEDOUT: see
     // last_error and last_text for what went wrong. -ENOTSUP: STATE_* or WATCH, and the server has
     // no such method. -EACCES: the identity is refused, and last_text says why.
@@ -214,6 +227,7 @@ struct cg_mds_call {
     uint32_t source_segment_count;
     uint8_t *ticket; // OPEN, REFRESH; NULL: none. Released by cg_mds_call_free.
     uint32_t ticket_length;
+    struct _curve_mds_RbdLink *link; // OPEN; NULL: none. Released likewise.
 
     int last_error;
     char last_text[160];

@@ -84,6 +84,7 @@ static int send_open(struct cg_mds_call *call, struct cg_channel *channel, uint6
     cg_mds_describe_process(&m.process);
     m.has_watches = m.watches = !call->never_writes;
     m.has_clones = m.clones = true;
+    m.has_links = m.links = true;
     m.has_onlyWriter = m.onlyWriter = call->only_writer;
     if (call->proposed_id != NULL && call->proposed_id[0] != '\0') {
         m.sessionID = cg_mds_text_field(call->proposed_id);
@@ -270,6 +271,8 @@ int cg_mds_send(struct cg_mds_call *call, struct cg_channel *channel) {
         return send_list(call, channel, date, signature);
     case CG_MDS_SNAPSHOTS:
         return send_snapshots(call, channel, date, signature);
+    case CG_MDS_UPDATE_LINK:
+        return cg_mds_send_link(call, channel, date, signature);
     case CG_MDS_STATE_GET:
     case CG_MDS_STATE_SET:
     case CG_MDS_STATE_AWAIT:
@@ -449,6 +452,7 @@ static void copy_file(struct cg_mds_file *out, const curve_mds_FileInfo *m, bool
     out->writer_count = m->writers_count;
     memcpy(out->writers, m->writers, sizeof(out->writers));
     out->has_uuid = has_uuid;
+    out->linked = m->has_link;
     copy_limits(out, m);
 }
 
@@ -506,6 +510,13 @@ static int decode_open(struct cg_mds_call *call, pb_istream_t *stream) {
     call->status = m.statusCode;
     if (m.has_fileInfo) {
         copy_file(&call->file, &m.fileInfo, uuid.length == sizeof(call->file.uuid));
+    }
+    if (m.fileInfo.has_link) {
+        call->link = malloc(sizeof(*call->link));
+        if (call->link == NULL) {
+            return -ENOMEM;
+        }
+        *call->link = m.fileInfo.link;
     }
     call->has_source_segments = m.has_cloneSourceSegment;
     call->source_segment_size = m.cloneSourceSegment.segmentSize;
@@ -711,6 +722,8 @@ int cg_mds_decode(struct cg_mds_call *call, const uint8_t *bytes, size_t length)
         return decode_list(call, &stream);
     case CG_MDS_SNAPSHOTS:
         return decode_snapshots(call, &stream);
+    case CG_MDS_UPDATE_LINK:
+        return cg_mds_decode_link(call, &stream);
     case CG_MDS_STATE_GET:
     case CG_MDS_STATE_SET:
     case CG_MDS_STATE_AWAIT:

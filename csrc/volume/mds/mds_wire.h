@@ -21,4 +21,9 @@ int cg_mds_send_state(struct cg_mds_call *call, struct cg_channel *channel, uint
                       const char *signature);
 int cg_mds_decode_state(struct cg_mds_call *call, pb_istream_t *stream);
 
+// mds_link_messages.c: the same for UPDATE_LINK.
+int cg_mds_send_link(struct cg_mds_call *call, struct cg_channel *channel, uint64_t date,
+                     const char *signature);
+int cg_mds_decode_link(struct cg_mds_call *call, pb_istream_t *stream);
+
 #endif

@@ -54,6 +54,13 @@ bool cg_range_acquire(struct cg_range_lock *lock, struct cg_range *range, uint64
     return true;
 }
 
+void cg_range_seize(struct cg_range_lock *lock, struct cg_range *range, uint64_t start,
+                    uint64_t end) {
+    assert(start < end && range->state == CG_RANGE_IDLE);
+    *range = (struct cg_range){.start = start, .end = end, .exclusive = true};
+    hold(lock, range);
+}
+
 void cg_range_release(struct cg_range *range) {
     if (range->state != CG_RANGE_IDLE) {
         range->state = CG_RANGE_IDLE;

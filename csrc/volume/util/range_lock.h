@@ -40,6 +40,10 @@ void cg_range_lock_init(struct cg_range_lock *lock);
 bool cg_range_acquire(struct cg_range_lock *lock, struct cg_range *range, uint64_t start,
                       uint64_t end, bool exclusive);
 
+// Holds the range exclusively from now on, beside those who hold parts of it already.
+void cg_range_seize(struct cg_range_lock *lock, struct cg_range *range, uint64_t start,
+                    uint64_t end);
+
 // Gives the range back, or stops waiting for it. Harmless when idle. Call cg_range_granted after.
 void cg_range_release(struct cg_range *range);
 

@@ -1,0 +1,231 @@
+// SPDX-License-Identifier: BSD-3-Clause
+//
+// Opens and closes a linked volume, and follows its image's size and lock.
+#include <stdio.h>
+#include <string.h>
+#include <sys/epoll.h>
+
+#include "base/log.h"
+#include "volume/rbd/rbd.h"
+#include "volume/session/opening.h"
+
+// Ceph marks a silent OSD down after 20 s plus a heartbeat interval, and peering follows.
+#define GRACE_NS  (35 * CG_NS_PER_S)
+#define VERIFY_NS (3 * CG_NS_PER_S)
+// A writer that was frozen or cut off for longer verifies its lock before it submits anything.
+#define TRUST_NS   (15 * CG_NS_PER_S)
+#define CLOSE_NS   (5 * CG_NS_PER_S)
+#define HURRIED_NS (100 * CG_NS_PER_MS)
+#define REPORT_NS  (2 * CG_NS_PER_S)
+
+static int engine_arm(struct vol_rbd *rbd, uint64_t at_ns, void (*fire)(struct cg_timer *timer)) {
+    rbd->timer.fire = fire;
+    return cg_timer_arm(rbd->volume->reactor, &rbd->timer, at_ns);
+}
+
+static uint64_t engine_now(const struct vol_rbd *rbd) {
+    return cg_reactor_now(rbd->volume->reactor);
+}
+
+// ---- Following the image
+
+static void engine_verify(struct cg_timer *timer);
+
+static void engine_on_reported(struct cg_mds_call *call, int result) {
+    if (result == 0) {
+        CG_CONTAINER_OF(call, struct vol_rbd, report)->recorded_size = call->update.length;
+    }
+}
+
+static void engine_learn(struct cg_volume *volume, const struct cg_mds_file *file) {
+    volume->rbd->recorded_size = file->length;
+}
+
+static int engine_run_verify(struct vol_rbd *rbd, struct rbd_job *job) {
+    (void)job;
+    return vol_rbd_verify(&rbd->image, &rbd->size);
+}
+
+static void engine_on_verified(struct vol_rbd *rbd, struct rbd_job *job) {
+    struct cg_volume *volume = rbd->volume;
+    if (job->result == -ESTALE || job->result == -ENOENT) {
+        vol_fence(volume, job->result, job->error);
+        return;
+    }
+    if (job->result == 0) {
+        rbd->outdated = false;
+        rbd->trusted_until_boot_ns = rbd->asked_boot_ns + TRUST_NS;
+        vol_resize(volume, rbd->size);
+    } else {
+        cg_log(CG_LOG_WARNING, "%s: %s", volume->path, job->error);
+    }
+    if (rbd->recorded_size != volume->size && !rbd->report.active) {
+        rbd->report.update = (struct cg_mds_link_update){.length = volume->size};
+        vol_rbd_update(rbd, &rbd->report, engine_now(rbd) + REPORT_NS, engine_on_reported);
+    }
+    bool slow = cg_boottime_ns() - rbd->asked_boot_ns >= VERIFY_NS;
+    if (slow || engine_arm(rbd, engine_now(rbd) + VERIFY_NS, engine_verify) != 0) {
+        engine_verify(&rbd->timer);
+    }
+    vol_transfers_resume(&volume->sending.unsure);
+}
+
+static void engine_verify(struct cg_timer *timer) {
+    struct vol_rbd *rbd = CG_CONTAINER_OF(timer, struct vol_rbd, timer);
+    if (!rbd->verifying.busy && rbd->volume->fenced == 0) {
+        rbd->outdated |= atomic_exchange(&rbd->image.changed, false);
+        rbd->asked_boot_ns = cg_boottime_ns();
+        vol_rbd_run(rbd, &rbd->verifying, engine_run_verify, engine_on_verified);
+    }
+}
+
+// The eventfd is not read: every write to it is an edge.
+static void engine_on_event(struct cg_watch *watch, uint32_t events) {
+    (void)events;
+    struct vol_rbd *rbd = CG_CONTAINER_OF(watch, struct vol_rbd, watch);
+    rbd->references++; // a failed opening frees the volume
+    vol_rbd_reap_jobs(rbd);
+    if (rbd->connected) {
+        vol_rbd_reap_requests(rbd);
+    }
+    if (rbd->connected && !rbd->closing && rbd->image.changed) {
+        engine_verify(&rbd->timer);
+    }
+    vol_rbd_unref(rbd);
+}
+
+static int engine_watch(struct vol_rbd *rbd) {
+    rbd->watch =
+        (struct cg_watch){.fd = rbd->image.event_fd, .events = EPOLLIN, .ready = engine_on_event};
+    return cg_reactor_watch(rbd->volume->reactor, &rbd->watch);
+}
+
+// ---- Opening
+
+static void engine_refuse(struct vol_opening *opening, const char *image, int result,
+                          const char *reason) {
+    snprintf(opening->error, opening->error_size, "%s: rbd:%s: %s", opening->volume->path, image,
+             reason);
+    opening->attached(opening, result);
+}
+
+static int engine_run_connect(struct vol_rbd *rbd, struct rbd_job *job) {
+    int result = vol_rbd_connect(&rbd->image);
+    return result != 0 ? result : engine_run_verify(rbd, job);
+}
+
+static void engine_on_connected(struct vol_rbd *rbd, struct rbd_job *job) {
+    struct vol_opening *opening = rbd->volume->opening;
+    cg_timer_disarm(&rbd->timer);
+    if (job->result != 0) {
+        engine_refuse(opening, rbd->image.link.name, job->result, job->error);
+        return;
+    }
+    rbd->connected = true;
+    rbd->volume->size = rbd->size;
+    engine_on_verified(rbd, job);
+    opening->attached(opening, 0);
+}
+
+static void engine_on_open_deadline(struct cg_timer *timer) {
+    struct vol_rbd *rbd = CG_CONTAINER_OF(timer, struct vol_rbd, timer);
+    engine_refuse(rbd->volume->opening, rbd->image.link.name, -ETIMEDOUT,
+                  "Ceph does not respond; check `ceph status` on this machine");
+}
+
+static void engine_open(struct vol_opening *opening, const struct cg_mds_call *reply) {
+    struct cg_volume *volume = opening->volume;
+    if (reply->link == NULL || (volume->flags & CG_OPEN_SHARED) != 0) {
+        snprintf(opening->error, opening->error_size,
+                 "%s is linked to a Ceph image, so writers cannot share it or hand it over",
+                 volume->path);
+        opening->attached(opening, -ENOTSUP);
+        return;
+    }
+    volume->can =
+        (struct vol_capabilities){.read_unaligned = true, .write_unaligned = true, .zero = true};
+    int result = vol_rbd_create(volume, reply->link);
+    struct vol_rbd *rbd = volume->rbd;
+    result = result != 0 ? result : engine_watch(rbd);
+    result = result != 0 ? result : engine_arm(rbd, opening->deadline_ns, engine_on_open_deadline);
+    if (result != 0) {
+        engine_refuse(opening, reply->link->name, result, strerror(-result));
+        return;
+    }
+    rbd->recorded_size = volume->size;
+    rbd->asked_boot_ns = cg_boottime_ns();
+    vol_rbd_run(rbd, &rbd->verifying, engine_run_connect, engine_on_connected);
+}
+
+// ---- Closing
+
+static void engine_stop(struct vol_rbd *rbd) {
+    cg_timer_disarm(&rbd->timer);
+    cg_reactor_unwatch(&rbd->watch);
+    cg_mds_call_cancel(&rbd->report);
+}
+
+// If Ceph was too slow, the address stays recorded, and the next writer blocklists it.
+static void engine_finish_close(struct cg_timer *timer) {
+    struct vol_rbd *rbd = CG_CONTAINER_OF(timer, struct vol_rbd, timer);
+    engine_stop(rbd);
+    rbd->closed(rbd->volume);
+}
+
+static void engine_on_released(struct cg_mds_call *call, int result) {
+    (void)result;
+    engine_finish_close(&CG_CONTAINER_OF(call, struct vol_rbd, report)->timer);
+}
+
+static int engine_run_disconnect(struct vol_rbd *rbd, struct rbd_job *job) {
+    (void)job;
+    vol_rbd_drain(rbd);
+    return vol_rbd_disconnect(&rbd->image);
+}
+
+static void engine_on_disconnected(struct vol_rbd *rbd, struct rbd_job *job) {
+    if (rbd->claimed && job->result == 0) {
+        rbd->report.update = (struct cg_mds_link_update){.released = rbd->image.address};
+        vol_rbd_update(rbd, &rbd->report, engine_now(rbd) + REPORT_NS, engine_on_released);
+    } else {
+        engine_finish_close(&rbd->timer);
+    }
+}
+
+static void engine_close(struct cg_volume *volume, void (*done)(struct cg_volume *volume)) {
+    struct vol_rbd *rbd = volume->rbd;
+    if (rbd == NULL) {
+        if (done != NULL) {
+            done(volume);
+        }
+        return;
+    }
+    engine_stop(rbd);
+    rbd->closed = done;
+    if (!rbd->closing) {
+        rbd->closing = true;
+        vol_rbd_run(rbd, &rbd->disconnecting, engine_run_disconnect, engine_on_disconnected);
+    }
+    uint64_t deadline_ns = engine_now(rbd) + (volume->end.hurried ? HURRIED_NS : CLOSE_NS);
+    if (done != NULL &&
+        (engine_watch(rbd) != 0 || engine_arm(rbd, deadline_ns, engine_finish_close) != 0)) {
+        engine_finish_close(&rbd->timer);
+    }
+}
+
+static void engine_free(struct cg_volume *volume) {
+    if (volume->rbd != NULL) {
+        vol_rbd_unref(volume->rbd);
+    }
+}
+
+const struct vol_engine vol_rbd_engine = {
+    .grace_ns = GRACE_NS,
+    .open = engine_open,
+    .close = engine_close,
+    .free = engine_free,
+    .submit = vol_rbd_submit,
+    .cancel = vol_rbd_cancel,
+    .fence = vol_rbd_fence,
+    .learn = engine_learn,
+};

@@ -1,0 +1,87 @@
+// SPDX-License-Identifier: BSD-3-Clause
+//
+// The part of the C interface of librados and librbd (Ceph 16 and later) that the engine uses. It
+// is loaded at run time, so neither building nor other engines need Ceph.
+#ifndef CG_VOLUME_RBD_LIBRARY_H
+#define CG_VOLUME_RBD_LIBRARY_H
+
+#include <stdint.h>
+#include <sys/types.h>
+#include <sys/uio.h>
+#include <time.h>
+
+#define RBD_FEATURE_EXCLUSIVE_LOCK (1U << 2)
+#define RBD_FEATURE_JOURNALING     (1U << 6)
+#define RBD_FEATURE_DIRTY_CACHE    (1U << 11)
+#define RBD_LOCK_EXCLUSIVE         0
+#define RBD_NOTIFY_EVENTFD         2
+#define RBD_ZERO_THICK             1
+
+struct rbd_option {
+    char *name;
+    char *value;
+    int source; // 0: the client's configuration; otherwise the pool or the image
+};
+
+struct rbd_trash_entry {
+    char *id;
+    char *name;
+    int source;
+    time_t times[2];
+};
+
+#define CEPH_FUNCTIONS(F)                                                                          \
+    F(int, rados_create, void **, const char *)                                                    \
+    F(int, rados_conf_read_file, void *, const char *)                                             \
+    F(int, rados_conf_parse_env, void *, const char *)                                             \
+    F(int, rados_conf_set, void *, const char *, const char *)                                     \
+    F(int, rados_connect, void *)                                                                  \
+    F(void, rados_shutdown, void *)                                                                \
+    F(int, rados_cluster_fsid, void *, char *, size_t)                                             \
+    F(int, rados_getaddrs, void *, char **)                                                        \
+    F(int, rados_ioctx_create2, void *, int64_t, void **)                                          \
+    F(void, rados_ioctx_set_namespace, void *, const char *)                                       \
+    F(void, rados_ioctx_destroy, void *)                                                           \
+    F(int, rados_blocklist_add, void *, char *, uint32_t)                                          \
+    F(int, rados_wait_for_latest_osdmap, void *)                                                   \
+    F(int, rbd_open_by_id, void *, const char *, void **, const char *)                            \
+    F(int, rbd_close, void *)                                                                      \
+    F(int, rbd_trash_get, void *, const char *, struct rbd_trash_entry *)                          \
+    F(void, rbd_trash_get_cleanup, struct rbd_trash_entry *)                                       \
+    F(int, rbd_snap_set_by_id, void *, uint64_t)                                                   \
+    F(int, rbd_get_size, void *, uint64_t *)                                                       \
+    F(int, rbd_get_features, void *, uint64_t *)                                                   \
+    F(int, rbd_config_image_list, void *, struct rbd_option *, int *)                              \
+    F(void, rbd_config_image_list_cleanup, struct rbd_option *, int)                               \
+    F(int, rbd_set_image_notification, void *, int, int)                                           \
+    F(int, rbd_poll_io_events, void *, void **, int)                                               \
+    F(int, rbd_update_watch, void *, uint64_t *, void (*)(void *), void *)                         \
+    F(int, rbd_update_unwatch, void *, uint64_t)                                                   \
+    F(int, rbd_lock_acquire, void *, int)                                                          \
+    F(int, rbd_lock_get_owners, void *, int *, char **, size_t *)                                  \
+    F(void, rbd_lock_get_owners_cleanup, char **, size_t)                                          \
+    F(int, rbd_lock_release, void *)                                                               \
+    F(int, rbd_lock_break, void *, int, const char *)                                              \
+    F(int, rbd_diff_iterate2, void *, const char *, uint64_t, uint64_t, uint8_t, uint8_t,          \
+      int (*)(uint64_t, size_t, int, void *), void *)                                              \
+    F(int, rbd_aio_create_completion, void *, void (*)(void *, void *), void **)                   \
+    F(int, rbd_aio_read, void *, uint64_t, size_t, char *, void *)                                 \
+    F(int, rbd_aio_writev, void *, const struct iovec *, int, uint64_t, void *)                    \
+    F(int, rbd_aio_write_zeroes, void *, uint64_t, size_t, void *, int, int)                       \
+    F(int, rbd_aio_wait_for_complete, void *)                                                      \
+    F(ssize_t, rbd_aio_get_return_value, void *)                                                   \
+    F(void *, rbd_aio_get_arg, void *)                                                             \
+    F(void, rbd_aio_release, void *)
+
+struct ceph_library {
+#define CEPH_MEMBER(type, name, ...) type (*name)(__VA_ARGS__);
+    CEPH_FUNCTIONS(CEPH_MEMBER)
+#undef CEPH_MEMBER
+};
+
+extern struct ceph_library vol_ceph;
+
+// Fills vol_ceph, once. Returns NULL, or the reason why it cannot. Any thread.
+const char *vol_ceph_load(void);
+
+#endif

@@ -1,0 +1,109 @@
+// SPDX-License-Identifier: BSD-3-Clause
+//
+// The engine for Ceph RBD images (docs/internals/decisions/0068-ceph.md).
+//
+// The reactor's thread submits IO and collects completions. Calls that block are jobs for the
+// volume's worker thread. Nothing in librbd can be cancelled, so the worker may outlive the volume.
+// Jobs and librbd therefore use only memory of struct vol_rbd.
+#ifndef CG_VOLUME_RBD_RBD_H
+#define CG_VOLUME_RBD_RBD_H
+
+#include <pthread.h>
+
+#include "volume/io/io.h"
+#include "volume/rbd/image.h"
+
+extern const struct vol_engine vol_rbd_engine;
+
+struct rbd_job {
+    struct cg_list node;
+    int (*run)(struct vol_rbd *rbd, struct rbd_job *job);   // on the worker
+    void (*done)(struct vol_rbd *rbd, struct rbd_job *job); // on the reactor
+    bool busy;
+    int result;
+    char error[RBD_ERROR_SIZE];
+};
+
+struct rbd_request {
+    struct cg_list node;           // sending.free
+    struct vol_transfer *transfer; // NULL: unused, or given up
+    struct cg_timer timer;
+    struct cg_range range; // held by a change that was given up
+    uint64_t offset;
+    uint32_t length;
+    void *completion;   // librbd's
+    uint8_t *buffer;    // READ: the data; BLOCK_STATUS: a flag for each block
+    struct rbd_job job; // BLOCK_STATUS
+};
+
+struct vol_rbd {
+    atomic_uint references;
+    struct rbd_image image;
+
+    pthread_mutex_t mutex; // for the two lists
+    pthread_cond_t wake;
+    struct cg_list queued; // jobs
+    struct cg_list finished;
+
+    struct cg_volume *volume;
+    struct cg_watch watch;
+    struct cg_timer timer; // the deadline of opening or closing; otherwise the next verification
+    bool connected;
+
+    struct rbd_job verifying;       // also connects
+    uint64_t size;                  // its result
+    uint64_t asked_boot_ns;         // when it began
+    uint64_t trusted_until_boot_ns; // a writer's IO waits from then on
+    bool outdated;                  // the header has changed: all IO waits for the verification
+
+    struct cg_mds_call report; // of the size; finally, of the released address
+    uint64_t recorded_size;    // by the metadata server
+
+    struct vol_takeover *takeover; // NULL: none is in progress
+    struct cg_timer takeover_timer;
+    struct cg_mds_call claim;
+    struct rbd_job fencing;
+    char former[CG_MDS_ADDRESS_MAX]; // the writer to evict
+    bool claimed;                    // the metadata server may have recorded our address
+    bool locked;
+
+    struct rbd_job disconnecting; // the worker's last job
+    bool closing;
+    void (*closed)(struct cg_volume *volume);
+
+    uint32_t request_count;
+    struct rbd_request requests[];
+};
+
+// ---- worker.c
+
+// Sets volume->rbd and starts its worker. 0 or -errno.
+int vol_rbd_create(struct cg_volume *volume, const curve_mds_RbdLink *link);
+void vol_rbd_unref(struct vol_rbd *rbd);
+
+// Queues a job that is not busy.
+void vol_rbd_run(struct vol_rbd *rbd, struct rbd_job *job,
+                 int (*run)(struct vol_rbd *, struct rbd_job *),
+                 void (*done)(struct vol_rbd *, struct rbd_job *));
+
+// Calls `done` of the finished jobs. After `closing` is set, only that of the last job.
+void vol_rbd_reap_jobs(struct vol_rbd *rbd);
+
+// ---- request.c
+
+bool vol_rbd_submit(struct vol_transfer *transfer);
+void vol_rbd_cancel(struct cg_volume *volume, int error, bool sent);
+void vol_rbd_reap_requests(struct vol_rbd *rbd);
+
+// Waits for the requests that were given up. On the worker, after `closing` is set.
+void vol_rbd_drain(struct vol_rbd *rbd);
+
+// ---- fence.c
+
+void vol_rbd_fence(struct vol_takeover *takeover);
+
+// Starts an UpdateLink call whose `update` is filled in.
+void vol_rbd_update(struct vol_rbd *rbd, struct cg_mds_call *call, uint64_t deadline_ns,
+                    void (*done)(struct cg_mds_call *call, int result));
+
+#endif

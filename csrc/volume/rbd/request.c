@@ -1,0 +1,293 @@
+// SPDX-License-Identifier: BSD-3-Clause
+//
+// One piece of a transfer, from its submission to librbd until Ceph has answered.
+#include <assert.h>
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/log.h"
+#include "volume/rbd/rbd.h"
+
+#define ZERO_PIECE   (32U << 20) // the largest object, so that whole ones are deleted
+#define STATUS_PIECE (256U << 20)
+// Block status asks for every object. After this time, the rest of the range counts as data.
+#define STATUS_NS (5 * CG_NS_PER_S)
+
+// ---- Ending
+
+static void request_release(struct rbd_request *request) {
+    if (request->completion != NULL) {
+        vol_ceph.rbd_aio_release(request->completion);
+        request->completion = NULL;
+    }
+    free(request->buffer);
+    request->buffer = NULL;
+}
+
+static void request_recycle(struct cg_volume *volume, struct rbd_request *request) {
+    request->transfer = NULL;
+    cg_timer_disarm(&request->timer);
+    request_release(request);
+    cg_range_release(&request->range);
+    cg_list_push_front(&volume->sending.free, &request->node);
+}
+
+static void request_finish(struct vol_rbd *rbd, struct rbd_request *request, int result) {
+    struct cg_volume *volume = rbd->volume;
+    struct vol_transfer *transfer = request->transfer;
+    request_recycle(volume, request);
+    if (result == -ESTALE) {
+        vol_fence(volume, result, "Ceph has blocklisted this client, or another one has the lock");
+    }
+    if (transfer == NULL) {
+        vol_ranges_grant(volume);
+    } else if (transfer->kind == VOL_BLOCK_STATUS && result == 0) {
+        transfer->pending--;
+        vol_transfer_advance(transfer);
+    } else {
+        vol_transfer_part_done(transfer, result);
+    }
+    vol_queue_run(volume);
+}
+
+// A change may still take effect, so later ones must not overtake it.
+static void request_give_up(struct rbd_request *request, int error) {
+    struct vol_transfer *transfer = request->transfer;
+    request->transfer = NULL;
+    cg_timer_disarm(&request->timer);
+    if (vol_kind_changes(transfer->kind)) {
+        cg_range_seize(&transfer->volume->merging.ranges, &request->range, request->offset,
+                       request->offset + request->length);
+    }
+    vol_transfer_part_done(transfer, error);
+}
+
+static void request_on_deadline(struct cg_timer *timer) {
+    struct rbd_request *request = CG_CONTAINER_OF(timer, struct rbd_request, timer);
+    cg_count(&request->transfer->volume->metrics.timeouts, 1);
+    request_give_up(request, -ETIMEDOUT);
+}
+
+void vol_rbd_cancel(struct cg_volume *volume, int error, bool sent) {
+    for (uint32_t i = 0; sent && i < volume->rbd->request_count; i++) {
+        if (volume->rbd->requests[i].transfer != NULL) {
+            request_give_up(&volume->rbd->requests[i], error);
+        }
+    }
+}
+
+void vol_rbd_drain(struct vol_rbd *rbd) {
+    for (uint32_t i = 0; i < rbd->request_count; i++) {
+        if (rbd->requests[i].completion != NULL) {
+            vol_ceph.rbd_aio_wait_for_complete(rbd->requests[i].completion);
+        }
+        request_release(&rbd->requests[i]);
+    }
+}
+
+// ---- Data
+
+static int request_errno(const struct vol_rbd *rbd, const struct rbd_request *request, int result) {
+    if (result == -ESHUTDOWN || result == -EROFS) {
+        return -ESTALE;
+    }
+    cg_log(CG_LOG_ERROR, "%s: %u bytes at offset %" PRIu64 ": Ceph reports: %s", rbd->volume->path,
+           request->length, request->offset, strerror(-result));
+    if (result == -ENOSPC || result == -EDQUOT) {
+        return -ENOSPC;
+    }
+    return result == -EPERM || result == -EACCES ? -EACCES : -EIO;
+}
+
+static int request_copy_out(const struct rbd_request *request, ssize_t length) {
+    if (length != request->length) {
+        return -EINVAL; // the image has shrunk
+    }
+    uint64_t skip = request->offset - request->transfer->offset;
+    size_t copied = 0;
+    for (const struct iovec *iov = request->transfer->iov; copied < request->length; iov++) {
+        if (skip >= iov->iov_len) {
+            skip -= iov->iov_len;
+            continue;
+        }
+        size_t run = MIN(iov->iov_len - skip, request->length - copied);
+        memcpy((uint8_t *)iov->iov_base + skip, request->buffer + copied, run);
+        copied += run;
+        skip = 0;
+    }
+    return 0;
+}
+
+void vol_rbd_reap_requests(struct vol_rbd *rbd) {
+    void *completion;
+    // One at a time: any completion may close the volume, and the rest then belongs to the worker.
+    while (!rbd->closing && vol_ceph.rbd_poll_io_events(rbd->image.handle, &completion, 1) == 1) {
+        struct rbd_request *request = vol_ceph.rbd_aio_get_arg(completion);
+        assert(request->completion == completion);
+        ssize_t value = vol_ceph.rbd_aio_get_return_value(completion);
+        int result = 0;
+        if (value < 0) {
+            result = request_errno(rbd, request, (int)value);
+        } else if (request->transfer != NULL && request->transfer->kind == VOL_READ) {
+            result = request_copy_out(request, value);
+        }
+        request_finish(rbd, request, result);
+    }
+}
+
+// librbd copies the data before it returns.
+static int request_write(void *image, const struct rbd_request *request) {
+    const struct vol_transfer *transfer = request->transfer;
+    struct iovec one;
+    struct iovec *iov =
+        transfer->iovcnt == 1 ? &one : calloc((size_t)transfer->iovcnt, sizeof(one));
+    if (iov == NULL) {
+        return -ENOMEM;
+    }
+    int count =
+        vol_iov_slice(transfer->iov, transfer->iovcnt, transfer->cursor, request->length, iov);
+    int result = vol_ceph.rbd_aio_writev(image, iov, count, request->offset, request->completion);
+    if (iov != &one) {
+        free(iov);
+    }
+    return result;
+}
+
+static int request_send(struct vol_rbd *rbd, struct rbd_request *request) {
+    const struct vol_transfer *transfer = request->transfer;
+    void *image = rbd->image.handle;
+    if (vol_ceph.rbd_aio_create_completion(request, NULL, &request->completion) != 0) {
+        return -ENOMEM;
+    }
+    if (transfer->kind == VOL_READ) {
+        request->buffer = malloc(request->length);
+        return request->buffer == NULL
+                   ? -ENOMEM
+                   : vol_ceph.rbd_aio_read(image, request->offset, request->length,
+                                           (char *)request->buffer, request->completion);
+    }
+    assert(rbd->locked);
+    if (transfer->kind == VOL_WRITE) {
+        return request_write(image, request);
+    }
+    // Not rbd_aio_discard, which skips parts of objects.
+    assert(transfer->kind == VOL_WRITE_ZEROES || transfer->kind == VOL_TRIM);
+    return vol_ceph.rbd_aio_write_zeroes(image, request->offset, request->length,
+                                         request->completion,
+                                         transfer->no_hole ? RBD_ZERO_THICK : 0, 0);
+}
+
+// ---- Block status
+
+// Extents of parents and of striped images overlap, and come in any order.
+static int status_on_extent(uint64_t offset, size_t length, int exists, void *context) {
+    struct rbd_request *request = context;
+    uint64_t end = MIN(offset + length, request->offset + request->length);
+    uint64_t first = request->offset / VOL_BLOCK;
+    for (uint64_t block = MAX(offset / VOL_BLOCK, first); exists && block * VOL_BLOCK < end;
+         block++) {
+        request->buffer[block - first] = 1;
+    }
+    return 0;
+}
+
+// Whole-object mode would be faster, but it takes the lock. Gateways also use block status to learn
+// that they are not fenced.
+static int status_run(struct vol_rbd *rbd, struct rbd_job *job) {
+    struct rbd_request *request = CG_CONTAINER_OF(job, struct rbd_request, job);
+    uint64_t size;
+    int result =
+        vol_ceph.rbd_diff_iterate2(rbd->image.handle, NULL, request->offset, request->length, true,
+                                   false, status_on_extent, request);
+    return result < 0 ? vol_rbd_failed(&rbd->image, result, "block status")
+                      : vol_rbd_verify(&rbd->image, &size);
+}
+
+static void status_done(struct vol_rbd *rbd, struct rbd_job *job) {
+    struct rbd_request *request = CG_CONTAINER_OF(job, struct rbd_request, job);
+    struct vol_transfer *transfer = request->transfer;
+    if (transfer != NULL && job->result == 0) {
+        struct vol_io *io = CG_CONTAINER_OF(transfer, struct vol_io, transfer);
+        const uint8_t *flag = request->buffer;
+        bool room = true;
+        for (uint64_t at = request->offset, end = at + request->length; room && at < end; flag++) {
+            uint64_t run = MIN(VOL_BLOCK - at % VOL_BLOCK, end - at);
+            room = vol_status_add(io, run, *flag ? VOL_EXTENT_DATA : VOL_EXTENT_HOLE);
+            at += run;
+        }
+        bool late = cg_reactor_now(rbd->volume->reactor) - io->began_ns >= STATUS_NS;
+        if (room && late && transfer->cursor < transfer->length) {
+            vol_status_add(io, transfer->length - transfer->cursor, VOL_EXTENT_DATA);
+        }
+        if (!room || late) {
+            transfer->cursor = transfer->length;
+        }
+    }
+    request_finish(rbd, request, job->result);
+}
+
+static int status_send(struct vol_rbd *rbd, struct rbd_request *request) {
+    request->buffer = calloc(request->length / VOL_BLOCK + 2, 1);
+    if (request->buffer == NULL) {
+        return -ENOMEM;
+    }
+    vol_rbd_run(rbd, &request->job, status_run, status_done);
+    return 0;
+}
+
+// ---- Submitting
+
+static uint32_t piece_length(const struct vol_transfer *transfer) {
+    uint64_t left = transfer->length - transfer->cursor;
+    uint32_t unit = transfer->volume->max_request;
+    if (transfer->kind == VOL_BLOCK_STATUS) {
+        unit = STATUS_PIECE;
+    } else if (transfer->kind != VOL_READ && transfer->kind != VOL_WRITE && !transfer->no_hole) {
+        unit = ZERO_PIECE;
+    }
+    return (uint32_t)(left <= unit ? left : unit - (transfer->offset + transfer->cursor) % unit);
+}
+
+// False: it waits, or has failed.
+static bool transfer_may_send(struct vol_rbd *rbd, struct vol_transfer *transfer) {
+    struct cg_volume *volume = rbd->volume;
+    if (rbd->outdated || rbd->image.changed ||
+        (rbd->locked && cg_boottime_ns() >= rbd->trusted_until_boot_ns)) {
+        vol_transfer_wait(transfer, &volume->sending.unsure, false);
+    } else if (transfer->offset + transfer->length > volume->size) {
+        transfer->error = -EINVAL; // librbd would shorten it silently
+    } else if (cg_list_empty(&volume->sending.free)) {
+        vol_transfer_wait(transfer, &volume->sending.queue, true);
+    }
+    return !transfer->waiting && transfer->error == 0;
+}
+
+bool vol_rbd_submit(struct vol_transfer *transfer) {
+    struct cg_volume *volume = transfer->volume;
+    struct vol_rbd *rbd = volume->rbd;
+    if (!transfer_may_send(rbd, transfer)) {
+        return false;
+    }
+    struct rbd_request *request =
+        CG_CONTAINER_OF(volume->sending.free.next, struct rbd_request, node);
+    bool status = transfer->kind == VOL_BLOCK_STATUS;
+    request->transfer = transfer;
+    request->offset = transfer->offset + transfer->cursor;
+    request->length = piece_length(transfer);
+    request->timer.fire = request_on_deadline;
+    cg_list_remove(&request->node);
+    transfer->error = cg_timer_arm(volume->reactor, &request->timer, transfer->deadline_ns);
+    if (transfer->error == 0) {
+        transfer->error = status ? status_send(rbd, request) : request_send(rbd, request);
+    }
+    if (transfer->error != 0) {
+        request_recycle(volume, request);
+        return false;
+    }
+    transfer->cursor += request->length;
+    transfer->pending++;
+    cg_count(&volume->metrics.requests, 1);
+    return !status; // extents are added in order
+}

@@ -1,0 +1,116 @@
+// SPDX-License-Identifier: BSD-3-Clause
+//
+// The thread that makes a volume's blocking calls to Ceph.
+#include <assert.h>
+#include <signal.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/eventfd.h>
+#include <unistd.h>
+
+#include "volume/rbd/rbd.h"
+
+void vol_rbd_unref(struct vol_rbd *rbd) {
+    if (atomic_fetch_sub(&rbd->references, 1) == 1) {
+        close(rbd->image.event_fd);
+        pthread_cond_destroy(&rbd->wake);
+        pthread_mutex_destroy(&rbd->mutex);
+        free(rbd);
+    }
+}
+
+static void *worker_main(void *context) {
+    struct vol_rbd *rbd = context;
+    pthread_setname_np(pthread_self(), "cg-rbd");
+    for (struct rbd_job *job = NULL; job != &rbd->disconnecting;) {
+        struct cg_list *node;
+        pthread_mutex_lock(&rbd->mutex);
+        while ((node = cg_list_pop_front(&rbd->queued)) == NULL) {
+            pthread_cond_wait(&rbd->wake, &rbd->mutex);
+        }
+        pthread_mutex_unlock(&rbd->mutex);
+        job = CG_CONTAINER_OF(node, struct rbd_job, node);
+        job->result = job->run(rbd, job);
+        memcpy(job->error, rbd->image.error, sizeof(job->error));
+        pthread_mutex_lock(&rbd->mutex);
+        cg_list_push_back(&rbd->finished, node);
+        pthread_mutex_unlock(&rbd->mutex);
+        eventfd_write(rbd->image.event_fd, 1);
+    }
+    vol_rbd_unref(rbd);
+    return NULL;
+}
+
+// Ceph's threads inherit the mask, and so leave signals to the host program.
+static int worker_start(struct vol_rbd *rbd) {
+    pthread_t thread;
+    sigset_t all, before;
+    sigfillset(&all);
+    pthread_sigmask(SIG_SETMASK, &all, &before);
+    int error = pthread_create(&thread, NULL, worker_main, rbd);
+    pthread_sigmask(SIG_SETMASK, &before, NULL);
+    if (error == 0) {
+        pthread_detach(thread);
+    }
+    return -error;
+}
+
+int vol_rbd_create(struct cg_volume *volume, const curve_mds_RbdLink *link) {
+    uint32_t count = volume->sending.inflight_max;
+    struct vol_rbd *rbd = calloc(1, sizeof(*rbd) + count * sizeof(rbd->requests[0]));
+    if (rbd == NULL || (rbd->image.event_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK)) < 0) {
+        int error = -errno;
+        free(rbd);
+        return error;
+    }
+    rbd->volume = volume;
+    rbd->image.link = *link;
+    rbd->request_count = count;
+    rbd->references = 2; // the volume and the worker
+    pthread_mutex_init(&rbd->mutex, NULL);
+    pthread_cond_init(&rbd->wake, NULL);
+    cg_list_init(&rbd->queued);
+    cg_list_init(&rbd->finished);
+    int error = worker_start(rbd);
+    if (error != 0) {
+        rbd->references = 1;
+        vol_rbd_unref(rbd);
+        return error;
+    }
+    for (uint32_t i = 0; i < count; i++) {
+        cg_list_push_back(&volume->sending.free, &rbd->requests[i].node);
+    }
+    volume->rbd = rbd;
+    return 0;
+}
+
+void vol_rbd_run(struct vol_rbd *rbd, struct rbd_job *job,
+                 int (*run)(struct vol_rbd *, struct rbd_job *),
+                 void (*done)(struct vol_rbd *, struct rbd_job *)) {
+    assert(!job->busy);
+    job->busy = true;
+    job->run = run;
+    job->done = done;
+    bool urgent = job == &rbd->verifying || job == &rbd->fencing || job == &rbd->disconnecting;
+    pthread_mutex_lock(&rbd->mutex);
+    (urgent ? cg_list_push_front : cg_list_push_back)(&rbd->queued, &job->node);
+    pthread_cond_signal(&rbd->wake);
+    pthread_mutex_unlock(&rbd->mutex);
+}
+
+void vol_rbd_reap_jobs(struct vol_rbd *rbd) {
+    // Without `closed`, the volume may be gone.
+    while (!rbd->closing || rbd->closed != NULL) {
+        pthread_mutex_lock(&rbd->mutex);
+        struct cg_list *node = cg_list_pop_front(&rbd->finished);
+        pthread_mutex_unlock(&rbd->mutex);
+        if (node == NULL) {
+            return;
+        }
+        struct rbd_job *job = CG_CONTAINER_OF(node, struct rbd_job, node);
+        job->busy = false;
+        if (!rbd->closing || job == &rbd->disconnecting) {
+            job->done(rbd, job);
+        }
+    }
+}
