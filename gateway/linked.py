@@ -5,14 +5,12 @@ from __future__ import annotations
 
 from enum import Enum
 
-from gateway.proto import nameserver2_pb2 as ns
-
 
 class Action(Enum):
     """Each value completes a sentence that begins with the volume and "cannot"."""
 
     RESIZE = "be resized here; use `rbd resize`"
-    SNAPSHOT = "have snapshots here; use `rbd snap`, and link a snapshot to read it"
+    SNAPSHOT = "have snapshots here; use `rbd snap` or `rbd clone`, and link the result"
     CLONE = "be cloned or flattened here; use `rbd clone` or `rbd flatten`"
     ROLLBACK = "be rolled back here; stop its clients and use `rbd snap rollback`"
     BACKUP = "be backed up here; use `rbd export` or `rbd export-diff` on a snapshot"
@@ -24,6 +22,6 @@ class Action(Enum):
     FILE_SYSTEM = "hold a shared file system; use CephFS"
 
 
-def explain(path: str, link: ns.RbdLink, action: Action) -> str:
-    """The message that refuses an action."""
-    return f"{path} is linked to rbd:{link.name} and cannot {action.value}"
+def explain(path: str, image: str, action: Action) -> str:
+    """The message that refuses an action. `image` is RbdLink.name."""
+    return f"{path} is linked to rbd:{image} and cannot {action.value}"

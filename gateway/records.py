@@ -59,6 +59,11 @@ class Volume:
     link: ns.RbdLink | None = field(default=None, hash=False)
     """The Ceph image that holds the data."""
 
+    @property
+    def is_read_only(self) -> bool:
+        """It is a snapshot, or a link to one."""
+        return self.is_snapshot or (self.link is not None and self.link.HasField("snapshotId"))
+
     @classmethod
     def of(cls, info: ns.FileInfo) -> Volume:
         move = mv.MoveRecord.FromString(info.move)

@@ -24,8 +24,9 @@ from gateway.backup.operations.results import (
 )
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.errors import InvalidArgumentError
+from gateway.linked import Action
 from gateway.units import format_size, parse_period, parse_size
-from gateway.volumes import namespace
+from gateway.volumes import links, namespace
 from gateway.volumes.names import MARK, listed, volume_path
 from gateway.volumes.retention import parse_keep
 
@@ -198,7 +199,8 @@ class Backups(Restoring):
             )
         check_start(streams, monitor)
         for name in names:  # before a target is made for nothing
-            namespace.get_usable(self._session, name)
+            found = namespace.get_usable(self._session, name)
+            links.refuse(found, name, Action.BACKUP, hint="exclude it from scheduled backups")
         repository = self._repository(create=True)
         if repository.is_new:  # the directory may be where a file system should be mounted
             monitor.notify(f"{self._url} contains no backups: initialized as a new target")

@@ -20,9 +20,10 @@ from gateway.base.session import Session
 from gateway.base.streams import Rate, parallel
 from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import InvalidArgumentError
+from gateway.linked import Action
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.units import parse_size
-from gateway.volumes import namespace
+from gateway.volumes import links, namespace
 from gateway.volumes.names import torn_warning, volume_path
 
 PIECE = 1 << 20
@@ -107,7 +108,9 @@ class Clones:
         still depend on the parent. Raises InvalidArgumentError if the volume is not a clone.
         """
         path, limit = volume_path(name), parse_size(str(rate or 0))
-        if not namespace.get(self._session, name).is_clone:
+        found = namespace.get(self._session, name)
+        links.refuse(found, path, Action.CLONE)
+        if not found.is_clone:
             raise InvalidArgumentError(
                 "the volume is not a clone, or is already flattened", context={"volume": path}
             )

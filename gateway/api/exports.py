@@ -175,7 +175,7 @@ class Exports:
             discovery_chap=discovery_chap,
         )
         session = self._session
-        if namespace.get(session, change.volume).is_snapshot and read_only is None:
+        if namespace.get(session, change.volume).is_read_only and read_only is None:
             change = replace(change, read_only=True)
         if gateway is not None:
             self._check_gateway(gateway)

@@ -9,7 +9,7 @@ import secrets
 import threading
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, TypeAlias
 
@@ -26,13 +26,15 @@ from gateway.images import volume as volume_io
 from gateway.images.disk import Disk, data_runs
 from gateway.images.errors import naming
 from gateway.images.source import check_source, open_source
+from gateway.images.streams import Stream, spool
+from gateway.linked import Action
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.unfinished import IMPORT
 from gateway.units import format_size
-from gateway.volumes import namespace, space
+from gateway.volumes import links, namespace, space
 from gateway.volumes.names import MARK, volume_path
 from gateway.volumes.space import DEFAULT_POOL
-from gateway.volumes.writing import open_for_writing, refuse_in_use
+from gateway.volumes.writing import open_for_writing, refuse_in_use, refuse_read_only
 
 if TYPE_CHECKING:
     from gateway import core
@@ -189,6 +191,9 @@ class _Import:
                     hint="add --overwrite to replace its contents",
                 )
             namespace.get_usable(self.session, self.path)
+            refuse_read_only(existing, self.path)
+            if self.pool is not None:
+                links.refuse(existing, self.path, Action.MOVE, hint="omit --pool")
             volume_pools.check_unchanged(existing, self.path, self.pool)
             refuse_in_use(self.session, self.path, take_over=self.take_over)
         return existing
@@ -196,6 +201,9 @@ class _Import:
     def run(self, content: Disk | Iterator[bytes], existing: Volume | None) -> tuple[int, int]:
         """Returns the size of the disk and of its data."""
         with self.session.core() as client:
+            if existing is not None and existing.link is not None:
+                with _open(client, self.path, read_only=True) as volume:  # Ceph may have resized it
+                    existing = replace(existing, size=volume.info().size)
             if not isinstance(content, Disk):
                 return self._from_stream(client, content, existing)
             if existing is None:
@@ -217,6 +225,12 @@ class _Import:
         """A stream can fail at its very end, so it never goes directly to an existing volume."""
         if existing is not None:
             pieces = self._limited(pieces, existing)
+            if existing.link is not None:  # it has no pool for a temporary volume
+                with spool(Stream(pieces), self.monitor) as file:
+                    ranges = list(file.data_ranges())
+                    disk = Disk(file.size, lambda: ranges, file.read)
+                    self._overwrite(client, disk, existing)
+                return disk.size, disk.data_bytes()
         with self._part(self._volume_size(formats.SIZE_MIN, existing), existing) as (part, own_id):
 
             def open_at(size: int) -> core.Volume:
@@ -281,6 +295,7 @@ class _Import:
         self.monitor.check()
         with open_for_writing(session, client, self.path, take_over=self.take_over) as volume:
             self._check_same(volume.info().volume_id, existing)
+            self._check_fits(disk.size, replace(existing, size=volume.info().size))
             try:
                 volume_io.erase(volume, self.monitor)
                 volume_io.write_disk(disk, volume, self.threads, self.monitor)
@@ -308,14 +323,19 @@ class _Import:
 
     def _check_fits(self, size: int, existing: Volume) -> None:
         if existing.size < size:
+            command = f"copygate volume resize {self.path} {size}"
+            if existing.link is not None:
+                command = f"rbd resize {existing.link.name} --size {-(-size >> 20)}M"
             raise InvalidArgumentError(
                 f"the image is larger than the volume: image {format_size(size)}, "
                 f"volume {format_size(existing.size)}",
                 context={"volume": self.path},
-                hint=f"run `copygate volume resize {self.path} {size}`",
+                hint=f"run `{command}`",
             )
 
     def _check_space(self, disk: Disk, existing: Volume | None) -> None:
+        if existing is not None and existing.link is not None:
+            return
         pool = (existing.pool if existing else self.pool) or DEFAULT_POOL
         reusable = existing.allocated if existing else 0
         free, needed = space.free_bytes(self.session, pool), disk.data_bytes() - reusable

@@ -18,12 +18,13 @@ from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.base.results import json_key
 from gateway.base.session import Session
 from gateway.errors import InvalidArgumentError, NotFoundError
+from gateway.linked import Action
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.records import PAGE, Snapshot, Volume
 from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.transfer.rollback import roll_back
 from gateway.units import parse_period
-from gateway.volumes import namespace, snapshots
+from gateway.volumes import links, namespace, snapshots
 from gateway.volumes.names import MARK, volume_path
 from gateway.volumes.namespace import DEPTH_MAX
 from gateway.volumes.retention import parse_keep
@@ -209,6 +210,8 @@ class Snapshots:
         says so. To resume, call it again with ``keep_current=False``.
         """
         session = self._session
+        named = name.rpartition(MARK)[0] or name
+        links.refuse(namespace.find(session, named), named, Action.ROLLBACK)
         base = snapshots.find(session, name)
         volume = base.path.rpartition(MARK)[0]
         monitor = Monitor(progress, cancel, notice)

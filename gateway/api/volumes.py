@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import builtins
+import contextlib
 import uuid
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -21,6 +22,7 @@ from gateway.base.results import OMIT_IF_NONE, json_key
 from gateway.base.session import Session
 from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import BusyError, InvalidArgumentError, NotFoundError
+from gateway.linked import Action
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.records import Volume, check_range
 from gateway.rpc.curvebs import RECYCLE_BIN
@@ -161,6 +163,23 @@ class Volumes:
         path = volume_path(name)
         return volume_info(links.link(self._session, path, image, ceph_user), path)
 
+    @cancellation.operation
+    def unlink(
+        self, name: str, *, force: bool = False, notice: NoticeCallback | None = None
+    ) -> None:
+        """Removes a linked volume and keeps its image. Raises BusyError if it is open or exported.
+
+        A gateway that has not closed the volume is fenced first. If that fails, `force` continues,
+        and `notice` gets a warning.
+        """
+        path, found = volume_path(name), namespace.get(self._session, name)
+        if found.link is None:
+            raise InvalidArgumentError(
+                f"{path} is not a linked volume", hint="`copygate volume delete` deletes its data"
+            )
+        if not links.delete(self._session, path, found, permanent=True, force=force) and notice:
+            notice(f"warning: the gateway {found.link.writer} was not fenced; ensure it has ended")
+
     def get(self, name: str) -> VolumeInfo:
         """Returns a volume or a snapshot. Raises NotFoundError."""
         return volume_info(namespace.get(self._session, name), volume_path(name))
@@ -168,9 +187,11 @@ class Volumes:
     def details(self, name: str) -> VolumeDetails:
         """Like `get`, but also returns the volume's clients and queries the chunkservers."""
         found = namespace.get(self._session, name)
-        info = volume_info(found, volume_path(name))
         clients = tuple(namespace.clients(self._session, name))
-        used = self.used(name)[info.path]
+        used = self.used(name)[volume_path(name)]
+        if found.link is not None:  # opening it has reported the image's present size
+            found = namespace.get(self._session, name)
+        info = volume_info(found, volume_path(name))
         return VolumeDetails(**vars(info), used=used, clients=clients, limits=limits_of(found))
 
     def list(
@@ -209,7 +230,9 @@ class Volumes:
 
         A volume cannot shrink, so a size of many times its pool's capacity requires `force`.
         """
-        found, text = self.get(name), str(size)
+        record = namespace.get(self._session, name)
+        links.refuse(record, name, Action.RESIZE)
+        found, text = volume_info(record, volume_path(name)), str(size)
         current = found.size
         wanted = parse_size(text.removeprefix("+")) + (current if text.startswith("+") else 0)
         if wanted < current:
@@ -293,7 +316,7 @@ class Volumes:
 
         `permanent` bypasses the recycle bin; with `volume_id`, it deletes a volume that is already
         there. Raises BusyError if the volume is in use, or has snapshots and `with_snapshots` is
-        not set.
+        not set. The Ceph image of a linked volume is never deleted.
         """
         if volume_id is not None and not (permanent and volume_id > 0):
             # Otherwise the live volume of that name would be deleted.
@@ -301,7 +324,9 @@ class Volumes:
                 "volume_id must be the ID of a deleted volume, and requires permanent=True"
             )
         path = volume_path(name)
-        if not permanent:
+        if not volume_id and (found := self._find_link(path)):
+            links.delete(self._session, path, found, permanent=permanent)
+        elif not permanent:
             self._session.call(ns.DeleteFileRequest(fileName=path, withSnapshots=with_snapshots))
         elif path.startswith(f"/{RECYCLE_BIN}/"):
             self._session.call(ns.DeleteFileRequest(fileName=path, forceDelete=True))
@@ -313,6 +338,14 @@ class Volumes:
             except NotFoundError as error:
                 # Without the ID, a repeated command would destroy an older volume of this name.
                 raise self._ask_for_id(path) or error from None
+
+    def _find_link(self, path: str) -> Volume | None:
+        """The linked volume at a path outside the recycle bin."""
+        with contextlib.suppress(NotFoundError):
+            found = namespace.entry(self._session, path)
+            if found.link is not None and not found.original_path:
+                return found
+        return None
 
     def _ask_for_id(self, path: str) -> BusyError | None:
         """Refuses to guess what was meant, of those that were deleted at a path. None: none was."""
@@ -353,6 +386,7 @@ class Volumes:
         """Returns the chunk that contains the byte at `offset`, and the chunk's replicas."""
         session, at = self._session, parse_size(str(offset))
         found = namespace.get(session, name)
+        links.refuse(found, name, Action.LOCATE)
         if at >= found.size:
             raise InvalidArgumentError(
                 "the offset is beyond the end of the volume",

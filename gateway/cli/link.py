@@ -6,7 +6,7 @@ from __future__ import annotations
 import click
 
 from gateway.api.volumes import Volumes
-from gateway.cli.app import App, pass_app
+from gateway.cli.app import VOLUME, App, pass_app, volume_path
 from gateway.units import format_size
 
 
@@ -29,3 +29,24 @@ def link(app: App, name: str, image: str, ceph_user: str) -> None:
     """
     made = Volumes(app).link(name, image, ceph_user=ceph_user)
     app.emit(made, lambda: click.echo(f"{made.path} linked to {image} ({format_size(made.size)})"))
+
+
+@click.command()
+@click.argument("name", type=VOLUME)
+@click.option(
+    "--force", is_flag=True,
+    help="Unlink even if that gateway cannot be fenced, because Ceph or the image is gone.",
+)  # fmt: skip
+@pass_app
+def unlink(app: App, name: str, force: bool) -> None:
+    """Remove a linked volume and keep its Ceph image.
+
+    The volume must not be open or exported. Its limits, reservations and serial number are lost;
+    `copygate volume delete` keeps them in the recycle bin.
+
+    A gateway that has crashed or frozen with the volume open is fenced first, which requires
+    access to Ceph.
+    """
+    Volumes(app).unlink(name, force=force, notice=lambda text: click.echo(text, err=True))
+    path = volume_path(name)
+    app.emit({"path": path}, lambda: click.echo(f"{path} unlinked; its image was not deleted"))

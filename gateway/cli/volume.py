@@ -12,7 +12,7 @@ from gateway.api.volumes import DirectoryInfo, VolumeInfo, Volumes, entry_info
 from gateway.base.results import to_json
 from gateway.cli.app import SIZE, VOLUME, App, pairs, pass_app, table, volume_path
 from gateway.cli.limit import summary, volume_limit
-from gateway.cli.link import link
+from gateway.cli.link import link, unlink
 from gateway.cli.locate import locate
 from gateway.cli.move import move
 from gateway.units import format_size
@@ -42,6 +42,8 @@ def _size(entry: VolumeInfo | DirectoryInfo) -> str:
 def _pool(entry: VolumeInfo | DirectoryInfo) -> str:
     if entry.type == "folder":
         return ""
+    if entry.link:
+        return entry.link.image
     return (entry.pool or "-") + (f" (moving to {entry.moving_to})" if entry.moving_to else "")
 
 
@@ -63,6 +65,7 @@ volume.add_command(volume_limit)
 volume.add_command(link)
 volume.add_command(locate)
 volume.add_command(move)
+volume.add_command(unlink)
 
 
 @volume.command("create")
@@ -154,7 +157,7 @@ def list_volumes(
         columns = ["volume", ">size", ">allocated", *([">used"] if used else [])]
         rows = []
         for e in found:
-            allocated = "" if e.type == "folder" else format_size(e.allocated)
+            allocated = "" if e.type == "folder" else "-" if e.link else format_size(e.allocated)
             usage = [_used(written[e.path]) if e.path in written else ""] if used else []
             rows.append(
                 [_name(e), _size(e), allocated, *usage, _pool(e), e.owner, _created(e), e.id]
@@ -176,17 +179,30 @@ def info(app: App, name: str) -> None:
     """Show the size, allocation, pool, limits and clients of a volume."""
     found = Volumes(app).details(name)
     stripes = f"{found.stripe_count} of {format_size(found.stripe_unit)}"
+    used = _used(found.used)
+    if ceph := found.link:
+        placement = [
+            ("linked to", ceph.image + ("" if ceph.snapshot_id is None else " (read-only)")),
+            ("ceph cluster", ceph.fsid),
+            ("ceph user", ceph.ceph_user),
+            ("ceph writer", ceph.writer or "none"),
+        ]
+    else:
+        used += f", of {format_size(found.allocated)} allocated"
+        placement = [
+            ("stripes", stripes if found.stripe_count > 1 else "none"),
+            ("pool", _pool(found)),
+        ]
     rows = [
         ("volume", _name(found)),
         ("size", f"{format_size(found.size)} ({found.size} bytes)"),
-        ("used", f"{_used(found.used)}, of {format_size(found.allocated)} allocated"),
+        ("used", used),
         ("owner", found.owner),
         ("created", _created(found)),
         ("epoch", found.epoch),
         ("id", found.id),
         ("uuid", found.uuid or "-"),
-        ("stripes", stripes if found.stripe_count > 1 else "none"),
-        ("pool", _pool(found)),
+        *placement,
         *([] if found.parent is None else [("clone of", found.parent)]),
         ("limits", summary(found.limits)),
         ("clients", ", ".join(found.clients) or "none"),
@@ -252,6 +268,8 @@ def delete(
 
     To permanently delete a volume that is already in the recycle bin, use --permanent --id. Run
     `copygate volume list --deleted` to see the IDs.
+
+    The Ceph image of a linked volume is never deleted.
     """
     if volume_id is not None and not permanent:
         raise click.UsageError("--id requires --permanent")

@@ -20,11 +20,14 @@ from collections.abc import Callable, Iterator
 from typing import TypeVar
 
 from gateway.api.snapshots import Snapshots
-from gateway.api.volumes import VolumeInfo, Volumes
+from gateway.api.volumes import VolumeInfo, Volumes, volume_info
 from gateway.base.session import Session
 from gateway.errors import ExistsError, InvalidArgumentError, NotFoundError
+from gateway.linked import Action
 from gateway.proto.csi_records_pb2 import VolumeRecord
+from gateway.volumes import links, namespace
 from gateway.volumes.attributes import Attributes, Values
+from gateway.volumes.names import volume_path
 
 _T = TypeVar("_T")
 
@@ -97,8 +100,13 @@ class Catalog:
     def volume(self, volume_id: str) -> VolumeInfo:
         """A volume that Kubernetes may use. It need not be the driver's. Raises NotFoundError."""
         if is_path(volume_id) and self.get(GARBAGE + volume_id) is None:
-            with contextlib.suppress(NotFoundError, InvalidArgumentError):
-                return self.volumes.get(volume_id)
+            try:
+                found = namespace.get(self.session, volume_id)
+            except (NotFoundError, InvalidArgumentError):
+                pass
+            else:
+                links.refuse(found, volume_id, Action.CSI)
+                return volume_info(found, volume_path(volume_id))
         raise NotFoundError(
             f"there is no volume with the ID {volume_id[:ID_MAX]!r}",
             hint="an ID is a path without its first slash" if volume_id.startswith("/") else "",

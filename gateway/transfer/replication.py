@@ -30,9 +30,10 @@ from gateway.errors import (
     FencedError,
     InvalidArgumentError,
 )
+from gateway.linked import Action
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.unfinished import REPLICATION
-from gateway.volumes import namespace, snapshots
+from gateway.volumes import links, namespace, snapshots
 from gateway.volumes.names import MARK, torn_warning
 from gateway.volumes.writing import open_for_writing
 
@@ -186,6 +187,8 @@ class Transfer:
         source, target = self._source.session, self._target.session
         volume = namespace.get_usable(source, self._path)
         replica = namespace.find(target, self._replica)
+        links.refuse(volume, self._path, Action.REPLICATE)
+        links.refuse(replica, self._replica, Action.REPLICATE)
         # A volume that was made from a replica, and is to go back to where it came from.
         origin = volume.parent.removeprefix(FOLDER) if volume.parent.startswith(FOLDER) else ""
         if replica is None:

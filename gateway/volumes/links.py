@@ -3,8 +3,27 @@
 
 from __future__ import annotations
 
+import contextlib
+
 from gateway.base.session import Session
+from gateway.errors import (
+    CopygateError,
+    InvalidArgumentError,
+    NotFoundError,
+    OperationCancelledError,
+)
+from gateway.linked import Action, explain
+from gateway.proto import nameserver2_pb2 as ns
 from gateway.records import Volume
+from gateway.volumes import namespace
+from gateway.volumes.names import volume_path
+
+
+def refuse(volume: Volume | None, name: str, action: Action, *, hint: str = "") -> None:
+    """Raises the MDS's error for a linked volume, where the MDS cannot tell the action."""
+    if volume is not None and volume.link is not None:
+        message = explain(volume_path(name), volume.link.name, action)
+        raise InvalidArgumentError(message, hint=hint, details={"code": "kNotSupported"})
 
 
 def link(session: Session, path: str, image: str, user: str) -> Volume:
@@ -13,4 +32,66 @@ def link(session: Session, path: str, image: str, user: str) -> Volume:
 
     request = rbd.look_up(image, user)
     request.fileName = path
-    return Volume.of(session.call(request).fileInfo)
+    is_new = namespace.find(session, path) is None
+    made = Volume.of(session.call(request).fileInfo)
+    try:
+        _open_and_close(session, path, read_only=True)  # the engine checks the image's settings
+    except BaseException as error:
+        try:
+            if is_new:
+                delete(session, path, made, permanent=True)
+        except CopygateError:
+            error.add_note(f"{path} remains; to remove it, run: copygate volume unlink {path}")
+        raise
+    return made
+
+
+def delete(
+    session: Session, path: str, volume: Volume, *, permanent: bool, force: bool = False
+) -> bool:
+    """Fences a gateway that has not closed the volume, and deletes the link.
+
+    Returns False if fencing failed and `force` has overridden that.
+    """
+    # An older MDS may have recorded snapshots, which have no data.
+    request = ns.DeleteFileRequest(fileName=path, fileId=volume.id, withSnapshots=True)
+    is_fenced = True
+    try:
+        session.call(request)
+    except CopygateError as error:
+        if error.context.get("code") != "kCommonFileDeleteError":
+            raise
+        is_fenced = _fence(session, path, volume, force=force)
+        session.call(request)
+    if permanent:
+        with contextlib.suppress(NotFoundError):
+            namespace.purge(session, path, volume.id)
+    return is_fenced
+
+
+def _fence(session: Session, path: str, volume: Volume, *, force: bool) -> bool:
+    try:
+        _open_and_close(session, path, read_only=False)
+    except OperationCancelledError:
+        raise
+    except CopygateError as error:
+        request = ns.UpdateLinkRequest(fileName=path, fileId=volume.id)
+        request.released = session.call(request).writer
+        if not request.released:  # it is blocklisted, and another Ceph client has the lock
+            return True
+        if namespace.clients(session, path, writers=True):
+            raise
+        if not force:
+            error.hint = (
+                f"the gateway {request.released} must be fenced first; if it has ended, or the "
+                f"image is gone, run: copygate volume unlink {path} --force"
+            )
+            raise
+        session.call(request)
+        return False
+    return True
+
+
+def _open_and_close(session: Session, path: str, *, read_only: bool) -> None:
+    with session.core(errors_only=True) as client:
+        client.open_volume(path, read_only=read_only, take_over=read_only).close()

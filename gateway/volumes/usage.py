@@ -7,6 +7,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from gateway.errors import CopygateError, UnavailableError
+from gateway.volumes import namespace
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -27,15 +28,25 @@ def used_bytes(session: Session, paths: list[str]) -> dict[str, int | None]:
     found: dict[str, int | None] = dict.fromkeys(paths)
     if not paths:
         return found
+    silent: set[bool] = set()  # whether the volumes that timed out are linked
     with session.core(errors_only=True) as client:
         for path in paths:
             try:
-                found[path] = _used(client, path)
+                if silent and _is_linked(session, path) in silent:
+                    continue  # it would take as long
+                try:
+                    found[path] = _used(client, path)
+                except UnavailableError:
+                    silent.add(_is_linked(session, path))
             except UnavailableError:
-                break  # and the others would take as long
+                break  # the MDS does not respond
             except CopygateError:
                 continue  # it was deleted meanwhile, or some of it cannot be read
     return found
+
+
+def _is_linked(session: Session, path: str) -> bool:
+    return namespace.get(session, path).link is not None
 
 
 def _used(client: Client, path: str) -> int:

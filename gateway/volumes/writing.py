@@ -6,13 +6,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from gateway.base.timeouts import STORE_TIMEOUT
-from gateway.errors import BusyError
+from gateway.errors import BusyError, InvalidArgumentError
 from gateway.volumes import namespace
 from gateway.volumes.names import volume_path
 
 if TYPE_CHECKING:
     from gateway.base.session import Session
     from gateway.core import Client, Volume
+    from gateway.records import Volume as VolumeRecord
 
 IN_USE_HINT = "stop the client that uses it, or use --take-over to fence that client"
 
@@ -27,6 +28,15 @@ def refuse_in_use(session: Session, name: str, *, take_over: bool) -> None:
         )
 
 
+def refuse_read_only(volume: VolumeRecord, path: str) -> None:
+    """Raises InvalidArgumentError for a link to a Ceph snapshot."""
+    if volume.link is not None and volume.is_read_only:
+        raise InvalidArgumentError(
+            f"{path} is linked to the snapshot rbd:{volume.link.name}, which is read-only",
+            hint="link the image itself, or a clone from `rbd clone`",
+        )
+
+
 def open_for_writing(
     session: Session,
     client: Client,
@@ -37,6 +47,7 @@ def open_for_writing(
     inflight_max: int = 0,
 ) -> Volume:
     """Raises BusyError if another client has the volume open for writing, unless `take_over`."""
+    refuse_read_only(namespace.get(session, path), path)
     # CurveBS and earlier releases do not refuse the opening.
     refuse_in_use(session, path, take_over=take_over)
     try:

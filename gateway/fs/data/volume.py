@@ -13,16 +13,20 @@ from gateway.fs import layout
 from gateway.fs.data.backend import Bytes
 from gateway.fs.layout import Span
 from gateway.fs.report import volume_of
+from gateway.linked import Action
 from gateway.proto import fs_pb2 as pb
-from gateway.volumes import space
+from gateway.volumes import links, namespace, space
 
 STATUS_STEP = 1 << 30
 OPEN_TIMEOUT_S = 30.0
 
 
 def create(cluster: Session, system: pb.FileSystem) -> None:
-    with contextlib.suppress(ExistsError):
-        Volumes(cluster).create(volume_of(system), layout.ADDRESS_MAX, pool=system.pool or None)
+    path = volume_of(system)
+    try:
+        Volumes(cluster).create(path, layout.ADDRESS_MAX, pool=system.pool or None)
+    except ExistsError:
+        links.refuse(namespace.find(cluster, path), path, Action.FILE_SYSTEM)
 
 
 def destroy(cluster: Session, system: pb.FileSystem) -> None:

@@ -165,7 +165,7 @@ def _increase_file_epoch(
         linked.refuse_client(found)
     leases.take_over(txn, info, request)
     if info.HasField("link"):
-        return ns.IncreaseFileEpochResponse(statusCode=ns.kOK, fileInfo=info)
+        return ns.IncreaseFileEpochResponse(statusCode=ns.kOK, fileInfo=limits.resolved(txn, info))
     pool_id = tree.pool_of(txn, info)
     holders, enough = chunkservers.epoch_holders(
         txn, pool_id, call.table.holders(pool_id), call.table.fewest_voters(pool_id)

@@ -36,6 +36,7 @@ from gateway.mds.volumes import (
     files,
     layout,
     leases,
+    linked,
     parents,
     reclaim,
     recycle,
@@ -106,6 +107,7 @@ def rebuild(
     epochs.announce_all(txn)
     parents.announce_all(txn)
     tree.recount(txn)
+    linked.reindex(txn)
     return result
 
 

@@ -11,7 +11,7 @@ from gateway.mds.copysets import copysets
 from gateway.mds.copysets.changes import NO_PORT
 from gateway.mds.store import Space, Transaction, put_record, u64
 from gateway.mds.store.seal import Damage, describe
-from gateway.mds.volumes import epochs, leases, reclaim, rules, snapshots, tree
+from gateway.mds.volumes import epochs, leases, linked, reclaim, rules, snapshots, tree
 from gateway.proto import store_pb2 as st
 
 log = logging.getLogger(__name__)
@@ -156,6 +156,10 @@ def _clones(txn: Transaction, key: bytes, clock: leases.Clock) -> None:
     txn.put(Space.CLONES, key, b"")
 
 
+def _links(txn: Transaction, key: bytes, clock: leases.Clock) -> None:
+    linked.reindex(txn)
+
+
 _REPAIRS: Mapping[Space, Callable[[Transaction, bytes, leases.Clock], None]] = {
     Space.COUNTERS: _total,
     Space.SESSIONS: _session,
@@ -176,6 +180,7 @@ _REPAIRS: Mapping[Space, Callable[[Transaction, bytes, leases.Clock], None]] = {
     Space.SCHEDULED: _scheduled,
     Space.EXPORTED_FILES: _exported,
     Space.CLONES: _clones,
+    Space.LINKS: _links,
     Space.PLACES: _drop,
     Space.TOKENS: _drop,
 }

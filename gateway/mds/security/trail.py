@@ -23,9 +23,10 @@ _FIELDS = frozenset(
         *("cancel", "forget", "paused", "copy_rate", "spread_leaders", "replicas", "incomplete"),
         *("name", "id", "roles", "scope", "grant", "revoke", "disabled", "hosts", "graceful"),
         *("uses", "allow_plain", "replace", "lifetime_s", "force", "schedule"),
+        *("link", "writer", "released"),
     }
 )
-_MESSAGES = frozenset({"scope", "grant", "schedule"})
+_MESSAGES = frozenset({"scope", "grant", "schedule", "link"})
 
 
 def describe(rule: Rule, request: Any) -> dict[str, object]:

@@ -140,7 +140,7 @@ def _resolve(
             found = tree.find_open_to_reads(txn, path, caller)
             unfinished.refuse(found)
             info, file_id = found.info, found.info.id
-            if tree.is_snapshot(info) and not lun.read_only:
+            if (tree.is_snapshot(info) or info.link.HasField("snapshotId")) and not lun.read_only:
                 raise RefusalError(
                     ns.kParaError, f"{path} is a snapshot and can only be exported read-only"
                 )

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
+from gateway.linked import Action
 from gateway.mds.store import Transaction, next_ids
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import (
@@ -12,6 +13,7 @@ from gateway.mds.volumes import (
     files,
     leases,
     limits,
+    linked,
     parents,
     snapshots,
     sources,
@@ -30,6 +32,7 @@ def make(
     files.create does, and a snapshot that may still change, or is of a deleted volume. Its own
     data goes to ``pool``, or to the pool of the snapshot's volume."""
     found = tree.find_open_to_reads(txn, path, caller)
+    linked.refuse(found, Action.CLONE)
     unfinished.refuse(found)
     volume, record = snapshots.find(txn, caller, path)
     if record.pending:
@@ -86,6 +89,7 @@ def begin(
 
 def set_status(txn: Transaction, found: tree.Found, status: ns.FileStatus.ValueType) -> None:
     """Refuses (kCloneStatusNotMatch) what cannot come next."""
+    linked.refuse(found, Action.CLONE)
     info = found.info
     if status != info.fileStatus and status not in _NEXT.get(info.fileStatus, ()):
         was, wanted = ns.FileStatus.Name(info.fileStatus), ns.FileStatus.Name(status)
@@ -141,4 +145,5 @@ def detach(txn: Transaction, caller: Caller, path: str, file_id: int, clock: lea
             ns.kFileIdNotMatch, f"{found.path} has ID {found.info.id}, not {file_id}"
         )
     unfinished.refuse(found)
+    linked.refuse(found, Action.CLONE)
     parents.complete(txn, found.info, clock)

@@ -9,6 +9,7 @@ from gateway import limits
 from gateway.mds.copysets import pool
 from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import RefusalError
+from gateway.mds.volumes import rules
 from gateway.proto import limits_pb2
 from gateway.proto import nameserver2_pb2 as ns
 
@@ -20,8 +21,11 @@ def resolved(txn: Transaction, info: ns.FileInfo) -> ns.FileInfo:
     reply = ns.FileInfo()
     reply.CopyFrom(info)
     reply.inheritedLimits = 0
+    if info.HasField("link"):  # it has no pool
+        reply.chunkSize = rules.CHUNK_SIZE  # see links.create
+        return reply
     applied = {limit.type: limit for limit in info.throttleParams.throttleParams}
-    record = None if info.HasField("link") else pool.find(txn, info.poolset)
+    record = pool.find(txn, info.poolset)
     defaults = record.limits if record is not None else ()
     for default in defaults:
         own = applied.get(default.type)

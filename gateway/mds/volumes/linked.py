@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from gateway.linked import Action, explain
-from gateway.mds.store import Space, Transaction, get_u64
+from gateway.mds.store import Space, Transaction, get_u64, u64
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import tree
 from gateway.proto import nameserver2_pb2 as ns
@@ -19,7 +19,7 @@ def key(link: ns.RbdLink) -> bytes:
 def refuse(found: tree.Found, action: Action) -> None:
     """Refuses (kNotSupported) a linked volume."""
     if found.info.HasField("link"):
-        raise RefusalError(ns.kNotSupported, explain(found.path, found.info.link, action))
+        raise RefusalError(ns.kNotSupported, explain(found.path, found.info.link.name, action))
 
 
 def refuse_client(found: tree.Found) -> None:
@@ -36,7 +36,7 @@ def refuse_unfenced(found: tree.Found) -> None:
     """Refuses to remove the only record of a gateway that can still write to the image."""
     if writer := found.info.link.writer:
         raise RefusalError(
-            ns.kFileOccupied,
+            ns.kCommonFileDeleteError,
             f"the gateway with the Ceph address {writer} has not closed {found.path} and could "
             f"still write to its image; to fence it, run: copygate volume unlink {found.path}",
         )
@@ -46,3 +46,10 @@ def forget(txn: Transaction, info: ns.FileInfo) -> None:
     """The volume has been purged. Its image may already have a new link."""
     if info.HasField("link") and get_u64(txn, Space.LINKS, key(info.link)) == info.id:
         txn.delete(Space.LINKS, key(info.link))
+
+
+def reindex(txn: Transaction) -> None:
+    """Restores the records of Space.LINKS from the volumes."""
+    for _, info in tree.volumes(txn).values():
+        if info.HasField("link") and info.fileStatus != ns.kFileDeleting:
+            txn.put(Space.LINKS, key(info.link), u64(info.id))

@@ -14,7 +14,7 @@ from gateway.proto import nameserver2_pb2 as ns
 SECTOR_SIZE = 512
 BYTES_MAX = {"fsid": 36, "poolNamespace": 127, "imageId": 63, "user": 127, "name": 511}
 """As in nameserver2.options. The IO core cannot decode a reply with a longer string."""
-_ADDRESS = re.compile(r"(?:([0-9.]+)|\[([0-9a-f]*:[0-9a-f:.]+)\]):([0-9]{1,5})/([1-9][0-9]{0,9})")
+_ADDRESS = re.compile(r"(?:([0-9.]+)|\[([0-9a-f]*:[0-9a-f:.]+)\]):0/([1-9][0-9]{0,9})")
 
 
 def create(
@@ -46,6 +46,9 @@ def create(
     info = files.create(txn, caller, new, now_us)
     info.link.CopyFrom(link)
     info.ClearField("poolset")
+    # An older MDS would serve the record as an empty volume. No client opens one without a chunk
+    # size, which limits.resolved adds to this server's replies.
+    info.chunkSize = 0
     tree.put(txn, info)
     txn.put(Space.LINKS, linked.key(link), u64(info.id))
     return info
@@ -105,10 +108,11 @@ def update(txn: Transaction, caller: rules.Caller, request: ns.UpdateLinkRequest
 
 
 def _check_address(address: str) -> None:
-    """The next writer blocklists the address. Without a nonce, Ceph would block a whole host."""
+    """The next writer blocklists the address. Without a nonce, Ceph would block a whole host,
+    and an address with a port is that of a Ceph daemon."""
     match = _ADDRESS.fullmatch(str(address))
     try:
-        if match and int(match[3]) < 2**16 and int(match[4]) < 2**32:
+        if match and int(match[3]) < 2**32:
             ipaddress.ip_address(match[1] or match[2])
             return
     except ValueError:

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from gateway.linked import Action
 from gateway.mds.store import Space, Transaction, put_record, u64
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import (
@@ -21,6 +22,7 @@ from gateway.mds.volumes import (
     former_exports,
     leases,
     limits,
+    linked,
     moving,
     parents,
     recycle,
@@ -57,6 +59,7 @@ class Call:
 def begin(txn: Transaction, call: Call, request: mv.MoveRequest) -> None:
     """Creates the copy, unless it exists or the volume is in the pool already."""
     found = tree.find_open_to_io(txn, request.fileName, call.caller)
+    linked.refuse(found, Action.MOVE)
     info, wanted = found.info, files.find_pool(txn, request.pool)
     unfinished.refuse(found)
     if (copy := moving.copy_of(txn, info)) is not None:

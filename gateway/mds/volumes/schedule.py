@@ -8,10 +8,20 @@ import time
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 
+from gateway.linked import Action
 from gateway.mds.store import Space, Transaction, get_record, u64
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.store.seal import DamagedRecordError
-from gateway.mds.volumes import exported, leases, parents, rules, snapshots, tree, unfinished
+from gateway.mds.volumes import (
+    exported,
+    leases,
+    linked,
+    parents,
+    rules,
+    snapshots,
+    tree,
+    unfinished,
+)
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
@@ -35,6 +45,7 @@ def put(txn: Transaction, caller: Caller, path: str, wanted: ns.SnapshotSchedule
         info.ClearField("snapshotSchedule")
         txn.delete(Space.SCHEDULED, u64(info.id))
     else:
+        linked.refuse(found, Action.SNAPSHOT)
         unfinished.refuse(found)
         _check(wanted)
         wanted.takenUs = info.snapshotSchedule.takenUs

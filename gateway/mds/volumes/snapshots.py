@@ -17,12 +17,14 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
+from gateway.linked import Action
 from gateway.mds.store import Space, Transaction, get_record, parse, put_record, u64
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import (
     epochs,
     exported,
     leases,
+    linked,
     parents,
     prune,
     rules,
@@ -176,6 +178,7 @@ def place(txn: Transaction, caller: Caller, path: str) -> tuple[tree.Found, str]
     Refuses a bad name, kSnapshotExist, and (kFileOccupied) a name that a group has not settled."""
     volume_path, mark, name = split(txn, path, caller)
     found = tree.find_open_to_io(txn, volume_path, caller)
+    linked.refuse(found, Action.SNAPSHOT)
     unfinished.check_snapshot(found, name)
     for record in tree.snapshots(txn, found.info.id) if name else ():
         if record.name != name or record.deleting:
@@ -395,6 +398,7 @@ def find(
     """The volume and the snapshot that are named by "volume@name", or by the volume and a number.
     Refuses kSnapshotFileNotExists."""
     found = tree.find_readable(txn, path, caller)
+    linked.refuse(found, Action.SNAPSHOT)
     if tree.is_snapshot(found.info):
         number = found.info.seqNum
     elif not number:

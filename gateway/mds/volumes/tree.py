@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
+from gateway.linked import Action, explain
 from gateway.mds.copysets import pool
 from gateway.mds.store import (
     Space,
@@ -305,12 +306,16 @@ def describe_snapshot(volume: ns.FileInfo, record: st.SnapshotRecord) -> ns.File
     return info
 
 
-def _snapshot_at(txn: Transaction, place: Place) -> ns.FileInfo | None:
+def _snapshot_at(txn: Transaction, place: Place, caller: Caller | None) -> ns.FileInfo | None:
     """What "volume@name" means where no volume has all of it as its name."""
     volume_name, mark, name = place.name.rpartition(rules.SNAPSHOT_MARK)
     key = file_key(place.parent.id, volume_name)
     volume = get_record(txn, Space.FILES, key, ns.FileInfo) if mark else None
     if volume is not None:
+        if volume.HasField("link"):
+            check_owner(volume, place.path, caller)
+            path = full_path(txn, volume)
+            raise RefusalError(ns.kNotSupported, explain(path, volume.link.name, Action.SNAPSHOT))
         for record in taken(txn, volume):
             if record.name == name and not record.deleting:
                 return describe_snapshot(volume, record)
@@ -323,7 +328,7 @@ def find(txn: Transaction, path: str, caller: Caller | None, file_id: int = 0) -
     kFileIdNotMatch."""
     place = locate(txn, path, caller)
     if place.info is None:
-        place = Place(place.names, place.parent, _snapshot_at(txn, place))
+        place = Place(place.names, place.parent, _snapshot_at(txn, place, caller))
     if place.info is None:
         raise RefusalError(ns.kFileNotExists, f"{place.path} does not exist")
     if place.info.id not in (ROOT_ID, RECYCLE_BIN_ID):

@@ -123,7 +123,7 @@ NOT_RUN = {
     "is a daemon": ("backup serve", "chunkserver", "csi", "fs serve", "iscsi serve", "nbd serve"),
     "prints no JSON": ("completion",),
     "needs a block device driver of the kernel": ("attach", "attached", "detach"),
-    "needs Ceph": ("volume link",),
+    "needs Ceph": ("volume link", "volume unlink"),
     "needs FUSE": ("csi mounts", "fs mount", "fs trash restore"),
     "needs an attachment of the CSI driver": ("csi attachment list", "csi attachment withdraw"),
     "needs a separate NBD server": ("nbd upgrade",),
