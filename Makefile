@@ -50,7 +50,7 @@ C_ONLY := -Dwerror=true -Dpython=false -Dtests=true
 .DELETE_ON_ERROR:
 .PHONY: help deps venv build demo demo-debian test test-integration test-all test-failed test-seeds test-c \
 	test-python test-lowest test-asan test-tsan lint lint-test-calls \
-	format surface reference man deb image lock test-packages test-kubernetes bench bench-mds \
+	format surface reference man deb image lock test-packages test-kubernetes test-ceph bench bench-mds \
 	sim fuzz crash chaos operations power boot check-tgt-abi install-plugin clean
 
 help: ## List the targets
@@ -155,6 +155,9 @@ $(KUBERNETES)/kubelet:
 
 test-kubernetes: $(VENV)/.built $(addprefix $(VENV)/.deps-,test integration vm) $(KUBERNETES_NEEDS) ## Run the image and the chart under a kubelet in a virtual machine
 	$(BIN)/pytest tests/kubernetes $(PYTEST_ARGS)
+
+test-ceph: $(VENV)/.built $(addprefix $(VENV)/.deps-,test integration) ## Serve linked volumes from a real Ceph cluster
+	$(BIN)/pytest tests/ceph $(PYTEST_ARGS)
 
 test-c: $(BUILD)/c/build.ninja ## The C tests of all tiers
 	meson test -C $(BUILD)/c --print-errorlogs --timeout-multiplier 5

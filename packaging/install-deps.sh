@@ -18,7 +18,7 @@ declare -A packages=(
     [test]="libcmocka-dev python3-libnbd libiscsi-dev libiscsi-bin qemu-block-extra iproute2 g++
             groff-base zstd xz-utils bzip2 fdisk"
     [integration]="xfsprogs nftables etcd-server etcd-client openssl prometheus postgresql
-                   python3-swift systemd git rsync nbd-client"
+                   python3-swift systemd git rsync nbd-client ceph-common ceph-base ceph-mon ceph-osd"
     [fuzz]="clang libclang-rt-dev libcmocka-dev"
     [vm]="qemu-system-x86 qemu-block-extra linux-image-amd64 busybox-static file nbd-client iproute2 kmod
           e2fsprogs mmdebstrap ovmf mtools
@@ -26,14 +26,17 @@ declare -A packages=(
     [deb]="debhelper build-essential"
     [image]="buildah mmdebstrap"
     [packages]="buildah mmdebstrap runc systemd-container"
-    [bench]="zstd strace tgt libiscsi-dev iproute2 moosefs-master moosefs-chunkserver moosefs-client"
+    [bench]="zstd strace tgt libiscsi-dev iproute2 moosefs-master moosefs-chunkserver moosefs-client
+             ceph-common ceph-base ceph-mon ceph-osd tgt-rbd"
 )
 
 # Debian's packages of these start a daemon of their own, at the usual port, and again at each boot. We run our
 # own: one that was installed by us is not started, and left switched off. One that was there before is
 # somebody's, and not touched.
 declare -A service_of=([tgt]=tgt [etcd-server]=etcd [prometheus]=prometheus [postgresql]=postgresql
-                       [moosefs-master]=moosefs-master [moosefs-chunkserver]=moosefs-chunkserver)
+                       [moosefs-master]=moosefs-master [moosefs-chunkserver]=moosefs-chunkserver
+                       [ceph-common]="ceph.target rbdmap" [ceph-base]=ceph-crash
+                       [ceph-mon]=ceph-mon.target [ceph-osd]=ceph-osd.target)
 
 usage() {
     sed -n '/^#   packaging/,/^# vm/s/^# \{0,1\}//p' "$0"
@@ -90,7 +93,7 @@ apt=("${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get
 policy=/usr/sbin/policy-rc.d
 quiet=()
 for package in "${missing[@]}"; do
-    [[ -z "${service_of[$package]:-}" ]] || quiet+=("${service_of[$package]}")
+    for service in ${service_of[$package]:-}; do quiet+=("$service"); done
 done
 if [[ ${#quiet[@]} -gt 0 && ! -e "$policy" ]]; then
     trap '"${as_root[@]}" rm -f "$policy"' EXIT
@@ -107,10 +110,10 @@ if ! "${install[@]}" </dev/null; then
 fi
 for service in "${quiet[@]}"; do
     if command -v systemctl >/dev/null; then
-        "${as_root[@]}" systemctl disable "$service.service" >/dev/null 2>&1 || true
+        "${as_root[@]}" systemctl disable "$service" >/dev/null 2>&1 || true
     else
         "${as_root[@]}" update-rc.d "$service" disable >/dev/null 2>&1 || true
     fi
-    echo "install-deps: Debian's $service.service is left disabled: it would occupy its default port"
+    echo "install-deps: Debian's unit $service is left disabled"
 done
 echo "install-deps: done"
