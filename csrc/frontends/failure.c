@@ -20,7 +20,7 @@ const char *cg_failure_reason(int error) {
         return "the stored data fails its checksum";
     case ENOSPC:
         return "a chunk store is full (no free space or no inodes): run `copygate status` for "
-               "details";
+               "details, or `ceph df` for a linked volume";
     case EIO:
         return "the cluster reported an IO error";
     case ESHUTDOWN:

@@ -95,7 +95,7 @@ static bool has_relative_socket(const char *addresses) {
 
 bool nbd_startup_needs_directory(const char *mds) {
     static const char *const variables[] = {"COPYGATE_RUN_FOLDER", "RUNTIME_DIRECTORY",
-                                            "XDG_RUNTIME_DIR", "HOME"};
+                                            "XDG_RUNTIME_DIR", "HOME", "CEPH_CONF"};
     for (size_t i = 0; i < sizeof(variables) / sizeof(variables[0]); i++) {
         const char *path = getenv(variables[i]);
         if (path != NULL && path[0] != '\0' && path[0] != '/') {

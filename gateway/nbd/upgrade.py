@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import logging
 import os
 import signal
@@ -124,7 +125,14 @@ def _give(link: socket.socket, legacy: Legacy) -> None:
 def _pass_on(server: Server, link: socket.socket) -> int:
     """Returns how many clients the successor has taken. Raises when it has not; then the server has
     not gone on yet."""
-    legacy = server.pass_on()
+    try:
+        legacy = server.pass_on()
+    except OSError as error:
+        if error.errno != errno.ENOTSUP:
+            raise
+        raise CopygateError(
+            "an open volume, such as a linked one, cannot be handed over: restart the server"
+        ) from error
     link.settimeout(TAKE_TIMEOUT_S)
     _give(link, legacy)
     _receive(link, len(_TAKEN))

@@ -6,6 +6,7 @@
         ceph.rbd("info", image)
 
 Clients need CEPH_CONF set to `ceph.conf`. Its keyring has the users `admin` and `copygate`.
+The daemons have no admin socket, so `ceph tell` gets no answer. Use `ceph config set`.
 """
 
 import base64

@@ -142,8 +142,7 @@ static void open_volume(struct nbd_volume *volume) {
         .inflight_max = INFLIGHT_MAX,
         .io_timeout_ms = volumes->timeout_ms,
         // A deadline shorter than the usual one holds for opening too.
-        .open_timeout_ms =
-            volumes->timeout_ms < OPEN_TIMEOUT_MS ? volumes->timeout_ms : OPEN_TIMEOUT_MS,
+        .open_timeout_ms = volumes->timeout_ms < OPEN_TIMEOUT_MS ? volumes->timeout_ms : 0,
         .on_event = on_event,
         .event_user = volume,
     };

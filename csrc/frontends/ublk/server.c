@@ -21,8 +21,7 @@
 #include "frontends/ublk/request.h"
 #include "volume/home.h"
 
-#define OPEN_TIMEOUT_MS 10000U
-#define PAGE            4096U
+#define PAGE 4096U
 
 #ifndef PR_SET_IO_FLUSHER
 #define PR_SET_IO_FLUSHER 57
@@ -97,7 +96,6 @@ static int open_volume(struct ublk_server *server, const struct ublk_server_opti
         .flags = options->read_only || options->lost ? CG_OPEN_READ_ONLY : 0U,
         .inflight_max = UBLK_DEPTH,
         .io_timeout_ms = options->timeout_ms,
-        .open_timeout_ms = OPEN_TIMEOUT_MS,
         .on_event = on_event,
         .event_user = server,
     };
