@@ -51,9 +51,10 @@ def _show(found: Status) -> None:
     if found.pools:
         click.echo()
         show_pools(found.pools)
-    click.echo()
-    columns = ("chunkserver", "state", ">used", ">capacity", ">copysets", ">leaders")
-    table((*columns, "zone", "pool"), map(_row, found.chunkservers), "no chunkservers")
+    if not found.links_only:
+        click.echo()
+        columns = ("chunkserver", "state", ">used", ">capacity", ">copysets", ">leaders")
+        table((*columns, "zone", "pool"), map(_row, found.chunkservers), "no chunkservers")
     places = [(s.id, _last_scrub(s.scrub), _place(s)) for s in found.chunkservers]
     _section(("chunkserver", "last scrub", "data directory and address"), places)
     for server in found.chunkservers:
@@ -78,9 +79,7 @@ def _show_summary(found: Status) -> None:
             ("cluster", found.cluster or "unknown"),
             ("MDS", f"{found.version} at {found.mds_grpc}"),
             *([("security", found.security)] if found.security not in (None, "local") else []),
-            ("volumes", f"{found.volumes}, {format_size(found.allocated)} allocated"),
-            ("replicas", _replicas(found)),
-            ("copysets", advice.copyset_summary(found)),
+            *_storage(found),
         ]
     )
     for fault in found.faults[:FAULTS_SHOWN]:
@@ -95,6 +94,16 @@ def _show_summary(found: Status) -> None:
         click.echo(f"damaged: the metadata record of {record}")
     if found.damaged_records:
         click.echo("to recover the records from the chunkservers, run: copygate mds recover")
+
+
+def _storage(found: Status) -> list[tuple[str, str]]:
+    if found.links_only:
+        return [("volumes", f"{found.volumes} linked; for the health of Ceph, see: ceph status")]
+    return [
+        ("volumes", f"{found.volumes}, {format_size(found.allocated)} allocated"),
+        ("replicas", _replicas(found)),
+        ("copysets", advice.copyset_summary(found)),
+    ]
 
 
 def _replicas(found: Status) -> str:

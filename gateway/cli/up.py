@@ -68,7 +68,12 @@ async def run(app: App, plan: Plan, stopper: Stopper) -> None:
 )  # fmt: skip
 @click.option("--read-only", is_flag=True, help="Serve the volumes read-only.")
 @plugin_options
-@timeout_option("forever; for iSCSI 25, which is below the timeout of initiators")
+@timeout_option("forever; for iSCSI 25, or 60 for a linked volume")
+@click.option(
+    "--chunkserver/--no-chunkserver", default=None,
+    help="Whether to store volumes in the data directory (default: as at the last start, or yes). "
+    "Without a chunkserver, only Ceph images are served; see `copygate volume link`.",
+)  # fmt: skip
 @click.option(
     "--replicas", type=REPLICAS,
     help="Number of replicas in a new cluster (default: 1). Each replica has its own chunkserver "
@@ -133,6 +138,7 @@ def up(
     nbd_tls: bool = False,
     nbd_tls_certificates: Path | None = None,
     nbd_tls_psk: Path | None = None,
+    chunkserver: bool | None = None,
 ) -> None:
     """Run a single-machine cluster and serve its volumes.
 
@@ -148,6 +154,7 @@ def up(
     copygate up --volume vol1:10G --nbd tcp:127.0.0.1:10809
     copygate up --volume vol1:10G --iscsi
     copygate up --volume vol1:10G --replicas 3
+    copygate up --no-chunkserver --iscsi
     """
     setup_log(app.log_level)
     tls = Tls.chosen(app, nbd_tls, nbd_tls_certificates, nbd_tls_psk, prefix="nbd-", plugin=plugin)
@@ -176,6 +183,7 @@ def up(
         metrics=metrics_endpoint(metrics),
         fs_listen=fs_listen,
         nbd_tls=tls,
+        chunkserver=chunkserver,
     )
     with claim(plan, app.identity) as claimed:
         run_daemon(lambda stopper: run(app, claimed, stopper))

@@ -46,7 +46,8 @@ def tell(ready: dict[str, Any]) -> None:
         portal = served["portals"][0]
         click.echo(f"  warning      any initiator can log in at {portal} without a secret")
     if ready["nbd"] and not uris:
-        click.echo(f"  NBD          {ready['nbd_of_name']}  (copygate volume create NAME SIZE)")
+        add = "create NAME SIZE" if ready["chunkserver"] else "link NAME rbd:POOL/IMAGE"
+        click.echo(f"  NBD          {ready['nbd_of_name']}  (copygate volume {add})")
     if (ready["nbd"] or "").startswith("nbds"):
         click.echo("NBD clients need TLS credentials; see docs/nbd.md.")
     elif uris:

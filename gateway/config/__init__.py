@@ -31,7 +31,7 @@ _KEYS = {
     "client": "mds mds_grpc owner root_password_file identity log_level json",
     "up": "data volume nbd nbd_tls nbd_tls_certificates nbd_tls_psk iscsi run_dir read_only "
     "plugin mds_listen grpc_listen chunkserver_listen fs_listen threads timeout replicas "
-    "wal_size backlog chunk_cache scrub_rate allow_remote metrics group",
+    "chunkserver wal_size backlog chunk_cache scrub_rate allow_remote metrics group",
     "mds": "data listen grpc_listen advertise replicas copysets keep_deleted etcd etcd_prefix "
     "etcd_ca etcd_cert etcd_key etcd_user etcd_password_file etcd_discovery leader_lease "
     "unstable_after offline_after allow_remote metrics group",
@@ -49,7 +49,8 @@ _KEYS = {
 # A key has the same type in every table. "size" is a number of bytes or text such as "10G".
 _NOT_TEXT = {
     "addresses": "mds mds_grpc etcd to",
-    "boolean": "json nbd_tls read_only allow_remote etcd_discovery shared tls all_volumes",
+    "boolean": "json nbd_tls read_only allow_remote etcd_discovery shared tls all_volumes "
+    "chunkserver",
     "groups": "groups",
     "integer": "threads replicas copysets leader_lease inflight_max keep_last streams",
     "list": "volume volumes exclude",

@@ -19,7 +19,8 @@ def severity(status: Status) -> str:
     if status.healthy:
         return "healthy"
     servers = [s for s in status.chunkservers if s.needed]
-    if status.not_fit or status.zones_missing or status.copysets.leaderless or not servers:
+    lacks_servers = not servers and not status.links_only
+    if status.not_fit or status.zones_missing or status.copysets.leaderless or lacks_servers:
         return "unavailable"
     if _etcd_refuses(status) or any(pool.unwritable for pool in status.pools):
         return "unavailable"

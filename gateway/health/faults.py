@@ -44,7 +44,7 @@ def find(status: Status) -> list[Problem]:
     if not any(pool.zones_missing for pool in status.pools):  # an older MDS reports no pools
         if status.zones_missing:
             found.append(Problem(f"chunkservers in {status.zones_missing} more zones are needed"))
-        elif not needed:
+        elif not needed and not status.links_only:
             found.append(Problem("the cluster has no chunkserver", "start a chunkserver"))
     return found
 

@@ -116,7 +116,8 @@ def describe(
     Without `unreachable`, the chunkservers' checks of their own addresses take its place.
     """
     servers = tuple(_chunkserver(server, unreachable) for server in report.chunkservers)
-    pools = _pools(report, servers)
+    links_only = _serves_only_links(report)
+    pools = () if links_only else _pools(report, servers)
     counts = report.copysets
     file_services = tuple(map(_file_service, report.file_services))
     interrupted = restores.waiting(report)
@@ -140,7 +141,7 @@ def describe(
         volumes=report.volumes,
         allocated=report.allocated_bytes,
         replicas=report.replicas,
-        zones_missing=report.zones_missing,
+        zones_missing=0 if links_only else report.zones_missing,
         copysets=CopysetCounts(
             count=counts.copysets,
             leaderless=counts.leaderless,
@@ -157,6 +158,7 @@ def describe(
         file_services=file_services,
         placement_faults=tuple(report.placement_faults),
         mds_unreachable=unreachable.mds if unreachable else None,
+        links_only=links_only,
     )
     found = replace(found, faults=tuple(fault.what for fault in faults.find(found)))
     if not found.faults:
@@ -165,6 +167,11 @@ def describe(
     since_s = {"unavailable": counts.unavailable_since_s, "degraded": counts.degraded_since_s}
     since = scrub.iso_time(since_s.get(state, 0))
     return replace(found, state=state, since=since, next=tuple(advice.steps(found)))
+
+
+def _serves_only_links(report: cl.ClusterStatusResponse) -> bool:
+    has_store = report.chunkservers or not all(pool.unused for pool in report.pools)
+    return report.serves_links and not has_store
 
 
 def describe_pools(report: cl.ClusterStatusResponse) -> tuple[Pool, ...]:

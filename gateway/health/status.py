@@ -280,6 +280,8 @@ class Status:
     file_services: tuple[FileService, ...] = ()
     mds_unreachable: str | None = None
     """Why this client cannot connect to the data path of the MDS."""
+    links_only: bool = False
+    """The cluster serves only linked volumes, so it needs no chunkserver and has no pool."""
 
     @property
     def file_systems_wait(self) -> bool:

@@ -59,6 +59,8 @@ class MdsConfig:
     """The address of this server as clients give it in --mds, if it is not in ``listen``."""
     identity: str | None = None
     """The identity directory, which may still be empty, or "none". None: the default one."""
+    for_links: bool = False
+    """The cluster is meant for linked volumes, so it needs no chunkserver even when empty."""
 
     @property
     def uses_tcp(self) -> bool:

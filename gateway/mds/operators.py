@@ -18,7 +18,7 @@ from gateway.mds.doors.context import Context
 from gateway.mds.schedulers import balance_report, settings
 from gateway.mds.schedulers.scheduler import ALL_LEADERS, Scheduler
 from gateway.mds.shared.groups import Groups
-from gateway.mds.store import Transaction, seal
+from gateway.mds.store import Space, Transaction, seal
 from gateway.mds.store.refusal import ClusterRefusalError
 from gateway.mds.volumes import file_services, leases, restores, snapshots, tree
 from gateway.proto import cluster_pb2 as cl
@@ -91,6 +91,7 @@ class Operators:
 
         def transaction(txn: Transaction) -> cl.ClusterStatusResponse:
             response = status.status(txn, context.liveness, now_ms, context.table)
+            response.serves_links = context.config.for_links or txn.count(Space.LINKS) > 0
             response.placement_faults.extend(self._scheduler.faults())
             if certificates := context.expiries.report(txn, clock.date_us // 1_000_000):
                 response.certificates.CopyFrom(certificates)

@@ -19,6 +19,9 @@ from gateway.security.identity import Identity
 from gateway.standalone import chunkservers
 from gateway.units import parse_size
 
+NO_CHUNKSERVER = "no-chunkserver"
+"""A marker file in the data directory. It keeps a restart from adding a chunkserver by accident."""
+
 
 @dataclass(frozen=True)
 class Plan:
@@ -51,6 +54,8 @@ class Plan:
     """Of the servers. `claim` finds it if they listen on TCP."""
     fs_listen: str | None = None
     nbd_tls: Tls | None = None
+    chunkserver: bool | None = None
+    """False: only linked volumes are served. None: `claim` takes the choice of the last start."""
 
     @property
     def listeners(self) -> dict[str, str]:
@@ -90,7 +95,11 @@ def claim(plan: Plan, named_identity: str | None = None) -> Iterator[Plan]:
     Yields the plan with an absolute directory, a normalized portal and its identity.
     """
     folder = plan.folder.expanduser().absolute()
-    _check_volumes(plan.volumes, is_new=not (folder / "mds").exists())
+    if plan.chunkserver is None:
+        plan = replace(plan, chunkserver=not (folder / NO_CHUNKSERVER).exists())
+    if not plan.chunkserver:
+        _check_no_chunkserver(plan, folder)
+    _check_volumes(plan, is_new=not (folder / "mds").exists())
     identity = _identity(plan, named_identity)
     for option, address in plan.listeners.items():
         parse_listen(address, option, allow_remote=plan.allow_remote or identity is not None)
@@ -102,7 +111,30 @@ def claim(plan: Plan, named_identity: str | None = None) -> Iterator[Plan]:
     if plan.nbd:
         parse_nbd(plan.nbd, "--nbd", allow_remote=plan.allow_remote or plan.nbd_tls is not None)
     with exclusive(make_folder(folder, "the data directory"), "the data directory"):
+        if plan.chunkserver:
+            (folder / NO_CHUNKSERVER).unlink(missing_ok=True)
+        else:
+            (folder / NO_CHUNKSERVER).touch()
         yield replace(plan, folder=folder, iscsi=portal, identity=identity)
+
+
+def _check_no_chunkserver(plan: Plan, folder: Path) -> None:
+    if any(path.is_dir() for path in folder.glob("chunkserver*")):
+        raise InvalidArgumentError(
+            f"--no-chunkserver: {folder} has a chunkserver, whose volumes would be unavailable",
+            hint="use --chunkserver, which also serves linked volumes, or another --data",
+        )
+    options = {
+        "--replicas": plan.replicas,
+        "--chunkserver-listen": plan.chunkserver_listen,
+        **{f"the size in --volume {name}": size for name, size in plan.volumes},
+    }
+    for option, value in options.items():
+        if value is not None:
+            raise InvalidArgumentError(
+                f"{option} needs a chunkserver, and this gateway has none",
+                hint="omit it and use `copygate volume link`, or start with --chunkserver",
+            )
 
 
 def _identity(plan: Plan, named: str | None) -> Identity | None:
@@ -122,13 +154,13 @@ def _identity(plan: Plan, named: str | None) -> Identity | None:
     return identity
 
 
-def _check_volumes(volumes: tuple[tuple[str, int | None], ...], *, is_new: bool) -> None:
-    names = [name for name, _ in volumes]
+def _check_volumes(plan: Plan, *, is_new: bool) -> None:
+    names = [name for name, _ in plan.volumes]
     if doubled := sorted({name for name in names if names.count(name) > 1}):
         raise InvalidArgumentError(f"--volume {doubled[0]} is given twice", hint="give it once")
-    for name, size in volumes:
+    for name, size in plan.volumes:
         if size is None and is_new:
-            raise no_size(name)
+            raise no_size(name, plan)
 
 
 def _check_fs_listen(plan: Plan, identity: Identity | None) -> None:
@@ -161,9 +193,9 @@ def _check_iscsi(text: str, allow_remote: bool) -> str:
     return portal
 
 
-def no_size(name: str) -> InvalidArgumentError:
+def no_size(name: str, plan: Plan) -> InvalidArgumentError:
     """The error for a volume that does not exist and has no size in the plan."""
-    return InvalidArgumentError(
-        f"--volume {name}: the volume does not exist",
-        hint=f"to create it, give its size: --volume {name}:10G",
-    )
+    hint = f"to create it, give its size: --volume {name}:10G"
+    if plan.chunkserver is False:
+        hint = f"start without it, then run: copygate volume link {name} rbd:POOL/IMAGE"
+    return InvalidArgumentError(f"--volume {name}: the volume does not exist", hint=hint)

@@ -53,6 +53,7 @@ class Ready:
     group: str | None
     replicas: int
     chunkserver: str
+    """The address of the first one. Empty with --no-chunkserver."""
     chunkservers: tuple[Disk, ...]
     nbd: str | None
     nbd_of_name: str | None
@@ -80,7 +81,7 @@ def describe(plan: Plan, mds: MdsServer, disks: list[Disk], endpoint: Endpoint |
         tcp=tuple(_over_tcp(plan, mds, disks, None if plan.nbd_tls else endpoint)),
         group=plan.group,
         replicas=mds.replicas,
-        chunkserver=disks[0].address,
+        chunkserver=disks[0].address if disks else "",
         chunkservers=tuple(disks),
         nbd=uri(endpoint) if endpoint else None,
         nbd_of_name=uri(endpoint, "NAME") if endpoint else None,

@@ -69,17 +69,14 @@ async def start(session: Session, plan: Plan, stack: contextlib.AsyncExitStack) 
             root_password=session.root_password(),
             replicas=plan.replicas,
             metrics=plan.metrics,
+            for_links=plan.chunkserver is False,
         )
     )
     await mds.start()
     stack.push_async_callback(mds.stop)
     for bound in (*mds.addresses, *mds.grpc_addresses):
         for_user_and_group(bound, plan.group)
-    count = await _own_chunkservers(plan, mds)
-    if count == 1:
-        disks = await _start_disk(plan, sockets, mds, stack)
-    else:
-        disks = await _start_chunkservers(plan, sockets, mds, stack, count)
+    disks = await _start_disks(plan, sockets, mds, stack)
     metrics.add_chunkservers(mds.page, disks)
     local = replace(session, given_mds=mds.address, mds_grpc=mds.grpc_address)
     if plan.identity is not None and "gateway" in plan.identity.roles:
@@ -97,7 +94,8 @@ async def start(session: Session, plan: Plan, stack: contextlib.AsyncExitStack) 
             sock = await start_relay(
                 local, export, sock, plan.nbd_tls, stack, log_level=plan.log_level
             )
-        server = start_server(local, export, sock, log_level=plan.log_level, home=disks[0].home)
+        home = disks[0].home if disks else None
+        server = start_server(local, export, sock, log_level=plan.log_level, home=home)
         stack.push_async_callback(asyncio.to_thread, server.stop)
         mds.page.add("nbd", partial(asyncio.to_thread, server.metrics))
     elif sock is not None:
@@ -111,6 +109,17 @@ async def start(session: Session, plan: Plan, stack: contextlib.AsyncExitStack) 
     seconds = round(time.monotonic() - began, 3)
     ready = describe(plan, mds, disks, endpoint)
     return replace(ready, iscsi=iscsi, nbdkit_pid=nbdkit_pid, seconds=seconds)
+
+
+async def _start_disks(
+    plan: Plan, sockets: RunFolder, mds: MdsServer, stack: contextlib.AsyncExitStack
+) -> list[Disk]:
+    if plan.chunkserver is False:
+        return []
+    count = await _own_chunkservers(plan, mds)
+    if count == 1:
+        return await _start_disk(plan, sockets, mds, stack)
+    return await _start_chunkservers(plan, sockets, mds, stack, count)
 
 
 async def _own_chunkservers(plan: Plan, mds: MdsServer) -> int:

@@ -42,18 +42,18 @@ async def ensure_volumes(session: Session, plan: Plan) -> None:
 
     def ensure(session: Session) -> None:
         for name, size in plan.volumes:
-            _ensure_volume(session, name, size)
+            _ensure_volume(session, plan, name, size)
 
     if plan.volumes:
         await _with_cluster(session, ensure)
 
 
-def _ensure_volume(session: Session, name: str, size: int | None) -> None:
+def _ensure_volume(session: Session, plan: Plan, name: str, size: int | None) -> None:
     """The volume is there afterwards, with at least this size; it never becomes smaller."""
     volume = namespace.find(session, name)
     if volume is None:
         if size is None:
-            raise no_size(name)
+            raise no_size(name, plan)
         namespace.create(session, name, size)
         log.info("volume %s created, %s", name, format_size(size))
     elif size is not None and size < volume.size:

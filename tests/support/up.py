@@ -2,17 +2,18 @@
 """`copygate up` as its user starts it."""
 
 import json
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 from support.process import Daemon
-from support.tools import CLEAN_ENV, COPYGATE, copygate_json
+from support.tools import CLEAN_ENV, COPYGATE, copygate
 
 
 class Up:
     """`copygate up` with the volume "disk", in a process of its own."""
 
-    def __init__(self, folder: Path, *options: str) -> None:
+    def __init__(self, folder: Path, *options: str, volumes: Sequence[str] = ("disk:1G",)) -> None:
         folder.mkdir(exist_ok=True)
         self.folder = folder
         self.answer = folder / "up.log"
@@ -20,7 +21,8 @@ class Up:
             "up",
             [
                 *(COPYGATE, "--json", "up", "--data", str(folder / "data"), "--wal-size", "64M"),
-                *("--volume", "disk:1G", *options),
+                *(word for volume in volumes for word in ("--volume", volume)),
+                *options,
             ],
             self.answer,
             lambda: bool(self._ready()),
@@ -43,10 +45,14 @@ class Up:
         """Where the volume is."""
         return str(self.ready["volumes"]["disk"])
 
+    def copygate(self, *arguments: str | Path, **kwargs: Any) -> Any:
+        """Runs `copygate` against this cluster."""
+        where = ("--mds", self.ready["mds"], "--mds-grpc", self.ready["mds_grpc"])
+        return copygate(*where, *arguments, **kwargs)
+
     def status(self) -> dict[str, Any]:
         """`copygate status`."""
-        where = ("--mds", self.ready["mds"], "--mds-grpc", self.ready["mds_grpc"])
-        return dict(copygate_json(*where, "status"))
+        return dict(json.loads(self.copygate("status", "--json").stdout))
 
     def __enter__(self) -> "Up":
         self.daemon.start()
