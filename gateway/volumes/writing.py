@@ -47,7 +47,8 @@ def open_for_writing(
     inflight_max: int = 0,
 ) -> Volume:
     """Raises BusyError if another client has the volume open for writing, unless `take_over`."""
-    refuse_read_only(namespace.get(session, path), path)
+    found = namespace.get(session, path)
+    refuse_read_only(found, path)
     # CurveBS and earlier releases do not refuse the opening.
     refuse_in_use(session, path, take_over=take_over)
     try:
@@ -57,5 +58,6 @@ def open_for_writing(
     except BusyError as error:
         if not take_over:
             refuse_in_use(session, path, take_over=False)  # names the client
-            error.hint = IN_USE_HINT
+            if found.link is None:  # a takeover does not break another Ceph client's lock
+                error.hint = IN_USE_HINT
         raise

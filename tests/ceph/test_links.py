@@ -220,3 +220,21 @@ def test_mixed_cluster_serves_links_after_recovery_and_without_chunkservers(stac
         with cluster.volumes.open("v", "r+b") as disk:
             assert same(disk.read(MIB), DATA)
             disk.write(DATA)
+
+
+def test_restored_metadata_admits_no_second_writer(stack, cluster, image, content, tmp_path):
+    mds = ("mds", "--data", stack.folder / "mds")
+    stack.copygate(*mds, "backup", tmp_path / "backup.db")
+    daemon, _handle = start_writer(stack)
+    with hanging(daemon):
+        stack.mds.stop()
+        stack.copygate(*mds, "restore", tmp_path / "backup.db", "--set-aside")
+        stack.mds.start()
+        stack.copygate("mds", "recover", "--dry-run")
+        stack.copygate("mds", "recover")
+        with pytest.raises(copygate.BusyError, match="rbd lock rm"):
+            cluster.volumes.open("v", "r+b", take_over=True)
+    daemon.stop()
+    with cluster.volumes.open("v", "r+b") as disk:
+        disk.write(b"new")
+    assert content(image).startswith(b"new" + DATA[3:])

@@ -78,6 +78,8 @@ class Recovery:
     _epochs: dict[int, int] = field(default_factory=dict)
     _before: rebuild.Result = field(default_factory=rebuild.Result)
     _asked_ms: int = 0
+    _only_links: bool = False
+    """The cluster serves Ceph images and has no chunkserver to wait for."""
     _steps: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Of several commands at once each takes a step in turn."""
 
@@ -230,9 +232,14 @@ class Recovery:
         ]
 
     async def _begin(self, request: cl.RecoverRequest) -> None:
+        self._only_links = not (
+            request.cluster_uuid or self.age.is_outdated
+        ) and await self.store.run(
+            lambda txn: txn.count(Space.LINKS) > 0 and txn.count(Space.CHUNKSERVERS) == 0
+        )
         if not request.look:
             await self.store.run(lambda txn: self._stop_serving(txn, request))
-        elif not self.liveness.seen:
+        elif not self.liveness.seen and not self._only_links:
             raise ClusterRefusalError(
                 "FAILED_PRECONDITION",
                 "no chunkserver has reported; a dry run does not query the chunkservers of "
@@ -243,7 +250,7 @@ class Recovery:
 
     def _stop_serving(self, txn: Transaction, request: cl.RecoverRequest) -> None:
         others = {uuid for uuid in self.age.strangers.values() if uuid}
-        if txn.count(Space.CHUNKSERVERS) == 0:
+        if txn.count(Space.CHUNKSERVERS) == 0 and (others or not self._only_links):
             if txn.count(Space.FILES) > 1:
                 raise ClusterRefusalError(
                     "FAILED_PRECONDITION",
@@ -275,7 +282,7 @@ class Recovery:
         if left_ms > 0:
             return f"waiting {-(-left_ms // 5000) * 5} s for chunkservers and clients to report"
         reporting = self.liveness.reporting(self.now_ms())
-        if not reporting:
+        if not reporting and not self._only_links:
             return "no chunkserver has reported yet"
         if any(self._epochs.get(i, 0) < self._fence for i in reporting):
             return "sending the new epochs to the chunkservers"
