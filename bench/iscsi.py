@@ -6,7 +6,7 @@ import json
 import subprocess
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Any
@@ -61,13 +61,21 @@ class Target:
     """One tgtd with one LUN, on a free port of 127.0.0.1."""
 
     def __init__(
-        self, name: str, lun: Sequence[str], folder: Path, number: int, *, tuned: bool, ours: bool
+        self,
+        name: str,
+        lun: Sequence[str],
+        folder: Path,
+        number: int,
+        *,
+        tuned: bool,
+        ours: bool,
+        env: Mapping[str, str] = CLEAN_ENV,
     ) -> None:
         self._control = str(200 + number)
         port = free_port()
         self._iqn = f"iqn.2026-11.io.copygate:bench{number}"
         self.url = f"iscsi://127.0.0.1:{port}/{self._iqn}/1"
-        environment = {**CLEAN_ENV, "LD_PRELOAD": str(_module())} if ours else CLEAN_ENV
+        environment = {**env, "LD_PRELOAD": str(_module())} if ours else env
         self._daemon = Daemon(
             name,
             [

@@ -31,6 +31,7 @@ from iscsi import IscsiLoads
 from iscsi_copy import measure_iscsi_copy
 from iscsi_direct import measure_iscsi_direct
 from limits import judge_limits, measure_limits
+from linked import measure_ceph
 from loads import Loads
 from measure import split_nanoseconds
 from nbd_loads import LARGE_GIB, NbdLoads
@@ -46,7 +47,7 @@ from windows import judge_windows, measure_windows
 from writes import WRITE_PARTS, measure_writes
 
 _PARTS = ("nbd", "large", "random", "sequential", "iscsi", "up", "split", "snapshots", "replicas")
-_PARTS += ("windows", "images", "limits", "iscsi-direct", "steady", "csi")
+_PARTS += ("windows", "images", "limits", "iscsi-direct", "steady", "csi", "ceph")
 _PARTS += ("fs", "fs-large", "iscsi-copy", "writes", *WRITE_PARTS)
 _PARTS += (
     "replica-loads",
@@ -130,7 +131,9 @@ def measure_replicas(
     return found
 
 
-def measure_ratios(folder: Path, only: set[str], rounds: int, seconds: float) -> list[Target]:
+def measure_ratios(
+    folder: Path, build: Path, only: set[str], rounds: int, seconds: float
+) -> list[Target]:
     """The parts that have targets and no table of details."""
     found = []
     if not only or "csi" in only:
@@ -141,6 +144,8 @@ def measure_ratios(folder: Path, only: set[str], rounds: int, seconds: float) ->
         found += measure_iscsi_copy(folder, rounds)
     if not only or "iscsi-direct" in only:
         found += measure_iscsi_direct(folder, rounds)
+    if not only or "ceph" in only:
+        found += measure_ceph(folder, build, rounds, min(seconds, 5.0))
     if not only or "steady" in only:
         found += measure_steady(folder, rounds, seconds)
     return found
@@ -225,7 +230,7 @@ def main() -> int:
                 details["snapshots"] = snapshots.measure()
         if replicas := measure_replicas(folder, only, arguments.rounds, sustained, arguments.quick):
             details["replicas"] = replicas
-        targets = measure_ratios(folder, only, arguments.rounds, sustained)
+        targets = measure_ratios(folder, arguments.build, only, arguments.rounds, sustained)
         targets += measure_writes(
             folder, only, arguments.rounds, arguments.seconds, arguments.quick
         )
