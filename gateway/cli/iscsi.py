@@ -264,7 +264,7 @@ def resize(app: App, volume: str, size: int) -> None:
 
 
 @iscsi.command("serve")
-@timeout_option("25, which is below the timeout of initiators")
+@timeout_option("25, which is below the timeout of initiators; 60 for Ceph images")
 @_GATEWAY
 @METRICS
 @_RUN_DIR

@@ -21,8 +21,10 @@
 #include "frontends/tgt/reset.h"
 #include "frontends/tgt/target_list.h"
 #include "frontends/tgt/task_set.h"
+#include "volume/home.h"
 
-#define SENTENCE_MAX 512
+#define SENTENCE_MAX    512
+#define OPEN_TIMEOUT_MS 10000U
 
 void bs_lun_log(struct bs_lun *lun, bool error, const char *format, ...) {
     char line[SENTENCE_MAX];
@@ -160,6 +162,7 @@ struct cg_volume_options bs_lun_volume_options(struct bs_lun *lun, bool to_write
         .flags = to_write ? 0 : CG_OPEN_READ_ONLY,
         .inflight_max = BS_SLOTS + 1, // the core counts to this before it refuses
         .io_timeout_ms = lun->options.timeout_s * UINT64_C(1000),
+        .open_timeout_ms = OPEN_TIMEOUT_MS + lun->grace_ns / CG_NS_PER_MS,
         .on_event = on_event,
     };
 }
@@ -200,6 +203,10 @@ static int open_volume(struct bs_lun *lun, char *error, size_t error_size) {
     }
     result = bs_lun_check_volume(lun, volume, &mismatch);
     if (result == 0) {
+        lun->grace_ns = cg_volume_grace_ns(volume);
+        if (!lun->options.has_timeout) {
+            lun->options.timeout_s = BS_TIMEOUT_DEFAULT + (uint32_t)(lun->grace_ns / CG_NS_PER_S);
+        }
         bs_lun_adopt(lun, volume);
         result = bs_lun_reuse_record(lun);
     }

@@ -219,10 +219,16 @@ void lun_state_role_start(struct lun_state *state) {
 
 void lun_state_role_known(struct lun_state *state) {
     // A gateway that was the active one and comes back, or is the first, needs nobody to tell it
-    // so. Only at the start: one that was fenced must not take the volume back by itself.
+    // so. Later, it must not take the volume back from another client by itself.
     bool mine = !state->now->has_active_gateway ||
                 strcmp(state->now->active_gateway, state->lun->options.gateway) == 0;
-    if (state->starting && state->role == ALUA_STANDBY && mine)
+    // If the epoch is unchanged, the storage has evicted us and there is no successor. Windows
+    // activates no path while all are connected. The attempt raises the epoch, so it is made once.
+    // Only a volume that was opened after the loss has the current epoch.
+    bool reopened = state->lun->volume != NULL && !state->owner;
+    bool evicted = reopened && state->now->has_active_gateway && bs_lun_has_peer(state->lun) &&
+                   state->now->active_epoch == state->lun->info.epoch;
+    if ((state->starting || evicted) && state->role == ALUA_STANDBY && mine)
         lun_state_take_over(state, NULL);
     state->starting = false;
 }

@@ -126,6 +126,7 @@ struct bs_lun {
     struct bs_client *client;
     struct cg_volume *volume;    // NULL: not ready. Change it with bs_lun_adopt.
     struct cg_volume_info info;  // of the volume that was open last
+    uint64_t grace_ns;           // its cg_volume_grace_ns
     unsigned adoptions;          // counts the changes of `volume`
     struct bs_command *commands; // BS_SLOTS
     struct cg_list free_commands;

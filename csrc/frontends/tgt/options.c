@@ -99,6 +99,7 @@ static int set_number(const struct parser *parser, const char *key, const char *
 }
 
 static int set_timeout(const struct parser *parser, const char *value) {
+    parser->out->has_timeout = true;
     if (strcmp(value, "forever") == 0) {
         parser->out->timeout_s = UINT32_MAX;
         return 0;

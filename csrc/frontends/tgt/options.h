@@ -7,7 +7,8 @@
 //   owner=NAME                    the volume's owner (default copygate)
 //   password-file=PATH            the password, for owner=root
 //   identity=DIR|none             the identity for TLS (default: as in cg_client_options)
-//   timeout=SECONDS|forever       how long a command waits for the store (1 to 3600, default 25)
+//   timeout=SECONDS|forever       how long a command waits for the store (1 to 3600, default 25
+//                                 plus the grace period of the volume's engine)
 //   block=512|4096                logical block size (default 512, physical 4096)
 //   read-only=yes|no              write-protected
 //   thin=yes|no                   thin provisioned: UNMAP and WRITE SAME with UNMAP (default yes)
@@ -43,6 +44,7 @@ struct bs_options {
     bool thin;
     bool standby;
     bool lun_0;
+    bool has_timeout;
     bool has_uuid;
     uint8_t uuid[16];
 };

@@ -1,12 +1,15 @@
 // SPDX-License-Identifier: GPL-2.0-only
 #include "frontends/tgt/reach.h"
 
+#include <sys/param.h>
+
 #include "base/clock.h"
 #include "frontends/tgt/sockets.h"
 
 // The cluster is unreachable after SILENCE_NS without any reply while IO is in flight, or when one
 // request has had no reply for PATIENCE_NS. Leader elections are shorter, and a busy cluster still
-// replies to other requests.
+// replies to other requests. The engine's grace period extends both limits for IO, but not for
+// the requests of extensions, which the MDS has left unanswered too.
 #define SILENCE_NS  (5 * CG_NS_PER_S)
 #define PATIENCE_NS (15 * CG_NS_PER_S)
 // Time to deliver the NOT READY responses, which are enough for Linux, before the sessions close.
@@ -34,10 +37,12 @@ static bool is_silent(const struct bs_lun *lun, uint64_t now) {
             oldest = command->sent_ns;
         }
     }
-    uint64_t waiting_since =
-        lun->unanswered_ns != 0 && lun->unanswered_ns < oldest ? lun->unanswered_ns : oldest;
-    return now - oldest > PATIENCE_NS ||
-           (now - waiting_since > SILENCE_NS && now - lun->heard_ns > SILENCE_NS);
+    uint64_t quiet_ns = now - lun->heard_ns;
+    if (lun->unanswered_ns != 0 && MIN(now - lun->unanswered_ns, quiet_ns) > SILENCE_NS) {
+        return true;
+    }
+    return now - oldest > PATIENCE_NS + lun->grace_ns ||
+           MIN(now - oldest, quiet_ns) > SILENCE_NS + lun->grace_ns;
 }
 
 // Windows leaves only a path that has failed. A standby path does no harm until a node registers,

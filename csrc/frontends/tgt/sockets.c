@@ -88,6 +88,7 @@ struct session {
 };
 
 static struct session *sessions[BS_DESCRIPTORS_MAX];
+static int highest_session;
 
 static struct session *session_of(int fd) {
     return fd >= 0 && fd < BS_DESCRIPTORS_MAX ? sessions[fd] : NULL;
@@ -116,6 +117,7 @@ void bs_session_begin(int fd, const uint8_t *login, const char *target) {
     bs_cork_init(&session->cork, fd);
     strcpy(session->target, target);
     sessions[fd] = session;
+    highest_session = fd > highest_session ? fd : highest_session;
 }
 
 bool bs_session_cork(int fd, bool on) {
@@ -127,7 +129,7 @@ bool bs_session_cork(int fd, bool on) {
 }
 
 void bs_sessions_close(const char *target) {
-    for (int fd = 0; fd < BS_DESCRIPTORS_MAX; fd++) {
+    for (int fd = 0; fd <= highest_session; fd++) {
         if (sessions[fd] != NULL && strcmp(sessions[fd]->target, target) == 0) {
             shutdown(fd, SHUT_RDWR);
         }

@@ -8,6 +8,9 @@
 //   flow.c       from then on: how much it may send
 //   cork.c       from then on: several replies share a packet
 //   digest.c     from then on, below the others: header and data digests
+//
+// Threads of libraries such as librbd call these functions too. All state is therefore kept by
+// descriptor, exists only for tgtd's connections, and is cleared before the descriptor is closed.
 #ifndef CG_FRONTENDS_TGT_SOCKETS_H
 #define CG_FRONTENDS_TGT_SOCKETS_H
 
@@ -16,7 +19,9 @@
 #include <stdint.h>
 #include <sys/types.h>
 
-#define BS_DESCRIPTORS_MAX 16384 // connections beyond are not looked at
+// Connections beyond are not looked at. This is Linux's default ceiling, because an engine may have
+// a socket for each pair of volume and server.
+#define BS_DESCRIPTORS_MAX (1 << 20)
 
 // Switches on the digests that a login has negotiated. Returns false without memory.
 bool bs_socket_use_digests(int fd, bool header, bool data);

@@ -22,6 +22,7 @@ struct cg_volume {
     bool used;
     int gateway;
     uint64_t epoch; // 0: read-only
+    uint64_t epoch_at_open;
     bool closing;
     struct cg_state_call *follow;
     uint64_t acts_by; // of its last FOLLOW
@@ -67,6 +68,7 @@ static struct cg_volume *new_volume(int gateway, bool to_write) {
         volumes[i] = (struct cg_volume){.used = true, .gateway = gateway};
         if (to_write)
             volumes[i].epoch = ++fake_epoch;
+        volumes[i].epoch_at_open = fake_epoch;
         return &volumes[i];
     }
     fail_msg("too many volumes are open");
@@ -277,7 +279,7 @@ void cg_volume_close(struct cg_volume *volume) {
 void cg_volume_info_sized(const struct cg_volume *volume, struct cg_volume_info *out,
                           size_t out_size) {
     assert_int_equal(out_size, sizeof(*out));
-    *out = (struct cg_volume_info){.size = 1 << 20, .epoch = volume->epoch};
+    *out = (struct cg_volume_info){.size = 1 << 20, .epoch = volume->epoch_at_open};
 }
 
 int cg_client_fd(struct cg_client *client) {
