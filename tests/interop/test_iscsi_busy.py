@@ -47,7 +47,7 @@ def test_what_ended_with_busy_changes_nothing_that_was_read(targets: Targets) ->
     """The writes are in the chunkserver's socket when it hangs, and are done when it goes on."""
     target = _target(targets)
     with target.session() as session:
-        with hanging(targets.stack.chunkserver):
+        with hanging(targets.storage):
             sent = [session.submit(scsi.write16(8 * n, 8), NEW) for n in range(PLACES)]
             session.wait(sent)
         assert {c.answer.status for c in sent if c.answer} == {scsi.BUSY}
@@ -62,7 +62,7 @@ def test_compare_and_write_that_ended_with_busy_can_be_repeated(targets: Targets
     """By its initiator, once: anybody else, and a second one of its own, compares with the data."""
     target = _target(targets)
     with target.session() as session, target.session(initiator=OTHER, isid=2) as other:
-        with hanging(targets.stack.chunkserver):
+        with hanging(targets.storage):
             swap = scsi.compare_and_write(0, 8)
             busy = session.execute(swap, bytes(4096) + NEW)
         assert busy.status == scsi.BUSY
@@ -95,7 +95,7 @@ def _keys(session: Session) -> list[int]:
 def test_abort_is_answered_though_the_store_is_silent(targets: Targets) -> None:
     """Long before the deadline of the command; reads and writes."""
     target = _target(targets, timeout=NEVER)
-    with target.session() as session, hanging(targets.stack.chunkserver):
+    with target.session() as session, hanging(targets.storage):
         write = session.submit(scsi.write16(0, 8), NEW)
         read = session.submit(scsi.read16(64, 8), in_length=4096)
         session.pump(0.1)
@@ -130,7 +130,7 @@ def test_gateway_that_lost_its_store_is_no_path(targets: Targets) -> None:
 
     with target.session() as session:
         assert path(session) == (0, scsi.ACTIVE_OPTIMIZED)
-        with hanging(targets.stack.chunkserver):
+        with hanging(targets.storage):
             write = session.submit(scsi.write16(0, 8), NEW)
             lost = (UNAVAILABLE, UNAVAILABLE_STATE)
             wait_until(lambda: path(session) == lost, "the gateway to say so", interval=0.2)

@@ -256,7 +256,7 @@ def test_status_reports_each_list_to_its_own_session(volumes, login):
     host, other = login(target), login(target, 2)
     segments = (scsi.copy_blocks(0, 0, 8), scsi.copy_blocks(8, 8, 8192))
     host.write(SOURCE, 0, NEW)
-    with hanging(volumes.stack.chunkserver):
+    with hanging(volumes.storage):
         tasks = host.pending(SOURCE, host.copy_command(*segments, list_id=7))
         assert host.status(SOURCE, 7) == (0, 1, 0)
     assert host.outcomes(tasks) == {GOOD}
@@ -274,7 +274,7 @@ def test_timed_out_copy_is_busy_and_its_repetition_succeeds(volumes, login):
     host.write(SOURCE, 0, data)
     command = host.copy_command(scsi.copy_blocks(0, 0, 6144))
     # A first write needs the MDS, and the source's block status needs the chunkserver.
-    for daemon in (volumes.stack.mds, volumes.stack.chunkserver):
+    for daemon in (volumes.stack.mds, volumes.storage):
         with hanging(daemon):
             assert host.to(SOURCE).run(*command).status == scsi.BUSY
         wait_until(lambda: host.run(*command).status == scsi.GOOD, "the repetition")

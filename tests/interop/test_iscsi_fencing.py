@@ -262,7 +262,7 @@ def test_preemption_waits_for_a_sent_write_and_drops_those_behind_it(make, timeo
     a, b = cluster.a, cluster.b
     lba = (16 << 20) // 512 - 8
     _good(a, scsi.write16(lba, 16), OLD * 2)
-    with hanging(cluster.stack.chunkserver):
+    with hanging(cluster.targets.storage):
         sent = a.submit(scsi.write16(lba, 8), NEW)
         behind = a.submit(scsi.compare_and_write(lba, 16), NEW + OLD + b"c" * 8192)
         _received(a)

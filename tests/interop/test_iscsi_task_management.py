@@ -102,7 +102,7 @@ def test_concurrent_requests_for_one_command_are_all_answered(targets):
     with (
         _connect(target) as one,
         _connect(target, 2) as two,
-        hanging(targets.stack.chunkserver),
+        hanging(targets.storage),
     ):
         for _ in range(20):
             slow = _stall(one, PENDING["write"][0])
@@ -123,7 +123,7 @@ def test_reset_is_answered_while_another_initiator_does_not_read(targets):
 def test_ordered_command_waits_for_earlier_commands_and_holds_later_ones(targets):
     target = _active(targets)
     with _connect(target) as session:
-        with hanging(targets.stack.chunkserver):
+        with hanging(targets.storage):
             write = _stall(session, PENDING["write"][0])
             assert session.execute(scsi.inquiry(), in_length=255).status == scsi.GOOD
             ordered = session.submit(scsi.read16(0, 8), in_length=4096, attribute=raw.ORDERED)
@@ -149,7 +149,7 @@ def test_io_behind_a_takeover_runs_after_it(targets):
 def test_deferred_commands_of_a_closed_session_are_released(targets):
     target = _active(targets)
     with _connect(target, 2) as other:
-        with hanging(targets.stack.chunkserver), _connect(target) as session:
+        with hanging(targets.storage), _connect(target) as session:
             _stall(session, PENDING["write"][0], raw.HEAD_OF_QUEUE)
             for attribute in ATTRIBUTES:
                 session.submit(*REGISTER[:2], attribute=attribute)

@@ -15,6 +15,11 @@ class Targets:
         self.stack = stack
         self._made: list[Target] = []
 
+    @property
+    def storage(self):
+        """The daemon that holds the data."""
+        return self.stack.ceph.osds[0] if self.stack.ceph else self.stack.chunkserver
+
     def volume(self, name: str = "disk", size: str = "1G") -> str:
         """A new volume; returns its name."""
         self.stack.create_volume(name, size)

@@ -4,6 +4,7 @@
 import asyncio
 import contextlib
 import logging
+import re
 from collections.abc import AsyncIterator, Iterator
 
 from support import iscsi, isolation, scsi
@@ -27,6 +28,13 @@ def missing() -> str | None:
     return iscsi.missing() or isolation.missing()
 
 
+def _storage_ports(stack: Stack) -> list[int]:
+    if stack.ceph is None:
+        return stack.chunkserver_ports
+    addresses = stack.ceph.conf.read_text() + stack.ceph.ceph("osd", "dump")
+    return sorted({int(port) for port in re.findall(r"v2:127\.0\.0\.1:(\d+)", addresses)})
+
+
 class Gateway:
     """Runs in a network namespace of its own. Its number is its port group."""
 
@@ -34,7 +42,7 @@ class Gateway:
         port = free_port()
         self.number = number
         self.portal = f"127.0.0.1:{port}"
-        cluster = [*stack.mds_ports, *stack.grpc_ports, *stack.chunkserver_ports]
+        cluster = [*stack.mds_ports, *stack.grpc_ports, *_storage_ports(stack)]
         self._host = isolation.Host(cluster, port)
         cleanup.callback(self._host.close)
         self._service = Iscsi(stack, f"g{number}")
