@@ -15,7 +15,7 @@
 #define LOCK_TRIES    30U
 #define LOCK_PAUSE_US 100000U
 
-// "" if the lock is free.
+// "" if the lock is free, or if exclusive-lock is disabled (EINVAL).
 static int lock_get_owner(struct rbd_image *image, char owner[CG_MDS_ADDRESS_MAX]) {
     int mode;
     char *found;
@@ -27,7 +27,7 @@ static int lock_get_owner(struct rbd_image *image, char owner[CG_MDS_ADDRESS_MAX
         vol_ceph.rbd_lock_get_owners_cleanup(&found, count);
     } else if (result == -EBUSY) {
         snprintf(owner, CG_MDS_ADDRESS_MAX, "that ran `rbd lock add`");
-    } else if (result != 0 && result != -ENOENT) {
+    } else if (result != 0 && result != -ENOENT && result != -EINVAL) {
         return vol_rbd_failed(image, result, "cannot read the image's lock");
     }
     return 0;
