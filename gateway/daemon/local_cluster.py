@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Tells clients which cluster is behind a Unix socket, without a request.
 
-A running MDS keeps the file `mds.about` beside its socket. csrc/volume/mds/local_mds.c reads it too:
+A running MDS keeps the file `mds.about` beside its socket.
+csrc/volume/mds/local_mds.c reads it too:
 
     address 10.0.0.1:6700         each TCP address, also for gRPC
     cluster 0a1b2c3d-4e5f-6a7b    the first half of the cluster's UUID, once it is known
