@@ -35,7 +35,7 @@ declare -A packages=(
 # somebody's, and not touched.
 declare -A service_of=([tgt]=tgt [etcd-server]=etcd [prometheus]=prometheus [postgresql]=postgresql
                        [moosefs-master]=moosefs-master [moosefs-chunkserver]=moosefs-chunkserver
-                       [ceph-common]="ceph.target rbdmap" [ceph-base]=ceph-crash
+                       [ceph-common]=rbdmap [ceph-base]=ceph-crash
                        [ceph-mon]=ceph-mon.target [ceph-osd]=ceph-osd.target)
 
 usage() {
@@ -93,7 +93,7 @@ apt=("${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get
 policy=/usr/sbin/policy-rc.d
 quiet=()
 for package in "${missing[@]}"; do
-    for service in ${service_of[$package]:-}; do quiet+=("$service"); done
+    [[ -z "${service_of[$package]:-}" ]] || quiet+=("${service_of[$package]}")
 done
 if [[ ${#quiet[@]} -gt 0 && ! -e "$policy" ]]; then
     trap '"${as_root[@]}" rm -f "$policy"' EXIT
