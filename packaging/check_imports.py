@@ -21,8 +21,6 @@ NOT_IN_LIBRARY = {"print", "sys.argv", "sys.exit", "signal.signal", "os.nice", "
 # This released module defines two functions that change the process. Only commands call them.
 FOR_COMMANDS = "gateway.backup.streams"
 NOT_IN_LIBRARY |= {"end_at_once", "yield_processor"}
-# It runs as a child process, and changes only that process.
-CHILD_PROGRAM = "gateway.volumes.rbd_probe"
 CYTHON_IMPORT = re.compile(r"^\s*(?:from ([\w.]+) import|import ([\w.]+))", re.MULTILINE)
 
 
@@ -68,7 +66,7 @@ def check(root: Path) -> list[str]:
         else:
             tree = ast.parse(text)
             graph[module] = imports(executed(tree), paths)
-            if within(module, LIBRARY) and module not in (FOR_COMMANDS, CHILD_PROGRAM):
+            if within(module, LIBRARY) and module != FOR_COMMANDS:
                 named = (n for n in ast.walk(tree) if isinstance(n, ast.Name | ast.Attribute))
                 found = sorted(NOT_IN_LIBRARY.intersection(map(ast.unparse, named)))
                 wrong += [f"{path} uses {name}, which belongs in {CLI}" for name in found]

@@ -13,7 +13,7 @@ import subprocess
 import sys
 from typing import Any
 
-from gateway import cancellation
+from gateway import cancellation, rbd_probe
 from gateway.errors import (
     AccessError,
     ConfigError,
@@ -23,7 +23,6 @@ from gateway.errors import (
     UnavailableError,
 )
 from gateway.proto import nameserver2_pb2 as ns
-from gateway.volumes import rbd_probe
 
 _IMAGE = re.compile(r"rbd:([^/@]+)/(?:([^/@]+)/)?([^/@]+)(?:@([^/@]+))?")
 _LISTINGS = {"pool": "ceph osd pool ls", "image": "rbd ls", "snapshot": "rbd snap ls"}
