@@ -178,6 +178,9 @@ static void on_opened(struct cg_mds_call *call, int result) {
     if (volume->io_timeout_ns == 0) {
         volume->io_timeout_ns = VOL_IO_TIMEOUT_MS * CG_NS_PER_MS + volume->engine->grace_ns;
     }
+    if (opening->timeout_ns == 0) {
+        opening->deadline_ns += volume->engine->grace_ns;
+    }
     volume->engine->open(opening, call);
 }
 
@@ -193,7 +196,9 @@ void vol_opening_begin(struct vol_opening *opening) {
     struct cg_volume *volume = opening->volume;
     const struct cg_volume_session *session = opening->session;
     volume->opening = opening;
-    opening->deadline_ns = cg_reactor_now(volume->reactor) + opening->timeout_ns;
+    uint64_t timeout_ns =
+        opening->timeout_ns != 0 ? opening->timeout_ns : VOL_OPEN_TIMEOUT_MS * CG_NS_PER_MS;
+    opening->deadline_ns = cg_reactor_now(volume->reactor) + timeout_ns;
     if (session == NULL) {
         propose_id(opening);
         start_call(opening, volume, CG_MDS_OPEN, on_opened);

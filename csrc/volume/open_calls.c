@@ -57,11 +57,6 @@ static int check_options(const struct cg_client *client, const struct cg_volume_
     return -EINVAL;
 }
 
-static uint64_t open_timeout_ns(const struct cg_volume_options *options) {
-    uint64_t ms = options->open_timeout_ms != 0 ? options->open_timeout_ms : VOL_OPEN_TIMEOUT_MS;
-    return ms * CG_NS_PER_MS;
-}
-
 // ---- Waiting for it
 
 struct blocking_open {
@@ -126,7 +121,7 @@ CG_API int cg_volume_open(struct cg_client *client, const struct cg_volume_optio
         .opening =
             {
                 .volume = volume,
-                .timeout_ns = open_timeout_ns(&options),
+                .timeout_ns = options.open_timeout_ms * CG_NS_PER_MS,
                 .error = error,
                 .error_size = error_size,
                 .ended = blocking_ended,
@@ -313,7 +308,7 @@ static int start_open(struct cg_client *client, const struct cg_volume_options *
         free(open);
         return result;
     }
-    open->opening.timeout_ns = open_timeout_ns(&options);
+    open->opening.timeout_ns = options.open_timeout_ms * CG_NS_PER_MS;
     open->opening.error = open->error;
     open->opening.error_size = sizeof(open->error);
     open->opening.ended = started_ended;

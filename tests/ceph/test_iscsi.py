@@ -6,7 +6,6 @@ import contextlib
 import json
 import resource
 import struct
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -49,13 +48,6 @@ def _lock_owners(stack, volume="disk"):
 
 def _login(export, volume="disk"):
     return RawSession(export["portals"][0], f"{PREFIX}:{volume}")
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _long_read_lease(ceph):
-    """A lone OSD that is frozen beyond its read lease of 16 s can delay requests for good."""
-    ceph.ceph("config", "set", "osd", "osd_pool_default_read_lease_ratio", "1000")
-    time.sleep(9)  # leases are renewed every 8 s, and only a manager would report it
 
 
 @pytest.fixture

@@ -6,6 +6,7 @@ import random
 import signal
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import copygate
 import pytest
@@ -238,3 +239,12 @@ def test_restored_metadata_admits_no_second_writer(stack, cluster, image, conten
     with cluster.volumes.open("v", "r+b") as disk:
         disk.write(b"new")
     assert content(image).startswith(b"new" + DATA[3:])
+
+
+def test_export_outlasts_the_grace_of_a_silent_osd(cluster, ceph, image, tmp_path):
+    with ThreadPoolExecutor() as threads:
+        with hanging(*ceph.osds):
+            export = threads.submit(cluster.images.export_image, "v", tmp_path / "disk.raw")
+            time.sleep(27)
+        export.result()
+    assert (tmp_path / "disk.raw").read_bytes().startswith(DATA)

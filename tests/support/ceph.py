@@ -52,6 +52,7 @@ paxos_propose_interval = 0.1
 osd_data = {folder}/osd-$id
 osd_objectstore = {store}
 osd_class_dir = {classes}
+osd_pool_default_read_lease_ratio = {lease_ratio}
 osd_op_queue = wpq
 osd_mclock_skip_benchmark = true
 memstore_device_bytes = {size}
@@ -121,6 +122,8 @@ class Ceph:
                 # The default of Debian 13's build is not where its package puts them.
                 classes=next(Path("/usr/lib").glob("*/rados-classes"), ""),
                 size=OSD_BYTES,
+                # A lone OSD that is frozen beyond its read lease can delay requests for good.
+                lease_ratio=1000 if len(self.osds) == 1 else 0.8,
             )
         )
         entries = [

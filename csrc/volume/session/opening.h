@@ -11,8 +11,8 @@
 // Zeroed but for the first block.
 struct vol_opening {
     struct cg_volume *volume; // of vol_create
-    uint64_t timeout_ns;
-    char *error; // a sentence of at most error_size bytes on failure
+    uint64_t timeout_ns;      // 0: the default, plus the engine's grace period
+    char *error;              // a sentence of at most error_size bytes on failure
     size_t error_size;
     // It is open, or `result` says why not: then the volume may be freed. Called last.
     void (*ended)(struct vol_opening *opening);
