@@ -43,6 +43,7 @@ volume_sources = files(
   'mds/mds_state_messages.c',
   'open.c',
   'open_calls.c',
+  'rbd/blocklist.c',
   'rbd/engine.c',
   'rbd/fence.c',
   'rbd/image.c',

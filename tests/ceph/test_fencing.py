@@ -9,6 +9,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from support.ceph import MON_CAPS, OSD_CAPS, USER
 from support.process import Daemon, says
 from support.stack import hanging
 from support.waiting import LIMIT_S, wait_until
@@ -78,6 +79,35 @@ def test_frozen_writer_is_refused_by_ceph(stack, ceph, client, writer, on_write)
     assert writer.wait() == 0
     [days] = _blocklist_days(ceph)
     assert days > 1000
+
+
+def _break_lock_for_an_hour(stack):
+    [lock] = _locks(stack)
+    stack.ceph.rbd("lock", "rm", stack.images["disk"], lock["id"], lock["locker"])
+    stack.ceph.ceph("osd", "blocklist", "add", lock["address"])
+    return lock["address"]
+
+
+def test_short_blocklist_entry_is_replaced(stack, ceph, client, writer):
+    with hanging(writer):
+        _break_lock_for_an_hour(stack)
+        client.open_volume("disk").close()
+    assert min(_blocklist_days(ceph)) > 1000
+
+
+def test_takeover_is_refused_while_a_short_entry_cannot_be_replaced(stack, ceph, client, writer):
+    set_caps = ("auth", "caps", f"client.{USER}", "osd", OSD_CAPS, "mon")
+    ceph.ceph(*set_caps, "profile rbd")
+    try:
+        with hanging(writer):
+            address = _break_lock_for_an_hour(stack)
+            with pytest.raises(errors.AccessError, match=f"osd blocklist rm {address}"):
+                client.open_volume("disk")
+            ceph.ceph("osd", "blocklist", "rm", address)
+            client.open_volume("disk").close()
+    finally:
+        ceph.ceph(*set_caps, MON_CAPS)
+    assert min(_blocklist_days(ceph)) > 1000
 
 
 def test_clean_close_and_readers_leave_no_lock_or_blocklist_entry(stack, ceph, client):

@@ -21,6 +21,8 @@ from support.tools import CLEAN_ENV, run
 
 POOL = "rbd"
 USER = "copygate"
+MON_CAPS = "profile rbd, allow command 'osd blocklist' with blocklistop=rm"
+OSD_CAPS = f"profile rbd pool={POOL}"
 OSD_BYTES = 8 << 30
 
 _SETTINGS = """\
@@ -129,7 +131,7 @@ class Ceph:
         entries = [
             _keyring_entry("mon.", mon="allow *"),
             _keyring_entry("client.admin", mon="allow *", osd="allow *", mgr="allow *"),
-            _keyring_entry(f"client.{USER}", mon="profile rbd", osd=f"profile rbd pool={POOL}"),
+            _keyring_entry(f"client.{USER}", mon=MON_CAPS, osd=OSD_CAPS),
             *(_keyring_entry(osd.name, mon="profile osd", osd="allow *") for osd in self.osds),
         ]
         (self.folder / "keyring").write_text("".join(entries))

@@ -46,6 +46,11 @@ int vol_rbd_failed(struct rbd_image *image, int result, const char *what);
 int vol_rbd_refuse(struct rbd_image *image, int result, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 
+// ---- blocklist.c
+
+// Ensures that Ceph refuses the client for at least a year. -EACCES if a shorter entry remains.
+int vol_rbd_blocklist(struct rbd_image *image, char *address);
+
 // ---- lock.c
 
 // Blocklists a former writer, and breaks the lock if that writer has it.

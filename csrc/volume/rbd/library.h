@@ -43,6 +43,9 @@ struct rbd_trash_entry {
     F(void, rados_ioctx_set_namespace, void *, const char *)                                       \
     F(void, rados_ioctx_destroy, void *)                                                           \
     F(int, rados_blocklist_add, void *, char *, uint32_t)                                          \
+    F(int, rados_mon_command, void *, const char **, size_t, const char *, size_t, char **,        \
+      size_t *, char **, size_t *)                                                                 \
+    F(void, rados_buffer_free, char *)                                                             \
     F(int, rados_wait_for_latest_osdmap, void *)                                                   \
     F(int, rbd_open_by_id, void *, const char *, void **, const char *)                            \
     F(int, rbd_close, void *)                                                                      \

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// The image's exclusive lock, and Ceph's blocklist.
-#include <assert.h>
+// The image's exclusive lock.
 #include <errno.h>
 #include <stdio.h>
 #include <string.h>
@@ -9,8 +8,6 @@
 
 #include "volume/rbd/image.h"
 
-// A frozen client resumes its writes when its entry expires. Ceph's default is one hour.
-#define BLOCKLIST_S (5U * 365 * 24 * 3600)
 // Commands such as `rbd snap create` hold the lock briefly.
 #define LOCK_TRIES    30U
 #define LOCK_PAUSE_US 100000U
@@ -34,10 +31,9 @@ static int lock_get_owner(struct rbd_image *image, char owner[CG_MDS_ADDRESS_MAX
 }
 
 int vol_rbd_evict(struct rbd_image *image, char *address) {
-    assert(address[0] != '\0' && strcmp(address, image->address) != 0);
-    int result = vol_ceph.rados_blocklist_add(image->cluster, address, BLOCKLIST_S);
+    int result = vol_rbd_blocklist(image, address);
     if (result != 0) {
-        return vol_rbd_failed(image, result, "cannot blocklist the previous writer");
+        return result;
     }
     // librbd breaks only this owner's lock. EBUSY: another client has it; ENOENT: none has.
     result = vol_ceph.rbd_lock_break(image->handle, RBD_LOCK_EXCLUSIVE, address);
