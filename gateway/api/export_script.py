@@ -3,22 +3,20 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from gateway.api.export_state import find_export
 from gateway.base.results import json_key
 from gateway.base.session import Session
-from gateway.errors import InvalidArgumentError, NotFoundError, StorageError
+from gateway.errors import InvalidArgumentError
 from gateway.iscsi import connect_script as scripts
-from gateway.iscsi import records
 from gateway.iscsi.export_records import list_exports
 from gateway.volumes import namespace
 
 if TYPE_CHECKING:
     from gateway.iscsi.connect_script import Connection
-    from gateway.proto.iscsi_pb2 import ExportRecord
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +43,7 @@ def generate(session: Session, path: str, system: str, addresses: Sequence[str])
     if system not in ("windows", "linux"):
         raise InvalidArgumentError(f"unknown system '{system}'", hint="use windows or linux")
     serial = namespace.get(session, path).uuid.hex()
-    record = _find_export(session, path)
+    record = find_export(list_exports(session)[1], path).record
     lun = next(lun for lun in record.luns if lun.volume == path)
     connection = scripts.Connection(
         iqn=record.iqn,
@@ -73,25 +71,6 @@ def generate(session: Session, path: str, system: str, addresses: Sequence[str])
         acl=connection.acl,
         notes=tuple(_notes(connection, has_addresses=bool(addresses))),
         script=script,
-    )
-
-
-def _find_export(session: Session, path: str) -> ExportRecord:
-    """The record that exports a volume. It comes from the listing, which omits the secrets."""
-    _, entries = list_exports(session)
-    record = records.find((entry.record for entry in entries), path)
-    if record is not None:
-        return record
-    if damaged := [entry.record.iqn for entry in entries if entry.damaged]:
-        raise StorageError(
-            "the volume is in no readable export, and an export record is damaged",
-            context={"volume": path, "target": ", ".join(damaged)},
-            hint="Remove the record with copygate mds recover, then export the volume.",
-        )
-    raise NotFoundError(
-        "the volume is not exported over iSCSI",
-        context={"volume": path},
-        hint=f"Export it first: copygate iscsi export {shlex.quote(path)}",
     )
 
 

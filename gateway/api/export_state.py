@@ -3,13 +3,14 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 from gateway.base.results import NOT_IN_JSON
 from gateway.base.session import Session
-from gateway.errors import CopygateError, NotFoundError
+from gateway.errors import CopygateError, NotFoundError, StorageError
 from gateway.proto import shared_state_pb2 as ss
 from gateway.proto.export_pb2 import ExportEntry, GatewayReport
 from gateway.proto.iscsi_pb2 import ExportLun, GatewayPortals, LunState
@@ -45,7 +46,7 @@ class ExportGateway:
     """Or "being set up", "serving" or "not served"."""
     reason: str | None = None
     sessions: int | None = None
-    """Known only for the gateway on this machine."""
+    """In a list of exports, known only for the gateway on this machine."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +75,24 @@ class ExportList:
     """Why that gateway cannot reach the MDS."""
     others_running: bool = field(default=False, metadata=NOT_IN_JSON)
     """Without `gateway`: whether one of another machine or user reports to the MDS."""
+
+
+def find_export(entries: Sequence[ExportEntry], path: str) -> ExportEntry:
+    """The entry that exports a volume. Raises NotFoundError, or StorageError if one is damaged."""
+    for entry in entries:
+        if any(lun.volume == path for lun in entry.record.luns):
+            return entry
+    if damaged := [entry.record.iqn for entry in entries if entry.damaged]:
+        raise StorageError(
+            "the volume is in no readable export, and an export record is damaged",
+            context={"volume": path, "target": ", ".join(damaged)},
+            hint="Remove the record with copygate mds recover, then export the volume.",
+        )
+    raise NotFoundError(
+        "the volume is not exported over iSCSI",
+        context={"volume": path},
+        hint=f"Export it first: copygate iscsi export {shlex.quote(path)}",
+    )
 
 
 def describe(
@@ -117,6 +136,8 @@ def _gateway(
     target = next((target for target in report.targets if target.iqn == iqn), None)
     if target is None:
         return replace(found, state="being set up")
+    if target.HasField("logins"):
+        found = replace(found, sessions=len(target.logins.sessions))
     if target.serving:
         return replace(found, state="serving")
     return replace(found, state="not served", reason=target.reason or None)

@@ -9,7 +9,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from gateway.api import export_script, export_state
+from gateway.api import export_connections, export_script, export_state
+from gateway.api.export_connections import ExportConnections, RefusedLogin
 from gateway.api.export_script import ConnectScript
 from gateway.api.export_state import ExportList
 from gateway.api.volumes import Volumes
@@ -79,17 +80,6 @@ class InitiatorSession:
     connection: int
     initiator: str
     address: str
-
-
-@dataclass(frozen=True, slots=True)
-class RefusedLogin:
-    """A recent login that a target refused."""
-
-    iqn: str
-    time: str
-    initiator: str
-    address: str
-    reason: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,6 +221,18 @@ class Exports:
             tuple(t["iqn"] for t in targets if t["sessions"] is None),
             tuple(RefusedLogin(t["iqn"], **login) for t in targets for login in t["refused"]),
         )
+
+    def connections(self, volume: str) -> ExportConnections:
+        """The sessions of the volume's target on all gateways, and the volume's reservations.
+
+        Gateways report their sessions every 5 s. Raises NotFoundError if there is no export.
+        """
+        return export_connections.describe(self._session, volume_path(volume))
+
+    def gateways(self) -> tuple[str, ...]:
+        """The names of the running gateways, sorted."""
+        reports = self._session.call(ex.ListExportsRequest()).gateways
+        return tuple(sorted(r.gateway for r in reports if r.heard_ms_ago <= export_state.AWAY_MS))
 
     def take_over(self, volume: str) -> TakenOver:
         """Takes a volume over for the local gateway, from another gateway or an NBD client."""

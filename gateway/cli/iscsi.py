@@ -212,10 +212,19 @@ def list_exports(app: App, *, run_dir: Path | None) -> None:
 
 
 @iscsi.command("sessions")
+@click.argument("volume", type=VOLUME, required=False)
 @_RUN_DIR
 @pass_app
-def sessions(app: App, *, run_dir: Path | None) -> None:
-    """List the initiators logged in to the local gateway."""
+def sessions(app: App, *, run_dir: Path | None, volume: str | None = None) -> None:
+    """List the initiators that are logged in.
+
+    With VOLUME, show its sessions on all gateways and its reservations. Without it, show all
+    sessions of the local gateway.
+    """
+    if volume is not None:
+        connections = _exports(app).connections(volume)
+        app.emit(connections, lambda: iscsi_list.show_connections(connections))
+        return
     found = _exports(app, run_dir).sessions()
 
     def show() -> None:
@@ -226,10 +235,7 @@ def sessions(app: App, *, run_dir: Path | None) -> None:
         )
         for iqn in found.not_served:
             click.echo(f"not served (no sessions): {iqn}")
-        if found.refused:
-            click.echo("recently refused logins:")
-            rows = [(r.time, r.iqn, r.initiator, r.address, r.reason) for r in found.refused]
-            table(("time", "target", "initiator", "address", "reason"), rows, "")
+        iscsi_list.show_refused(found.refused)
 
     app.emit(found, show)
 

@@ -1,10 +1,13 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Prints `copygate iscsi list`."""
+"""Prints `copygate iscsi list` and `copygate iscsi sessions`."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import click
 
+from gateway.api.export_connections import ExportConnections, RefusedLogin
 from gateway.api.export_state import (
     AWAY_MS,
     Export,
@@ -17,7 +20,7 @@ from gateway.cli.app import table
 from gateway.units import format_size
 
 # Also the names that earlier releases defined here.
-__all__ = ["AWAY_MS", "describe", "show"]
+__all__ = ["AWAY_MS", "describe", "show", "show_connections", "show_refused"]
 
 
 def _who(export: Export) -> str:
@@ -70,3 +73,26 @@ def show(found: ExportList) -> None:
         click.echo("No local gateway is running. To start one, run: copygate iscsi serve")
     elif found.mds_problem is not None:
         click.echo(f"The local gateway cannot reach the MDS: {found.mds_problem}")
+
+
+def show_connections(found: ExportConnections) -> None:
+    """The sessions, reservations and refused logins of one volume."""
+    table(
+        ("gateway", "initiator", "address"),
+        [(s.gateway, s.initiator, s.address) for s in found.sessions],
+        "no known sessions" if found.unknown else "no initiator is logged in",
+    )
+    if found.unknown:
+        click.echo(f"gateways whose sessions are not known: {', '.join(found.unknown)}")
+    click.echo(f"reservation: {found.reservation or 'none'}")
+    if found.registrations:
+        rows = [(r.initiator, r.key, "yes" if r.holder else "no") for r in found.registrations]
+        table(("registered initiator", "key", "holder"), rows, "")
+    show_refused(found.refused)
+
+
+def show_refused(refused: Sequence[RefusedLogin]) -> None:
+    if refused:
+        click.echo("recently refused logins:")
+        rows = [(r.time, r.iqn, r.initiator, r.address, r.reason) for r in refused]
+        table(("time", "target", "initiator", "address", "reason"), rows, "")

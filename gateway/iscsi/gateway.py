@@ -30,6 +30,7 @@ from gateway.errors import (
     reason_of,
 )
 from gateway.iscsi import control, discovery, metrics, records
+from gateway.iscsi.logins import Logins
 from gateway.iscsi.plan import Wanted
 from gateway.iscsi.records import Access
 from gateway.iscsi.target import Target, metrics_endpoint
@@ -71,6 +72,7 @@ class Gateway:
         self._page_address = page_address
         self._records: dict[str, tuple[int, ExportRecord]] = {}
         self._targets: dict[str, Target] = {}
+        self._logins = Logins(self._targets)
         self._problems: dict[str, str] = {}
         self._lost: dict[str, str] = {}
         self._mds_problem: str | None = "not contacted yet"
@@ -85,6 +87,7 @@ class Gateway:
         server = await control.serve(self.folder, self._answer)
         self._cleanup.callback(server.close)
         self._page.add("gateway", self._describe_targets)
+        self._cleanup.push_async_callback(self._logins.stop)
         task = background.start(self._follow(), "the export watcher")
         self._cleanup.push_async_callback(background.stop, task)
 
@@ -238,6 +241,7 @@ class Gateway:
     async def _list(self, known: int | None) -> tuple[int, Any]:
         """Asks for the list; somebody who pokes ends the wait."""
         self._poke.clear()
+        await self._logins.refresh()
         report = self._report()
         # What is only being set up is told soon again.
         wait_s = FOLLOW_S if all(t.serving or t.reason for t in report.targets) else SETTING_UP_S
@@ -263,6 +267,7 @@ class Gateway:
             report.targets.add(
                 iqn=iqn, serving=target is not None and target.serves, reason=(reason or "")[:200]
             )
+        self._logins.add_to(report)
         return report
 
     async def _find_lost(self) -> dict[str, str]:

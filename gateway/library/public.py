@@ -4,6 +4,7 @@
 from gateway.api.backup_schedule import BackupFailure, BackupJob, BackupRun
 from gateway.api.backups import Backups
 from gateway.api.clones import CloneResult, Clones, FlattenResult
+from gateway.api.export_connections import ExportConnections
 from gateway.api.export_script import ConnectScript
 from gateway.api.export_state import Export, ExportList
 from gateway.api.exports import Exported, Exports
@@ -73,6 +74,7 @@ __all__ = [
     "Enrolment",
     "ExistsError",
     "Export",
+    "ExportConnections",
     "ExportList",
     "Exported",
     "ExportedBackup",

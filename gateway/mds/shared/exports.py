@@ -72,6 +72,13 @@ def listing(txn: Transaction, caller: Caller) -> ex.ListExportsResponse:
     return response
 
 
+def _keep_export_of(response: ex.ListExportsResponse, path: str) -> None:
+    for index in reversed(range(len(response.exports))):
+        entry = response.exports[index]
+        if not entry.damaged and all(lun.volume != path for lun in entry.record.luns):
+            del response.exports[index]
+
+
 def drop_orphans(txn: Transaction) -> None:
     """Exports whose records were removed hold their volumes no more."""
     for key, _ in txn.scan(Space.EXPORTED_FILES):
@@ -280,7 +287,9 @@ class Exports:
             response: ex.ListExportsResponse = await self._run(partial(listing, caller=caller))
             known = request.HasField("known_revision")
             if not known or response.revision != request.known_revision:
-                self._tell_gateways(response, loop.time())
+                if request.logins_of:
+                    _keep_export_of(response, request.logins_of)
+                self._tell_gateways(response, loop.time(), logins=bool(request.logins_of))
                 return response
             left_s = deadline - loop.time()
             if self._closed or left_s <= 0:
@@ -306,7 +315,9 @@ class Exports:
         since_s = asyncio.get_running_loop().time() - within_s
         return tuple(report for heard_s, report in self._gateways.values() if heard_s >= since_s)
 
-    def _tell_gateways(self, response: ex.ListExportsResponse, now_s: float) -> None:
+    def _tell_gateways(
+        self, response: ex.ListExportsResponse, now_s: float, *, logins: bool
+    ) -> None:
         """Of targets that are the caller's; that there is a gateway anybody may know."""
         theirs = {entry.record.iqn for entry in response.exports}
         for heard_s, report in self._gateways.values():
@@ -314,6 +325,9 @@ class Exports:
                 gateway=report.gateway, heard_ms_ago=int((now_s - heard_s) * 1000)
             )
             told.targets.extend(target for target in report.targets if target.iqn in theirs)
+            if not logins:
+                for target in told.targets:
+                    target.ClearField("logins")
 
     async def get(self, request: ex.GetExportRequest) -> ex.GetExportResponse:
         caller = self._caller_of(request)
