@@ -58,6 +58,9 @@ RETRY_MAX_S = 5.0
 REFUSED_KEPT = 20
 # What csrc/frontends/tgt/login.c says.
 REFUSED = re.compile(r"login refused: (?P<initiator>\S+) at (?P<address>\S+): (?P<reason>.*) \(")
+# From lun.c and opening.c there. tgtd waits only briefly for a volume while it serves others.
+CANNOT_OPEN = "cannot open volume"
+STILL_OPENING = "still being opened"
 # What it says at every start, and that we know: limits that only root may raise, no RDMA.
 NOISE = (
     "iser_ib_init",
@@ -259,7 +262,8 @@ class Target:
         """Waits until it serves as wanted, or was tried once; `reason` says what is wrong."""
         deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
-            if self.serves or (self.reason not in ("starting", "changing")):
+            reason = self.reason or ""
+            if reason not in ("starting", "changing") and STILL_OPENING not in reason:
                 return
             await asyncio.sleep(0.02)
 
@@ -448,8 +452,9 @@ class Target:
         except CopygateError as error:
             # tgtd's code says only that it failed; why is in its log.
             await asyncio.sleep(0.05)
+            why = next((line for line in self._said if CANNOT_OPEN in line), self._last_words())
             raise CopygateError(
-                f"LUN {lun.number} cannot be served: {self._last_words() or error.message}",
+                f"LUN {lun.number} cannot be served: {why or error.message}",
                 context={"volume": lun.volume},
             ) from error
 

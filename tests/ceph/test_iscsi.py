@@ -131,7 +131,11 @@ def test_blocklisted_lun_responds_and_spares_its_neighbour(targets, serve, ceph)
         session.lun = 2
         _good(session, scsi.write16(0, 8), NEW)
         session.lun = 1
-        service.command("take", "disk")
+        start = service.log.stat().st_size
+        with ThreadPoolExecutor() as pool, hanging(ceph.mon):  # longer than tgtd waits
+            taking = pool.submit(service.command, "take", "disk")
+            wait_until(lambda: b"cannot be served" in service.log.read_bytes()[start:], "a try")
+        taking.result()
         _good(session, scsi.write16(8, 8), NEW)
         assert _read(session, 0, 16) == OLD + NEW
 
