@@ -99,8 +99,9 @@ def _show_summary(found: Status) -> None:
 def _storage(found: Status) -> list[tuple[str, str]]:
     if found.links_only:
         return [("volumes", f"{found.volumes} linked; for the health of Ceph, see: ceph status")]
+    space = format_size(found.allocated)
     return [
-        ("volumes", f"{found.volumes}, {format_size(found.allocated)} allocated"),
+        ("volumes", f"{found.volumes}, with {space} of address space (not disk usage)"),
         ("replicas", _replicas(found)),
         ("copysets", advice.copyset_summary(found)),
     ]

@@ -137,8 +137,8 @@ def list_volumes(
 ) -> None:
     """List the volumes in a directory.
 
-    FOLDER is the directory (default: /). Space is allocated in segments of 1 GiB, but only written
-    data uses disk space.
+    FOLDER is the directory (default: /). Address space (`allocated` in JSON) is assigned in
+    segments of 1 GiB and is not disk usage. --used shows the written data.
     """
     if used and deleted:
         raise click.UsageError("--used cannot be combined with --deleted")
@@ -154,7 +154,7 @@ def list_volumes(
     written = volumes.used(*(e.path for e in found if e.type != "folder")) if used else {}
 
     def human() -> None:
-        columns = ["volume", ">size", ">allocated", *([">used"] if used else [])]
+        columns = ["volume", ">size", ">address space", *([">used"] if used else [])]
         rows = []
         for e in found:
             allocated = "" if e.type == "folder" else "-" if e.link else format_size(e.allocated)
@@ -164,6 +164,8 @@ def list_volumes(
             )
         empty = "no deleted volumes" if deleted else "no volumes"
         table([*columns, "pool", "owner", "created", ">id"], rows, empty)
+        if not (used or deleted) and any(e.type != "folder" and e.allocated for e in found):
+            click.echo("address space is not disk usage: --used shows the written data", err=True)
         if len(listed) > len(found):
             last = found[-1].path.rpartition("/")[2]
             next_page = "" if recursive or deleted else f"--after {shlex.quote(last)}, or "
@@ -188,8 +190,8 @@ def info(app: App, name: str) -> None:
             ("ceph writer", ceph.writer or "none"),
         ]
     else:
-        used += f", of {format_size(found.allocated)} allocated"
         placement = [
+            ("address space", f"{format_size(found.allocated)} in whole segments (not disk usage)"),
             ("stripes", stripes if found.stripe_count > 1 else "none"),
             ("pool", _pool(found)),
         ]

@@ -141,7 +141,10 @@ def test_what_a_volume_really_takes_is_shown(up: Up) -> None:
     handle = connect(up.uri)
     handle.pwrite(b"x" * (1 << 20), 0)
     close(handle)
-    assert "1 MiB, of 1 GiB allocated" in copygate("volume", "info", "disk").stdout
+    info = " ".join(copygate("volume", "info", "disk").stdout.split())
+    assert "used: 1 MiB" in info
+    assert "address space: 1 GiB" in info
+    assert "--used" in copygate("volume", "list").stderr
     listed = copygate_json("volume", "list", "--used")
     assert next(v["used"] for v in listed if v["path"] == "/disk") == 1 << 20
 
