@@ -35,6 +35,7 @@ static void close_session(struct cg_volume *volume) {
     call->op = CG_MDS_CLOSE;
     call->path = volume->path;
     call->session_id = volume->lease.session;
+    call->metrics = &volume->metrics;
     call->deadline_ns =
         cg_reactor_now(volume->reactor) + (volume->end.hurried ? HURRIED_NS : CLOSE_TIMEOUT_NS);
     call->done = on_closed;

@@ -23,6 +23,7 @@ from gateway.api.volumes import Volumes
 from gateway.base.progress import NoticeCallback, ProgressCallback
 from gateway.base.session import Session
 from gateway.health import health
+from gateway.health.activity import Activity, recent_activity
 from gateway.library.filesystems import FileSystems
 
 
@@ -69,6 +70,10 @@ class Connection:
     def status(self) -> health.Status:
         """The health, capacity and servers of the cluster."""
         return health.status(self._session)
+
+    def activity(self) -> Activity:
+        """The IOPS, bandwidth and latency of the whole cluster in the last 10 minutes."""
+        return recent_activity(self._session)
 
     def close(self) -> None:
         """Closes the connection to the MDS. Open volumes stay open."""

@@ -48,6 +48,7 @@ from gateway.errors import (
     UnsupportedError,
 )
 from gateway.fs.report import FileSystemInfo
+from gateway.health.activity import Activity
 from gateway.health.status import Pool, Status
 from gateway.library.connection import Connection, connect
 from gateway.library.filesystems import FileSystems
@@ -55,6 +56,7 @@ from gateway.transfer.move_result import MoveResult
 
 __all__ = [
     "AccessError",
+    "Activity",
     "BackupFailure",
     "BackupInfo",
     "BackupJob",

@@ -9,8 +9,6 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from google.protobuf.message import Message
-
 from gateway.mds import status
 from gateway.mds.copysets import changes, chunkservers, copysets, moves, recovery, topology
 from gateway.mds.copysets.destinations import Destinations
@@ -71,8 +69,22 @@ class Operators:
             "ApplyTopology": self._apply_topology,
         }
 
-    async def _status(self, request: Message, _: bytes, peer: Peer) -> Reply:
-        return Reply(await self.status(locate=True))
+    async def _status(self, request: Any, _: bytes, peer: Peer) -> Reply:
+        return Reply(self._activity() if request.activity_only else await self.status(locate=True))
+
+    def _activity(self) -> cl.ClusterStatusResponse:
+        context = self._context
+        return cl.ClusterStatusResponse(
+            activity=context.activity.report(context.now_ms() * 1000, context.now_us()),
+            version=self._version,
+            volumes=0,
+            allocated_bytes=0,
+            replicas=0,
+            zones_missing=0,
+            copysets=cl.CopysetSummary(
+                copysets=0, leaderless=0, without_majority=0, degraded=0, changing=0
+            ),
+        )
 
     async def watch(self) -> None:
         """To be called now and then, so that it is known since when copysets are not well."""

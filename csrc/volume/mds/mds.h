@@ -13,6 +13,7 @@
 #include "rpc/channel.h"
 #include "volume/mds/refusal.h"
 #include "volume/util/limiter.h"
+#include "volume/util/metrics.h"
 
 #define CG_MDS_SERVERS_MAX  8U
 #define CG_MDS_SESSION_MAX  64U
@@ -188,7 +189,8 @@ struct cg_mds_call {
     const char *after;          // LIST: a page behind this name; NULL: from the first one on
     struct cg_mds_state *state; // STATE_*
 
-    struct cg_mds_link_update update; // UPDATE_LINK
+    const struct vol_metrics *metrics; // REFRESH, WATCH, CLOSE: to report; may be NULL
+    struct cg_mds_link_update update;  // UPDATE_LINK
     // 0: answered, see `status`; last_text may say what the server has against it. -ETIMEDOUT: see
     // last_error and last_text for what went wrong. -ENOTSUP: STATE_* or WATCH, and the server has
     // no such method. -EACCES: the identity is refused, and last_text says why.

@@ -113,6 +113,7 @@ static int send_close(struct cg_mds_call *call, struct cg_channel *channel, uint
     m.clientIP = cg_mds_text_field(call->mds->client_ip);
     m.has_clientPort = true;
     m.clientPort = call->mds->client_port;
+    m.has_counters = cg_mds_describe_io(call->metrics, &m.counters);
     return send_message(call, channel, curve_mds_CloseFileRequest_fields, &m);
 }
 
@@ -135,6 +136,7 @@ static int send_refresh(struct cg_mds_call *call, struct cg_channel *channel, ui
         cg_mds_describe_process(&m.process);
         m.has_watches = m.watches = !call->never_writes;
     }
+    m.has_counters = cg_mds_describe_io(call->metrics, &m.counters);
     return send_message(call, channel, curve_mds_ReFreshSessionRequest_fields, &m);
 }
 
@@ -170,6 +172,7 @@ static int send_watch(struct cg_mds_call *call, struct cg_channel *channel, uint
     m.has_holding = m.holding = call->holding;
     m.has_epoch = true;
     m.epoch = call->epoch;
+    m.has_counters = cg_mds_describe_io(call->metrics, &m.counters);
     return send_message(call, channel, curve_mds_WatchFileRequest_fields, &m);
 }
 

@@ -1,12 +1,13 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// Which program this is, for whoever asks who has a volume open.
+// What a client reports about itself: which program it is, and how much IO it has done.
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "gateway/proto/nameserver2.pb.h"
 #include "volume/mds/mds_wire.h"
 #include "volume/util/metrics.h"
@@ -40,4 +41,21 @@ void cg_mds_describe_process(curve_mds_ClientProcess *out) {
     if (metrics != NULL) {
         out->metrics = cg_mds_text_field(metrics);
     }
+}
+
+bool cg_mds_describe_io(const struct vol_metrics *metrics, curve_mds_IoCounters *out) {
+    if (metrics == NULL || metrics->opened_boot_ns == 0) {
+        return false;
+    }
+    *out = (curve_mds_IoCounters){
+        .opening = metrics->opened_boot_ns,
+        .ageUs = (cg_boottime_ns() - metrics->opened_boot_ns) / CG_NS_PER_US,
+        .reads = cg_latency_count(&metrics->reads) + cg_latency_count(&metrics->direct_reads),
+        .writes = cg_latency_count(&metrics->writes),
+        .readBytes = metrics->read_bytes + metrics->direct_bytes,
+        .writeBytes = metrics->written_bytes,
+        .readNs = metrics->reads.sum_ns + metrics->direct_reads.sum_ns,
+        .writeNs = metrics->writes.sum_ns,
+    };
+    return true;
 }

@@ -16,6 +16,9 @@ pb_callback_t cg_mds_text_field(const char *text);
 // Says which program this is. What it fills in stays valid.
 void cg_mds_describe_process(curve_mds_ClientProcess *out);
 
+// Fills in the IO so far. False if `metrics` is NULL or its volume is not open yet.
+bool cg_mds_describe_io(const struct vol_metrics *metrics, curve_mds_IoCounters *out);
+
 // mds_state_messages.c: cg_mds_send and cg_mds_decode for the volume's shared state.
 int cg_mds_send_state(struct cg_mds_call *call, struct cg_channel *channel, uint64_t date,
                       const char *signature);

@@ -147,6 +147,7 @@ static void call_mds(struct cg_volume *volume, enum cg_mds_op op) {
     call->op = op;
     call->path = volume->path;
     call->session_id = volume->lease.session;
+    call->metrics = &volume->metrics;
     call->numbered = op == CG_MDS_OPEN && volume->reads_only;
     call->never_writes = (volume->flags & CG_OPEN_READ_ONLY) != 0;
     call->proposed_id = NULL;

@@ -176,6 +176,7 @@ static void ask(struct cg_volume *volume) {
     call->op = CG_MDS_WATCH;
     call->path = volume->path;
     call->session_id = volume->lease.session;
+    call->metrics = &volume->metrics;
     call->seq = volume->seq;
     call->held = snapshots->held;
     call->holding = snapshots->holding;

@@ -77,6 +77,7 @@ static struct vol_shown *add(const char *path) {
 }
 
 void vol_metrics_show(struct vol_metrics *metrics, const char *path) {
+    metrics->opened_boot_ns = cg_boottime_ns();
     pthread_mutex_lock(&lock);
     struct vol_shown *shown = find(path);
     if (shown == NULL) {

@@ -16,6 +16,7 @@ struct vol_shown;
 // Counters with one writer at a time, the driver; other threads read them.
 struct vol_metrics {
     const _Atomic uint64_t *size; // the volume's
+    uint64_t opened_boot_ns;      // set by vol_metrics_show
     struct cg_latency reads, writes, others;
     _Atomic uint64_t read_bytes, written_bytes, errors, failures;
     _Atomic uint64_t requests, retries, redirects, timeouts, overloads, inflight;

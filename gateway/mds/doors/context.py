@@ -26,6 +26,7 @@ from gateway.mds.security.expiries import Expiries
 from gateway.mds.security.users import Users
 from gateway.mds.store import Store, Transaction
 from gateway.mds.volumes import holes, leases, rules
+from gateway.mds.volumes.activity import ActivityLog
 from gateway.mds.volumes.file_services import FileServices
 
 T = TypeVar("T")
@@ -69,6 +70,7 @@ class Context:
         )
         self.users = Users(store)
         self.expiries = Expiries()
+        self.activity = ActivityLog(now_ms() * 1000, now_us())
         self.transfers = Transfers()
         self.file_services = FileServices(now_ms)
         self.table = CopysetTable() if table is None else table

@@ -400,6 +400,8 @@ def _handler(context: Context, name: str) -> Handler:
         if needs_fit:
             await context.fit()
         clock = context.clock()
+        if isinstance(request, ns.ReFreshSessionRequest | ns.CloseFileRequest):
+            context.activity.note(request, clock.now_us)
 
         def transaction(txn: Transaction) -> Message:
             if needs_fit:

@@ -103,6 +103,8 @@ class Shared:
     ) -> Handler:
         async def handle(request: Message, _: bytes, peer: Peer) -> Reply:
             await self._context.fit()
+            if isinstance(request, ns.WatchFileRequest):
+                self._context.activity.note(request, self._context.now_ms() * 1000)
             if isinstance(request, ex.ListExportsRequest) and request.report.metrics:
                 request.report.metrics = reached_at(request.report.metrics, str(peer))
             return await answer(name, function(request), response_type, request, peer)

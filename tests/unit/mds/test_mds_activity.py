@@ -1,0 +1,52 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The MDS turns cumulative IO counters into steps."""
+
+import pytest
+
+from gateway.mds.volumes import activity
+from gateway.proto import nameserver2_pb2 as ns
+
+S = 1_000_000
+
+
+@pytest.fixture
+def log():
+    return activity.ActivityLog(0, 0)
+
+
+def note(log, at, age, reads, opening=1):
+    counters = ns.IoCounters(opening=opening, ageUs=age * S, reads=reads)
+    log.note(ns.WatchFileRequest(fileName="/a", counters=counters), at * S)
+
+
+def iops(log, at):
+    return [round(step.reads / 5) for step in log.report(at * S, at * S).steps]
+
+
+def test_steady_load_is_flat_with_late_repeated_and_reordered_reports(log):
+    for at, age in ((3, 3), (7, 7), (8, 7), (19, 12), (19, 18), (20, 17), (25, 25)):
+        note(log, at, age, 100 * age)
+    assert iops(log, 36) == [100] * 5 + [0]
+    assert log.report(36 * S, 1036 * S).end_s == 1030
+
+
+def test_io_from_before_the_start_is_not_counted(log):
+    note(log, 5, 60, 10**9)
+    note(log, 10, 65, 10**9 + 500)
+    assert iops(log, 16) == [0, 100]
+
+
+def test_openings_add_up_and_a_forgotten_one_does_not_count_twice(log, monkeypatch):
+    monkeypatch.setattr(activity, "OPENINGS_MAX", 2)
+    for opening in (1, 2, 3, 1):
+        note(log, 5, 5, 500, opening)
+    assert iops(log, 11) == [300]
+
+
+def test_only_ten_minutes_are_kept(log):
+    note(log, 1, 1, 1, opening=2)
+    for at in range(5, 2001, 5):
+        note(log, at, at, 100 * at)
+    assert iops(log, 2001) == [100] * 120
+    assert len(log._steps) < 125
+    assert len(log._openings) == 1
