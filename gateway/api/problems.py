@@ -44,8 +44,13 @@ def _problems(session: Session, status: Status) -> Iterator[Problem]:
     yield from faults.find(status)
     if status.copysets.leaderless or status.copysets.degraded:
         yield from _copysets(session)
-    restores = [restores.describe(restore) for restore in status.waiting_restores]
-    hints = {"; ".join(parts): parts for parts in restores}
+    yield from warnings(session, status)
+
+
+def warnings(session: Session, status: Status) -> Iterator[Problem]:
+    """Yields the problems that are not faults. Needs the role admin or monitor."""
+    waiting = [restores.describe(restore) for restore in status.waiting_restores]
+    hints = {"; ".join(parts): parts for parts in waiting}
     for warning in status.warnings:
         what, hint = hints.get(warning, (warning, None))
         yield Problem(what, hint, serious=False)

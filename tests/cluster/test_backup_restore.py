@@ -11,6 +11,7 @@ from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json, run, sam
 from support.up import Up
 from support.waiting import wait_until
 
+from gateway.api import problems
 from gateway.api.backups import Backups
 from gateway.api.images import Images
 from gateway.api.volumes import Volumes
@@ -63,6 +64,7 @@ def test_restore_resumes_from_its_backup_after_prune(session, tmp_path, lazy):
     status = health.status(session)
     assert [waiting.backup for waiting in status.waiting_restores] == [first.id]
     assert f"{first.id} /{new}" in status.warnings[-1]
+    assert any(first.id in (one.hint or "") for one in problems.check(session).problems)
     write(session, old, CONTENT[::-1])
     second = backups.create(old)
     backdate_holds(tmp_path)
