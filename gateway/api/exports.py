@@ -136,12 +136,16 @@ class Exports:
         allow_remote: bool = False,
         anyone: bool | None = None,
         discovery_chap: bool | None = None,
+        as_before: bool = False,
+        only_new: bool = False,
     ) -> Exported:
         """Exports a volume or snapshot, or changes its export; omitted settings keep their values.
 
         `chap` and `mutual_chap` are pairs of user name and secret. An empty `acl` admits any
         initiator. `discovery_chap` requires CHAP for discovery too. If the gateway runs on this
-        machine, waits until it has applied the change.
+        machine, waits until it has applied the change. With `as_before`, a new export takes all
+        omitted settings from the volume's last one. `only_new` raises ExistsError instead of
+        changing a target, which other volumes may share.
         """
         rules.check_chap_choice(disable=no_chap, enable=bool(chap or mutual_chap))
         if block_size not in (None, *rules.BLOCK_SIZES):
@@ -169,7 +173,7 @@ class Exports:
             change = replace(change, read_only=True)
         if gateway is not None:
             self._check_gateway(gateway)
-        done = put_change(session, change)
+        done = put_change(session, change, as_before=as_before, only_new=only_new)
         result = Exported(
             done.iqn,
             change.volume,

@@ -113,6 +113,10 @@ _RUN_DIR = click.option(
     "--group", type=int, metavar="N",
     help="Target port group of the gateway (default: a free number).",
 )  # fmt: skip
+@click.option(
+    "--as-before", is_flag=True,
+    help="For a new export, take all omitted settings and secrets from the volume's last export.",
+)  # fmt: skip
 @click.option("--allow-remote", is_flag=True, help="Allow portals other than loopback.")
 @click.option(
     "--anyone/--not-anyone", "anyone", default=None,

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from gateway.base.session import Session
-from gateway.errors import BusyError, NotFoundError
+from gateway.errors import BusyError, ExistsError, NotFoundError
 from gateway.iscsi import records
 from gateway.iscsi.records import Change
 from gateway.proto import export_pb2 as ex
@@ -34,25 +34,36 @@ def list_exports(session: Session) -> tuple[int, Sequence[ex.ExportEntry]]:
     return reply.revision, reply.exports
 
 
-def _former(session: Session, path: str) -> ExportRecord | None:
+def former_export(session: Session, path: str, *, as_before: bool) -> ExportRecord | None:
+    """The settings that a new export of the volume would take from its last one."""
     try:
-        reply = session.call(ex.GetExportRequest(iqn="", former_of=path))
+        reply = session.call(ex.GetExportRequest(iqn="", former_of=path, as_before=as_before))
     except NotFoundError:  # also from a server of an earlier release
         return None
     return reply.export.record if reply.HasField("export") else None
 
 
-def put_change(session: Session, change: Change) -> Recorded:
+def put_change(
+    session: Session, change: Change, *, as_before: bool = False, only_new: bool = False
+) -> Recorded:
     """Records a change. A new export takes omitted settings from the volume's last one."""
     wanted = change
     for attempt in range(CHANGE_TRIES):
         revision, entries = list_exports(session)
         shown = [entry.record for entry in entries]
         is_new = records.find(shown, wanted.volume) is None
-        former = _former(session, wanted.volume) if is_new else None
+        former = former_export(session, wanted.volume, as_before=as_before) if is_new else None
+        if as_before and is_new and (former is None or not former.iqn):
+            raise NotFoundError(f"the MDS knows no earlier export of {wanted.volume}")
         change = wanted if former is None else records.resumed(wanted, former)
         chosen = records.choose(shown, change)
         known = next((entry for entry in entries if entry.record.iqn == chosen.iqn), None)
+        if known and only_new:
+            volumes = ", ".join(lun.volume for lun in known.record.luns)
+            raise ExistsError(
+                f"the target {chosen.iqn} already exports {volumes}",
+                hint="choose another target name" if is_new else "",
+            )
         full = session.call(ex.GetExportRequest(iqn=chosen.iqn)).export if known else None
         record = full.record if full is not None else chosen
         if full is None and former is not None and former.iqn == record.iqn:

@@ -332,7 +332,12 @@ class Exports:
     async def get(self, request: ex.GetExportRequest) -> ex.GetExportResponse:
         caller = self._caller_of(request)
         if request.former_of:
-            find = partial(former_exports.lookup, caller=caller, path=request.former_of)
+            find = partial(
+                former_exports.lookup,
+                caller=caller,
+                path=request.former_of,
+                as_before=request.as_before,
+            )
             response = ex.GetExportResponse(statusCode=ns.kOK)
             if (record := await self._run(find)) is not None:
                 response.export.CopyFrom(ex.ExportEntry(record=record, owner="", revision=0))

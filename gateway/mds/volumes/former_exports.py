@@ -34,7 +34,9 @@ def remember(txn: Transaction, old: st.StoredExport, new: iscsi_pb2.ExportRecord
             put_record(txn, Space.FORMER_EXPORTS, _key(file_id, path), former)
 
 
-def lookup(txn: Transaction, caller: Caller, path: str) -> iscsi_pb2.ExportRecord | None:
+def lookup(
+    txn: Transaction, caller: Caller, path: str, *, as_before: bool = False
+) -> iscsi_pb2.ExportRecord | None:
     """The settings for a new export, with one LUN. The IQN is empty if only the LUN's apply."""
     info = tree.find_readable(txn, path, caller).info
     former = get_record(txn, Space.FORMER_EXPORTS, _key(info.id, path), st.StoredExport)
@@ -44,7 +46,7 @@ def lookup(txn: Transaction, caller: Caller, path: str) -> iscsi_pb2.ExportRecor
     lun = record.luns[0]
     if lun.uuid not in (b"", info.uuid):
         return None  # of a deleted snapshot that had this name
-    if former.file_ids[0] != info.id and caller.may_use(former.owner):
+    if (as_before or former.file_ids[0] != info.id) and caller.may_use(former.owner):
         return record
     if not lun.HasField("block_size"):
         return None
