@@ -58,6 +58,7 @@ class Volume:
     """The operation that has yet to complete the volume; see gateway.unfinished."""
     link: ns.RbdLink | None = field(default=None, hash=False)
     """The Ceph image that holds the data."""
+    partial_rollback: bool = False
 
     @property
     def is_read_only(self) -> bool:
@@ -94,6 +95,7 @@ class Volume:
             inherited_limits=info.inheritedLimits,
             unfinished=operation_of(info),
             link=info.link if info.HasField("link") else None,
+            partial_rollback=info.partialRollback,
             may_be_torn=info.mayBeTorn,
         )
 

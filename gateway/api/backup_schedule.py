@@ -233,7 +233,7 @@ class _Run:
             self._monitor.notify(
                 f"{hidden} volumes of other owners are not backed up: run as owner root"
             )
-        for path in [path for path in paths if _is_file_system_data(path, found[path].size)]:
+        for path in [path for path in paths if is_file_system_data(path, found[path].size)]:
             paths.remove(path)
             name = path.split("/")[2]
             self._monitor.notify(
@@ -310,6 +310,6 @@ class _Run:
                 self._metrics.write()
 
 
-def _is_file_system_data(path: str, size: int) -> bool:
+def is_file_system_data(path: str, size: int) -> bool:
     """It is useless without the file system's metadata, and a snapshot would hold its space."""
     return size == 1 << 50 and fnmatchcase(path, "/filesystems/*/data-*")

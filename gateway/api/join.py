@@ -126,6 +126,10 @@ def call(session: Session, method: str, request: Message, kind: type[M]) -> M:
     """Calls the MDS's SecurityService with the session's identity."""
     from gateway.base import renewal  # noqa: PLC0415 - imports gRPC
 
+    if session.login is not None:
+        name = f"/copygate.SecurityService/{method}"
+        response: M = wait(session.client.send(name, request, kind))[0]
+        return response
     address, caller = session.grpc_address, identity.find(session.identity)
     if caller is not None:
         wait(renewal.renew_if_due(caller, address))

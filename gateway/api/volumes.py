@@ -24,6 +24,7 @@ from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import BusyError, InvalidArgumentError, NotFoundError
 from gateway.linked import Action
 from gateway.proto import nameserver2_pb2 as ns
+from gateway.proto.web_pb2 import FindVolumesRequest
 from gateway.records import Volume, check_range
 from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.transfer.move_result import MoveResult
@@ -94,6 +95,8 @@ class VolumeInfo:
     "restore", "lazy restore", "move", "replication" or "clone"."""
     link: LinkInfo | None = field(default=None, kw_only=True, metadata=OMIT_IF_NONE)
     """For a linked volume, which has no pool and allocates nothing: its Ceph image."""
+    partial_rollback: bool | None = field(default=None, kw_only=True, metadata=OMIT_IF_NONE)
+    """True from the start of a rollback until one completes: the data is a mix of two states."""
 
 
 @dataclass(frozen=True)
@@ -213,6 +216,29 @@ class Volumes:
         entries = walk(session, volume_path(directory), recursive=recursive, after=after or "")
         return [entry_info(item, path) for path, item in islice(entries, limit)]
 
+    def search(
+        self,
+        text: str = "",
+        *,
+        sort: str = "path",
+        offset: int = 0,
+        limit: int = 50,
+        deleted: bool = False,
+        moving: bool = False,
+    ) -> tuple[builtins.list[VolumeInfo], int]:
+        """Returns a page of the volumes whose paths contain `text`, and the number of matches.
+
+        `sort` is path, size, created or pool, with "-" in front for descending order. `deleted`
+        searches the recycle bin, and `moving` only the volumes with an unfinished move.
+        """
+        if not (0 <= offset < 1 << 32 and 0 <= limit < 1 << 32):
+            raise InvalidArgumentError("the offset or the limit is out of range")
+        request = FindVolumesRequest(
+            search=text, sort=sort, offset=offset, limit=limit, deleted=deleted, moving=moving
+        )
+        page = self._session.call(request)
+        return [volume_info(Volume.of(info), info.fileName) for info in page.volumes], page.total
+
     def list_deleted(self) -> builtins.list[VolumeInfo]:
         """Lists the volumes in the recycle bin, under their original paths."""
         deleted = walk(self._session, f"/{RECYCLE_BIN}")
@@ -311,13 +337,21 @@ class Volumes:
         permanent: bool = False,
         with_snapshots: bool = False,
         volume_id: int | None = None,
+        if_id: int | None = None,
     ) -> None:
         """Moves a volume to the recycle bin, or removes an empty directory.
 
         `permanent` bypasses the recycle bin; with `volume_id`, it deletes a volume that is already
         there. Raises BusyError if the volume is in use, or has snapshots and `with_snapshots` is
         not set. The Ceph image of a linked volume is never deleted.
+
+        With `if_id`, raises NotFoundError if the name has passed to a volume with another ID.
         """
+        if if_id is not None and namespace.entry(self._session, name).id != if_id:
+            raise NotFoundError(
+                f"{volume_path(name)} is no longer the volume with ID {if_id}",
+                hint="it was replaced, or moved to another pool; check it again",
+            )
         if volume_id is not None and not (permanent and volume_id > 0):
             # Otherwise the live volume of that name would be deleted.
             raise InvalidArgumentError(
@@ -327,9 +361,13 @@ class Volumes:
         if not volume_id and (found := self._find_link(path)):
             links.delete(self._session, path, found, permanent=permanent)
         elif not permanent:
-            self._session.call(ns.DeleteFileRequest(fileName=path, withSnapshots=with_snapshots))
+            self._session.call(
+                ns.DeleteFileRequest(fileName=path, withSnapshots=with_snapshots, fileId=if_id)
+            )
         elif path.startswith(f"/{RECYCLE_BIN}/"):
-            self._session.call(ns.DeleteFileRequest(fileName=path, forceDelete=True))
+            self._session.call(
+                ns.DeleteFileRequest(fileName=path, forceDelete=True, fileId=volume_id)
+            )
         elif volume_id:
             namespace.purge(self._session, path, volume_id)
         else:
@@ -468,6 +506,7 @@ def volume_info(volume: Volume, path: str) -> VolumeInfo:
         moving_to=None if volume.is_snapshot else volume.moving_to or None,
         unfinished=volume.unfinished or None,
         link=None if volume.link is None else _link_info(volume.link),
+        partial_rollback=volume.partial_rollback or None,
     )
 
 

@@ -3,20 +3,30 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from gateway.base.renewing import Renewer, Target, repair
-from gateway.core import Client
+from gateway.core import Client, Volume
 
 
 class RenewingClient(Client):
     """Renews until it is closed, which can be long after the session that created it."""
 
-    def __init__(self, target: Target, **options: Any) -> None:
+    def __init__(
+        self, target: Target, authorize: Callable[[str, bool], None] | None = None, **options: Any
+    ) -> None:
+        """`authorize(path, writable)` can refuse each volume before it is opened."""
+        self._authorize = authorize
         self._renewer: Renewer | None = None
         repair(target)
         super().__init__(target.mds, identity=target.identity, **options)
         self._renewer = Renewer.start(target)
+
+    def open_volume(self, path: str, *, read_only: bool = False, **options: Any) -> Volume:
+        if self._authorize is not None:
+            self._authorize(path, not read_only)
+        return super().open_volume(path, read_only=read_only, **options)
 
     def close(self) -> None:
         if self._renewer is not None:

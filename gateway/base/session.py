@@ -39,6 +39,8 @@ class Session:
     """The identity directory, or "none". None: COPYGATE_IDENTITY, else the default directories."""
     core_log_level: str | None = field(default=None, kw_only=True)
     """From which level the IO core logs to standard error. None: it does not log."""
+    login: str | None = field(default=None, kw_only=True, repr=False)
+    """See `acting_as`."""
     _client: MdsClient | None = field(default=None, init=False, repr=False, compare=False)
     _capabilities: Capability | None = field(default=None, init=False, repr=False, compare=False)
     _loop: asyncio.AbstractEventLoop | None = field(default=None, init=False, repr=False)
@@ -106,12 +108,22 @@ class Session:
         other._client, other._loop = client, asyncio.get_running_loop()
         return other
 
+    def acting_as(self, login: str, owner: str) -> Self:
+        """A session with the rights of a web login, on this session's connection.
+
+        The file metadata service and the local iSCSI gateway still see this session's identity.
+        """
+        other = replace(self, login=login, owner=owner)
+        other._client, other._capabilities = self.client.acting_as(login, owner), self.capabilities
+        return other
+
     @property
     def client(self) -> MdsClient:
         """The connection, which belongs to the background loop."""
         forking.check_grpc()  # a thread of the parent may have held the lock
         with self._lock:
             if self._client is None:
+                assert self.login is None  # noqa: S101 - a new connection would not carry it
                 address = self.find_server()
                 password = self.root_password()
                 self._client = loop.wait(_open(address, self.owner, password, self.identity))
@@ -122,6 +134,8 @@ class Session:
 
     def keep_renewed(self) -> None:
         """Renews the identity, if there is one, in the background until `close`."""
+        if self.login is not None:
+            return
         with self._lock:
             if self._renewer is None or not self._renewer.is_running:
                 self._renewer = Renewer.start(Target(self.identity, self.given_mds, self.mds_grpc))
@@ -135,14 +149,21 @@ class Session:
         level = "error" if errors_only and self.core_log_level else self.core_log_level
         return RenewingClient(
             Target(self.identity, self.mds, self.mds_grpc),
+            authorize=None if self.login is None else self.authorize_io,
             owner=self.owner,
             root_password=self.root_password(),
             log_level=level,
         )
 
+    def authorize_io(self, path: str, writable: bool, *, recheck: bool = False) -> None:
+        """Raises AccessError unless the caller may open the volume."""
+        from gateway.proto.web_pb2 import AuthorizeIoRequest  # noqa: PLC0415 - slow import
+
+        self.call(AuthorizeIoRequest(fileName=path, writable=writable, recheck=recheck))
+
     def close(self) -> None:
         """Closes the connection to the MDS. A later call connects again."""
-        if forking.is_grpc_inherited():
+        if forking.is_grpc_inherited() or self.login is not None:
             return
         with self._lock:
             client, self._client, self._capabilities = self._client, None, None

@@ -48,6 +48,8 @@ def _pool(entry: VolumeInfo | DirectoryInfo) -> str:
 
 
 def _name(entry: VolumeInfo | DirectoryInfo) -> str:
+    if entry.type != "folder" and entry.partial_rollback:
+        return f"{entry.path} (partially rolled back)"
     operation = None if entry.type == "folder" else entry.unfinished
     return f"{entry.path} (unfinished {operation})" if operation else entry.path
 

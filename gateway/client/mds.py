@@ -3,12 +3,14 @@
 
 from __future__ import annotations
 
+import copy
 import secrets
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
@@ -32,7 +34,7 @@ from gateway.errors import (
 )
 from gateway.proto import attributes_pb2 as at
 from gateway.proto import cluster_pb2 as cl
-from gateway.proto import daemons_pb2, iscsi_pb2, limits_pb2, pools_pb2
+from gateway.proto import daemons_pb2, iscsi_pb2, limits_pb2, pools_pb2, web_pb2
 from gateway.proto import export_pb2 as ex
 from gateway.proto import moves_pb2 as mv
 from gateway.proto import nameserver2_pb2 as ns
@@ -50,7 +52,7 @@ __all__ = ["PAGE", "MdsClient", "Snapshot", "SnapshotPage", "Volume", "Volumes",
 DEFAULT_OWNER = "copygate"
 _METHODS: list[MethodDescriptor] = [
     method
-    for module in (cl, ns, ex, mv, ss)
+    for module in (cl, ns, ex, mv, ss, web_pb2)
     for service in module.DESCRIPTOR.services_by_name.values()
     for method in service.methods
 ]
@@ -137,8 +139,17 @@ class MdsClient:
         self.identity = identity_for(addresses, identity)
         self._servers = Servers(addresses, timeout_s, self.identity)
         self.probe = self._servers.probe
+        self.send: Callable[..., Coroutine[Any, Any, tuple[Any, str]]] = self._servers.call
+        """Sends a request as it is; see Servers.call."""
         self.interval_s = 0.0
         """Of a chunkserver's heartbeats. It tries its calls again at leisure, see Servers.call."""
+
+    def acting_as(self, login: str, owner: str) -> MdsClient:
+        """A client on the same connections, whose calls have the rights of a web login."""
+        other = copy.copy(self)
+        other.send = partial(self._servers.call, login=login)
+        other.owner, other._root_password = owner, None
+        return other
 
     async def __aenter__(self) -> MdsClient:
         return self
@@ -661,10 +672,10 @@ class MdsClient:
         name = f"/{described.containing_service.full_name}/{described.name}"
         kind = GetMessageClass(described.output_type)
         if "statusCode" not in described.output_type.fields_by_name:
-            return (await self._servers.call(name, request, kind, interval_s=self.interval_s))[0]
+            return (await self.send(name, request, kind, interval_s=self.interval_s))[0]
         self._complete(request)
-        response, detail = await self._servers.call(name, request, kind, wait_s)
-        status = cast(Any, response).statusCode
+        response, detail = await self.send(name, request, kind, wait_s)
+        status = response.statusCode
         if status != ns.kOK:
             error = _BY_STATUS.get(status, InvalidArgumentError)
             label = ns.StatusCode.Name(status) if status in ns.StatusCode.values() else str(status)

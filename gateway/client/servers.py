@@ -36,6 +36,7 @@ from gateway.errors import (
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.rpc.endpoint import ANYWHERE, host_of
 from gateway.rpc.grpc_errors import cause, server_text
+from gateway.rpc.service import AS_USER, LOGIN_KEY
 from gateway.security.identity import Identity
 
 M = TypeVar("M", bound=Message)
@@ -60,6 +61,7 @@ REPEATABLE = {
     *("ListExports", "GetExport", "GetState", "PruneDone", "GetAttributes", "ReportFileService"),
     *("CreateSnapShot", "ListSnapShot", "ProtectSnapShot", "UnprotectSnapShot"),
     *("FetchAuthority", "Reissue"),
+    *("GetLogin", "ListLogins", "AuthorizeIo", "WebServers", "FindVolumes"),
 }
 """Methods that may be called again when it is not known what became of a call."""
 
@@ -178,11 +180,13 @@ class Servers:
         kind: type[M],
         wait_s: float = 0,
         interval_s: float = 0,
+        *,
+        login: str | None = None,
     ) -> tuple[M, str]:
         """The response, and a sentence about what it refuses. ``wait_s`` is how long the server may
         wait before it answers; ``interval_s`` after what time chunkservers repeat the call anyway:
         nobody waits for the answer, and a thousand who try it again in the same second would keep
-        others from the server that leads next."""
+        others from the server that leads next. ``login`` is as in MdsClient.acting_as."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._timeout_s + wait_s
         several, method = len(self._addresses) > 1, name.rpartition("/")[2]
@@ -206,7 +210,7 @@ class Servers:
             left_s = deadline - loop.time()
             try_s = min(left_s, patience_s + wait_s) if repeatable else left_s
             try:
-                answer = await _try(channel, name, request, kind, try_s)
+                answer = await _try(channel, name, request, kind, try_s, login=login)
                 self._heard = loop.time()
                 return answer
             except grpc.aio.AioRpcError as error:
@@ -286,14 +290,23 @@ class Servers:
 
 
 async def _try(
-    channel: grpc.aio.Channel, name: str, request: Message, kind: type[M], timeout_s: float
+    channel: grpc.aio.Channel,
+    name: str,
+    request: Message,
+    kind: type[M],
+    timeout_s: float,
+    *,
+    login: str | None = None,
 ) -> tuple[M, str]:
+    metadata = None
+    if login is not None:
+        name, metadata = f"/{AS_USER}{name[1:]}", ((LOGIN_KEY, login.encode()),)
     method: grpc.aio.UnaryUnaryMultiCallable[Message, M] = channel.unary_unary(
         name,
         request_serializer=lambda message: message.SerializeToString(),
         response_deserializer=kind.FromString,
     )
-    call = method(request, timeout=timeout_s)
+    call = method(request, timeout=timeout_s, metadata=metadata)
     response = await call
     return response, _text(await call.trailing_metadata(), DETAIL_KEY) or ""
 

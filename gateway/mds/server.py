@@ -28,6 +28,7 @@ from gateway.mds.doors.gate import Gate
 from gateway.mds.doors.grpc_port import GrpcPort
 from gateway.mds.doors.grpc_server import GrpcServer
 from gateway.mds.doors.guard import Guard
+from gateway.mds.doors.web import WebService
 from gateway.mds.election import Alone, Election, EtcdElection
 from gateway.mds.security.service import SecurityService
 from gateway.mds.store import Space, Store
@@ -328,6 +329,7 @@ class MdsServer:
         )
         methods = security.observed(service.wire_methods() + service.grpc_methods())
         methods += security.wire_methods() + security.grpc_methods()
+        methods += WebService(context, self._admission).methods()
         self._admission.follow(context.users, has_records=has_authority)
         context.users.watch(self._apply_policy)
         self._apply_policy()

@@ -16,9 +16,16 @@ from gateway.errors import ProtocolError
 from gateway.rpc.endpoint import written
 
 if TYPE_CHECKING:
+    from gateway.proto.web_pb2 import LoginRecord
     from gateway.security.identity import Principal
 
 M = TypeVar("M", bound=Message)
+
+AS_USER = "as_user."
+"""Precedes the service's name in a gRPC call that a web server makes for a user. An older MDS
+refuses that name; it would ignore the metadata alone, and apply the web server's own rights."""
+LOGIN_KEY = "copygate-login-bin"
+"""In the metadata of such a call: the secret of the user's login."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +40,10 @@ class Peer:
     """From the caller's verified certificate. None: it presented none."""
     connection: object = field(default=None, compare=False, repr=False)
     """Over TCP with an Acceptor: the same object for all calls of one connection."""
+    secret: bytes | None = field(default=None, repr=False)
+    """See LOGIN_KEY."""
+    login: LoginRecord | None = field(default=None, compare=False)
+    """The login that has this secret, once it has been verified."""
 
     def __str__(self) -> str:
         return written(self.ip, self.port) if self.ip else self.transport or "local"

@@ -6,13 +6,15 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from functools import partial
 from typing import TYPE_CHECKING
 
 from gateway.backup.layout import Range, intersection, union
 from gateway.base.streams import parallel
 from gateway.base.timeouts import STORE_TIMEOUT
-from gateway.errors import NoSpaceError
+from gateway.errors import NoSpaceError, UnsupportedError
 from gateway.images.volume import erase
+from gateway.proto.cluster_pb2 import MarkRollbackRequest
 from gateway.units import format_size
 from gateway.volumes import namespace, snapshots, space
 from gateway.volumes.names import torn_warning
@@ -59,8 +61,11 @@ def roll_back(
             _check_space(space.free_bytes(session, namespace.get(session, path).pool), old, changed)
             kept = snapshots.create(session, path)
             monitor.notify(f"current state of {path} saved as {kept.path}")
+        mark = partial(_mark, session, path, volume.info().epoch, snapshot.path, monitor)
         try:
+            mark(incomplete=True)
             written = _write(old, volume, changed, monitor)
+            mark(incomplete=False)
         except BaseException as error:
             command = "copygate snapshot rollback {} --no-snapshot"
             error.add_note(
@@ -70,6 +75,15 @@ def roll_back(
             )
             raise
     return written, kept
+
+
+def _mark(
+    session: Session, path: str, epoch: int, source: str, monitor: Monitor, *, incomplete: bool
+) -> None:
+    """Sets VolumeInfo.partial_rollback, except on an MDS of an earlier release."""
+    request = MarkRollbackRequest(fileName=path, epoch=epoch, source=source, incomplete=incomplete)
+    with contextlib.suppress(UnsupportedError):
+        monitor.persist(lambda: session.call(request), float(STORE_TIMEOUT))
 
 
 def _check_space(free: int | None, old: Volume, changed: list[Range]) -> None:

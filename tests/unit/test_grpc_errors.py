@@ -26,7 +26,7 @@ def failure(code, details):
 
 
 def fail_calls(monkeypatch, function, details):
-    async def fail(*_):
+    async def fail(*_, **_options):
         raise failure("UNAVAILABLE", details)
 
     monkeypatch.setattr(function, fail)

@@ -10,9 +10,11 @@ from pathlib import Path
 
 from gateway.daemon.audit import AuditLog
 from gateway.errors import ConfigError
-from gateway.mds.security.rules import CHUNKSERVERS, EVERYONE
+from gateway.mds.security import logins, tokens
+from gateway.mds.security.rules import ADMIN, CHUNKSERVERS, EVERYONE, READERS
 from gateway.mds.security.users import User, Users
-from gateway.mds.store.refusal import DeniedError
+from gateway.mds.store.refusal import DeniedError, NotLeaderError
+from gateway.proto.web_pb2 import LoginRecord
 from gateway.rpc.service import Peer
 from gateway.security import identity as identities
 from gateway.security.identity import ANY, Identity, plain_roles
@@ -88,6 +90,8 @@ class Admission:
 
     def caller(self, peer: Peer) -> Caller:
         """Raises DeniedError. The texts are short enough for the IO core to show."""
+        if peer.login is not None:
+            return self.of_login(peer.login)
         if not peer.ip:
             return _UNRESTRICTED
         if not peer.tls:
@@ -110,6 +114,16 @@ class Admission:
                 f"the identity of {principal.name} has been disabled, deleted or rotated"
             )
         return Caller(user.roles & principal.roles, user)
+
+    def of_login(self, login: LoginRecord) -> Caller:
+        """The present rights of the caller that created a login. Raises DeniedError."""
+        if self._users is None:
+            raise NotLeaderError(in_doubt=True)  # a denial would cancel the user's jobs
+        if not login.credential_id and (login.user == tokens.LOCAL or ANY in self.allow_plain):
+            return Caller(ADMIN)
+        if (user := self._users.find(login.credential_id)) is None:
+            raise DeniedError(logins.ENDED)
+        return Caller(user.roles & READERS, user)
 
     def admits(self, peer: Peer) -> bool:
         try:
@@ -168,6 +182,8 @@ def _is_empty(directory: Path) -> bool:
 
 def user_name(peer: Peer) -> str:
     """The caller's name in the audit log. No user can have a name in parentheses."""
+    if peer.login is not None:
+        return peer.login.user
     if peer.principal is not None:
         return peer.principal.name
     return "(local)" if not peer.ip else "(no certificate)" if peer.tls else "(plain)"

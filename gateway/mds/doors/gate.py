@@ -22,6 +22,7 @@ from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import security_pb2 as sec
 from gateway.proto import shared_state_pb2 as ss
 from gateway.proto import topology_pb2 as topo
+from gateway.proto import web_pb2 as web
 from gateway.rpc.service import Handler, Method, Peer, Reply, methods_of
 
 WAITS = {"GetState", "AwaitState", "ListExports", "WatchFile", "CreateSnapShot"}
@@ -64,6 +65,7 @@ class Gate:
             (ex, "ExportService"),
             (mv, "MoveService"),
             (sec, "SecurityService"),
+            (web, "WebService"),
         )
 
     def join_methods(self) -> list[Method]:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 from urllib.parse import unquote
 
@@ -23,7 +23,7 @@ from gateway.errors import ConfigError, ProtocolError, StorageError
 from gateway.mds.store.refusal import ClusterRefusalError, NotFitError, NotLeaderError
 from gateway.rpc import frame
 from gateway.rpc.endpoint import Endpoint
-from gateway.rpc.service import Method, Peer, RpcError, decode_message
+from gateway.rpc.service import AS_USER, LOGIN_KEY, Method, Peer, RpcError, decode_message
 from gateway.rpc.sockets import (
     KEEPALIVE_IDLE_S,
     UNACKNOWLEDGED_MS,
@@ -77,8 +77,9 @@ class GrpcServer:
         places: dict[tuple[str, bool], _Places] = {}
         for method in methods:
             taken = places.setdefault((method.service, method.waits), _Places())
-            handler = _handler(method, taken, peer_of or _peer)
-            by_service.setdefault(method.service, {})[method.name] = handler
+            for prefix in ("", AS_USER):
+                handler = _handler(method, taken, peer_of or _peer, as_user=bool(prefix))
+                by_service.setdefault(prefix + method.service, {})[method.name] = handler
         self._server.add_generic_rpc_handlers(
             [grpc.method_handlers_generic_handler(name, h) for name, h in by_service.items()]
         )
@@ -134,7 +135,7 @@ class _Places:
 
 
 def _handler(
-    method: Method, places: _Places, peer_of: Callable[[str], Peer]
+    method: Method, places: _Places, peer_of: Callable[[str], Peer], *, as_user: bool
 ) -> grpc.RpcMethodHandler[Any, Any]:
     async def limited(data: bytes, context: grpc.aio.ServicerContext[Any, Any]) -> bytes:
         if places.taken >= CALLS_MAX:
@@ -154,7 +155,11 @@ def _handler(
             # A thousand chunkservers ask again and again while nobody leads.
             method.refuse()
             request = decode_message(method.request, data)
-            reply = await method.handler(request, b"", peer_of(context.peer()))
+            peer = peer_of(context.peer())
+            if as_user:
+                metadata: Any = context.invocation_metadata() or ()
+                peer = replace(peer, secret=dict(metadata).get(LOGIN_KEY, b""))
+            reply = await method.handler(request, b"", peer)
         except ProtocolError as error:
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(error))
         except ClusterRefusalError as refusal:

@@ -13,7 +13,7 @@ from gateway.mds.doors.admission import Admission, Caller, user_name
 from gateway.mds.doors.answers import answer, refused
 from gateway.mds.doors.context import Context
 from gateway.mds.rebuild.absent import Refusal
-from gateway.mds.security import expiries, rules, scope, tickets, trail
+from gateway.mds.security import expiries, logins, rules, scope, tickets, trail
 from gateway.mds.security.rules import Rule
 from gateway.mds.security.users import User
 from gateway.mds.store.refusal import (
@@ -25,6 +25,7 @@ from gateway.mds.store.refusal import (
 from gateway.mds.volumes import parents
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import nameserver2_pb2 as ns
+from gateway.proto.web_pb2 import LoginRecord
 from gateway.rpc import frame
 from gateway.rpc.service import Method, Peer, Reply, RpcError
 from gateway.security.scope import allows
@@ -45,6 +46,9 @@ class Guard:
         rule = rules.rule_for(method.service, method.name, request)
         record = partial(self._record, method, rule, request, peer)
         try:
+            if peer.secret is not None:
+                peer = replace(peer, login=await self._find_login(method, peer, peer.secret))
+                record = partial(self._record, method, rule, request, peer)
             reply = await self._serve(method, rule, request, attachment, peer)
         except BaseException as error:
             if _is_denial(error):
@@ -61,6 +65,15 @@ class Guard:
         elif rule.audited and status in (ns.kOK, ns.kStorageError):
             record(result="ok" if status == ns.kOK else "unknown", **trail.outcome(reply.message))
         return reply
+
+    async def _find_login(self, method: Method, server: Peer, secret: bytes) -> LoginRecord:
+        """A login cannot manage identities, with which its holder could outlast it."""
+        if not self._admission.caller(server).roles & rules.ALL_VOLUMES:
+            raise DeniedError("a web server needs the role gateway or admin")
+        if method.service == "copygate.SecurityService" and method.name != "ListUsers":
+            raise DeniedError(f"a login of the web interface may not call {method.name}")
+        now_s = self._context.now_us() // 1_000_000
+        return await self._context.store.run(lambda txn: logins.find(txn, secret, now_s))
 
     def _note_chunkserver(self, request: Any, peer: Peer) -> None:
         """`mds recover` waits for a refused chunkserver: the users may be older than it is."""
@@ -171,7 +184,9 @@ class Guard:
     ) -> None:
         fields: dict[str, Any] = trail.describe(rule, request) | outcome
         fields |= {"user": user_name(peer), "address": str(peer)}
-        if peer.principal is not None:
+        if peer.login is not None:
+            fields |= {"login": peer.login.id, "via": user_name(replace(peer, login=None))}
+        elif peer.principal is not None:
             fields["credential"] = f"{peer.principal.credential_id:016x}"
         if reason is None:
             self._audit.change(method.name, **fields)
@@ -180,7 +195,7 @@ class Guard:
 
 
 def _lacks_role(method: Method, rule: Rule, peer: Peer) -> str:
-    who = peer.principal.name if peer.principal is not None else "a caller without TLS"
+    who = user_name(peer) if peer.principal or peer.login else "a caller without TLS"
     if not rule.roles:
         return f"{method.name} has no access rule"
     return f"{who} may not call {method.name}: it needs the role {' or '.join(sorted(rule.roles))}"

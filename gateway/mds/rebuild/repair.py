@@ -183,4 +183,5 @@ _REPAIRS: Mapping[Space, Callable[[Transaction, bytes, leases.Clock], None]] = {
     Space.LINKS: _links,
     Space.PLACES: _drop,
     Space.TOKENS: _drop,
+    Space.LOGINS: _drop,
 }

@@ -10,7 +10,7 @@ import secrets
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 
-from gateway.mds.security import authority, tokens, users
+from gateway.mds.security import authority, logins, tokens, users
 from gateway.mds.security.authority import invalid
 from gateway.mds.store import Space, Transaction
 from gateway.mds.store.refusal import ClusterRefusalError, RefusalError
@@ -63,6 +63,8 @@ def change(txn: Transaction, request: sec.ChangeUserRequest, now_s: int) -> sec.
         _keep_administrator(txn, user, now_s)
     if request.HasField("disabled"):
         user.disabled = request.disabled
+    if request.disabled:
+        logins.remove_of(txn, user.name)
     _change_scope(user, request.grant, request.revoke)
     if request.hosts:
         if "gateway" not in user.roles:
@@ -93,6 +95,7 @@ def delete(txn: Transaction, request: sec.DeleteUserRequest, now_s: int) -> sec.
     if not request.force:
         _keep_administrator(txn, user, now_s)
     txn.delete(Space.USERS, user.name.encode())
+    logins.remove_of(txn, user.name)
     revoked = tokens.revoke_of(txn, user, now_s)
     tokens.remove(txn, lambda token: token.user == user.name)
     return sec.UserResponse(user=shown(user), revoked=revoked)
@@ -128,6 +131,7 @@ def join(txn: Transaction, request: sec.JoinRequest, now_s: int) -> sec.Certific
         user.hosts[:] = _hosts(request.hosts, user.hosts)
     user.credential_id = 1 + secrets.randbelow((1 << 64) - 1)
     user.joined_with = proof
+    logins.remove_of(txn, user.name)
     return authority.certify(txn, user, request.signing_request, now_s)
 
 

@@ -76,7 +76,7 @@ def initialise(
 
 
 def _create(txn: Transaction, now_s: int) -> sec.AuthorityRecord:
-    for space in (Space.USERS, Space.TOKENS):
+    for space in (Space.USERS, Space.TOKENS, Space.LOGINS):
         for key, _ in list(txn.scan(space, skip_damaged=True)):
             txn.delete(space, key)
     created = certificates.Authority.create(cluster_uuid(txn), datetime.fromtimestamp(now_s, UTC))

@@ -11,6 +11,7 @@ from gateway.daemon.audit import TEXT_MAX
 from gateway.mds.security.rules import Rule
 from gateway.proto import export_pb2 as ex
 from gateway.proto import security_pb2 as sec
+from gateway.proto import web_pb2 as web
 from gateway.security.identity import describe as describe_certificate
 
 ITEMS_MAX = 64
@@ -23,7 +24,7 @@ _FIELDS = frozenset(
         *("cancel", "forget", "paused", "copy_rate", "spread_leaders", "replicas", "incomplete"),
         *("name", "id", "roles", "scope", "grant", "revoke", "disabled", "hosts", "graceful"),
         *("uses", "allow_plain", "replace", "lifetime_s", "force", "schedule"),
-        *("link", "writer", "released"),
+        *("link", "writer", "released", "kind", "writable"),
     }
 )
 _MESSAGES = frozenset({"scope", "grant", "schedule", "link"})
@@ -50,6 +51,8 @@ def outcome(response: Any) -> dict[str, str]:
     if isinstance(response, sec.CertificateResponse):
         issued = describe_certificate(response.certificate)
         return {"issued_to": issued.name, "issued_credential": f"{issued.credential_id:016x}"}
+    if isinstance(response, web.LoginResponse):
+        return {"login_of": response.login.user, "login_id": response.login.id}
     return {}
 
 

@@ -157,6 +157,9 @@ def copy(source: Path, target: Path, *, verify: bool = True) -> None:
             with opened(source) as db, opened(temporary) as new:
                 db.backup(new)
                 new.execute("PRAGMA journal_mode = DELETE")
+                if verify:  # restoring it must not revive a login that was revoked since
+                    new.execute("DELETE FROM kv WHERE space = ?", (int(Space.LOGINS),))
+                    new.commit()
             if verify:
                 check(temporary)
             descriptor = os.open(temporary, os.O_RDONLY | os.O_CLOEXEC)

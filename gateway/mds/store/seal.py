@@ -40,6 +40,7 @@ _NAMES = {
     Space.AUTHORITY: "the certificate authority",
     Space.USERS: "the user {text}",
     Space.TOKENS: "a join token",
+    Space.LOGINS: "a login of the web interface",
     Space.ATTRIBUTES: "the attribute {rest!r} of directory {id}",
     Space.CHUNKSERVERS: "chunkserver {first}",
     Space.COPYSETS: "copyset {first}-{second}",

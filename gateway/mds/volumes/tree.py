@@ -290,6 +290,7 @@ def describe_snapshot(volume: ns.FileInfo, record: st.SnapshotRecord) -> ns.File
     info.uuid = record.uuid
     info.fileStatus = ns.kFileDeleting if record.deleting else ns.kFileCreated
     info.ClearField("newestSnapshot")
+    info.ClearField("partialRollback")
     info.ClearField("snapshotSchedule")
     if record.protected:
         info.isProtected = True

@@ -31,13 +31,16 @@ TABLE = {
     "admin monitor gateway writer reader": """
         GetFileInfo ListDir GetAllocatedSize GetFileSize FindFileMountPoint ListSnapShot GetState
         CheckSnapShotStatus GetSnapShotFileSegment GetOrAllocateSegment ListExports
-        GetChunkServerListInCopySets GetTopology PoolLimits GetAttributes""",
-    "admin gateway writer reader": "OpenFile RefreshSession WatchFile CloseFile UpdateLink",
+        GetChunkServerListInCopySets GetTopology PoolLimits GetAttributes
+        CreateLogin GetLogin ListLogins RevokeLogin WebServers FindVolumes""",
+    "admin gateway writer reader": """
+        OpenFile RefreshSession WatchFile CloseFile UpdateLink AuthorizeIo""",
     "admin gateway writer": """
         CreateFile DeleteFile RecoverFile RenameFile ExtendFile DeAllocateSegment IncreaseFileEpoch
         CreateSnapShot DeleteSnapShot ProtectSnapShot UnprotectSnapShot ScheduleSnapshots CloneFile
-        CreateCloneFile SetCloneFileStatus DetachClone SetState AwaitState SetAttributes""",
-    "admin gateway": "RestoreFile GetExport GetAccess ReportFileService",
+        CreateCloneFile SetCloneFileStatus DetachClone SetState AwaitState SetAttributes
+        MarkRollback""",
+    "admin gateway": "RestoreFile GetExport GetAccess ReportFileService RedeemLink",
     "admin monitor chunkserver": "ListCopysets",
     "admin monitor": "ListDaemons ListPools Schedule GetMove GetSecurity ListUsers",
     "admin": """

@@ -1,0 +1,120 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Login links and tokens for the web interface."""
+
+from __future__ import annotations
+
+import hashlib
+import secrets
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+
+from gateway.api.join import as_uint32
+from gateway.api.users import ScopeEntry
+from gateway.base.results import OMIT_IF_NONE
+from gateway.base.session import Session
+from gateway.errors import InvalidArgumentError
+from gateway.proto import web_pb2 as web
+from gateway.security import identity, scope
+
+LINK_S = 600
+PREFIX = "cgw_"
+
+
+@dataclass(frozen=True, slots=True)
+class Login:
+    """A secret that has the present roles and scope of the user who created it."""
+
+    id: str
+    kind: str
+    """One of link, browser, token and job."""
+    name: str
+    user: str
+    owner: str
+    roles: tuple[str, ...]
+    scope: tuple[ScopeEntry, ...]
+    created: datetime
+    expires: datetime
+    secret: str | None = field(default=None, repr=False, metadata=OMIT_IF_NONE)
+    """Known only when the login is created."""
+
+    def may_see(self, path: str) -> bool:
+        """Whether the user may read the metadata of a volume or directory."""
+        is_scoped = {"client"}.issuperset(self.roles)
+        return not is_scoped or scope.allows(self.scope, path, write=False, snapshot=False)
+
+    def may_change(self, path: str | None = None) -> bool:
+        """Whether the MDS lets the user change this volume, or without a path any volume."""
+        if {"admin", "gateway"}.intersection(self.roles):
+            return True
+        if path is None:
+            return any(entry.write for entry in self.scope)
+        return scope.allows(self.scope, path, write=True)
+
+    def link(self, url: str) -> str:
+        """The secret is in the fragment, which reaches no log and no preview service."""
+        return f"{url}/login#{self.secret}"
+
+
+class Logins:
+    """An administrator lists and revokes the logins of all users, and others only their own."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def create(self, kind: str, expires_s: int, name: str = "") -> Login:
+        """Creates a "link" or "token" of the session's identity, or a "job" of its login."""
+        if not name.isprintable():
+            raise InvalidArgumentError("a token's name must be printable text")
+        secret, digest = _new_secret()
+        own = None if self._session.login else identity.find(self._session.identity)
+        request = web.CreateLoginRequest(
+            digest=digest,
+            kind=kind,
+            owner=self._session.owner,
+            name=name,
+            lifetime_s=as_uint32(expires_s),
+            credential_id=own.credential_id if own else None,
+        )
+        return _login(self._session.call(request), secret)
+
+    def redeem(self, link: str) -> Login:
+        """Exchanges the secret of a link for that of a browser. Raises AccessError."""
+        secret, digest = _new_secret()
+        return _login(self._session.call(web.RedeemLinkRequest(secret=link, digest=digest)), secret)
+
+    def current(self) -> Login:
+        """The login of a session from `Session.acting_as`. Raises AccessError if it has ended."""
+        return _login(self._session.call(web.GetLoginRequest()))
+
+    def list(self) -> tuple[Login, ...]:
+        """The valid logins, oldest first."""
+        return tuple(map(_login, self._session.call(web.ListLoginsRequest()).logins))
+
+    def revoke(self, login_id: str) -> Login:
+        """Ends a login at once. Raises NotFoundError."""
+        return _login(self._session.call(web.RevokeLoginRequest(id=login_id.lower())))
+
+    def servers(self) -> tuple[str, ...]:
+        """The URLs of the running web servers."""
+        return tuple(self._session.call(web.WebServersRequest()).urls)
+
+
+def _new_secret() -> tuple[str, bytes]:
+    secret = PREFIX + secrets.token_hex(24)
+    return secret, hashlib.sha256(secret.encode()).digest()
+
+
+def _login(response: web.LoginResponse, secret: str | None = None) -> Login:
+    record = response.login
+    return Login(
+        id=record.id,
+        kind=record.kind,
+        name=record.name,
+        user=record.user,
+        owner=record.owner,
+        roles=tuple(response.roles),
+        scope=tuple(ScopeEntry(entry.path, entry.write) for entry in response.scope),
+        created=datetime.fromtimestamp(record.created_s, UTC),
+        expires=datetime.fromtimestamp(record.expires_s, UTC),
+        secret=secret,
+    )
