@@ -71,7 +71,7 @@ $(VENV)/.deps-%: packaging/install-deps.sh
 
 $(VENV)/.ready: pyproject.toml packaging/requirements.py | $(VENV)/.deps
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	@$(PYTHON) packaging/requirements.py test lint > $(VENV)/requirements.txt
+	@$(PYTHON) packaging/requirements.py web test lint > $(VENV)/requirements.txt
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check -r $(VENV)/requirements.txt
 	@touch $@
 

@@ -1,7 +1,7 @@
 # The Python package. pip configures the build again each time, and so finds new modules.
 list_modules = '''
 from pathlib import Path
-for pattern in ("*.py", "*.pyi", "py.typed"):
+for pattern in ("*.py", "*.pyi", "py.typed", "*.html", "*.css", "*.js", "*.svg"):
     for path in sorted(Path().rglob(pattern)):
         print(path)
 '''

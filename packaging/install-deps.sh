@@ -18,7 +18,7 @@ declare -A packages=(
     [test]="libcmocka-dev python3-libnbd libiscsi-dev libiscsi-bin qemu-block-extra iproute2 g++
             groff-base zstd xz-utils bzip2 fdisk"
     [integration]="xfsprogs nftables etcd-server etcd-client openssl prometheus postgresql
-                   python3-swift systemd git rsync nbd-client ceph-common ceph-base ceph-mon ceph-osd"
+                   python3-swift systemd git rsync nbd-client ceph-common ceph-base ceph-mon ceph-osd chromium curl"
     [fuzz]="clang libclang-rt-dev libcmocka-dev"
     [vm]="qemu-system-x86 qemu-block-extra linux-image-amd64 busybox-static file nbd-client iproute2 kmod
           e2fsprogs mmdebstrap ovmf mtools
@@ -27,7 +27,7 @@ declare -A packages=(
     [image]="buildah mmdebstrap"
     [packages]="buildah mmdebstrap runc systemd-container"
     [bench]="zstd strace tgt libiscsi-dev iproute2 moosefs-master moosefs-chunkserver moosefs-client
-             ceph-common ceph-base ceph-mon ceph-osd tgt-rbd"
+             ceph-common ceph-base ceph-mon ceph-osd tgt-rbd chromium"
 )
 
 # Debian's packages of these start a daemon of their own, at the usual port, and again at each boot. We run our

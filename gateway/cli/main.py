@@ -55,6 +55,7 @@ COMMANDS = {
     "up": "gateway.cli.up:up",
     "mds": "gateway.cli.mds:mds",
     "chunkserver": "gateway.cli.daemons:chunkserver",
+    "web": "gateway.cli.web:web",
     "volume": "gateway.cli.volume:volume",
     "snapshot": "gateway.cli.snapshot:snapshot",
     "backup": "gateway.cli.backup:backup",
@@ -89,7 +90,7 @@ COMMANDS = {
 
 # Heading -> commands, in the order of the help and of the reference.
 TOPICS = {
-    "Servers": ("up", "mds", "chunkserver"),
+    "Servers": ("up", "mds", "chunkserver", "web"),
     "Volumes and images": ("volume", "import", "export"),
     "Access to volumes": ("nbd", "iscsi", "attach", "detach", "attached", "csi"),
     "Shared file systems": ("fs",),
@@ -161,6 +162,7 @@ def _load_config(ctx: click.Context, _param: click.Parameter, value: Path | None
     if path is None or ctx.resilient_parsing:
         return
     tables = config.load(path)
+    ctx.meta["config"] = path
     defaults: dict[str, Any] = dict(tables.pop("client", {}))
     if "mds" in defaults:
         defaults["mds_address"] = defaults.pop("mds")

@@ -66,6 +66,11 @@ async def run(app: App, plan: Plan, stopper: Stopper) -> None:
     help="Directory for the sockets of the iSCSI gateway (default: /run/copygate-iscsi, or a "
     "per-user directory).",
 )  # fmt: skip
+@click.option(
+    "--web", metavar="[HOST:PORT]", is_flag=False, flag_value="",
+    help="Also serve the web page, and print a link that logs in (default: 127.0.0.1:6780). The "
+    "[web] table of the configuration applies.",
+)  # fmt: skip
 @click.option("--read-only", is_flag=True, help="Serve the volumes read-only.")
 @plugin_options
 @timeout_option("forever; for iSCSI 25, or 60 for a linked volume")
@@ -139,6 +144,7 @@ def up(
     nbd_tls_certificates: Path | None = None,
     nbd_tls_psk: Path | None = None,
     chunkserver: bool | None = None,
+    web: str | None = None,
 ) -> None:
     """Run a single-machine cluster and serve its volumes.
 
@@ -154,6 +160,7 @@ def up(
     copygate up --volume vol1:10G --nbd tcp:127.0.0.1:10809
     copygate up --volume vol1:10G --iscsi
     copygate up --volume vol1:10G --replicas 3
+    copygate up --iscsi --web
     copygate up --no-chunkserver --iscsi
     """
     setup_log(app.log_level)
@@ -184,6 +191,8 @@ def up(
         fs_listen=fs_listen,
         nbd_tls=tls,
         chunkserver=chunkserver,
+        web=web,
+        config=click.get_current_context().meta.get("config"),
     )
     with claim(plan, app.identity) as claimed:
         run_daemon(lambda stopper: run(app, claimed, stopper))

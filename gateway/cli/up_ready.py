@@ -36,6 +36,11 @@ def tell(ready: dict[str, Any]) -> None:
         click.echo(f"  replicas     {ready['replicas']}")
     if ready["metrics"]:
         click.echo(f"  metrics      {ready['metrics']}, for Prometheus")
+    if ready.get("web_login"):
+        click.echo(f"  web          {ready['web_login']}")
+        click.echo("               This link logs in once. For another, run: copygate web login")
+    elif ready.get("web"):
+        click.echo(f"  web          {ready['web']}  (copygate web login)")
     mode = ", read-only" if ready["read_only"] else ""
     for name, uri in ready["volumes"].items():
         click.echo(f"  volume       {name}{mode}: {uri}")
@@ -44,7 +49,8 @@ def tell(ready: dict[str, Any]) -> None:
         state = f"NOT served: {served['reason']}" if served["reason"] else served["uri"]
         click.echo(f"  iSCSI        {name}{mode}: {state}")
         portal = served["portals"][0]
-        click.echo(f"  warning      any initiator can log in at {portal} without a secret")
+        if not served.get("restricted"):
+            click.echo(f"  warning      any initiator can log in at {portal} without a secret")
     if ready["nbd"] and not uris:
         add = "create NAME SIZE" if ready["chunkserver"] else "link NAME rbd:POOL/IMAGE"
         click.echo(f"  NBD          {ready['nbd_of_name']}  (copygate volume {add})")

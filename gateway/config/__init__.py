@@ -31,7 +31,7 @@ _KEYS = {
     "client": "mds mds_grpc owner root_password_file identity log_level json",
     "up": "data volume nbd nbd_tls nbd_tls_certificates nbd_tls_psk iscsi run_dir read_only "
     "plugin mds_listen grpc_listen chunkserver_listen fs_listen threads timeout replicas "
-    "chunkserver wal_size backlog chunk_cache scrub_rate allow_remote metrics group",
+    "chunkserver wal_size backlog chunk_cache scrub_rate allow_remote metrics group web",
     "mds": "data listen grpc_listen advertise replicas copysets keep_deleted etcd etcd_prefix "
     "etcd_ca etcd_cert etcd_key etcd_user etcd_password_file etcd_discovery leader_lease "
     "unstable_after offline_after allow_remote metrics group",
@@ -45,12 +45,13 @@ _KEYS = {
     "keep_last streams rate metrics_file max_age",
     "replicate": "to to_identity every pool keep rate",
     "iscsi": "gateway metrics run_dir timeout",
+    "web": "listen url tls_cert tls_key behind_proxy nbd_uri run_dir",
 }
 # A key has the same type in every table. "size" is a number of bytes or text such as "10G".
 _NOT_TEXT = {
     "addresses": "mds mds_grpc etcd to",
     "boolean": "json nbd_tls read_only allow_remote etcd_discovery shared tls all_volumes "
-    "chunkserver",
+    "chunkserver behind_proxy",
     "groups": "groups",
     "integer": "threads replicas copysets leader_lease inflight_max keep_last streams",
     "list": "volume volumes exclude",

@@ -56,6 +56,10 @@ class Plan:
     nbd_tls: Tls | None = None
     chunkserver: bool | None = None
     """False: only linked volumes are served. None: `claim` takes the choice of the last start."""
+    web: str | None = None
+    """The web server's address. "": the configured or default one; None: it does not run."""
+    config: Path | None = None
+    """The configuration file, for the web server."""
 
     @property
     def listeners(self) -> dict[str, str]:

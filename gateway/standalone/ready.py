@@ -39,6 +39,8 @@ class IscsiVolume:
     uri: str
     reason: str | None
     """Why the volume is not served; None if it is."""
+    restricted: bool = False
+    """The target has CHAP or an ACL."""
 
 
 @dataclass(frozen=True)
@@ -68,6 +70,9 @@ class Ready:
     nbdkit_pid: int | None = None
     seconds: float = 0.0
     """How long the start took."""
+    web: str | None = None
+    web_login: str | None = None
+    """A link that logs one browser in."""
 
 
 def describe(plan: Plan, mds: MdsServer, disks: list[Disk], endpoint: Endpoint | None) -> Ready:

@@ -106,8 +106,12 @@ async def start(session: Session, plan: Plan, stack: contextlib.AsyncExitStack) 
         stack.push_async_callback(supervisor.stop)
         nbdkit_pid = supervisor.pid
     iscsi = await serve_iscsi(local, plan, stack, mds) if plan.iscsi is not None else None
-    seconds = round(time.monotonic() - began, 3)
     ready = describe(plan, mds, disks, endpoint)
+    if plan.web is not None:
+        from gateway.standalone.web import serve_web  # noqa: PLC0415 - slow import
+
+        ready = await serve_web(local, plan, ready, stack)
+    seconds = round(time.monotonic() - began, 3)
     return replace(ready, iscsi=iscsi, nbdkit_pid=nbdkit_pid, seconds=seconds)
 
 

@@ -75,7 +75,7 @@ async def serve_iscsi(
     session: Session, plan: Plan, stack: contextlib.AsyncExitStack, mds: MdsServer
 ) -> dict[str, IscsiVolume]:
     """Records an export of each volume and runs the gateway; returns volume -> how it is served."""
-    from gateway.iscsi import control  # noqa: PLC0415
+    from gateway.iscsi import control, export_records  # noqa: PLC0415
 
     access = access_of(session, default_gateway(), plan.timeout)
     revision = await _with_cluster(
@@ -89,6 +89,8 @@ async def serve_iscsi(
         running(session, access, folder, mds.page, mds.metrics)
     )
     await gateway.settled(revision)
+    _, entries = await _with_cluster(session, export_records.list_exports)
+    restricted = {one.record.iqn for one in entries if one.record.chap_user or one.record.acl}
     return {
         lun["volume"].lstrip("/"): IscsiVolume(
             iqn=target["iqn"],
@@ -96,6 +98,7 @@ async def serve_iscsi(
             lun=lun["lun"],
             uri=f"iscsi://{target['portals'][0]}/{target['iqn']}/{lun['lun']}",
             reason=None if target["serving"] else target["reason"],
+            restricted=target["iqn"] in restricted,
         )
         for target in (await gateway.status())["targets"]
         for lun in target["luns"]

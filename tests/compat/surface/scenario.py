@@ -95,6 +95,9 @@ COMMANDS = (
     "topology apply topology.toml",
     "topology diff topology.toml",
     "mds --data data/mds backup mds-backup",
+    "web login --url http://127.0.0.1",
+    "web token create script",
+    "web token list",
     "cluster init --identity admin --machine-identity machine",
     "cluster token",
     "cluster token --list",
@@ -127,7 +130,7 @@ NOT_RUN = {
     "needs FUSE": ("csi mounts", "fs mount", "fs trash restore"),
     "needs an attachment of the CSI driver": ("csi attachment list", "csi attachment withdraw"),
     "needs a separate NBD server": ("nbd upgrade",),
-    "needs a token from an earlier command": ("join",),
+    "needs a token from an earlier command": ("join", "web token revoke"),
     "needs a second cluster": ("promote", "replicate"),
     "needs a stopped or damaged cluster": ("mds migrate", "mds recover", "mds restore", "rejoin"),
     "needs several chunkservers": (

@@ -1,0 +1,95 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The API of iSCSI exports. No response contains a secret."""
+
+import contextlib
+from typing import Annotated, Literal
+
+from fastapi import APIRouter, Query
+
+from gateway.api import export_state
+from gateway.api.export_connections import ExportConnections
+from gateway.api.export_script import ConnectScript
+from gateway.api.exports import Exported, Unexported
+from gateway.errors import AccessError, InvalidArgumentError, NotFoundError
+from gateway.proto import export_pb2 as ex
+from gateway.web.routes import Body, Page, Selected, route
+from gateway.web.site import User
+
+router = APIRouter(tags=["iSCSI"])
+
+
+class ExportSettings(Body):
+    """Omitted settings keep their values. `only_new` refuses to change an existing target."""
+
+    only_new: bool = False
+    as_before: bool = False
+    gateway: str | None = None
+    iqn: str | None = None
+    lun: int | None = None
+    portals: list[str] | None = None
+    acl: list[str] | None = None
+    chap_user: str | None = None
+    chap_secret: str | None = None
+    mutual_user: str | None = None
+    mutual_secret: str | None = None
+    no_chap: bool = False
+    discovery_chap: bool | None = None
+    block_size: int | None = None
+    read_only: bool | None = None
+    allow_remote: bool = False
+    anyone: bool | None = None
+
+
+def find(user: User, name: str) -> ExportConnections | None:
+    with contextlib.suppress(NotFoundError):
+        return get_export(user, name)
+    return None
+
+
+@route(router, "GET /exports")
+def list_exports(user: User, selection: Selected) -> Page[export_state.Export]:
+    """The targets. They can be searched and sorted by iqn and volume."""
+    reply = user.session.call(ex.ListExportsRequest())
+    page = selection.page(
+        reply.exports,
+        lambda one: {"iqn": one.record.iqn, "volume": " ".join(u.volume for u in one.record.luns)},
+    )
+    items = [export_state.describe(user.session, one, None, reply.gateways) for one in page.items]
+    return Page(items, page.total, page.offset, page.limit)
+
+
+@route(router, "GET /exports/{name:path}")
+def get_export(user: User, name: str) -> ExportConnections:
+    """A volume's export, with the sessions of all gateways and the reservations."""
+    return user.cluster.exports.connections(name)
+
+
+@route(router, "PATCH /exports/{name:path}")
+def export_volume(user: User, name: str, body: ExportSettings) -> Exported:
+    """Exports a volume or changes its export, as `copygate iscsi export` does."""
+    options = body.model_dump()
+    for option, kind in (("chap", "chap"), ("mutual_chap", "mutual")):
+        pair = options.pop(f"{kind}_user"), options.pop(f"{kind}_secret")
+        if pair.count(None) == 1:
+            raise InvalidArgumentError(f"{kind}_user and {kind}_secret must be given together")
+        options[option] = None if None in pair else pair
+    return user.cluster.exports.create(name, **options)
+
+
+@route(router, "DELETE /exports/{name:path}")
+def unexport_volume(user: User, name: str, gateway: str | None = None) -> Unexported:
+    """As `copygate iscsi unexport`. Connected initiators lose the disk."""
+    if not user.is_admin:  # an export that the caller cannot see would count as removed
+        raise AccessError("removing an export needs the role admin")
+    return user.cluster.exports.delete(name, gateway=gateway)
+
+
+@route(router, "GET /connect-scripts/{name:path}")
+def get_connect_script(
+    user: User,
+    name: str,
+    system: Literal["windows", "linux"],
+    address: Annotated[tuple[str, ...], Query()] = (),
+) -> ConnectScript:
+    """As `copygate iscsi connect-script`."""
+    return user.cluster.exports.connect_script(name, system, addresses=address)

@@ -1,0 +1,214 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The API of volumes, their snapshots, clones and limits, and the recycle bin."""
+
+from dataclasses import dataclass
+from typing import Annotated
+
+from fastapi import APIRouter, Query
+
+from gateway.api.clones import CloneResult
+from gateway.api.limits import Limit
+from gateway.api.snapshots import SnapshotInfo
+from gateway.api.volumes import VolumeDetails, VolumeInfo
+from gateway.errors import BusyError
+from gateway.volumes.names import MARK, volume_path
+from gateway.web import api_exports
+from gateway.web.jobs import Job
+from gateway.web.routes import Body, Page, Selected, route
+from gateway.web.site import User
+
+router = APIRouter(tags=["Volumes"])
+_ID = Query(ge=1, lt=1 << 63)
+
+
+class NewVolume(Body):
+    name: str
+    size: int | str
+    pool: str | None = None
+
+
+class NewSize(Body):
+    size: int | str
+    force: bool = False
+
+
+class NewLimits(Body):
+    """Each is a rate per second. A limit can also be "default" or "unlimited"."""
+
+    iops: int | str | None = None
+    read_iops: int | str | None = None
+    write_iops: int | str | None = None
+    bandwidth: int | str | None = None
+    read_bandwidth: int | str | None = None
+    write_bandwidth: int | str | None = None
+    iops_burst: int | str | None = None
+    read_iops_burst: int | str | None = None
+    write_iops_burst: int | str | None = None
+    bandwidth_burst: int | str | None = None
+    read_bandwidth_burst: int | str | None = None
+    write_bandwidth_burst: int | str | None = None
+    burst_seconds: int | None = None
+    clear: bool = False
+
+
+class NewSnapshot(Body):
+    volume: str
+    name: str | None = None
+
+
+class NewClone(Body):
+    snapshot: str
+    name: str
+    pool: str | None = None
+
+
+class Rollback(Body):
+    snapshot: str
+    take_over: bool = False
+    keep_current: bool = True
+
+
+class Flatten(Body):
+    name: str
+    rate: int | str | None = None
+
+
+@dataclass(frozen=True)
+class Deleted:
+    """Only a volume that was not deleted permanently can be recovered."""
+
+    path: str
+    permanent: bool
+
+
+@dataclass(frozen=True)
+class VolumeLimits:
+    """The limits that apply to a volume: its own and its pool's."""
+
+    path: str
+    limits: tuple[Limit, ...]
+
+
+def _search(user: User, selection: Selected, **which: bool) -> Page[VolumeInfo]:
+    offset, limit = selection.offset, selection.limit
+    found, total = user.cluster.volumes.search(
+        selection.search.strip(), sort=selection.sort or "path", offset=offset, limit=limit, **which
+    )
+    return Page(found, total, offset, limit)
+
+
+@route(router, "GET /volumes")
+def list_volumes(user: User, selection: Selected, moving: bool = False) -> Page[VolumeInfo]:
+    """The volumes of all directories. They can be sorted by path, size, created and pool."""
+    return _search(user, selection, moving=moving)
+
+
+@route(router, "POST /volumes", 201)
+def create_volume(user: User, body: NewVolume) -> VolumeInfo:
+    """As `copygate volume create`. A size is in bytes, or text such as "10G"."""
+    return user.cluster.volumes.create(**body.model_dump())
+
+
+@route(router, "GET /volumes/{name:path}")
+def get_volume(user: User, name: str) -> VolumeDetails:
+    """As `copygate volume info`. It asks the chunkservers for the used space."""
+    with user.site.slow_request():
+        return user.cluster.volumes.details(name)
+
+
+@route(router, "PATCH /volumes/{name:path}")
+def resize_volume(user: User, name: str, body: NewSize) -> VolumeInfo:
+    """As `copygate volume resize`."""
+    return user.cluster.volumes.resize(name, **body.model_dump())
+
+
+@route(router, "DELETE /volumes/{name:path}")
+def delete_volume(
+    user: User, name: str, with_snapshots: bool = False, if_id: Annotated[int | None, _ID] = None
+) -> Deleted:
+    """Moves a volume to the recycle bin. With `if_id`, only if it has that ID."""
+    user.cluster.volumes.delete(name, with_snapshots=with_snapshots, if_id=if_id)
+    return Deleted(volume_path(name), permanent=False)
+
+
+@route(router, "GET /recycle-bin")
+def list_deleted(user: User, selection: Selected) -> Page[VolumeInfo]:
+    """As `copygate volume list --deleted`."""
+    return _search(user, selection, deleted=True)
+
+
+@route(router, "POST /recycle-bin/{name:path}")
+def recover_volume(user: User, name: str, volume_id: Annotated[int, _ID]) -> VolumeInfo:
+    """As `copygate volume recover`."""
+    return user.cluster.volumes.recover(name, volume_id=volume_id)
+
+
+@route(router, "DELETE /recycle-bin/{name:path}")
+def purge_volume(user: User, name: str, volume_id: Annotated[int, _ID]) -> Deleted:
+    """Destroys a deleted volume with its snapshots."""
+    user.cluster.volumes.delete(name, permanent=True, volume_id=volume_id)
+    return Deleted(volume_path(name), permanent=True)
+
+
+@route(router, "GET /limits/{name:path}")
+def get_limits(user: User, name: str) -> VolumeLimits:
+    """As `copygate volume limit` without options."""
+    return VolumeLimits(volume_path(name), user.cluster.limits.get(name))
+
+
+@route(router, "PATCH /limits/{name:path}")
+def set_limits(user: User, name: str, body: NewLimits) -> VolumeLimits:
+    """Replaces each given limit together with its burst."""
+    return VolumeLimits(volume_path(name), user.cluster.limits.set(name, **body.model_dump()))
+
+
+@route(router, "GET /snapshots")
+def list_snapshots(user: User, selection: Selected, volume: str = "") -> Page[SnapshotInfo]:
+    """The snapshots of one volume or of all."""
+    return selection.page(user.cluster.snapshots.list(volume or None))
+
+
+@route(router, "POST /snapshots", 201)
+def create_snapshot(user: User, body: NewSnapshot) -> SnapshotInfo:
+    """Without a name, the snapshot's number becomes its name."""
+    return user.cluster.snapshots.create(body.volume + (MARK + body.name if body.name else ""))
+
+
+@route(router, "DELETE /snapshots/{name:path}")
+def delete_snapshot(user: User, name: str) -> Deleted:
+    """Deletes the snapshot VOLUME@NAME."""
+    user.cluster.snapshots.delete(name)
+    return Deleted(volume_path(name), permanent=True)
+
+
+@route(router, "POST /clones", 201)
+def create_clone(user: User, body: NewClone) -> CloneResult:
+    """As `copygate clone`. It copies no data."""
+    return user.cluster.clones.create(**body.model_dump())
+
+
+@route(router, "POST /rollback", 202)
+def roll_back(user: User, body: Rollback) -> Job:
+    """Starts `copygate snapshot rollback`. A cancelled rollback leaves a mix of both states."""
+    found = user.cluster.snapshots.get(body.snapshot)
+    # Initiators keep their caches while the gateway is down or only reads.
+    if not body.take_over and api_exports.find(user, found.volume):
+        raise BusyError("the volume is exported over iSCSI", hint="remove the export first")
+    options = body.model_dump(exclude={"snapshot"})
+    return user.site.jobs.start(
+        user.session,
+        "rollback",
+        found.volume,
+        lambda cluster, **monitor: cluster.snapshots.rollback(found.path, **options, **monitor),
+    )
+
+
+@route(router, "POST /flatten", 202)
+def flatten(user: User, body: Flatten) -> Job:
+    """Starts `copygate flatten`. `rate` limits the bytes per second."""
+    return user.site.jobs.start(
+        user.session,
+        "flatten",
+        user.cluster.volumes.get(body.name).path,
+        lambda cluster, **monitor: cluster.clones.flatten(**body.model_dump(), **monitor),
+    )

@@ -1,0 +1,73 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Assembles the pages and the API, and answers their errors."""
+
+import json
+from importlib.metadata import version
+from pathlib import Path
+from typing import Any
+
+from fastapi import FastAPI, Request, Response
+from fastapi.exceptions import RequestValidationError
+from starlette.exceptions import HTTPException
+from starlette.middleware.gzip import GZipMiddleware
+from starlette.staticfiles import StaticFiles
+from starlette.types import ASGIApp
+
+from gateway.base.results import to_json
+from gateway.errors import CopygateError
+from gateway.web import api_cluster, api_exports, api_volumes, connect_pages, login, pages
+from gateway.web.attempts import WINDOW_S
+from gateway.web.checks import Checks
+from gateway.web.failures import Error, Failure, HttpError, internal_error, status_of
+from gateway.web.render import render
+from gateway.web.site import Site, User
+
+API = "/api/v1"
+_HEADERS = {401: {"WWW-Authenticate": "Bearer"}, 429: {"Retry-After": str(WINDOW_S)}}
+
+
+def create_app(site: Site) -> ASGIApp:
+    app = FastAPI(
+        title="Copygate",
+        version=version("copygate"),
+        servers=[{"url": site.settings.url}],
+        openapi_url=None,
+        redirect_slashes=False,
+    )
+    app.state.site = site
+    for router in (api_cluster.router, api_volumes.router, api_exports.router):
+        app.include_router(router, prefix=API)
+    for router in (login.router, pages.router, connect_pages.router):
+        app.include_router(router, include_in_schema=False)
+
+    @app.get(f"{API}/openapi.json", include_in_schema=False)
+    def describe(_user: User) -> dict[str, Any]:
+        return app.openapi()
+
+    app.mount("/static", StaticFiles(directory=Path(__file__).with_name("static")))
+    for kind in (CopygateError, RequestValidationError, HTTPException, Exception):
+        app.add_exception_handler(kind, _answer_error)
+    return Checks(GZipMiddleware(app, compresslevel=6), site.settings)
+
+
+def _convert(error: Exception) -> CopygateError:
+    if isinstance(error, HTTPException):
+        return HttpError(error.status_code, error.detail.lower())
+    if isinstance(error, RequestValidationError):  # without the values, which may be secrets
+        faults = (f"{'.'.join(map(str, one['loc'][:2]))}: {one['msg']}" for one in error.errors())
+        hint = "a body must be JSON, with the header Content-Type: application/json"
+        return HttpError(400, "; ".join(faults), hint if isinstance(error.body, bytes) else "")
+    return error if isinstance(error, CopygateError) else internal_error()
+
+
+async def _answer_error(request: Request, raised: Exception) -> Response:
+    error = _convert(raised)
+    status = status_of(error)
+    if request.method == "GET" and not request.scope["path"].startswith("/api/"):
+        response = render(request, "login" if status == 401 else "error", error=error, code=status)
+    else:
+        body = json.dumps(to_json(Failure(Error.of(error))))
+        response = Response(body, media_type="application/json")
+    response.status_code = status
+    response.headers.update(getattr(raised, "headers", None) or _HEADERS.get(status, {}))
+    return response

@@ -1,0 +1,89 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The pages that lead from a volume to a connected client."""
+
+import itertools
+import shlex
+from typing import Literal
+from urllib.parse import quote
+
+from fastapi import APIRouter, Request, Response
+
+from gateway.api.export_script import ConnectScript
+from gateway.client.mds import DEFAULT_OWNER
+from gateway.errors import InvalidArgumentError, NotFoundError
+from gateway.iscsi import rules
+from gateway.iscsi.export_records import former_export, list_exports
+from gateway.volumes import namespace
+from gateway.web import api_exports
+from gateway.web.pages import pool_names
+from gateway.web.render import render
+from gateway.web.routes import Selected
+from gateway.web.site import User
+
+router = APIRouter()
+
+
+def _export_form(request: Request, user: User) -> dict[str, object]:
+    """Proposes the address at which this server was reached, and a port that no export has."""
+    taken = {
+        rules.parse_portal(portal)[1]
+        for entry in list_exports(user.session)[1]
+        for gateway in entry.record.gateways
+        for portal in gateway.portals
+    }
+    port = next(port for port in itertools.count(rules.DEFAULT_PORT) if port not in taken)
+    address = request.scope["server"][0].removeprefix("::ffff:")
+    return {
+        "gateways": user.cluster.exports.gateways(),
+        "portal": rules.format_portal(address, port),
+    }
+
+
+def _former_gateway(user: User, path: str) -> str | None:
+    record = former_export(user.session, path, as_before=True)
+    return record.gateways[0].gateway if record and record.gateways else None
+
+
+@router.get("/connect")
+def connect(request: Request, user: User, selection: Selected) -> Response:
+    page = api_exports.list_exports(user, selection)
+    form = _export_form(request, user)
+    return render(request, "connect", page=page, pools=pool_names(user), **form)
+
+
+@router.get("/connect/{name:path}")
+def connect_volume(
+    request: Request,
+    user: User,
+    name: str,
+    via: Literal["windows", "linux", "nbd"] = "windows",
+    address: str = "",
+) -> Response:
+    volume = user.cluster.volumes.get(name)
+    path, uri = volume.path, user.site.settings.nbd_uri
+    if via == "nbd":
+        words = ["nbdkit", "-i", "127.0.0.1", "copygate", f"mds={user.session.mds}"]
+        words += [f"owner={volume.owner}"] * (volume.owner != DEFAULT_OWNER) + [f"volume={path}"]
+        uri = uri and quote(path).join(uri.split("/NAME", 1))
+        return render(request, "nbd", volume=volume, via=via, uri=uri, nbdkit=shlex.join(words))
+    exported = api_exports.find(user, path)
+    script: ConnectScript | None = None
+    problem = None
+    if exported:
+        try:
+            script = api_exports.get_connect_script(user, path, via, tuple(address.split()))
+        except (InvalidArgumentError, NotFoundError) as error:
+            problem = error
+    return render(
+        request,
+        "iscsi",
+        volume=volume,
+        via=via,
+        address=address,
+        exported=exported,
+        script=script,
+        problem=problem,
+        writers=[] if exported else namespace.clients(user.session, path, writers=True),
+        former=_former_gateway(user, path) if user.is_admin and not exported else None,
+        **_export_form(request, user),
+    )

@@ -1,0 +1,121 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The pages of the cluster and its volumes. They only read: their forms call the API."""
+
+import contextlib
+from dataclasses import replace
+
+from fastapi import APIRouter, Request, Response
+
+from gateway.api import problems
+from gateway.errors import AccessError, StorageError, UnavailableError
+from gateway.health import advice, faults
+from gateway.health.health import describe_pools
+from gateway.volumes import namespace
+from gateway.web import api_cluster, api_exports, api_volumes, charts
+from gateway.web.render import render
+from gateway.web.routes import Selected, Selection
+from gateway.web.site import User
+
+router = APIRouter()
+_FEW = Selection(limit=10)
+
+
+def pool_names(user: User) -> list[str]:
+    pools = describe_pools(user.session.status())
+    names = (pool.name for pool in pools if pool.state != "unused")
+    return sorted(names, key=lambda name: (name != "default", name))
+
+
+@router.get("/")
+def overview(request: Request, user: User) -> Response:
+    status, rebuilds, moves = user.cluster.status(), None, None
+    warnings = [faults.Problem(text, serious=False) for text in status.warnings]
+    with contextlib.suppress(UnavailableError):  # the status says why
+        if user.is_observer:
+            warnings = list(problems.warnings(user.session, status))
+            rebuilds = api_cluster.list_replica_moves(user, _FEW)
+        if len(status.pools) > 1:
+            moves = api_volumes.list_volumes(user, _FEW, moving=True)
+    return render(
+        request,
+        "overview",
+        status=status,
+        headline=advice.headline(status).partition(": ")[2],
+        problems=faults.find(status) + warnings,
+        charts=charts.of(user.cluster.activity()),
+        rebuilds=rebuilds,
+        moves=moves,
+        jobs=[job for job in user.site.jobs.of(user.login) if job.state == "running"],
+    )
+
+
+@router.get("/volumes")
+def volumes(request: Request, user: User, selection: Selected) -> Response:
+    page = api_volumes.list_volumes(user, selection)
+    return render(request, "volumes", page=page, pools=pool_names(user))
+
+
+@router.get("/volumes/{name:path}")
+def volume(request: Request, user: User, name: str, selection: Selected) -> Response:
+    cluster = user.cluster
+    found = cluster.volumes.get(name)
+    if found.type == "snapshot":
+        found = cluster.volumes.get(cluster.snapshots.get(name).volume)
+    snapshots = [] if found.link else cluster.snapshots.list(found.path)
+    exported = None
+    with contextlib.suppress(StorageError):  # another export is damaged; the overview says so
+        exported = api_exports.find(user, found.path)
+    return render(
+        request,
+        "volume",
+        volume=found,
+        clients=namespace.clients(user.session, found.path),
+        limits=cluster.limits.get(found.path),
+        page=selection.page(reversed(snapshots)),
+        snapshot_count=len(snapshots),
+        exported=exported,
+        jobs=[job for job in user.site.jobs.of(user.login) if job.volume == found.path][:3],
+    )
+
+
+@router.get("/usage/{name:path}")
+def usage(request: Request, user: User, name: str) -> Response:
+    """A part of the volume's page. It is fetched only once, because it opens the volume."""
+    found, may_read = user.cluster.volumes.get(name), user.login.roles != ("monitor",)
+    with user.site.slow_request():
+        used = user.cluster.volumes.used(name)[found.path] if may_read else None
+    return render(request, "usage", volume=found, used=used, may_read=may_read)
+
+
+@router.get("/recycle-bin")
+def recycle_bin(request: Request, user: User, selection: Selected) -> Response:
+    return render(request, "recycle-bin", page=api_volumes.list_deleted(user, selection))
+
+
+@router.get("/disks")
+def disks(request: Request, user: User, selection: Selected) -> Response:
+    status = user.cluster.status()
+    return render(request, "disks", pools=status.pools, page=selection.page(status.chunkservers))
+
+
+@router.get("/filesystems")
+def filesystems(request: Request, user: User, selection: Selected) -> Response:
+    return render(request, "filesystems", page=api_cluster.list_filesystems(user, selection))
+
+
+@router.get("/backups")
+def backups(request: Request, user: User, selection: Selected) -> Response:
+    page = None
+    if user.site.settings.backups is not None:
+        oldest_first = replace(selection, sort=selection.sort or "created")
+        page = api_cluster.list_last_backups(user, oldest_first)
+    return render(request, "backups", page=page)
+
+
+@router.get("/users")
+def users(request: Request, user: User, selection: Selected) -> Response:
+    if not user.is_admin:
+        raise AccessError("this page needs the role admin")
+    is_secured = user.session.status().security.has_authority
+    page = api_cluster.list_users(user, selection) if is_secured else None
+    return render(request, "users", page=page)

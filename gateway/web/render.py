@@ -1,0 +1,63 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Renders the templates. Every value is escaped, and no template turns that off."""
+
+from __future__ import annotations
+
+import functools
+import shlex
+from datetime import UTC, datetime
+from urllib.parse import urlencode
+
+import jinja2
+from starlette.requests import Request
+from starlette.responses import HTMLResponse, Response
+
+from gateway.units import format_period, format_size
+from gateway.web.site import site_of
+
+
+def render(request: Request, template: str, **values: object) -> Response:
+    def query(**changes: object) -> str:
+        merged = {**request.query_params, **changes}
+        return "?" + urlencode({key: value for key, value in merged.items() if value})
+
+    page = _environment().get_template(f"{template}.html")
+    return HTMLResponse(
+        page.render(
+            base=site_of(request).settings.prefix,
+            section=request.scope["path"].lstrip("/").partition("/")[0],
+            user=getattr(request.state, "user", None),
+            params=request.query_params,
+            query=query,
+            **values,
+        )
+    )
+
+
+def _relative(moment: datetime) -> str:
+    seconds = round((datetime.now(UTC) - moment).total_seconds())
+    if abs(seconds) < 120:
+        return "just now" if seconds >= 0 else "in a moment"
+    return f"{format_period(seconds)} ago" if seconds > 0 else f"in {format_period(-seconds)}"
+
+
+@functools.cache
+def _environment() -> jinja2.Environment:
+    environment = jinja2.Environment(
+        loader=jinja2.PackageLoader("gateway.web"),
+        autoescape=True,
+        undefined=jinja2.StrictUndefined,
+        trim_blocks=True,
+        lstrip_blocks=True,
+        auto_reload=False,
+    )
+    environment.filters.update(
+        size=format_size,
+        period=format_period,
+        relative=_relative,
+        quote=shlex.quote,
+        number="{:,}".format,
+        name=lambda path: path.removeprefix("/"),
+        sentence=lambda text: str(text)[:1].upper() + str(text)[1:],
+    )
+    return environment

@@ -1,0 +1,121 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Turns functions that return the library's results into described API routes."""
+
+import dataclasses
+import functools
+import inspect
+import operator
+import types
+from collections.abc import Callable, Iterable
+from typing import Annotated, Any, Generic, Literal, TypeVar, get_args, get_origin, get_type_hints
+
+from fastapi import APIRouter, Depends, Query, Request
+from fastapi.responses import JSONResponse
+from pydantic import BaseModel, ConfigDict, create_model
+
+from gateway.base.results import to_json
+from gateway.errors import InvalidArgumentError
+from gateway.web.failures import Failure
+
+_T = TypeVar("_T")
+_F = TypeVar("_F", bound=Callable[..., Any])
+
+PAGE_MAX = 1000
+
+
+class Body(BaseModel):
+    model_config = ConfigDict(extra="forbid", strict=True, str_max_length=1024)
+
+
+@dataclasses.dataclass(frozen=True)
+class Page(Generic[_T]):
+    """A part of a list. `total` counts all matching items."""
+
+    items: list[_T]
+    total: int
+    offset: int
+    limit: int
+
+
+@dataclasses.dataclass(frozen=True)
+class Selection:
+    search: Annotated[str, Query(description="Text to find, in any letter case.")] = ""
+    sort: Annotated[str, Query(description='A key; with "-" in front, descending.')] = ""
+    offset: Annotated[int, Query(ge=0, lt=1 << 31)] = 0
+    limit: Annotated[int, Query(ge=1, le=PAGE_MAX)] = 50
+
+    def page(self, items: Iterable[_T], describe: Callable[[_T], Any] = to_json) -> Page[_T]:
+        """Searches the texts of the items' JSON, and sorts by one of its keys with null first."""
+        rows = [(describe(item), item) for item in items]
+        if key := self.sort.removeprefix("-"):
+            if not all(isinstance(row.get(key, ()), str | int | float | None) for row, _ in rows):
+                raise InvalidArgumentError(f"this list cannot be sorted by '{key}'")
+            rows.sort(key=lambda row: (row[0][key] is not None, row[0][key]))
+        text = self.search.strip().lower()
+        found = [
+            item
+            for row, item in (reversed(rows) if self.sort.startswith("-") else rows)
+            if any(isinstance(value, str) and text in value.lower() for value in row.values())
+        ]
+        return Page(found[self.offset :][: self.limit], len(found), self.offset, self.limit)
+
+
+Selected = Annotated[Selection, Depends()]
+
+
+def route(router: APIRouter, request: str, status: int = 200) -> Callable[[_F], _F]:
+    """Serves a function for "METHOD /path". Pages can still call the function itself."""
+    method, path = request.split()
+
+    def register(function: _F) -> _F:
+        signature = inspect.signature(function)
+        known = {name for name in signature.parameters if f"{{{name}" not in path} - {
+            "user",
+            "body",
+        }
+        if "selection" in known:
+            known ^= {"selection", *Selection.__annotations__}
+
+        async def check_query(request: Request) -> None:
+            if unknown := request.query_params.keys() - known:
+                raise InvalidArgumentError(f"unknown parameter '{min(unknown)}'")
+
+        @functools.wraps(function)
+        def respond(**arguments: Any) -> JSONResponse:
+            return JSONResponse(to_json(function(**arguments)), status)
+
+        router.add_api_route(
+            path,
+            respond,
+            methods=[method],
+            status_code=status,
+            operation_id=function.__name__,
+            dependencies=[Depends(check_query)],
+            response_model=_json_type(signature.return_annotation),
+            responses={"default": {"model": _json_type(Failure), "description": "An error"}},
+        )
+        return function
+
+    return register
+
+
+@functools.cache
+def _json_type(kind: Any) -> Any:
+    """The type of what `to_json` makes of a value, with its renamed and omitted keys."""
+    origin, arguments = get_origin(kind), get_args(kind)
+    if origin is types.UnionType:
+        return functools.reduce(operator.or_, map(_json_type, arguments))
+    if origin not in (None, Literal, Page):
+        return origin[tuple(map(_json_type, arguments))]
+    record: Any = origin or kind
+    if not dataclasses.is_dataclass(record):
+        return kind
+    name, hints = kind.__name__, get_type_hints(record)
+    if origin is Page:
+        name, hints["items"] = f"{arguments[0].__name__}Page", hints["items"][arguments]
+    fields: dict[str, Any] = {
+        key: (_json_type(hints[field.name]), None if field.metadata.get("omit_if_none") else ...)
+        for field in dataclasses.fields(record)
+        if (key := field.metadata.get("key", field.name)) is not None
+    }
+    return create_model(name, __doc__=record.__doc__, **fields)

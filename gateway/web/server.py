@@ -1,0 +1,107 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Runs the web server, and tells the MDS its URL for `copygate web login`."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import threading
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import uvicorn
+
+from gateway import cancellation
+from gateway.base.session import Session
+from gateway.daemon import background
+from gateway.errors import ConfigError, CopygateError, UnavailableError
+from gateway.proto.web_pb2 import WebServersRequest
+from gateway.rpc.sockets import bind_error, bind_tcp, socket_reason
+from gateway.security import pem
+from gateway.web.app import create_app
+from gateway.web.settings import Settings
+from gateway.web.site import Site
+
+log = logging.getLogger("gateway.web")
+
+ANNOUNCE_S = 3.0
+STOP_S = 5
+
+
+class _Server(uvicorn.Server):
+    @contextlib.contextmanager
+    def capture_signals(self) -> Iterator[None]:
+        """The daemon's Stopper handles them."""
+        yield
+
+
+@contextlib.asynccontextmanager
+async def running(session: Session, settings: Settings) -> AsyncIterator[str]:
+    """Serves until the block ends, and yields the URL. It starts even if no MDS responds."""
+    try:
+        sockets = bind_tcp(settings.listen)
+        for sock in sockets:
+            sock.listen()
+    except OSError as error:
+        raise bind_error(settings.listen, error) from error
+    settings = replace(settings, listen=replace(settings.listen, port=sockets[0].getsockname()[1]))
+    site, stop = Site(session, settings), threading.Event()
+    server = _Server(_configure(site))
+    try:
+        await asyncio.to_thread(lambda: session.call(WebServersRequest(url=settings.url)))
+    except UnavailableError as error:
+        log.warning("%s", error)
+    serving = background.start(server.serve(sockets), "the web server")
+    announcing = background.start(asyncio.to_thread(_announce, site, stop), "the report to the MDS")
+    try:
+        yield settings.url
+    finally:
+        stop.set()
+        server.should_exit = True
+        await asyncio.wait([serving, announcing])
+        await asyncio.to_thread(site.jobs.close)
+
+
+def _configure(site: Site) -> uvicorn.Config:
+    settings = site.settings
+    config = uvicorn.Config(
+        create_app(site),
+        http="h11",  # it limits the size of the headers
+        ws="none",
+        lifespan="off",
+        log_config=None,
+        log_level="warning",
+        access_log=False,
+        proxy_headers=False,
+        server_header=False,
+        timeout_graceful_shutdown=STOP_S,
+        ssl_ciphers="ECDHE+AESGCM:ECDHE+CHACHA20",
+    )
+    if settings.tls_cert is not None:
+        _load_certificate(config, settings.tls_cert, settings.tls_key or settings.tls_cert)
+    return config
+
+
+def _load_certificate(config: uvicorn.Config, certificate: Path, key: Path) -> None:
+    """OpenSSL reads a copy in memory, because it does not accept the encodings of Windows."""
+    with os.fdopen(os.memfd_create("tls"), "wb", buffering=0) as copy:
+        copy.write(pem.read(certificate, pem.CERTIFICATE, "the TLS certificate"))
+        copy.write(pem.read(key, pem.KEY, "the TLS key"))
+        config.ssl_certfile = f"/proc/self/fd/{copy.fileno()}"
+        try:
+            config.load()
+        except OSError as error:
+            raise ConfigError(
+                f"cannot use {certificate} with the key in {key}: {socket_reason(error)}"
+            ) from error
+
+
+def _announce(site: Site, stop: threading.Event) -> None:
+    stopping = False
+    while not stopping:
+        stopping = stop.wait(ANNOUNCE_S)
+        with contextlib.suppress(CopygateError), cancellation.scope(stop):
+            site.session.call(WebServersRequest(url=site.settings.url, stopping=stopping))

@@ -1,0 +1,123 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""What all requests share, and the user who sends one."""
+
+import contextlib
+import hashlib
+import threading
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Annotated
+
+from fastapi import Depends, Request
+from fastapi.security import HTTPAuthorizationCredentials, HTTPBearer
+
+from gateway.api.exports import Exports
+from gateway.api.logins import Login, Logins
+from gateway.backup.operations.results import BackupInfo
+from gateway.base.session import Session
+from gateway.errors import BusyError, NotFoundError, UnavailableError
+from gateway.library.connection import Connection
+from gateway.web.attempts import LOGIN_HINT, Attempts
+from gateway.web.failures import HttpError
+from gateway.web.jobs import Jobs
+from gateway.web.settings import Settings
+
+SECRET_MAX = 128
+SLOW_MAX = 20
+"""Half of the threads that serve requests."""
+BACKUPS_FRESH_S = 30
+BACKUPS_WAIT_S = 5
+
+
+class Site:
+    """`session` has the web server's own rights. Requests use that of their `Caller`."""
+
+    def __init__(self, session: Session, settings: Settings) -> None:
+        self.session = session
+        self.settings = settings
+        self.attempts = Attempts()
+        self.jobs = Jobs()
+        # Browsers share cookies between the ports of a host.
+        self.cookie = "copygate_" + hashlib.sha256(settings.url.encode()).hexdigest()[:8]
+        self._backups: dict[str, BackupInfo] = {}
+        self._backups_due = 0.0
+        self._backups_lock = threading.Lock()
+        self._slow = threading.Semaphore(SLOW_MAX)
+
+    @contextlib.contextmanager
+    def slow_request(self) -> Iterator[None]:
+        """For a wait on other servers than the MDS. Their outage must not stall the overview."""
+        if not self._slow.acquire(blocking=False):
+            raise UnavailableError("too many requests are waiting", hint="try again")
+        try:
+            yield
+        finally:
+            self._slow.release()
+
+    def address_of(self, request: Request) -> str:
+        """Of X-Forwarded-For, only the last entry is the proxy's own."""
+        if self.settings.behind_proxy and (added := request.headers.getlist("x-forwarded-for")):
+            return added[-1].rpartition(",")[2].strip()[:64]
+        return request.client.host if request.client else ""
+
+    def latest_backups(self) -> dict[str, BackupInfo]:
+        """See Backups.latest. A target that hangs occupies only one thread."""
+        if self.settings.backups is None:
+            raise NotFoundError(
+                "the web server knows no backup target",
+                hint="set target in the [backup] table of its configuration",
+            )
+        if not self._backups_lock.acquire(timeout=BACKUPS_WAIT_S):
+            raise BusyError("the backup target is still being read", hint="try again")
+        try:
+            if time.monotonic() >= self._backups_due:
+                self._backups = self.settings.backups.latest()
+                self._backups_due = time.monotonic() + BACKUPS_FRESH_S
+            return self._backups
+        finally:
+            self._backups_lock.release()
+
+
+@dataclass(frozen=True)
+class Caller:
+    """The MDS checks each call of `session` and `cluster` against the login."""
+
+    site: Site
+    login: Login
+    session: Session
+    cluster: Connection
+
+    @property
+    def is_admin(self) -> bool:
+        return "admin" in self.login.roles
+
+    @property
+    def is_observer(self) -> bool:
+        return self.is_admin or "monitor" in self.login.roles
+
+
+def site_of(request: Request) -> Site:
+    site: Site = request.app.state.site
+    return site
+
+
+_BEARER = HTTPBearer(auto_error=False, description="From `copygate web token create`.")
+
+
+def _authenticate(
+    request: Request, bearer: Annotated[HTTPAuthorizationCredentials | None, Depends(_BEARER)]
+) -> Caller:
+    site = site_of(request)
+    secret = bearer.credentials if bearer else request.cookies.get(site.cookie)
+    if not secret or len(secret) > SECRET_MAX:
+        raise HttpError(401, "not logged in", LOGIN_HINT)
+    with site.attempts.verifying(site.address_of(request), secret):
+        login = Logins(site.session.acting_as(secret, site.session.owner)).current()
+    session = site.session.acting_as(secret, login.owner)
+    caller = request.state.user = Caller(site, login, session, Connection(session))
+    caller.cluster.exports = Exports(session, site.settings.run_dir)
+    return caller
+
+
+User = Annotated[Caller, Depends(_authenticate)]

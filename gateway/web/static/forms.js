@@ -1,0 +1,170 @@
+// SPDX-License-Identifier: BSD-3-Clause
+//
+// Sends forms to the API, and shows their equivalent commands. A form has one or more steps:
+//
+//   data-request  "METHOD /path"
+//   data-body     the values to send; NAME[] is sent as a list
+//   data-command  the command; a part in brackets is left out if its value is empty
+//   data-unless   NAME=VALUE, for which the step is skipped
+//
+// The form's data-next is the following page, and data-done the message there. In all of them, {NAME}
+// is the value of a field, or one from the button that has opened the dialog.
+import { base } from "./live.js";
+
+const PLACE = /\{(\w+)\}/g;
+
+function valuesOf(form) {
+  const values = JSON.parse(form.dataset.values ?? "{}");
+  for (const field of form.querySelectorAll("[name]")) {
+    values[field.name] = field.type === "checkbox" ? field.checked : field.value.trim();
+  }
+  return values;
+}
+
+const fill = (pattern, values, escape) => pattern.replace(PLACE, (_, name) => escape(values[name] ?? "", name));
+const inUrl = (value) => String(value).replace(/^\//, "").split("/").map(encodeURIComponent).join("/");
+const quote = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
+const inCommand = (value, name) => (value === true ? "" : quote(value || name.toUpperCase()));
+const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+const stepsOf = (form) => [...form.querySelectorAll("[data-request]:not([disabled])")];
+
+function commandOf(step, values) {
+  const isSet = (part) => [...part.matchAll(PLACE)].every(([, name]) => values[name]);
+  const pattern = step.dataset.command.replace(/( ?)\[(.*?)\]/g, (_, space, part) => (isSet(part) ? space + part : ""));
+  const { owner } = document.body.dataset;
+  return `copygate ${fill(pattern, values, inCommand)}${owner === "copygate" ? "" : ` --owner ${quote(owner)}`}`;
+}
+
+function update(form) {
+  const values = valuesOf(form);
+  for (const step of form.querySelectorAll("[data-unless]")) {
+    const [name, value] = step.dataset.unless.split("=");
+    step.hidden = step.disabled = values[name] === value;
+  }
+  for (const shown of form.querySelectorAll("[data-value]")) shown.textContent = values[shown.dataset.value];
+  const typed = form.querySelector("[data-confirm]");
+  if (typed) form.querySelector("[type=submit]").disabled = typed.value.trim() !== values[typed.dataset.confirm];
+  const isUnreachable = values.via === "windows" && /^(127\.|\[::1\])/.test(values.portals);
+  form.elements.portals?.setCustomValidity(isUnreachable ? "Windows cannot reach a loopback address." : "");
+  const box = form.querySelector(".command");
+  if (box) {
+    const commands = stepsOf(form).filter((step) => step.dataset.command);
+    box.hidden = commands.length === 0;
+    box.querySelector("pre").textContent = commands.map((step) => commandOf(step, values)).join("\n");
+  }
+}
+
+async function send(step, values) {
+  const [method, path] = step.dataset.request.split(" ");
+  const body = {};
+  for (const [, name, isList] of (step.dataset.body ?? "").matchAll(/(\w+)(\[\])?/g)) {
+    if (values[name]) body[name] = isList ? [values[name]] : values[name];
+  }
+  const options = { method, headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) };
+  const response = await fetch(base + fill(path, values, inUrl), options).catch(() => null);
+  const answer = await response?.json().catch(() => null);
+  if (answer && response.ok) return;
+  if (!answer?.error) throw new Error("The web server did not respond. Reload the page to see whether the change was made.");
+  const { message, context, hint } = answer.error;
+  throw new Error(`${sentence(message)}${context.by ? ` (by ${context.by})` : ""}.\n${sentence(hint)}`);
+}
+
+// A step that has succeeded is disabled, so that another attempt continues after it.
+async function submit(form) {
+  if (form.ariaBusy) return;
+  const values = valuesOf(form);
+  const alert = form.querySelector("[role=alert]");
+  const done = fill(form.dataset.done ?? "", values, String);
+  const secret = form.querySelector("[name=chap_secret]:enabled")?.value;
+  form.ariaBusy = "true";
+  alert.textContent = "";
+  try {
+    for (const step of stepsOf(form)) {
+      await send(step, values);
+      step.disabled = true;
+    }
+  } catch (error) {
+    const isPartial = form.querySelector("[data-request]").disabled;
+    alert.textContent = (isPartial ? `${done} The next step failed:\n` : "") + error.message;
+    form.ariaBusy = null;
+    return update(form);
+  }
+  sessionStorage.setItem("result", JSON.stringify({ done, secret }));
+  if (form.dataset.next) location.assign(base + fill(form.dataset.next, values, inUrl));
+  else location.reload();
+}
+
+function openDialog({ open, values }) {
+  const dialog = document.getElementById(open);
+  const form = dialog.querySelector("form");
+  if (!form.ariaBusy) {
+    form.reset();
+    form.dataset.values = values;
+    form.querySelector("[role=alert]").textContent = "";
+    update(form);
+  }
+  dialog.showModal();
+}
+
+async function copy(button, code) {
+  getSelection().selectAllChildren(code); // remains if the browser offers no clipboard
+  if (!navigator.clipboard) return;
+  await navigator.clipboard.writeText(code.textContent);
+  getSelection().empty();
+  button.textContent = "Copied";
+  setTimeout(() => (button.textContent = "Copy"), 1500);
+}
+
+function save(download, code) {
+  const href = URL.createObjectURL(new Blob([code.textContent], { type: "application/octet-stream" }));
+  Object.assign(document.createElement("a"), { href, download }).click();
+}
+
+function showResult() {
+  if (document.querySelector("[data-retry]")) return;
+  const { done, secret } = JSON.parse(sessionStorage.getItem("result") ?? "{}");
+  const box = document.getElementById("secret");
+  sessionStorage.removeItem("result");
+  document.getElementById("done").textContent = done;
+  if (secret && box) {
+    box.querySelector("pre").textContent = secret;
+    box.hidden = false;
+  }
+}
+
+function logInWithLink() {
+  const form = document.getElementById("login");
+  if (!form || !location.hash.startsWith("#cgw_")) return;
+  form.elements.link.value = location.hash;
+  history.replaceState(null, "", location.pathname);
+  submit(form);
+  form.reset();
+}
+
+document.addEventListener("click", ({ target }) => {
+  const button = target.closest("button");
+  const data = button?.dataset ?? {};
+  const code = button?.closest(".code")?.querySelector("pre");
+  if ("open" in data) openDialog(data);
+  if ("close" in data) button.closest("dialog").close();
+  if ("copy" in data) copy(button, code);
+  if ("save" in data) save(data.save, code);
+});
+
+for (const field of document.querySelectorAll("[name=chap_secret]")) {
+  field.value = btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(48))))
+    .replace(/[+/0O1Il]/g, "")
+    .slice(0, 16);
+}
+for (const form of document.querySelectorAll("form[data-next]")) {
+  form.addEventListener("input", () => update(form));
+  form.addEventListener("submit", (event) => {
+    event.preventDefault();
+    submit(form);
+  });
+  update(form);
+}
+addEventListener("pageshow", (event) => event.persisted && location.reload());
+addEventListener("hashchange", logInWithLink);
+logInWithLink();
+showResult();

@@ -1,0 +1,78 @@
+// SPDX-License-Identifier: BSD-3-Clause
+//
+// Keeps a page current: fetches it again, and replaces the elements with data-live that have changed.
+// With data-live="search", only a search does that. An element with data-load is filled once.
+
+const INTERVAL_MS = 3000;
+const TIMEOUT_MS = 25000;
+export const base = document.body.dataset.base;
+const stale = document.getElementById("stale");
+let updated = new Date();
+let newest = 0;
+
+async function load(url, signal) {
+  const response = await fetch(url, { signal });
+  return [response, new DOMParser().parseFromString(await response.text(), "text/html")];
+}
+
+function replace(old, fresh) {
+  const selection = getSelection();
+  if (!fresh || old.isEqualNode(fresh) || (!selection.isCollapsed && old.contains(selection.anchorNode))) return;
+  // The focus follows the same control, never its position: another volume may be there now.
+  const focused = old.contains(document.activeElement) && document.activeElement.cloneNode();
+  const scrolled = old.querySelector(".scroll")?.scrollLeft ?? 0;
+  old.replaceWith(fresh);
+  fresh.querySelector(".scroll")?.scrollTo(scrolled, 0);
+  if (focused) {
+    const same = [...fresh.querySelectorAll(focused.tagName)].find((one) => one.cloneNode().isEqualNode(focused));
+    same?.focus({ preventScroll: true });
+  }
+  if (old.id === "jobs" && !fresh.querySelector("progress")) loadParts();
+}
+
+async function refresh() {
+  const number = ++newest;
+  const [response, page] = await load(location.href, AbortSignal.timeout(TIMEOUT_MS)).catch(() => []);
+  // A reload during a change would lose its result.
+  if (number !== newest || document.querySelector("form[aria-busy]")) return;
+  const isWaiting = document.querySelector("[data-retry]");
+  if (response?.status === 401 || (isWaiting && response?.status < 500)) return location.reload();
+  let problem = "";
+  if (response?.ok) {
+    updated = new Date();
+    const parts = [...document.querySelectorAll("[data-live]")];
+    if (parts.some((old) => !page.getElementById(old.id))) return location.reload();
+    for (const old of parts) replace(old, page.getElementById(old.id));
+  } else if (!isWaiting) {
+    const reason = page?.getElementById("reason")?.textContent ?? "The web server does not respond.";
+    problem = `${reason} This page shows the state at ${updated.toLocaleTimeString()}.`;
+  }
+  if (stale.textContent !== problem) stale.textContent = problem;
+}
+
+async function poll() {
+  if (!document.hidden) await refresh();
+  setTimeout(poll, INTERVAL_MS);
+}
+
+async function loadParts() {
+  for (const part of document.querySelectorAll("[data-load]")) {
+    const [response, page] = await load(base + part.dataset.load).catch(() => []);
+    part.replaceChildren(...(response?.ok ? page.body.childNodes : ["Unknown"]));
+  }
+}
+
+let typing;
+document.querySelector("[type=search]")?.addEventListener("input", (event) => {
+  clearTimeout(typing);
+  typing = setTimeout(() => {
+    const url = new URL(location.href);
+    url.searchParams.set("search", event.target.value);
+    url.searchParams.delete("offset");
+    history.replaceState(null, "", url);
+    refresh();
+  }, 200);
+});
+
+loadParts();
+if (document.querySelector('[data-live=""], [data-retry]')) setTimeout(poll, INTERVAL_MS);

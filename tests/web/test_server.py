@@ -1,0 +1,130 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Starting the web server, and its logins when the cluster changes."""
+
+import socket
+
+import pytest
+from compat.releases import BUILD_TIMEOUT_S, RELEASES, HistoryMissingError, build_release
+from support.process import free_address, tcp_accepts
+from support.stack import Stack
+from support.tools import copygate, run
+from support.up import Up
+from support.waiting import wait_until
+from support.web import Http, Web
+
+from gateway.api import join
+from gateway.errors import ConfigError, UnsupportedError
+from gateway.proto import security_pb2 as sec
+from gateway.rpc.endpoint import Endpoint
+from gateway.web.settings import Settings
+
+
+def test_up_prints_a_link_and_takes_its_server_along(tmp_path):
+    with Up(tmp_path, "--web", free_address()) as up:
+        browser = Http(up.ready["web"])
+        browser("GET /volumes", 401)
+        assert browser.log_in(up.ready["web_login"]).ok
+        assert "Healthy" in browser.get("/").text
+        assert up.uri in browser.get("/connect/disk?via=nbd").text
+        up.daemon.kill()
+        wait_until(lambda: not tcp_accepts(int(browser.url.rpartition(":")[2])))
+        log = up.answer.stat()
+        up.daemon.environment["JOURNAL_STREAM"] = f"{log.st_dev}:{log.st_ino}"
+        up.daemon.start()
+        assert up.ready["web_login"] is None
+        assert browser("GET /volumes")["total"] == 1
+
+
+def test_up_fails_if_the_port_is_taken(tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        address = f"127.0.0.1:{taken.getsockname()[1]}"
+        done = copygate("up", "--data", tmp_path, "--no-chunkserver", "--web", address, status=1)
+    assert "in use" in done.stderr
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"listen": Endpoint("203.0.113.1", 80)},
+        {"listen": Endpoint("::", 80)},
+        {"behind_proxy": True},
+        {"tls_key": "key.pem"},
+        {"given_url": "https://a.example"},
+        {"given_url": "https://a.example/../b", "behind_proxy": True},
+        {"given_url": "https://user@a.example", "behind_proxy": True},
+        {"given_url": "https://[1.2]", "behind_proxy": True},
+    ],
+)
+def test_unsafe_or_invalid_settings_are_refused(options):
+    with pytest.raises(ConfigError):
+        Settings(**{"listen": Endpoint("127.0.0.1", 80)} | options)
+
+
+def test_https_works_with_files_from_windows(stack, tmp_path):
+    cert, key, authority = (tmp_path / name for name in ("cert.pem", "key.pem", "trusted.pem"))
+    request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=web -addext subjectAltName=IP:127.0.0.1"
+    run("openssl", *request.split(), "-keyout", key, "-out", cert)
+    authority.write_text(cert.read_text())
+    for file in (cert, key):
+        file.write_text(file.read_text(), encoding="utf-16", newline="\r\n")
+    stack.copygate("web", "--listen", "127.0.0.1:0", "--tls-cert", cert, status=2)
+    with Web(stack, "--tls-cert", cert, "--tls-key", key) as web:
+        browser = Http(web.url.replace("http", "https"))
+        browser.verify = str(authority)
+        assert "Secure" in browser.log_in(web.link()).headers["set-cookie"]
+        assert browser("GET /login")["kind"] == "browser"
+
+
+def test_login_of_a_plain_caller_ends_with_plain_connections(web, secured):
+    def allow_plain(*lines):
+        request = sec.SetPolicyRequest(allow_plain=lines)
+        join.call(secured.session, "SetPolicy", request, sec.SecurityState)
+
+    allow_plain("any")
+    plain = web.api("none")
+    assert plain("GET /login")["user"] == "(plain)"
+    allow_plain()
+    plain("GET /login", 401)
+
+
+def test_restored_metadata_revives_no_login(stack, tmp_path):
+    data = ("--data", stack.folder / "mds")
+    with Web(stack) as web:
+        old = web.api()
+        stack.copygate("mds", *data, "backup", tmp_path / "backup")
+        old("POST /volumes", 201, name="later", size="4M")
+        stack.mds.stop()
+        old("GET /login", 503)
+        stack.copygate("mds", *data, "restore", "--set-aside", tmp_path / "backup")
+        stack.mds.start()
+        wait_until(lambda: old.get("/").status_code == 401, interval=0.2)
+        assert web.api().get("/").status_code == 200
+
+
+def test_login_survives_a_failover(etcd, tmp_path):
+    options = ("--etcd-prefix", "web-failover")
+    with Stack(tmp_path, etcd=etcd.endpoints, mds_options=options) as stack, Web(stack) as web:
+        api = web.api()
+        api("POST /volumes", 201, name="kept", size="4M")
+        with web.session() as session:
+            session.status()
+            leader = session.client._servers.current
+        stack.metadata_servers[web.grpc.split(",").index(leader)].stop()
+        wait_until(lambda: api.get("/api/v1/volumes").ok, interval=0.2)
+        assert api("GET /volumes")["total"] == 1
+
+
+@pytest.mark.timeout(BUILD_TIMEOUT_S)
+def test_earlier_mds_refuses_logins_and_still_rolls_back(tmp_path):
+    stack = Stack(tmp_path)
+    try:
+        stack.mds.argv[0] = str(build_release(RELEASES[2]).copygate)
+    except HistoryMissingError as error:
+        pytest.skip(str(error))
+    with stack, Web(stack).session() as session:
+        stack.create_volume("v", "4M")
+        stack.copygate("web", "--listen", "127.0.0.1:0", status=11)
+        with pytest.raises(UnsupportedError):
+            session.acting_as("any", "copygate").status()
+        stack.copygate("snapshot", "create", "v@s")
+        stack.copygate("snapshot", "rollback", "v@s")
