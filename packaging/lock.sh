@@ -16,6 +16,6 @@ lock() {
         --generate-hashes --no-annotate --custom-compile-command 'make lock' "$@"
 }
 
-lock pyproject.toml --output-file packaging/runtime.lock
+lock pyproject.toml --extra web --output-file packaging/runtime.lock
 python3 packaging/requirements.py --build |
     lock - --constraint packaging/runtime.lock --output-file packaging/build.lock

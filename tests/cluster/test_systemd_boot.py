@@ -84,6 +84,14 @@ systemctl enable --now copygate-backup.timer
 systemctl start copygate-backup
 copygate backup list /srv/backups | grep /projects/disk1
 runuser -u nobody -- grep 'run_failed{{.*}} 0' /var/lib/copygate-backup/copygate-backup.prom
+
+# The web server reads the backups and opens a volume within its sandbox.
+systemctl start copygate-web
+runuser -u alice -- copygate web login | grep -q 127.0.0.1:6780
+token=$(copygate web token create test)
+get() {{ curl -f --noproxy '*' --oauth2-bearer "$token" "http://127.0.0.1:6780/$1"; }}
+get backups | grep '>current<'
+get api/v1/volumes/projects/disk1 | grep '"used":0'
 """
 
 
