@@ -43,11 +43,12 @@ from steady import measure_steady
 from support.tools import COPYGATE
 from targets import Target, judge, print_details, print_targets
 from tls import judge_tls, measure_tls
+from web_pages import measure_web
 from windows import judge_windows, measure_windows
 from writes import WRITE_PARTS, measure_writes
 
 _PARTS = ("nbd", "large", "random", "sequential", "iscsi", "up", "split", "snapshots", "replicas")
-_PARTS += ("windows", "images", "limits", "iscsi-direct", "steady", "csi", "ceph")
+_PARTS += ("windows", "images", "limits", "iscsi-direct", "steady", "csi", "ceph", "web")
 _PARTS += ("fs", "fs-large", "iscsi-copy", "writes", *WRITE_PARTS)
 _PARTS += (
     "replica-loads",
@@ -144,6 +145,8 @@ def measure_ratios(
         found += measure_iscsi_copy(folder, rounds)
     if not only or "iscsi-direct" in only:
         found += measure_iscsi_direct(folder, rounds)
+    if not only or "web" in only:
+        found += measure_web(folder)
     if not only or "ceph" in only:
         found += measure_ceph(folder, build, rounds, min(seconds, 5.0))
     if not only or "steady" in only:
