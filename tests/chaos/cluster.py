@@ -4,7 +4,6 @@
 import contextlib
 import itertools
 import json
-import os
 import shutil
 import signal
 import socket
@@ -453,16 +452,7 @@ class Cluster:
 
     def rot(self, host: str, which: float) -> None:
         """Flips a bit of a block that the host's disk holds, if it holds any."""
-        files = sorted(self.disks[host].data.glob("chunks/*/chunk_*"))
-        chunks = [chunk for chunk in map(replicas.find_chunk, files) if chunk and chunk.blocks()]
-        if not chunks:
-            return
-        chunk = chunks[int(which * len(chunks)) % len(chunks)]
-        blocks = chunk.blocks()
-        offset = chunk.offset(blocks[int(which * 7919) % len(blocks)]) + int(which * 4093)
-        with chunk.path.open("r+b", buffering=0) as file:
-            old = os.pread(file.fileno(), 1, offset)
-            os.pwrite(file.fileno(), bytes([old[0] ^ 1]), offset)
+        replicas.flip_bit(self.disks[host].data, which)
 
     def scrub(self) -> None:
         """Has every block checked, and what is bad repaired. AssertionError if some stays bad."""

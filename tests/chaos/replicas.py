@@ -5,6 +5,8 @@ A chunk's content is what a reader would get: the data of the blocks that its ne
 allocated, zeros elsewhere. docs/internals/formats.md describes the files.
 """
 
+import contextlib
+import os
 import struct
 from collections import defaultdict
 from collections.abc import Mapping
@@ -97,6 +99,25 @@ def _regions(table: bytes, blocks: int) -> dict[int, int]:
     # The newest version of a block comes first.
     newest = {block: region for block, region, *_ in reversed([*_VERSION.iter_unpack(rest)])}
     return {block: region for block, region in newest.items() if region}
+
+
+def flip_bit(chunkserver: Path, which: float) -> None:
+    """Damages one allocated block, if there is any. `which`, from 0 to 1, selects it.
+
+    A running chunkserver can delete and truncate a file at any time. The next file is used then.
+    """
+    files = sorted(chunkserver.glob("chunks/*/chunk_*"))
+    first = int(which * len(files))
+    for path in files[first:] + files[:first]:
+        with contextlib.suppress(FileNotFoundError):
+            chunk = find_chunk(path)
+            if chunk is None or not (blocks := chunk.blocks()):
+                continue
+            offset = chunk.offset(blocks[int(which * 7919) % len(blocks)]) + int(which * 4093)
+            with path.open("r+b", buffering=0) as file:
+                if old := os.pread(file.fileno(), 1, offset):
+                    os.pwrite(file.fileno(), bytes([old[0] ^ 1]), offset)
+                    return
 
 
 def _difference(one: Chunk, other: Chunk) -> str | None:

@@ -5,6 +5,7 @@ import struct
 from pathlib import Path
 
 import pytest
+from chaos import replicas
 from chaos.replicas import compare, count, find_chunk, read_chunk
 
 BLOCK, SIZE = 4096, 1 << 20
@@ -130,3 +131,23 @@ def test_chunks_and_replicas_that_are_missing(folders: dict[str, Path]) -> None:
     assert "chunk_42 at one of them only" in compare(folders, MEMBERS)[0]
     member.write_bytes(bytes(24) + b"\xff" * 8 + bytes(56))  # it was removed
     assert "no replica at two" in compare(folders, MEMBERS)[0]
+
+
+@pytest.mark.parametrize("change", ["deleted before", "deleted after", "truncated after"])
+def test_bit_is_flipped_in_another_file_if_the_chosen_one_disappears(folders, monkeypatch, change):
+    chosen = folders["two"] / "chunks/1-7/chunk_41"
+    chosen.write_bytes(chosen.with_name("chunk_42").read_bytes())
+
+    def read_during_the_change(path):
+        if change == "deleted before":
+            chosen.unlink(missing_ok=True)
+        chunk = find_chunk(path)
+        chosen.write_bytes(b"")
+        if change != "truncated after":
+            chosen.unlink()
+        return chunk
+
+    with monkeypatch.context() as patch:
+        patch.setattr(replicas, "find_chunk", read_during_the_change)
+        replicas.flip_bit(folders["two"], 0)
+    assert compare(folders, MEMBERS) == ["copyset 1-7, one and two: chunk_42: block 0 differs"]
