@@ -238,6 +238,20 @@ def test_requests_keep_the_rate_and_their_latency_includes_the_wait(server, volu
     assert server.metric("inflight_operations", name) == 0
 
 
+def test_read_that_waits_for_nothing_has_a_latency_too(server, volume):
+    name = volume()
+    handle = server.connect(name)
+    handle.pwrite(NEW, 0)
+
+    def read():
+        assert handle.pread(4096, 0) == NEW
+        seconds = server.metric("operation_duration_seconds_sum", name, ',operation="read"')
+        return server.metric("local_reads_total", name), seconds
+
+    wait_until(lambda: read()[0], "a local read")
+    assert len({read()[1] for _ in range(10)}) == 10
+
+
 def write_pattern(handle):
     """More than the volume's share of the budget, so that the connection stops reading."""
     cookies = [handle.aio_pwrite(buffer(bytes([n + 1]) * MIB), n * MIB) for n in range(48)]

@@ -28,7 +28,8 @@ static bool is_failure(int result) {
 
 static void count(struct cg_volume *volume, const struct cg_io *io, uint64_t began_ns) {
     struct vol_metrics *metrics = &volume->metrics;
-    uint64_t took_ns = cg_reactor_now(volume->reactor) - began_ns;
+    // A local read can end in the iteration in which it began.
+    uint64_t took_ns = cg_reactor_clock(volume->reactor) - began_ns;
     if (io->result == -ECANCELED) {
         return;
     }
