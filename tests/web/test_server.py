@@ -2,21 +2,24 @@
 """Starting the web server, and its logins when the cluster changes."""
 
 import socket
+from concurrent.futures import ThreadPoolExecutor, as_completed
 
 import pytest
 from compat.releases import BUILD_TIMEOUT_S, RELEASES, HistoryMissingError, build_release
 from support.process import free_address, tcp_accepts
-from support.stack import Stack
+from support.stack import Stack, hanging
 from support.tools import copygate, run
 from support.up import Up
 from support.waiting import wait_until
 from support.web import Http, Web
 
 from gateway.api import join
+from gateway.api.volumes import Volumes
 from gateway.errors import ConfigError, UnsupportedError
 from gateway.proto import security_pb2 as sec
 from gateway.rpc.endpoint import Endpoint
 from gateway.web.settings import Settings
+from gateway.web.site import SLOW_MAX
 
 
 def test_up_prints_a_link_and_takes_its_server_along(tmp_path):
@@ -58,6 +61,30 @@ def test_up_fails_if_the_port_is_taken(tmp_path):
 def test_unsafe_or_invalid_settings_are_refused(options):
     with pytest.raises(ConfigError):
         Settings(**{"listen": Endpoint("127.0.0.1", 80)} | options)
+
+
+def test_server_option_before_a_subcommand_is_refused(stack, tmp_path):
+    url = "https://a.example"
+    for command in (["login"], ["token", "create", "t"]):
+        assert "--url" in stack.copygate("web", "--url", url, *command, status=2).stderr
+    config = tmp_path / "web.toml"
+    config.write_text(f'[web]\nurl = "{url}"\nbehind_proxy = true\n')
+    assert stack.copygate("--config", config, "web", "login", "--url", url).stdout.startswith(url)
+
+
+def test_requests_that_wait_for_a_chunkserver_leave_threads_for_others(stack):
+    with Web(stack) as web, web.session() as session, ThreadPoolExecutor(3 * SLOW_MAX) as pool:
+        volumes, token = Volumes(session), web.login("token").secret
+        volumes.create("v", "4M")
+        with volumes.open("v", "r+b") as file:
+            file.write(b"data")
+        with hanging(*stack.chunkservers):
+            calls = [Http(web.url, token).get for _ in range(3 * SLOW_MAX)]
+            waiting = [pool.submit(call, "/api/v1/volumes/v") for call in calls]
+            assert any("too many requests" in one.result().text for one in as_completed(waiting))
+            assert Http(web.url, token).get("/").ok
+        assert {one.result().status_code for one in waiting} == {200, 503}
+        assert Http(web.url, token)("GET /volumes/v")["used"] > 0
 
 
 def test_https_works_with_files_from_windows(stack, tmp_path):
