@@ -25,7 +25,7 @@ declare -A packages=(
           xfsprogs fio open-iscsi multipath-tools sg3-utils"
     [deb]="debhelper build-essential"
     [image]="buildah mmdebstrap"
-    [packages]="buildah mmdebstrap runc systemd-container"
+    [packages]="buildah curl mmdebstrap runc systemd-container"
     [bench]="zstd strace tgt libiscsi-dev iproute2 moosefs-master moosefs-chunkserver moosefs-client
              ceph-common ceph-base ceph-mon ceph-osd tgt-rbd chromium"
 )

@@ -115,6 +115,16 @@ def check_nbdkit(system):
         assert size == str(1 << 30)
 
 
+def check_web(system, token):
+    curl = ["curl", "--fail", "--noproxy", "*", "--oauth2-bearer", token]
+    for path, text in (
+        ("volumes", "/one"),
+        ("api/v1/volumes/one", '"used"'),
+        ("static/style.css", "body"),
+    ):
+        assert text in system.in_network(*curl, f"http://127.0.0.1:6780/{path}").stdout
+
+
 def upgrade(system, loads):
     """Upgrades twice, so that the files of the first version would be gone."""
     kept = {unit: main_pid(system, unit) for unit in ("copygate", "copygate-iscsi")}
@@ -141,6 +151,8 @@ def test_install_upgrade_reboot_and_purge(system):
     assert system.sh("ss -Hltun") == ""
     system.sh("systemctl enable --now copygate-nbd@two copygate-iscsi; copygate iscsi export lun")
     check_nbdkit(system)
+    system.sh("systemctl enable --now copygate-web")
+    token = system.sh("copygate web token create test")
     over_iscsi(system, "write -P 0x5a 0 1M")
     as_member = "setpriv --reuid=nobody --regid=copygate --clear-groups --reset-env copygate"
     assert "iscsi serve" not in system.sh(f"{as_member} iscsi list")
@@ -158,10 +170,12 @@ def test_install_upgrade_reboot_and_purge(system):
         for _, running in loads:
             running.result()
     wait_until(lambda: waiting(system) >= {"mds", "chunkserver", "iscsi"}, interval=0.5)
+    check_web(system, token)  # its first requests: it loads the templates after the upgrade
 
     system.power_off()
     system.boot()
-    system.sh("systemctl start copygate-nbd@two; copygate status --check")
+    system.sh("systemctl start copygate-nbd@two copygate-web; copygate status --check")
+    check_web(system, token)
     daemons = [daemon for daemon in status(system)["daemons"] if daemon["kind"] != "client"]
     assert {(daemon["version"], daemon["needs_restart"]) for daemon in daemons} == {("91.0", False)}
     one.verify(uri(system, "one"))
