@@ -84,6 +84,12 @@ def test_list_is_searched_sorted_and_paged_and_follows_changes(api, cluster):
         api(f"GET /{query}", 400)
 
 
+def test_emptied_last_page_does_not_claim_that_nothing_matches(api, cluster):
+    cluster.volumes.create("paged", "4M")
+    assert "on earlier pages" in api.get("/volumes?search=paged&offset=50").text
+    assert "Nothing matches" in api.get("/volumes?search=unpaged").text
+
+
 def test_search_agrees_with_the_listing_after_random_changes(web):
     choose = random.Random(1).choice
     names = [f"{directory}r{n}" for directory in ("", "d/", "d/e/") for n in range(2)]
