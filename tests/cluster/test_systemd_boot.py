@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from support import systemd
 from support.tools import ROOT
+from support.waiting import LIMIT_S
 
 pytestmark = pytest.mark.timeout(150)
 
@@ -102,5 +103,5 @@ def test_the_documented_commands_work_at_once_and_in_their_order(tmp_path: Path)
     commands = documented()
     assert "copygate volume create vol1 10G" in commands
     script = SCRIPT.format(documented="\n".join(commands))
-    said = systemd.run_booted(script, tmp_path, Path(sys.prefix), ROOT)
+    said = systemd.run_booted(script, tmp_path, Path(sys.prefix), ROOT, 3 * LIMIT_S)
     assert "export-size: 10737418240" in said
