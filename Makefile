@@ -98,7 +98,9 @@ $(BUILD)/c/build.ninja: $(VENV)/.ready $(VENV)/.deps-test
 	meson setup $(BUILD)/c $(C_ONLY)
 
 # The tiers are in tests/tiers.toml. The order of Python's sets is an input of the property tests.
-RUN_TESTS := PYTHONHASHSEED=0 $(BIN)/python tests/run_tests.py --c $(BUILD)/c --reports $(BUILD)/reports
+# Without cached bytecode, every worker rewrites the assertions of all test files again.
+RUN_TESTS := PYTHONHASHSEED=0 PYTHONDONTWRITEBYTECODE= \
+	$(BIN)/python tests/run_tests.py --c $(BUILD)/c --reports $(BUILD)/reports
 QUICK_NEEDS := $(VENV)/.built $(VENV)/.deps-test $(BUILD)/c/build.ninja
 INTEGRATION_NEEDS := $(QUICK_NEEDS) $(VENV)/.deps-integration
 

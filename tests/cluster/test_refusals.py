@@ -20,6 +20,13 @@ pytestmark = pytest.mark.timeout(90)
 UNAVAILABLE = 8  # exit status
 
 
+@pytest.fixture(scope="module")
+def empty(tmp_path_factory):
+    """One cluster for the cases that must not change it."""
+    with Stack(tmp_path_factory.mktemp("empty")) as started:
+        yield started
+
+
 def _refused(*arguments: str | Path, status: int | None = None) -> str:
     """Runs `copygate`, which must fail with a message for people; returns the message."""
     done = copygate(*arguments, status=status)
@@ -172,19 +179,19 @@ def test_file_in_the_place_of_the_socket_is_not_removed(stack: Stack) -> None:
 @pytest.mark.parametrize(
     "name", ["", "/", "..", "a/../b", "a//b", "with\nnewline", "x" * 300, "/RecycleBin/x", " "]
 )
-def test_bad_volume_names_are_refused(stack: Stack, name: str) -> None:
+def test_bad_volume_names_are_refused(empty: Stack, name: str) -> None:
     """And nothing is made."""
-    before = stack.copygate_json("volume", "list")
-    done = stack.copygate("volume", "create", name, "1G", status=None)
+    before = empty.copygate_json("volume", "list")
+    done = empty.copygate("volume", "create", name, "1G", status=None)
     assert done.returncode != 0
     assert "Traceback" not in done.stderr
-    assert stack.copygate_json("volume", "list") == before
+    assert empty.copygate_json("volume", "list") == before
 
 
 @pytest.mark.parametrize("size", ["0", "-1G", "1.5", "abc", "10X", "99999999999T", "1G1G", ""])
-def test_bad_sizes_are_refused(stack: Stack, size: str) -> None:
+def test_bad_sizes_are_refused(empty: Stack, size: str) -> None:
     """The message repeats the size that was given."""
-    done = stack.copygate("volume", "create", "disk", "--", size, status=None)
+    done = empty.copygate("volume", "create", "disk", "--", size, status=None)
     assert done.returncode != 0
     assert "Traceback" not in done.stderr
     assert size in done.stderr
