@@ -161,6 +161,7 @@ class Groups:
     async def _hold_still(self, members: list[Member], hold: int) -> None:
         self._snapshots.hold((member.file_id for member in members), hold)
         await self._until_all(members, partial(_holds, hold), now_s() + HOLD_S)
+        self._snapshots.stop_offering(member.file_id for member in members)
 
     async def _until_all(
         self, members: list[Member], so: Callable[[Member, ns.WatchFileRequest], bool], until: float

@@ -37,6 +37,8 @@ class _Volume:
     """What each session said last: the lowest number that it still writes with."""
     hold: int = 0
     """Its writers are to begin no changes (WatchFileResponse); 0: they may."""
+    offered: int = 0
+    """`hold`, for as long as writers can still join it."""
     next: ns.FileInfo | None = None
     """As it is about to be, with a higher number: its writers learn that before the store does."""
     watches: set[asyncio.Future[None]] = field(default_factory=set)
@@ -134,8 +136,8 @@ class Snapshots:
                 return ns.WatchFileResponse(statusCode=ns.kOK, fileInfo=info)
             if raises != self._raises:
                 continue  # it may have been raised meanwhile
-            if volume.hold != request.held and (volume.hold or request.holding):
-                return ns.WatchFileResponse(statusCode=ns.kOK, hold=volume.hold or None)
+            if volume.hold != request.held and (volume.offered or request.holding):
+                return ns.WatchFileResponse(statusCode=ns.kOK, hold=volume.offered or None)
             if not await wait_among(volume.watches, deadline - now_s()):
                 return await self._renew(caller, request, began_s)
             if volume.next and volume.next.seqNum > request.seqNum:  # before the store answers
@@ -190,8 +192,14 @@ class Snapshots:
             volume = self._volume(file_id)
             volume.next = None
             if volume.hold != hold:
-                volume.hold = hold
+                volume.hold = volume.offered = hold
                 wake_all(volume.watches)
+
+    def stop_offering(self, files: Iterable[int]) -> None:
+        """Lets no writer join the hold again. A writer that resumed too early and then joined again
+        would look as if it had paused throughout."""
+        for file_id in files:
+            self._volume(file_id).offered = 0
 
     def release(self, volumes: Iterable[ns.FileInfo]) -> None:
         """Lets those who write these volumes go on, with the numbers that are next. Until `hold` is

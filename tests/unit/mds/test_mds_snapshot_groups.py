@@ -208,6 +208,26 @@ async def test_a_schedule_waits_for_a_moment_at_which_all_hold_still(mds, troubl
             assert len(await names(mds, "/disk")) == 1
 
 
+async def test_scheduled_snapshot_is_discarded_if_a_writer_resumed_while_another_was_slow(mds):
+    await mds.client.create_volume("/disk", GIB)
+    made = [await Writer(mds, "/disk").open(shares=True) for _ in range(2)]
+    slow, early = sorted(made, key=lambda writer: writer.session)  # as the server checks them
+    slow.stuck, early.breaks = True, 1
+    keep = [ns.SnapshotSchedule.Keep(count=1, periodS=60)]
+
+    async def finished():
+        listed = await mds.client.list_snapshots("/disk")
+        return [s.number for s in listed if not s.is_being_deleted and not s.is_pending]
+
+    async with watching(made):
+        await mds.client.schedule_snapshots("/disk", ns.SnapshotSchedule(everyS=3600, keep=keep))
+        await eventually(lambda: slow.number > 1 and early.number > 1)
+        await asyncio.sleep(0.2)  # time for the early writer to pause again, if it is asked to
+        slow.stuck = False
+        async with watching([slow]):
+            assert 1 not in await eventually(finished)
+
+
 async def test_numbers_that_writers_have_learned_are_not_used_again(mds, writers, monkeypatch):
     """Else the next snapshot would lack what was written with them before it."""
 
