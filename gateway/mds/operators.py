@@ -204,8 +204,8 @@ class Operators:
         key = (request.logical_pool_id, request.copyset_id)
         leader = context.liveness.leaders(now_ms).get(key)
         done = leader is not None and leader.report.member_id == member.member_id
-        if not done:
-            context.transfers.ask(key, member.member_id, now_ms, by_operator=True)
+        # Also if the member leads already: the scheduler may be about to move the leadership.
+        context.transfers.ask(key, member.member_id, now_ms, by_operator=True)
         return Reply(cl.TransferLeaderResponse(done=done))
 
     async def _force_copyset(self, request: Any, _: bytes, peer: Peer) -> Reply:

@@ -292,9 +292,11 @@ class Transfers:
     def ask(
         self, key: CopysetKey, member_id: int, now_ms: int, *, by_operator: bool = False
     ) -> None:
-        self._asked[key] = (member_id, now_ms)
         if by_operator:
             self._chosen[key] = now_ms + CHOSEN_MS
+        elif self.is_chosen(key, now_ms):
+            return  # the operator chose while the scheduler was planning
+        self._asked[key] = (member_id, now_ms)
 
     def is_chosen(self, key: CopysetKey, now_ms: int) -> bool:
         """Whether an operator has said lately who is to lead: then schedulers leave it so."""

@@ -549,6 +549,19 @@ async def test_the_leadership_is_transferred_on_command(world):
         await client.transfer_leader(COPYSET, 2)
 
 
+@pytest.mark.parametrize("target", [1, 3], ids=["the leader", "a follower"])
+@pytest.mark.parametrize("scheduler", ["before", "after"])
+async def test_operators_choice_of_a_leader_overrides_the_schedulers(world, target, scheduler):
+    transfers, now_ms = world.mds.server.term.service.context.transfers, world.mds.clock.now_ms()
+    if scheduler == "before":
+        transfers.ask(COPYSET, 2, now_ms)
+    await world.mds.client.transfer_leader(COPYSET, target)
+    if scheduler == "after":
+        transfers.ask(COPYSET, 2, now_ms)
+    await world.beat(3)
+    assert world.groups[COPYSET].leader == target
+
+
 async def test_a_transfer_that_never_comes_to_be_is_given_up(world):
     world.groups[COPYSET].refuses = True
     await world.mds.client.transfer_leader(COPYSET, 3)
