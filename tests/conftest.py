@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Fixtures that start a real store; the report of a failed test shows its processes' logs."""
 
+import gc
 import os
 import shutil
 import tempfile
@@ -10,12 +11,16 @@ from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, settings
+from support import forked
 from support.doors import DOORS, PLUGINS
 from support.etcd import Etcd
+from support.shared_stack import SharedStack
 from support.stack import Gateway, Stack
+from support.tools import CLEAN_ENV
 
 # Before any test imports grpc, and for the reason that gateway/__init__.py gives.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "false")
+CLEAN_ENV[forked.VARIABLE] = os.environ.setdefault(forked.VARIABLE, "yes")
 
 pytest_plugins = ["support.tier_plugin"]
 
@@ -36,6 +41,17 @@ def pytest_configure(config: pytest.Config) -> None:
     settings.load_profile(config.getoption("--hypothesis-profile") or "seeded")
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Modules and test items live until the end, so the garbage collector need not scan them."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
     """--data-folder: where the stores' disks go."""
     parser.addoption(
@@ -53,6 +69,13 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     if report.failed:
         for stack in getattr(item, "copygate_stacks", []):
             report.sections.append((f"store in {stack.folder}", stack.logs()))
+
+
+@pytest.fixture(autouse=True)
+def _unforked(request):
+    """Being autouse, it precedes the fixtures that start the test's daemons."""
+    if request.node.get_closest_marker("unforked"):
+        request.getfixturevalue("monkeypatch").setenv(forked.VARIABLE, "no")
 
 
 @pytest.fixture(scope="session")
@@ -99,10 +122,26 @@ def stack_factory(
                 shutil.rmtree(stack.folder, ignore_errors=True)
 
 
+@pytest.fixture(scope="module")
+def shared_stack(tmp_path_factory, pytestconfig):
+    """It ends with the module, because an idle cluster would use CPU during all other tests."""
+    base = pytestconfig.getoption("--data-folder") or tmp_path_factory.getbasetemp()
+    shared = SharedStack(lambda: Path(tempfile.mkdtemp(prefix="copygate-", dir=base)))
+    yield shared
+    shared.close()
+
+
 @pytest.fixture
-def stack(stack_factory: Callable[..., Stack]) -> Stack:
-    """A store with one chunkserver and no volume."""
-    return stack_factory()
+def stack(stack_factory, shared_stack, request):
+    """A store with one chunkserver and no volume. Tests marked `shared_stack` reuse one."""
+    if request.node.get_closest_marker("shared_stack") is None:
+        yield stack_factory()
+        return
+    failed_before = request.session.testsfailed
+    with shared_stack.borrowed(lambda: request.session.testsfailed != failed_before) as borrowed:
+        request.node.copygate_stacks.append(borrowed)
+        yield borrowed
+        request.node.copygate_stacks.remove(borrowed)
 
 
 @pytest.fixture(params=DOORS)

@@ -19,14 +19,14 @@ from support.waiting import PATIENCE
 # The prefix of a C test's id, and meson's test setup for it (see tests/c/meson.build).
 C_SETUPS = {"c": None, "c-least": "least"}
 # Tests wait more than they compute.
-WORKERS = min(8, 2 * len(os.sched_getaffinity(0)))
+WORKERS = min(8, 3 * len(os.sched_getaffinity(0)))
 
 
 def c_tests(build):
     """Builds the C tests and returns their ids."""
-    subprocess.run(["meson", "compile", "-C", build], check=True)
+    subprocess.run(["ninja", "-C", build], check=True)
     ids = []
-    for test in json.loads(subprocess.check_output(["meson", "introspect", "--tests", build])):
+    for test in json.loads((build / "meson-info/intro-tests.json").read_text()):
         ids.append(f"c::{test['name']}")
         if "copygate:limits" in test["suite"]:
             ids.append(f"c-least::{test['name']}")

@@ -6,22 +6,14 @@ from collections.abc import Callable, Iterator
 import pytest
 from support.iscsi_service import Iscsi
 from support.stack import Stack
-from support.tools import copygate_after
 
-LONG_LEASE = """
-import functools
-from gateway.mds.config import LEASE_MAX_S, MdsConfig
-MdsConfig.__init__ = functools.partialmethod(MdsConfig.__init__, lease_s=LEASE_MAX_S)
-"""
+from gateway.mds.config import LEASE_MAX_S
 
 
 @pytest.fixture
 def long_lease(stack: Stack) -> None:
     """No lease expires during the test, so a change that waits for an expiry fails."""
-    stack.mds.stop()
-    stack.mds.argv[:1] = copygate_after(LONG_LEASE)
-    stack.mds.start()
-    stack.wait_for_leaders()
+    stack.restart_mds(lease_s=LEASE_MAX_S)
 
 
 @pytest.fixture

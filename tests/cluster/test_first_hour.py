@@ -8,8 +8,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from support.forked import copygate_after
 from support.libnbd import close, connect
-from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_after, copygate_json, run
+from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json, run
 from support.up import Up
 from support.waiting import LIMIT_S, wait_until
 
@@ -63,6 +64,7 @@ def test_a_server_for_what_is_not_there_ends_with_the_documented_codes(up: Up) -
     copygate("--mds", "127.0.0.1:1", "nbd", "serve", "disk", status=8)
 
 
+@pytest.mark.unforked
 def test_ctrl_c_ends_it_with_130(tmp_path: Path) -> None:
     with Up(tmp_path) as up:
         os.kill(up.daemon.pid, signal.SIGINT)
@@ -89,6 +91,7 @@ def test_what_is_offline_is_red(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "\x1b[31monline" not in said
 
 
+@pytest.mark.unforked
 def test_one_format_of_log_lines(tmp_path: Path) -> None:
     """Of Python and of what is compiled."""
     with Up(tmp_path, "--log-level", "debug") as up:
@@ -176,3 +179,14 @@ def test_recover_dry_run_says_would(up: Up) -> None:
     lines = copygate("mds", "recover", "--dry-run").stdout.splitlines()
     assert "would be brought up to date" in lines[0]
     assert "would be those of the backup" in lines[-1]
+
+
+@pytest.mark.unforked
+def test_executed_daemons_exit_with_0_after_sigterm(stack, iscsi):
+    """Forked daemons skip the interpreter's shutdown, in which a real one could hang or crash."""
+    iscsi.export("a")
+    stack.create_volume("b", "1G")
+    gateway = stack.gateway("b")
+    run("qemu-io", "-f", "raw", "-c", "write 0 4k", gateway.uri)
+    for daemon in (gateway.daemon, iscsi.daemon, stack.chunkserver, stack.mds):
+        assert daemon.stop() == 0, daemon.name

@@ -117,6 +117,7 @@ def test_a_mount_without_its_lease_returns_errors(shares):
     shares.assert_clean("shared")
 
 
+@pytest.mark.unforked
 def test_mounts_wait_for_the_cluster_and_commit_when_they_are_stopped(shares):
     shares.service().start()
     shares.fs("create", "shared")
@@ -132,13 +133,15 @@ def test_mounts_wait_for_the_cluster_and_commit_when_they_are_stopped(shares):
     held = os.open(point / "open", os.O_CREAT | os.O_WRONLY)
     os.write(held, b"not synced")
     assert shares.mounts[point].stop() == 0
-    with raises_errno(errno.ENOTCONN):
+    # The mount's helper process closes the device last, which aborts a request that is queued.
+    with raises_errno(errno.ENOTCONN, errno.ECONNABORTED):
         os.close(held)
     other = shares.mount("shared")
     assert (other / "open").read_bytes() == b"not synced"
     assert same((other / "waited").read_bytes(), data)
 
 
+@pytest.mark.unforked
 def test_a_forced_unmount_frees_programs_and_the_process_when_the_service_is_gone(shares):
     service = shares.service().start()
     shares.fs("create", "shared")

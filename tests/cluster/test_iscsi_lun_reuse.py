@@ -11,7 +11,7 @@ from support.iscsi import Lun, missing
 from support.iscsi_service import PREFIX, Iscsi
 from support.iscsi_targets import Targets
 from support.raw_iscsi import RawSession
-from support.stack import Stack
+from support.stack import SHORT_LEASE_S, Stack
 from support.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(missing() is not None, reason=str(missing()))
@@ -92,6 +92,7 @@ def test_explicit_lun_is_refused_to_old_sessions_until_they_identify_it(
 
 def test_lun_does_not_open_another_volume_of_the_same_name(stack: Stack):
     """A gateway that has not yet read the new records opens its volume by name."""
+    stack.restart_mds(lease_s=SHORT_LEASE_S)
     targets = Targets(stack)
     try:
         targets.volume()

@@ -16,6 +16,8 @@ from support.waiting import wait_until
 from gateway.nbd.client import Connection
 from gateway.rpc.endpoint import Endpoint
 
+pytestmark = pytest.mark.shared_stack
+
 
 @pytest.fixture
 def servers(stack: Stack, door: str) -> tuple[Gateway, Gateway]:

@@ -146,6 +146,7 @@ def server(stack: Stack) -> Iterator[Upgraded]:
     wait_until(lambda: not upgraded.runs(upgraded.pid), "the end of the last server")
 
 
+@pytest.mark.unforked
 def test_clients_see_a_pause_and_no_error(server: Upgraded) -> None:
     """32 verified operations are in flight all the time; no connection is lost."""
     writer = Writer(server.gateway.uri, default_layout(1 << 30), seed=1, depth=32).start()
@@ -455,6 +456,7 @@ def test_many_clients_are_passed_on(server: Upgraded) -> None:
     wait_until(lambda: len(list(descriptors.iterdir())) < 100, "their descriptors' end")
 
 
+@pytest.mark.unforked
 def test_told_to_end_during_an_upgrade_both_end(server: Upgraded) -> None:
     """Nobody else knows the new process yet."""
     old = server.pid
@@ -464,6 +466,7 @@ def test_told_to_end_during_an_upgrade_both_end(server: Upgraded) -> None:
     wait_until(lambda: not server.runs(old) and not server.runs(new), "the end of both")
 
 
+@pytest.mark.unforked
 def test_asked_before_it_is_ready_it_upgrades_when_it_is(stack: Stack) -> None:
     """`systemctl reload` may come as soon as somebody can connect."""
     stack.create_volume("disk", "1G")

@@ -11,7 +11,7 @@ import copygate
 import pytest
 from support.cells import default_layout
 from support.libnbd import close, connect, nbd
-from support.stack import Stack, hanging
+from support.stack import SHORT_LEASE_S, Stack, hanging
 from support.waiting import wait_until
 from support.writer import Writer
 
@@ -43,12 +43,13 @@ def test_short_mds_outage_does_not_stop_io(stack: Stack, door: str) -> None:
 
 def test_mds_outage_longer_than_a_lease_is_no_error(stack: Stack) -> None:
     """IO to allocated segments goes on, for the chunkservers know who owns the volume. What needs
-    the MDS waits for it. The lease is 20 seconds long; IO that needs it stops after 15."""
+    the MDS waits for it. IO that needs the lease stops after three quarters of it."""
+    stack.restart_mds(lease_s=SHORT_LEASE_S)
     writer = _loaded(stack, "c")
     stack.create_volume("new", "1G")
     handle = connect(stack.gateway("new").uri)
     stack.mds.kill()
-    time.sleep(16)
+    time.sleep(SHORT_LEASE_S)
     first = handle.aio_pwrite(b"first", 0)  # a segment has to be allocated
     before = writer.stats.acknowledged
     wait_until(lambda: writer.stats.acknowledged > before + 500, "IO without a lease")

@@ -18,10 +18,8 @@ from support.foreigncore import (
     finish,
     turn_until,
 )
-from support.stack import Stack
+from support.stack import SHORT_LEASE_S, Stack
 from support.waiting import LIMIT_S
-
-LEASE_S = 20
 
 
 class Follower:
@@ -50,7 +48,8 @@ class Follower:
 
 @pytest.fixture
 def began(stack: Stack) -> float:
-    """A time before any lease was granted, if the test names this fixture before `cores`."""
+    """Shortens the lease, and returns a time before any was granted. Name it before `cores`."""
+    stack.restart_mds(lease_s=SHORT_LEASE_S)
     return time.monotonic()
 
 
@@ -155,7 +154,7 @@ def test_gateways_that_fall_silent_hold_a_change_up_for_a_lease(
         change = finish([other], other.state(SET, 0, b"reserved", timeout_ms=int(1000 * LIMIT_S)))
         took = time.monotonic() - began
         assert (change.result, change.revision) == ("EOWNERDEAD", 1)
-        assert took > LEASE_S
+        assert took > SHORT_LEASE_S
         assert "its lease expired before it received" in stack.mds.log.read_text()
         before = reader.io(READ, 0, length=4096)
         finish([reader, other], before)

@@ -16,14 +16,13 @@ from threading import Event, Thread
 
 import pytest
 from support.relay import Relay
-from support.stack import Stack
+from support.stack import SHORT_LEASE_S, Stack
 from support.tools import copygate_json
 from support.up import Up
 from support.waiting import wait_until
 
 from gateway.client.mds import MdsClient
 from gateway.core import Client, Volume
-from gateway.mds.config import MdsConfig
 
 MIB = 1 << 20
 BLOCK = 4096
@@ -237,7 +236,7 @@ def test_who_shares_a_volume_is_waited_for_when_the_server_has_let_its_lease_run
     tmp_path: Path,
 ) -> None:
     """The metadata server stands still, and one of the two gets through to it a second later."""
-    lease_s = MdsConfig(store=tmp_path).lease_s
+    lease_s = SHORT_LEASE_S
 
     async def snapshot(address: str) -> None:
         async with MdsClient(address) as metadata:
@@ -245,6 +244,7 @@ def test_who_shares_a_volume_is_waited_for_when_the_server_has_let_its_lease_run
 
     with ExitStack() as opened:
         stack = opened.enter_context(Stack(tmp_path))
+        stack.restart_mds(lease_s=lease_s)
         stack.create_volume("disk", "1G")
         far, cut = opened.enter_context(far_away(stack.mds_port))
         clients = [opened.enter_context(Client(address)) for address in (stack.mds_address, far)]

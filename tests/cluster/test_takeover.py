@@ -11,6 +11,8 @@ from support.tools import run, same
 from support.waiting import wait_until
 from support.writer import Mix, Writer
 
+pytestmark = pytest.mark.shared_stack
+
 REFUSED = (errno.EIO, errno.ESHUTDOWN, errno.EPERM)
 
 

@@ -12,7 +12,7 @@ from support.stack import Gateway
 from support.tools import fio
 from support.waiting import LIMIT_S
 
-pytestmark = pytest.mark.timeout(180)
+pytestmark = [pytest.mark.timeout(180), pytest.mark.shared_stack]
 
 _VERIFY = ("--verify=crc32c", "--verify_fatal=1", "--do_verify=1")
 

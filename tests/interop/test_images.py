@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Disk images go in and come out unchanged, through the tools that people use for it."""
 
-import hashlib
 import random
 from pathlib import Path
 
@@ -10,7 +9,7 @@ from support.stack import Gateway, Stack
 from support.tools import run
 from support.waiting import LIMIT_S
 
-pytestmark = pytest.mark.timeout(180)
+pytestmark = [pytest.mark.timeout(180), pytest.mark.shared_stack]
 
 
 def _tree(folder: Path, size: int) -> None:
@@ -28,11 +27,6 @@ def _ext4(path: Path, size: str = "512M") -> Path:
     run("truncate", "-s", size, path)
     run("mkfs.ext4", "-q", "-F", "-d", tree, path)
     return path
-
-
-def _digest(path: Path) -> str:
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()
 
 
 @pytest.fixture(scope="module")
@@ -85,29 +79,29 @@ def test_nbdcopy_ext4_in_and_out_passes_fsck(
     out = tmp_path / "out.img"
     run("nbdcopy", ext4_image, uri, timeout=LIMIT_S)
     run("nbdcopy", uri, out, timeout=LIMIT_S)
-    assert _digest(out) == _digest(ext4_image)
+    run("cmp", out, ext4_image)
     run("e2fsck", "-fn", out)
 
 
-def test_xfs_made_on_the_volume_passes_repair(stack: Stack, door: str, tmp_path: Path) -> None:
+def test_xfs_made_on_the_volume_passes_repair(stack: Stack, tmp_path: Path) -> None:
     """mkfs.xfs into a file, in over nbdcopy, out again: xfs_repair finds nothing."""
     image, out = tmp_path / "xfs.img", tmp_path / "out.img"
     run("truncate", "-s", "512M", image)
     run("mkfs.xfs", "-q", image)
     stack.create_volume("disk", "512M")
-    uri = stack.gateway("disk", door=door).uri
+    uri = stack.gateway("disk").uri
     run("nbdcopy", image, uri, timeout=LIMIT_S)
     run("nbdcopy", uri, out, timeout=LIMIT_S)
-    assert _digest(out) == _digest(image)
+    run("cmp", out, image)
     run("xfs_repair", "-n", out)
 
 
-def test_ext4_can_be_changed_in_place(stack: Stack, door: str, tmp_path: Path) -> None:
+def test_ext4_can_be_changed_in_place(stack: Stack, tmp_path: Path) -> None:
     """qemu's own NBD client serves the volume to nbdcopy; and e2fsprogs works on what comes out."""
     first, second = tmp_path / "one.img", tmp_path / "two.img"
     _ext4(first, "256M")
     stack.create_volume("disk", "256M")
-    uri = stack.gateway("disk", door=door).uri
+    uri = stack.gateway("disk").uri
     run("nbdcopy", first, uri)
     # A change by e2fsprogs, sent as the differing blocks only: small writes over a file system.
     before = first.read_bytes()
@@ -123,7 +117,7 @@ def test_ext4_can_be_changed_in_place(stack: Stack, door: str, tmp_path: Path) -
     assert commands, "nothing changed"
     run("qemu-io", "-f", "raw", *commands, uri)
     run("nbdcopy", uri, second)
-    assert _digest(second) == _digest(first)
+    run("cmp", second, first)
     run("e2fsck", "-fn", second)
 
 

@@ -9,7 +9,7 @@ from support.iscsi import Lun, Target
 from support.iscsi_targets import Targets
 from support.libiscsi import ABORT_TASK, TASK_DOES_NOT_EXIST, Session
 from support.process import free_port
-from support.stack import hanging
+from support.stack import SHORT_LEASE_S, hanging
 from support.waiting import wait_until
 
 OLD, NEW = b"o" * 4096, b"n" * 4096
@@ -104,11 +104,12 @@ def test_abort_is_answered_though_the_store_is_silent(targets: Targets) -> None:
 
 
 def test_metadata_server_may_be_away_for_longer_than_a_lease(targets: Targets) -> None:
-    """What is allocated is read and written on; a lease has 20 s, of which IO would use 15."""
+    """What is allocated is read and written on. IO would use three quarters of a lease."""
+    targets.stack.restart_mds(lease_s=SHORT_LEASE_S)
     target = _target(targets, timeout=NEVER)
     with target.session() as session:
         targets.stack.mds.kill()
-        end = time.monotonic() + 17
+        end = time.monotonic() + SHORT_LEASE_S
         while time.monotonic() < end:
             session.good(scsi.write16(0, 8), NEW)
             assert _read(session, 0) == NEW

@@ -11,18 +11,14 @@ from support.iscsi_service import PREFIX, Iscsi
 from support.process import free_port
 from support.raw_iscsi import LoginRefusedError, RawSession
 from support.stack import hanging
-from support.tools import copygate_after
 from support.waiting import wait_until
+
+from gateway.mds.config import LEASE_MAX_S
 
 OLD, NEW = b"o" * 4096, b"n" * 4096
 UNAVAILABLE, TRANSITION, STATE_CHANGED = 0x040C, 0x040A, 0x2A06
 KIND = scsi.WRITE_EXCLUSIVE_RO
 NEVER = "3600"
-LONG_LEASE = """
-import functools
-from gateway.mds.config import LEASE_MAX_S, MdsConfig
-MdsConfig.__init__ = functools.partialmethod(MdsConfig.__init__, lease_s=LEASE_MAX_S)
-"""
 
 
 def _connect(target, node="a"):
@@ -70,11 +66,7 @@ def _login(portal, target, **options):
 @pytest.fixture
 def long_lease(targets):
     """No lease expires, so a gateway that waits for an expiry fails the test."""
-    mds = targets.stack.mds
-    mds.stop()
-    mds.argv[:] = [*copygate_after(LONG_LEASE), *mds.argv[1:]]
-    mds.start()
-    targets.stack.wait_for_leaders()
+    targets.stack.restart_mds(lease_s=LEASE_MAX_S)
 
 
 @pytest.fixture

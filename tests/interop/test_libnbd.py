@@ -9,6 +9,8 @@ from support.libnbd import close, connect, nbd
 from support.stack import Gateway, Stack
 from support.tools import same
 
+pytestmark = pytest.mark.shared_stack
+
 SIZE = 3 << 30
 
 

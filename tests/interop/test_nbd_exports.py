@@ -19,6 +19,8 @@ from support.stack import Stack
 from support.tools import CLEAN_ENV, run
 from support.waiting import LIMIT_S, wait_until
 
+pytestmark = pytest.mark.shared_stack
+
 SIZE = 1 << 30
 
 

@@ -269,6 +269,7 @@ def test_a_resize_holds_for_connections_that_are_open(stack: Stack, served: Gate
 
 
 @pytest.mark.parametrize("replicas", [1, 3])
+@pytest.mark.unforked
 def test_in_a_store_of_one_process(tmp_path: Path, replicas: int) -> None:
     """With one replica it lives in the chunkserver's thread: requests are calls, and the log takes
     the buffers into which they were received."""
@@ -287,6 +288,7 @@ def test_in_a_store_of_one_process(tmp_path: Path, replicas: int) -> None:
         assert up.daemon.stop() == 0
 
 
+@pytest.mark.unforked
 def test_it_ends_at_once_with_clients_connected(served: Gateway) -> None:
     """They may not know that they should go. What was written is kept."""
     handle = connect(served.uri)
@@ -305,6 +307,7 @@ async def _create_volumes(stack: Stack, count: int) -> None:
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.unforked
 def test_1000_connections_to_500_volumes_fit_into_256_mib(stack: Stack, tmp_path: Path) -> None:
     """All of them written to and read, 64 KiB each time."""
     asyncio.run(_create_volumes(stack, 500))

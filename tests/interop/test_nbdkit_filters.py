@@ -13,6 +13,8 @@ from support.process import free_port
 from support.stack import Stack
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.shared_stack
+
 MIB = 1 << 20
 RETRY = ("retries=1", "retry-delay=1")
 

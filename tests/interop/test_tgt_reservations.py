@@ -15,8 +15,9 @@ from support import conformance, iscsi, libiscsi, scsi
 from support.iscsi import Lun, Target, login_again
 from support.libiscsi import Session
 from support.stack import Stack
-from support.tools import copygate_after
 from support.waiting import LIMIT_S, wait_until
+
+from gateway.mds.config import LEASE_MAX_S
 
 pytestmark = [
     pytest.mark.skipif(iscsi.missing() is not None, reason=str(iscsi.missing())),
@@ -26,11 +27,6 @@ pytestmark = [
 KEY, OTHER_KEY = 0x1234567890ABCDEF, 0xFEDCBA0987654321
 BLOCK = b"\xa5" * 512
 STANDBY_SENSE, CHANGED_SENSE = 0x040B, 0x2A06
-LONG_LEASE = """
-import functools
-from gateway.mds.config import LEASE_MAX_S, MdsConfig
-MdsConfig.__init__ = functools.partialmethod(MdsConfig.__init__, lease_s=LEASE_MAX_S)
-"""
 
 
 @pytest.fixture(scope="module")
@@ -50,17 +46,9 @@ def volume(stack: Stack, request: pytest.FixtureRequest) -> str:
 @pytest.fixture
 def long_lease(stack: Stack) -> Iterator[None]:
     """No lease expires during the test, so a gateway that waits for an expiry fails it."""
-
-    def restart(argv: list[str]) -> None:
-        stack.mds.stop()
-        stack.mds.argv[:] = argv
-        stack.mds.start()
-        stack.wait_for_leaders()
-
-    usual = list(stack.mds.argv)
-    restart([*copygate_after(LONG_LEASE), *usual[1:]])
+    stack.restart_mds(lease_s=LEASE_MAX_S)
     yield
-    restart(usual)
+    stack.restart_mds()
 
 
 Gateways = Callable[..., Target]

@@ -14,13 +14,14 @@ import time
 from collections import Counter, defaultdict
 
 from support import fs_history
+from support.forked import copygate_after
 from support.fs import Shares
 from support.fs_history import Op, of_kind, record
 from support.fs_linearizability import check_names
 from support.fs_model import CHUNK
 from support.fs_workloads import FILES, LOGS
 from support.process import tail
-from support.tools import ROOT, copygate_after
+from support.tools import ROOT
 from support.waiting import LIMIT_S, PATIENCE, wait_until
 
 SEED = int(os.environ.get("COPYGATE_FS_SEED", "1"))

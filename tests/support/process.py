@@ -12,6 +12,7 @@ import subprocess
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
+from support import forked
 from support.waiting import LIMIT_S, wait_until
 
 _PR_SET_PDEATHSIG = 1
@@ -129,14 +130,14 @@ class Daemon:
         with self.log.open("ab") as log:
             log.write(f"\n--- {' '.join(self.argv)}\n".encode())
             log.flush()
-            self._process = subprocess.Popen(
+            self._process = forked.Popen(
                 self.argv,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=subprocess.STDOUT,
                 env=self.environment,
                 start_new_session=True,
-                preexec_fn=_die_with_parent,  # noqa: PLW1509 - the tests fork from one thread
+                preexec_fn=_die_with_parent,
             )
 
     def start(self) -> "Daemon":

@@ -12,7 +12,6 @@ With a Ceph cluster there is no chunkserver, and `create_volume` links a new ima
 Everything listens on free ports of 127.0.0.1 and on unix sockets. Usable from scripts.
 """
 
-import asyncio
 import contextlib
 import os
 import re
@@ -21,21 +20,30 @@ import signal
 import tempfile
 import urllib.request
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-from gateway.client.mds import MdsClient
+from gateway.api.volumes import Volumes
+from gateway.base.session import Session
+from gateway.errors import UnavailableError
 from support.ceph import POOL, USER, Ceph
 from support.doors import choice
 from support.etcd import Etcd
+from support.forked import copygate_after
 from support.libnbd import unix_uri
 from support.process import Daemon, ProcessError, free_port, says, tail, tcp_accepts, unix_accepts
 from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json
-from support.waiting import LIMIT_S, eventually, wait_until
+from support.waiting import LIMIT_S, PATIENCE, wait_until
 
 REGISTERED = "registered as chunkserver"
+SHORT_LEASE_S = 8 * PATIENCE
+"""For restart_mds(), in tests that wait for a lease to expire."""
+_MDS_SETTINGS = """
+import functools
+from gateway.mds.config import MdsConfig
+MdsConfig.__init__ = functools.partialmethod(MdsConfig.__init__, **{})
+"""
 
 
 class Gateway:
@@ -197,22 +205,28 @@ class Stack:
     def wait_for_leaders(self) -> None:
         """Waits until every copyset has a leader."""
 
-        async def wait() -> None:
-            identity = self.env.get("COPYGATE_IDENTITY")
-            async with MdsClient(
-                self._grpc_address, timeout_s=LIMIT_S, identity=identity
-            ) as client:
+        def led() -> bool:
+            try:
+                copysets = session.status().copysets
+            except UnavailableError:
+                return False
+            return copysets.copysets > 0 and copysets.leaderless == 0
 
-                async def led() -> bool:
-                    copysets = (await client.status()).copysets
-                    return copysets.copysets > 0 and copysets.leaderless == 0
+        with self.new_session() as session:
+            wait_until(led, "leaders of all copysets", interval=0.02)
 
-                await eventually(led, "leaders of all copysets", interval=0.02)
+    def new_session(self) -> Session:
+        """A session of the library, with the identity that the commands use."""
+        identity = self.env.get("COPYGATE_IDENTITY", "none")
+        return Session(self.mds_address, self._grpc_address, identity=identity)
 
-        # `copygate status` would start an interpreter for each poll. The caller's thread may
-        # already run an event loop.
-        with ThreadPoolExecutor(1) as pool:
-            pool.submit(asyncio.run, wait()).result()
+    def restart_mds(self, **settings: float) -> None:
+        """Restarts the only MDS with fields of MdsConfig that have no option, such as `lease_s`."""
+        self.mds.stop()
+        self.mds.argv[: self.mds.argv.index("mds")] = copygate_after(_MDS_SETTINGS.format(settings))
+        self.mds.start()
+        if self.chunkservers:
+            self.wait_for_leaders()
 
     def chunkserver_metric(self, name: str, number: int = 0) -> float:
         """`name` without its prefix, with labels if it has some. `number`: in `chunkservers`."""
@@ -226,13 +240,17 @@ class Stack:
         """What `copygate copyset list` says."""
         return list(self.copygate_json("copyset", "list"))
 
-    def stop(self, *, clean: bool = True) -> None:
-        """Ends everything; `clean` asks politely and raises if something needed force."""
-        problems: list[str] = []
+    def stop_gateways(self, *, clean: bool = True) -> None:
+        """Ends the NBD servers."""
         for gateway in reversed(self.gateways):
             # nbdkit waits for its clients to go, however long; a test may have left one connected.
             with contextlib.suppress(ProcessError):
                 gateway.daemon.stop(timeout=1 if clean else 0)
+
+    def stop(self, *, clean: bool = True) -> None:
+        """Ends everything; `clean` asks politely and raises if something needed force."""
+        problems: list[str] = []
+        self.stop_gateways(clean=clean)
         for daemon in (*self.chunkservers, *self.metadata_servers):
             if not clean:
                 daemon.kill()
@@ -274,7 +292,8 @@ class Stack:
             image = self.images[name] = self.ceph.create_image(size)
             self.copygate("volume", "link", name, f"rbd:{POOL}/{image}", "--ceph-user", USER)
         else:
-            self.copygate("volume", "create", name, size)
+            with self.new_session() as session:
+                Volumes(session).create(name, size)
 
     def gateway_daemon(
         self,

@@ -16,6 +16,15 @@ def pytest_addoption(parser):
     )
 
 
+def pytest_ignore_collect(collection_path, config):
+    """Every worker imports every collected file, so this skips the files of other tiers."""
+    wanted = config.getoption("--tier")
+    if not wanted or not collection_path.match("test_*.py"):
+        return None
+    file = str(collection_path.relative_to(config.rootpath))
+    return tiers.load().tiers_in(file).isdisjoint([None, *wanted]) or None
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config, items):
     table, wanted = tiers.load(), config.getoption("--tier") or tiers.TIERS

@@ -11,7 +11,7 @@ TABLE = Path(__file__).resolve().parents[1] / "tiers.toml"
 
 def covers(entry, test):
     """Whether `entry` is the test's id, or its directory, file, class or function."""
-    return test == entry or test.startswith((f"{entry}/", f"{entry}::", f"{entry}["))
+    return test.startswith(entry) and f"{test}/".startswith(("/", "::", "["), len(entry))
 
 
 class Tiers:
@@ -33,6 +33,11 @@ class Tiers:
         """The tier of the most specific entry that covers the test, or None."""
         found = [entry for entry in self.entries if covers(entry, test)]
         return self.entries[max(found, key=len)] if found else None
+
+    def tiers_in(self, file):
+        """The tiers that the tests of a file can have, with None if one may have no tier."""
+        inside = {tier for entry, tier in self.entries.items() if covers(file, entry)}
+        return {self.tier_of(file), *inside}
 
     def may_skip(self, test):
         """Whether a skip of the test is expected on some CI machines."""

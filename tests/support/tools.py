@@ -6,19 +6,17 @@ import json
 import os
 import shutil
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from support import forked
 from support.waiting import LIMIT_S
 
 ROOT = Path(__file__).resolve().parents[2]
-
-# The command of the environment that the tests run in, not one of the same name elsewhere.
-COPYGATE = str(Path(sys.executable).with_name("copygate"))
+COPYGATE = forked.COPYGATE
 
 # A developer's own configuration must not reach the tests.
 # The sockets of the stores that tests start: short paths, and no user's own store is found there.
@@ -52,15 +50,18 @@ def run(
     """Runs a program to its end. `status` None accepts any exit status."""
     words = [str(word) for word in argv]
     words[0] = which(words[0]) or words[0]
-    done = subprocess.run(
+    with forked.Popen(
         words,
-        input=stdin,
-        capture_output=True,
-        timeout=timeout,
-        check=False,
+        stdin=None if stdin is None else subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
         env={**CLEAN_ENV, **(env or {})},
-    )
-    out, err = (stream.decode(errors="replace") for stream in (done.stdout, done.stderr))
+    ) as done:
+        try:
+            streams = done.communicate(stdin, timeout)
+        finally:
+            done.kill()
+    out, err = (stream.decode(errors="replace") for stream in streams)
     if status is not None and done.returncode != status:
         raise ToolError(
             f"{' '.join(words)}\n  ended with {done.returncode}, expected {status}\n{out}\n{err}"
@@ -71,16 +72,6 @@ def run(
 def copygate(*arguments: str | Path, **kwargs: Any) -> subprocess.CompletedProcess[str]:
     """Runs the `copygate` command."""
     return run(COPYGATE, *arguments, **kwargs)
-
-
-def copygate_after(code: str) -> list[str]:
-    """A command that runs Python `code` and then `copygate`, in one process.
-
-    It lets a test lengthen a time limit of the product that has no option.
-    """
-    script = f"{code}\nimport runpy, sys\ndel sys.argv[0]\n"
-    script += "runpy.run_path(sys.argv[0], run_name='__main__')"
-    return [sys.executable, "-P", "-c", script, COPYGATE]
 
 
 def copygate_json(*arguments: str | Path, **kwargs: Any) -> Any:

@@ -123,6 +123,13 @@ def test_run_fails_when_pytest_selects_nothing(project):
     assert (status, failures(lines)) == (1, ["pytest exited with 5"])
 
 
+def test_file_is_collected_for_each_tier_of_its_tests():
+    table = tiers.Tiers('quick = ["t/a.py::test_x", "u/c.py::test_y"]\nslow = ["t"]')
+    assert table.tiers_in("t/a.py") == {"quick", "slow"}
+    assert table.tiers_in("t/b.py") == {"slow"}
+    assert table.tiers_in("u/c.py") == {"quick", None}
+
+
 def test_entry_covers_whole_names_only():
     table = tiers.Tiers('quick = ["t/a.py::test_x"]\nslow = ["t/a.py::test_x[1]", "t/b"]')
     assert table.tier_of("t/a.py::test_x[2]") == "quick"
@@ -143,7 +150,8 @@ def test_table_names_only_python_tests_that_exist():
         path, _, name = entry.partition("[")[0].partition("::")
         if path.startswith("tests"):
             assert (ROOT / path).exists(), entry
-            assert not name or re.search(rf"def {name}\(", (ROOT / path).read_text()), entry
+            defined_or_imported = rf"def {name}\(|\n    {name},"
+            assert not name or re.search(defined_or_imported, (ROOT / path).read_text()), entry
 
 
 def test_property_tests_are_seeded_by_default(pytestconfig):

@@ -6,11 +6,10 @@ import gzip
 import io
 import json
 import os
-import subprocess
 
 import pytest
 from support.curvebs import GIB, PASSWORD, CurveBS
-from support.tools import CLEAN_ENV, COPYGATE
+from support.tools import COPYGATE, run
 
 from gateway.api.images import Images
 from gateway.api.snapshots import Snapshots
@@ -114,7 +113,7 @@ def test_import_keeps_a_volume_that_took_its_name(curve, session):
 @pytest.mark.parametrize("line", ["status", "snapshot create a", "user list", "iscsi serve"])
 def test_unsupported_command_sends_nothing(curve, line):
     command = [COPYGATE, "--mds", curve.address, "--json", *line.split()]
-    done = subprocess.run(command, capture_output=True, env=CLEAN_ENV, timeout=60, check=False)
+    done = run(*command, status=None)
     assert done.returncode == 11, done
     assert "CurveBS" in json.loads(done.stdout)["error"]["message"]
     assert curve.calls == []

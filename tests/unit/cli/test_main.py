@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from support.tools import COPYGATE
+from support.tools import COPYGATE, run
 from support.waiting import LIMIT_S, wait_until
 
 ENVIRONMENT = {k: v for k, v in os.environ.items() if not k.startswith("COPYGATE_")}
@@ -71,7 +71,7 @@ def test_version() -> None:
 def test_mistakes_get_a_line_or_two_and_a_code(
     arguments: tuple[str, ...], status: int, message: str
 ) -> None:
-    done = copygate(*arguments)
+    done = run(COPYGATE, *arguments, status=None, stdin=b"")
     assert done.returncode == status, done.stderr
     assert message in done.stderr
     assert "Traceback" not in done.stderr
