@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Short runs of the operations campaign; `make operations` runs a long one."""
 
+import re
 import sys
 
 import pytest
@@ -23,6 +24,14 @@ def campaign(folder, *options):
 def test_overlapping_operations_match_the_model(data_folder):
     printed = campaign(data_folder, "--seed=1", "--rounds=1", "--steps=14", "--without=kill")
     assert "match the model; nothing remains" in printed
+
+
+def test_round_with_kills_and_a_recovery_matches_the_model(data_folder):
+    only_kills = "--without=replicas,retire"  # so that every step of the operator kills a daemon
+    printed = campaign(data_folder, "--seed=4", "--rounds=1", "--steps=16", only_kills)
+    assert "match the model; nothing remains" in printed
+    assert "recovery 1" in printed
+    assert re.search(r"(kill-\w+|after-kill) [1-9]", printed)
 
 
 def test_operations_survive_kills_and_the_loss_of_the_metadata(data_folder):
