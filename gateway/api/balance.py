@@ -6,7 +6,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from gateway.base.session import Session
-from gateway.proto import cluster_pb2 as cl
 from gateway.proto.cluster_pb2 import PoolStatus, ScheduleResponse
 from gateway.units import parse_size
 
@@ -58,10 +57,11 @@ def configure(
     restores each chunkserver's own setting. `spread_leaders` balances the leaders immediately.
     """
     rate = parse_size(copy_rate) if isinstance(copy_rate, str) else copy_rate
-    request = cl.ScheduleRequest(
-        paused=paused, copy_rate=rate, spread_leaders=spread_leaders, widths=True
+    reply = session.run(
+        lambda mds: mds.schedule(
+            paused=paused, copy_rate=rate, spread_leaders=spread_leaders, widths=True
+        )
     )
-    reply = session.call(request)
     return describe(reply)
 
 

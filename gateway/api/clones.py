@@ -21,7 +21,6 @@ from gateway.base.streams import Rate, parallel
 from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import InvalidArgumentError
 from gateway.linked import Action
-from gateway.proto import nameserver2_pb2 as ns
 from gateway.units import parse_size
 from gateway.volumes import links, namespace
 from gateway.volumes.names import torn_warning, volume_path
@@ -156,9 +155,7 @@ def let_go(session: Session, path: str, volume_id: int, monitor: Monitor) -> Non
     """Tells that the clone has all its data, and waits until all who use it know: some seconds.
     Another one may have its name by now: that one is refused."""
     volume = monitor.persist(lambda: namespace.get(session, path), LET_GO_S)
-    monitor.persist(
-        lambda: session.call(ns.DetachCloneRequest(fileName=path, fileId=volume_id)), LET_GO_S
-    )
+    monitor.persist(lambda: session.run(lambda mds: mds.detach_clone(path, volume_id)), LET_GO_S)
     deadline = time.monotonic() + LET_GO_S
     while monitor.persist(lambda: namespace.get(session, path), LET_GO_S).is_clone:
         if time.monotonic() > deadline:

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 from gateway import cancellation
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
@@ -217,11 +217,6 @@ def _member(member: MemberStatus) -> Member:
     )
 
 
-def _named(copyset: CopysetId) -> dict[str, Any]:
-    """The fields that name a copyset in a request."""
-    return dict(zip(("logical_pool_id", "copyset_id"), parse_id(copyset), strict=True))
-
-
 class Copysets:
     """The copysets of a cluster.
 
@@ -234,14 +229,15 @@ class Copysets:
 
     def list(self, *, chunkserver: int | None = None, changing: bool = False) -> Sequence[Copyset]:
         """Returns all copysets, those of one chunkserver, or those whose members are changing."""
-        request = cl.ListCopysetsRequest(chunkserver_id=chunkserver, changing=changing)
-        found = self._session.call(request).copysets
+        found = self._session.run(
+            lambda mds: mds.list_copysets(chunkserver_id=chunkserver, changing=changing)
+        )
         return [describe(status) for status in found]
 
     def get(self, copyset: CopysetId) -> Copyset:
         """Returns one copyset. Raises NotFoundError."""
         pool, number = parse_id(copyset)
-        found = self._session.call(cl.ListCopysetsRequest(**_named(copyset))).copysets
+        found = self._session.run(lambda mds: mds.list_copysets(copyset=(pool, number)))
         if not found:
             raise NotFoundError(f"there is no copyset {pool}-{number}")
         return describe(found[0])
@@ -264,8 +260,8 @@ class Copysets:
         """
         monitor = Monitor(progress, cancel, notice)
         monitor.check()
-        request = cl.MoveReplicaRequest(**_named(copyset), source=source, target=target)
-        done = self._session.call(request).done
+        key = parse_id(copyset)
+        done = self._session.run(lambda mds: mds.move_replica(key, source, target))
         if wait and not done:
             return self._await_move(monitor, copyset, source, target)
         return self.get(copyset)
@@ -291,13 +287,15 @@ class Copysets:
 
     def cancel_move(self, copyset: CopysetId) -> Copyset:
         """Cancels a move in progress. The new replica is removed and the old replica stays."""
-        self._session.call(cl.CancelChangeRequest(**_named(copyset)))
+        key = parse_id(copyset)
+        self._session.run(lambda mds: mds.cancel_change(key))
         return self.get(copyset)
 
     def transfer_leader(self, copyset: CopysetId, target: int) -> Copyset:
         """Makes chunkserver `target` the leader. Raises DeadlineError after ten seconds."""
         deadline = time.monotonic() + TRANSFER_TIMEOUT_S
-        self._session.call(cl.TransferLeaderRequest(**_named(copyset), target=target))
+        key = parse_id(copyset)
+        self._session.run(lambda mds: mds.transfer_leader(key, target))
         while (found := self.get(copyset)).leader != target:
             if time.monotonic() > deadline:
                 raise DeadlineError(
@@ -315,7 +313,7 @@ class Copysets:
             copysets = [c.copyset for c in self.list() if c.state == "no majority"]
         found = []
         for pool, number in map(parse_id, listed(copysets)):
-            reply = self._session.call(cl.ForceCopysetRequest(**_named((pool, number)), look=True))
+            reply = self._force((pool, number), look=True)
             missing = reply.missing if reply.HasField("missing") else None
             found.append(Loss(f"{pool}-{number}", reply.survivor, tuple(reply.lost), missing))
         return found
@@ -339,11 +337,14 @@ class Copysets:
         found = self.losses(listed(copysets))
         monitor.check()
         for loss in found:
-            self._session.call(cl.ForceCopysetRequest(**_named(loss.copyset)))
+            self._force(parse_id(loss.copyset), look=False)
         if wait:
             names = {loss.copyset for loss in found}
             _follow(monitor, lambda: [c for c in self.list(changing=True) if c.copyset in names])
         return found
+
+    def _force(self, key: tuple[int, int], *, look: bool) -> cl.ForceCopysetResponse:
+        return self._session.run(lambda mds: mds.force_copyset(key, look=look))
 
     @cancellation.operation
     def retire(
@@ -359,22 +360,19 @@ class Copysets:
         """Moves all replicas off a chunkserver, to `target` or to the emptiest suitable disks."""
         monitor = Monitor(progress, cancel, notice)
         monitor.check()
-        request = cl.RetireChunkserverRequest(chunkserver_id=chunkserver, target=target)
-        moving = self._session.call(request).moving
+        moving = self._session.run(lambda mds: mds.retire_chunkserver(chunkserver, target=target))
         if wait:
             _follow(monitor, lambda: self.list(chunkserver=chunkserver))
         return Retirement(chunkserver, retiring=True, copysets=0 if wait else moving)
 
     def cancel_retirement(self, chunkserver: int) -> Retirement:
         """Cancels a retirement. Replicas that have not moved yet stay on the chunkserver."""
-        request = cl.RetireChunkserverRequest(chunkserver_id=chunkserver, cancel=True)
-        moving = self._session.call(request).moving
+        moving = self._session.run(lambda mds: mds.retire_chunkserver(chunkserver, cancel=True))
         return Retirement(chunkserver, retiring=False, copysets=moving)
 
     def forget(self, chunkserver: int) -> Retirement:
         """Removes a chunkserver that is empty and permanently gone from the status."""
-        request = cl.RetireChunkserverRequest(chunkserver_id=chunkserver, forget=True)
-        moving = self._session.call(request).moving
+        moving = self._session.run(lambda mds: mds.retire_chunkserver(chunkserver, forget=True))
         return Retirement(chunkserver, retiring=True, copysets=moving)
 
 

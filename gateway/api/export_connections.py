@@ -12,7 +12,6 @@ from gateway.base.session import Session
 from gateway.errors import InvalidArgumentError
 from gateway.proto.export_pb2 import ListExportsRequest
 from gateway.proto.iscsi_pb2 import LunState, ReservationState
-from gateway.proto.shared_state_pb2 import GetStateRequest
 
 _RESERVATION_TYPES = {
     1: "write exclusive",
@@ -112,7 +111,8 @@ def describe(session: Session, path: str) -> ExportConnections:
 
 def _reservations(session: Session, path: str) -> ReservationState:
     try:
-        return LunState.FromString(session.call(GetStateRequest(fileName=path)).state).reservations
+        _, shared = session.run(lambda mds: mds.shared_state(path))
+        return LunState.FromString(shared).reservations
     except InvalidArgumentError:  # a snapshot has no shared state
         return ReservationState()
 

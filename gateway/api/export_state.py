@@ -11,7 +11,6 @@ from typing import Any
 from gateway.base.results import NOT_IN_JSON
 from gateway.base.session import Session
 from gateway.errors import CopygateError, NotFoundError, StorageError
-from gateway.proto import shared_state_pb2 as ss
 from gateway.proto.export_pb2 import ExportEntry, GatewayReport
 from gateway.proto.iscsi_pb2 import ExportLun, GatewayPortals, LunState
 from gateway.volumes import namespace
@@ -150,7 +149,8 @@ def _lun(session: Session, lun: ExportLun) -> ExportedLun:
         found = replace(found, size=volume.size)
         if lun.read_only:  # every gateway serves it
             return found
-        state = LunState.FromString(session.call(ss.GetStateRequest(fileName=lun.volume)).state)
+        _, shared = session.run(lambda mds: mds.shared_state(lun.volume))
+        state = LunState.FromString(shared)
         active, epoch = state.active_gateway or None, state.active_epoch
     except NotFoundError:
         return replace(found, problem="the volume does not exist")

@@ -235,7 +235,7 @@ class Exports:
 
     def gateways(self) -> tuple[str, ...]:
         """The names of the running gateways, sorted."""
-        reports = self._session.call(ex.ListExportsRequest()).gateways
+        reports = self._session.run(lambda mds: mds.list_gateways())
         return tuple(sorted(r.gateway for r in reports if r.heard_ms_ago <= export_state.AWAY_MS))
 
     def take_over(self, volume: str) -> TakenOver:

@@ -15,11 +15,12 @@ from typing import IO, TYPE_CHECKING, TypeAlias
 
 from gateway import cancellation
 from gateway.backup.operations import volume_pools
-from gateway.base.capabilities import Capability
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.base.results import OMIT_IF_NONE
 from gateway.base.session import Session
 from gateway.base.timeouts import STORE_TIMEOUT
+from gateway.client._capabilities import Capability
+from gateway.client._requests import delete_request
 from gateway.errors import BusyError, CopygateError, ExistsError, InvalidArgumentError, NoSpaceError
 from gateway.images import formats, target
 from gateway.images import volume as volume_io
@@ -28,7 +29,6 @@ from gateway.images.errors import naming
 from gateway.images.source import check_source, open_source
 from gateway.images.streams import Stream, spool
 from gateway.linked import Action
-from gateway.proto import nameserver2_pb2 as ns
 from gateway.unfinished import IMPORT
 from gateway.units import format_size
 from gateway.volumes import links, namespace, space
@@ -235,7 +235,7 @@ class _Import:
 
             def open_at(size: int) -> core.Volume:
                 size = self._volume_size(size, existing)
-                self.session.call(ns.ExtendFileRequest(fileName=part, newSize=size, fileId=own_id))
+                self.session.run(lambda mds: mds.resize(part, size, own_id=own_id))
                 return _open(client, part)
 
             result = volume_io.write_stream(pieces, open_at, self.threads, self.monitor)
@@ -283,7 +283,7 @@ class _Import:
                 if not keep and Capability.SYSTEM_DIRECTORIES in session.capabilities:
                     namespace.destroy(session, part, with_snapshots=True)
                 elif not keep:
-                    session.call(ns.DeleteFileRequest(fileName=part))
+                    session.call(delete_request(part))
                     self.monitor.notify(f"the temporary volume {part} is in the recycle bin")
             except CopygateError as error:
                 self.monitor.notify(f"cannot delete the temporary volume {part}: {error}")

@@ -18,12 +18,12 @@ from typing import TYPE_CHECKING, TypeVar
 from google.protobuf.message import Message
 
 from gateway.base import token as token_text
-from gateway.base.capabilities import Capability
 from gateway.base.loop import wait
 from gateway.base.progress import Monitor, NoticeCallback
 from gateway.base.results import OMIT_IF_NONE
 from gateway.base.session import Session
 from gateway.client import join as join_client
+from gateway.client._capabilities import Capability
 from gateway.daemon import run_folder
 from gateway.errors import (
     AccessError,

@@ -11,7 +11,7 @@ from typing import Literal, TypedDict, Unpack, cast
 from gateway.base.session import Session
 from gateway.errors import InvalidArgumentError
 from gateway.limits import BURST_SECONDS_DEFAULT, KINDS, problem, title
-from gateway.proto.limits_pb2 import LimitChange, PoolLimitsRequest, SetVolumeLimitsRequest
+from gateway.proto.limits_pb2 import LimitChange
 from gateway.proto.nameserver2_pb2 import ThrottleParams, ThrottleType
 from gateway.records import Volume
 from gateway.units import parse_size
@@ -71,8 +71,8 @@ class Limits:
         true. "default" removes a limit, and "unlimited" also overrides the pool's default. Raises
         UnsupportedError on a CurveBS cluster or with an older MDS.
         """
-        request = SetVolumeLimitsRequest(fileName=volume, change=limit_change(settings, clear))
-        return limits_of(Volume.of(self._session.call(request).fileInfo))
+        change = limit_change(settings, clear)
+        return limits_of(self._session.run(lambda mds: mds.set_limits(volume, change)))
 
     def get_pool(self, pool: str) -> tuple[Limit, ...]:
         """Returns the default limits for each volume of a pool."""
@@ -87,8 +87,8 @@ class Limits:
     def _pool(self, pool: str, change: LimitChange | None) -> tuple[Limit, ...]:
         if not pool:
             raise InvalidArgumentError("the name of the pool is empty")
-        reply = self._session.call(PoolLimitsRequest(pool=pool, change=change))
-        return _described(reply.limits, inherited=~0)
+        found = self._session.run(lambda mds: mds.pool_limits(pool, change))
+        return _described(found, inherited=~0)
 
 
 def limits_of(volume: Volume) -> tuple[Limit, ...]:

@@ -19,7 +19,6 @@ from gateway.errors import (
 )
 from gateway.health import faults, health
 from gateway.health.status import Pool
-from gateway.proto import cluster_pb2 as cl
 from gateway.proto import pools_pb2
 from gateway.redundancy import REPLICAS_MAX, two_replicas_warning
 
@@ -47,9 +46,7 @@ class Pools:
     def list(self) -> builtins.list[Pool]:
         """Returns all pools. The MDS reads every volume's record to add up their sizes."""
         session = self._session
-        listed = {
-            report.name: report for report in session.call(pools_pb2.ListPoolsRequest()).pools
-        }
+        listed = {report.name: report for report in session.run(lambda mds: mds.list_pools())}
         return [
             replace(pool, volumes=report.volumes, provisioned=report.provisioned_bytes)
             for pool in health.describe_pools(session.status())
@@ -139,7 +136,7 @@ class Pools:
         if pool.zones_missing:
             obstacles.append(f"pool {name} is short of zones")
         obstacles += filter(None, (status.not_fit, status.metadata_full, *status.placement_faults))
-        if not status.not_fit and session.call(cl.ScheduleRequest()).paused:
+        if not status.not_fit and session.run(lambda mds: mds.schedule()).paused:
             obstacles.append("replica moves are paused; run: copygate cluster balance --resume")
         return pool, obstacles
 

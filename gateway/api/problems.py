@@ -13,7 +13,6 @@ from gateway.base.session import Session
 from gateway.health import faults, health, restores
 from gateway.health.faults import Problem
 from gateway.health.status import Status
-from gateway.proto import cluster_pb2 as cl
 from gateway.units import format_period
 
 __all__ = ["SHOWN", "SLOW", "UNEVEN", "Problem", "Report", "check"]
@@ -67,7 +66,7 @@ def _slow_changes(session: Session) -> Iterator[Problem]:
 
 
 def _balance(session: Session) -> Iterator[Problem]:
-    schedule = balance.describe(session.call(cl.ScheduleRequest()))
+    schedule = balance.describe(session.run(lambda mds: mds.schedule()))
     if schedule.paused:
         yield Problem(
             "replica moves are paused, so lost replicas are not re-created",

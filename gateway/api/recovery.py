@@ -11,7 +11,6 @@ from gateway import cancellation
 from gateway.base.progress import Monitor, NoticeCallback
 from gateway.base.session import Session
 from gateway.errors import CopygateError
-from gateway.proto import cluster_pb2 as cl
 
 if TYPE_CHECKING:
     from gateway.api.join import Token
@@ -56,10 +55,11 @@ def recover_metadata(
     monitor.check()
     reported = ""
     while True:
-        request = cl.RecoverRequest(
-            owner=session.owner, look=dry_run, incomplete=incomplete, cluster_uuid=cluster_uuid
+        step = session.run(
+            lambda mds: mds.recover_metadata(
+                look=dry_run, incomplete=incomplete, cluster_uuid=cluster_uuid
+            )
         )
-        step = session.call(request)
         if step.finished:
             return Recovery(not dry_run, tuple(step.done), tuple(step.unknown), *_access(session))
         text = step.stage

@@ -23,7 +23,6 @@ from gateway.chunkserver import rejoin as directory
 from gateway.chunkserver.identity import Identity
 from gateway.daemon.folder import exclusive
 from gateway.errors import BusyError, InvalidArgumentError, OperationCancelledError
-from gateway.proto import cluster_pb2 as cl
 from gateway.proto.cluster_pb2 import ChunkserverStatus
 
 # `copygate up` starts a chunkserver that was refused again and again: its lock is free in between.
@@ -144,7 +143,7 @@ def _check_others(session: Session, folder: Path, chunkserver: int) -> None:
     stuck = [
         found.copyset
         for found in map(
-            describe, session.call(cl.ListCopysetsRequest(chunkserver_id=chunkserver)).copysets
+            describe, session.run(lambda mds: mds.list_copysets(chunkserver_id=chunkserver))
         )
         if found.state in {"no majority", "leaderless"}
     ]

@@ -6,21 +6,21 @@ from __future__ import annotations
 import builtins
 import threading
 import uuid
-from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from typing import TYPE_CHECKING
 
 from gateway import cancellation
 from gateway.backup.layout import union
-from gateway.base.capabilities import Capability
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.base.results import json_key
 from gateway.base.session import Session
+from gateway.client._capabilities import Capability
 from gateway.errors import InvalidArgumentError, NotFoundError
 from gateway.linked import Action
 from gateway.proto import nameserver2_pb2 as ns
-from gateway.records import PAGE, Snapshot, Volume
+from gateway.records import Snapshot
 from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.transfer.rollback import roll_back
 from gateway.units import parse_period
@@ -29,6 +29,9 @@ from gateway.volumes.names import MARK, volume_path
 from gateway.volumes.namespace import DEPTH_MAX
 from gateway.volumes.retention import parse_keep
 from gateway.volumes.usage import held_alone
+
+if TYPE_CHECKING:
+    from gateway.client.mds import SnapshotPage
 
 
 @dataclass(frozen=True)
@@ -161,18 +164,11 @@ class Snapshots:
 
         Raises BusyError if the snapshot is protected or a clone depends on it.
         """
-        request = ns.DeleteSnapShotRequest(fileName=name)
-        if Capability.SNAPSHOTS not in self._session.capabilities:
-            request.fileName, _, number = name.rpartition(MARK)
-            if not (request.fileName and number.isdecimal() and len(number) < 20):
-                raise InvalidArgumentError(f"a CurveBS snapshot is VOLUME@NUMBER, not {name}")
-            request.seq = int(number)
-        self._session.call(request)
+        snapshots.delete(self._session, name)
 
     def protect(self, name: str, *, protected: bool = True) -> None:
         """Protects a snapshot from deletion, or removes the protection."""
-        kind = ns.ProtectSnapShotRequest if protected else ns.UnprotectSnapShotRequest
-        self._session.call(kind(snapFileName=name))
+        self._session.run(lambda mds: mds.protect_snapshot(name, protected=protected))
 
     def diff(self, older: str, newer: str | None = None) -> SnapshotDiff:
         """Compares the snapshot `older` with a later snapshot, or by default with its volume.
@@ -239,11 +235,11 @@ class Snapshots:
         """
         every_s = parse_period(every if isinstance(every, str) else f"{every}s")
         schedule = ns.SnapshotSchedule(everyS=every_s, keep=parse_keep(keep, every_s))
-        self._session.call(ns.ScheduleSnapshotsRequest(fileName=volume, schedule=schedule))
+        self._session.run(lambda mds: mds.schedule_snapshots(volume, schedule))
 
     def remove_schedule(self, volume: str) -> None:
         """Removes the schedule of a volume. Existing snapshots are kept."""
-        self._session.call(ns.ScheduleSnapshotsRequest(fileName=volume))
+        self._session.run(lambda mds: mds.schedule_snapshots(volume, None))
 
     def _by_volume(self, volume: str | None) -> dict[str, Sequence[Snapshot]]:
         session = self._session
@@ -274,23 +270,24 @@ def _all_snapshots(session: Session, folder: str) -> Iterator[tuple[str, Sequenc
     """The path and snapshots of the caller's volumes below a directory. Omits the recycle bin."""
     after: str | None = ""
     while after is not None:
-        request = ns.ListDirRequest(fileName=folder, after=after, limit=PAGE, withSnapshots=True)
-        page, found = session.call(request), defaultdict(list)
-        after = page.next or None
-        for info in page.snapshots:
-            found[info.id].append(info)
-        for item in map(Volume.of, page.fileInfo):
+        page = _page(session, folder, after)
+        after = page.after or None
+        for item in page.entries:
             path = f"{folder}/{item.name}"
             try:
                 if item.is_folder:
                     if path != f"/{RECYCLE_BIN}" and path.count("/") <= DEPTH_MAX:
                         yield from _all_snapshots(session, path)
-                elif not page.withSnapshots:
+                elif page.snapshots is None:
                     yield path, snapshots.of_volume(session, path)
                 else:
-                    yield path, [Snapshot.of(info, path) for info in found[item.id]]
+                    yield path, page.snapshots.get(item.id, [])
             except NotFoundError:
                 continue  # deleted or renamed since it was listed
+
+
+def _page(session: Session, folder: str, after: str) -> SnapshotPage:
+    return session.run(lambda mds: mds.snapshot_page(folder, after))
 
 
 def _check_pair(session: Session, base: Snapshot, volume: str, path: str) -> None:

@@ -13,7 +13,6 @@ from typing import Any, BinaryIO
 
 from gateway.base.session import Session
 from gateway.errors import ConfigError
-from gateway.proto import cluster_pb2 as cl
 from gateway.proto.cluster_pb2 import Topology
 from gateway.redundancy import two_replicas_warning
 from gateway.textfile import read_text
@@ -41,7 +40,7 @@ class TopologyChanges:
 
 def current(session: Session) -> str:
     """Returns the cluster's topology as TOML, which apply() accepts."""
-    return render(session.call(cl.GetTopologyRequest()).topology)
+    return render(session.run(lambda mds: mds.topology()))
 
 
 def apply(
@@ -59,15 +58,13 @@ def apply(
         name = file if isinstance(file, str | os.PathLike) else "-"
         error.context = {"file": name, **error.context}
         raise
-    existing = {
-        pool.name: pool.replicas for pool in session.call(cl.GetTopologyRequest()).topology.pools
-    }
+    existing = {pool.name: pool.replicas for pool in session.run(lambda mds: mds.topology()).pools}
     warnings = (
         two_replicas_warning(pool.name, pool.replicas or existing["default"])
         for pool in wanted.pools
         if pool.name not in existing
     )
-    changes = session.call(cl.ApplyTopologyRequest(topology=wanted, look=dry_run)).changes
+    changes = session.run(lambda mds: mds.apply_topology(wanted, look=dry_run))
     return TopologyChanges(tuple(changes), tuple(filter(None, warnings)))
 
 

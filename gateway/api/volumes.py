@@ -16,16 +16,17 @@ from gateway import cancellation
 from gateway.api import copysets
 from gateway.api.limits import Limit, limits_of
 from gateway.api.volume_file import VolumeFile
-from gateway.base.capabilities import Capability
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.base.results import OMIT_IF_NONE, json_key
 from gateway.base.session import Session
 from gateway.base.timeouts import STORE_TIMEOUT
+from gateway.client._capabilities import Capability
+from gateway.client._requests import delete_request, purge_request
 from gateway.errors import BusyError, InvalidArgumentError, NotFoundError
 from gateway.linked import Action
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto.web_pb2 import FindVolumesRequest
-from gateway.records import Volume, check_range
+from gateway.records import Volume
 from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.transfer.move_result import MoveResult
 from gateway.units import format_size, parse_size
@@ -277,8 +278,7 @@ class Volumes:
                 context={"volume": volume_path(name)},
                 hint=f"to resize it anyway, run: copygate volume resize {name} {wanted} --force",
             )
-        check_range("size", wanted)
-        self._session.call(ns.ExtendFileRequest(fileName=name, newSize=wanted))
+        self._session.run(lambda mds: mds.resize(name, wanted))
         return self.get(name)
 
     def rename(self, old: str, new: str, *, force: bool = False) -> None:
@@ -361,13 +361,9 @@ class Volumes:
         if not volume_id and (found := self._find_link(path)):
             links.delete(self._session, path, found, permanent=permanent)
         elif not permanent:
-            self._session.call(
-                ns.DeleteFileRequest(fileName=path, withSnapshots=with_snapshots, fileId=if_id)
-            )
+            self._session.call(delete_request(path, if_id=if_id, with_snapshots=with_snapshots))
         elif path.startswith(f"/{RECYCLE_BIN}/"):
-            self._session.call(
-                ns.DeleteFileRequest(fileName=path, forceDelete=True, fileId=volume_id)
-            )
+            self._session.call(purge_request(path, if_id=volume_id))
         elif volume_id:
             namespace.purge(self._session, path, volume_id)
         else:
@@ -414,7 +410,7 @@ class Volumes:
                 hint="rename the existing volume first",
             )
         try:
-            session.call(ns.RecoverFileRequest(fileName=path, fileId=volume_id or None))
+            session.run(lambda mds: mds.recover(path, volume_id=volume_id or 0))
         except NotFoundError as error:
             error.hint = error.hint or "see: copygate volume list --deleted"
             raise
@@ -431,7 +427,7 @@ class Volumes:
                 context={"offset": at, "size": found.size},
             )
         number, inside = chunk_of(at, found.chunk_size, found.stripe_unit, found.stripe_count)
-        chunk = self._chunk(name, number, found)
+        chunk = session.run(lambda mds: mds.chunk(name, number, found))
         return Location(
             path=volume_path(name),
             offset=at,
@@ -440,20 +436,6 @@ class Volumes:
             pool=found.pool or None,
             copyset=copysets.Copysets(self._session).get(chunk[:2]) if chunk else None,
         )
-
-    def _chunk(self, name: str, number: int, volume: Volume) -> tuple[int, int, int] | None:
-        """The pool, copyset and ID of a chunk. None: it is not allocated."""
-        index, position = divmod(number, volume.segment_size // volume.chunk_size)
-        request = ns.GetOrAllocateSegmentRequest(
-            fileName=name, offset=index * volume.segment_size, allocateIfNotExist=False
-        )
-        try:
-            segment = self._session.call(request).pageFileSegment
-        except NotFoundError:
-            self.get(name)  # unless the volume itself is gone
-            return None
-        chunk = segment.chunks[position]
-        return segment.logicalPoolID, chunk.copysetID, chunk.chunkID
 
     def open(
         self, name: str, mode: Literal["rb", "r+b"] = "rb", *, take_over: bool = False

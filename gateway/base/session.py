@@ -6,14 +6,15 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from gateway import forking
 from gateway.base import loop
-from gateway.base.capabilities import Capability, learn
 from gateway.base.renewing import Renewer, Target
+from gateway.client._capabilities import Capability, learn
 from gateway.rpc.endpoint import parse_endpoint
 from gateway.rpc.sockets import accepts
 from gateway.textfile import PASSWORD_VARIABLE, read_secret
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
     from gateway.core import Client
     from gateway.proto.calls import Call
     from gateway.proto.cluster_pb2 import ClusterStatusResponse
+
+_T = TypeVar("_T")
 
 
 @dataclass
@@ -81,22 +84,24 @@ class Session:
             found = self._capabilities = loop.wait(learning, self._loop)
         return found
 
+    def run(self, operation: Callable[[MdsClient], Coroutine[Any, Any, _T]]) -> _T:
+        """Waits for a method of the client, as in `run(lambda mds: mds.info(path))`.
+
+        A request that the server cannot serve is refused before it is sent.
+        """
+        return loop.wait(operation(self.client._limited_to(self.capabilities)), self._loop)
+
     @property
     def call(self) -> Call:
-        """Sends a request to the MDS and waits for its response; see MdsClient.call."""
+        """Like `run`, for a request that no method of the client builds; see MdsClient.call."""
         return self._call
 
     def _call(self, request: Any, *, method: str = "", wait_s: float = 0) -> Any:
-        from gateway.client.mds import method_of  # noqa: PLC0415 - imports gRPC
-
-        self.capabilities.check(request, method_of(request, method).name)
-        return loop.wait(self.client.call(request, method=method, wait_s=wait_s), self._loop)
+        return self.run(lambda mds: mds.call(request, method=method, wait_s=wait_s))
 
     def status(self) -> ClusterStatusResponse:
         """The MDS's report on the cluster."""
-        from gateway.proto.cluster_pb2 import ClusterStatusRequest  # noqa: PLC0415 - slow import
-
-        return self.call(ClusterStatusRequest())
+        return self.run(lambda mds: mds.status())
 
     def through(self, client: MdsClient) -> Self:
         """A session whose calls, from other threads, use a client in the running event loop.

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""A typed client of the metadata server, for the command line and for chunkserver hosts."""
+"""A typed client of the metadata server, for the library and for daemons."""
 
 from __future__ import annotations
 
@@ -16,6 +16,8 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
+from gateway.client import _requests
+from gateway.client._capabilities import Capability, learn
 from gateway.client.link import identity_for
 from gateway.client.servers import Servers
 from gateway.daemon.run_folder import asked_mds_grpc
@@ -133,6 +135,8 @@ class MdsClient:
         self._root_password = root_password
         self._now_us = now_us
         self._exports_of = ""  # the cluster whose exports were listed
+        self._capabilities: Capability | None = None
+        self._check: Callable[[Message, str], None] | None = None
         if owner == ROOT_OWNER and root_password is None:
             raise ConfigError("the owner root requires the root password")
         addresses = asked_mds_grpc(address, identity)
@@ -150,6 +154,17 @@ class MdsClient:
         other.send = partial(self._servers.call, login=login)
         other.owner, other._root_password = owner, None
         return other
+
+    def _limited_to(self, capabilities: Capability) -> MdsClient:
+        """For Session: a client on the same connections that refuses what the server lacks."""
+        other = copy.copy(self)
+        other._capabilities, other._check = capabilities, capabilities.check
+        return other
+
+    async def _supports(self, needed: Capability) -> bool:
+        if self._capabilities is None:
+            self._capabilities = await learn(self)
+        return needed in self._capabilities
 
     async def __aenter__(self) -> MdsClient:
         return self
@@ -210,12 +225,10 @@ class MdsClient:
 
     async def info(self, path: str) -> Volume:
         """What is at the path."""
-        info = (await self.call(ns.GetFileInfoRequest(fileName=path))).fileInfo
-        if info.fileType == ns.INODE_PAGEFILE and not info.HasField("allocatedBytes"):  # CurveBS
-            size = ns.GetAllocatedSizeRequest(fileName=path)
-            answer = await self.call(size)
-            info.allocatedBytes = answer.allocatedSize
-        return Volume.of(info)
+        return await _requests.complete_entry(self, path, await self._file_info(path))
+
+    async def _file_info(self, path: str) -> ns.FileInfo:
+        return (await self.call(ns.GetFileInfoRequest(fileName=path))).fileInfo
 
     async def chunk(self, path: str, number: int, volume: Volume) -> tuple[int, int, int] | None:
         """Pool, copyset and id of a volume's chunk, counted from its beginning; None: it is not
@@ -254,15 +267,17 @@ class MdsClient:
     ) -> tuple[Volumes, str]:
         """Some of what `list` finds, behind the name ``after``; and the name to go on behind, ""
         after the last page. A page may be empty. CurveBS knows no pages and tells all at once."""
-        request = ns.ListDirRequest(fileName=folder, after=after, limit=limit)
-        response = await self.call(request)
-        return [Volume.of(info) for info in response.fileInfo], response.next
+        response = await self.call(_requests.list_request(folder, after, limit))
+        entries = [
+            await _requests.complete_entry(self, f"{folder.rstrip('/')}/{info.fileName}", info)
+            for info in response.fileInfo
+        ]
+        return entries, response.next
 
     async def snapshot_page(self, folder: str, after: str) -> SnapshotPage:
         """As list_page, with the snapshots."""
         path = _absolute(folder)
-        request = ns.ListDirRequest(fileName=path, after=after, limit=PAGE, withSnapshots=True)
-        response = await self.call(request)
+        response = await self.call(_requests.list_request(path, after, PAGE, with_snapshots=True))
         paths = {info.id: f"{path.rstrip('/')}/{info.fileName}" for info in response.fileInfo}
         found: dict[int, list[Snapshot]] = {}
         for info in response.snapshots:
@@ -286,19 +301,24 @@ class MdsClient:
         An unfinished volume requires its ID, and loses its mark.
         """
         request = ns.RenameFileRequest(oldFileName=old, newFileName=new, oldFileID=own_id)
-        await self.call(request)
+        if not await self._supports(Capability.SAFE_RENAME):
+            request.newFileID = 2**64 - 1  # only a destination with this ID would be replaced
+        try:
+            await self.call(request)
+        except NotFoundError as error:
+            if error.context.get("code") == "kFileIdNotMatch" and request.newFileID:
+                raise ExistsError(f"{_absolute(new)} already exists") from None
+            raise
 
     async def delete(self, path: str, *, with_snapshots: bool = False) -> None:
         """Moves a closed volume to the recycle bin, or removes an empty folder. BusyError: it has
         snapshots, unless they are to go with it."""
-        request = ns.DeleteFileRequest(fileName=path, withSnapshots=with_snapshots)
-        await self.call(request)
+        await self.call(_requests.delete_request(path, with_snapshots=with_snapshots))
 
     async def purge(self, recycled_name: str) -> None:
         """Destroys a deleted volume for good; ``recycled_name`` is its name in list_deleted."""
         name = recycled_name.removeprefix(f"/{RECYCLE_BIN}/")
-        request = ns.DeleteFileRequest(fileName=f"/{RECYCLE_BIN}/{name}", forceDelete=True)
-        await self.call(request)
+        await self.call(_requests.purge_request(f"/{RECYCLE_BIN}/{name}"))
 
     async def recover(self, path: str, *, volume_id: int = 0) -> None:
         """Brings a deleted volume back to ``path``, where it was; with several, the one deleted
@@ -381,12 +401,22 @@ class MdsClient:
     async def list_snapshots(self, path: str) -> Sequence[Snapshot]:
         """A volume's snapshots, oldest first; also those that are being deleted."""
         path = _absolute(path)
-        response = await self.call(ns.ListSnapShotFileInfoRequest(fileName=path))
+        request = ns.ListSnapShotFileInfoRequest(fileName=path)
+        if not await self._supports(Capability.SNAPSHOTS):
+            # CurveBS lists only the given numbers. A volume has at most one snapshot, its latest.
+            request.seq.append((await self._file_info(path)).seqNum - 1)
+        response = await self.call(request)
         return [Snapshot.of(info, path) for info in response.fileInfo]
 
     async def delete_snapshot(self, path: str) -> None:
         """Deletes "volume@name". Its space comes back in the background."""
-        await self.call(ns.DeleteSnapShotRequest(fileName=path))
+        request = ns.DeleteSnapShotRequest(fileName=path)
+        if not await self._supports(Capability.SNAPSHOTS):
+            request.fileName, _, number = path.rpartition("@")
+            if not (request.fileName and number.isdecimal() and len(number) < 20):
+                raise InvalidArgumentError(f"a CurveBS snapshot is VOLUME@NUMBER, not {path}")
+            request.seq = int(number)
+        await self.call(request)
 
     async def schedule_snapshots(self, path: str, schedule: ns.SnapshotSchedule | None) -> None:
         """Has the server take snapshots of a volume by itself, or none any more."""
@@ -452,12 +482,7 @@ class MdsClient:
 
     async def former_export(self, path: str) -> iscsi_pb2.ExportRecord | None:
         """The settings for a new export of a volume, see GetExportRequest.former_of."""
-        request = ex.GetExportRequest(iqn="", former_of=_absolute(path))
-        try:
-            response = await self.call(request)
-        except NotFoundError:  # also from a server of an earlier release
-            return None
-        return response.export.record if response.HasField("export") else None
+        return await _requests.get_former_export(self, _absolute(path))
 
     async def put_export(self, record: iscsi_pb2.ExportRecord, expected_revision: int) -> int:
         """Makes (``expected_revision`` 0) or replaces an export; returns its new revision.
@@ -590,8 +615,12 @@ class MdsClient:
     ) -> int:
         """Begins to empty a chunkserver, or ends that, or forgets one that is gone; returns how
         many copysets have to go."""
+        # The audit log shows every field that is set.
         request = cl.RetireChunkserverRequest(
-            chunkserver_id=chunkserver_id, target=target, cancel=cancel, forget=forget
+            chunkserver_id=chunkserver_id,
+            target=target,
+            cancel=cancel or None,
+            forget=forget or None,
         )
         response = await self.call(request)
         return response.moving
@@ -669,6 +698,8 @@ class MdsClient:
 
     async def _call(self, request: Any, *, method: str = "", wait_s: float = 0) -> Any:
         described = method_of(request, method)
+        if self._check is not None:
+            self._check(request, described.name)
         name = f"/{described.containing_service.full_name}/{described.name}"
         kind = GetMessageClass(described.output_type)
         if "statusCode" not in described.output_type.fields_by_name:

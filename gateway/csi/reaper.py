@@ -8,10 +8,10 @@ import logging
 import threading
 import time
 
+from gateway.client._requests import delete_request, purge_request
 from gateway.csi.catalog import FORMATTING, GARBAGE, Catalog, hold_key
 from gateway.daemon.backoff import Backoff
 from gateway.errors import BusyError, CopygateError, NotFoundError
-from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto.csi_records_pb2 import GarbageRecord
 from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.volumes import namespace
@@ -85,14 +85,14 @@ class Reaper:
         found = namespace.find(session, path)
         if found is not None and mark.uuid in (b"", found.uuid):
             with contextlib.suppress(NotFoundError):
-                session.call(ns.DeleteFileRequest(fileName=volume_path(path), fileId=found.id))
+                session.call(delete_request(path, if_id=found.id))
         if self._recycle and not mark.scratch:
             return
         for name, item in namespace.walk(session, f"/{RECYCLE_BIN}"):
             is_ours = item.original_path == volume_path(path) and mark.uuid in (b"", item.uuid)
             # With snapshots, an administrator has put it there and may want to recover it.
             if is_ours and not item.is_being_purged and not self._has_snapshots(name):
-                session.call(ns.DeleteFileRequest(fileName=name, forceDelete=True))
+                session.call(purge_request(name))
 
     def _has_snapshots(self, path: str) -> bool:
         return any(not one.deleting for one in self._catalog.snapshots.list(path))

@@ -17,7 +17,6 @@ from gateway.csi.snapshots import Snapshots, take
 from gateway.csi.status import AbortedError, PreconditionError, RangeError, is_final
 from gateway.errors import CopygateError, ExistsError, InvalidArgumentError, NotFoundError
 from gateway.proto import csi_pb2 as csi
-from gateway.proto import limits_pb2
 from gateway.proto.csi_records_pb2 import GarbageRecord, PublicationRecord, VolumeRecord
 from gateway.units import format_size
 from gateway.volumes import namespace, space
@@ -143,7 +142,7 @@ class Volumes:
             raise
         limits = arguments.limits(record.parameters)
         if limits.put or has_source:  # a clone has inherited the limits of another StorageClass
-            session.call(limits_pb2.SetVolumeLimitsRequest(fileName=record.id, change=limits))
+            session.run(lambda mds: mds.set_limits(record.id, limits))
 
     def _clone(self, record: VolumeRecord, wanted: csi.CapacityRange, pool: str | None) -> None:
         session, temporary = self._catalog.session, _temporary_snapshot(record)

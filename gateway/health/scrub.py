@@ -109,7 +109,7 @@ def start(session: Session, chunkservers: Sequence[int] | None = None) -> ScrubR
     """Requests a pass from the chunkservers with these IDs, by default from all that are online."""
     if chunkservers is not None and not (chunkservers := tuple(chunkservers)):
         return ScrubRequest(0, ())
-    reply = session.call(cl.StartScrubRequest(chunkserver_ids=chunkservers or ()))
+    reply = session.run(lambda mds: mds.start_scrub(chunkservers or ()))
     return ScrubRequest(reply.request, tuple(reply.chunkserver_ids))
 
 

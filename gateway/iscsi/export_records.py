@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from gateway.base.session import Session
+from gateway.client._requests import get_former_export
 from gateway.errors import BusyError, ExistsError, NotFoundError
 from gateway.iscsi import records
 from gateway.iscsi.records import Change
@@ -36,11 +37,21 @@ def list_exports(session: Session) -> tuple[int, Sequence[ex.ExportEntry]]:
 
 def former_export(session: Session, path: str, *, as_before: bool) -> ExportRecord | None:
     """The settings that a new export of the volume would take from its last one."""
-    try:
-        reply = session.call(ex.GetExportRequest(iqn="", former_of=path, as_before=as_before))
-    except NotFoundError:  # also from a server of an earlier release
-        return None
-    return reply.export.record if reply.HasField("export") else None
+    return session.run(lambda mds: get_former_export(mds, path, as_before=as_before))
+
+
+def _get(session: Session, iqn: str) -> ex.ExportEntry:
+    return session.run(lambda mds: mds.get_export(iqn))
+
+
+def _put(
+    session: Session, record: ExportRecord, revision: int, choose_lun_of: str | None = None
+) -> ex.PutExportResponse:
+    return session.run(lambda mds: mds.change_export(record, revision, choose_lun_of))
+
+
+def _delete(session: Session, iqn: str, revision: int) -> None:
+    session.run(lambda mds: mds.delete_export(iqn, revision))
 
 
 def put_change(
@@ -64,7 +75,7 @@ def put_change(
                 f"the target {chosen.iqn} already exports {volumes}",
                 hint="choose another target name" if is_new else "",
             )
-        full = session.call(ex.GetExportRequest(iqn=chosen.iqn)).export if known else None
+        full = _get(session, chosen.iqn) if known else None
         record = full.record if full is not None else chosen
         if full is None and former is not None and former.iqn == record.iqn:
             record = former
@@ -76,12 +87,8 @@ def put_change(
             return Recorded(record.iqn, revision, changed=False, lun=number)
         automatic = change.lun is None and records.find([record], change.volume) is None
         try:
-            request = ex.PutExportRequest(
-                record=new,
-                expected_revision=full.revision if full else 0,
-                choose_lun_of=change.volume if automatic else None,
-            )
-            done = session.call(request)
+            expected = full.revision if full else 0
+            done = _put(session, new, expected, change.volume if automatic else None)
             number = done.chosen_lun if done.HasField("chosen_lun") else number
             reused = number in done.reused_luns
             return Recorded(record.iqn, done.revision, changed=True, lun=number, lun_reused=reused)
@@ -99,15 +106,15 @@ def remove_export(session: Session, path: str, gateway: str | None) -> tuple[str
         if known is None:
             for entry in entries:
                 if entry.damaged:  # it may have the volume: says how to mend it
-                    session.call(ex.GetExportRequest(iqn=entry.record.iqn))
+                    _get(session, entry.record.iqn)
             return None, revision
         try:
-            full = session.call(ex.GetExportRequest(iqn=known.iqn)).export
+            full = _get(session, known.iqn)
             left = records.without(full.record, path, gateway)
             if left is None:
-                session.call(ex.DeleteExportRequest(iqn=known.iqn, expected_revision=full.revision))
+                _delete(session, known.iqn, full.revision)
             else:
-                session.call(ex.PutExportRequest(record=left, expected_revision=full.revision))
+                _put(session, left, full.revision)
             return known.iqn, list_exports(session)[0]
         except BusyError:
             if attempt + 1 == CHANGE_TRIES:

@@ -11,8 +11,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from gateway.base.capabilities import Capability, learn
 from gateway.base.session import Session
+from gateway.client._capabilities import Capability, learn
 from gateway.errors import ConfigError, CopygateError, InvalidArgumentError
 from gateway.security.identity import find
 from gateway.textfile import PASSWORD_VARIABLE

@@ -26,7 +26,6 @@ from gateway.errors import (
     UnavailableError,
 )
 from gateway.proto import moves_pb2 as mv
-from gateway.proto import nameserver2_pb2 as ns
 from gateway.transfer import move_copy
 from gateway.transfer.move_copy import Pass
 from gateway.transfer.move_result import MoveResult
@@ -112,8 +111,9 @@ class Move:
         )
 
     def _call(self, method: str, **fields: Any) -> None:
-        request = mv.MoveRequest(fileName=self._path, copy_id=self._copy_id, **fields)
-        self._state = self._session.call(request, method=method)
+        self._state = self._session.run(
+            lambda mds: mds.move_step(method, self._path, copy_id=self._copy_id, **fields)
+        )
 
     def _explain(self, error: BaseException, pool: str) -> None:
         """Says how to go on. IO errors do not tell that the move was cancelled; the MDS does."""
@@ -268,7 +268,7 @@ class Move:
         # Only the newest snapshot is needed as a base.
         for path in _own_snapshots(self._path, self._state, self._state.snapshots[:-1]):
             with contextlib.suppress(BusyError, NotFoundError):
-                self._session.call(ns.DeleteSnapShotRequest(fileName=path))
+                snapshots.delete(self._session, path)
 
     def _await_copy(self) -> None:
         """Gets the current state, as soon as no other process has the copy open."""
@@ -396,14 +396,14 @@ class Move:
 
 def cancel(session: Session, path: str) -> None:
     """Destroys the copy and deletes the move's snapshots."""
-    state = session.call(mv.MoveRequest(fileName=path), method="CancelMove")
+    state = session.run(lambda mds: mds.move_step("CancelMove", path))
     # A process that is moving the volume, or was killed, may still have one of them open.
     patience = _Patience(state.lease_ms / 1000 + 1)
     for snapshot in _own_snapshots(path, state, state.snapshots):
         while True:
             try:
                 with contextlib.suppress(NotFoundError):
-                    session.call(ns.DeleteSnapShotRequest(fileName=snapshot))
+                    snapshots.delete(session, snapshot)
                 break
             except BusyError:
                 if patience.is_over():

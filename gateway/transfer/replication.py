@@ -31,7 +31,6 @@ from gateway.errors import (
     InvalidArgumentError,
 )
 from gateway.linked import Action
-from gateway.proto import nameserver2_pb2 as ns
 from gateway.unfinished import REPLICATION
 from gateway.volumes import links, namespace, snapshots
 from gateway.volumes.names import MARK, torn_warning
@@ -166,8 +165,7 @@ class Transfer:
             for name in here.keys() - there.keys():  # nothing of them has arrived
                 if not here[name].is_suspect:  # _prepare looks for those
                     with contextlib.suppress(CopygateError):
-                        request = ns.DeleteSnapShotRequest(fileName=here.pop(name).path)
-                        self._source.session.call(request)
+                        snapshots.delete(self._source.session, here.pop(name).path)
             last = f"{self._prefix}{datetime.now(UTC):%Y%m%dT%H%M%SZ}-{secrets.token_hex(3)}"
             last += KEEP if self._keep else LAST
             here[last] = _take(self._source.session, f"{self._path}{MARK}{last}")
@@ -248,10 +246,9 @@ class Transfer:
     def _grow(self, there: Volume, size: int) -> None:
         info, deadline = there.info(), time.monotonic() + PATIENCE_S
         if info.size < size:
-            request = ns.ExtendFileRequest(
-                fileName=self._replica, newSize=size, fileId=info.volume_id
+            self._target.session.run(
+                lambda mds: mds.resize(self._replica, size, own_id=info.volume_id)
             )
-            self._target.session.call(request)
         while there.info().size < size and time.monotonic() < deadline:
             self._sleep(0.1)  # an open volume learns its size with the next lease
 
@@ -318,7 +315,7 @@ class Transfer:
         there.flush()
         made = _take(target, f"{self._replica}{MARK}{name}")
         if namespace.get(target, self._replica).epoch != there.info().epoch:
-            target.call(ns.DeleteSnapShotRequest(fileName=made.path))
+            snapshots.delete(target, made.path)
             raise FencedError(
                 "another client has taken the replica over",
                 context={"replica": self._replica},
@@ -326,7 +323,7 @@ class Transfer:
             )
         for old in states(target, self._replica, self._prefix).values():
             if PART in old.name and old.name != name:
-                target.call(ns.DeleteSnapShotRequest(fileName=old.path))
+                snapshots.delete(target, old.path)
 
     def _clean(self, last: str) -> tuple[str, tuple[str, ...]]:
         """Deletes old states. Returns which one the destination uses, and which it has lost."""
@@ -355,12 +352,12 @@ def obsolete(older: Sequence[str], keep: Sequence[SnapshotSchedule.Keep] | None)
     return list(itertools.takewhile(lambda name: name.endswith(LAST), reversed(older)))[::-1]
 
 
-def _delete(session: Session, snapshots: Iterable[Snapshot]) -> tuple[str, ...]:
+def _delete(session: Session, unwanted: Iterable[Snapshot]) -> tuple[str, ...]:
     """Returns the names of the snapshots that could be deleted."""
     deleted = []
-    for snapshot in snapshots:
+    for snapshot in unwanted:
         with contextlib.suppress(CopygateError):  # protected, open or cloned: next time
-            session.call(ns.DeleteSnapShotRequest(fileName=snapshot.path))
+            snapshots.delete(session, snapshot.path)
             deleted.append(snapshot.name)
     return tuple(deleted)
 
@@ -368,7 +365,7 @@ def _delete(session: Session, snapshots: Iterable[Snapshot]) -> tuple[str, ...]:
 def _take(session: Session, path: str) -> Snapshot:
     made = snapshots.create(session, path)
     if made.is_pending:
-        session.call(ns.DeleteSnapShotRequest(fileName=path))
+        snapshots.delete(session, path)
         raise BusyError(
             "cannot finalize the snapshot: the volume's writer does not respond",
             context={"snapshot": path},

@@ -40,14 +40,11 @@ class Attributes:
     def change(self, changes: Values, *, expect: Values | None = None) -> bool:
         """Makes all changes at once. Returns False, and changes nothing, if a key of `expect` has
         another value."""
-        request = at.SetAttributesRequest(
-            fileName=self._directory, expect=_messages(expect or {}), change=_messages(changes)
-        )
-        return self._session.call(request).applied
+        expected, changed = _messages(expect or {}), _messages(changes)
+        return self._session.run(lambda mds: mds.set_attributes(self._directory, expected, changed))
 
     def _read(self, **selection: Any) -> dict[str, bytes]:
-        reply = self._session.call(at.GetAttributesRequest(fileName=self._directory, **selection))
-        return {attribute.key: attribute.value for attribute in reply.attributes}
+        return self._session.run(lambda mds: mds.attributes(self._directory, **selection))
 
 
 def _messages(values: Values) -> list[at.Attribute]:

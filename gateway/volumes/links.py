@@ -6,6 +6,7 @@ from __future__ import annotations
 import contextlib
 
 from gateway.base.session import Session
+from gateway.client._requests import delete_request
 from gateway.errors import (
     CopygateError,
     InvalidArgumentError,
@@ -54,7 +55,7 @@ def delete(
     Returns False if fencing failed and `force` has overridden that.
     """
     # An older MDS may have recorded snapshots, which have no data.
-    request = ns.DeleteFileRequest(fileName=path, fileId=volume.id, withSnapshots=True)
+    request = delete_request(path, if_id=volume.id, with_snapshots=True)
     is_fenced = True
     try:
         session.call(request)

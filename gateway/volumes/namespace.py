@@ -5,18 +5,13 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from functools import partial
 
-from gateway.base.capabilities import Capability
 from gateway.base.session import Session
-from gateway.errors import (
-    BusyError,
-    ExistsError,
-    InvalidArgumentError,
-    NotFoundError,
-    UnsupportedError,
-)
-from gateway.proto import nameserver2_pb2 as ns
-from gateway.records import PAGE, Volume, check_range, describe_client, mark
+from gateway.client._capabilities import Capability
+from gateway.client._requests import complete_entry, list_request, purge_request
+from gateway.errors import BusyError, InvalidArgumentError, NotFoundError, UnsupportedError
+from gateway.records import Volume
 from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.unfinished import LAZY_RESTORE, explain
 from gateway.volumes.names import volume_path
@@ -27,15 +22,7 @@ DEPTH_MAX = 32
 
 def entry(session: Session, name: str) -> Volume:
     """A volume, snapshot or directory. Raises NotFoundError."""
-    return _record(session, name, session.call(ns.GetFileInfoRequest(fileName=name)).fileInfo)
-
-
-def _record(session: Session, name: str, info: ns.FileInfo) -> Volume:
-    if info.fileType == ns.INODE_PAGEFILE and not info.HasField("allocatedBytes"):  # CurveBS
-        with contextlib.suppress(NotFoundError):  # deleted since it was listed
-            reply = session.call(ns.GetAllocatedSizeRequest(fileName=name))
-            info.allocatedBytes = reply.allocatedSize
-    return Volume.of(info)
+    return session.run(lambda mds: mds.info(name))
 
 
 def get(session: Session, name: str) -> Volume:
@@ -71,12 +58,14 @@ def walk(
     it."""
     more = True
     while more:
-        page = session.call(ns.ListDirRequest(fileName=folder, after=after, limit=PAGE))
+        page = session.call(list_request(folder, after))
         more = bool(after := page.next)
         for info in page.fileInfo:
             path = f"{folder.rstrip('/')}/{info.fileName}"
-            is_complete = Capability.SERVICES in session.capabilities
-            item = Volume.of(info) if is_complete else _record(session, path, info)
+            if Capability.SERVICES in session.capabilities:
+                item = Volume.of(info)
+            else:
+                item = session.run(partial(complete_entry, path=path, info=info))
             yield path, item
             if recursive and item.is_folder and depth < DEPTH_MAX:
                 with contextlib.suppress(NotFoundError):  # deleted since it was listed
@@ -85,8 +74,7 @@ def walk(
 
 def clients(session: Session, name: str, *, writers: bool = False) -> list[str]:
     """Who has a volume open. `writers` omits readers, except on CurveBS and an older MDS."""
-    reply = session.call(ns.FindFileMountPointRequest(fileName=name, writers=writers or None))
-    return [describe_client(client) for client in reply.clientInfo]
+    return list(session.run(lambda mds: mds.clients(name, writers=writers)))
 
 
 def create(
@@ -99,33 +87,23 @@ def create(
     unfinished: str = "",
 ) -> Volume:
     """Creates a volume. `stripe` is the unit and count; `unfinished` names an operation."""
-    check_range("size", size)
-    request = ns.CreateFileRequest(
-        fileName=name,
-        fileType=ns.INODE_PAGEFILE,
-        fileLength=size,
-        poolset=pool,
-        unfinished=mark(unfinished),
+    unit, count = stripe
+    return session.run(
+        lambda mds: mds.create_volume(
+            name, size, stripe_unit=unit, stripe_count=count, pool=pool, unfinished=unfinished
+        )
     )
-    request.stripeUnit, request.stripeCount = stripe
-    return _created(session, request)
 
 
 def create_directory(session: Session, name: str) -> Volume:
     """Creates a directory in an existing one."""
-    return _created(session, ns.CreateFileRequest(fileName=name, fileType=ns.INODE_DIRECTORY))
-
-
-def _created(session: Session, request: ns.CreateFileRequest) -> Volume:
-    if (reply := session.call(request)).HasField("fileInfo"):
-        return Volume.of(reply.fileInfo)
-    return entry(session, request.fileName)  # CurveBS
+    return session.run(lambda mds: mds.create_folder(name))
 
 
 def clone(session: Session, snapshot: str, name: str, *, pool: str | None = None) -> Volume:
     """Creates a volume with the content of a snapshot, by default in the same pool."""
-    reply = session.call(ns.CloneFileRequest(fileName=snapshot, newFileName=name, poolset=pool))
-    return in_pool(session, Volume.of(reply.fileInfo), name, pool)
+    made = session.run(lambda mds: mds.clone(snapshot, name, pool=pool))
+    return in_pool(session, made, name, pool)
 
 
 def in_pool(session: Session, made: Volume, name: str, pool: str | None) -> Volume:
@@ -141,15 +119,7 @@ def in_pool(session: Session, made: Volume, name: str, pool: str | None) -> Volu
 
 def rename(session: Session, old: str, new: str, *, own_id: int | None = None) -> None:
     """Gives a volume a free name. An unfinished volume requires its ID, and loses its mark."""
-    request = ns.RenameFileRequest(oldFileName=old, newFileName=new, oldFileID=own_id)
-    if Capability.SAFE_RENAME not in session.capabilities:
-        request.newFileID = 2**64 - 1  # only a destination with this ID would be replaced
-    try:
-        session.call(request)
-    except NotFoundError as error:
-        if error.context.get("code") == "kFileIdNotMatch" and request.newFileID:
-            raise ExistsError(f"{volume_path(new)} already exists") from None
-        raise
+    session.run(lambda mds: mds.rename(old, new, own_id=own_id))
 
 
 def destroy(session: Session, name: str, *, with_snapshots: bool = False) -> None:
@@ -158,7 +128,7 @@ def destroy(session: Session, name: str, *, with_snapshots: bool = False) -> Non
     if not found.is_folder:
         hint = "omit --permanent, or use --owner root"
         session.capabilities.require(Capability.SYSTEM_DIRECTORIES, "delete permanently", hint)
-    session.call(ns.DeleteFileRequest(fileName=name, withSnapshots=with_snapshots))
+    session.run(lambda mds: mds.delete(name, with_snapshots=with_snapshots))
     if not found.is_folder:
         purge(session, volume_path(name), found.id)
 
@@ -167,7 +137,7 @@ def purge(session: Session, path: str, volume_id: int) -> None:
     """Removes a volume that was deleted at `path` from the recycle bin."""
     for name, item in walk(session, f"/{RECYCLE_BIN}"):
         if (item.original_path, item.id) == (path, volume_id):
-            session.call(ns.DeleteFileRequest(fileName=name, forceDelete=True))
+            session.call(purge_request(name))
             return
     raise NotFoundError(
         f"no volume with ID {volume_id} was deleted at {path}",

@@ -3,47 +3,34 @@
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Sequence
 
-from gateway.base.capabilities import Capability
 from gateway.base.session import Session
+from gateway.client._capabilities import Capability
 from gateway.errors import InvalidArgumentError, NotFoundError
-from gateway.proto import nameserver2_pb2 as ns
 from gateway.records import Snapshot
 from gateway.volumes import namespace
 from gateway.volumes.names import MARK, volume_path
 
-CONFIRM_S = 10
-"""A snapshot stays pending if the volume's writer has not confirmed it in this time."""
-
 
 def create(session: Session, name: str) -> Snapshot:
     """Creates "volume@name". Without a name, the snapshot's number becomes its name."""
-    return create_group(session, [name])[0]
+    return session.run(lambda mds: mds.create_snapshot(name))
 
 
 def create_group(session: Session, names: Sequence[str]) -> list[Snapshot]:
     """Creates snapshots at one point in time, or none. Of several, none is pending."""
-    paths = [volume_path(name) for name in names]
-    request = ns.CreateSnapShotRequest(
-        fileName=paths[0], others=paths[1:], token=1 + secrets.randbits(63), waitMs=1000 * CONFIRM_S
-    )
-    reply = session.call(request, wait_s=CONFIRM_S)
-    return [
-        Snapshot.of(info, f"{path.rpartition('/')[0]}/{info.fileName.rpartition(MARK)[0]}")
-        for path, info in zip(paths, [reply.snapShotFileInfo, *reply.others], strict=True)
-    ]
+    return list(session.run(lambda mds: mds.create_snapshots(names)))
 
 
 def of_volume(session: Session, name: str) -> list[Snapshot]:
     """A volume's snapshots, oldest first, including those that are being deleted."""
-    request = ns.ListSnapShotFileInfoRequest(fileName=name)
-    if Capability.SNAPSHOTS not in session.capabilities:
-        # CurveBS lists only the given numbers. A volume has at most one snapshot, its latest.
-        request.seq.append(session.call(ns.GetFileInfoRequest(fileName=name)).fileInfo.seqNum - 1)
-    reply = session.call(request)
-    return [Snapshot.of(info, volume_path(name)) for info in reply.fileInfo]
+    return list(session.run(lambda mds: mds.list_snapshots(name)))
+
+
+def delete(session: Session, name: str) -> None:
+    """Deletes "volume@name"."""
+    session.run(lambda mds: mds.delete_snapshot(name))
 
 
 def find(session: Session, name: str) -> Snapshot:

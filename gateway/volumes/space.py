@@ -7,7 +7,6 @@ import contextlib
 
 from gateway.base.session import Session
 from gateway.errors import UnsupportedError
-from gateway.proto import cluster_pb2 as cl
 
 DEFAULT_POOL = "default"
 
@@ -15,10 +14,7 @@ DEFAULT_POOL = "default"
 def pool_replicas(session: Session) -> dict[str, int]:
     """The number of replicas of each pool. Empty for CurveBS, which does not tell."""
     with contextlib.suppress(UnsupportedError):
-        return {
-            pool.name: pool.replicas
-            for pool in session.call(cl.GetTopologyRequest()).topology.pools
-        }
+        return {pool.name: pool.replicas for pool in session.run(lambda mds: mds.topology()).pools}
     return {}
 
 

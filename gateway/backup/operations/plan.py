@@ -14,7 +14,6 @@ from gateway.backup.history import position
 from gateway.backup.layout import Range, union
 from gateway.backup.repository import Plan, Repository, new_id
 from gateway.errors import BusyError, CopygateError, NotFoundError, StorageError
-from gateway.proto import nameserver2_pb2 as ns
 from gateway.volumes import namespace, snapshots
 from gateway.volumes.names import MARK
 from gateway.volumes.snapshots import find
@@ -72,7 +71,7 @@ def new_snapshots(
     finally:
         for name in names if waiting is None else [plan.snapshot for plan in waiting]:
             with contextlib.suppress(CopygateError):
-                session.call(ns.DeleteSnapShotRequest(fileName=name))
+                snapshots.delete(session, name)
 
 
 def _plan(session: Session, snapshot: Snapshot, backup: str, *, taken: bool) -> Plan:
@@ -148,7 +147,7 @@ def delete_older(session: Session, repository: Repository, plan: Plan) -> None:
         ours = found.name.startswith(_own(repository)) and found.number < plan.snapshot_number
         if ours and not found.is_being_deleted:
             with contextlib.suppress(CopygateError):  # protected or read by somebody: next time
-                session.call(ns.DeleteSnapShotRequest(fileName=found.path))
+                snapshots.delete(session, found.path)
 
 
 def _own(repository: Repository) -> str:

@@ -24,10 +24,8 @@ from gateway.errors import (
     StorageError,
     UnsupportedError,
 )
-from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto.security_pb2 import GetSecurityRequest, SecurityState, UserRecord
 from gateway.records import Volume as VolumeRecord
-from gateway.records import mark
 from gateway.rpc.endpoint import UNIX_PORT, Endpoint, parse_endpoint
 from gateway.rpc.resolve import published
 from gateway.security.identity import ANY, Identity, find
@@ -101,16 +99,12 @@ def copy_missing(
         Server(content, path, lambda: _SharedMds(session), guard).serving(endpoint) as bound,
     ):
         port = UNIX_PORT if bound.is_unix else bound.port
-        request = ns.RestoreFileRequest(
-            fileName=path,
-            fileLength=backup.size,
-            source=SOURCE + backup.id,
-            ip=bound.ip,
-            port=port,
-            poolset=pool,
-            unfinished=mark("" if final == path else RESTORE),
+        parent, operation = SOURCE + backup.id, "" if final == path else RESTORE
+        made = session.run(
+            lambda mds: mds.restore_volume(
+                path, backup.size, parent, bound.ip, port, pool=pool, unfinished=operation
+            )
         )
-        made = VolumeRecord.of(session.call(request).fileInfo)
         volume = namespace.in_pool(session, made, path, pool)
         with (
             session.core() as core,
@@ -122,7 +116,7 @@ def copy_missing(
         # Renamed first, because a detached volume no longer records its backup.
         if final != path:
             namespace.rename(session, path, final, own_id=volume.id)
-        session.call(ns.DetachCloneRequest(fileName=final, fileId=volume.id))
+        session.run(lambda mds: mds.detach_clone(final, volume.id))
         # Clients that have it open may still read from here.
         while namespace.get(session, final).is_clone:
             monitor.sleep(POLL_S)

@@ -1,0 +1,56 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Requests of which the library needs more than the released methods of MdsClient offer."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING
+
+from gateway.errors import NotFoundError
+from gateway.proto import nameserver2_pb2 as ns
+from gateway.records import PAGE, Volume
+
+if TYPE_CHECKING:
+    from gateway.client.mds import MdsClient
+    from gateway.proto.iscsi_pb2 import ExportRecord
+
+
+def list_request(
+    path: str, after: str, limit: int = PAGE, *, with_snapshots: bool | None = None
+) -> ns.ListDirRequest:
+    """Lists the page of a directory that follows the name `after`."""
+    return ns.ListDirRequest(fileName=path, after=after, limit=limit, withSnapshots=with_snapshots)
+
+
+def delete_request(
+    path: str, *, if_id: int | None = None, with_snapshots: bool | None = None
+) -> ns.DeleteFileRequest:
+    """Moves a volume to the recycle bin, or removes an empty directory."""
+    return ns.DeleteFileRequest(fileName=path, fileId=if_id, withSnapshots=with_snapshots)
+
+
+def purge_request(path: str, *, if_id: int | None = None) -> ns.DeleteFileRequest:
+    """Permanently deletes the volume at a path in the recycle bin."""
+    return ns.DeleteFileRequest(fileName=path, fileId=if_id, forceDelete=True)
+
+
+async def complete_entry(mds: MdsClient, path: str, info: ns.FileInfo) -> Volume:
+    """Converts a directory entry. CurveBS reports the allocated size in a separate call."""
+    if info.fileType == ns.INODE_PAGEFILE and not info.HasField("allocatedBytes"):
+        with contextlib.suppress(NotFoundError):  # deleted since it was listed
+            reply = await mds.call(ns.GetAllocatedSizeRequest(fileName=path))
+            info.allocatedBytes = reply.allocatedSize
+    return Volume.of(info)
+
+
+async def get_former_export(
+    mds: MdsClient, path: str, *, as_before: bool = False
+) -> ExportRecord | None:
+    """The settings for a new export of a volume; see GetExportRequest.former_of."""
+    from gateway.proto.export_pb2 import GetExportRequest  # noqa: PLC0415 - slow import
+
+    try:
+        reply = await mds.call(GetExportRequest(iqn="", former_of=path, as_before=as_before))
+    except NotFoundError:  # also from a server of an earlier release
+        return None
+    return reply.export.record if reply.HasField("export") else None
