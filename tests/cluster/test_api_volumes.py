@@ -347,7 +347,7 @@ def test_all_snapshots_are_listed_without_a_call_per_volume(volumes, snapshots, 
     for name in ("listed/a", "listed/b", "listed/c"):
         volumes.create(name, MIB)
     made = [snapshots.create(name) for name in ("listed/a@y", "listed/a@x", "listed/c@x")]
-    monkeypatch.setattr("gateway.api.snapshots.PAGE", 2)
+    monkeypatch.setattr("gateway.client.mds.PAGE", 2)
     with monkeypatch.context() as patch:
         patch.delattr("gateway.volumes.snapshots.of_volume")
         found = snapshots.list()

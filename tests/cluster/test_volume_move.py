@@ -17,6 +17,7 @@ from support.tools import COPYGATE
 from support.waiting import LIMIT_S, wait_until
 
 from gateway.base.session import Session
+from gateway.client.mds import MdsClient
 from gateway.iscsi.export_records import list_exports
 from gateway.proto import export_pb2 as ex
 from gateway.transfer import move
@@ -474,18 +475,18 @@ def test_new_export_keeps_the_block_size_and_after_a_move_all_settings(site, cg)
 
 @pytest.mark.parametrize("lost", ["CopySnapshot", "FinishMove"])
 def test_move_resumes_when_an_answer_is_lost(cg, monkeypatch, lost):
-    name, step, losses = f"lost-{lost}", Session._call, [lost]
+    name, step, losses = f"lost-{lost}", MdsClient._call, [lost]
     cg.volumes.create(name, MIB)
     _write(cg, name, 0, MIB)
 
-    def lose_answer(session, request, **options):
-        state = step(session, request, **options)
+    async def lose_answer(client, request, **options):
+        state = await step(client, request, **options)
         if options.get("method") in losses:
             losses.clear()
             raise copygate.UnavailableError("the answer was lost")
         return state
 
-    monkeypatch.setattr(Session, "_call", lose_answer)
+    monkeypatch.setattr(MdsClient, "_call", lose_answer)
     assert cg.volumes.move(name, "safe", wait=True).snapshots == 0
     assert (losses, cg.volumes.get(name).pool) == ([], "safe")
     assert _read(cg, name) == random.Random(1).randbytes(MIB)

@@ -21,7 +21,7 @@ def cluster_with(*states):
     ]
     return SimpleNamespace(
         status=lambda: SimpleNamespace(replicas=3),
-        call=lambda _: SimpleNamespace(copysets=copysets),
+        run=lambda _: copysets,
     )
 
 
