@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from compat.releases import RELEASES
 from support import cbinding
 from support.stack import Stack, temporary_stack
 from support.tools import run
@@ -46,8 +47,9 @@ def test_binary_of_ae6f73d_runs_with_its_two_last_fields_untouched(
     assert found == {**COMMON, "suspect": 0, **untouched}
 
 
-def test_binary_of_f637c743_gets_every_field(store: Stack, tmp_path: Path) -> None:
-    found = output_of(build(tmp_path, source="ae6f73d", header="f637c743"), store)
+@pytest.mark.parametrize("header", RELEASES[2:])
+def test_binary_of_later_release_gets_every_field(store, tmp_path, header):
+    found = output_of(build(tmp_path, source="ae6f73d", header=header), store)
     assert 0 < found.pop("served_requests") < UNINITIALISED
     assert found == {**COMMON, "snapshot": 1, "suspect": 0}
 
