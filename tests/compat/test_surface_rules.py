@@ -4,7 +4,7 @@
 from pathlib import Path
 
 import pytest
-from compat.surface import listing
+from compat.surface import http_api, listing
 
 
 @pytest.mark.parametrize(
@@ -49,6 +49,48 @@ def test_unlisted_fact_is_addition_unless_it_depends_on_state(fact: str, is_addi
         "json x: $.warnings : array",
     }
     assert listing.unlisted(listed, {fact}) == ([fact] if is_addition else [])
+
+
+def api_facts(part, fields):
+    """`fields` is like "a:string b:integer?", where b is optional."""
+    types = dict(field.split(":") for field in fields.split())
+    required = [name for name, kind in types.items() if not kind.endswith("?")]
+    properties = {
+        name: {"anyOf": [{"type": one} for one in kind.rstrip("?").split("|")]}
+        for name, kind in types.items()
+    }
+    content = {"content": {"application/json": {"schema": {"$ref": "#/components/schemas/S"}}}}
+    parts = {
+        "requestBody": content,
+        "responses": {"200": content},
+        "parameters": [
+            {"in": "query", "name": name, "required": name in required, "schema": schema}
+            for name, schema in properties.items()
+        ],
+    }
+    paths = {"/x": {"post": {"operationId": "x", "responses": {}, part: parts[part]}}}
+    schemas = {"S": {"type": "object", "properties": properties, "required": required}}
+    return set(http_api.facts({"paths": paths, "components": {"schemas": schemas}}))
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "breaks_request", "breaks_response"),
+    [
+        ("a:string", "a:string b:string?", False, False),
+        ("a:string", "a:string b:string", True, False),
+        ("a:string b:string?", "a:string", True, True),
+        ("a:string?", "a:string", True, False),
+        ("a:string", "a:string?", False, True),
+        ("a:string", "a:string|null", False, True),
+        ("a:string", "a:integer", True, True),
+    ],
+)
+def test_changed_api_field_holds_only_if_compatible(before, after, breaks_request, breaks_response):
+    def breaks(part):
+        return bool(listing.broken(api_facts(part, before), api_facts(part, after)))
+
+    assert breaks("parameters") == breaks("requestBody") == breaks_request
+    assert breaks("responses") == breaks_response
 
 
 def test_update_keeps_facts_that_disappeared(tmp_path: Path) -> None:

@@ -17,7 +17,7 @@ from typing import Any
 import click
 from compat.embedded import FREE_PORTS, Embedded
 from compat.releases import CURRENT
-from compat.surface import scenario
+from compat.surface import http_api, scenario
 from support import libnbd
 from support.process import free_port
 from support.waiting import LIMIT_S, wait_until
@@ -52,8 +52,13 @@ def facts() -> Iterator[str]:
         options += ["--iscsi", f"127.0.0.1:{free_port()}", "--run-dir", str(values["run"])]
         if _command_name(["up", "--metrics"]):
             options += ["--metrics", f"127.0.0.1:{free_port()}"]
+        web = f"127.0.0.1:{free_port()}" if _command_name(["up", "--web"]) else None
+        if web:
+            options += ["--web", web]
         with Embedded(CURRENT, directory, *options) as cluster:
             yield from _keys("json up:", "$", cluster.ready)
+            if web:
+                yield from _api(cluster, web)
             client = libnbd.connect(cluster.ready["volumes"]["disk"])
             client.pwrite(b"\x01" * 4096, 0)
             for line in (*scenario.COMMANDS, *scenario.FAILURES):
@@ -135,10 +140,20 @@ def _keys(subject: str, path: str, value: object) -> Iterator[str]:
             yield from _keys(subject, f"{path}[]", item)
 
 
-def _get(address: str, route: str) -> str | None:
+def _api(cluster: Embedded, address: str) -> Iterator[str]:
+    _, token, errors = _run([*cluster.client_options, "web", "token", "create", "surface"])
+    assert token, errors
+    description = _get(address, "/api/v1/openapi.json", token.strip())
+    assert description, "the web server has no OpenAPI description"
+    yield from http_api.facts(json.loads(description))
+
+
+def _get(address: str, route: str, token: str = "") -> str | None:
     """The body, or None if there is no such route."""
     host = address.removeprefix("http://").partition("/")[0]
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    if token:
+        opener.addheaders = [("Authorization", f"Bearer {token}")]
     try:
         with opener.open(f"http://{host}{route}", timeout=LIMIT_S) as response:
             return str(response.read().decode())
