@@ -1,12 +1,18 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""A secured cluster that f637c743 wrote opens whole: identities, CSI records and file systems.
+"""The current build opens everything in a secured cluster that a release wrote.
 
-To write tests/golden/cluster-f637c743.tar.xz again, copy this file and file_tree.py into a built
-checkout of that commit, and run as root:
+Each tests/golden/cluster-COMMIT.tar.xz has identities, CSI records and a file system. From 40912317
+on, it also has shadow files, iSCSI exports, a Ceph link and web tokens.
 
-    PYTHONPATH=tests .venv/bin/python -P -m compat.test_stored_cluster ARCHIVE
+To write an archive, copy tests/compat into a built checkout of the release, and run as root:
 
-The keys in the archive protect nothing else. Its certificates expire in December 2036.
+    PYTHONPATH=tests unshare --uts sh -c \\
+        'hostname stored && .venv/bin/python -P -m compat.test_stored_cluster ARCHIVE'
+
+To write an existing archive again, take tests/compat from the commit that added the archive.
+
+The keys in the archives protect nothing else. Their trash expires in July 2036, and their
+certificates and tokens in December 2036.
 """
 
 import json
@@ -15,14 +21,16 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from compat import file_tree
+from compat import exports, file_tree, shadows
 from gateway.proto.csi_records_pb2 import StagedRecord
 from support.csi import MIB, block, controller, mount, status
 from support.fs import Shares, needs_fuse
 from support.secured import SecuredStack, unix_socket
 from support.tools import ROOT, run
+from support.web import Http, Web
 
 from gateway.api import join
+from gateway.api.logins import Logins
 from gateway.base.session import Session
 from gateway.csi.catalog import Catalog
 from gateway.csi.publications import Publications
@@ -31,7 +39,8 @@ from gateway.errors import AccessError
 from gateway.library.connection import Connection
 from gateway.security.identity import VARIABLE, Identity
 
-ARCHIVE = ROOT / "tests/golden/cluster-f637c743.tar.xz"
+# Newest first: pytest groups the tests of a cluster by the index of its parameter.
+ARCHIVES = ("40912317", "f637c743")
 STORED = ("mds", "chunkserver", "fs-0", "identities", "staged", "backups", "key", "answers.json")
 SMALL_LOG = ("--wal-size", "64M")
 TEN_YEARS_S = 10 * 365 * 86400
@@ -122,6 +131,14 @@ def store_file_system(shares):
     return shares.fs("info", "shared")
 
 
+def store_web_tokens(stack):
+    with Web(stack).session(stack.identities / "alice") as session:
+        logins = Logins(session)
+        tokens = {name: logins.create("token", TEN_YEARS_S, name) for name in ("valid", "revoked")}
+        logins.revoke(tokens["revoked"].id)
+    return {name: token.secret for name, token in tokens.items()}
+
+
 def make(archive):
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
@@ -131,17 +148,26 @@ def make(archive):
         with stack, Shares(stack) as shares:
             answers = {"users": store_users(stack), "csi": store_csi_records(stack)}
             answers["fs"] = store_file_system(shares)
+            answers["tokens"] = store_web_tokens(stack)
+            answers["exports"] = exports.write(stack)
+            shadows.write(stack)
         (folder / "answers.json").write_text(json.dumps(answers, indent=1))
-        run("tar", "--sparse", "-C", folder, "-cJf", archive, *STORED)
+        run("tar", "--sparse", "-C", folder, "-cJf", archive, *STORED, exports.POOL_FILE)
 
 
 # ---- What the current build finds
 
 
-@pytest.fixture(scope="module")
-def stack(tmp_path_factory):
+since_40912317 = pytest.mark.parametrize("stack", ARCHIVES[:-1], indirect=True)
+
+
+@pytest.fixture(scope="module", params=ARCHIVES)
+def stack(request, tmp_path_factory):
+    archive = ROOT / f"tests/golden/cluster-{request.param}.tar.xz"
     folder = tmp_path_factory.mktemp("stored")
-    run("tar", "--no-same-owner", "-C", folder, "-xf", ARCHIVE)
+    run("tar", "--no-same-owner", "-C", folder, "-xf", archive)
+    if request.param != "f637c743":
+        shadows.assert_in_use(folder / "chunkserver")
     with SecuredStack(folder, chunkserver_options=SMALL_LOG) as started:
         yield started
 
@@ -233,6 +259,33 @@ def test_file_system_backup_restores_every_file(stack, shares, answers, kind):
     target = stack.folder / "backups" / kind
     shares.fs("restore", target, "shared", kind, *backup_options(stack, kind))
     check_file_system(shares, kind, answers["fs"])
+
+
+@since_40912317
+def test_exports_and_ceph_link_keep_data_logins_and_reservations(stack, answers):
+    with exports.serving(stack, answers["exports"]) as portals:
+        for volume in exports.BLOCK_SIZES:
+            exports.compare(portals[volume], volume, answers["exports"][volume])
+
+
+@since_40912317
+def test_web_tokens_keep_their_scope_and_revocation(stack, answers):
+    with Web(stack) as web:
+        api = Http(web.url, answers["tokens"]["valid"])
+        assert api("GET /login")["user"] == "alice"
+        api("POST /snapshots", 201, volume="own", name="web")
+        api("POST /snapshots", 403, volume="readable", name="web")
+        Http(web.url, answers["tokens"]["revoked"])("GET /login", 401)
+
+
+@since_40912317
+def test_data_in_shadow_files_is_read_and_written_back(stack):
+    shadows.compare(stack)
+    assert stack.chunkserver.stop() == 0
+    left = list((stack.data / "shadows").iterdir())
+    stack.chunkserver.start()
+    assert not left
+    shadows.compare(stack)
 
 
 if __name__ == "__main__":
