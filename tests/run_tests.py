@@ -19,7 +19,7 @@ from support.waiting import PATIENCE
 # The prefix of a C test's id, and meson's test setup for it (see tests/c/meson.build).
 C_SETUPS = {"c": None, "c-least": "least"}
 # Tests wait more than they compute.
-WORKERS = min(8, 3 * len(os.sched_getaffinity(0)))
+WORKERS = min(8, 2 * len(os.sched_getaffinity(0)) + 1)
 
 
 def c_tests(build):
