@@ -110,13 +110,14 @@ def _create_environment(build: Build) -> None:
 def _install(build: Build) -> None:
     # Optimization changes neither interfaces nor formats, and takes most of the compile time. An
     # old release cannot be corrected for the warnings of a new compiler.
-    options = ("-Doptimization=0", "-Ddebug=false", "-Dwerror=false")
+    # pip before 23.1 passes only the last of several setup-args to meson.
+    flags = f"{os.environ.get('CFLAGS', '')} -O0 -g0"
     run(
         *(build.python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"),
         *("--no-index", "--no-build-isolation", "--no-deps", "--ignore-installed"),
-        *(f"--config-settings=setup-args={option}" for option in options),
+        "--config-settings=setup-args=-Dwerror=false",
         f"--config-settings=compile-args=-j{len(os.sched_getaffinity(0))}",
         build.source,
-        env={"PATH": f"{CURRENT.venv / 'bin'}:{os.environ['PATH']}"},
+        env={"PATH": f"{CURRENT.venv / 'bin'}:{os.environ['PATH']}", "CFLAGS": flags},
         timeout=BUILD_TIMEOUT_S,
     )
