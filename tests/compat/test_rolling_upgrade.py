@@ -13,6 +13,10 @@ from support.stack import Stack
 from support.waiting import wait_until
 from support.writer import Writer
 
+from gateway.api.copysets import Copysets
+from gateway.api.snapshots import Snapshots
+from gateway.base.session import Session
+
 pytestmark = pytest.mark.timeout(BUILD_TIMEOUT_S)
 
 LOG = 64 * MIB
@@ -43,15 +47,14 @@ class Overwriter(Writer):
         self._wait(lambda: self.large_bytes >= enough, "large writes")
 
 
-def wait_until_healthy(stack, writer):
+def wait_until_healthy(session, writer):
     def healthy():
-        [copyset] = stack.copysets()
-        members = copyset["members"]
-        caught_up = all(m["role"] == "leader" or m["behind"] == 0 for m in members)
-        return copyset["state"] == "healthy" and caught_up
+        [copyset] = Copysets(session).list()
+        caught_up = all(m.role == "leader" or m.behind == 0 for m in copyset.members)
+        return copyset.state == "healthy" and caught_up
 
     writer.pause()
-    wait_until(healthy, "all replicas to catch up", interval=0.2)
+    wait_until(healthy, "all replicas to catch up", interval=0.05)
     writer.resume()
 
 
@@ -61,14 +64,14 @@ def upgrade(daemon):
     daemon.start()
 
 
-def take_snapshot(stack, writer, name):
+def take_snapshot(session, writer, name):
     """Returns its expected content."""
     writer.pause()
     writer.verify()
     handle = libnbd.connect(writer.uri)
     model = Model(SIZE, {i: bytes(handle.pread(MIB, i * MIB)) for i in range(SIZE // MIB)})
     libnbd.close(handle)
-    stack.copygate("snapshot", "create", name)
+    Snapshots(session).create(name)
     writer.resume()
     return model
 
@@ -95,22 +98,29 @@ def test_rolling_upgrade_keeps_every_byte_under_large_overwrites(release, kind, 
     for daemon in (stack.mds, *stack.chunkservers, gateway.daemon):
         daemon.argv[0] = str(release.copygate)
     writer = Overwriter(gateway.uri, Layout(BLOCK, [Region(0, SIZE // BLOCK)]), seed=1, depth=8)
+    session = Session(stack.mds_address, f"127.0.0.1:{stack.grpc_port}", identity="none")
     snapshots = {}
 
     def snapshot(name):
         if kind == "snapshots":
-            snapshots[name] = take_snapshot(stack, writer, name)
+            snapshots[name] = take_snapshot(session, writer, name)
 
     def verify_replica(chunkserver):
         """Reads go to the leader. The chunkserver then also leads some overwrites."""
-        wait_until_healthy(stack, writer)
-        stack.copygate("copyset", "transfer", "1-1", "--to", str(chunkserver))
+
+        def leads():
+            # The MDS can still have a report from before the chunkserver's restart.
+            wait_until_healthy(session, writer)
+            Copysets(session).transfer_leader("1-1", chunkserver)
+            return stack.chunkserver_metric("leaders", chunkserver - 1)
+
+        wait_until(leads, f"chunkserver {chunkserver} to lead", interval=0.2)
         writer.verify()
         for name, model in snapshots.items():
             model.compare(stack.mds_address, name)
         writer.overwrite(2 * WINDOW)
 
-    with stack:
+    with stack, session:
         stack.create_volume("disk", str(SIZE))
         gateway.daemon.start()
         writer.start()
