@@ -12,6 +12,7 @@ HEADERS = {
     "46a71d0": ROOT / "tests/compat/headers/46a71d0.h.txt",
     "ae6f73d": ROOT / "tests/compat/headers/ae6f73d.h.txt",
     "f637c743": ROOT / "tests/compat/headers/f637c743.h.txt",
+    "40912317": ROOT / "tests/compat/headers/40912317.h.txt",
     "current": ROOT / "csrc/include/copygate.h",
 }
 _WARNINGS = ("-Wall", "-Wextra", "-Wpedantic", "-Wconversion", "-Wcast-qual", "-Werror")
