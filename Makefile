@@ -187,8 +187,10 @@ test-asan: $(VENV)/.built $(BUILD)/asan/build.ninja ## C tests and NBD IO under 
 	meson test -C $(BUILD)/asan --print-errorlogs --timeout-multiplier 5
 	packaging/sanitized-io.sh address $(BUILD)/asan $(BIN)
 
-test-tsan: $(VENV)/.built $(BUILD)/tsan/build.ninja ## C tests and NBD IO under TSan
-	setarch -R meson test -C $(BUILD)/tsan --print-errorlogs --timeout-multiplier 10
+test-tsan: $(VENV)/.built $(BUILD)/tsan/build.ninja ## The C tests that have threads, and NBD IO, under TSan
+	meson compile -C $(BUILD)/tsan
+	setarch -R meson test -C $(BUILD)/tsan --print-errorlogs --timeout-multiplier 10 \
+		$$($(BIN)/python tests/threaded_c_tests.py $(BUILD)/tsan)
 	packaging/sanitized-io.sh thread $(BUILD)/tsan $(BIN)
 
 C_FILES = $(shell git ls-files -co --exclude-standard 'csrc/*.[ch]' 'tests/*.[ch]')
