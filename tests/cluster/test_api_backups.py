@@ -174,7 +174,7 @@ def test_ctrl_c_releases_the_backup_and_the_holds(
     with pytest.raises(KeyboardInterrupt):
         backups.export_image(volume, tmp_path / "image", progress=ctrl_c)
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        patch.setattr("gateway.proto.nameserver2_pb2.RestoreFileRequest", ctrl_c)
+        patch.setattr("gateway.client.mds.MdsClient.restore_volume", ctrl_c)
         backups.restore(volume, f"{volume}-new")
     assert backups.check().unfinished == ()
     with pytest.raises(KeyboardInterrupt):

@@ -84,20 +84,16 @@ def test_a_copy_that_is_killed_again_and_again_is_completed(
     filled: tuple[Stack, Writer],
 ) -> None:
     stack, writer = filled
+    for daemon in stack.chunkservers:  # without a checkpoint, the log would supply the data
+        daemon.stop()
+        daemon.start()
     target = stack.add_chunkserver()
     stack.copygate("copyset", "move", "1-1", "--from", "1", "--to", "4")
-    copy = stack.data_folders[3] / "chunks" / "1-1" / "copy"
-    for _ in range(4):
-        wait_until(copy.exists, "copying", interval=0.02)
-        before = len(_chunks(stack.data_folders[3]))
-        wait_until(
-            lambda before=before: (
-                len(_chunks(stack.data_folders[3])) > before + 1 or not copy.exists()
-            ),
-            "some chunks",
-            interval=0.02,
-        )
+    copy = stack.data_folders[3] / "chunks" / "1-1"
+    for chunks in (2, 4, 6, 8):
+        wait_until(lambda n=chunks: len(list(copy.glob("chunk_*"))) >= n, "some chunks")
         target.kill()
+        assert (copy / "copy").exists(), "the replica is not marked as a copy"
         target.start()
     wait_until(lambda: _members(stack, "1-1") == {2, 3, 4}, "the move", interval=0.2)
     writer.check()

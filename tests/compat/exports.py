@@ -10,6 +10,7 @@ from support.iscsi_service import PREFIX, Iscsi
 from support.libiscsi import IscsiError, Session
 from support.process import free_address
 from support.tools import run
+from support.waiting import wait_until
 
 from gateway.api.exports import Exports
 
@@ -41,6 +42,11 @@ def _export(stack, volume, **settings):
 def _gateway(stack):
     with contextlib.closing(Iscsi(stack, "g1")) as gateway:
         gateway.daemon.start()
+        wait_until(
+            lambda: all(gateway.state_of(volume) == "serving" for volume in BLOCK_SIZES),
+            "the targets",
+            interval=0.1,
+        )
         yield
 
 

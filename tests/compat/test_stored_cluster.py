@@ -27,6 +27,7 @@ from support.csi import MIB, block, controller, mount, status
 from support.fs import Shares, needs_fuse
 from support.secured import SecuredStack, unix_socket
 from support.tools import ROOT, run
+from support.waiting import wait_until
 from support.web import Http, Web
 
 from gateway.api import join
@@ -282,9 +283,8 @@ def test_web_tokens_keep_their_scope_and_revocation(stack, answers):
 def test_data_in_shadow_files_is_read_and_written_back(stack):
     shadows.compare(stack)
     assert stack.chunkserver.stop() == 0
-    left = list((stack.data / "shadows").iterdir())
-    stack.chunkserver.start()
-    assert not left
+    stack.chunkserver.start()  # it deletes the inherited files that its last checkpoint released
+    wait_until(lambda: not any((stack.data / "shadows").iterdir()), "the shadows to be deleted")
     shadows.compare(stack)
 
 
