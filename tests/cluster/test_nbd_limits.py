@@ -9,7 +9,6 @@ import itertools
 import json
 import os
 import re
-import select
 import signal
 import time
 import urllib.request
@@ -19,6 +18,7 @@ import copygate
 import pytest
 from support import rawnbd
 from support.csi import session_of
+from support.descriptors import writable
 from support.libnbd import close, connect, nbd, unix_uri
 from support.nbd_tls import psk_uri
 from support.process import free_port, runs, says
@@ -123,7 +123,7 @@ def send(*handles):
         busy = {
             h.aio_get_fd(): h for h in handles if h.aio_get_direction() & nbd.AIO_DIRECTION_WRITE
         }
-        ready = select.select([], busy, [], 0.3)[1] if busy else []
+        ready = writable(busy, 0.3) if busy else []
         if not ready:
             return
         for fd in ready:

@@ -6,6 +6,7 @@ import contextlib
 import random
 import struct
 from collections.abc import Iterator
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -311,10 +312,11 @@ async def _create_volumes(stack: Stack, count: int) -> None:
 def test_1000_connections_to_500_volumes_fit_into_256_mib(stack: Stack, tmp_path: Path) -> None:
     """All of them written to and read, 64 KiB each time."""
     asyncio.run(_create_volumes(stack, 500))
-    with Server(tmp_path, "core", f"mds={stack.mds_address}") as server:
-        raws = [Raw(server.socket) for _ in range(1000)]
-        for number, raw in enumerate(raws):
-            raw.go(f"v{number // 2}")
+    with Server(tmp_path, "core", f"mds={stack.mds_address}") as server, ExitStack() as opened:
+        raws = []
+        for number in range(1000):  # the server closes a connection that delays its handshake
+            raws.append(opened.enter_context(closing(Raw(server.socket))))
+            raws[-1].go(f"v{number // 2}")
         data = random.Random(9).randbytes(1 << 16)
         for kind, said in ((rawnbd.WRITE, data), (rawnbd.READ, b"")):
             for raw in raws:
@@ -326,5 +328,3 @@ def test_1000_connections_to_500_volumes_fit_into_256_mib(stack: Stack, tmp_path
         peak = int(status.partition("VmHWM:")[2].split()[0])
         print(f"peak of {peak >> 10} MiB")
         assert peak < 256 << 10
-        for raw in raws:
-            raw.close()

@@ -10,3 +10,11 @@ def any_readable(descriptors, timeout_s=0):
     for descriptor in descriptors:
         poller.register(descriptor, select.POLLIN)
     return bool(poller.poll(1000 * timeout_s))
+
+
+def writable(descriptors, timeout_s):
+    """Those that can be written to, as soon as there is one."""
+    poller = select.poll()
+    for descriptor in descriptors:
+        poller.register(descriptor, select.POLLOUT)
+    return [descriptor for descriptor, _ in poller.poll(1000 * timeout_s)]

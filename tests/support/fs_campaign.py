@@ -118,8 +118,10 @@ class Campaign:
                 found[log.stem.partition("-")[0]] += log.read_bytes().count(b"\n")
             return found
 
-        goal = counts() + Counter(dict.fromkeys(self._workloads, operations))
-        wait_until(lambda: counts() >= goal, "operations of each workload", interval=0.2)
+        before = counts()
+        for step in (*range(25, operations, 25), operations):  # the limit is for a stall
+            goal = before + Counter(dict.fromkeys(self._workloads, step))
+            wait_until(lambda g=goal: counts() >= g, "operations of each workload", interval=0.2)
 
     def kill_service(self):
         self._service.kill()

@@ -5,7 +5,6 @@ requests in flight, and a connection that stops reading.
 It has no threads and never reconnects. A write is sent as immediate data or on R2T.
 """
 
-import select
 import socket
 import struct
 import time
@@ -13,6 +12,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from support import scsi
+from support.descriptors import any_readable
 from support.libiscsi import Answer
 from support.waiting import LIMIT_S
 
@@ -195,7 +195,7 @@ class RawSession:
 
     def pump(self, seconds: float = 0.0) -> None:
         """Handles what arrives next, within `seconds`. Clears `connected` at the end of input."""
-        if self.connected and select.select([self.socket], [], [], seconds)[0]:
+        if self.connected and any_readable([self.socket], seconds):
             self.connected = self._receive()
         while (pdu := self._next_pdu()) is not None:
             self._handle(*pdu)

@@ -8,7 +8,6 @@ tests/vm/test_iscsi_connect_script.py runs it with the real programs.
 import os
 import pty
 import re
-import select
 import shutil
 import signal
 import subprocess
@@ -18,6 +17,7 @@ from pathlib import Path
 
 import pytest
 from gateway.proto.iscsi_pb2 import ExportRecord
+from support.descriptors import any_readable
 from support.waiting import LIMIT_S, wait_until
 
 from gateway.errors import InvalidArgumentError, NotFoundError
@@ -360,7 +360,7 @@ def test_linux_script_hides_the_secret_and_restores_the_terminal(host, interrupt
     shown = bytearray()
 
     def has_shown(text):
-        while select.select([controller], [], [], 0)[0]:
+        while any_readable([controller]):
             shown.extend(os.read(controller, 4096))
         return text in shown
 
