@@ -15,6 +15,7 @@ from collections.abc import Iterable, Set
 from pathlib import Path
 
 from compat.releases import Build
+from support import forked
 from support.tools import ROOT, run
 from support.waiting import LIMIT_S
 
@@ -29,7 +30,11 @@ def observe(build: Build) -> set[str]:
     """Runs the probes on a build."""
     done = run(
         *(build.python, "-P", "-m", "compat.surface.probe", build.source),
-        env={"PYTHONPATH": str(ROOT / "tests"), "XDG_CONFIG_HOME": "/nonexistent"},
+        env={
+            "PYTHONPATH": str(ROOT / "tests"),
+            "XDG_CONFIG_HOME": "/nonexistent",
+            forked.VARIABLE: "no",
+        },
         timeout=5 * LIMIT_S,
     )
     return set(done.stdout.splitlines())
