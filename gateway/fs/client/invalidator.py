@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The process that has the kernel drop cached pages for a mount.
+"""The process that has the kernel drop cached pages and raise sizes for a mount.
 
 The kernel waits uninterruptibly for the requests that have locked those pages. If a thread of the
 mount's own process waited there, killing the process would neither end it nor abort the connection.
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import mmap
 import os
 import select
 import signal
@@ -19,18 +20,27 @@ import struct
 import sys
 import threading
 
-MESSAGE = struct.Struct("=QQqq")
-"""A serial number, the node, the offset and the length. It is sent back when the pages are gone."""
+MESSAGE = struct.Struct("=QQq")
+"""A serial number, the node, and its new size or 0 to drop its pages. It is then sent back."""
 _REPLY = struct.Struct("=IiQ")
-_NOTIFY_INVAL_INODE = 2
+_NOTIFY_INVAL_INODE, _NOTIFY_STORE = 2, 4
+_UNREADABLE_BYTE = mmap.mmap(-1, 1, prot=0)
 _REQUEST_MAX = 2 << 20
 
 
+def _notify(device: int, kind: int, *parts: bytes | mmap.mmap) -> None:
+    with contextlib.suppress(OSError):  # also if the kernel does not have the node
+        os.writev(device, [_REPLY.pack(_REPLY.size + sum(map(len, parts)), kind, 0), *parts])
+
+
 def _invalidate(mount: socket.socket, device: int, message: bytes) -> None:
-    notification = message[8:]
-    with contextlib.suppress(OSError):  # the kernel does not have the node
-        header = _REPLY.pack(_REPLY.size + len(notification), _NOTIFY_INVAL_INODE, 0)
-        os.write(device, header + notification)
+    _, node, size = MESSAGE.unpack(message)
+    if size:
+        # The kernel raises the size before it copies the last byte. That copy has to fail, because
+        # it could undo a concurrent write to the page.
+        _notify(device, _NOTIFY_STORE, struct.pack("=QQI4x", node, size - 1, 1), _UNREADABLE_BYTE)
+    else:
+        _notify(device, _NOTIFY_INVAL_INODE, struct.pack("=Qqq", node, 0, 0))
     with contextlib.suppress(OSError):
         mount.send(message)
 

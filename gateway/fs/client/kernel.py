@@ -9,6 +9,7 @@ import errno
 import fcntl
 import itertools
 import os
+import re
 import socket
 import struct
 import subprocess
@@ -21,6 +22,8 @@ from gateway.fs.client.lowlevel import Connection
 
 _FUSE_DEV_IOC_CLONE = 0x8004E500
 CONCURRENT_MAX = 64
+_MAY_IGNORE_EMPTY_STORES = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) > (6, 12)
+"""Linux 7.3 does not raise the size for a store of no bytes. Debian 13 has Linux 6.12."""
 
 
 class Kernel:
@@ -48,9 +51,12 @@ class Kernel:
     def drop_attributes(self, number: int) -> None:
         self._connection.invalidate_attributes(number)
 
-    def raise_size(self, number: int, size: int) -> None:
-        """The kernel never discards this, as it may do with attributes."""
+    async def raise_size(self, number: int, size: int, committed: int) -> None:
+        """The kernel never discards this, as it may do with attributes. Waits as `drop_pages`."""
         self._connection.raise_size(number, size)
+        # Uncommitted data could be dropped before the invalidator acts.
+        if _MAY_IGNORE_EMPTY_STORES and (size := min(size, committed)):
+            await self._ask_invalidator(number, size)
 
     def can_bypass_pages(self, access: int) -> bool:
         """Whether a handle can do so without losing the ability to be mapped."""
@@ -59,7 +65,10 @@ class Kernel:
     async def drop_pages(self, number: int) -> None:
         """Also drops the attributes. Dirty pages are written first. It waits for the file's reads
         and writes, which in turn wait while a truncation or an fsync is unanswered."""
-        message = invalidator.MESSAGE.pack(next(self._serials), number, 0, 0)
+        await self._ask_invalidator(number, 0)
+
+    async def _ask_invalidator(self, number: int, size: int) -> None:
+        message = invalidator.MESSAGE.pack(next(self._serials), number, size)
         async with self._places:
             for _ in range(2):
                 channel = self._invalidator[1] if self._invalidator else self._start()

@@ -61,8 +61,8 @@ class Pages:
         inode, size = file.inode, file.size
         await self.refresh(file)
         if (cached := self._find(inode)).version < inode.version:
-            cached.version = inode.version
-            self.kernel.raise_size(inode.id, min(size, file.size))
+            await self._raise_size(file, size)
+            cached.version = max(cached.version, inode.version)
             self.kernel.drop_attributes(inode.id)
 
     def assume(self, inode: pb.Inode) -> None:
@@ -83,12 +83,15 @@ class Pages:
         inode, size, spoiled = file.inode, file.size, cached.spoiled
         try:
             await self.kernel.drop_pages(inode.id)
+            await self._raise_size(file, size)
         finally:
             cached.dropping = None
-        self.kernel.raise_size(inode.id, min(size, file.size))
         cached.data_version = max(cached.data_version, inode.data_version)
         cached.version = max(cached.version, inode.version)
         cached.cleaned = max(cached.cleaned, spoiled)
+
+    async def _raise_size(self, file: OpenFile, size: int) -> None:
+        await self.kernel.raise_size(file.inode.id, min(size, file.size), file.inode.size)
 
     def _find(self, inode: pb.Inode) -> _Cached:
         """A file that has never been open has no pages."""
