@@ -20,7 +20,7 @@ import struct
 import sys
 import threading
 
-MESSAGE = struct.Struct("=QQq")
+MESSAGE = struct.Struct("=QQq8x")  # a running mount of 0.3.0 can start this file after an upgrade
 """A serial number, the node, and its new size or 0 to drop its pages. It is then sent back."""
 _REPLY = struct.Struct("=IiQ")
 _NOTIFY_INVAL_INODE, _NOTIFY_STORE = 2, 4
