@@ -207,8 +207,7 @@ class Move:
 
     def _complete(self, client: Client, *, resumed: bool) -> None:
         self._catch_up(client)
-        # The sessions of a process that was killed last for one more lease.
-        patience = _Patience(self._lease_s + 1 if resumed else CLOSE_S)
+        patience = _Patience(_expiry_s(self._state) if resumed else CLOSE_S)
         caught_up, told = time.monotonic(), False
         while True:
             try:
@@ -229,10 +228,6 @@ class Move:
                     self._catch_up(client)
                 caught_up = time.monotonic()
 
-    @property
-    def _lease_s(self) -> float:
-        return self._state.lease_ms / 1000
-
     def _catch_up(self, client: Client) -> None:
         """Copies all snapshots, and then the volume's changes by way of snapshots of its own."""
         self._copy_snapshots(client)
@@ -248,7 +243,7 @@ class Move:
 
     def _copy_snapshots(self, client: Client) -> None:
         """Returns when the copy has every snapshot that the volume has."""
-        patience = _Patience(2 * self._lease_s + 1)
+        patience = _Patience(2 * _expiry_s(self._state))
         while True:
             self._await_copy()
             missing = [s for s in self._state.snapshots if s.seqNum not in self._state.copied]
@@ -272,11 +267,11 @@ class Move:
 
     def _await_copy(self) -> None:
         """Gets the current state, as soon as no other process has the copy open."""
-        patience = _Patience(self._lease_s + 1)
+        patience = _Patience(_expiry_s(self._state))
         self._call("GetMove")
         if self._state.copy_in_use:
             self._monitor.notify(
-                f"waiting up to {self._lease_s:.0f} s for the lease of an earlier move to expire"
+                f"waiting up to {patience.limit_s:.0f} s for the lease of an earlier move to expire"
             )
         while self._state.copy_in_use:
             if patience.is_over():
@@ -398,7 +393,7 @@ def cancel(session: Session, path: str) -> None:
     """Destroys the copy and deletes the move's snapshots."""
     state = session.run(lambda mds: mds.move_step("CancelMove", path))
     # A process that is moving the volume, or was killed, may still have one of them open.
-    patience = _Patience(state.lease_ms / 1000 + 1)
+    patience = _Patience(_expiry_s(state))
     for snapshot in _own_snapshots(path, state, state.snapshots):
         while True:
             try:
@@ -409,6 +404,15 @@ def cancel(session: Session, path: str) -> None:
                 if patience.is_over():
                     raise
             cancellation.sleep(POLL_S)
+
+
+def _expiry_s(state: mv.MoveResponse) -> float:
+    """How long the sessions of a killed process can last.
+
+    The MDS renews a lease when it answers the client's pending long poll, after up to a quarter
+    of the lease, and cannot know whether the client still exists.
+    """
+    return 1.25 * state.lease_ms / 1000 + 1
 
 
 def _own_snapshots(path: str, state: mv.MoveResponse, among: Iterable[FileInfo]) -> list[str]:

@@ -239,19 +239,33 @@ def test_move_resumes_after_each_step_while_the_volume_changes(cg, monkeypatch):
     assert not _leftovers(cg, "steps")
 
 
-def test_killed_move_resumes_at_its_checkpoint(site, cg):
-    cg.volumes.create("killed", SIZE)
-    _write(cg, "killed", 0, SIZE)
-    data = _read(cg, "killed")
+def _kill_move(site, cg, name, has_got_far_enough):
+    """Fills a new volume and kills its move. Returns the data."""
+    cg.volumes.create(name, SIZE)
+    _write(cg, name, 0, SIZE)
+    data = _read(cg, name)
     where = ("--mds", site.mds_address, "--mds-grpc", f"127.0.0.1:{site.grpc_port}")
-    command = [COPYGATE, *where, "volume", "move", "killed", "--pool", "safe", "--rate", "4M"]
+    command = [COPYGATE, *where, "volume", "move", name, "--pool", "safe", "--rate", "4M"]
     with subprocess.Popen(command, env=site.env) as process:
         try:
-            wait_until(lambda: cg.volumes.get("killed").moving_to, "the move")
-            copy = _copy_of(cg, "killed")
-            wait_until(lambda: cg.volumes.used(copy)[copy] >= 20 * MIB, "a checkpoint")
+            wait_until(lambda: cg.volumes.get(name).moving_to, "the move")
+            copy = _copy_of(cg, name)
+            wait_until(lambda: has_got_far_enough(copy), "the moment to kill the move")
         finally:
             process.send_signal(signal.SIGKILL)
+    return data
+
+
+def test_killed_move_is_waited_for_although_the_mds_renews_its_lease(site, cg):
+    """A kill just after the open leaves a long poll that renews the lease five seconds later."""
+    data = _kill_move(site, cg, "early", lambda copy: cg.volumes.get(copy).allocated)
+    assert site.copygate_json("volume", "move", "early", "--pool", "safe")["resumed"]
+    assert _read(cg, "early") == data
+    assert not _leftovers(cg, "early")
+
+
+def test_killed_move_resumes_at_its_checkpoint(site, cg):
+    data = _kill_move(site, cg, "killed", lambda copy: cg.volumes.used(copy)[copy] >= 20 * MIB)
     assert "default (moving to safe)" in site.copygate("volume", "info", "killed").stdout
     done = site.copygate_json("volume", "move", "killed", "--pool", "safe")
     assert done["resumed"]
