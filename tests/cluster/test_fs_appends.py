@@ -185,18 +185,3 @@ def test_a_file_does_not_grow_over_data_that_is_not_committed(logs, flags):
             return len(content) >= 8 * MIB
 
         wait_until(has_grown)
-
-
-def test_open_gives_the_kernel_the_size_from_another_mount(logs):
-    """Dropping the attributes is not enough: a local write makes the kernel discard new ones."""
-    here, there = logs
-    empty_path, dont_sync, statx_size = 0x1000, 0x4000, 0x200
-    content, found = b"", ctypes.create_string_buffer(256)
-    for added in (b"a", b"b" * 4095, b"c", b"d" * 5000):
-        with opened(there, APPEND) as file:
-            os.write(file, added)
-        content += added
-        with opened(here, os.O_RDONLY) as file:
-            assert not ctypes.CDLL(None).statx(file, b"", empty_path | dont_sync, statx_size, found)
-            assert ctypes.c_uint64.from_buffer(found, 40).value == len(content)
-            assert os.read(file, MIB) == content

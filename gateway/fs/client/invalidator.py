@@ -19,9 +19,11 @@ import socket
 import struct
 import sys
 import threading
+import time
 
-MESSAGE = struct.Struct("=QQq8x")  # a running mount of 0.3.0 can start this file after an upgrade
-"""A serial number, the node, and its new size or 0 to drop its pages. It is then sent back."""
+MESSAGE = struct.Struct("=QQqd")  # a running mount of 0.3.0 can start this file after an upgrade
+"""A serial number, the node, its new size or 0 to drop its pages, and the monotonic time after
+which that size must not be set. The message is then sent back."""
 _REPLY = struct.Struct("=IiQ")
 _NOTIFY_INVAL_INODE, _NOTIFY_STORE = 2, 4
 _UNREADABLE_BYTE = mmap.mmap(-1, 1, prot=0)
@@ -34,13 +36,13 @@ def _notify(device: int, kind: int, *parts: bytes | mmap.mmap) -> None:
 
 
 def _invalidate(mount: socket.socket, device: int, message: bytes) -> None:
-    _, node, size = MESSAGE.unpack(message)
-    if size:
-        # The kernel raises the size before it copies the last byte. That copy has to fail, because
-        # it could undo a concurrent write to the page.
-        _notify(device, _NOTIFY_STORE, struct.pack("=QQI4x", node, size - 1, 1), _UNREADABLE_BYTE)
-    else:
+    _, node, size, deadline_s = MESSAGE.unpack(message)
+    if not size:
         _notify(device, _NOTIFY_INVAL_INODE, struct.pack("=Qqq", node, 0, 0))
+    elif time.monotonic() < deadline_s:
+        # The kernel ignores an empty store. It raises the size before it copies the last byte. That
+        # copy has to fail, because it could undo a concurrent write to the page.
+        _notify(device, _NOTIFY_STORE, struct.pack("=QQI4x", node, size - 1, 1), _UNREADABLE_BYTE)
     with contextlib.suppress(OSError):
         mount.send(message)
 

@@ -9,11 +9,12 @@ import errno
 import fcntl
 import itertools
 import os
-import re
 import socket
 import struct
 import subprocess
 import sys
+import time
+from collections.abc import Callable
 from pathlib import Path
 
 from gateway.fs import mountpoints
@@ -22,8 +23,8 @@ from gateway.fs.client.lowlevel import Connection
 
 _FUSE_DEV_IOC_CLONE = 0x8004E500
 CONCURRENT_MAX = 64
-_MAY_IGNORE_EMPTY_STORES = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) > (6, 12)
-"""Linux 7.3 does not raise the size for a store of no bytes. Debian 13 has Linux 6.12."""
+RAISE_S = 2.0
+"""The invalidator does not begin to raise a size later than this after it was asked to."""
 
 
 class Kernel:
@@ -51,12 +52,31 @@ class Kernel:
     def drop_attributes(self, number: int) -> None:
         self._connection.invalidate_attributes(number)
 
-    async def raise_size(self, number: int, size: int, committed: int) -> None:
-        """The kernel never discards this, as it may do with attributes. Waits as `drop_pages`."""
-        self._connection.raise_size(number, size)
-        # Uncommitted data could be dropped before the invalidator acts.
-        if _MAY_IGNORE_EMPTY_STORES and (size := min(size, committed)):
-            await self._ask_invalidator(number, size)
+    async def raise_size(self, number: int, size: Callable[[], int]) -> None:
+        """The kernel never discards this, as it may do with attributes. Waits as `drop_pages`.
+
+        Call `finish_raises` before the kernel learns that the result of `size` has decreased.
+        """
+        async with self._places:
+            while wanted := size():
+                deadline_s = time.monotonic() + RAISE_S
+                await self._ask_invalidator(number, wanted, deadline_s)
+                if time.monotonic() < deadline_s:
+                    return
+
+    async def finish_raises(self, number: int) -> None:
+        """Returns when no earlier request can still raise the file's size.
+
+        The kernel raises the size first, and then locks the last page. That lock can wait for the
+        caller's truncation, so the wait ends some time after the requests have expired.
+        """
+        raises = [
+            done
+            for message, done in self._waiting.items()
+            if (fields := invalidator.MESSAGE.unpack(message))[1] == number and fields[2]
+        ]
+        if raises:
+            await asyncio.wait(raises, timeout=2 * RAISE_S)
 
     def can_bypass_pages(self, access: int) -> bool:
         """Whether a handle can do so without losing the ability to be mapped."""
@@ -65,18 +85,18 @@ class Kernel:
     async def drop_pages(self, number: int) -> None:
         """Also drops the attributes. Dirty pages are written first. It waits for the file's reads
         and writes, which in turn wait while a truncation or an fsync is unanswered."""
-        await self._ask_invalidator(number, 0)
-
-    async def _ask_invalidator(self, number: int, size: int) -> None:
-        message = invalidator.MESSAGE.pack(next(self._serials), number, size)
         async with self._places:
-            for _ in range(2):
-                channel = self._invalidator[1] if self._invalidator else self._start()
-                done = self._waiting[message] = asyncio.get_running_loop().create_future()
-                with contextlib.suppress(ConnectionError):
-                    channel.send(message)
-                if await done:
-                    return
+            await self._ask_invalidator(number, 0, 0)
+
+    async def _ask_invalidator(self, number: int, size: int, deadline_s: float) -> None:
+        message = invalidator.MESSAGE.pack(next(self._serials), number, size, deadline_s)
+        for _ in range(2):
+            channel = self._invalidator[1] if self._invalidator else self._start()
+            done = self._waiting[message] = asyncio.get_running_loop().create_future()
+            with contextlib.suppress(ConnectionError):
+                channel.send(message)
+            if await asyncio.shield(done):  # the invalidator still acts if the caller is killed
+                return
         raise OSError(errno.EIO, "the process that invalidates cached pages has failed")
 
     async def write_mapped_pages(self) -> None:
@@ -116,5 +136,4 @@ class Kernel:
             process.poll()
             self._invalidator = None
         for key in [message] if message else list(self._waiting):
-            if not (done := self._waiting.pop(key)).done():
-                done.set_result(bool(message))
+            self._waiting.pop(key).set_result(bool(message))

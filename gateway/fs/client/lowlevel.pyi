@@ -60,5 +60,3 @@ class Connection:
         """Does not block. Raises EOFError after the unmount."""
     def invalidate_attributes(self, node: int) -> None:
         """Does not block."""
-    def raise_size(self, node: int, size: int) -> None:
-        """Stores no bytes at this offset, which extends the kernel's file. Does not block."""

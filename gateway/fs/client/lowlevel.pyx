@@ -40,8 +40,6 @@ cdef extern from "<fuse_lowlevel.h>":
         int allocated
     struct fuse_buf:
         void *mem
-    struct fuse_bufvec:
-        size_t count
     struct fuse_ctx:
         uid_t uid
         gid_t gid
@@ -122,7 +120,6 @@ cdef extern from "<fuse_lowlevel.h>":
     int fuse_reply_lseek(fuse_req_t, off_t)
     size_t fuse_add_direntry(fuse_req_t, char *, size_t, const char *, const stat *, off_t)
     int fuse_lowlevel_notify_inval_inode(fuse_session *, fuse_ino_t, off_t, off_t)
-    int fuse_lowlevel_notify_store(fuse_session *, fuse_ino_t, off_t, fuse_bufvec *, int)
 
 cdef extern from "direct_mmap.h":
     int cg_fuse_allow_direct_mmap(fuse_session *, fuse_conn_info *)
@@ -311,12 +308,6 @@ cdef class Connection:
 
     def invalidate_attributes(self, fuse_ino_t node):
         fuse_lowlevel_notify_inval_inode(self.session, node, -1, 0)
-
-    def raise_size(self, fuse_ino_t node, off_t size):
-        cdef fuse_bufvec nothing
-        memset(&nothing, 0, sizeof(nothing))
-        nothing.count = 1
-        fuse_lowlevel_notify_store(self.session, node, size, &nothing, 0)
 
 
 cdef void add(fuse_req_t req, str operation, tuple arguments) noexcept:

@@ -91,7 +91,7 @@ class Mount:
             await file.writer.flush()
         found = await self.change(set_attributes=request)
         if "size" in values:
-            self.pages.follow(found.inode)
+            await self.pages.follow_truncation(found.inode)
         return found
 
     async def grow(self, file: File, size: int) -> None:

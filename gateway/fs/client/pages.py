@@ -38,6 +38,8 @@ class _Cached:
     spoiled: int = 0
     cleaned: int = 0
     dropping: asyncio.Task[None] | None = None
+    truncated: pb.Inode | None = None
+    """The result of this mount's last truncation."""
 
 
 class Pages:
@@ -61,7 +63,7 @@ class Pages:
         inode, size = file.inode, file.size
         await self.refresh(file)
         if (cached := self._find(inode)).version < inode.version:
-            await self._raise_size(file, size)
+            await self._raise_size(file, cached, size)
             cached.version = max(cached.version, inode.version)
             self.kernel.drop_attributes(inode.id)
 
@@ -75,6 +77,13 @@ class Pages:
         if (cached := self._find(inode)).data_version == inode.data_version - 1:
             cached.data_version = inode.data_version
 
+    async def follow_truncation(self, inode: pb.Inode) -> None:
+        """Must return before the kernel gets the new size. Nothing could lower it again for
+        certain if an earlier size arrived later, and readers would get zeros past the end."""
+        self.follow(inode)
+        self._find(inode).truncated = inode
+        await self.kernel.finish_raises(inode.id)
+
     def spoil(self, inode: pb.Inode) -> None:
         """The pages differ from the file."""
         self._find(inode).spoiled += 1
@@ -82,16 +91,22 @@ class Pages:
     async def _drop(self, file: OpenFile, cached: _Cached) -> None:
         inode, size, spoiled = file.inode, file.size, cached.spoiled
         try:
+            await self.kernel.finish_raises(inode.id)  # another mount may have truncated the file
             await self.kernel.drop_pages(inode.id)
-            await self._raise_size(file, size)
+            await self._raise_size(file, cached, size)
         finally:
             cached.dropping = None
         cached.data_version = max(cached.data_version, inode.data_version)
         cached.version = max(cached.version, inode.version)
         cached.cleaned = max(cached.cleaned, spoiled)
 
-    async def _raise_size(self, file: OpenFile, size: int) -> None:
-        await self.kernel.raise_size(file.inode.id, min(size, file.size), file.inode.size)
+    async def _raise_size(self, file: OpenFile, cached: _Cached, size: int) -> None:
+        def committed() -> int:
+            """Uncommitted data can still be dropped. A file that was closed is not updated."""
+            newest = max(file.inode, cached.truncated or file.inode, key=lambda one: one.version)
+            return min(size, newest.size)
+
+        await self.kernel.raise_size(file.inode.id, committed)
 
     def _find(self, inode: pb.Inode) -> _Cached:
         """A file that has never been open has no pages."""

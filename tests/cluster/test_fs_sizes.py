@@ -1,0 +1,88 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The size that the kernel has for a file which another mount changes."""
+
+import contextlib
+import ctypes
+import os
+import signal
+from concurrent.futures import ThreadPoolExecutor, wait
+from pathlib import Path
+
+import pytest
+from support.fs import needs_fuse, new_directory, opened, two_mounts
+from support.waiting import wait_until
+
+from gateway.fs.client.kernel import RAISE_S
+
+pytestmark = needs_fuse
+
+
+@pytest.fixture(scope="module")
+def shares(tmp_path_factory):
+    with two_mounts(tmp_path_factory.mktemp("fs"), "--cache-seconds=60") as made:
+        yield made
+
+
+@pytest.fixture
+def files(shares, request):
+    """An empty file, through two mounts."""
+    here, there = (side / "file" for side in new_directory(shares, request.node.name))
+    here.touch()
+    return here, there
+
+
+def kernel_size(file):
+    """Makes no request to the mount."""
+    empty_path, dont_sync, statx_size = 0x1000, 0x4000, 0x200
+    found = ctypes.create_string_buffer(256)
+    assert not ctypes.CDLL(None).statx(file, b"", empty_path | dont_sync, statx_size, found)
+    return ctypes.c_uint64.from_buffer(found, 40).value
+
+
+@contextlib.contextmanager
+def stopped_invalidator(shares):
+    pid = next(iter(shares.mounts.values())).pid
+    tasks = Path(f"/proc/{pid}/task").iterdir()
+    children = [child for task in tasks for child in (task / "children").read_text().split()]
+    (child,) = (
+        int(c) for c in children if b"invalidator" in Path(f"/proc/{c}/cmdline").read_bytes()
+    )
+    os.kill(child, signal.SIGSTOP)
+    try:
+        wait_until(lambda: "(stopped)" in Path(f"/proc/{child}/status").read_text())
+        yield
+    finally:
+        os.kill(child, signal.SIGCONT)
+
+
+def test_open_gives_the_kernel_the_size_from_another_mount(files):
+    """Dropping the attributes is not enough: a local write makes the kernel discard new ones."""
+    here, there = files
+    content = b""
+    for added in (b"a", b"b" * 4095, b"c", b"d" * 5000):
+        with opened(there, os.O_WRONLY | os.O_APPEND) as file:
+            os.write(file, added)
+        content += added
+        with opened(here, os.O_RDONLY) as file:
+            assert kernel_size(file) == len(content)
+            assert os.read(file, 1 << 20) == content
+
+
+@pytest.mark.parametrize("pause_s", [RAISE_S / 4, None], ids=["short pause", "long pause"])
+def test_size_from_an_open_does_not_undo_a_later_truncation(shares, files, pause_s):
+    here, there = files
+    with ThreadPoolExecutor(2) as pool, opened(here, os.O_WRONLY) as writer:
+        os.write(writer, b"a" * 10000)
+        os.fsync(writer)
+        there.chmod(0o600)  # the next open raises the size, and has no pages to drop
+        opens = shares.metric(here.parents[1], "requests_total", '"open"')
+        with stopped_invalidator(shares):
+            opening = pool.submit(os.open, here, os.O_RDONLY)
+            wait_until(lambda: shares.metric(here.parents[1], "requests_total", '"open"') > opens)
+            assert not wait([opening], timeout=RAISE_S / 4).done
+            truncation = pool.submit(os.ftruncate, writer, 10)
+            wait([truncation], timeout=pause_s)
+        os.close(opening.result())
+        truncation.result()
+        assert kernel_size(writer) == 10
+    assert here.read_bytes() == b"a" * 10
