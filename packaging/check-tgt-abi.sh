@@ -1,7 +1,7 @@
 #!/bin/bash
 # SPDX-License-Identifier: GPL-2.0-only
 #
-# Compares the layout that csrc/frontends/tgt/tgt_abi.h asserts with tgt's own source.
+# Compares the layout that csrc/frontends/tgt/tgtd/tgt_abi.h asserts with tgt's own source.
 #
 #   packaging/check-tgt-abi.sh [FOLDER]
 #
@@ -10,7 +10,7 @@
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-header=$root/csrc/frontends/tgt/tgt_abi.h
+header=$root/csrc/frontends/tgt/tgtd/tgt_abi.h
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 

@@ -1,12 +1,14 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Checks the layers of the chunkserver and the IO core (docs/internals/architecture.md).
+"""Checks the layers of the chunkserver, the IO core and the tgtd module.
 
+They are described in docs/internals/architecture.md.
 A folder uses only those that stand before it, and no file is long. In C its headers declare what
 its own files define, and nobody else looks into its state.h.
 """
 
 from __future__ import annotations
 
+import graphlib
 import re
 import sys
 from pathlib import Path
@@ -53,6 +55,19 @@ CORE_LEVEL = levels("""
 CORE_INTERFACES = {"claim.h", "home.h", "seen.h"}
 """Like copygate.h, these declare functions of several layers for the front ends."""
 
+TGT = Path("csrc/frontends/tgt")
+TGT_LEVEL = levels("""
+    scsi
+    iscsi
+    lun
+    state
+    commands
+    tgtd
+""")
+TGT_HOST = TGT / "lun/host.h"
+"""Declares what the adapter, tgtd/, defines for the lower layers."""
+TGT_ACYCLIC = TGT / "state"
+
 INCLUDE = re.compile(r'^#include "chunkserver/([^"]+)"', re.MULTILINE)
 FUNCTION = (
     r"^(?!static|typedef|return)[a-z][\w *]*?[ *](\w+)"  # type and name
@@ -98,34 +113,63 @@ def check(texts: dict[Path, str]) -> list[str]:
     return wrong
 
 
-def check_core(texts: dict[Path, str]) -> list[str]:
-    """The headers and functions that files of the IO core use against the order of layers."""
-    layers = {path: path.parent.relative_to(CORE).as_posix() for path in texts}
+def _uses(texts: dict[Path, str], root: Path) -> dict[Path, dict[str, Path]]:
+    """The headers and functions that each file uses, with the files that define them."""
     home = {
-        name: layers[path]
+        name: path
         for path, text in texts.items()
         for name in DEFINED.findall(text.replace("CG_API ", ""))
     }
-    wrong = []
+    included = re.compile(f'#include "{root.relative_to("csrc")}/(.+)"')
+    uses = {}
     for path, text in texts.items():
-        own = layers[path]
-        if own not in CORE_LEVEL:
-            return [f"{path}: its directory has no place in CORE_LEVEL"]
         code = re.sub(r"//.*", "", text)
-        used = {name: home[name] for name in re.findall(r"(?<!struct )\b\w+", code) if name in home}
-        for header in set(re.findall(r'#include "volume/(.+)"', code)) - CORE_INTERFACES:
-            used[header] = Path(header).parent.as_posix()
-        wrong += [
-            f"{path} uses {name} of {layer}/, which is not a lower layer"
-            for name, layer in used.items()
-            if layer != own and CORE_LEVEL.get(layer, 0) >= CORE_LEVEL[own]
-        ]
+        names = re.findall(r"(?<!struct )\b\w+", code)
+        uses[path] = {name: home[name] for name in names if name in home}
+        uses[path] |= {header: root / header for header in included.findall(code)}
+    return uses
+
+
+def check_layers(
+    uses: dict[Path, dict[str, Path]], root: Path, level: dict[str, int], exempt: set[str]
+) -> list[str]:
+    """The headers and functions that files use against the order of layers."""
+    wrong = []
+    for path, used in uses.items():
+        own = path.parent.relative_to(root).as_posix()
+        if own not in level:
+            return [f"{path}: its directory has no place among the layers of {root}"]
+        for name in sorted(used.keys() - exempt):
+            layer = used[name].parent.relative_to(root).as_posix()
+            if layer != own and level.get(layer, 0) >= level[own]:
+                wrong.append(f"{path} uses {name} of {layer}/, which is not a lower layer")
+    return wrong
+
+
+def check_core(texts: dict[Path, str]) -> list[str]:
+    """What is wrong with the layers of the IO core."""
+    return check_layers(_uses(texts, CORE), CORE, CORE_LEVEL, CORE_INTERFACES)
+
+
+def check_tgt(texts: dict[Path, str]) -> list[str]:
+    """What is wrong with the layers of the tgtd module."""
+    uses = _uses(texts, TGT)
+    exempt = {*re.findall(r"\bhost_\w+", texts[TGT_HOST]), "read", "write", "close", "setsockopt"}
+    wrong = check_layers(uses, TGT, TGT_LEVEL, exempt)
+    sources = [path for path in uses if path.parent == TGT_ACYCLIC and path.suffix == ".c"]
+    graph = {path: set(uses[path].values()) - {path} for path in sources}
+    try:
+        graphlib.TopologicalSorter(graph).prepare()
+    except graphlib.CycleError as error:
+        wrong.append(f"these files use each other: {', '.join(map(str, error.args[1][1:]))}")
     return wrong
 
 
 def main() -> int:
     """Prints what is wrong; returns 1 if anything is, or if there is nothing to check."""
-    wrong = check_core({path: path.read_text() for path in sorted(CORE.rglob("*.[ch]"))})
+    wrong = []
+    for root, check_root in ((CORE, check_core), (TGT, check_tgt)):
+        wrong += check_root({path: path.read_text() for path in sorted(root.rglob("*.[ch]"))})
     for root, pattern in ((ROOT, "*.[ch]"), (MDS, "*.py")):
         texts = {path: path.read_text() for path in sorted(root.rglob(pattern))}
         if not texts:

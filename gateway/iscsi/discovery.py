@@ -2,7 +2,7 @@
 """What initiators are told that ask any portal for targets: all targets, by all gateways.
 
 Each tgtd knows its own target alone. The backing store module answers for it, from a file that the
-gateway writes; csrc/frontends/tgt/discovery.h says what is in it.
+gateway writes; csrc/frontends/tgt/iscsi/discovery.h says what is in it.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from typing import TypeAlias
 
 # What is negotiated with initiators. tgtd sends segments as long as the initiator takes.
-# csrc/frontends/tgt/negotiation.c declares MaxRecvDataSegmentLength, and has each key's default.
+# The module's iscsi/negotiation.c declares MaxRecvDataSegmentLength, and has each key's default.
 PARAMETERS: Mapping[str, str] = {
     "FirstBurstLength": "262144",
     "MaxBurstLength": "1048576",
@@ -25,7 +25,7 @@ PARAMETERS: Mapping[str, str] = {
 
 # Keeps CHAP on while an account is exchanged. Its secret is random and known to nobody.
 GUARD = "copygate-guard"
-# Makes discovery require CHAP (csrc/frontends/tgt/discovery_chap.h). No export can have this name.
+# Makes discovery require CHAP (the module's tgtd/discovery_chap.h). No export can have this name.
 DISCOVERY_GUARD = "copygate discovery guard"
 
 

@@ -56,7 +56,7 @@ STOP_TIMEOUT_S = 5.0
 RETRY_FIRST_S = 0.2
 RETRY_MAX_S = 5.0
 REFUSED_KEPT = 20
-# What csrc/frontends/tgt/login.c says.
+# What csrc/frontends/tgt/tgtd/login.c says.
 REFUSED = re.compile(r"login refused: (?P<initiator>\S+) at (?P<address>\S+): (?P<reason>.*) \(")
 # From lun.c and opening.c there. tgtd waits only briefly for a volume while it serves others.
 CANNOT_OPEN = "cannot open volume"
@@ -84,7 +84,7 @@ def find_tgtd() -> str:
 
 def find_module() -> Path:
     """The backing store to load. It is loaded by us also where tgtd looks by itself: only then does
-    it see to tgtd's connections as well (csrc/frontends/tgt/keepalive.c)."""
+    it see to tgtd's connections as well (csrc/frontends/tgt/tgtd/keepalive.c)."""
     named = os.environ.get("COPYGATE_TGT_MODULE")
     if named:
         path = Path(named).absolute()

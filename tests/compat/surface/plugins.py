@@ -11,14 +11,14 @@ from pathlib import Path
 _TABLES = {
     "nbdkit-c": ("csrc/frontends/nbdkit_options.c", r'\{"([a-z0-9-]+)", \w+\}'),
     "nbdkit-python": ("gateway/nbd/options.py", r'"([a-z0-9-]+)": self\._set_\w+'),
-    "tgtd": ("csrc/frontends/tgt/options.c", r'\[OPTION_\w+\] = "([a-z0-9-]+)"'),
+    "tgtd": ("csrc/frontends/tgt/**/options.c", r'\[OPTION_\w+\] = "([a-z0-9-]+)"'),
 }
 
 
 def facts(source: Path) -> Iterator[str]:
     """The facts of the tree `source`."""
     for plugin, (file, pattern) in _TABLES.items():
-        keys = re.findall(pattern, (source / file).read_text())
+        keys = re.findall(pattern, next(source.glob(file)).read_text())
         assert keys, f"no table of parameters in {file}; update _TABLES in {__file__}"
         yield from (f"plugin {plugin} parameter {key}" for key in keys)
     definition = (source / "csrc/frontends/nbdkit_copygate.c").read_text()

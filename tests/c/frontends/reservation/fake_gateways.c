@@ -12,9 +12,9 @@
 #include <cmocka.h>
 
 #include "base/clock.h"
-#include "frontends/tgt/client.h"
-#include "frontends/tgt/pursuit.h"
-#include "frontends/tgt/task_set.h"
+#include "frontends/tgt/lun/client.h"
+#include "frontends/tgt/lun/pursuit.h"
+#include "frontends/tgt/lun/task_set.h"
 
 enum { VOLUMES = 64 };
 
@@ -338,8 +338,8 @@ struct cg_volume *bs_lun_adopt(struct bs_lun *lun, struct cg_volume *volume) {
     return before;
 }
 
-static struct fake_command *of_cmd(struct scsi_cmd *cmd) {
-    return CG_CONTAINER_OF(cmd, struct fake_command, cmd);
+static struct fake_command *of_cmd(const struct scsi_cmd *cmd) {
+    return CG_CONTAINER_OF((uintptr_t)cmd, struct fake_command, cmd);
 }
 
 struct bs_command *bs_command_begin(struct bs_lun *lun, struct scsi_cmd *cmd) {
@@ -351,9 +351,9 @@ struct bs_command *bs_command_begin(struct bs_lun *lun, struct scsi_cmd *cmd) {
     cg_list_init(&command->node);
     command->lun = lun;
     command->cmd = cmd;
-    command->cdb = cmd->cdb;
+    command->cdb = of_cmd(cmd)->cdb;
     command->deadline_ns = cg_now_ns() + lun->options.timeout_s * CG_NS_PER_S;
-    cmd->state |= 1UL << TGT_COMMAND_ASYNC;
+    cmd->asynchronous = true;
     return command;
 }
 
@@ -406,45 +406,72 @@ int bs_reply(struct scsi_cmd *cmd, const void *data, uint32_t length, uint32_t a
     return SAM_GOOD;
 }
 
-// --- tgtd
+// --- The adapter
 
-static struct fake_gateway *of_lu(struct scsi_lu *lu) {
-    return CG_CONTAINER_OF(lu, struct fake_gateway, lu);
+static struct fake_gateway *of_lun(const struct bs_lun *lun) {
+    return CG_CONTAINER_OF((uintptr_t)lun, struct fake_gateway, lun);
 }
 
-void ua_sense_add_it_nexus(uint64_t nexus_id, struct scsi_lu *lu, uint16_t code) {
-    of_lu(lu)->attentions[nexus_id - 1]++;
-    of_lu(lu)->last_attention[nexus_id - 1] = code;
+const uint8_t *host_cdb(const struct scsi_cmd *cmd) {
+    return of_cmd(cmd)->cdb;
 }
 
-void ua_sense_add_other_it_nexus(uint64_t nexus_id, struct scsi_lu *lu, uint16_t code) {
-    for (uint64_t id = 1; id <= SESSIONS; id++) {
-        if (id != nexus_id)
-            ua_sense_add_it_nexus(id, lu, code);
-    }
+size_t host_cdb_length(const struct scsi_cmd *cmd) {
+    return cmd->cdb_length;
+}
+
+uint64_t host_session(const struct scsi_cmd *cmd) {
+    return cmd->session;
+}
+
+void *host_out_buffer(const struct scsi_cmd *cmd) {
+    return of_cmd(cmd)->data;
+}
+
+uint32_t host_out_length(const struct scsi_cmd *cmd) {
+    return cmd->out_length;
+}
+
+uint64_t host_reserver(const struct bs_lun *lun) {
+    return of_lun(lun)->reserver;
+}
+
+void host_set_reserver(struct bs_lun *lun, uint64_t session) {
+    of_lun(lun)->reserver = session;
+}
+
+uint64_t host_next_session(const struct bs_lun *lun, uint64_t previous) {
+    (void)lun;
+    return previous < SESSIONS ? previous + 1 : BS_NO_NEXUS;
+}
+
+void host_attention(struct bs_lun *lun, uint64_t session, uint16_t code) {
+    of_lun(lun)->attentions[session - 1]++;
+    of_lun(lun)->last_attention[session - 1] = code;
 }
 
 void bs_lun_announce_state(struct bs_lun *lun, uint64_t except) {
-    ua_sense_add_other_it_nexus(except, lun->lu, ASC_ACCESS_STATE_CHANGED);
+    for (uint64_t id = 1; id <= SESSIONS; id++) {
+        if (id != except)
+            host_attention(lun, id, ASC_ACCESS_STATE_CHANGED);
+    }
 }
 
 void bs_lun_read_groups(struct bs_lun *lun) {
     (void)lun;
 }
 
-int iscsi_transportid(int tid, uint64_t nexus_id, char *buffer, int size);
+bool host_knows_initiator_ports(void) {
+    return true;
+}
 
-// As tgtd writes it: the ISID is six bytes behind the name's 0. Session n has the same initiator on
-// every gateway.
-int iscsi_transportid(int tid, uint64_t nexus_id, char *buffer, int size) {
-    (void)tid;
-    memset(buffer, 0, (size_t)size);
-    buffer[0] = 0x45;
-    int used = snprintf(buffer + 4, 32, "iqn.2026-01.test:%llu", (unsigned long long)nexus_id);
-    memcpy(buffer + 4 + used + 1, ",i,0x", 5);
-    buffer[4 + used + 1 + 5 + 5] = (char)nexus_id;
-    buffer[3] = (char)((used + 1 + 5 + 7 + 3) & ~3);
-    return 4 + buffer[3];
+// A session has the same initiator on every gateway.
+bool host_initiator_port(const struct bs_lun *lun, uint64_t session,
+                         char name[RESERVATION_NAME_SIZE]) {
+    (void)lun;
+    snprintf(name, RESERVATION_NAME_SIZE, "iqn.2026-01.test:%u,i,0x00000000000%u",
+             (unsigned)session, (unsigned)session);
+    return true;
 }
 
 // --- The world
@@ -475,7 +502,6 @@ void fake_start(int number, bool standby) {
     memset(gateway, 0, sizeof(*gateway));
     snprintf(gateway->name, sizeof(gateway->name), "gw%d", number);
     struct bs_lun *lun = &gateway->lun;
-    lun->lu = &gateway->lu;
     lun->name = gateway->name;
     lun->client = (struct bs_client *)(uintptr_t)(number + 1);
     lun->options.gateway = gateway->name;
@@ -488,12 +514,6 @@ void fake_start(int number, bool standby) {
     cg_list_init(&lun->free_commands);
     for (unsigned i = 0; i < BS_SLOTS; i++)
         cg_list_push_back(&lun->free_commands, &lun->commands[i].node);
-    gateway->lu.target = &gateway->target;
-    cg_list_init(&gateway->lu.nexuses);
-    for (unsigned i = 0; i < SESSIONS; i++) {
-        gateway->nexus[i].nexus_id = i + 1;
-        cg_list_push_back(&gateway->lu.nexuses, &gateway->nexus[i].lu_siblings);
-    }
     (void)bs_lun_adopt(lun, new_volume(number, !standby));
     assert_int_equal(lun_state_extension.start(lun), 0);
     running[number] = true;
@@ -555,12 +575,7 @@ struct fake_command *fake_send(int gateway, int session, const uint8_t *cdb, siz
     if (length > 0)
         memcpy(fake->data, data, length);
     struct scsi_cmd *cmd = &fake->cmd;
-    cmd->target = &fake_gateways[gateway].target;
-    cmd->nexus_id = (uint64_t)session + 1;
-    cmd->cdb = fake->cdb;
-    cmd->cdb_length = (int32_t)cdb_length;
-    cmd->out.buffer = (uint64_t)(uintptr_t)fake->data;
-    cmd->out.length = (uint32_t)length;
+    *cmd = (struct scsi_cmd){(uint64_t)session + 1, cdb_length, (uint32_t)length};
     struct bs_lun *lun = &fake_gateways[gateway].lun;
     fake->began_revision = lun_state_may_be_stale(lun_state_of(lun)) ? fake_revision : 0;
     int status = lun_state_extension.admit(lun, cmd, NULL);
@@ -574,7 +589,7 @@ struct fake_command *fake_send(int gateway, int session, const uint8_t *cdb, siz
                 continue;
             status = op->perform(lun, cmd);
             // An asynchronous one ends by bs_command_end.
-            if ((cmd->state & 1UL << TGT_COMMAND_ASYNC) == 0) {
+            if (!cmd->asynchronous) {
                 fake->done = true;
                 fake->status = (uint8_t)status;
             }

@@ -1,14 +1,21 @@
 // SPDX-License-Identifier: GPL-2.0-only
 //
-// Gateways of one volume without tgtd, IO core and MDS: lun_state*.c between fakes of what is below
+// Gateways of one volume without tgtd, IO core and MDS: state/ between fakes of what is below
 // and above. What the core would deliver waits until the test picks it, so that every order of
 // events can be had; one seed gives one order.
 #ifndef FAKE_GATEWAYS_H
 #define FAKE_GATEWAYS_H
 
-#include "frontends/tgt/lun_state.h"
+#include "frontends/tgt/commands/reservation_commands.h"
 
 enum { GATEWAYS = 3, SESSIONS = 2, COMMANDS = 8 };
+
+struct scsi_cmd {
+    uint64_t session;
+    size_t cdb_length;
+    uint32_t out_length;
+    bool asynchronous;
+};
 
 // A command that an initiator waits for.
 struct fake_command {
@@ -28,9 +35,7 @@ struct fake_command {
 
 struct fake_gateway {
     struct bs_lun lun;
-    struct scsi_lu lu;
-    struct tgt_target target;
-    struct tgt_nexus_lu nexus[SESSIONS];
+    uint64_t reserver;
     char name[8];
     unsigned attentions[SESSIONS]; // how many were raised
     uint16_t last_attention[SESSIONS];

@@ -8,7 +8,7 @@
 
 #include <cmocka.h>
 
-#include "frontends/tgt/alua.h"
+#include "frontends/tgt/scsi/alua.h"
 
 static lun_shared_state shared;
 static const struct alua_own EAST = {

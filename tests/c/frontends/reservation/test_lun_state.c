@@ -210,9 +210,9 @@ static void reserve_ends_with_a_reset_and_is_kept_out_of_the_shared_state(void *
     (void)unused;
     static const uint8_t reserve[6] = {0x16};
     assert_int_equal(finish(fake_send(0, 0, reserve, 6, NULL, 0)), SAM_GOOD);
-    assert_int_equal(fake_gateways[0].lu.reserve_id, 1);
+    assert_int_equal(fake_gateways[0].reserver, 1);
     assert_int_equal(finish(fake_io(0, 1, false)), SAM_RESERVATION_CONFLICT);
-    fake_gateways[0].lu.reserve_id = 0;
+    fake_gateways[0].reserver = 0;
     assert_int_equal(finish(fake_io(0, 1, false)), SAM_GOOD);
     assert_false(fake_kept()->reservations.has_reserved_by);
 }
@@ -226,7 +226,7 @@ static void release_gives_the_unit_back(void **unused) {
     assert_int_equal(finish(fake_send(0, 1, release, 6, NULL, 0)), SAM_GOOD);
     assert_int_equal(finish(fake_io(0, 1, false)), SAM_RESERVATION_CONFLICT);
     assert_int_equal(finish(fake_send(0, 0, release, 6, NULL, 0)), SAM_GOOD);
-    assert_int_equal(fake_gateways[0].lu.reserve_id, 0);
+    assert_int_equal(fake_gateways[0].reserver, 0);
     assert_int_equal(finish(fake_send(0, 1, reserve, 6, NULL, 0)), SAM_GOOD);
 }
 
@@ -338,7 +338,7 @@ static void random_command(int gateway) {
         (void)fake_send(gateway, session, release, 6, NULL, 0);
         break;
     case 3:
-        fake_gateways[gateway].lu.reserve_id = 0; // as a reset does
+        fake_gateways[gateway].reserver = 0; // as a reset does
         break;
     case 4:
     case 5:

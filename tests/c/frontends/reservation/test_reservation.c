@@ -10,7 +10,7 @@
 
 #include <cmocka.h>
 
-#include "frontends/tgt/reservation.h"
+#include "frontends/tgt/scsi/reservation.h"
 
 static const struct reservation_nexus A = {"iqn.2026-01.test:a,i,0x000000000001", 1};
 static const struct reservation_nexus A2 = {"iqn.2026-01.test:a,i,0x000000000001", 2};

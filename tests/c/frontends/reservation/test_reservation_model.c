@@ -13,7 +13,7 @@
 
 #include <cmocka.h>
 
-#include "frontends/tgt/reservation.h"
+#include "frontends/tgt/scsi/reservation.h"
 
 enum { NEXUSES = 6, ROUNDS = 300000 };
 

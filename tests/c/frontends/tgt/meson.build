@@ -7,7 +7,7 @@ endforeach
 
 # With tgtd's functions made up.
 test('tgt-canary',
-  executable('test_tgt_canary', 'test_canary.c', '../../../../csrc/frontends/tgt/canary.c',
+  executable('test_tgt_canary', 'test_canary.c', '../../../../csrc/frontends/tgt/tgtd/canary.c',
     include_directories: csrc_inc,
     dependencies: cmocka_dep),
   timeout: 60)

@@ -10,7 +10,7 @@
 
 #include <cmocka.h>
 
-#include "frontends/tgt/canary.h"
+#include "frontends/tgt/tgtd/canary.h"
 
 #define DATA_SIZE 100
 

@@ -8,7 +8,7 @@
 
 #include <cmocka.h>
 
-#include "frontends/tgt/cdb.h"
+#include "frontends/tgt/scsi/cdb.h"
 
 static void range_of_each_length(void **state) {
     (void)state;

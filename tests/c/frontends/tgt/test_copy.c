@@ -8,9 +8,9 @@
 
 #include <cmocka.h>
 
-#include "frontends/tgt/cdb.h"
-#include "frontends/tgt/copy_list.h"
-#include "frontends/tgt/copy_results.h"
+#include "frontends/tgt/scsi/cdb.h"
+#include "frontends/tgt/scsi/copy_list.h"
+#include "frontends/tgt/scsi/copy_results.h"
 
 #define SIZE (1ULL << 30)
 

@@ -12,8 +12,8 @@
 #include <cmocka.h>
 
 #include "base/crc32c.h"
-#include "frontends/tgt/cdb.h"
-#include "frontends/tgt/digest.h"
+#include "frontends/tgt/iscsi/digest.h"
+#include "frontends/tgt/scsi/cdb.h"
 
 #define STREAM_MAX 65536U
 

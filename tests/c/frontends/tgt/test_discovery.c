@@ -8,7 +8,7 @@
 
 #include <cmocka.h>
 
-#include "frontends/tgt/discovery.h"
+#include "frontends/tgt/iscsi/discovery.h"
 
 static const char LIST[] = "target iqn.2026-11.test:a\n"
                            "portal 192.0.2.1:3260,1\n"

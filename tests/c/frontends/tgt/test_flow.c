@@ -7,9 +7,9 @@
 
 #include <cmocka.h>
 
-#include "frontends/tgt/cdb.h"
-#include "frontends/tgt/flow.h"
-#include "frontends/tgt/limits.h"
+#include "frontends/tgt/iscsi/flow.h"
+#include "frontends/tgt/scsi/cdb.h"
+#include "frontends/tgt/scsi/limits.h"
 
 #define MIB    (1U << 20)
 #define WINDOW 128U

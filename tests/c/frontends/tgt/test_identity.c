@@ -8,8 +8,8 @@
 
 #include <cmocka.h>
 
-#include "frontends/tgt/cdb.h"
-#include "frontends/tgt/identity.h"
+#include "frontends/tgt/scsi/cdb.h"
+#include "frontends/tgt/scsi/identity.h"
 
 static const uint8_t uuid[16] = {0x12, 0x34, 0x56, 0x78, 0x9a, 0xbc, 0x4d, 0xef,
                                  0x80, 0x01, 0x02, 0x03, 0x04, 0x05, 0x06, 0x07};

@@ -8,7 +8,7 @@
 
 #include <cmocka.h>
 
-#include "frontends/tgt/mode_pages.h"
+#include "frontends/tgt/scsi/mode_pages.h"
 
 static struct mode_state disk(void) {
     return (struct mode_state){.blocks = 1000, .block_size = 512};

@@ -8,7 +8,7 @@
 
 #include <cmocka.h>
 
-#include "frontends/tgt/options.h"
+#include "frontends/tgt/lun/options.h"
 
 static void defaults(void **state) {
     (void)state;

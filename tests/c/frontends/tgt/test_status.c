@@ -10,7 +10,7 @@
 
 #include <errno.h>
 
-#include "frontends/tgt/sense.h"
+#include "frontends/tgt/scsi/sense.h"
 
 static void transient_trouble_is_repeated_by_the_initiator(void **state) {
     (void)state;

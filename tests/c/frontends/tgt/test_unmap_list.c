@@ -8,8 +8,8 @@
 
 #include <cmocka.h>
 
-#include "frontends/tgt/limits.h"
-#include "frontends/tgt/unmap_list.h"
+#include "frontends/tgt/scsi/limits.h"
+#include "frontends/tgt/scsi/unmap_list.h"
 
 #define CAPACITY 1000
 

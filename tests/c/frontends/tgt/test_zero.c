@@ -8,7 +8,7 @@
 
 #include <cmocka.h>
 
-#include "frontends/tgt/zero.h"
+#include "frontends/tgt/scsi/zero.h"
 
 // All pieces of a range, as trimmed bytes and zeroed bytes.
 static void pieces_of(uint64_t offset, uint64_t length, uint64_t *trimmed, uint64_t *zeroed) {

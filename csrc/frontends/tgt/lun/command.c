@@ -1,0 +1,202 @@
+// SPDX-License-Identifier: GPL-2.0-only
+#include "frontends/tgt/lun/command.h"
+
+#include <assert.h>
+#include <errno.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "frontends/tgt/lun/client.h"
+#include "frontends/tgt/lun/dispatch.h"
+#include "frontends/tgt/lun/pursuit.h"
+#include "frontends/tgt/lun/task_set.h"
+#include "volume/home.h"
+
+int bs_commands_create(struct bs_lun *lun) {
+    cg_list_init(&lun->free_commands);
+    cg_list_init(&lun->pursued);
+    cg_list_init(&lun->waiting);
+    cg_list_init(&lun->deferred);
+    cg_list_init(&lun->outcomes);
+    cg_list_init(&lun->resets);
+    lun->commands = calloc(BS_SLOTS, sizeof(*lun->commands));
+    if (lun->commands == NULL) {
+        return -ENOMEM;
+    }
+    for (unsigned i = 0; i < BS_SLOTS; i++) {
+        cg_list_push_back(&lun->free_commands, &lun->commands[i].node);
+    }
+    return 0;
+}
+
+void bs_commands_destroy(struct bs_lun *lun) {
+    assert(cg_list_empty(&lun->pursued));
+    bs_outcome_forget(lun, 0, UINT64_MAX);
+    free(lun->commands);
+    lun->commands = NULL;
+}
+
+struct bs_command *bs_command_begin(struct bs_lun *lun, struct scsi_cmd *cmd) {
+    struct cg_list *node =
+        lun->running < BS_COMMANDS_MAX ? cg_list_pop_front(&lun->free_commands) : NULL;
+    if (node == NULL) {
+        return NULL;
+    }
+    struct bs_command *command = CG_CONTAINER_OF(node, struct bs_command, node);
+    memset(command, 0, sizeof(*command));
+    cg_list_init(&command->node);
+    command->lun = lun;
+    command->cmd = cmd;
+    command->cdb = host_cdb(cmd);
+    command->adoptions = lun->adoptions;
+    command->deadline_ns = cg_now_ns() + lun->options.timeout_s * CG_NS_PER_S;
+    bs_task_started(lun, cmd);
+    bs_client_watch(lun->client);
+    return command;
+}
+
+uint64_t bs_command_remaining_ms(const struct bs_command *command) {
+    uint64_t now = cg_now_ns();
+    uint64_t left = command->deadline_ns > now ? command->deadline_ns - now : 0;
+    return left > CG_NS_PER_MS ? left / CG_NS_PER_MS : 1;
+}
+
+static void on_done(struct cg_io *io) {
+    struct bs_command *command = io->user;
+    command->under_way = false;
+    bool unanswered = io->result == -ETIMEDOUT || io->result == -ECANCELED;
+    if (!unanswered && io->op != CG_OP_FLUSH) { // a flush sends no request
+        command->lun->heard_ns = cg_now_ns();
+    }
+    if (bs_op_changes(io->op) && io->result != -EILSEQ) {
+        bs_outcome_forget(command->lun, io->offset, io->length);
+    }
+    if (command->cmd == NULL) {
+        bs_pursuit_end(command);
+    } else if (io->result == -ECANCELED && command->stopped.status != SAM_GOOD) {
+        bs_command_end(command, command->stopped);
+    } else {
+        command->next(command);
+    }
+}
+
+static void command_queue_once(struct bs_command *command) {
+    struct cg_io *io = &command->io;
+    if (command->queued) {
+        io->flags |= CG_IO_CONTINUED;
+    } else if (io->op != CG_OP_BLOCK_STATUS) {
+        command->queued = (io->flags & CG_IO_CONTINUED) == 0;
+    }
+}
+
+void bs_command_submit(struct bs_command *command) {
+    struct bs_lun *lun = command->lun;
+    struct cg_io *io = &command->io;
+    if (command->stopped.status != SAM_GOOD) {
+        bs_command_end(command, command->stopped);
+        return;
+    }
+    if (lun->volume == NULL || command->adoptions != lun->adoptions) {
+        // Another client may have written the volume since the command was admitted.
+        bs_command_end(command, BS_CHECK(KEY_NOT_READY, ASC_STANDBY));
+        return;
+    }
+    if (bs_pursuit_blocks(command)) {
+        cg_list_push_back(&lun->waiting, &command->node);
+        return;
+    }
+    if (io->op == CG_OP_COMPARE_AND_WRITE &&
+        bs_outcome_take(lun, command->cmd, io->offset, io->length)) {
+        bs_command_end(command, BS_GOOD); // it waited: bs_compare_and_write has looked before
+        return;
+    }
+    io->done = on_done;
+    io->user = command;
+    // A read outlasts its command by the grace period, or reach.c would never see a long silence.
+    io->timeout_ms = bs_command_remaining_ms(command) + lun->grace_ns / CG_NS_PER_MS;
+    if (bs_op_changes(io->op) || io->timeout_ms > CG_TIMEOUT_FOREVER_MS) {
+        io->timeout_ms = CG_TIMEOUT_FOREVER_MS; // a change that is given up is pursued
+    }
+    command_queue_once(command);
+    command->under_way = true;
+    command->volume = lun->volume;
+    command->sent_ns = cg_now_ns();
+    bs_client_kick(lun->client);
+    cg_submit(lun->volume, io);
+}
+
+void bs_command_stop(struct bs_command *command, struct bs_status status) {
+    assert(bs_command_does_io(command) && status.status != SAM_GOOD);
+    if (!command->under_way) { // it waits for pursued IO
+        cg_list_remove(&command->node);
+        bs_command_end(command, status);
+        return;
+    }
+    command->stopped = status;
+    cg_io_withdraw(command->volume, &command->io);
+    bs_client_kick(command->lun->client);
+}
+
+int bs_finish(struct scsi_cmd *cmd, struct bs_status status) {
+    if (status.status == SAM_GOOD) {
+        return SAM_GOOD;
+    }
+    // tgtd's buffer is not initialised: nothing of it may leave.
+    host_set_in_length(cmd, 0);
+    if (status.status == SAM_CHECK_CONDITION) {
+        host_set_sense(cmd, status);
+    }
+    return status.status;
+}
+
+void bs_command_release(struct bs_command *command) {
+    free(command->scratch);
+    command->scratch = NULL;
+    command->cmd = NULL;
+    command->fenced = false;
+    cg_list_push_front(&command->lun->free_commands, &command->node);
+}
+
+void bs_command_end(struct bs_command *command, struct bs_status status) {
+    struct scsi_cmd *cmd = command->cmd;
+    bs_command_release(command);
+    bs_task_complete(command->lun, cmd, bs_finish(cmd, status));
+}
+
+struct bs_status bs_command_failed(struct bs_lun *lun, int result, uint64_t mismatch) {
+    struct bs_status status = bs_status_of(result, mismatch);
+    if (result == -EILSEQ) {
+        return status; // an answer, not trouble
+    }
+    bs_lun_log(lun, true, "a command failed: %s", strerror(-result));
+    for (unsigned i = 0; bs_extensions[i] != NULL; i++) {
+        if (bs_extensions[i]->failed != NULL && bs_extensions[i]->failed(lun, result, &status)) {
+            break;
+        }
+    }
+    return status;
+}
+
+void bs_command_end_result(struct bs_command *command, int result) {
+    struct bs_status status = BS_GOOD;
+    if (result != 0) {
+        status =
+            bs_command_failed(command->lun, result, command->done + command->io.mismatch_offset);
+    }
+    bs_command_end(command, status);
+}
+
+int bs_sense(struct scsi_cmd *cmd, uint8_t key, uint16_t code) {
+    return bs_finish(cmd, BS_CHECK(key, code));
+}
+
+int bs_reply(struct scsi_cmd *cmd, const void *data, uint32_t length, uint32_t allocation) {
+    uint32_t wanted = length < allocation ? length : allocation;
+    uint32_t room = wanted < host_in_length(cmd) ? wanted : host_in_length(cmd);
+    if (room > 0) {
+        memcpy(host_in_buffer(cmd), data, room);
+    }
+    host_set_in_length(cmd, wanted);
+    return SAM_GOOD;
+}

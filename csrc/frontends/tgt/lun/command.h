@@ -1,0 +1,109 @@
+// SPDX-License-Identifier: GPL-2.0-only
+#ifndef CG_FRONTENDS_TGT_COMMAND_H
+#define CG_FRONTENDS_TGT_COMMAND_H
+
+#include <sys/uio.h>
+
+#include "frontends/tgt/lun/lun.h"
+
+#define BS_COMMANDS_MAX  256U        // of a LUN, with IO under way; more get TASK SET FULL
+#define BS_PURSUED_MAX   128U        // given up with IO under way; then no further change is begun
+#define BS_PURSUED_BYTES (64U << 20) // of their data; then neither
+
+// All that were running when the pursued ones reached their limit may be given up too.
+#define BS_SLOTS (2 * BS_COMMANDS_MAX + BS_PURSUED_MAX)
+
+// A command with IO under way. One IO at a time, in `io`.
+struct bs_command {
+    struct cg_list node; // free
+    struct bs_lun *lun;
+    struct scsi_cmd *cmd;
+    const uint8_t *cdb; // decides which reservations allow its IO; valid while `cmd` is
+    struct cg_io io;
+    struct iovec iov[2];
+    struct cg_extent probe;   // for pursuit.c
+    struct cg_volume *volume; // that `io` was submitted to
+    unsigned adoptions;       // the LUN's, when the command began
+    bool queued;              // it has passed the volume's limits: further IO does not wait
+    bool fenced;              // a reservation change waits until the slot is released
+    struct bs_status stopped; // see bs_command_stop; GOOD: it was not stopped
+    bool under_way;           // the core has `io`
+    uint64_t sent_ns;         // when it got it, monotonic
+    uint64_t deadline_ns;     // of the command, monotonic
+    uint64_t offset;          // bytes
+    uint64_t length;
+    uint64_t done;  // bytes of `length` that are finished
+    uint32_t step;  // the operation's
+    void *scratch;  // freed at the end
+    void *argument; // the operation's
+    // Of a command that was given up, whose `cmd` is NULL: tgtd's buffer; its memory of the result.
+    void *taken;
+    uint32_t taken_bytes;
+    struct bs_outcome *outcome;
+    // The IO has ended with io.result. Calls bs_command_submit again or bs_command_end.
+    void (*next)(struct bs_command *command);
+    // Set while the command waits for something other than IO. Ends the command with BS_ABORTED.
+    void (*abort)(struct bs_command *command);
+};
+
+// Begins a command that does not end at once: a slot, the deadline, tgtd told. NULL when the LUN
+// has BS_COMMANDS_MAX already: return BS_FULL then.
+struct bs_command *bs_command_begin(struct bs_lun *lun, struct scsi_cmd *cmd);
+#define BS_FULL SAM_TASK_SET_FULL
+
+// Submits command->io (op, offset, length, iov and the like are set; `done`, `user` and the timeout
+// are set here). `next` is called when it ends; never inside this call, and not at all if the
+// command was given up or stopped meanwhile: then the command ends with this IO.
+//
+// A command waits for the volume's limits once, with its first read or change that does not have
+// CG_IO_CONTINUED. It must therefore transfer at most BS_TRANSFER_MAX in each direction, or clear
+// `queued` after that many bytes.
+void bs_command_submit(struct bs_command *command);
+
+// Whether the slot has a command that does IO, or IO that is pursued.
+static inline bool bs_command_does_io(const struct bs_command *command) {
+    return command->under_way || (command->cmd != NULL && command->next != NULL);
+}
+
+// Prevents further IO of a command that does IO. It ends with `status`, possibly inside this call.
+// If all its IO has already been sent, it ends with the result of that IO instead.
+void bs_command_stop(struct bs_command *command, struct bs_status status);
+
+// Whether it changes data.
+static inline bool bs_op_changes(enum cg_op op) {
+    return op != CG_OP_READ && op != CG_OP_FLUSH && op != CG_OP_BLOCK_STATUS;
+}
+
+// Milliseconds until the command's deadline, at least 1.
+uint64_t bs_command_remaining_ms(const struct bs_command *command);
+
+// Ends the command and frees the slot. With a status other than GOOD nothing is sent of the data.
+void bs_command_end(struct bs_command *command, struct bs_status status);
+
+// Ends it as the result of an IO says: 0 or negative errno. Logs and tells the extensions.
+void bs_command_end_result(struct bs_command *command, int result);
+
+// The LUN's command slots. 0 or -ENOMEM.
+int bs_commands_create(struct bs_lun *lun);
+
+// No command runs, and none is pursued.
+void bs_commands_destroy(struct bs_lun *lun);
+
+// Frees the slot of a command whose initiator has its answer and whose IO has ended.
+void bs_command_release(struct bs_command *command);
+
+// An IO has failed with `result`: logs it, tells the extensions. Returns what the initiator sees.
+struct bs_status bs_command_failed(struct bs_lun *lun, int result, uint64_t mismatch);
+
+// ---- Results of commands that end at once
+
+// Builds sense for `status`, sets the residuals so that nothing is sent, returns the SAM status.
+int bs_finish(struct scsi_cmd *cmd, struct bs_status status);
+
+// CHECK CONDITION with key and code (ASC << 8 | ASCQ).
+int bs_sense(struct scsi_cmd *cmd, uint8_t key, uint16_t code);
+
+// Copies at most `allocation` of the `length` bytes of `data` to the initiator; GOOD.
+int bs_reply(struct scsi_cmd *cmd, const void *data, uint32_t length, uint32_t allocation);
+
+#endif

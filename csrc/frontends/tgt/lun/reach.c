@@ -1,0 +1,103 @@
+// SPDX-License-Identifier: GPL-2.0-only
+#include "frontends/tgt/lun/reach.h"
+
+#include <sys/param.h>
+
+#include "base/clock.h"
+#include "frontends/tgt/lun/command.h"
+
+// The cluster is unreachable after SILENCE_NS without any reply while IO is in flight, or when one
+// request has had no reply for PATIENCE_NS. Leader elections are shorter, and a busy cluster still
+// replies to other requests. The engine's grace period extends both limits for IO, but not for
+// the requests of extensions, which the MDS has left unanswered too.
+#define SILENCE_NS  (5 * CG_NS_PER_S)
+#define PATIENCE_NS (15 * CG_NS_PER_S)
+// Time to deliver the NOT READY responses, which are enough for Linux, before the sessions close.
+#define OFFLINE_AFTER_NS CG_NS_PER_S
+// A REGISTER that arrived this long before the loss was detected has failed because of it.
+#define REGISTER_WINDOW_NS (SILENCE_NS + CG_NS_PER_S)
+
+// Time that a command waits for the volume's limits says nothing about the cluster. It counts
+// neither as silence nor against the command's deadline.
+static void discount_delays(struct bs_lun *lun, uint64_t now) {
+    for (unsigned i = 0; i < BS_SLOTS; i++) {
+        struct bs_command *command = &lun->commands[i];
+        if (command->under_way && cg_io_is_delayed(&command->io)) {
+            command->deadline_ns += now - command->sent_ns;
+            command->sent_ns = now;
+        }
+    }
+}
+
+static bool is_silent(const struct bs_lun *lun, uint64_t now) {
+    uint64_t oldest = now;
+    for (unsigned i = 0; i < BS_SLOTS; i++) {
+        const struct bs_command *command = &lun->commands[i];
+        if (command->under_way && command->sent_ns < oldest) {
+            oldest = command->sent_ns;
+        }
+    }
+    uint64_t quiet_ns = now - lun->heard_ns;
+    if (lun->unanswered_ns != 0 && MIN(now - lun->unanswered_ns, quiet_ns) > SILENCE_NS) {
+        return true;
+    }
+    return now - oldest > PATIENCE_NS + lun->grace_ns ||
+           MIN(now - oldest, quiet_ns) > SILENCE_NS + lun->grace_ns;
+}
+
+// Windows leaves only a path that has failed. A standby path does no harm until a node registers,
+// which must succeed on every path. Until then it keeps the disk present during an outage of the
+// whole cluster.
+static bool blocks_initiators(const struct bs_lun *lun) {
+    bool register_refused =
+        lun->register_ns != 0 && lun->register_ns + REGISTER_WINDOW_NS > lun->reach_changed_ns;
+    return bs_lun_has_peer(lun) && (lun->active || register_refused);
+}
+
+static bool target_has_failed_path(const struct bs_lun *lun) {
+    for (const struct bs_lun *other = NULL; (other = host_next_lun(lun, other)) != NULL;) {
+        if (other != lun && other->path_failed) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static void set_path_failed(struct bs_lun *lun, bool failed) {
+    if (failed == lun->path_failed) {
+        return;
+    }
+    lun->path_failed = failed;
+    if (!target_has_failed_path(lun)) {
+        host_set_offline(lun, failed);
+        bs_lun_log(lun, false,
+                   failed ? "closing all sessions, so that initiators use another gateway"
+                          : "accepting logins again");
+    }
+}
+
+bool bs_reach_check(struct bs_lun *lun) {
+    uint64_t now = cg_now_ns();
+    discount_delays(lun, now);
+    bool out_of_reach = lun->paused || is_silent(lun, now);
+    if (out_of_reach != lun->out_of_reach) {
+        lun->out_of_reach = out_of_reach;
+        lun->reach_changed_ns = now;
+        bs_lun_read_groups(lun);
+        bs_lun_log(lun, false,
+                   out_of_reach ? "the cluster is unreachable: the LUN is not ready"
+                                : "the cluster is reachable again");
+        bs_lun_announce_state(lun, BS_NO_NEXUS);
+    }
+    set_path_failed(lun, out_of_reach && blocks_initiators(lun) &&
+                             now - lun->reach_changed_ns >= OFFLINE_AFTER_NS);
+    if (lun->path_failed) {
+        // Repeated, because a login that was in progress can still complete.
+        host_close_sessions(lun);
+    }
+    return out_of_reach || lun->unanswered_ns != 0;
+}
+
+void bs_reach_stop(struct bs_lun *lun) {
+    set_path_failed(lun, false);
+}

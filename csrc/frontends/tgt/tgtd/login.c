@@ -1,0 +1,355 @@
+// SPDX-License-Identifier: GPL-2.0-only
+#include "frontends/tgt/tgtd/login.h"
+
+#include <arpa/inet.h>
+#include <assert.h>
+#include <errno.h>
+#include <netinet/in.h>
+#include <poll.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+
+#include "base/clock.h"
+#include "copygate.h"
+#include "frontends/tgt/iscsi/discovery.h"
+#include "frontends/tgt/iscsi/flow.h"
+#include "frontends/tgt/iscsi/negotiation.h"
+#include "frontends/tgt/iscsi/target_list.h"
+#include "frontends/tgt/scsi/cdb.h"
+#include "frontends/tgt/tgtd/discovery_chap.h"
+#include "frontends/tgt/tgtd/sockets.h"
+#include "frontends/tgt/tgtd/tgt_abi.h"
+
+#define HEADER          FLOW_HEADER
+#define TEXT_MAX        NEGOTIATION_TEXT_MAX
+#define SEGMENT_MIN     512U
+#define SEGMENT_MAX     (256U << 10)
+#define SEGMENT_DEFAULT 8192U
+#define SEND_MS         1000
+
+enum {
+    LOGIN = 0x03,
+    TEXT = 0x04,
+    LOGIN_ANSWER = 0x23,
+    TEXT_ANSWER = 0x24,
+    REJECT = 0x3f,
+    OPCODE = 0x3f,
+    FINAL = 0x80,
+    CONTINUES = 0x40,
+    NO_TAG = 0xffffffff,
+    AUTHENTICATION_FAILED = 0x0201,
+    TARGET_NOT_FOUND = 0x0203,
+};
+
+struct login {
+    uint8_t request[HEADER + TEXT_MAX];
+    size_t received; // bytes of the request that is arriving
+    size_t length;   // of the complete, edited request
+    size_t passed;   // bytes of it that tgtd has read
+    struct negotiation negotiation;
+    bool logged_in;
+    char *answer; // to SendTargets; NULL: tgtd's own
+    size_t answer_length;
+    size_t answered;
+    uint8_t reply[HEADER]; // tgtd's last header
+    size_t data;           // bytes that tgtd has still to write behind it
+    bool swallow;          // they were replaced
+};
+
+static struct login *logins[BS_DESCRIPTORS_MAX];
+
+static struct login *login_of(int fd) {
+    return fd >= 0 && fd < BS_DESCRIPTORS_MAX ? logins[fd] : NULL;
+}
+
+void bs_login_forget(int fd) {
+    struct login *login = login_of(fd);
+    if (login != NULL) {
+        logins[fd] = NULL;
+        free(login->answer);
+        free(login);
+    }
+}
+
+void bs_login_watch(int fd) {
+    bs_login_forget(fd);
+    if (fd >= 0 && fd < BS_DESCRIPTORS_MAX) {
+        logins[fd] = calloc(1, sizeof(struct login)); // without memory it is not followed
+    }
+}
+
+bool bs_login_watches(int fd) {
+    return login_of(fd) != NULL;
+}
+
+// ---- Requests
+
+static void prepare_answer(int fd, struct login *login, const char *wanted) {
+    char address[INET6_ADDRSTRLEN + 2];
+    char peer[INET6_ADDRSTRLEN + 2];
+    free(login->answer);
+    login->answer = NULL;
+    login->answered = 0;
+    login->answer_length = 0;
+    char *list = bs_target_list_read();
+    if (list == NULL) {
+        return;
+    }
+    (void)bs_address_of(fd, false, address, sizeof(address));
+    struct discovery_asker asker = {
+        .initiator = login->negotiation.initiator,
+        .chap_user = login->negotiation.uses_chap ? login->negotiation.chap_user : NULL,
+        .target = strcmp(wanted, "All") != 0 ? wanted : NULL,
+        .address = address,
+        .local = bs_address_of(fd, true, peer, sizeof(peer)) || strcmp(peer, address) == 0,
+    };
+    login->answer = malloc(BS_TARGET_LIST_MAX);
+    if (login->answer != NULL) {
+        login->answer_length = discovery_answer(list, &asker, login->answer, BS_TARGET_LIST_MAX);
+    }
+    free(list);
+}
+
+static size_t text_length(const uint8_t *header) {
+    return cdb_get32(header + 4) & 0xffffff;
+}
+
+// Sets the length of a PDU's text and pads it. Returns the length of the PDU.
+static size_t finish_pdu(uint8_t *pdu, size_t text) {
+    assert(text <= TEXT_MAX);
+    cdb_put32(pdu + 4, (uint32_t)text);
+    memset(pdu + HEADER + text, 0, flow_data_length(pdu) - text);
+    return HEADER + flow_data_length(pdu);
+}
+
+// Edits a complete request. Returns false if the connection must be closed.
+static bool take_request(int fd, struct login *login) {
+    uint8_t *request = login->request;
+    const char *text = (const char *)request + HEADER + request[4] * 4U;
+    uint8_t opcode = request[0] & OPCODE;
+    if (opcode == LOGIN) {
+        if (login->logged_in) {
+            return false;
+        }
+        char edited[TEXT_MAX];
+        int length = negotiation_request(&login->negotiation, request[1], text,
+                                         text_length(request), edited);
+        if (length < 0) {
+            return false;
+        }
+        memcpy(request + HEADER, edited, (size_t)length);
+        login->length = finish_pdu(request, (size_t)length);
+        bs_discovery_chap_prepare(&login->negotiation);
+    } else if (opcode == TEXT) {
+        if (!login->logged_in) {
+            return false; // tgtd would list its target without authentication
+        }
+        const char *wanted = negotiation_value(text, text_length(request), "SendTargets");
+        if (wanted != NULL && cdb_get32(request + 20) == NO_TAG) {
+            prepare_answer(fd, login, wanted);
+        }
+    }
+    return true;
+}
+
+// Receives the rest of a request. Returns as read().
+static ssize_t receive_request(int fd, struct login *login) {
+    for (;;) {
+        size_t whole = HEADER;
+        if (login->received >= HEADER) {
+            whole += login->request[4] * 4U + flow_data_length(login->request);
+        }
+        if (whole > sizeof(login->request)) {
+            return 0; // too long for tgtd as well
+        }
+        if (login->received == whole) {
+            login->length = whole;
+            login->received = login->passed = 0;
+            return take_request(fd, login) ? 1 : 0;
+        }
+        ssize_t got = bs_socket_read(fd, login->request + login->received, whole - login->received);
+        if (got <= 0) {
+            return got;
+        }
+        login->received += (size_t)got;
+    }
+}
+
+// tgtd reads the rest of a PDU directly after its header, so it never waits for buffered bytes.
+ssize_t bs_login_read(int fd, void *data, size_t length) {
+    struct login *login = login_of(fd);
+    assert(login != NULL);
+    if (login->passed == login->length) {
+        ssize_t result = receive_request(fd, login);
+        if (result <= 0) {
+            login->passed = login->length;
+            return result;
+        }
+    }
+    size_t left = login->length - login->passed;
+    size_t run = left < length ? left : length;
+    memcpy(data, login->request + login->passed, run);
+    login->passed += run;
+    return (ssize_t)run;
+}
+
+// ---- Responses
+
+static const char *reason_of(const struct negotiation *login, uint16_t status) {
+    if (status == TARGET_NOT_FOUND) {
+        return "there is no such target, or its ACL does not list the initiator";
+    }
+    if (status != AUTHENTICATION_FAILED) {
+        return "tgtd does not accept the request";
+    }
+    if (login->lacks_md5) {
+        return "it does not offer the CHAP algorithm MD5, the only one that is supported";
+    }
+    if (login->uses_chap) {
+        return "its CHAP name or secret is wrong or missing";
+    }
+    if (!bs_discovery_chap_possible()) {
+        return login->discovery
+                   ? "it requires authentication for discovery, but the export has no CHAP secret"
+                   : "it requires authentication, but the export has no CHAP secret";
+    }
+    return login->discovery ? "it does not offer CHAP for discovery"
+                            : "it does not offer CHAP, which the export requires";
+}
+
+// At most one line a second: whoever is refused may try as often as it likes.
+static void log_refused(int fd, const struct negotiation *login, uint16_t status) {
+    static uint64_t logged_ns;
+    static unsigned more;
+    uint64_t now = cg_now_ns();
+    if (logged_ns != 0 && now - logged_ns < CG_NS_PER_S) {
+        more++;
+        return;
+    }
+    char peer[INET6_ADDRSTRLEN + 2];
+    (void)bs_address_of(fd, true, peer, sizeof(peer));
+    log_warning(
+        "copygate: login refused: %s at %s: %s (status %04x, target %s, %u more suppressed)\n",
+        login->initiator[0] != '\0' ? login->initiator : "?", peer, reason_of(login, status),
+        status, login->target[0] != '\0' ? login->target : "-", more);
+    logged_ns = now;
+    more = 0;
+}
+
+static bool send_all(int fd, const uint8_t *data, size_t length) {
+    while (length > 0) {
+        ssize_t sent = bs_socket_write(fd, data, length);
+        if (sent > 0) {
+            data += sent;
+            length -= (size_t)sent;
+        } else if (sent < 0 && errno == EAGAIN) {
+            struct pollfd room = {.fd = fd, .events = POLLOUT};
+            if (poll(&room, 1, SEND_MS) <= 0) {
+                return false;
+            }
+        } else if (sent == 0 || errno != EINTR) {
+            return false;
+        }
+    }
+    return true;
+}
+
+// Sends the next part of our answer under tgtd's header, whose numbers are the session's.
+static bool send_targets(int fd, struct login *login, const uint8_t *header) {
+    size_t left = login->answer_length - login->answered;
+    size_t segment = login->negotiation.segment;
+    segment = segment < SEGMENT_MIN   ? SEGMENT_DEFAULT
+              : segment > SEGMENT_MAX ? SEGMENT_MAX
+                                      : segment;
+    size_t length = left < segment ? left : segment;
+    bool last = length == left;
+    uint8_t *pdu = calloc(1, HEADER + length + 3);
+    if (pdu == NULL) {
+        return false;
+    }
+    pdu[0] = TEXT_ANSWER;
+    pdu[1] = last ? FINAL : CONTINUES;
+    cdb_put32(pdu + 4, (uint32_t)length);
+    memcpy(pdu + 16, login->request + 16, 4); // the request's tag
+    cdb_put32(pdu + 20, last ? NO_TAG : 1);
+    memcpy(pdu + 24, header + 24, 12);
+    memcpy(pdu + HEADER, login->answer + login->answered, length);
+    bool sent = send_all(fd, pdu, HEADER + (length + 3) / 4 * 4);
+    free(pdu);
+    login->answered += length;
+    if (last) {
+        free(login->answer);
+        login->answer = NULL;
+    }
+    return sent;
+}
+
+// Initiators compare the tag of a login with the tag that discovery has reported.
+static unsigned portal_group(const char *target) {
+    char *list = bs_target_list_read();
+    unsigned group = list != NULL ? discovery_group(list, target) : 1;
+    free(list);
+    return group;
+}
+
+// Sends tgtd's response to a login request, whose header is in login->reply. Can free `login`.
+static bool answer_login(int fd, struct login *login, const char *text, size_t length) {
+    struct negotiation *negotiation = &login->negotiation;
+    uint8_t pdu[HEADER + TEXT_MAX];
+    memcpy(pdu, login->reply, HEADER);
+    login->data = 0;
+    int edited = negotiation_response(negotiation, pdu[1], text, length,
+                                      portal_group(negotiation->target), (char *)pdu + HEADER);
+    uint16_t status = cdb_get16(pdu + 36);
+    if (status >> 8 > 1) { // 1: a redirection
+        status = negotiation->lacks_md5 ? AUTHENTICATION_FAILED : status;
+        cdb_put16(pdu + 36, status);
+        log_refused(fd, negotiation, status);
+    }
+    if (edited < 0 || !send_all(fd, pdu, finish_pdu(pdu, (size_t)edited))) {
+        return false;
+    }
+    login->logged_in = status == 0 && (pdu[1] & FINAL) != 0 && (pdu[1] & 3) == 3;
+    if (!login->logged_in) {
+        return true;
+    }
+    if (!bs_socket_use_digests(fd, negotiation->header_digest, negotiation->data_digest)) {
+        return false;
+    }
+    if (!negotiation->discovery) {
+        bs_session_begin(fd, pdu, negotiation->target);
+        bs_login_forget(fd);
+    }
+    return true;
+}
+
+static bool take_header(int fd, struct login *login, const uint8_t *header) {
+    uint8_t opcode = header[0] & OPCODE;
+    login->data = flow_data_length(header);
+    memcpy(login->reply, header, HEADER);
+    if (opcode == LOGIN_ANSWER) {
+        return login->data > 0 || answer_login(fd, login, "", 0);
+    }
+    // tgtd rejects a request for the rest of what it did not send.
+    login->swallow = login->answer != NULL && (opcode == TEXT_ANSWER || opcode == REJECT);
+    return login->swallow ? send_targets(fd, login, header) : send_all(fd, header, HEADER);
+}
+
+void bs_login_write(int fd, const void *data, size_t length) {
+    struct login *login = login_of(fd);
+    assert(login != NULL);
+    bool sent = true;
+    if (login->data == 0) {
+        sent = length == HEADER && take_header(fd, login, data);
+    } else if ((login->reply[0] & OPCODE) == LOGIN_ANSWER) {
+        sent = answer_login(fd, login, data, length);
+    } else {
+        sent = login->swallow || send_all(fd, data, length);
+        login->data -= length < login->data ? length : login->data;
+    }
+    if (!sent) {
+        shutdown(fd, SHUT_RDWR);
+    }
+}
