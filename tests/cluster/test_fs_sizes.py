@@ -3,13 +3,15 @@
 
 import contextlib
 import ctypes
+import fcntl
 import os
 import signal
+import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
 import pytest
-from support.fs import needs_fuse, new_directory, opened, two_mounts
+from support.fs import needs_fuse, new_directory, opened, program, two_mounts
 from support.waiting import wait_until
 
 from gateway.fs.client.kernel import RAISE_S
@@ -37,6 +39,13 @@ def kernel_size(file):
     found = ctypes.create_string_buffer(256)
     assert not ctypes.CDLL(None).statx(file, b"", empty_path | dont_sync, statx_size, found)
     return ctypes.c_uint64.from_buffer(found, 40).value
+
+
+@contextlib.contextmanager
+def locked(file):
+    fcntl.flock(file, fcntl.LOCK_SH)
+    yield file
+    fcntl.flock(file, fcntl.LOCK_UN)
 
 
 @contextlib.contextmanager
@@ -86,3 +95,31 @@ def test_size_from_an_open_does_not_undo_a_later_truncation(shares, files, pause
         truncation.result()
         assert kernel_size(writer) == 10
     assert here.read_bytes() == b"a" * 10
+
+
+@pytest.mark.parametrize("call", ["open", "lock"])
+@pytest.mark.parametrize("disturbance", ["write", "fallocate", "utime"])
+def test_size_follows_another_mount_while_the_file_is_changed_here(files, disturbance, call):
+    """Each of these calls makes the kernel discard the attributes that it has asked for."""
+    source = """
+        import os, sys
+        file = os.open(sys.argv[1], os.O_WRONLY)
+        calls = {
+            "write": lambda: os.pwrite(file, b"x", 0),
+            "fallocate": lambda: os.posix_fallocate(file, 0, 4096),
+            "utime": lambda: os.utime(file),
+        }
+        print()
+        while True:
+            calls[sys.argv[2]]()
+    """
+    here, there = files
+    there.write_bytes(b"x" * 50_000)
+    with program(source, here, disturbance) as other, opened(here, os.O_RDONLY) as kept:
+        other.stdout.readline()
+        for step in range(40):
+            os.truncate(there, size := 50_000 - 100 * step + 5000 * (step % 3 == 2))
+            with opened(here, os.O_RDONLY) if call == "open" else locked(kept) as file:
+                assert kernel_size(file) == size
+                assert os.lseek(file, 0, os.SEEK_END) == len(os.pread(file, 1 << 20, 0)) == size
+    assert here.stat().st_mtime < time.time() + 60

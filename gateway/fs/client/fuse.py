@@ -11,6 +11,7 @@ import stat
 from gateway.fs.client import callers
 from gateway.fs.client.files import Stat
 from gateway.fs.client.fuse_files import FileOperations, precedes_syncfs
+from gateway.fs.client.invalidator import RELOAD_NS
 from gateway.fs.client.listing import Listing
 from gateway.fs.client.lowlevel import Request
 from gateway.fs.client.mount import Mount
@@ -176,8 +177,13 @@ class Operations(FileOperations):
         request.reply_attributes(_attributes(found.inode), found.valid_s)
 
     async def setattr(self, request: Request, node: int, values: dict[str, int]) -> None:
+        if values == {"atime_ns": RELOAD_NS, "mtime_ns": RELOAD_NS}:
+            found = await self._mount.stat(node)
+            request.reply_attributes(_attributes(found.inode), found.valid_s)
+            return
         values = {name: max(-TIME_MAX_NS, min(one, TIME_MAX_NS)) for name, one in values.items()}
         found = await self._mount.set_attributes(self.nodes.inode(node), values)
+        self._mount.pages.note_attributes_set(found.inode)
         request.reply_attributes(_attributes(found.inode), found.valid_s)
 
     async def readlink(self, request: Request, node: int) -> None:

@@ -1,15 +1,17 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The process that has the kernel drop cached pages and raise sizes for a mount.
+"""The process that has the kernel drop cached pages and correct sizes for a mount.
 
 The kernel waits uninterruptibly for the requests that have locked those pages. If a thread of the
 mount's own process waited there, killing the process would neither end it nor abort the connection.
 
-It runs without site packages. Its arguments are its socket and a clone of the FUSE descriptor.
+It runs without site packages. Its arguments are its socket, a clone of the FUSE descriptor, the
+mount point and its device number.
 """
 
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import errno
 import mmap
 import os
@@ -22,11 +24,15 @@ import threading
 import time
 
 MESSAGE = struct.Struct("=QQqd")  # a running mount of 0.3.0 can start this file after an upgrade
-"""A serial number, the node, its new size or 0 to drop its pages, and the monotonic time after
-which that size must not be set. The message is then sent back."""
+"""A serial number, the node, a size to raise it to or one of the next two values, and the monotonic
+time after which that size must not be set. The message is then sent back."""
+DROP_PAGES, RELOAD_SIZE = 0, -1
+RELOAD_NS = 8_765_432_109_876_543_210
+"""Setting both of a file's times to this value changes nothing."""
 _REPLY = struct.Struct("=IiQ")
 _NOTIFY_INVAL_INODE, _NOTIFY_STORE = 2, 4
 _UNREADABLE_BYTE = mmap.mmap(-1, 1, prot=0)
+_FILEID_INO64_GEN = 0x81
 _REQUEST_MAX = 2 << 20
 
 
@@ -35,9 +41,25 @@ def _notify(device: int, kind: int, *parts: bytes | mmap.mmap) -> None:
         os.writev(device, [_REPLY.pack(_REPLY.size + sum(map(len, parts)), kind, 0), *parts])
 
 
+def _reload_size(node: int) -> None:
+    """The kernel takes the size from the reply to a change of attributes, even a smaller one, and
+    orders that with the file's writes. Opening a file by its node requires root."""
+    handle = struct.pack("=IiIII", 12, _FILEID_INO64_GEN, *divmod(node, 1 << 32), 0)
+    with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+        stack.callback(os.close, root := os.open(sys.argv[3], os.O_RDONLY | os.O_DIRECTORY))
+        device = os.fstat(root).st_dev
+        if f"{os.major(device)}:{os.minor(device)}" != sys.argv[4]:
+            return  # the mount is detached or hidden
+        if (file := ctypes.CDLL(None).open_by_handle_at(root, handle, os.O_PATH)) >= 0:
+            stack.callback(os.close, file)
+            os.utime(f"/proc/self/fd/{file}", ns=(RELOAD_NS, RELOAD_NS))
+
+
 def _invalidate(mount: socket.socket, device: int, message: bytes) -> None:
     _, node, size, deadline_s = MESSAGE.unpack(message)
-    if not size:
+    if size == RELOAD_SIZE:
+        _reload_size(node)
+    elif size == DROP_PAGES:
         _notify(device, _NOTIFY_INVAL_INODE, struct.pack("=Qqq", node, 0, 0))
     elif time.monotonic() < deadline_s:
         # The kernel ignores an empty store. It raises the size before it copies the last byte. That

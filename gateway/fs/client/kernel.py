@@ -38,6 +38,7 @@ class Kernel:
         self._invalidator: tuple[subprocess.Popen[bytes], socket.socket] | None = None
         self._waiting: dict[bytes, asyncio.Future[bool]] = {}
         self._places = asyncio.Semaphore(CONCURRENT_MAX)
+        self._reloads = asyncio.Semaphore(CONCURRENT_MAX)
         self._serials = itertools.count()
 
     def attach(self, connection: Connection, path: Path) -> None:
@@ -73,10 +74,16 @@ class Kernel:
         raises = [
             done
             for message, done in self._waiting.items()
-            if (fields := invalidator.MESSAGE.unpack(message))[1] == number and fields[2]
+            if (fields := invalidator.MESSAGE.unpack(message))[1] == number and fields[2] > 0
         ]
         if raises:
             await asyncio.wait(raises, timeout=2 * RAISE_S)
+
+    async def reload_size(self, number: int) -> None:
+        """Sets the kernel's size to the current one, if the mount runs as root. It waits for the
+        file's writes, truncations and syncs, so these must not wait for it."""
+        async with self._reloads:
+            await self._ask_invalidator(number, invalidator.RELOAD_SIZE, 0)
 
     def can_bypass_pages(self, access: int) -> bool:
         """Whether a handle can do so without losing the ability to be mapped."""
@@ -86,7 +93,7 @@ class Kernel:
         """Also drops the attributes. Dirty pages are written first. It waits for the file's reads
         and writes, which in turn wait while a truncation or an fsync is unanswered."""
         async with self._places:
-            await self._ask_invalidator(number, 0, 0)
+            await self._ask_invalidator(number, invalidator.DROP_PAGES, 0)
 
     async def _ask_invalidator(self, number: int, size: int, deadline_s: float) -> None:
         message = invalidator.MESSAGE.pack(next(self._serials), number, size, deadline_s)
@@ -114,8 +121,9 @@ class Kernel:
             fcntl.ioctl(clone, _FUSE_DEV_IOC_CLONE, struct.pack("=I", self._connection.fileno()))
             os.set_blocking(clone.fileno(), False)
             descriptors = theirs.fileno(), clone.fileno()
+            arguments = *descriptors, self._path, self.mounted.device if self.mounted else ""
             process = subprocess.Popen(
-                [sys.executable, "-I", "-S", invalidator.__file__, *map(str, descriptors)],
+                [sys.executable, "-I", "-S", invalidator.__file__, *map(str, arguments)],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 cwd="/",

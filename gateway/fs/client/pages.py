@@ -9,6 +9,7 @@ followed by the new size.
 from __future__ import annotations
 
 import asyncio
+import stat
 from collections import OrderedDict
 from dataclasses import dataclass
 from typing import Protocol
@@ -40,6 +41,10 @@ class _Cached:
     dropping: asyncio.Task[None] | None = None
     truncated: pb.Inode | None = None
     """The result of this mount's last truncation."""
+    size_max: int = 0
+    """The kernel's size is not larger, apart from uncommitted writes."""
+    size_set: int | None = None
+    """The size in the last reply to a change of attributes, which the kernel may take late."""
 
 
 class Pages:
@@ -66,10 +71,20 @@ class Pages:
             await self._raise_size(file, cached, size)
             cached.version = max(cached.version, inode.version)
             self.kernel.drop_attributes(inode.id)
+        if size < cached.size_max or cached.size_set not in (None, size):
+            await self.kernel.reload_size(inode.id)
+            if file.inode.version == inode.version:
+                cached.size_max, cached.size_set = inode.size, None
+
+    def note_attributes_set(self, inode: pb.Inode) -> None:
+        """The kernel is about to get the inode as the result of a change of attributes."""
+        if stat.S_ISREG(inode.mode):
+            self._find(inode).size_set = inode.size
 
     def assume(self, inode: pb.Inode) -> None:
-        """The kernel drops all pages itself, or has none."""
+        """The kernel empties the file itself, or has no pages of it."""
         cached = self._find(inode)
+        cached.size_max, cached.size_set = inode.size, None
         cached.data_version, cached.cleaned = inode.data_version, cached.spoiled
 
     def follow(self, inode: pb.Inode) -> None:
@@ -81,7 +96,8 @@ class Pages:
         """Must return before the kernel gets the new size. Nothing could lower it again for
         certain if an earlier size arrived later, and readers would get zeros past the end."""
         self.follow(inode)
-        self._find(inode).truncated = inode
+        cached = self._find(inode)
+        cached.truncated, cached.size_max = inode, inode.size
         await self.kernel.finish_raises(inode.id)
 
     def spoil(self, inode: pb.Inode) -> None:
@@ -112,6 +128,7 @@ class Pages:
         """A file that has never been open has no pages."""
         cached = self._cached.pop(inode.id, None)
         cached = cached or _Cached(inode.data_version, spoiled=int(self._has_forgotten))
+        cached.size_max = max(cached.size_max, inode.size)
         self._cached[inode.id] = cached
         if len(self._cached) > REMEMBERED_MAX:
             self._cached.popitem(last=False)
