@@ -236,11 +236,13 @@ class Copysets:
 
     def get(self, copyset: CopysetId) -> Copyset:
         """Returns one copyset. Raises NotFoundError."""
-        pool, number = parse_id(copyset)
+        return describe(self._status(*parse_id(copyset)))
+
+    def _status(self, pool: int, number: int) -> CopysetStatus:
         found = self._session.run(lambda mds: mds.list_copysets(copyset=(pool, number)))
         if not found:
             raise NotFoundError(f"there is no copyset {pool}-{number}")
-        return describe(found[0])
+        return found[0]
 
     @cancellation.operation
     def move(
@@ -293,19 +295,24 @@ class Copysets:
 
     def transfer_leader(self, copyset: CopysetId, target: int) -> Copyset:
         """Makes chunkserver `target` the leader. Raises DeadlineError after ten seconds."""
-        deadline = time.monotonic() + TRANSFER_TIMEOUT_S
+        began = time.monotonic()
         key = parse_id(copyset)
         self._session.run(lambda mds: mds.transfer_leader(key, target))
-        while (found := self.get(copyset)).leader != target:
-            if time.monotonic() > deadline:
+        while True:
+            elapsed_s, status = time.monotonic() - began, self._status(*key)
+            found = describe(status)
+            # The chunkserver may have died or restarted since an earlier report.
+            if found.leader == target and status.reported_ms_ago <= 1000 * elapsed_s:
+                return found
+            if elapsed_s > TRANSFER_TIMEOUT_S:
                 raise DeadlineError(
                     f"chunkserver {target} is not the leader of copyset {found.copyset} after "
                     f"{TRANSFER_TIMEOUT_S:.0f} s",
                     context={"leader": found.leader or "none"},
-                    hint=f"check whether it is lagging: copygate copyset show {found.copyset}",
+                    hint="check whether it is down or lagging: "
+                    f"copygate copyset show {found.copyset}",
                 )
             time.sleep(POLL_S)
-        return found
 
     def losses(self, copysets: Iterable[CopysetId] | None = None) -> Sequence[Loss]:
         """Returns what force() would give up, by default for all copysets without a majority."""

@@ -103,7 +103,11 @@ def describe(
             "chunkserver_id"
         ) and request.chunkserver_id not in copysets.chunkservers_of(record):
             continue
-        response.copysets.append(_copyset(txn, view, record))
+        described = _copyset(txn, view, record)
+        if leader := view.leaders.get(key):
+            seen_ms = liveness.seen[leader.chunkserver_id].seen_ms
+            described.reported_ms_ago = max(0, now_ms - seen_ms)
+        response.copysets.append(described)
     return response
 
 

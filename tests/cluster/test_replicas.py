@@ -8,6 +8,7 @@ import os
 import shutil
 import signal
 import socket
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -22,8 +23,9 @@ from support.up import Up
 from support.waiting import wait_until
 from support.writer import Writer
 
+from gateway.api.copysets import Copysets
 from gateway.client.mds import MdsClient
-from gateway.errors import BusyError
+from gateway.errors import BusyError, DeadlineError
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -338,6 +340,16 @@ def test_leadership_is_handed_over_without_an_error(loaded: tuple[Stack, Writer]
     assert not writer.stats.errors
     writer.verify()
     writer.stop()
+
+
+def test_transfer_to_a_leader_that_has_just_died_fails(trio: Stack) -> None:
+    with trio.new_session() as session:
+        copysets = Copysets(session)
+        copysets.transfer_leader("1-1", 1)
+        trio.chunkservers[0].kill()
+        time.sleep(0.1)  # for a heartbeat that was already sent
+        with pytest.raises(DeadlineError):
+            copysets.transfer_leader("1-1", 1)
 
 
 def test_a_restart_without_the_mds_waits_for_it_and_the_others_go_on(
