@@ -59,6 +59,8 @@ class Volume:
     link: ns.RbdLink | None = field(default=None, hash=False)
     """The Ceph image that holds the data."""
     partial_rollback: bool = False
+    block_size: int = 0
+    """The logical block size for iSCSI hosts; 0: none has been chosen."""
 
     @property
     def is_read_only(self) -> bool:
@@ -96,6 +98,7 @@ class Volume:
             unfinished=operation_of(info),
             link=info.link if info.HasField("link") else None,
             partial_rollback=info.partialRollback,
+            block_size=info.logicalBlockSize,
             may_be_torn=info.mayBeTorn,
         )
 

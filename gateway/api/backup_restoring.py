@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from gateway.backup.salvage import Salvage
     from gateway.backup.target import Target
     from gateway.base.session import Session
+    from gateway.records import Volume
 
 STREAMS = 8
 STREAMS_MAX = 64
@@ -111,6 +112,7 @@ class Restoring:
         begun = restore_state.unfinished(session, new)
         backup = find(repository, name) if begun is None else _resumed(repository, name, begun)
         pool = self._pool(new, pool, begun, lambda: self._original(repository, backup), notice)
+        block_size = self._block_size(repository, backup, monitor)
         holder = f"{session.status().cluster_uuid} {volume_path(new)}"
 
         def outlasts(_error: BaseException) -> bool:
@@ -123,7 +125,8 @@ class Restoring:
         salvage = Salvage(lambda: repository.backup(backup.id)) if skip_damaged else None
         with held(repository, backup, holder=holder, resuming=bool(begun), outlasts=outlasts):
             return self._restore(
-                repository, backup, new, begun=begun, salvage=salvage, pool=pool,
+                repository, backup, new, begun=begun, salvage=salvage,
+                pool=pool, block_size=block_size,
                 lazy=lazy, listen=listen, on_ready=on_ready, streams=streams, monitor=monitor,
             )  # fmt: skip
 
@@ -266,13 +269,31 @@ class Restoring:
         """The placement in the backup. Without one, that of its volume, if this cluster has it."""
         from gateway.backup import placement
 
-        session, stored = self._session, placement.read(repository, backup.id)
-        if stored is None:
-            with contextlib.suppress(AccessError, InvalidArgumentError):
-                volume = namespace.find(session, backup.volume)
-                if volume is not None and volume.uuid.hex() == backup.volume_uuid:
-                    return volume_pools.placement_of(session, volume)
+        stored = placement.read(repository, backup.id)
+        if stored is None and (volume := self._volume_of(backup)) is not None:
+            return volume_pools.placement_of(self._session, volume)
         return stored
+
+    def _block_size(self, repository: Repository, backup: Backup, monitor: Monitor) -> int:
+        """The block size in the backup. Without one, that of its volume, if this cluster has it."""
+        from gateway.backup import placement
+
+        size = placement.read_block_size(repository, backup.id)
+        if not size and (volume := self._volume_of(backup)) is not None:
+            return volume.block_size
+        if size is None:
+            monitor.notify(
+                f"the block size in backup {backup.id} is damaged; if the original was exported "
+                "with --4kn, export the restored volume with --4kn too"
+            )
+        return size or 0
+
+    def _volume_of(self, backup: Backup) -> Volume | None:
+        with contextlib.suppress(AccessError, InvalidArgumentError):
+            volume = namespace.find(self._session, backup.volume)
+            if volume is not None and volume.uuid.hex() == backup.volume_uuid:
+                return volume
+        return None
 
     def _restore(
         self,
@@ -288,6 +309,7 @@ class Restoring:
         on_ready: Callable[[], None] | None,
         streams: int,
         monitor: Monitor,
+        block_size: int = 0,
     ) -> Restored:
         from gateway.backup.operations.restore import restore_whole
         from gateway.backup.operations.restore_lazy import lazy_endpoint, restore_lazily
@@ -310,12 +332,12 @@ class Restoring:
             monitor.notify(f"resuming the restore of {path} from backup {backup.id}")
         if lazy:
             written = restore_lazily(
-                self._session, source, backup, new, pool=pool,
+                self._session, source, backup, new, pool=pool, block_size=block_size,
                 listen=listen, streams=streams, monitor=monitor, on_ready=on_ready, salvage=salvage,
             )  # fmt: skip
         else:
             written = restore_whole(
-                self._session, source, backup, new, pool=pool,
+                self._session, source, backup, new, pool=pool, block_size=block_size,
                 streams=streams, monitor=monitor, salvage=salvage,
             )  # fmt: skip
             if on_ready is not None:

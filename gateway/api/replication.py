@@ -17,11 +17,13 @@ from gateway.base.results import NOT_IN_JSON
 from gateway.base.session import Session
 from gateway.errors import (
     AccessError,
+    BusyError,
     ExistsError,
     InvalidArgumentError,
     NotFoundError,
     UnavailableError,
 )
+from gateway.iscsi.export_records import list_exports
 from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 from gateway.security.identity import find
 from gateway.transfer.replication import (
@@ -178,6 +180,8 @@ class Replication:
         It is named `new`, or like the original. Raises NotFoundError if no snapshot has arrived
         completely, and ExistsError if the name is taken. Test `suspect` in the result. New data
         is stored in `pool`, by default in the pool of the replica.
+
+        Raises BusyError while iSCSI hosts still get a renamed volume that had the name.
         """
         session, path, made = self._session, volume_path(volume), volume_path(new or volume)
         replicas = _replicas(session, replica_path(path).rpartition("/")[0])
@@ -194,8 +198,23 @@ class Replication:
                 context={"volume": made},
                 hint=f"run `copygate promote {volume} NEW-NAME`, or rename the existing volume",
             )
+        _refuse_old_export(session, made)
         namespace.clone(session, found.last, made, pool=pool)
         return Promoted(made, found.last, found.taken, found.age_s, found.suspect)
+
+
+def _refuse_old_export(session: Session, path: str) -> None:
+    """An export follows a rename, so its hosts would continue with the data that is replaced."""
+    for entry in list_exports(session)[1]:
+        for lun in entry.record.luns:
+            if path in lun.renamed_from:
+                raise BusyError(
+                    f"the iSCSI hosts of {path} would get the old data: its export has followed "
+                    f"the rename to {lun.volume}",
+                    context={"target": entry.record.iqn, "lun": lun.lun},
+                    hint=f"first run `copygate iscsi unexport {lun.volume}`, or promote to "
+                    "another name",
+                )
 
 
 def destination(session: Session, to: str, identity: str | os.PathLike[str] | None) -> Session:

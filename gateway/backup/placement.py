@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The pool that a volume had when it was backed up.
+"""The pool and the block size that a volume had when it was backed up.
 
 It is an object of its own, because earlier releases refuse unknown keys in a backup's record.
 """
@@ -14,9 +14,20 @@ from gateway.backup.repository import Repository
 from gateway.errors import NotFoundError, StorageError
 
 
-def write(repository: Repository, backup: str, placement: Placement) -> None:
-    """Stores the placement of a backup that has begun."""
-    repository.write(f"pools/{backup}", json.dumps(asdict(placement)).encode())
+def write(repository: Repository, backup: str, placement: Placement, block_size: int = 0) -> None:
+    """Stores the placement and the logical block size of a backup that has begun."""
+    stored = asdict(placement) | {"block_size": block_size}
+    repository.write(f"pools/{backup}", json.dumps(stored).encode())
+
+
+def read_block_size(repository: Repository, backup: str) -> int | None:
+    """0: the volume had none, or an earlier release wrote the backup. None: it is damaged."""
+    try:
+        return int(json.loads(repository.read(f"pools/{backup}"))["block_size"])
+    except (NotFoundError, KeyError):
+        return 0
+    except (StorageError, ValueError, TypeError):
+        return None
 
 
 def read(repository: Repository, backup: str) -> Placement | None:

@@ -346,6 +346,7 @@ class MdsClient:
         *,
         pool: str | None = None,
         unfinished: str = "",
+        block_size: int = 0,
     ) -> Volume:
         """Makes a volume whose data are with whoever restores ``source``, at this address; or tells
         that the address is another one now."""
@@ -357,6 +358,7 @@ class MdsClient:
             port=port,
             poolset=pool,
             unfinished=mark(unfinished),
+            logicalBlockSize=block_size or None,
         )
         response = await self.call(request)
         return Volume.of(response.fileInfo)

@@ -7,7 +7,16 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 from gateway.mds import daemons, pools
-from gateway.mds.doors import attributes, limits, moves, namespace, rollbacks, sizes, topology
+from gateway.mds.doors import (
+    attributes,
+    block_sizes,
+    limits,
+    moves,
+    namespace,
+    rollbacks,
+    sizes,
+    topology,
+)
 from gateway.mds.doors.context import Context
 from gateway.mds.doors.shared import Shared
 from gateway.mds.heartbeat import Heartbeats
@@ -60,6 +69,7 @@ class MetadataService:
         handlers |= pools.handlers(self.context) | daemons.handlers(self.context, self.shared)
         handlers |= limits.handlers(self.context) | attributes.handlers(self.context)
         handlers["MarkRollback"] = partial(rollbacks.mark, self.context)
+        handlers["SetBlockSize"] = partial(block_sizes.change, self.context)
         service = cl.DESCRIPTOR.services_by_name["ClusterService"]
         methods = methods_of(service, handlers.__getitem__) + self.shared.export_methods()
         return methods + moves.methods(self.context)

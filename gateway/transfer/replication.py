@@ -29,11 +29,13 @@ from gateway.errors import (
     ExistsError,
     FencedError,
     InvalidArgumentError,
+    UnsupportedError,
 )
 from gateway.linked import Action
+from gateway.proto.cluster_pb2 import SetBlockSizeRequest
 from gateway.unfinished import REPLICATION
 from gateway.volumes import links, namespace, snapshots
-from gateway.volumes.names import MARK, torn_warning
+from gateway.volumes.names import BLOCK_SIZE_4KN, MARK, block_size_warning, torn_warning
 from gateway.volumes.writing import open_for_writing
 
 if TYPE_CHECKING:
@@ -172,9 +174,24 @@ class Transfer:
         if here[last].may_be_torn and self._notice is not None:
             self._notice(torn_warning(here[last].path))
         part = max((there[name] for name in noted), key=lambda s: s.number, default=None)
+        self._send_block_size(here[last])
         copied = self._copy(here[last], replica, base, part, report)
         promoted, deleted = self._clean(last)
         return Sent(self._path, self._replica, last, copied, part is not None, promoted, deleted)
+
+    def _send_block_size(self, state: Snapshot) -> None:
+        """The replica's next snapshot gets the state's block size. The earlier ones keep theirs."""
+        target, size = (
+            self._target.session,
+            namespace.get(self._source.session, state.path).block_size,
+        )
+        if size in (0, namespace.get(target, self._replica).block_size):
+            return
+        try:
+            target.call(SetBlockSizeRequest(fileName=self._replica, block_size=size))
+        except UnsupportedError:
+            if size == BLOCK_SIZE_4KN and self._notice is not None:
+                self._notice(block_size_warning(self._replica))
 
     def _states(self) -> tuple[dict[str, Snapshot], dict[str, Snapshot]]:
         source, target = self._source.session, self._target.session

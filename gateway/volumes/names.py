@@ -8,6 +8,7 @@ from gateway.base.loop import wait
 
 _T = TypeVar("_T")
 
+BLOCK_SIZE_4KN = 4096
 MARK = "@"
 """Separates the name of a snapshot from that of its volume."""
 SNAPSHOTS_OF = 20
@@ -22,6 +23,14 @@ def volume_path(name: str) -> str:
 def listed(values: Iterable[_T]) -> tuple[_T, ...]:
     """The values of a list argument. A string is one value, not a sequence of letters."""
     return (values,) if isinstance(values, str) else tuple(values)  # type: ignore[return-value]
+
+
+def block_size_warning(path: str) -> str:
+    """For a copy of a 4Kn volume on a server that cannot store block sizes."""
+    return (
+        f"the metadata server cannot record that {path} has blocks of {BLOCK_SIZE_4KN} bytes; "
+        "upgrade it, or give --4kn when you export this volume or a copy of it"
+    )
 
 
 def torn_warning(snapshot: str) -> str:

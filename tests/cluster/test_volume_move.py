@@ -487,6 +487,17 @@ def test_new_export_keeps_the_block_size_and_after_a_move_all_settings(site, cg)
     cg.exports.delete("lun")
 
 
+def test_moved_clone_keeps_the_block_size_of_its_parent(site, cg):
+    cg.volumes.create("4kn", SIZE)
+    cg.exports.create("4kn", block_size=4096)
+    cg.exports.delete("4kn")
+    cg.clones.create(cg.snapshots.create("4kn@s").path, "4kn-clone")
+    cg.volumes.move("4kn-clone", "safe")
+    cg.exports.create("4kn-clone")
+    assert _export_record(site, "4kn-clone").luns[0].block_size == 4096
+    cg.exports.delete("4kn-clone")
+
+
 @pytest.mark.parametrize("lost", ["CopySnapshot", "FinishMove"])
 def test_move_resumes_when_an_answer_is_lost(cg, monkeypatch, lost):
     name, step, losses = f"lost-{lost}", MdsClient._call, [lost]

@@ -98,7 +98,7 @@ class Job:
             if snapshot.may_be_torn:
                 monitor.notify(torn_warning(plan.snapshot))
             if (placed := volume_pools.placement_of(session, snapshot)) is not None:
-                placement.write(repository, plan.id, placed)
+                placement.write(repository, plan.id, placed, snapshot.block_size)
             origin = next_origin(repository.backups(), plan, session.status().cluster_uuid)
             changed = backup_plan.changes(session, repository, plan, opened)
             writer = Writer(

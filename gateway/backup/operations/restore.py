@@ -30,6 +30,7 @@ def restore_whole(
     monitor: Monitor,
     salvage: Salvage | None = None,
     pool: str | None = None,
+    block_size: int = 0,
 ) -> int:
     """Returns how many bytes were written. The next call resumes an interrupted restore.
 
@@ -41,7 +42,7 @@ def restore_whole(
         return restore_lazy.copy_missing(
             session, source, backup, part, final=volume_path(new),
             endpoint=restore_lazy.local_endpoint(), streams=streams, monitor=monitor,
-            salvage=salvage, pool=pool,
+            salvage=salvage, pool=pool, block_size=block_size,
         )  # fmt: skip
     except (NoSpaceError, NotFoundError, StorageError):
         if is_fresh:

@@ -31,7 +31,7 @@ from gateway.rpc.resolve import published
 from gateway.security.identity import ANY, Identity, find
 from gateway.unfinished import RESTORE
 from gateway.volumes import namespace
-from gateway.volumes.names import volume_path
+from gateway.volumes.names import BLOCK_SIZE_4KN, block_size_warning, volume_path
 from gateway.volumes.restore_state import SOURCE
 
 if TYPE_CHECKING:
@@ -58,6 +58,7 @@ def restore_lazily(
     on_ready: Callable[[], None] | None = None,
     salvage: Salvage | None = None,
     pool: str | None = None,
+    block_size: int = 0,
 ) -> int:
     """Returns how many bytes were written."""
     path = volume_path(new)
@@ -69,7 +70,8 @@ def restore_lazily(
 
     return copy_missing(
         session, repository, backup, path, final=path, endpoint=lazy_endpoint(session, listen),
-        streams=streams, monitor=monitor, salvage=salvage, on_open=ready, pool=pool,
+        streams=streams, monitor=monitor, salvage=salvage, on_open=ready,
+        pool=pool, block_size=block_size,
     )  # fmt: skip
 
 
@@ -86,6 +88,7 @@ def copy_missing(
     salvage: Salvage | None,
     on_open: Callable[[], None] | None = None,
     pool: str | None = None,
+    block_size: int = 0,
 ) -> int:
     """Creates or continues `path` as a clone of the backup, fills it and names it `final`."""
     pieces = source.pieces(backup.id)
@@ -102,10 +105,13 @@ def copy_missing(
         parent, operation = SOURCE + backup.id, "" if final == path else RESTORE
         made = session.run(
             lambda mds: mds.restore_volume(
-                path, backup.size, parent, bound.ip, port, pool=pool, unfinished=operation
+                path, backup.size, parent, bound.ip, port,
+                pool=pool, unfinished=operation, block_size=block_size,
             )
-        )
+        )  # fmt: skip
         volume = namespace.in_pool(session, made, path, pool)
+        if block_size == BLOCK_SIZE_4KN and not volume.block_size:
+            monitor.notify(block_size_warning(final))
         with (
             session.core() as core,
             core.open_volume(path, read_only=True, io_timeout=float(STORE_TIMEOUT)) as opened,

@@ -18,6 +18,7 @@ from gateway.mds.security import scope
 from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import (
+    block_sizes,
     clones,
     files,
     holes,
@@ -86,6 +87,7 @@ def _get_file_info(
     txn: Transaction, call: Call, request: ns.GetFileInfoRequest
 ) -> ns.GetFileInfoResponse:
     info = files.describe(txn, call.caller(request), request.fileName)
+    block_sizes.describe(txn, info)
     return ns.GetFileInfoResponse(statusCode=ns.kOK, fileInfo=limits.resolved(txn, info))
 
 
@@ -321,8 +323,9 @@ def _restore_file(
     )
     caller, now_us = call.caller(request), call.clock.date_us
     info = clones.restore(
-        txn, caller, request.fileName, source, now_us, pool=request.poolset, mark=request.unfinished
-    )
+        txn, caller, request.fileName, source, now_us,
+        pool=request.poolset, mark=request.unfinished, block_size=request.logicalBlockSize,
+    )  # fmt: skip
     return ns.RestoreFileResponse(statusCode=ns.kOK, fileInfo=info)
 
 

@@ -198,6 +198,7 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "GetAttributes": _metadata,
         "SetAttributes": _set_attributes,
         "MarkRollback": _change_file,
+        "SetBlockSize": _change_file,
         "PoolLimits": lambda r: _ADMINISTER if r.HasField("change") else Rule(READERS),
         "RetireChunkserver": _ADMINISTER,
     },

@@ -29,7 +29,7 @@ from gateway.mds.store import (
     u64,
 )
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import exported, former_exports, tree, unfinished
+from gateway.mds.volumes import block_sizes, exported, former_exports, tree, unfinished
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import export_pb2 as ex
 from gateway.proto import iscsi_pb2
@@ -201,6 +201,26 @@ def _identify(
             lun.uuid = uuid
 
 
+def _apply_block_sizes(
+    txn: Transaction, record: iscsi_pb2.ExportRecord, stored: st.StoredExport | None
+) -> None:
+    before = parse(iscsi_pb2.ExportRecord, stored.record).luns if stored is not None else ()
+    known = {lun.volume: lun for lun in before}
+    for lun in record.luns:
+        block_sizes.export(txn, lun, known.get(lun.volume))
+
+
+def _former(
+    txn: Transaction, caller: Caller, request: ex.GetExportRequest
+) -> iscsi_pb2.ExportRecord | None:
+    """The volume's block size may have changed since its last export."""
+    record = former_exports.lookup(txn, caller, request.former_of, as_before=request.as_before)
+    if record is not None and (lun := record.luns[0]).block_size:
+        info = tree.find_readable(txn, request.former_of, caller).info
+        lun.block_size = block_sizes.of(txn, info) or lun.block_size
+    return record
+
+
 def put(txn: Transaction, caller: Caller, request: ex.PutExportRequest) -> ex.PutExportResponse:
     """Makes or replaces an export if its revision is the expected one."""
     record = iscsi_pb2.ExportRecord()
@@ -222,6 +242,7 @@ def put(txn: Transaction, caller: Caller, request: ex.PutExportRequest) -> ex.Pu
         response.chosen_lun = added.lun = lun_history.choose(history, record, added)
         record.luns.sort(key=lambda lun: lun.lun)
     file_ids = _resolve(txn, caller, record, stored)
+    _apply_block_sizes(txn, record, stored)
     if stored is not None:
         former_exports.remember(txn, stored, record)
     _index(txn, record.iqn, stored.file_ids if stored is not None else (), file_ids)
@@ -332,12 +353,7 @@ class Exports:
     async def get(self, request: ex.GetExportRequest) -> ex.GetExportResponse:
         caller = self._caller_of(request)
         if request.former_of:
-            find = partial(
-                former_exports.lookup,
-                caller=caller,
-                path=request.former_of,
-                as_before=request.as_before,
-            )
+            find = partial(_former, caller=caller, request=request)
             response = ex.GetExportResponse(statusCode=ns.kOK)
             if (record := await self._run(find)) is not None:
                 response.export.CopyFrom(ex.ExportEntry(record=record, owner="", revision=0))

@@ -9,6 +9,7 @@ from gateway.linked import Action
 from gateway.mds.store import Transaction, next_ids
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import (
+    block_sizes,
     epochs,
     files,
     leases,
@@ -56,6 +57,8 @@ def make(
     info.cloneLength = record.length
     limits.inherit(info, volume)
     tree.put(txn, info)
+    if block_size := block_sizes.of(txn, found.info):
+        block_sizes.change(txn, info, block_size)
     parents.link(txn, (info.id, 0), (volume.id, record.number))
     epochs.tell_parent(txn, info.id, (volume.id, record.number))
     return info
@@ -109,6 +112,7 @@ def restore(
     *,
     pool: str = "",
     mark: ns.Unfinished | None = None,
+    block_size: int = 0,
 ) -> ns.FileInfo:
     """Makes a volume whose data are with ``source``, or notes where that is now. Refuses as
     files.create does."""
@@ -131,6 +135,8 @@ def restore(
     info.cloneSource = source.name
     info.cloneLength = source.length
     tree.put(txn, info)
+    if block_size:
+        block_sizes.change(txn, info, block_size)
     (source_id,) = next_ids(txn, "file_id")
     sources.put(txn, source_id, source)
     parents.link(txn, (info.id, 0), (source_id, sources.NUMBER))

@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The settings with which a volume or snapshot was last exported over iSCSI.
 
-The block size always applies to the next export, because partition tables count in blocks. The
-other settings apply after a move, which has required the export to be removed.
+They apply on request, and after a move, which has required the export to be removed.
 """
 
 from __future__ import annotations
@@ -52,6 +51,12 @@ def lookup(
         return None
     size = iscsi_pb2.ExportLun(lun=lun.lun, volume=path, block_size=lun.block_size)
     return iscsi_pb2.ExportRecord(iqn="", luns=[size])
+
+
+def lun_of(txn: Transaction, file_id: int) -> iscsi_pb2.ExportLun | None:
+    """The LUN that the volume itself last had."""
+    former = get_record(txn, Space.FORMER_EXPORTS, u64(file_id), st.StoredExport)
+    return None if former is None else parse(iscsi_pb2.ExportRecord, former.record).luns[0]
 
 
 def pass_on(txn: Transaction, old_id: int, new_id: int) -> None:

@@ -43,7 +43,7 @@ SNAPSHOTS_SPARE = 4
 """A move takes no snapshot of a volume that has room for fewer: its users need them more."""
 SUFFIX_MAX = 8
 """Characters in the name of such a snapshot besides the volume's name and the prefix."""
-_INHERITED = ("owner", "ctime", "uuid", "fileStatus", "partialRollback")
+_INHERITED = ("owner", "ctime", "uuid", "fileStatus", "partialRollback", "logicalBlockSize")
 
 
 @dataclass(frozen=True, slots=True)

@@ -300,6 +300,8 @@ def describe_snapshot(volume: ns.FileInfo, record: st.SnapshotRecord) -> ns.File
         info.suspect = True
     if record.may_be_torn:
         info.mayBeTorn = True
+    if record.block_size:
+        info.logicalBlockSize = record.block_size
     for name in ("clone", "complete", "cloneSource", "cloneLength"):
         info.ClearField(name)
     if record.clone:

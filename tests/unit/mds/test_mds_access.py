@@ -39,7 +39,7 @@ TABLE = {
         CreateFile DeleteFile RecoverFile RenameFile ExtendFile DeAllocateSegment IncreaseFileEpoch
         CreateSnapShot DeleteSnapShot ProtectSnapShot UnprotectSnapShot ScheduleSnapshots CloneFile
         CreateCloneFile SetCloneFileStatus DetachClone SetState AwaitState SetAttributes
-        MarkRollback""",
+        MarkRollback SetBlockSize""",
     "admin gateway": "RestoreFile GetExport GetAccess ReportFileService RedeemLink",
     "admin monitor chunkserver": "ListCopysets",
     "admin monitor": "ListDaemons ListPools Schedule GetMove GetSecurity ListUsers",

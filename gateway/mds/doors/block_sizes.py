@@ -1,0 +1,30 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Sets the logical block size of a volume that gets its content from another cluster."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from gateway.mds.doors.answers import answer
+from gateway.mds.doors.context import Context
+from gateway.mds.store import Transaction
+from gateway.mds.store.refusal import RefusalError
+from gateway.mds.volumes import block_sizes, exported, tree
+from gateway.proto import cluster_pb2 as cl
+from gateway.proto import nameserver2_pb2 as ns
+from gateway.rpc.service import Peer, Reply
+
+
+async def change(context: Context, request: Any, _: bytes, peer: Peer) -> Reply:
+    def transaction(txn: Transaction) -> cl.SetBlockSizeResponse:
+        found = tree.find_open_to_io(txn, request.fileName, context.caller(request))
+        if exported.lun_of(txn, found.info.id) is not None:
+            raise RefusalError(
+                ns.kFileOccupied,
+                f"{found.path} is exported over iSCSI; unexport it to change its block size",
+            )
+        block_sizes.change(txn, found.info, request.block_size)
+        return cl.SetBlockSizeResponse(statusCode=ns.kOK)
+
+    work = context.run(transaction)
+    return await answer("SetBlockSize", work, cl.SetBlockSizeResponse, request, peer)
