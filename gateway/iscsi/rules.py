@@ -18,7 +18,7 @@ DEFAULT_PREFIX = "iqn.2026-11.io.copygate"
 DEFAULT_PORT = 3260
 NAME_MAX = 223
 SECRET_MIN, SECRET_MAX = 12, 16
-USER_MAX = 63
+USER_MAX = NAME_MAX  # Windows proposes its initiator name as the CHAP name
 # SAM's single-level addressing. Without a number given the first is 1, as tgtd's users know it.
 LUN_MIN, LUN_FIRST, LUN_MAX = 0, 1, 255
 GROUP_MIN, GROUP_MAX = 1, 65535

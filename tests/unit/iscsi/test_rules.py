@@ -136,7 +136,7 @@ def test_a_secret_that_is_refused_is_not_repeated(secret: bytes) -> None:
         assert secret.decode("latin-1") not in f"{refused.value} {refused.value.hint}"
 
 
-@pytest.mark.parametrize("name", ["", "a,b", "a b", "a=b", "ä", "a" * 64, "a\0"])
+@pytest.mark.parametrize("name", ["", "a,b", "a b", "a=b", "ä", "a" * 224, "a\0"])
 def test_what_is_no_accounts_name(name: str) -> None:
     with pytest.raises(InvalidArgumentError):
         rules.check_user(name, "--chap")
