@@ -138,6 +138,7 @@ class Exports:
         discovery_chap: bool | None = None,
         as_before: bool = False,
         only_new: bool = False,
+        add_local: bool = True,
     ) -> Exported:
         """Exports a volume or snapshot, or changes its export; omitted settings keep their values.
 
@@ -146,13 +147,17 @@ class Exports:
         machine, waits until it has applied the change. With `as_before`, a new export takes all
         omitted settings from the volume's last one. `only_new` raises ExistsError instead of
         changing a target, which other volumes may share.
+
+        Without `gateway`, a new target gets this machine's gateway or the cluster's only one. A
+        target that exists keeps its gateways, except that `portals` at new addresses add this
+        machine's gateway if `add_local` is true. An ambiguous change raises InvalidArgumentError.
         """
         rules.check_chap_choice(disable=no_chap, enable=bool(chap or mutual_chap))
         if block_size not in (None, *rules.BLOCK_SIZES):
             raise InvalidArgumentError(f"the block size must be 512 or 4096, not {block_size}")
         change = records.Change(
             volume=volume_path(volume),
-            gateway=gateway or self._local_name(),
+            gateway=gateway,
             iqn=iqn,
             lun=lun,
             block_size=block_size,
@@ -173,17 +178,18 @@ class Exports:
             change = replace(change, read_only=True)
         if gateway is not None:
             self._check_gateway(gateway)
-        done = put_change(session, change, as_before=as_before, only_new=only_new)
+        around = self._surroundings(add_local) if gateway is None else None
+        done = put_change(session, change, as_before=as_before, only_new=only_new, around=around)
         result = Exported(
             done.iqn,
             change.volume,
             done.changed,
-            change.gateway,
+            done.gateway,
             lun=done.lun,
             lun_reused=done.lun_reused,
         )
         here = self._local("settle", revision=done.revision)
-        targets = here["targets"] if here is not None and here["gateway"] == change.gateway else []
+        targets = here["targets"] if here is not None and here["gateway"] == done.gateway else []
         target = next((target for target in targets if target["iqn"] == done.iqn), None)
         if target is None:
             return result
@@ -281,27 +287,36 @@ class Exports:
         except UnavailableError:
             return None
 
-    def _local_name(self) -> str:
+    def _surroundings(self, add_local: bool) -> records.Surroundings:
+        """This machine counts as a gateway if the cluster knows it as one, or knows none yet."""
         here = self._local("status")
-        return default_gateway() if here is None else str(here["gateway"])
+        own = default_gateway() if here is None else str(here["gateway"])
+        known = self._known_gateways(None if here is None else own)
+        if not known or own in known:
+            return records.Surroundings(own, add_local=add_local)
+        return records.Surroundings(others=self.gateways() or tuple(known))
 
-    def _check_gateway(self, gateway: str) -> None:
-        """Refuses an unknown name if other gateways are known. Waits for one that is starting."""
-        rules.check_gateway(gateway)
-        session = self._session
+    def _known_gateways(self, awaited: str | None) -> set[str]:
+        """Those that have reported or have exports. Waits for `awaited`, which may be starting."""
         deadline = time.monotonic() + GATEWAY_PATIENCE_S
         while True:
-            reply = session.call(ex.ListExportsRequest())
+            reply = self._session.call(ex.ListExportsRequest())
             known = {report.gateway for report in reply.gateways}
             known |= {g.gateway for entry in reply.exports for g in entry.record.gateways}
-            if not known or gateway in known or gateway == default_gateway():
-                return
-            if time.monotonic() > deadline:
-                raise NotFoundError(
-                    f"unknown gateway {gateway}; known gateways: {', '.join(sorted(known))}",
-                    hint=f"first run `copygate iscsi serve --gateway {gateway}` on its machine",
-                )
+            if not known or awaited is None or awaited in known or time.monotonic() > deadline:
+                return known
             time.sleep(0.2)
+
+    def _check_gateway(self, gateway: str) -> None:
+        """Refuses an unknown name if other gateways are known."""
+        if rules.check_gateway(gateway) == default_gateway():
+            return
+        known = self._known_gateways(gateway)
+        if known and gateway not in known:
+            raise NotFoundError(
+                f"unknown gateway {gateway}; known gateways: {', '.join(sorted(known))}",
+                hint=f"first run `copygate iscsi serve --gateway {gateway}` on its machine",
+            )
 
 
 def _account(pair: tuple[str, str] | None, option: str) -> Account | None:

@@ -17,7 +17,7 @@ from gateway.cli.daemons import METRICS, metrics_endpoint
 from gateway.cli.iscsi_connect import connect_script
 from gateway.daemon.folder import exclusive, make_folder
 from gateway.daemon.lifecycle import Stopper, run_daemon
-from gateway.iscsi.host import access_of, default_gateway, running
+from gateway.iscsi.host import access_of, keep_name, name_file, running
 from gateway.units import format_size
 
 if TYPE_CHECKING:
@@ -48,10 +48,6 @@ def iscsi() -> None:
 
 iscsi.add_command(connect_script)
 
-_GATEWAY = click.option(
-    "--gateway", metavar="NAME",
-    help="Name of the gateway (default: the host name).",
-)  # fmt: skip
 _RUN_DIR = click.option(
     "--run-dir", type=click.Path(path_type=Path, file_okay=False),
     help="Directory for the sockets of the gateway (default: /run/copygate-iscsi, or a per-user "
@@ -100,15 +96,19 @@ _RUN_DIR = click.option(
 @click.option("--no-chap", is_flag=True, help="Disable CHAP authentication.")
 @click.option(
     "--4kn/--512e", "is_4kn", default=None,
-    help="Use logical blocks of 4096 or 512 bytes (default: 512). Physical blocks have 4096 "
-    "bytes.",
+    help="Use logical blocks of 4096 or 512 bytes (default: the volume's block size, or 512). "
+    "Physical blocks have 4096 bytes.",
 )  # fmt: skip
 @click.option(
     "--read-only/--read-write", "read_only", default=None,
     help="Enable or disable write protection.",
 )  # fmt: skip
 @timeout_option("the timeout of the gateway")
-@_GATEWAY
+@click.option(
+    "--gateway", metavar="NAME",
+    help="Gateway to add or change (default for a new target: the gateway on this machine, or the "
+    "only one of the cluster).",
+)  # fmt: skip
 @click.option(
     "--group", type=int, metavar="N",
     help="Target port group of the gateway (default: a free number).",
@@ -189,7 +189,11 @@ def _show_export(result: Exported) -> None:
 
 @iscsi.command("unexport")
 @click.argument("volume", type=VOLUME)
-@click.option("--gateway", metavar="NAME", help="Remove only this gateway from the target.")
+@click.option(
+    "--gateway", metavar="NAME",
+    help="Remove only this gateway from the target, which all its volumes share. If it is the only "
+    "gateway, remove only VOLUME.",
+)  # fmt: skip
 @_RUN_DIR
 @pass_app
 def unexport(app: App, volume: str, *, gateway: str | None, run_dir: Path | None) -> None:
@@ -200,7 +204,8 @@ def unexport(app: App, volume: str, *, gateway: str | None, run_dir: Path | None
     """
     result = _exports(app, run_dir).delete(volume, gateway=gateway)
     state = "no longer" if result.changed else "not"
-    app.emit(result, lambda: click.echo(f"{result.volume} is {state} exported"))
+    where = f" through gateway {gateway}" if gateway else ""
+    app.emit(result, lambda: click.echo(f"{result.volume} is {state} exported{where}"))
 
 
 @iscsi.command("list")
@@ -275,7 +280,10 @@ def resize(app: App, volume: str, size: int) -> None:
 
 @iscsi.command("serve")
 @timeout_option("25, which is below the timeout of initiators; 60 for Ceph images")
-@_GATEWAY
+@click.option(
+    "--gateway", metavar="NAME",
+    help="Name of the gateway (default: the host name at its first start).",
+)  # fmt: skip
 @METRICS
 @_RUN_DIR
 @pass_app
@@ -297,7 +305,7 @@ def serve(
     from gateway.iscsi.target import find_module, find_tgtd  # noqa: PLC0415
 
     setup_log(app.log_level)
-    access = access_of(app, gateway or default_gateway(), timeout)
+    access = access_of(app, gateway or keep_name(name_file()), timeout)
     find_tgtd()
     find_module()
     folder = make_folder(

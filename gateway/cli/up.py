@@ -49,7 +49,7 @@ async def run(app: App, plan: Plan, stopper: Stopper) -> None:
 @click.option("--data", type=click.Path(path_type=Path), help="Directory for all data.")
 @click.option(
     "--volume", multiple=True, metavar="NAME:SIZE",
-    help="Create this volume, or extend it to this size. Can be given more than once.",
+    help="Create this volume if it does not exist. Can be given more than once.",
 )  # fmt: skip
 @click.option(
     "--nbd", metavar="unix:PATH|tcp:HOST:PORT|none",
@@ -59,7 +59,8 @@ async def run(app: App, plan: Plan, stopper: Stopper) -> None:
 @click.option(
     "--iscsi", metavar="[ADDRESS:PORT]", is_flag=False, flag_value="",
     help="Also export the volumes over iSCSI. The first volume uses this portal (default: "
-    "127.0.0.1:3260), and the other volumes use the following ports.",
+    "127.0.0.1:3260), and the other volumes use the following ports. Existing exports keep their "
+    "portals and access settings.",
 )  # fmt: skip
 @click.option(
     "--run-dir", type=click.Path(path_type=Path, file_okay=False),

@@ -4,13 +4,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from gateway.base.session import Session
 from gateway.client._requests import get_former_export
 from gateway.errors import BusyError, ExistsError, NotFoundError
-from gateway.iscsi import records
-from gateway.iscsi.records import Change
+from gateway.iscsi import records, rules
+from gateway.iscsi.records import Change, Surroundings
 from gateway.proto import export_pb2 as ex
 from gateway.proto.iscsi_pb2 import ExportRecord
 
@@ -26,6 +26,8 @@ class Recorded:
     revision: int
     changed: bool
     lun: int
+    gateway: str
+    """The gateway that was set; otherwise the local one if it serves the target, or the first."""
     lun_reused: bool = False
 
 
@@ -55,10 +57,15 @@ def _delete(session: Session, iqn: str, revision: int) -> None:
 
 
 def put_change(
-    session: Session, change: Change, *, as_before: bool = False, only_new: bool = False
+    session: Session,
+    change: Change,
+    *,
+    as_before: bool = False,
+    only_new: bool = False,
+    around: Surroundings | None = None,
 ) -> Recorded:
     """Records a change. A new export takes omitted settings from the volume's last one."""
-    wanted = change
+    wanted, around = change, around or Surroundings()
     for attempt in range(CHANGE_TRIES):
         revision, entries = list_exports(session)
         shown = [entry.record for entry in entries]
@@ -67,6 +74,8 @@ def put_change(
         if as_before and is_new and (former is None or not former.iqn):
             raise NotFoundError(f"the MDS knows no earlier export of {wanted.volume}")
         change = wanted if former is None else records.resumed(wanted, former)
+        if only_new and is_new and not change.iqn:  # a taken default name is reported
+            change = replace(change, iqn=rules.default_target_name(change.volume))
         chosen = records.choose(shown, change)
         known = next((entry for entry in entries if entry.record.iqn == chosen.iqn), None)
         if known and only_new:
@@ -76,22 +85,34 @@ def put_change(
                 hint="choose another target name" if is_new else "",
             )
         full = _get(session, chosen.iqn) if known else None
+        if full is not None and former is not None and not wanted.iqn:
+            records.check_rejoin(former, full.record)
         record = full.record if full is not None else chosen
         if full is None and former is not None and former.iqn == record.iqn:
             record = former
             del record.luns[:]
         others = [other for other in shown if other.iqn != record.iqn]
+        change = replace(change, gateway=records.choose_gateway(record, change, around))
         new = records.changed(record, change, others)
+        names = [entry.gateway for entry in new.gateways]
+        gateway = change.gateway or next((n for n in names if n == around.local), names[0])
         number = next(lun.lun for lun in new.luns if lun.volume == change.volume)
         if full is not None and new == record:
-            return Recorded(record.iqn, revision, changed=False, lun=number)
+            return Recorded(record.iqn, revision, changed=False, lun=number, gateway=gateway)
         automatic = change.lun is None and records.find([record], change.volume) is None
         try:
             expected = full.revision if full else 0
             done = _put(session, new, expected, change.volume if automatic else None)
             number = done.chosen_lun if done.HasField("chosen_lun") else number
             reused = number in done.reused_luns
-            return Recorded(record.iqn, done.revision, changed=True, lun=number, lun_reused=reused)
+            return Recorded(
+                record.iqn,
+                done.revision,
+                changed=True,
+                lun=number,
+                gateway=gateway,
+                lun_reused=reused,
+            )
         except BusyError:
             if attempt + 1 == CHANGE_TRIES:
                 raise

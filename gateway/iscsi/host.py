@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 import socket
 from collections.abc import AsyncIterator
@@ -13,9 +14,10 @@ from typing import TYPE_CHECKING
 
 from gateway.base.session import Session
 from gateway.client._capabilities import Capability, learn
-from gateway.errors import ConfigError, CopygateError, InvalidArgumentError
-from gateway.security.identity import find
-from gateway.textfile import PASSWORD_VARIABLE
+from gateway.daemon.run_folder import named_folder
+from gateway.errors import ConfigError, CopygateError, InvalidArgumentError, reason_of
+from gateway.security.identity import find, replace_file
+from gateway.textfile import PASSWORD_VARIABLE, read_text
 
 if TYPE_CHECKING:
     from gateway.daemon.metrics import Page
@@ -23,10 +25,59 @@ if TYPE_CHECKING:
     from gateway.iscsi.records import Access
     from gateway.rpc.endpoint import Endpoint
 
+log = logging.getLogger("gateway.iscsi")
+
+NAME_FILE = "gateway-name"
+STATE = Path("/var/lib/copygate-iscsi")
+MACHINE_ID = Path("/etc/machine-id")
+
+
+def name_file() -> Path:
+    """Where `iscsi serve` keeps its name. A clone of the machine must not take the same name, so
+    the file is named after the machine ID."""
+    if given := named_folder() or os.environ.get("STATE_DIRECTORY", "").split(":")[0]:
+        folder = Path(given)
+    elif os.geteuid() == 0:
+        folder = STATE
+    else:
+        home = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")  # noqa: PTH111 - never raises
+        folder = Path(home) / STATE.name
+    try:
+        return folder / f"{NAME_FILE}.{MACHINE_ID.read_text().strip()}"
+    except OSError:
+        return folder / NAME_FILE
+
 
 def default_gateway() -> str:
     """The name of this machine's gateway."""
+    with contextlib.suppress(OSError, ValueError):
+        return name_file().read_text().strip()
     return socket.gethostname()
+
+
+def keep_name(path: Path) -> str:
+    """The gateway name in the file. The first call stores the host name there.
+
+    The export records name their gateways, so a gateway with a new name would serve nothing.
+    """
+    from gateway.iscsi.rules import check_gateway  # noqa: PLC0415
+
+    if os.path.exists(path):  # noqa: PTH110 - never raises
+        try:
+            return check_gateway(read_text(path, "the gateway's name").strip())
+        except InvalidArgumentError as error:
+            error.hint = f"write the name that `copygate iscsi list` shows to {path}"
+            raise
+    name = check_gateway(socket.gethostname())
+    try:
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        replace_file(path, f"{name}\n".encode(), 0o644)
+    except OSError as error:
+        log.warning(
+            "cannot store the gateway's name in %s: %s; if the host is renamed, use --gateway %s",
+            path, reason_of(error), name,
+        )  # fmt: skip
+    return name
 
 
 def access_of(app: Session, gateway: str, timeout: str | None = None) -> Access:

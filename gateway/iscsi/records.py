@@ -7,7 +7,7 @@ same change again changes nothing.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from gateway.errors import ConfigError, ExistsError, InvalidArgumentError, NotFoundError
@@ -27,7 +27,7 @@ class Change:
     """What `export` was told. None: not given."""
 
     volume: str
-    gateway: str
+    gateway: str | None = None
     iqn: str | None = None
     lun: int | None = None
     block_size: int | None = None
@@ -42,6 +42,17 @@ class Change:
     anyone: bool | None = None
     allow_remote: bool = False
     discovery_chap: bool | None = None
+
+
+@dataclass(frozen=True)
+class Surroundings:
+    """The gateways that a change without a gateway's name can mean."""
+
+    local: str | None = None
+    """The gateway of the caller's machine."""
+    others: tuple[str, ...] = ()
+    add_local: bool = True
+    """Whether new portals add the local gateway to a target."""
 
 
 def check_volume(path: str) -> str:
@@ -75,9 +86,50 @@ def choose(records: Iterable[ExportRecord], change: Change) -> ExportRecord:
         )
     if has_it is not None:
         return has_it
-    iqn = rules.check_target_name(change.iqn or rules.default_target_name(change.volume))
-    named = next((record for record in records if record.iqn == iqn), None)
-    return named if named is not None else ExportRecord(iqn=iqn)
+    by_name = {record.iqn: record for record in records}
+    iqn = rules.check_target_name(change.iqn or rules.free_target_name(change.volume, by_name))
+    return by_name.get(iqn, ExportRecord(iqn=iqn))
+
+
+def check_rejoin(former: ExportRecord, present: ExportRecord) -> None:
+    """Refuses to return a volume unasked to a target that now admits other hosts than it did."""
+    if any(getattr(former, n) != getattr(present, n) for n in ("acl", "chap_user", "anyone")):
+        raise ExistsError(
+            "the volume's earlier target now has other access settings",
+            context={"target": present.iqn, "volumes": ", ".join(u.volume for u in present.luns)},
+            hint="name this target or another one with --iqn",
+        )
+
+
+def choose_gateway(record: ExportRecord, change: Change, around: Surroundings) -> str | None:
+    """The gateway whose entry a change sets; None if it leaves all gateways as they are.
+
+    A target that exists gains a gateway only by name, or by new portals given on its machine.
+    """
+    if change.gateway is not None:
+        return change.gateway
+    names, local = [entry.gateway for entry in record.gateways], around.local
+    if not names:
+        candidates = [local] if local else list(around.others)
+    elif change.portals is None and change.group is None:
+        return None
+    else:
+        addresses = rules.machine_addresses(change.portals or ())
+        owners = [
+            g.gateway for g in record.gateways if addresses & rules.machine_addresses(g.portals)
+        ]
+        candidates = owners or names
+        is_added = bool(local and change.portals and not owners and local not in names)
+        if local in candidates or (is_added and around.add_local):
+            return local
+        if local and is_added:
+            candidates = [*names, local]
+    if len(candidates) != 1:
+        raise InvalidArgumentError(
+            f"the change can apply to several gateways: {', '.join(sorted(candidates))}",
+            hint="name one with --gateway",
+        )
+    return candidates[0]
 
 
 def resumed(change: Change, former: ExportRecord) -> Change:
@@ -91,8 +143,10 @@ def resumed(change: Change, former: ExportRecord) -> Change:
     return replace(change, iqn=change.iqn or former.iqn or None, **omitted)
 
 
-def changed(record: ExportRecord, change: Change, others: Iterable[ExportRecord]) -> ExportRecord:
+def changed(record: ExportRecord, change: Change, others: Sequence[ExportRecord]) -> ExportRecord:
     """The record after `export`. `others` are the other targets' records: for free portals.
+
+    A change without a gateway leaves the gateways as they are; see `choose_gateway`.
 
     Raises InvalidArgumentError and ExistsError for what cannot be, and ConfigError for what would
     let strangers in.
@@ -100,10 +154,16 @@ def changed(record: ExportRecord, change: Change, others: Iterable[ExportRecord]
     new = ExportRecord()
     new.CopyFrom(record)
     _set_lun(new, change)
-    _set_gateway(new, change, list(others))
+    if change.gateway is not None:
+        _set_gateway(new, change.gateway, change, others)
+    for entry in new.gateways:
+        # A record without LUNs is new or restored, and other targets may have taken its portals.
+        if entry.gateway == change.gateway or not record.luns:
+            _check_portals_free(entry, others)
     _set_access(new, change)
     _set_discovery(new, change)
-    check_access(new, allow_remote=change.allow_remote or _reaches_out(record, change.gateway))
+    was_allowed = change.gateway is None or _reaches_out(record, change.gateway)
+    check_access(new, allow_remote=change.allow_remote or was_allowed)
     return new
 
 
@@ -150,9 +210,11 @@ def _sort(record: ExportRecord) -> None:
     record.luns.extend(luns)
 
 
-def _set_gateway(record: ExportRecord, change: Change, others: list[ExportRecord]) -> None:
-    rules.check_gateway(change.gateway)
-    mine = next((g for g in record.gateways if g.gateway == change.gateway), None)
+def _set_gateway(
+    record: ExportRecord, name: str, change: Change, others: Sequence[ExportRecord]
+) -> None:
+    rules.check_gateway(name)
+    mine = next((g for g in record.gateways if g.gateway == name), None)
     groups = {g.group: g.gateway for g in record.gateways if g is not mine}
     group = change.group
     if group is None:
@@ -168,16 +230,23 @@ def _set_gateway(record: ExportRecord, change: Change, others: list[ExportRecord
             context={"gateway": groups[group]},
             hint="choose another group with --group; each gateway of a target needs its own",
         )
-    bound = _bound(others, change.gateway)
     if change.portals is not None:
         portals = tuple(dict.fromkeys(rules.check_portal(portal) for portal in change.portals))
     elif mine is not None and mine.portals:
         portals = tuple(mine.portals)
     else:
-        portals = (_free_portal(bound),)
+        portals = (free_portal(others, name),)
     if len(portals) > PORTALS_MAX:
         raise InvalidArgumentError(f"a target has at most {PORTALS_MAX} portals on a gateway")
-    for portal in portals:
+    if mine is None:
+        mine = record.gateways.add(gateway=name, group=group)
+    mine.group = group
+    mine.portals[:] = portals
+
+
+def _check_portals_free(entry: GatewayPortals, others: Sequence[ExportRecord]) -> None:
+    bound = _bound(others, entry.gateway)
+    for portal in entry.portals:
         for other, target in bound.items():
             if rules.overlap(portal, other):
                 raise ExistsError(
@@ -185,10 +254,6 @@ def _set_gateway(record: ExportRecord, change: Change, others: list[ExportRecord
                     context={"target": target},
                     hint="choose another portal with --portal; each target needs its own port",
                 )
-    if mine is None:
-        mine = record.gateways.add(gateway=change.gateway, group=group)
-    mine.group = group
-    mine.portals[:] = portals
 
 
 def _bound(records: Iterable[ExportRecord], gateway: str) -> dict[str, str]:
@@ -202,9 +267,16 @@ def _bound(records: Iterable[ExportRecord], gateway: str) -> dict[str, str]:
     }
 
 
-def _free_portal(bound: Mapping[str, str]) -> str:
-    for port in range(rules.DEFAULT_PORT, 65536):
-        portal = rules.format_portal(DEFAULT_ADDRESS, port)
+def free_portal(
+    records: Iterable[ExportRecord],
+    gateway: str,
+    address: str = DEFAULT_ADDRESS,
+    first_port: int = rules.DEFAULT_PORT,
+) -> str:
+    """The first portal at the address that no target uses on the gateway."""
+    bound = _bound(records, gateway)
+    for port in range(first_port, 65536):
+        portal = rules.format_portal(address, port)
         if not any(rules.overlap(portal, other) for other in bound):
             return portal
     raise InvalidArgumentError("no free port is left", hint="specify a portal with --portal")
@@ -287,7 +359,7 @@ def check_access(record: ExportRecord, *, allow_remote: bool = True) -> None:
 
 def without(record: ExportRecord, volume: str, gateway: str | None) -> ExportRecord | None:
     """The record after `unexport`: without the volume, or without the gateway alone; None when
-    nothing is left."""
+    nothing is left. The last gateway stays for the other volumes."""
     new = ExportRecord()
     new.CopyFrom(record)
     if gateway is not None:
@@ -297,9 +369,10 @@ def without(record: ExportRecord, volume: str, gateway: str | None) -> ExportRec
                 "that gateway does not serve the target",
                 context={"gateway": gateway, "target": record.iqn},
             )
-        del new.gateways[:]
-        new.gateways.extend(kept)
-        return new if kept else None
+        if kept:
+            del new.gateways[:]
+            new.gateways.extend(kept)
+            return new
     luns = [lun for lun in record.luns if lun.volume != volume]
     del new.luns[:]
     new.luns.extend(luns)

@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import hashlib
 import ipaddress
+import itertools
 import re
+from collections.abc import Container, Iterable
 
 from gateway.errors import InvalidArgumentError
 from gateway.rpc.endpoint import Endpoint, parse_endpoint
@@ -75,6 +77,13 @@ def default_target_name(volume: str) -> str:
     return f"{DEFAULT_PREFIX}:{clean}"
 
 
+def free_target_name(volume: str, taken: Container[str]) -> str:
+    """The default name, with a number if another target has it, as after a rename."""
+    name = default_target_name(volume)
+    numbered = (f"{name[: NAME_MAX - 8]}.{number}" for number in itertools.count(2))
+    return next(one for one in itertools.chain([name], numbered) if one not in taken)
+
+
 def parse_portal(text: str) -> tuple[str, int]:
     """Splits ADDRESS, ADDRESS:PORT or [V6]:PORT into the address, bare, and the port (3260)."""
     has_port = not text.endswith("]") and ":" in text
@@ -101,6 +110,12 @@ def check_portal(text: str) -> str:
 def is_local_portal(text: str) -> bool:
     """Whether only this machine reaches a portal."""
     return ipaddress.ip_address(parse_portal(text)[0]).is_loopback
+
+
+def machine_addresses(portals: Iterable[str]) -> set[str]:
+    """The addresses of portals that identify a machine: neither loopback nor a wildcard."""
+    addresses = (ipaddress.ip_address(parse_portal(portal)[0]) for portal in portals)
+    return {str(one) for one in addresses if not (one.is_loopback or one.is_unspecified)}
 
 
 def overlap(one: str, other: str) -> bool:

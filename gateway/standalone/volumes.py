@@ -6,14 +6,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from dataclasses import replace
 from typing import TYPE_CHECKING, TypeVar
 
-from gateway.api.volumes import Volumes
 from gateway.base.session import Session
 from gateway.daemon.folder import exclusive, make_folder
-from gateway.errors import InvalidArgumentError
-from gateway.iscsi.host import access_of, default_gateway, running
+from gateway.iscsi.host import NAME_FILE, access_of, keep_name, running
 from gateway.standalone.plan import Plan, no_size
 from gateway.standalone.ready import IscsiVolume
 from gateway.units import format_size
@@ -21,7 +20,9 @@ from gateway.volumes import namespace
 from gateway.volumes.names import volume_path
 
 if TYPE_CHECKING:
+    from gateway.iscsi.records import Change
     from gateway.mds.server import MdsServer
+    from gateway.proto.iscsi_pb2 import ExportRecord
 
 log = logging.getLogger("gateway.up")
 
@@ -38,7 +39,7 @@ async def _with_cluster(session: Session, work: Callable[[Session], _T]) -> _T:
 
 
 async def ensure_volumes(session: Session, plan: Plan) -> None:
-    """Creates or extends the volumes of the plan."""
+    """Creates the volumes of the plan that are missing."""
 
     def ensure(session: Session) -> None:
         for name, size in plan.volumes:
@@ -49,35 +50,27 @@ async def ensure_volumes(session: Session, plan: Plan) -> None:
 
 
 def _ensure_volume(session: Session, plan: Plan, name: str, size: int | None) -> None:
-    """The volume is there afterwards, with at least this size; it never becomes smaller."""
     volume = namespace.find(session, name)
     if volume is None:
         if size is None:
             raise no_size(name, plan)
         namespace.create(session, name, size)
         log.info("volume %s created, %s", name, format_size(size))
-    elif size is not None and size < volume.size:
-        raise InvalidArgumentError(
-            f"--volume {name}: the volume is {format_size(volume.size)} and cannot shrink",
-            hint=f"omit the size, or delete the volume: copygate volume delete {name}",
-        )
     elif size is not None and size > volume.size:
-        Volumes(session).resize(name, size)
-        log.info(
-            "volume %s extended from %s to %s",
-            name,
-            format_size(volume.size),
-            format_size(size),
-        )
+        log.warning(
+            "the volume %s exists and keeps its size of %s; to extend it, run: "
+            "copygate volume resize %s %s",
+            name, format_size(volume.size), name, size,
+        )  # fmt: skip
 
 
 async def serve_iscsi(
     session: Session, plan: Plan, stack: contextlib.AsyncExitStack, mds: MdsServer
 ) -> dict[str, IscsiVolume]:
-    """Records an export of each volume and runs the gateway; returns volume -> how it is served."""
+    """Records the missing exports and runs the gateway; returns volume -> how it is served."""
     from gateway.iscsi import control, export_records  # noqa: PLC0415
 
-    access = access_of(session, default_gateway(), plan.timeout)
+    access = access_of(session, keep_name(plan.folder / NAME_FILE), plan.timeout)
     revision = await _with_cluster(
         session, lambda cluster: _record_exports(cluster, plan, access.gateway)
     )
@@ -106,24 +99,41 @@ async def serve_iscsi(
 
 
 def _record_exports(session: Session, plan: Plan, gateway: str) -> int:
-    from gateway.iscsi import rules  # noqa: PLC0415
-    from gateway.iscsi.export_records import put_change  # noqa: PLC0415 - imports protobuf
-    from gateway.iscsi.records import Change  # noqa: PLC0415
+    """Returns the revision of the records. Only --read-only changes an export that exists."""
+    from gateway.iscsi import records, rules  # noqa: PLC0415 - imports protobuf
+    from gateway.iscsi.export_records import list_exports, put_change  # noqa: PLC0415
 
-    revision = 0
+    address, port = rules.parse_portal(plan.iscsi or records.DEFAULT_ADDRESS)
     for index, (name, _size) in enumerate(plan.volumes):
-        portals = None
-        if plan.iscsi:
+        path = volume_path(name)
+        read_only = plan.read_only or namespace.get(session, name).is_read_only
+        change = records.Change(volume=path, read_only=read_only or None)
+        known = [entry.record for entry in list_exports(session)[1]]
+        if (record := records.find(known, path)) is None:
             # Each target has a tgtd, and so a port, of its own.
-            address, port = rules.parse_portal(plan.iscsi)
-            portals = (rules.format_portal(address, port + index),)
-        change = Change(
-            volume=volume_path(name),
-            gateway=gateway,
-            portals=portals,
-            read_only=plan.read_only,
-            allow_remote=plan.allow_remote,
-            anyone=True if plan.allow_remote else None,
-        )
-        revision = put_change(session, change).revision
-    return revision
+            portal = records.free_portal(known, gateway, address, port + index)
+            change = replace(
+                change,
+                gateway=gateway,
+                portals=(portal,) if plan.iscsi else None,
+                allow_remote=plan.allow_remote,
+                anyone=True if plan.allow_remote else None,
+            )
+        else:
+            asked = rules.format_portal(address, port + index) if plan.iscsi else None
+            for kept in _differences(record, replace(change, gateway=gateway), asked):
+                log.warning("the export of %s %s; see `copygate iscsi export`", path, kept)
+        if record is None or plan.read_only:
+            put_change(session, change)
+    return list_exports(session)[0]
+
+
+def _differences(record: ExportRecord, plan: Change, portal: str | None) -> Iterator[str]:
+    """How an existing export differs from the one that `up` would create."""
+    portals = [p for g in record.gateways if g.gateway == plan.gateway for p in g.portals]
+    if not portals:
+        yield f"does not use this gateway, {plan.gateway}"
+    elif portal is not None and portal not in portals:
+        yield f"keeps its portal {portals[0]}"
+    if not plan.read_only and any(u.read_only for u in record.luns if u.volume == plan.volume):
+        yield "stays write-protected"

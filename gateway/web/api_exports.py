@@ -73,7 +73,8 @@ def export_volume(user: User, name: str, body: ExportSettings) -> Exported:
         if pair.count(None) == 1:
             raise InvalidArgumentError(f"{kind}_user and {kind}_secret must be given together")
         options[option] = None if None in pair else pair
-    return user.cluster.exports.create(name, **options)
+    # The web server's machine says nothing about the gateway that the caller means.
+    return user.cluster.exports.create(name, add_local=False, **options)
 
 
 @route(router, "DELETE /exports/{name:path}")

@@ -12,6 +12,9 @@ from support.web import Web
 from gateway.api.limits import LimitSettings
 from gateway.api.volumes import Volumes
 from gateway.errors import CopygateError
+from gateway.iscsi.export_records import put_change
+from gateway.iscsi.host import default_gateway
+from gateway.iscsi.records import Change
 from gateway.web.api_volumes import NewLimits
 from gateway.web.jobs import PER_USER_MAX
 
@@ -151,6 +154,17 @@ def test_export_takes_its_earlier_settings_only_on_request(api, secured):
         api("DELETE /exports/back")
         secured.copygate("iscsi", "export", "back", *options)
         assert (api("GET /exports/back") == before) == bool(options)
+
+
+def test_change_does_not_add_the_web_servers_machine_as_a_gateway(api, secured):
+    api("POST /volumes", 201, name="far", size="4M")
+    put_change(secured.session, Change("/far", "elsewhere"))
+    assert api("PATCH /exports/far", acl=["iqn.2026-11.test:a"])["gateway"] == "elsewhere"
+    api("POST /volumes", 201, name="near", size="4M")
+    api("PATCH /exports/near", gateway=default_gateway(), portals=["127.0.0.1:3996"])
+    api("PATCH /exports/far", 400, portals=["127.0.0.1:3997"])
+    for name in ("far", "near"):
+        api(f"DELETE /exports/{name}")
 
 
 def test_shared_target_is_not_changed_by_accident(api, web, secured):
