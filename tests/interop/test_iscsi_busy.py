@@ -149,10 +149,11 @@ def test_unit_that_cannot_be_opened_does_not_hold_up_the_others(targets: Targets
     targets.volume("second", "64M")
     with target.session() as session:
         with hanging(targets.stack.mds):
-            refused = target.try_lun(Lun("second", 2))
-            assert "still being opened" in refused
+            assert target.try_lun(Lun("second", 2)) == ""
+            session.clear_attentions()
             session.good(scsi.write16(0, 8), NEW)
-        wait_until(lambda: target.try_lun(Lun("second", 2)) == "", "the second unit", interval=0.2)
+            assert session.execute(scsi.test_unit_ready(), lun=2).key == scsi.NOT_READY
+        wait_until(lambda: session.execute(scsi.test_unit_ready(), lun=2).status == scsi.GOOD)
         session.clear_attentions()
         session.good(scsi.write16(0, 8), NEW, lun=2)
 

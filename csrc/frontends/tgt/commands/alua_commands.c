@@ -29,7 +29,8 @@ int alua_perform_report(struct bs_lun *lun, struct scsi_cmd *cmd) {
     struct lun_state *state = lun_state_of(lun);
     // A gateway that was just fenced does not know its successor yet. If it reported no active
     // group, Windows would move the volume back.
-    bool fenced = !state->known && state->role == ALUA_STANDBY && lun_state_may_be_stale(state);
+    bool fenced =
+        !state->known && lun_state_role(state) == ALUA_STANDBY && lun_state_may_be_stale(state);
     struct bs_command *command = fenced ? bs_command_begin(lun, cmd) : NULL;
     if (command == NULL)
         return bs_finish(cmd, report(lun, cmd));

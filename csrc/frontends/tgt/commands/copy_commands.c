@@ -18,7 +18,9 @@ static void **manager_slot(struct bs_lun *lun) {
     return &lun->extension[index];
 }
 
-static int start(struct bs_lun *lun) {
+static int start(struct bs_lun *lun, char *error, size_t error_size) {
+    (void)error;
+    (void)error_size;
     *manager_slot(lun) = calloc(1, sizeof(struct copy_manager));
     return *manager_slot(lun) != NULL ? 0 : -ENOMEM;
 }
@@ -38,7 +40,7 @@ static bool find_in_target(void *context, const uint8_t naa[16], struct copy_dev
     for (struct bs_lun *lun = NULL; (lun = host_next_lun(context, lun)) != NULL;) {
         uint8_t own[16];
         identity_naa(lun->info.uuid, own);
-        if (lun->opened && memcmp(own, naa, sizeof(own)) == 0) {
+        if (lun->info.size != 0 && !lun->retired && memcmp(own, naa, sizeof(own)) == 0) {
             *out = (struct copy_device){lun, lun->options.block_size, lun->info.size};
             return true;
         }

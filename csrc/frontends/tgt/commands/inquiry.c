@@ -29,9 +29,12 @@ int bs_inquiry(struct bs_lun *lun, struct scsi_cmd *cmd) {
         .tpgs = tpgs(),
         .thin = lun->thin,
         // tgtd gives commands for LUNs that do not exist to the target's first one.
-        .present = host_lun_number(lun) == host_addressed_lun(cmd),
+        .present = !lun->retired && host_lun_number(lun) == host_addressed_lun(cmd),
     };
     if ((cdb[1] & CDB_EVPD) != 0) {
+        if (identity.present && !lun->options.has_uuid) {
+            return bs_sense(cmd, KEY_NOT_READY, ASC_BECOMING_READY);
+        }
         length = identity_page(&identity, cdb[2], data);
     } else if (cdb[2] == 0) {
         length = identity_standard(&identity, data);

@@ -9,6 +9,7 @@
 #include "frontends/tgt/commands/unit.h"
 
 #define READS  (BS_OP_MEDIUM | BS_OP_READS)
+#define SYNCS  (BS_OP_MEDIUM | BS_OP_SYNCS)
 #define WRITES (BS_OP_MEDIUM | BS_OP_WRITES)
 
 // Usage of the bytes that commands of one length have in common. The last byte is CONTROL: NACA
@@ -47,7 +48,7 @@ static const struct bs_opcode opcodes[] = {
     {0x2e, 10, NONE, WRITES, bs_write_and_verify, USAGE_10(BYTCHK)},
     {0x2f, 10, NONE, READS, bs_verify, USAGE_10(BYTCHK)},
     {0x34, 10, NONE, READS, bs_pre_fetch, USAGE_10(0x02)},
-    {0x35, 10, NONE, BS_OP_MEDIUM, bs_synchronize_cache, USAGE_10(0x02)},
+    {0x35, 10, NONE, SYNCS, bs_synchronize_cache, USAGE_10(0x02)},
     {0x41, 10, NONE, WRITES, bs_write_same, USAGE_10(SAME_10)},
     {0x42, 10, NONE, WRITES, bs_unmap, {0x01, 0, 0, 0, 0, 0, 0xff, 0xff, 0x07}},
     {0x55, 10, NONE, 0, bs_mode_select, {0x11, 0, 0, 0, 0, 0, 0xff, 0xff, 0x07}},
@@ -60,7 +61,7 @@ static const struct bs_opcode opcodes[] = {
     {0x8e, 16, NONE, WRITES, bs_write_and_verify, USAGE_16(BYTCHK)},
     {0x8f, 16, NONE, READS, bs_verify, USAGE_16(BYTCHK)},
     {0x90, 16, NONE, READS, bs_pre_fetch, USAGE_16(0x02)},
-    {0x91, 16, NONE, BS_OP_MEDIUM, bs_synchronize_cache, USAGE_16(0x02)},
+    {0x91, 16, NONE, SYNCS, bs_synchronize_cache, USAGE_16(0x02)},
     {0x93, 16, NONE, WRITES, bs_write_same, USAGE_16(SAME_16)},
     {0x9e, 16, 0x10, BS_OP_MEDIUM, bs_read_capacity_16,
      {0x1f, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0, 0x07}},

@@ -3,6 +3,8 @@
 // Reservations and port groups as the module meets them (dispatch.h).
 #include <errno.h>
 #include <poll.h>
+#include <stdio.h>
+#include <sys/param.h>
 
 #include "base/clock.h"
 #include "frontends/tgt/commands/reservation_commands.h"
@@ -24,24 +26,34 @@ struct lun_state *lun_state_of(struct bs_lun *lun) {
     return lun->extension[own_index()];
 }
 
-// tgtd waits for the opening of a LUN anyway. With the state known when it ends the first command
-// of the first session finds the unit ready; without, sessions are told that it is becoming so.
+// With wait=yes, tgtadm learns whether the volume can be opened, and the first command finds the
+// LUN ready. tgtd's one thread stands still meanwhile, so other LUNs in use shorten the wait.
 static void settle(struct lun_state *state) {
     struct cg_client *core = bs_client_core(state->lun->client);
-    bool soon = bs_lun_others_would_wait(state->lun);
-    uint64_t until = cg_now_ns() + (soon ? SETTLE_SOON_NS : SETTLE_NS);
-    while ((!state->known || state->role == ALUA_TRANSITIONING) && cg_now_ns() < until) {
+    uint64_t until =
+        bs_lun_others_would_wait(state->lun) ? cg_now_ns() + SETTLE_SOON_NS : UINT64_MAX;
+    while (state->machine.phase == LUN_OPENING && cg_now_ns() < until) {
         if (cg_client_progress(core) < 0)
             return; // as at every later call, the module logs it
         lun_state_advance(state);
+        if (state->lun->volume != NULL)
+            until = MIN(until, cg_now_ns() + SETTLE_NS);
         struct pollfd descriptor = {.fd = cg_client_fd(core), .events = POLLIN};
         (void)poll(&descriptor, 1, 10);
     }
 }
 
-static int start(struct bs_lun *lun) {
+static void stop(struct bs_lun *lun) {
+    struct lun_state *state = lun_state_of(lun);
+    lun_state_role_stop(state);
+    lun->extension[own_index()] = NULL;
+    reservation_forget_doubts(state);
+    lun_state_free(state);
+}
+
+static int start(struct bs_lun *lun, char *error, size_t error_size) {
     if (!host_knows_initiator_ports()) {
-        bs_lun_log(lun, true, "this tgtd does not report initiator names");
+        snprintf(error, error_size, "this tgtd does not report initiator names");
         return -ENOTSUP;
     }
     struct lun_state *state;
@@ -51,16 +63,19 @@ static int start(struct bs_lun *lun) {
     lun->extension[own_index()] = state;
     lun_state_role_start(state);
     lun_state_advance(state);
+    if (!lun->options.wait)
+        return 0;
     settle(state);
-    return 0;
+    if (state->machine.phase != LUN_UNAVAILABLE)
+        return 0;
+    result = state->open_error;
+    snprintf(error, error_size, "%s", state->reason);
+    stop(lun);
+    return result;
 }
 
-static void stop(struct bs_lun *lun) {
-    struct lun_state *state = lun_state_of(lun);
-    lun_state_role_stop(state);
-    lun->extension[own_index()] = NULL;
-    reservation_forget_doubts(state);
-    lun_state_free(state);
+static void request(struct bs_lun *lun, enum bs_request what) {
+    lun_state_request(lun_state_of(lun), what);
 }
 
 // What is answered before the shared state is known: what finds the unit, and nothing that goes by
@@ -72,7 +87,7 @@ static bool needs_state(const struct lun_state *state, const uint8_t *cdb) {
     case 0x5e: // PERSISTENT RESERVE IN
     case 0x5f: // PERSISTENT RESERVE OUT
         // Their confirmation waits for the state. Windows does not retry a path's registration.
-        return state->role != ALUA_STANDBY || !lun_state_may_be_stale(state);
+        return lun_state_role(state) != ALUA_STANDBY || !lun_state_may_be_stale(state);
     case 0xa4: // SET TARGET PORT GROUPS
         return !groups_known;
     case 0xa3:
@@ -106,18 +121,35 @@ static bool is_register(const uint8_t *cdb) {
     return cdb[0] == 0x5f && (action == PR_REGISTER || action == PR_REGISTER_AND_IGNORE);
 }
 
+// The only gateway makes IO wait for the cluster, as it does when the volume is open (decision 24).
+static bool must_wait(const struct lun_state *state, struct scsi_cmd *cmd,
+                      const struct bs_opcode *op) {
+    return lun_state_awaits_cluster(state) && state->lun->group_count == 1 &&
+           (op->flags & (BS_OP_READS | BS_OP_WRITES | BS_OP_SYNCS)) != 0 &&
+           host_internal_task(cmd) == NULL;
+}
+
 static int admit(struct bs_lun *lun, struct scsi_cmd *cmd, const struct bs_opcode *op) {
-    (void)op;
     struct lun_state *state = lun_state_of(lun);
     if (is_register(host_cdb(cmd)))
         lun->register_ns = cg_now_ns();
     uint16_t refusal = lun->out_of_reach ? unreachable_code(lun, host_cdb(cmd)) : 0;
     if (refusal != 0)
         return bs_finish(cmd, BS_CHECK(KEY_NOT_READY, refusal));
-    struct bs_status status = alua_access(state->role, host_cdb(cmd));
+    if (must_wait(state, cmd, op)) {
+        struct bs_command *command = bs_command_begin(lun, cmd);
+        if (command == NULL)
+            return BS_FULL;
+        lun_state_hold(state, command);
+        return BS_ANSWERED_LATER;
+    }
+    struct bs_status status = alua_access(lun_state_role(state), host_cdb(cmd));
+    if (status.status != SAM_GOOD && state->machine.phase == LUN_UNAVAILABLE)
+        status.code = lun->group_count > 1 ? ASC_UNAVAILABLE : ASC_BECOMING_READY;
     if (status.status == SAM_GOOD && !state->known && needs_state(state, host_cdb(cmd)))
-        status = BS_CHECK(KEY_NOT_READY,
-                          state->role == ALUA_TRANSITIONING ? ASC_TRANSITION : ASC_BECOMING_READY);
+        status = BS_CHECK(KEY_NOT_READY, lun_state_role(state) == ALUA_TRANSITIONING
+                                             ? ASC_TRANSITION
+                                             : ASC_BECOMING_READY);
     return status.status == SAM_GOOD ? reservation_admit(state, cmd) : bs_finish(cmd, status);
 }
 
@@ -130,8 +162,9 @@ static bool failed(struct bs_lun *lun, int error, struct bs_status *status) {
         *status = BS_CHECK(KEY_NOT_READY, ASC_STANDBY);
         return true;
     case -ESHUTDOWN: // the volume was given up or replaced meanwhile
-        *status = BS_CHECK(KEY_NOT_READY,
-                           state->role == ALUA_TRANSITIONING ? ASC_TRANSITION : ASC_STANDBY);
+        *status =
+            BS_CHECK(KEY_NOT_READY,
+                     lun_state_role(state) == ALUA_TRANSITIONING ? ASC_TRANSITION : ASC_STANDBY);
         return true;
     case -EAGAIN: // the state is another one: the initiator's repetition is checked by that
         *status = (struct bs_status){.status = SAM_BUSY};
@@ -225,6 +258,7 @@ const struct bs_extension lun_state_extension = {
     .name = "reservations",
     .start = start,
     .stop = stop,
+    .request = request,
     .admit = admit,
     .failed = failed,
     .progress = progress,

@@ -12,7 +12,6 @@
 #include "base/clock.h"
 #include "base/secret_file.h"
 #include "frontends/tgt/lun/dispatch.h"
-#include "frontends/tgt/lun/opening.h"
 #include "frontends/tgt/lun/pursuit.h"
 #include "frontends/tgt/lun/reach.h"
 #include "frontends/tgt/lun/reset.h"
@@ -83,7 +82,6 @@ static void progress(struct bs_client *client) {
     client->submitted = 0;
     client->put_off = 0;
     host_work_cancel(client->turn);
-    bs_openings_expire(NULL);
     int handled = cg_client_progress(client->core);
     if (handled < 0) {
         host_log_error("copygate: the event loop failed: %s", strerror(-handled));
@@ -129,6 +127,7 @@ static void on_time(int fd, int events, void *data) {
         busy |= lun->opened && bs_reach_check(lun);
         busy |= lun->opened && bs_pursuit_check(lun);
         busy |= !cg_list_empty(&lun->resets);
+        busy |= lun->volume == NULL && !lun->retired; // the open is retried
     }
     // A module that is not preloaded does not see requests arrive.
     client->management_due = true;
@@ -321,7 +320,6 @@ void bs_client_leave(struct bs_lun *lun) {
     if (!cg_list_empty(&client->luns)) {
         return;
     }
-    bs_openings_expire(client);
     cg_list_remove(&client->node);
     host_unwatch(client->fd);
     host_unwatch(client->timer);

@@ -6,6 +6,7 @@
 #include "frontends/tgt/lun/lun.h"
 #include "frontends/tgt/lun/lun_reuse.h"
 #include "frontends/tgt/lun/task_set.h"
+#include "frontends/tgt/scsi/cdb.h"
 
 #define OPCODES 256
 #define ACTIONS 32
@@ -73,7 +74,7 @@ int bs_dispatch(struct bs_lun *lun, struct scsi_cmd *cmd) {
 }
 
 int bs_dispatch_admit(struct bs_lun *lun, struct scsi_cmd *cmd, const struct bs_opcode *op) {
-    for (unsigned i = 0; bs_extensions[i] != NULL; i++) {
+    for (unsigned i = 0; bs_extensions[i] != NULL && !lun->retired; i++) {
         int status = bs_extensions[i]->admit != NULL ? bs_extensions[i]->admit(lun, cmd, op) : 0;
         if (status == BS_ANSWERED_LATER) {
             return status;
@@ -93,12 +94,16 @@ int bs_dispatch_admit(struct bs_lun *lun, struct scsi_cmd *cmd, const struct bs_
 }
 
 int bs_dispatch_now(struct bs_lun *lun, struct scsi_cmd *cmd) {
+    uint8_t opcode = host_cdb(cmd)[0];
+    if (lun->retired && opcode != OPCODE_INQUIRY && opcode != OPCODE_REPORT_LUNS) {
+        return bs_sense(cmd, KEY_ILLEGAL_REQUEST, ASC_LUN_NOT_SUPPORTED);
+    }
     int refusal = bs_lun_reuse_admit(lun, cmd);
     if (refusal != 0) {
         return refusal;
     }
     bool known = false;
-    const struct bs_opcode *op = bs_opcode_find(host_cdb(cmd)[0], host_cdb(cmd)[1] & 0x1f, &known);
+    const struct bs_opcode *op = bs_opcode_find(opcode, host_cdb(cmd)[1] & 0x1f, &known);
     if (op == NULL) {
         return bs_sense(cmd, KEY_ILLEGAL_REQUEST,
                         known ? ASC_INVALID_FIELD_IN_CDB : ASC_INVALID_OPCODE);

@@ -14,6 +14,7 @@ enum {
     // Reads user data or its allocation; changes user data. For reservations and write protection.
     BS_OP_READS = 1U << 1,
     BS_OP_WRITES = 1U << 2,
+    BS_OP_SYNCS = 1U << 3,
 };
 
 struct bs_opcode {
@@ -38,9 +39,10 @@ const struct bs_opcode *bs_opcode_find(uint8_t opcode, uint16_t action, bool *kn
 
 struct bs_extension {
     const char *name;
-    // The LUN is being opened: lun->volume is there, commands do not run yet. 0 or -errno, then the
-    // LUN is not opened and `stop` not called. May be NULL, as all below.
-    int (*start)(struct bs_lun *lun);
+    // The LUN is being created and has no volume yet. 0, or -errno and perhaps a sentence in
+    // `error`; then `stop` is not called. May be NULL, as all below.
+    int (*start)(struct bs_lun *lun, char *error, size_t error_size);
+    void (*request)(struct bs_lun *lun, enum bs_request request);
     // The LUN is being closed: no command runs; lun->volume is still open, or NULL.
     void (*stop)(struct bs_lun *lun);
     // May `cmd` run now? 0, or a SAM status with sense built. Asked in the order of the list.

@@ -14,14 +14,12 @@
 #include "frontends/tgt/lun/command.h"
 #include "frontends/tgt/lun/dispatch.h"
 #include "frontends/tgt/lun/lun_reuse.h"
-#include "frontends/tgt/lun/opening.h"
 #include "frontends/tgt/lun/pursuit.h"
 #include "frontends/tgt/lun/reach.h"
 #include "frontends/tgt/lun/reset.h"
 #include "volume/home.h"
 
-#define SENTENCE_MAX    512
-#define OPEN_TIMEOUT_MS 10000U
+#define SENTENCE_MAX 512
 
 void bs_lun_log(struct bs_lun *lun, bool error, const char *format, ...) {
     char line[SENTENCE_MAX];
@@ -99,9 +97,9 @@ static void stop_extensions(struct bs_lun *lun, unsigned count) {
 
 static int start_extensions(struct bs_lun *lun, char *error, size_t error_size) {
     for (unsigned i = 0; bs_extensions[i] != NULL; i++) {
-        int result = bs_extensions[i]->start != NULL ? bs_extensions[i]->start(lun) : 0;
+        const struct bs_extension *extension = bs_extensions[i];
+        int result = extension->start != NULL ? extension->start(lun, error, error_size) : 0;
         if (result != 0) {
-            snprintf(error, error_size, "%s: %s", bs_extensions[i]->name, strerror(-result));
             stop_extensions(lun, i);
             return result;
         }
@@ -133,7 +131,6 @@ struct cg_volume_options bs_lun_volume_options(struct bs_lun *lun, bool to_write
         .flags = to_write ? 0 : CG_OPEN_READ_ONLY,
         .inflight_max = BS_SLOTS + 1, // the core counts to this before it refuses
         .io_timeout_ms = lun->options.timeout_s * UINT64_C(1000),
-        .open_timeout_ms = OPEN_TIMEOUT_MS + lun->grace_ns / CG_NS_PER_MS,
         .on_event = on_event,
     };
 }
@@ -149,53 +146,55 @@ void bs_lun_let_go(struct cg_volume *volume) {
     }
 }
 
+static int identify(struct bs_lun *lun) {
+    memcpy(lun->info.uuid, lun->options.uuid, sizeof(lun->info.uuid));
+    return bs_lun_reuse_record(lun);
+}
+
 int bs_lun_check_volume(struct bs_lun *lun, struct cg_volume *volume, const char **error) {
     struct bs_options *options = &lun->options;
     struct cg_volume_info info;
     cg_volume_info(volume, &info);
+    int result = 0;
     if (!options->has_uuid) {
         options->has_uuid = true;
         memcpy(options->uuid, info.uuid, sizeof(options->uuid));
+        result = identify(lun);
+        options->has_uuid = result == 0;
+        *error = "out of memory";
+    } else if (memcmp(options->uuid, info.uuid, sizeof(options->uuid)) != 0) {
+        result = -ENOENT;
+        *error = "another volume now has the name of the exported volume";
     }
-    if (memcmp(options->uuid, info.uuid, sizeof(options->uuid)) == 0) {
-        return 0;
-    }
-    bs_lun_let_go(volume);
-    *error = "another volume now has the name of the exported volume";
-    return -ENOENT;
-}
-
-static int open_volume(struct bs_lun *lun, char *error, size_t error_size) {
-    struct cg_volume *volume = NULL;
-    const char *mismatch = NULL;
-    int result = bs_opening_wait(lun, &volume, error, error_size);
     if (result != 0) {
+        bs_lun_let_go(volume);
         return result;
     }
-    result = bs_lun_check_volume(lun, volume, &mismatch);
-    if (result == 0) {
-        lun->grace_ns = cg_volume_grace_ns(volume);
-        if (!lun->options.has_timeout) {
-            lun->options.timeout_s = BS_TIMEOUT_DEFAULT + (uint32_t)(lun->grace_ns / CG_NS_PER_S);
+    lun->grace_ns = cg_volume_grace_ns(volume);
+    if (!options->has_timeout) {
+        options->timeout_s = BS_TIMEOUT_DEFAULT + (uint32_t)(lun->grace_ns / CG_NS_PER_S);
+    }
+    return 0;
+}
+
+void bs_lun_request(struct bs_lun *lun, enum bs_request request) {
+    for (unsigned i = 0; bs_extensions[i] != NULL; i++) {
+        if (bs_extensions[i]->request != NULL) {
+            bs_extensions[i]->request(lun, request);
         }
-        bs_lun_adopt(lun, volume);
-        result = bs_lun_reuse_record(lun);
     }
-    if (result != 0) {
-        snprintf(error, error_size, "%s", mismatch != NULL ? mismatch : strerror(-result));
-    }
-    return result;
 }
 
 int bs_lun_open(struct bs_lun *lun, const char *path) {
     char error[SENTENCE_MAX] = "out of memory";
     int result = -ENOMEM;
     lun->name = strdup(path);
+    bs_lun_read_groups(lun);
     if (lun->name != NULL) {
         result = bs_client_join(lun, error, sizeof(error));
     }
-    if (result == 0) {
-        result = open_volume(lun, error, sizeof(error));
+    if (result == 0 && lun->options.has_uuid) {
+        result = identify(lun);
     }
     if (result == 0) {
         result = start_extensions(lun, error, sizeof(error));

@@ -13,7 +13,6 @@
 //
 //   options.c   bsopts (pure)
 //   lun.c       create, open, resize, close
-//   opening.c   opens the volume without holding up other units
 //   reach.c     detects an unreachable cluster and fails the path
 //   client.c    the IO core's client, one for all LUNs of the process that can share it
 #ifndef CG_FRONTENDS_TGT_LUN_H
@@ -78,6 +77,7 @@ struct bs_lun {
     unsigned suppressed;                // failures since then
     struct bs_lun_number *number;       // lun_reuse.h
     bool opened;
+    bool retired; // initiators no longer find it; set by an extension
 };
 
 // A LUN's life is init, open, commands, close and exit. A failed init is not followed by exit; a
@@ -86,6 +86,20 @@ int bs_lun_init(struct bs_lun *lun, const char *options);
 int bs_lun_open(struct bs_lun *lun, const char *path);
 void bs_lun_close(struct bs_lun *lun);
 void bs_lun_exit(struct bs_lun *lun);
+
+enum bs_request {
+    BS_REQUEST_TAKE,
+    BS_REQUEST_TAKE_IF_FREE, // only if no client has the volume open for writing
+    BS_REQUEST_RETIRE,       // refuse all commands, and abort those that are running
+};
+
+// A request of the administrator or of the gateway. The result follows in the log.
+void bs_lun_request(struct bs_lun *lun, enum bs_request request);
+
+// The number that initiators use.
+static inline uint64_t bs_lun_number(const struct bs_lun *lun) {
+    return lun->options.lun_0 ? 0 : host_lun_number(lun);
+}
 
 static inline bool bs_lun_protected(const struct bs_lun *lun) {
     return lun->options.read_only || lun->write_protected || lun->software_write_protect;
@@ -108,8 +122,8 @@ void bs_lun_refresh(struct bs_lun *lun);
 // How the LUN's volume is opened.
 struct cg_volume_options bs_lun_volume_options(struct bs_lun *lun, bool to_write);
 
-// Checks a volume that was opened by name. If another volume now has the LUN's name, closes it and
-// returns -ENOENT with a message in `*error`.
+// Checks a volume that was opened by name. If another volume now has the LUN's name, or on another
+// failure, closes it and returns -errno with a message in `*error`.
 int bs_lun_check_volume(struct bs_lun *lun, struct cg_volume *volume, const char **error);
 
 // Closes a volume (may be NULL) without waiting for the store: what still runs on it ends soon.

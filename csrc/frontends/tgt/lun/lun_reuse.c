@@ -7,13 +7,11 @@
 #include <string.h>
 
 #include "frontends/tgt/lun/command.h"
+#include "frontends/tgt/scsi/cdb.h"
 
 enum {
-    INQUIRY = 0x12,
-    REPORT_LUNS = 0xa0,
     VPD_SERIAL = 0x80,
     VPD_IDENTIFICATION = 0x83,
-    ASC_LUN_NOT_SUPPORTED = 0x2500,
     ASC_LUNS_CHANGED = 0x3f0e,
 };
 
@@ -35,7 +33,7 @@ struct bs_lun_number {
 static struct cg_list numbers = {&numbers, &numbers};
 
 static struct bs_lun_number *number_of(const struct bs_lun *lun) {
-    uint64_t wanted = lun->options.lun_0 ? 0 : host_lun_number(lun);
+    uint64_t wanted = bs_lun_number(lun);
     CG_LIST_FOREACH (node, &numbers) {
         struct bs_lun_number *number = CG_CONTAINER_OF(node, struct bs_lun_number, node);
         if (number->tid == host_target_id(lun) && number->number == wanted) {
@@ -71,7 +69,7 @@ static int mark_sessions_stale(struct bs_lun_number *number, const struct bs_lun
 }
 
 int bs_lun_reuse_record(struct bs_lun *lun) {
-    assert(lun->volume != NULL);
+    assert(lun->options.has_uuid);
     struct bs_lun_number *number = number_of(lun);
     if (number == NULL) {
         return -ENOMEM;
@@ -101,10 +99,10 @@ static struct stale_session *find_stale(const struct bs_lun *lun, uint64_t id) {
 int bs_lun_reuse_admit(struct bs_lun *lun, struct scsi_cmd *cmd) {
     struct bs_lun_number *number = lun->number;
     struct stale_session *session = find_stale(lun, host_session(cmd));
-    if (session == NULL || host_cdb(cmd)[0] == REPORT_LUNS) {
+    if (session == NULL || host_cdb(cmd)[0] == OPCODE_REPORT_LUNS) {
         return 0;
     }
-    if (host_cdb(cmd)[0] == INQUIRY) {
+    if (host_cdb(cmd)[0] == OPCODE_INQUIRY) {
         // tgtd also passes an INQUIRY for a LUN that does not exist to the first LUN.
         if (host_addressed_lun(cmd) == number->number && (host_cdb(cmd)[1] & 1) != 0 &&
             (host_cdb(cmd)[2] == VPD_SERIAL || host_cdb(cmd)[2] == VPD_IDENTIFICATION)) {

@@ -9,7 +9,7 @@
 
 #include "frontends/tgt/lun/lun.h"
 
-// Records that the LUN, which is being opened, serves the volume of lun->info. Sets lun->number,
+// Records that the LUN serves the volume of lun->info. Sets lun->number,
 // which outlives the LUN. Returns 0 or -ENOMEM.
 int bs_lun_reuse_record(struct bs_lun *lun);
 

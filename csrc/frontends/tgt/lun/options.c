@@ -26,6 +26,7 @@ enum option {
     OPTION_LUN_0,
     OPTION_IDENTITY,
     OPTION_UUID,
+    OPTION_WAIT,
     OPTION_COUNT,
 };
 
@@ -44,6 +45,7 @@ static const char *const names[OPTION_COUNT] = {
     [OPTION_LUN_0] = "lun-0",
     [OPTION_IDENTITY] = "identity",
     [OPTION_UUID] = "uuid",
+    [OPTION_WAIT] = "wait",
 };
 
 struct parser {
@@ -173,6 +175,8 @@ static int set(const struct parser *parser, enum option option, const char *valu
         return set_flag(parser, key, value, &out->thin);
     case OPTION_STANDBY:
         return set_flag(parser, key, value, &out->standby);
+    case OPTION_WAIT:
+        return set_flag(parser, key, value, &out->wait);
     case OPTION_LUN_0:
         return set_flag(parser, key, value, &out->lun_0);
     case OPTION_UUID:
@@ -202,7 +206,8 @@ static int parse_one(struct parser *parser, char *pair) {
     }
     return refuse(parser, -EINVAL,
                   "unknown option %s=: valid options are mds, owner, password-file, timeout, "
-                  "block, read-only, thin, gateway, group, port, standby, lun-0, identity, uuid",
+                  "block, read-only, thin, gateway, group, port, standby, lun-0, identity, uuid, "
+                  "wait",
                   pair);
 }
 
@@ -220,7 +225,7 @@ static int fill_in(struct bs_options *out) {
 
 int bs_options_parse(const char *text, struct bs_options *out, char *error, size_t error_size) {
     *out = (struct bs_options){
-        .timeout_s = BS_TIMEOUT_DEFAULT, .block_size = 512, .group = 1, .thin = true};
+        .timeout_s = BS_TIMEOUT_DEFAULT, .block_size = 512, .group = 1, .thin = true, .wait = true};
     struct parser parser = {.out = out, .error = error, .error_size = error_size};
     char *copy = strdup(text != NULL ? text : "");
     int result = copy != NULL ? 0 : refuse(&parser, -ENOMEM, "out of memory");

@@ -18,6 +18,7 @@
 //   standby=yes|no                open without taking the volume over; no effect if read-only
 //   lun-0=yes|no                  become unit 0, in place of tgtd's controller, whatever the number
 //   uuid=HEX                      serve only the volume with this UUID (default: the first opened)
+//   wait=yes|no                   no: create the LUN at once, and open its volume in the background
 #ifndef CG_FRONTENDS_TGT_OPTIONS_H
 #define CG_FRONTENDS_TGT_OPTIONS_H
 
@@ -44,6 +45,7 @@ struct bs_options {
     bool thin;
     bool standby;
     bool lun_0;
+    bool wait;
     bool has_timeout;
     bool has_uuid;
     uint8_t uuid[16];

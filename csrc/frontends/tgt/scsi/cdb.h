@@ -7,6 +7,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+enum { OPCODE_INQUIRY = 0x12, OPCODE_REPORT_LUNS = 0xa0 };
+
 static inline uint16_t cdb_get16(const uint8_t *at) {
     return (uint16_t)(at[0] << 8 | at[1]);
 }

@@ -127,7 +127,7 @@ static void make(struct lun_state *state) {
 }
 
 static bool too_late(const struct lun_state_change *change) {
-    return change->aborted ||
+    return change->aborted || change->state->machine.phase == LUN_RETIRED ||
            (change->command != NULL && change->command->deadline_ns <= cg_now_ns());
 }
 

@@ -84,6 +84,13 @@ void lun_state_fence(struct lun_state *state, const lun_shared_state *next) {
     }
 }
 
+void lun_state_fence_all(struct lun_state *state) {
+    for (uint64_t id = 0; (id = host_next_session(state->lun, id)) != BS_NO_NEXUS;)
+        fence_abort_session(state, id);
+    state->draining = true;
+    bs_pursuit_withdraw(state->lun, true);
+}
+
 bool lun_state_draining(struct lun_state *state) {
     for (unsigned i = 0; state->draining && i < BS_SLOTS; i++) {
         if (state->lun->commands[i].fenced)

@@ -13,6 +13,7 @@ void lun_state_lost(struct lun_state *state) {
     state->known = false;
     state->published = false;
     state->has_lost = true;
+    bs_client_kick(state->lun->client);
 }
 
 void lun_state_take(struct lun_state *state, const lun_shared_state *next, uint64_t revision) {
@@ -22,7 +23,7 @@ void lun_state_take(struct lun_state *state, const lun_shared_state *next, uint6
     // After an opening anything may have happened: its own sessions are told at their login, and
     // who was there before is told by the difference all the same.
     lun_state_fence(state, next);
-    if (state->role == ALUA_STANDBY && !state->starting &&
+    if (lun_state_role(state) == ALUA_STANDBY && !state->starting &&
         strcmp(state->now->active_gateway, next->active_gateway) != 0)
         bs_lun_announce_state(state->lun, BS_NO_NEXUS);
     lun_shared_copy(state->now, next);

@@ -1,47 +1,43 @@
 // SPDX-License-Identifier: GPL-2.0-only
 #include <errno.h>
 #include <poll.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/clock.h"
 #include "frontends/tgt/lun/client.h"
 #include "frontends/tgt/state/state.h"
 
-static void end_takers(struct lun_state *state, struct bs_status status) {
+#define RETRY_DOUBLINGS_MAX 3U
+
+static void end_all(struct cg_list *commands, struct bs_status status) {
     struct cg_list *node;
-    while ((node = cg_list_pop_front(&state->takers)) != NULL)
+    while ((node = cg_list_pop_front(commands)) != NULL)
         bs_command_end(CG_CONTAINER_OF(node, struct bs_command, node), status);
 }
 
-static struct bs_status set_failed(void) {
-    return BS_CHECK(KEY_HARDWARE_ERROR, ASC_SET_GROUPS_FAILED);
-}
-
-static void become_active(struct lun_state *state) {
-    if (state->role != ALUA_TRANSITIONING)
+// Passes an event to the machine, and acts on the change.
+static void step(struct lun_state *state, enum lun_event event) {
+    struct bs_lun *lun = state->lun;
+    struct lun_machine before = state->machine;
+    struct lun_machine now = state->machine = lun_machine_step(before, event);
+    lun->active = now.phase == LUN_ACTIVE;
+    lun->retired = now.phase == LUN_RETIRED;
+    if (now.takeover || lun_machine_role(now) == lun_machine_role(before))
         return;
-    state->role = ALUA_OPTIMIZED;
-    // The nexus that asked for it has its answer; all others are told. No session has id 0.
-    bs_lun_announce_state(state->lun, state->taker_nexus);
+    // The session that asked for a takeover has its response. No session has the ID 0.
+    bs_lun_announce_state(lun, state->taker_nexus);
     state->taker_nexus = 0;
-    bs_lun_log(state->lun, false, "this gateway, %s, serves the volume now (epoch %llu)",
-               state->lun->options.gateway, (unsigned long long)state->lun->info.epoch);
-    end_takers(state, BS_GOOD);
-    lun_state_change_resume(state, true);
-}
-
-static void become_standby(struct lun_state *state) {
-    if (state->role == ALUA_STANDBY || state->lun->options.read_only)
-        return;
-    if (state->role == ALUA_OPTIMIZED)
-        bs_lun_log(state->lun, false,
-                   "another client has taken the volume over: switching to standby");
-    bs_lun_announce_state(state->lun, state->taker_nexus);
-    state->role = ALUA_STANDBY;
-    state->taker_nexus = 0;
-    end_takers(state, set_failed());
-    lun_state_change_resume(state, false);
+    if (lun->active)
+        bs_lun_log(lun, false, "this gateway, %s, serves the volume now (epoch %llu)",
+                   lun->options.gateway, (unsigned long long)lun->info.epoch);
+    else if (before.phase == LUN_ACTIVE && now.phase == LUN_STANDBY)
+        bs_lun_log(lun, false, "another client has taken the volume over: switching to standby");
+    end_all(&state->takers,
+            lun->active ? BS_GOOD : BS_CHECK(KEY_HARDWARE_ERROR, ASC_SET_GROUPS_FAILED));
+    lun_state_change_resume(state, lun->active);
 }
 
 // --- The group in the shared state, and the claim of who opened for writing
@@ -88,8 +84,8 @@ static void end_publish(struct lun_state_change *change, struct bs_status status
     bool same_volume = epoch == claimed_epoch(state);
     if (status.status == SAM_GOOD && same_volume) {
         state->published = true;
-        if (state->owner)
-            become_active(state);
+        if (state->owner && !state->opening && state->arrived == NULL)
+            step(state, LUN_READY);
     } else if (status.status == SAM_CHECK_CONDITION && state->owner && same_volume) {
         lun_state_lost(state);
     } else if (same_volume) {
@@ -118,6 +114,26 @@ static void publish(struct lun_state *state) {
 
 // --- Opening
 
+static void open_failed(struct lun_state *state, int result, const char *error) {
+    if (strncmp(state->reason, error, sizeof(state->reason) - 1) != 0)
+        bs_lun_log(state->lun, true, "cannot open the volume: %s", error);
+    snprintf(state->reason, sizeof(state->reason), "%s", error);
+    if (state->opening_if_free)
+        return;
+    unsigned doublings = MIN(state->open_failures, RETRY_DOUBLINGS_MAX);
+    state->open_after_ns = cg_now_ns() + (LUN_STATE_RETRY_NS << doublings);
+    state->open_failures++;
+    state->open_error = result;
+    bs_client_watch(state->lun->client);
+    if (result == -ETIMEDOUT) {
+        state->taker_nexus = 0;
+        end_all(&state->takers, BS_CHECK(KEY_NOT_READY, ASC_TRANSITION)); // initiators retry
+    }
+    step(state, LUN_OPEN_FAILED);
+    if (state->owner) // a standby must not count as the volume's writer
+        lun_state_lost(state);
+}
+
 static void on_opened(void *user, int result, struct cg_volume *volume, const char *error) {
     struct lun_state *state = user;
     state->opening = false;
@@ -125,33 +141,36 @@ static void on_opened(void *user, int result, struct cg_volume *volume, const ch
         return; // whoever cancels it goes on
     if (result == 0)
         result = bs_lun_check_volume(state->lun, volume, &error);
-    if (result == 0) {
-        state->arrived = volume;
-    } else {
-        bs_lun_log(state->lun, true, "cannot open the volume: %s", error);
-        state->open_after_ns = cg_now_ns() + LUN_STATE_RETRY_NS;
-        if (state->opening_to_write && result == -ETIMEDOUT) {
-            state->taker_nexus = 0;
-            end_takers(state, BS_CHECK(KEY_NOT_READY, ASC_TRANSITION)); // initiators retry
-        }
-        if (state->opening_to_write)
-            become_standby(state);
+    if (result != 0) {
+        open_failed(state, result, error);
+        return;
     }
+    state->arrived = volume;
+    state->open_error = 0;
+    state->open_failures = 0;
+    state->reason[0] = '\0';
+    if (state->opening_if_free)
+        step(state, LUN_TAKE);
 }
 
-static int open_volume(struct lun_state *state, bool to_write) {
+static void open_volume(struct lun_state *state, bool if_free) {
     struct bs_lun *lun = state->lun;
-    struct cg_volume_options options = bs_lun_volume_options(lun, to_write);
+    state->opening_if_free = if_free;
+    state->opening_to_write = if_free || state->machine.writer;
+    struct cg_volume_options options = bs_lun_volume_options(lun, state->opening_to_write);
+    options.flags |= if_free ? CG_OPEN_NO_TAKEOVER : 0;
     int result = cg_volume_open_start(bs_client_core(lun->client), &options, on_opened, state);
-    if (result == 0) {
-        state->opening = true;
-        state->opening_to_write = to_write;
-        bs_client_kick(lun->client);
-        return 0;
-    }
-    bs_lun_log(lun, true, "cannot open the volume: %s", strerror(-result));
-    state->open_after_ns = cg_now_ns() + LUN_STATE_RETRY_NS;
-    return result;
+    state->opening = result == 0;
+    bs_client_kick(lun->client);
+    if (result != 0)
+        open_failed(state, result, strerror(-result));
+}
+
+static void cancel_open(struct lun_state *state) {
+    if (state->opening)
+        cg_volume_open_cancel(bs_client_core(state->lun->client), state);
+    bs_lun_let_go(state->arrived);
+    state->arrived = NULL;
 }
 
 // The volume that was opened becomes the LUN's. The old one closes by itself; what waits for its
@@ -183,29 +202,47 @@ void lun_state_take_over(struct lun_state *state, struct bs_command *command) {
         cg_list_push_back(&state->takers, &command->node);
         state->taker_nexus = host_session(command->cmd);
     }
-    if (state->role == ALUA_TRANSITIONING)
-        return; // under way
-    if (state->lun->options.read_only) {
-        state->role = ALUA_TRANSITIONING;
-        become_active(state);
+    if (state->machine.takeover)
         return;
+    step(state, LUN_TAKE);
+    if (state->machine.takeover) {
+        cancel_open(state);
+        open_volume(state, false);
+    } else { // read-only or retired
+        state->taker_nexus = 0;
+        end_all(&state->takers, BS_GOOD);
+        lun_state_change_resume(state, !state->lun->retired);
     }
-    if (state->opening)
-        cg_volume_open_cancel(bs_client_core(state->lun->client), state);
-    if (state->arrived != NULL) {
-        bs_lun_let_go(state->arrived);
-        state->arrived = NULL;
+}
+
+static void abort_held(struct bs_command *command) {
+    cg_list_remove(&command->node);
+    bs_command_end(command, BS_ABORTED);
+}
+
+void lun_state_hold(struct lun_state *state, struct bs_command *command) {
+    command->abort = abort_held;
+    cg_list_push_back(&state->held, &command->node);
+}
+
+void lun_state_request(struct lun_state *state, enum bs_request request) {
+    state->requests++;
+    if (request == BS_REQUEST_TAKE) {
+        lun_state_take_over(state, NULL);
+    } else if (request == BS_REQUEST_RETIRE) {
+        cancel_open(state);
+        step(state, LUN_RETIRE);
+        lun_state_fence_all(state);
+    } else if (state->machine.phase == LUN_STANDBY && !state->opening && state->arrived == NULL) {
+        open_volume(state, true);
     }
-    state->role = ALUA_TRANSITIONING;
-    if (open_volume(state, true) != 0)
-        become_standby(state);
+    bs_client_kick(state->lun->client);
 }
 
 void lun_state_role_start(struct lun_state *state) {
     const struct bs_options *options = &state->lun->options;
     state->starting = true;
-    state->owner = !options->standby && !options->read_only;
-    state->role = options->standby && !options->read_only ? ALUA_STANDBY : ALUA_OPTIMIZED;
+    state->machine = lun_machine_start(options->read_only, options->standby);
 }
 
 static void on_first_state(struct lun_state *state) {
@@ -219,22 +256,30 @@ static void on_first_state(struct lun_state *state) {
     bool reopened = state->lun->volume != NULL && !state->owner;
     bool evicted = reopened && state->now->has_active_gateway && bs_lun_has_peer(state->lun) &&
                    state->now->active_epoch == state->lun->info.epoch;
-    if ((state->starting || evicted) && state->role == ALUA_STANDBY && mine)
-        lun_state_take_over(state, NULL);
+    // A client that has written since then may be alive. The gateway's process decides that case.
+    bool is_last =
+        !state->now->has_active_gateway || state->now->active_epoch == state->lun->info.epoch;
+    bool takes = mine && (evicted || (state->starting && is_last));
     state->starting = false;
+    if (state->machine.takeover || state->lun->volume == NULL)
+        return;
+    if (takes && !state->machine.writer && !state->machine.read_only)
+        lun_state_take_over(state, NULL);
+    else
+        step(state, LUN_READY);
 }
 
-static void end_late_takers(struct lun_state *state) {
-    if (cg_list_empty(&state->takers))
+static void end_late(struct lun_state *state, struct cg_list *commands, struct bs_status status) {
+    if (cg_list_empty(commands))
         return;
     uint64_t now = cg_now_ns();
-    CG_LIST_FOREACH_SAFE (node, following, &state->takers) {
+    CG_LIST_FOREACH_SAFE (node, following, commands) {
         struct bs_command *command = CG_CONTAINER_OF(node, struct bs_command, node);
         if (command->deadline_ns > now)
             continue;
         state->taker_nexus = 0;
         cg_list_remove(&command->node);
-        bs_command_end(command, BS_CHECK(KEY_NOT_READY, ASC_TRANSITION));
+        bs_command_end(command, status);
     }
 }
 
@@ -244,18 +289,45 @@ static void role_advance(struct lun_state *state) {
         on_first_state(state);
     }
     // A takeover in progress continues: it concerns the next volume.
-    if (state->has_lost && !state->opening && state->arrived == NULL)
-        become_standby(state);
+    if (state->has_lost && !(state->machine.takeover && (state->opening || state->arrived != NULL)))
+        step(state, LUN_FENCED);
     state->has_lost = false;
     if (!cg_list_empty(&state->postponed))
         lun_state_take_over(state, NULL);
     if (state->arrived != NULL && !state->setting)
         swap(state);
-    if (state->lun->volume == NULL && !state->opening && state->arrived == NULL &&
-        cg_now_ns() >= state->open_after_ns)
-        (void)open_volume(state, false);
-    end_late_takers(state);
+    if (state->lun->retired) {
+        if (state->lun->volume != NULL && !lun_state_draining(state))
+            lun_state_lost(state);
+    } else if (state->lun->volume == NULL && !state->opening && state->arrived == NULL &&
+               cg_now_ns() >= state->open_after_ns) {
+        open_volume(state, false);
+    }
+    end_late(state, &state->takers, BS_CHECK(KEY_NOT_READY, ASC_TRANSITION));
+    end_late(state, &state->held, (struct bs_status){.status = SAM_BUSY});
+    if (!lun_state_awaits_cluster(state))
+        end_all(&state->held, (struct bs_status){.status = SAM_BUSY});
     publish(state);
+}
+
+// gateway/iscsi/luns.py reads these lines. A retired LUN is reported when its writes have ended.
+static void report(struct lun_state *state) {
+    enum lun_phase phase = state->machine.phase;
+    const char *reason = phase == LUN_STANDBY || phase == LUN_UNAVAILABLE ? state->reason : "";
+    if (state->lun->out_of_reach && (phase == LUN_ACTIVE || phase == LUN_STANDBY)) {
+        phase = LUN_UNAVAILABLE;
+        reason = "the cluster is unreachable";
+    }
+    if ((phase == state->reported_phase && state->requests == state->reported_requests &&
+         strcmp(reason, state->reported_reason) == 0) ||
+        (phase == LUN_RETIRED && lun_state_draining(state)))
+        return;
+    state->reported_phase = phase;
+    state->reported_requests = state->requests;
+    snprintf(state->reported_reason, sizeof(state->reported_reason), "%s", reason);
+    host_log_warning("copygate: LUN %llu is %s after request %u%s%s",
+                     (unsigned long long)bs_lun_number(state->lun), lun_phase_name(phase),
+                     state->requests, reason[0] != '\0' ? ": " : "", reason);
 }
 
 void lun_state_advance(struct lun_state *state) {
@@ -266,17 +338,14 @@ void lun_state_advance(struct lun_state *state) {
     lun_state_share_resets(state);
     lun_state_change_advance(state);
     lun_state_follow(state);
-    state->lun->active = state->role == ALUA_OPTIMIZED;
+    report(state);
 }
 
 void lun_state_role_stop(struct lun_state *state) {
     struct cg_client *core = bs_client_core(state->lun->client);
     state->stopping = true;
     lun_state_change_resume(state, false);
-    if (state->opening)
-        cg_volume_open_cancel(core, state);
-    bs_lun_let_go(state->arrived);
-    state->arrived = NULL;
+    cancel_open(state);
     bs_lun_let_go(bs_lun_adopt(state->lun, NULL));
     // What belongs to a volume that was let go ends soon.
     while (state->following || state->setting || state->confirm.in_flight ||

@@ -11,6 +11,7 @@ int lun_state_create(struct bs_lun *lun, struct lun_state **out) {
     state->lun = lun;
     cg_list_init(&state->changes);
     cg_list_init(&state->takers);
+    cg_list_init(&state->held);
     cg_list_init(&state->doubts);
     cg_list_init(&state->postponed);
     cg_list_init(&state->confirm.this_round);
@@ -41,7 +42,7 @@ void lun_state_free(struct lun_state *state) {
 
 struct alua_own lun_state_own(const struct lun_state *state) {
     const struct bs_options *options = &state->lun->options;
-    enum alua_state role = state->lun->out_of_reach ? ALUA_UNAVAILABLE : state->role;
+    enum alua_state role = state->lun->out_of_reach ? ALUA_UNAVAILABLE : lun_state_role(state);
     return (struct alua_own){
         .gateway = options->gateway,
         .group = options->group,

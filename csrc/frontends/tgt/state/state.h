@@ -6,22 +6,26 @@
 //
 // Each file uses only those above it, and `make lint` checks that they form no cycle.
 //
+//   machine.c  the states of the LUN (pure)
 //   state.c    the copy, and this gateway's port
 //   fence.c    what a reservation change or a reset does to sessions and their commands
 //   follow.c   receives new states
 //   confirm.c  confirms that the copy is current before a command is answered from it
 //   change.c   changes, one at a time, by compare-and-set
 //   resets.c   passes resets on to the active gateway
-//   role.c     active or standby: opening for writing, being fenced
+//   role.c     runs the state machine: opens the volume, takes it over, retires the LUN
 //
 // The core's callbacks only record what has happened. lun_state_advance acts on it, and must be
 // called after each cg_client_progress.
 #ifndef COPYGATE_TGT_LUN_STATE_H
 #define COPYGATE_TGT_LUN_STATE_H
 
-#include "frontends/tgt/lun/command.h"
+#include <errno.h>
+
+#include "frontends/tgt/lun/dispatch.h"
 #include "frontends/tgt/scsi/alua.h"
 #include "frontends/tgt/scsi/reservation.h"
+#include "frontends/tgt/state/machine.h"
 
 struct lun_state;
 
@@ -57,7 +61,7 @@ struct lun_confirmation {
 
 struct lun_state {
     struct bs_lun *lun;
-    enum alua_state role;
+    struct lun_machine machine;
 
     // The copy. `known`: it was told since the volume was opened; nothing runs before.
     lun_shared_state *now;
@@ -92,6 +96,11 @@ struct lun_state {
     // A volume that is being opened, and why.
     bool opening;
     bool opening_to_write;
+    bool opening_if_free;      // the machine learns of it only if it succeeds
+    int open_error;            // of the last open, or 0
+    unsigned open_failures;    // in a row
+    char reason[256];          // why the last open failed
+    struct cg_list held;       // struct bs_command.node: wait until the LUN is ready
     struct cg_volume *arrived; // opened; waits until no change is under way
     uint64_t open_after_ns;    // not before, after a failure
     struct cg_list takers;     // struct bs_command.node: SET TARGET PORT GROUPS that wait for it
@@ -104,11 +113,21 @@ struct lun_state {
     bool has_lost;             // role.c has not acted on lun_state_lost yet
     bool has_learnt;           // nor on the first state of this volume
     bool stopping;
+
+    // What the gateway was told last.
+    unsigned requests; // counts lun_state_request
+    unsigned reported_requests;
+    enum lun_phase reported_phase;
+    char reported_reason[256];
 };
 
 // --- state.c
 int lun_state_create(struct bs_lun *lun, struct lun_state **out);
 void lun_state_free(struct lun_state *state);
+
+static inline enum alua_state lun_state_role(const struct lun_state *state) {
+    return lun_machine_role(state->machine);
+}
 
 // The target port of this LUN, and its gateway's group.
 struct alua_own lun_state_own(const struct lun_state *state);
@@ -121,6 +140,8 @@ bool lun_state_nexus(const struct lun_state *state, const struct scsi_cmd *cmd,
 // The state is about to become `next`: queues unit attentions, and stops the commands that are
 // aborted or no longer allowed.
 void lun_state_fence(struct lun_state *state, const lun_shared_state *next);
+// Aborts all IO, and withdraws what has not been sent.
+void lun_state_fence_all(struct lun_state *state);
 // Whether such a command still has IO in flight. The change is not acknowledged until it has ended.
 bool lun_state_draining(struct lun_state *state);
 
@@ -163,6 +184,15 @@ void lun_state_role_start(struct lun_state *state);
 // Opens the volume for writing and becomes active. `command` (may be NULL) is ended with the
 // result.
 void lun_state_take_over(struct lun_state *state, struct bs_command *command);
+void lun_state_request(struct lun_state *state, enum bs_request request);
+// Ends the command with BUSY when the LUN stops waiting for its cluster, or at its deadline.
+void lun_state_hold(struct lun_state *state, struct bs_command *command);
+// Whether the LUN is not ready yet, but only because the cluster has not responded.
+static inline bool lun_state_awaits_cluster(const struct lun_state *state) {
+    return state->machine.phase == LUN_OPENING ||
+           (state->machine.phase == LUN_UNAVAILABLE &&
+            (state->open_error == -ETIMEDOUT || state->open_error == 0));
+}
 void lun_state_advance(struct lun_state *state);
 void lun_state_role_stop(struct lun_state *state);
 

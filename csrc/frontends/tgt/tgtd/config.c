@@ -23,6 +23,21 @@ static bool set(struct bs_lun *lun, const char *key, const char *value) {
     return true;
 }
 
+static bool request(struct bs_lun *lun, const char *key, const char *value) {
+    static const char *const names[] = {
+        [BS_REQUEST_TAKE] = "take",
+        [BS_REQUEST_TAKE_IF_FREE] = "take-if-free",
+        [BS_REQUEST_RETIRE] = "retire",
+    };
+    for (unsigned i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
+        if (lun->opened && strcmp(key, "request") == 0 && strcmp(value, names[i]) == 0) {
+            bs_lun_request(lun, (enum bs_request)i);
+            return true;
+        }
+    }
+    return false;
+}
+
 int32_t bs_config(struct scsi_lu *lu, char *parameters) {
     struct bs_lun *lun = bs_lun_of(lu);
     int32_t result = TGTADM_SUCCESS;
@@ -38,6 +53,9 @@ int32_t bs_config(struct scsi_lu *lu, char *parameters) {
         char *value = strchr(pair, '=');
         if (value != NULL) {
             *value++ = '\0';
+        }
+        if (value != NULL && request(lun, pair, value)) {
+            continue;
         }
         if (value == NULL || !set(lun, pair, value)) {
             bs_lun_log(lun, false,

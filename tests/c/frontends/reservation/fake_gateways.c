@@ -36,6 +36,7 @@ struct fake_gateway fake_gateways[GATEWAYS];
 struct fake_command fake_commands[COMMANDS];
 uint64_t fake_epoch;
 uint64_t fake_revision;
+int fake_open_error;
 
 static struct cg_volume volumes[VOLUMES];
 static uint8_t kept[CG_STATE_LIMIT];
@@ -46,7 +47,7 @@ static uint64_t seed;
 
 struct opening {
     bool used;
-    bool to_write;
+    uint32_t flags;
     cg_open_done *done;
     void *user;
 };
@@ -231,8 +232,7 @@ int cg_volume_open_start(struct cg_client *client, const struct cg_volume_option
                          cg_open_done *done, void *user) {
     int gateway = (int)(uintptr_t)client - 1;
     assert_false(openings[gateway].used);
-    openings[gateway] =
-        (struct opening){true, (options->flags & CG_OPEN_READ_ONLY) == 0, done, user};
+    openings[gateway] = (struct opening){true, options->flags, done, user};
     return 0;
 }
 
@@ -243,12 +243,29 @@ void cg_volume_open_cancel(struct cg_client *client, const void *user) {
     opening->done(opening->user, -ECANCELED, NULL, "canceled");
 }
 
+static bool has_writer(void) {
+    for (unsigned i = 0; i < VOLUMES; i++) {
+        const struct cg_volume *one = &volumes[i];
+        if (one->used && !one->closing && one->epoch != 0 && !fenced(one))
+            return true;
+    }
+    return false;
+}
+
 static bool step_open(int gateway) {
     struct opening *opening = &openings[gateway];
     if (!opening->used)
         return false;
     opening->used = false;
-    opening->done(opening->user, 0, new_volume(gateway, opening->to_write), NULL);
+    bool to_write = opening->flags != CG_OPEN_READ_ONLY;
+    if (opening->flags == CG_OPEN_NO_TAKEOVER && has_writer()) {
+        opening->done(opening->user, -EBUSY, NULL, "in use");
+    } else if (fake_open_error != 0) {
+        fake_epoch += to_write && fake_random(2) == 0;
+        opening->done(opening->user, fake_open_error, NULL, "failed");
+    } else {
+        opening->done(opening->user, 0, new_volume(gateway, to_write), NULL);
+    }
     return true;
 }
 
@@ -314,6 +331,10 @@ void bs_client_kick(struct bs_client *client) {
     (void)client;
 }
 
+void bs_client_watch(struct bs_client *client) {
+    (void)client;
+}
+
 void bs_lun_log(struct bs_lun *lun, bool error, const char *format, ...) {
     (void)lun;
     (void)error;
@@ -366,6 +387,7 @@ void bs_command_end(struct bs_command *command, struct bs_status status) {
     fake->status = status.status;
     fake->code = status.code;
     fake->command = NULL;
+    free(command->scratch);
     command->cmd = NULL;
     command->fenced = false;
     cg_list_push_front(&command->lun->free_commands, &command->node);
@@ -461,6 +483,20 @@ void bs_lun_read_groups(struct bs_lun *lun) {
     (void)lun;
 }
 
+struct host_task *host_internal_task(struct scsi_cmd *cmd) {
+    (void)cmd;
+    return NULL;
+}
+
+uint64_t host_lun_number(const struct bs_lun *lun) {
+    (void)lun;
+    return 1;
+}
+
+void host_log_warning(const char *format, ...) {
+    (void)format;
+}
+
 bool host_knows_initiator_ports(void) {
     return true;
 }
@@ -480,6 +516,7 @@ void fake_begin(uint64_t first, bool keeps_state) {
     seed = first * 0x9e3779b97f4a7c15ULL + 1;
     mds_keeps = keeps_state;
     fake_epoch = 0;
+    fake_open_error = 0;
     fake_revision = 0;
     kept_length = 0;
     memset(volumes, 0, sizeof(volumes));
@@ -514,8 +551,7 @@ void fake_start(int number, bool standby) {
     cg_list_init(&lun->free_commands);
     for (unsigned i = 0; i < BS_SLOTS; i++)
         cg_list_push_back(&lun->free_commands, &lun->commands[i].node);
-    (void)bs_lun_adopt(lun, new_volume(number, !standby));
-    assert_int_equal(lun_state_extension.start(lun), 0);
+    assert_int_equal(lun_state_extension.start(lun, NULL, 0), 0);
     running[number] = true;
 }
 
@@ -536,7 +572,7 @@ static void io_ended(struct bs_command *command) {
 static void end_io(struct fake_command *fake) {
     struct bs_command *command = fake->command;
     struct bs_status status = BS_GOOD;
-    int result = fenced(fake->volume) ? -ESTALE : 0;
+    int result = fake->volume != NULL && fenced(fake->volume) ? -ESTALE : 0;
     if (result != 0 && fake->volume->used)
         assert_true(lun_state_extension.failed(command->lun, result, &status));
     bs_command_end(command, status);
@@ -578,7 +614,8 @@ struct fake_command *fake_send(int gateway, int session, const uint8_t *cdb, siz
     *cmd = (struct scsi_cmd){(uint64_t)session + 1, cdb_length, (uint32_t)length};
     struct bs_lun *lun = &fake_gateways[gateway].lun;
     fake->began_revision = lun_state_may_be_stale(lun_state_of(lun)) ? fake_revision : 0;
-    int status = lun_state_extension.admit(lun, cmd, NULL);
+    const struct bs_opcode kind = {.flags = cdb[0] == 0x88 || cdb[0] == 0x8a ? BS_OP_READS : 0};
+    int status = lun_state_extension.admit(lun, cmd, &kind);
     if (status == BS_ANSWERED_LATER)
         return fake;
     if (status == 0) {
@@ -708,6 +745,12 @@ bool fake_step(void) {
 void fake_settle(void) {
     for (unsigned i = 0; step(true); i++)
         assert_true(i < 100000);
+}
+
+void fake_retry(int gateway) {
+    fake_state(gateway)->open_after_ns = 0;
+    lun_state_advance(fake_state(gateway));
+    fake_settle();
 }
 
 void fake_settle_without_io(void) {

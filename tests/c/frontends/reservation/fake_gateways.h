@@ -72,6 +72,11 @@ void fake_settle(void);
 // Delivers only for one gateway (or, -1, only what is not IO) until nothing of that waits.
 void fake_settle_without_io(void);
 
+// Opens fail with this error while it is not 0. A failed open for writing may raise the epoch.
+extern int fake_open_error;
+// Skips the gateway's pause after a failed open, and settles.
+void fake_retry(int gateway);
+
 // The MDS's own.
 extern uint64_t fake_epoch;
 extern uint64_t fake_revision;

@@ -42,8 +42,8 @@ static unsigned finish(struct fake_command *command) {
 
 static void the_first_gateway_is_active_the_second_standby(void **unused) {
     (void)unused;
-    assert_int_equal(fake_state(0)->role, ALUA_OPTIMIZED);
-    assert_int_equal(fake_state(1)->role, ALUA_STANDBY);
+    assert_int_equal(lun_state_role(fake_state(0)), ALUA_OPTIMIZED);
+    assert_int_equal(lun_state_role(fake_state(1)), ALUA_STANDBY);
     assert_string_equal(fake_kept()->active_gateway, "gw0");
     assert_int_equal(fake_kept()->groups_count, 2);
     assert_int_equal(finish(fake_io(0, 0, true)), SAM_GOOD);
@@ -127,7 +127,7 @@ static void reservations_survive_a_restart(void **unused) {
     fake_start(0, true);
     fake_settle();
     // Its own, so it took it again by itself.
-    assert_int_equal(fake_state(0)->role, ALUA_OPTIMIZED);
+    assert_int_equal(lun_state_role(fake_state(0)), ALUA_OPTIMIZED);
     assert_int_equal(finish(fake_io(0, 0, true)), SAM_GOOD);
     assert_int_equal(finish(fake_io(0, 1, false)), SAM_RESERVATION_CONFLICT);
 }
@@ -141,8 +141,8 @@ static void a_standby_that_is_told_takes_over_and_the_other_steps_back(void **un
     assert_true(take->done);
     assert_int_equal(finish(take), SAM_GOOD);
     assert_int_equal(finish(late), ASC_STANDBY);
-    assert_int_equal(fake_state(0)->role, ALUA_STANDBY);
-    assert_int_equal(fake_state(1)->role, ALUA_OPTIMIZED);
+    assert_int_equal(lun_state_role(fake_state(0)), ALUA_STANDBY);
+    assert_int_equal(lun_state_role(fake_state(1)), ALUA_OPTIMIZED);
     assert_string_equal(fake_kept()->active_gateway, "gw1");
     assert_int_equal(fake_kept()->active_epoch, fake_epoch);
     // All of the first, and of the second all but who asked.
@@ -160,7 +160,7 @@ static void a_change_that_meets_a_takeover_is_refused(void **unused) {
     (void)unused;
     unsigned refused = 0;
     for (unsigned i = 0; i < 50; i++) {
-        int owner = fake_state(0)->role == ALUA_OPTIMIZED ? 0 : 1;
+        int owner = lun_state_role(fake_state(0)) == ALUA_OPTIMIZED ? 0 : 1;
         struct fake_command *take = fake_set_groups(1 - owner, 0);
         struct fake_command *change = NULL;
         while (fake_step()) {
@@ -169,7 +169,7 @@ static void a_change_that_meets_a_takeover_is_refused(void **unused) {
         }
         assert_non_null(change);
         assert_true(take->done && change->done);
-        assert_int_equal(fake_state(1 - owner)->role, ALUA_OPTIMIZED);
+        assert_int_equal(lun_state_role(fake_state(1 - owner)), ALUA_OPTIMIZED);
         assert_true(change->status == SAM_GOOD || change->code == ASC_STANDBY ||
                     change->code == ASC_BECOMING_READY);
         refused += change->status != SAM_GOOD;
@@ -190,7 +190,7 @@ static void a_takeover_that_takes_too_long_is_answered_in_time(void **unused) {
     fake_forget(take);
     // It goes on, and whoever repeats it finds it done.
     fake_settle();
-    assert_int_equal(fake_state(1)->role, ALUA_OPTIMIZED);
+    assert_int_equal(lun_state_role(fake_state(1)), ALUA_OPTIMIZED);
     assert_int_equal(finish(fake_set_groups(1, 0)), SAM_GOOD);
 }
 
@@ -200,10 +200,10 @@ static void a_fenced_gateway_that_restarts_does_not_take_the_volume_back(void **
     fake_stop(0);
     fake_start(0, true);
     fake_settle();
-    assert_int_equal(fake_state(0)->role, ALUA_STANDBY);
-    assert_int_equal(fake_state(1)->role, ALUA_OPTIMIZED);
+    assert_int_equal(lun_state_role(fake_state(0)), ALUA_STANDBY);
+    assert_int_equal(lun_state_role(fake_state(1)), ALUA_OPTIMIZED);
     assert_int_equal(finish(fake_set_groups(0, 0)), SAM_GOOD);
-    assert_int_equal(fake_state(0)->role, ALUA_OPTIMIZED);
+    assert_int_equal(lun_state_role(fake_state(0)), ALUA_OPTIMIZED);
 }
 
 static void reserve_ends_with_a_reset_and_is_kept_out_of_the_shared_state(void **unused) {
@@ -277,6 +277,73 @@ static void fenced_gateway_reads_the_state_before_it_reports_or_registers(void *
     assert_int_equal(finish(take), SAM_GOOD);
 }
 
+static void failed_first_open_is_retried_and_the_lun_is_not_ready_meanwhile(void **unused) {
+    (void)unused;
+    fake_open_error = -ENOENT;
+    fake_start(2, false);
+    assert_int_equal(finish(fake_io(2, 0, true)), ASC_BECOMING_READY);
+    assert_int_equal(fake_state(2)->machine.phase, LUN_UNAVAILABLE);
+    assert_int_equal(finish(fake_io(2, 0, false)), ASC_BECOMING_READY);
+    fake_open_error = 0;
+    fake_retry(2);
+    assert_int_equal(fake_state(2)->machine.phase, LUN_ACTIVE);
+    assert_int_equal(finish(fake_io(2, 0, true)), SAM_GOOD);
+}
+
+static void only_gateway_makes_io_wait_for_a_silent_cluster(void **unused) {
+    (void)unused;
+    fake_open_error = -ETIMEDOUT;
+    fake_start(2, false);
+    fake_gateways[2].lun.group_count = 1;
+    struct fake_command *io = fake_io(2, 0, true);
+    fake_settle();
+    assert_int_equal(fake_state(2)->machine.phase, LUN_UNAVAILABLE);
+    assert_false(io->done);
+    fake_open_error = 0;
+    fake_retry(2);
+    assert_int_equal(finish(io), SAM_BUSY);
+    assert_int_equal(finish(fake_io(2, 0, true)), SAM_GOOD);
+}
+
+static void standby_takes_the_volume_only_when_it_is_free(void **unused) {
+    (void)unused;
+    unsigned attentions = fake_gateways[1].attentions[0];
+    lun_state_request(fake_state(1), BS_REQUEST_TAKE_IF_FREE);
+    fake_settle();
+    assert_int_equal(fake_state(0)->machine.phase, LUN_ACTIVE);
+    assert_int_equal(fake_state(1)->machine.phase, LUN_STANDBY);
+    assert_int_equal(fake_gateways[1].attentions[0], attentions);
+    fake_stop(0);
+    lun_state_request(fake_state(1), BS_REQUEST_TAKE_IF_FREE);
+    fake_settle();
+    assert_int_equal(finish(fake_io(1, 0, true)), SAM_GOOD);
+    assert_string_equal(fake_kept()->active_gateway, "gw1");
+}
+
+static void restarted_gateway_leaves_the_volume_to_a_later_writer(void **unused) {
+    (void)unused;
+    fake_stop(0);
+    uint64_t epoch = ++fake_epoch;
+    fake_start(0, true);
+    fake_settle();
+    assert_int_equal(fake_state(0)->machine.phase, LUN_STANDBY);
+    assert_int_equal(fake_epoch, epoch);
+}
+
+static void retired_lun_is_reported_when_its_writes_have_ended(void **unused) {
+    (void)unused;
+    struct fake_command *io = fake_io(0, 0, true);
+    lun_state_request(fake_state(0), BS_REQUEST_RETIRE);
+    lun_state_advance(fake_state(0));
+    assert_int_equal(io->command->stopped.status, SAM_TASK_ABORTED);
+    assert_int_equal(fake_state(0)->reported_phase, LUN_ACTIVE);
+    (void)finish(io);
+    assert_int_equal(fake_state(0)->reported_phase, LUN_RETIRED);
+    lun_state_request(fake_state(0), BS_REQUEST_TAKE);
+    fake_settle();
+    assert_null(fake_gateways[0].lun.volume);
+}
+
 static void largest_state_fits_and_survives_encoding(void **unused) {
     (void)unused;
     static lun_shared_state state;
@@ -320,7 +387,14 @@ static void random_command(int gateway) {
     int session = (int)fake_random(SESSIONS);
     static const uint8_t read_keys[10] = {0x5e, 0, 0, 0, 0, 0, 0, 0, 64};
     struct fake_command *any = &fake_commands[fake_random(COMMANDS)];
-    switch (fake_random(14)) {
+    switch (fake_random(16)) {
+    case 14:
+        lun_state_request(fake_state(gateway),
+                          fake_random(4) == 0 ? BS_REQUEST_TAKE : BS_REQUEST_TAKE_IF_FREE);
+        break;
+    case 15:
+        fake_open_error = fake_random(3) == 0 ? -ETIMEDOUT : 0;
+        break;
     case 12:
         (void)fake_send(gateway, session, read_keys, 10, NULL, 0);
         break;
@@ -379,6 +453,12 @@ static void same_state(const lun_shared_state *one, const lun_shared_state *othe
 
 // When nothing happens any more all copies are the MDS's, and one gateway at most is active.
 static void check_rest(void) {
+    fake_open_error = 0;
+    for (int i = 0; i < GATEWAYS; i++) {
+        if (fake_runs(i))
+            fake_retry(i);
+    }
+    forget_done();
     unsigned active = 0;
     for (int i = 0; i < GATEWAYS; i++) {
         assert_false(outstanding(i));
@@ -388,8 +468,9 @@ static void check_rest(void) {
         assert_true(state->known);
         assert_int_equal(state->revision, fake_revision);
         same_state(state->now, fake_kept());
-        assert_true(state->role == ALUA_OPTIMIZED || state->role == ALUA_STANDBY);
-        if (state->role == ALUA_OPTIMIZED) {
+        assert_true(state->machine.phase == LUN_ACTIVE || state->machine.phase == LUN_STANDBY);
+        assert_int_equal(state->reported_phase, state->machine.phase);
+        if (lun_state_role(state) == ALUA_OPTIMIZED) {
             active++;
             assert_int_equal(state->lun->info.epoch, fake_epoch);
             assert_string_equal(fake_kept()->active_gateway, fake_gateways[i].name);
@@ -466,6 +547,11 @@ int main(void) {
         CASE(without_shared_state_reservations_are_the_process_s),
         CASE(aborted_registration_can_be_repeated_at_every_stage),
         CASE(fenced_gateway_reads_the_state_before_it_reports_or_registers),
+        CASE(failed_first_open_is_retried_and_the_lun_is_not_ready_meanwhile),
+        CASE(only_gateway_makes_io_wait_for_a_silent_cluster),
+        CASE(standby_takes_the_volume_only_when_it_is_free),
+        CASE(restarted_gateway_leaves_the_volume_to_a_later_writer),
+        CASE(retired_lun_is_reported_when_its_writes_have_ended),
         cmocka_unit_test(largest_state_fits_and_survives_encoding),
         cmocka_unit_test(gateways_agree_in_every_order),
     };
