@@ -35,6 +35,14 @@ class ExportedLun:
 
 
 @dataclass(frozen=True, slots=True)
+class GatewayLun:
+    """The state that a gateway reports: opening, active, standby, unavailable or retired."""
+
+    lun: int
+    state: str
+
+
+@dataclass(frozen=True, slots=True)
 class ExportGateway:
     """How one gateway serves a target."""
 
@@ -46,6 +54,8 @@ class ExportGateway:
     reason: str | None = None
     sessions: int | None = None
     """In a list of exports, known only for the gateway on this machine."""
+    luns: tuple[GatewayLun, ...] = ()
+    """Empty for a gateway of an earlier release."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +84,10 @@ class ExportList:
     """Why that gateway cannot reach the MDS."""
     others_running: bool = field(default=False, metadata=NOT_IN_JSON)
     """Without `gateway`: whether one of another machine or user reports to the MDS."""
+
+
+def is_running(report: GatewayReport) -> bool:
+    return report.heard_ms_ago <= AWAY_MS and not report.stopped
 
 
 def find_export(entries: Sequence[ExportEntry], path: str) -> ExportEntry:
@@ -128,13 +142,15 @@ def _gateway(
             state="serving" if served["serving"] else "not served",
             reason=served["reason"],
             sessions=None if connections is None else len({c["session"] for c in connections}),
+            luns=tuple(GatewayLun(u["lun"], u["state"]) for u in served["luns"] if u.get("state")),
         )
     report = next((report for report in reports if report.gateway == entry.gateway), None)
-    if report is None or report.heard_ms_ago > AWAY_MS:
+    if report is None or not is_running(report):
         return found
     target = next((target for target in report.targets if target.iqn == iqn), None)
     if target is None:
         return replace(found, state="being set up")
+    found = replace(found, luns=tuple(GatewayLun(u.lun, u.state) for u in target.luns))
     if target.HasField("logins"):
         found = replace(found, sessions=len(target.logins.sessions))
     if target.serving:

@@ -9,7 +9,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from gateway.api import export_connections, export_script, export_state
+from gateway.api import export_confirmation, export_connections, export_script, export_state
+from gateway.api.export_confirmation import Unconfirmed
 from gateway.api.export_connections import ExportConnections, RefusedLogin
 from gateway.api.export_script import ConnectScript
 from gateway.api.export_state import ExportList
@@ -54,6 +55,7 @@ class Exported:
     lun: int | None = None
     lun_reused: bool = False
     """The given LUN has passed from another volume, which hosts may still expect there."""
+    unconfirmed: tuple[Unconfirmed, ...] = ()
 
     @property
     def urls(self) -> list[str]:
@@ -69,6 +71,7 @@ class Unexported:
     volume: str
     iqn: str | None
     changed: bool
+    unconfirmed: tuple[Unconfirmed, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,10 +146,11 @@ class Exports:
         """Exports a volume or snapshot, or changes its export; omitted settings keep their values.
 
         `chap` and `mutual_chap` are pairs of user name and secret. An empty `acl` admits any
-        initiator. `discovery_chap` requires CHAP for discovery too. If the gateway runs on this
-        machine, waits until it has applied the change. With `as_before`, a new export takes all
-        omitted settings from the volume's last one. `only_new` raises ExistsError instead of
-        changing a target, which other volumes may share.
+        initiator. `discovery_chap` requires CHAP for discovery too. With `as_before`, a new export
+        takes all omitted settings from the volume's last one. `only_new` raises ExistsError instead
+        of changing a target, which other volumes may share.
+
+        Waits until the target's running gateways enforce the change; see `unconfirmed`.
 
         Without `gateway`, a new target gets this machine's gateway or the cluster's only one. A
         target that exists keeps its gateways, except that `portals` at new addresses add this
@@ -179,7 +183,9 @@ class Exports:
         if gateway is not None:
             self._check_gateway(gateway)
         around = self._surroundings(add_local) if gateway is None else None
+        serving = self._gateways_by_target()
         done = put_change(session, change, as_before=as_before, only_new=only_new, around=around)
+        here = self._local("settle", revision=done.revision, iqn=done.iqn)
         result = Exported(
             done.iqn,
             change.volume,
@@ -187,8 +193,10 @@ class Exports:
             done.gateway,
             lun=done.lun,
             lun_reused=done.lun_reused,
+            unconfirmed=export_confirmation.wait(
+                session, done.iqn, done.revision, serving.get(done.iqn, ())
+            ),
         )
-        here = self._local("settle", revision=done.revision)
         targets = here["targets"] if here is not None and here["gateway"] == done.gateway else []
         target = next((target for target in targets if target["iqn"] == done.iqn), None)
         if target is None:
@@ -202,12 +210,22 @@ class Exports:
         )
 
     def delete(self, volume: str, *, gateway: str | None = None) -> Unexported:
-        """Removes a volume's export, or one gateway of it. Succeeds if there is no export."""
+        """Removes a volume's export, or one gateway of it. Succeeds if there is no export.
+
+        Waits until the running gateways have ended the volume's writes; see `unconfirmed`.
+        """
         path = volume_path(volume)
+        serving = self._gateways_by_target()
         iqn, revision = remove_export(self._session, path, gateway)
-        if iqn is not None:
-            self._local("settle", revision=revision)
-        return Unexported(path, iqn, iqn is not None)
+        if iqn is None:
+            return Unexported(path, None, changed=False)
+        self._local("settle", revision=revision, iqn=iqn)
+        unconfirmed = export_confirmation.wait(self._session, iqn, revision, serving.get(iqn, ()))
+        return Unexported(path, iqn, changed=True, unconfirmed=unconfirmed)
+
+    def _gateways_by_target(self) -> dict[str, set[str]]:
+        found = (entry.record for entry in list_exports(self._session)[1])
+        return {record.iqn: {one.gateway for one in record.gateways} for record in found}
 
     def list(self) -> ExportList:
         """All exports of this owner, with the state of each gateway."""
@@ -217,7 +235,7 @@ class Exports:
         entries, reports = reply.exports, reply.gateways
         exports = tuple(export_state.describe(session, entry, here, reports) for entry in entries)
         if here is None:
-            running = any(report.heard_ms_ago <= export_state.AWAY_MS for report in reports)
+            running = any(map(export_state.is_running, reports))
             return ExportList(None, exports, others_running=running)
         return ExportList(here["gateway"], exports, here["mds"]["problem"])
 
@@ -242,7 +260,7 @@ class Exports:
     def gateways(self) -> tuple[str, ...]:
         """The names of the running gateways, sorted."""
         reports = self._session.run(lambda mds: mds.list_gateways())
-        return tuple(sorted(r.gateway for r in reports if r.heard_ms_ago <= export_state.AWAY_MS))
+        return tuple(sorted(r.gateway for r in reports if export_state.is_running(r)))
 
     def take_over(self, volume: str) -> TakenOver:
         """Takes a volume over for the local gateway, from another gateway or an NBD client."""

@@ -21,6 +21,9 @@ from gateway.iscsi.host import access_of, keep_name, name_file, running
 from gateway.units import format_size
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from gateway.api.export_confirmation import Unconfirmed
     from gateway.api.exports import Exported, Exports
 
 log = logging.getLogger("gateway.iscsi")
@@ -168,7 +171,23 @@ def export(
             err=True,
         )
     app.emit(result, lambda: _show_export(result))
-    return 1 if result.reason else 0
+    return max(_report_unconfirmed(result.unconfirmed), 1 if result.reason else 0)
+
+
+def _report_unconfirmed(gateways: Sequence[Unconfirmed]) -> int:
+    """Returns the exit status."""
+    for one in gateways:
+        detail = (
+            "Hosts may keep their earlier access through it. The gateway continues to try."
+            if one.running
+            else "It is down, unreachable or of an earlier release. If it still runs, hosts keep "
+            "their earlier access until it has read the change."
+        )
+        click.echo(
+            f"copygate: warning: gateway {one.gateway} has not confirmed the change\n  {detail}",
+            err=True,
+        )
+    return int(any(one.running for one in gateways))
 
 
 def _show_export(result: Exported) -> None:
@@ -196,25 +215,27 @@ def _show_export(result: Exported) -> None:
 )  # fmt: skip
 @_RUN_DIR
 @pass_app
-def unexport(app: App, volume: str, *, gateway: str | None, run_dir: Path | None) -> None:
+def unexport(app: App, volume: str, *, gateway: str | None, run_dir: Path | None) -> int:
     """Remove the iSCSI export of a volume.
 
     Commands to its LUN fail from then on. If the target has no other LUN, its sessions are closed.
-    The volume is not deleted. The command also succeeds if VOLUME is not exported.
+    The volume is not deleted. The command also succeeds if VOLUME is not exported. It exits with
+    status 1 if a running gateway does not confirm that the volume's writes have ended.
     """
     result = _exports(app, run_dir).delete(volume, gateway=gateway)
     state = "no longer" if result.changed else "not"
     where = f" through gateway {gateway}" if gateway else ""
     app.emit(result, lambda: click.echo(f"{result.volume} is {state} exported{where}"))
+    return _report_unconfirmed(result.unconfirmed)
 
 
 @iscsi.command("list")
 @_RUN_DIR
 @pass_app
 def list_exports(app: App, *, run_dir: Path | None) -> None:
-    """List the exports, their gateways and their local state.
+    """List the exports, their gateways and their states.
 
-    The local state shows how the gateway on this machine serves each export.
+    Each gateway reports whether a LUN is opening, active, on standby or unavailable.
     """
     found = _exports(app, run_dir).list()
     app.emit(found, lambda: iscsi_list.show(found))
@@ -302,7 +323,7 @@ def serve(
     the gateway runs. If the MDS is unreachable, the gateway waits for it.
     """
     from gateway.iscsi import control  # noqa: PLC0415
-    from gateway.iscsi.target import find_module, find_tgtd  # noqa: PLC0415
+    from gateway.iscsi.launch import find_module, find_tgtd  # noqa: PLC0415
 
     setup_log(app.log_level)
     access = access_of(app, gateway or keep_name(name_file()), timeout)

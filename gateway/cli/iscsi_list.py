@@ -31,16 +31,26 @@ def _who(export: Export) -> str:
 
 
 def _state(lun: ExportedLun, gateway: ExportGateway) -> str:
-    state = gateway.state
+    reported = next((one.state for one in gateway.luns if one.lun == lun.lun), None)
+    state = (
+        "serving" if reported in ("active", "standby") and not _blocks(gateway) else gateway.state
+    )
     if gateway.sessions:
         state += f", {gateway.sessions} sessions"
-    if gateway.reason:
-        state += f": {gateway.reason}"
-    elif lun.taken_over:
-        state += "; TAKEN OVER (copygate iscsi take)"
-    elif lun.active_gateway not in (None, gateway.gateway):
+    if reported is not None:
+        state += f", {reported}"
+    elif gateway.state == "serving" and lun.active_gateway not in (None, gateway.gateway):
         state += ", standby"
+    if gateway.reason and (_blocks(gateway) or reported not in ("active", "standby")):
+        state += f": {gateway.reason}"
+    elif lun.taken_over and reported != "active":
+        state += "; TAKEN OVER (copygate iscsi take)"
     return state
+
+
+def _blocks(gateway: ExportGateway) -> bool:
+    """Whether the target's problem is not just that of another LUN."""
+    return bool(gateway.reason) and all(one.state != "unavailable" for one in gateway.luns)
 
 
 def show(found: ExportList) -> None:

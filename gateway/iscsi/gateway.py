@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A gateway: follows the records of exports that the MDS keeps, and runs the targets that are its.
 
-What it does is a function of what is recorded and what runs (records.differences), done again
-whenever one of them changes. A target that cannot be served says so and is tried again; the others
-go on. While the MDS is away what runs goes on as it is.
+What it does is a function of what is recorded and what runs, done again whenever one of them
+changes. A target that cannot be served says so and is tried again; the others go on.
+While the MDS is away what runs goes on as it is.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import hashlib
 import logging
 import time
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -29,11 +30,12 @@ from gateway.errors import (
     NotFoundError,
     reason_of,
 )
-from gateway.iscsi import control, discovery, metrics, records
+from gateway.iscsi import activation, control, discovery, metrics, records
+from gateway.iscsi.launch import metrics_endpoint
 from gateway.iscsi.logins import Logins
 from gateway.iscsi.plan import Wanted
 from gateway.iscsi.records import Access
-from gateway.iscsi.target import Target, metrics_endpoint
+from gateway.iscsi.target import Target
 from gateway.proto.export_pb2 import GatewayReport
 from gateway.proto.iscsi_pb2 import ExportRecord
 from gateway.rpc.curvebs import ROOT_OWNER
@@ -46,6 +48,9 @@ SETTING_UP_S = 0.5
 RETRY_FIRST_S = 0.2
 RETRY_MAX_S = 5.0
 SETTLE_S = 30.0
+TAKE_S = 50.0
+"""A takeover of a Ceph image may take 45 s."""
+FAREWELL_S = 1.0
 
 
 def target_folder(folder: Path, iqn: str) -> Path:
@@ -75,6 +80,9 @@ class Gateway:
         self._logins = Logins(self._targets)
         self._problems: dict[str, str] = {}
         self._lost: dict[str, str] = {}
+        self._lost_s = -FOLLOW_S
+        self._leaving: dict[str, int] = {}
+        """Targets that end when their last writes have, with the revision that removed each."""
         self._mds_problem: str | None = "not contacted yet"
         self._revision: int | None = None
         self._done = -1  # the revision that was acted upon
@@ -88,8 +96,11 @@ class Gateway:
         self._cleanup.callback(server.close)
         self._page.add("gateway", self._describe_targets)
         self._cleanup.push_async_callback(self._logins.stop)
-        task = background.start(self._follow(), "the export watcher")
-        self._cleanup.push_async_callback(background.stop, task)
+        for work, name in (
+            (self._follow(), "the export watcher"),
+            (activation.keep_active(self._client, self._targets), "the activation of LUNs"),
+        ):
+            self._cleanup.push_async_callback(background.stop, background.start(work, name))
 
     async def stop(self) -> None:
         """Ends all targets."""
@@ -98,16 +109,25 @@ class Gateway:
         self._targets.clear()
         (self.folder / control.SOCKET).unlink(missing_ok=True)
         (self.folder / discovery.FILE).unlink(missing_ok=True)
+        if self._mds_problem is None:  # so that no command waits for this gateway
+            report = self._report()
+            report.stopped = True
+            with contextlib.suppress(CopygateError, TimeoutError):
+                async with asyncio.timeout(FAREWELL_S):
+                    await self._client.list_exports(self._revision, report=report)
 
-    async def settled(self, revision: int, timeout_s: float = SETTLE_S) -> None:
+    async def settled(self, revision: int, timeout_s: float = SETTLE_S, iqn: str = "") -> None:
         """Waits until the records of this revision were read, and each target serves or says
-        why not."""
+        why not. With `iqn`, only that target is waited for."""
         deadline = time.monotonic() + timeout_s
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s), self._told:
-                await self._told.wait_for(lambda: self._done >= revision)
-        for target in list(self._targets.values()):
-            await target.settled(max(0.0, deadline - time.monotonic()))
+                await self._told.wait_for(
+                    lambda: max(self._leaving.values(), default=-1) < revision <= self._done
+                )
+        for name, target in list(self._targets.items()):
+            if iqn in ("", name):
+                await target.settled(max(0.0, deadline - time.monotonic()))
 
     async def _describe_targets(self) -> str:
         return await metrics.describe(self._targets, mds_answers=self._mds_problem is None)
@@ -128,6 +148,7 @@ class Gateway:
         mine = next(g for g in record.gateways if g.gateway == self.access.gateway)
         target = self._targets.get(iqn)
         reason = self._problems.get(iqn) or (target.reason if target else None)
+        states = target.states() if target else {}
         sessions: list[dict[str, Any]] | None = None
         if target is not None:
             try:
@@ -149,7 +170,12 @@ class Gateway:
             "portals": list(mine.portals),
             "group": mine.group,
             "luns": [
-                {"lun": lun.lun, "volume": lun.volume, "problem": self._lost.get(lun.volume)}
+                {
+                    "lun": lun.lun,
+                    "volume": lun.volume,
+                    "problem": self._lost.get(lun.volume),
+                    "state": states.get(lun.lun),
+                }
                 for lun in record.luns
             ],
             "sessions": sessions,
@@ -166,7 +192,7 @@ class Gateway:
                 self._poke.set()
                 for target in self._targets.values():
                     target.try_now()
-                await self.settled(int(request.get("revision", 0)))
+                await self.settled(int(request.get("revision", 0)), iqn=str(request.get("iqn", "")))
                 return await self.status()
             case "take":
                 return await self._take(str(request.get("volume")))
@@ -175,9 +201,7 @@ class Gateway:
     async def _take(self, volume: str) -> Mapping[str, Any]:
         for iqn, target in self._targets.items():
             if any(lun.volume == volume for lun in target.wanted.luns):
-                target.take(volume)
-                await target.settled(SETTLE_S)
-                return {"iqn": iqn, "reason": target.reason}
+                return {"iqn": iqn, "reason": await target.take(volume, TAKE_S)}
         return {"iqn": None, "reason": None}
 
     # Following the records
@@ -187,7 +211,10 @@ class Gateway:
         while True:
             try:
                 await self._read()
-                self._lost = await self._find_lost()
+                await self._reconcile()
+                if self._revision != self._done or time.monotonic() > self._lost_s + FOLLOW_S / 2:
+                    self._lost, self._lost_s = await self._find_lost(), time.monotonic()
+                    await self._reconcile()
             except CopygateError as error:
                 if self._mds_problem != str(error):
                     self._mds_problem = str(error)
@@ -199,7 +226,6 @@ class Gateway:
                 log.info("the metadata server is reachable again")
             self._mds_problem = None
             backoff.reset()
-            await self._reconcile()
             async with self._told:
                 self._done = self._revision if self._revision is not None else -1
                 self._told.notify_all()
@@ -244,7 +270,8 @@ class Gateway:
         await self._logins.refresh()
         report = self._report()
         # What is only being set up is told soon again.
-        wait_s = FOLLOW_S if all(t.serving or t.reason for t in report.targets) else SETTING_UP_S
+        is_settled = not self._leaving and all(t.serving or t.reason for t in report.targets)
+        wait_s = FOLLOW_S if is_settled else SETTING_UP_S
         call = asyncio.ensure_future(self._client.list_exports(known, wait_s, report))
         poke = asyncio.ensure_future(self._poke.wait())
         try:
@@ -261,12 +288,16 @@ class Gateway:
         """How the targets are served, for those who ask at other gateways."""
         report = GatewayReport(gateway=self.access.gateway, metrics=self._page_address)
         report.installation.CopyFrom(installation.THIS.describe())
+        report.revision = max(self._done, 0)
+        report.withdrawing = max(self._leaving.values(), default=0)
         for iqn in self._records:
             target = self._targets.get(iqn)
             reason = self._problems.get(iqn) or (target.reason if target else None)
-            report.targets.add(
-                iqn=iqn, serving=target is not None and target.serves, reason=(reason or "")[:200]
-            )
+            entry = report.targets.add(iqn=iqn, serving=False, reason=(reason or "")[:200])
+            if target is not None:
+                entry.serving, entry.changing = target.serves, not target.enforces
+                for number, state in target.states().items():
+                    entry.luns.add(lun=number, state=state)
         self._logins.add_to(report)
         return report
 
@@ -300,7 +331,7 @@ class Gateway:
             if lost:
                 problems[iqn] = "; ".join(lost)
             try:
-                found = records.wanted(record, self.access, frozenset(self._lost))
+                found = records.wanted(record, self.access)
             except CopygateError as error:
                 problems[iqn] = str(error)
                 continue
@@ -310,13 +341,14 @@ class Gateway:
             if self._problems.get(iqn) != problem:
                 log.error("[%s] %s", iqn, problem)
         self._problems = problems
-        running = {iqn: target.wanted for iqn, target in self._targets.items()}
-        todo = records.differences(wanted, running)
-        await asyncio.gather(*(self._end(iqn) for iqn in todo.stop))
-        for iqn, change in todo.change.items():
-            self._targets[iqn].change(change)
-        for iqn, start in todo.start.items():
-            target = Target(target_folder(self.folder, iqn), start)
+        leaving = self._targets.keys() - wanted.keys()
+        self._leaving = {iqn: self._leaving.get(iqn, self._revision or 0) for iqn in leaving}
+        for iqn, target in self._targets.items():
+            nothing = replace(target.wanted, luns=frozenset(), portals=frozenset())
+            target.change(wanted.get(iqn, nothing))
+        await asyncio.gather(*(self._end(iqn) for iqn in leaving if self._targets[iqn].enforces))
+        for iqn in [iqn for iqn in wanted if iqn not in self._targets]:
+            target = Target(target_folder(self.folder, iqn), wanted[iqn], self._poke.set)
             try:
                 target.start()
             except OSError as error:
@@ -329,5 +361,6 @@ class Gateway:
 
     async def _end(self, iqn: str) -> None:
         self._page.remove(f"target {iqn}")
-        await self._targets.pop(iqn).stop()
+        await self._targets[iqn].stop()
+        del self._targets[iqn], self._leaving[iqn]
         log.info("[%s] is no longer served", iqn)

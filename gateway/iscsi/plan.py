@@ -3,9 +3,9 @@
 
 `steps` compares what is wanted with what a tgtd has and returns actions in an order in which nobody
 is let in meanwhile who is let in neither before nor afterwards; `applied` is what an action makes
-of a tgtd. The target listens last: an initiator that comes back while tgtd is being set up is
-refused a connection, which it tries again, and does not meet a target without its logical units,
-which it would take for a loss.
+of a tgtd. Access is withdrawn first. The target listens last: an initiator that comes back while
+tgtd is being set up is refused a connection, which it tries again, and does not meet a target
+without its logical units, which it would take for a loss.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ PARAMETERS: Mapping[str, str] = {
     "ImmediateData": "Yes",
 }
 
+BSTYPE = "copygate"
 # Keeps CHAP on while an account is exchanged. Its secret is random and known to nobody.
 GUARD = "copygate-guard"
 # Makes discovery require CHAP (the module's tgtd/discovery_chap.h). No export can have this name.
@@ -37,10 +38,11 @@ class Lun:
     number: int
     volume: str
     options: str = ""
-    bstype: str = "copygate"
+    bstype: str = BSTYPE
     at_open: str = field(default="", compare=False)
     uuid: str = ""
     """Of the volume, in hexadecimal. Empty in exports of earlier releases."""
+    retired: bool = False
 
 
 @dataclass(frozen=True)
@@ -93,6 +95,18 @@ class SetParameter:
 @dataclass(frozen=True)
 class NewLun:
     lun: Lun
+
+
+@dataclass(frozen=True)
+class RetireLun:
+    """The LUN refuses commands and aborts its IO. tgtd deletes only a LUN without commands."""
+
+    lun: Lun
+
+    @property
+    def retired(self) -> Lun:
+        """It equals no wanted LUN, because it cannot serve again."""
+        return replace(self.lun, retired=True)
 
 
 @dataclass(frozen=True)
@@ -151,6 +165,7 @@ Action: TypeAlias = (
     NewTarget
     | SetParameter
     | NewLun
+    | RetireLun
     | DeleteLun
     | NewAccount
     | DeleteAccount
@@ -161,6 +176,8 @@ Action: TypeAlias = (
     | ClosePortal
     | EndSessions
 )
+WITHDRAWALS = (ClosePortal, Refuse, EndSessions, RetireLun, DeleteLun)
+"""These give no initiator more access, whichever earlier step has failed."""
 
 
 def steps(wanted: Wanted, present: Present, guard_secret: str) -> list[Action]:
@@ -177,15 +194,32 @@ def steps(wanted: Wanted, present: Present, guard_secret: str) -> list[Action]:
     if wanted.discovery_chap != present.discovery_chap:
         actions.append(SetDiscoveryChap(wanted.discovery_chap))
     actions += _narrow(wanted, present)
-    actions += [DeleteLun(lun) for lun in _ordered(present.luns - wanted.luns)]
-    actions += [NewLun(lun) for lun in _ordered(wanted.luns - present.luns)]
+    going = _ordered(present.luns - wanted.luns)
+    retiring = [RetireLun(lun) for lun in going if not lun.retired]
+    if retiring and not wanted.luns:
+        # Other gateways may still serve the LUNs, so hosts must see a lost path, not a lost disk.
+        actions.append(EndSessions(None))
+    actions += retiring
     actions += _accounts(wanted, present, guard_secret)
+    actions += [DeleteLun(RetireLun(lun).retired) for lun in going]
+    actions += [NewLun(lun) for lun in _ordered(wanted.luns - present.luns)]
     actions += [Allow(name) for name in sorted(wanted.acl - present.names)]
     if not wanted.acl:
         actions += [] if present.anyone else [Allow(None)]
         actions += [Refuse(name) for name in sorted(present.names)]
     actions += [OpenPortal(portal) for portal in sorted(wanted.portals - present.portals)]
     return actions
+
+
+def needs_restart(wanted: Wanted, present: Present) -> Lun | None:
+    """A LUN for which tgtd must be restarted. It cannot delete LUN 0. And a LUN that only gets
+    other options must not be missing meanwhile: initiators wait for a lost connection, but give a
+    lost LUN up."""
+    disks = {(lun.number, lun.uuid or lun.volume) for lun in wanted.luns}
+    for lun in _ordered(present.luns - wanted.luns) if wanted.luns else ():
+        if lun.number == 0 or (not lun.retired and (lun.number, lun.uuid or lun.volume) in disks):
+            return lun
+    return None
 
 
 def _ordered(luns: frozenset[Lun]) -> list[Lun]:
@@ -238,6 +272,9 @@ def applied(  # noqa: PLR0911, PLR0912 - a case an action
         case NewLun(lun):
             _must(lun.number not in {other.number for other in present.luns}, action)
             return replace(present, luns=present.luns | {lun})
+        case RetireLun(lun):
+            _must(lun in present.luns, action)
+            return replace(present, luns=present.luns - {lun} | {action.retired})
         case DeleteLun(lun):
             _must(lun in present.luns, action)
             return replace(present, luns=present.luns - {lun})

@@ -7,8 +7,8 @@ same change again changes nothing.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
 
 from gateway.errors import ConfigError, ExistsError, InvalidArgumentError, NotFoundError
 from gateway.iscsi import rules
@@ -393,10 +393,8 @@ class Access:
     """An identity directory or "none". None: the module's default."""
 
 
-def wanted(
-    record: ExportRecord, access: Access, gone: frozenset[str] = frozenset()
-) -> Wanted | None:
-    """What a gateway serves of a record; None if nothing. `gone` are volumes that cannot be had.
+def wanted(record: ExportRecord, access: Access) -> Wanted | None:
+    """What a gateway serves of a record; None if nothing.
 
     Raises a CopygateError for a record that is not safe or not possible.
     """
@@ -416,7 +414,6 @@ def wanted(
             uuid=lun.uuid.hex(),
         )
         for lun in record.luns
-        if lun.volume not in gone
     )
     if not luns:
         return None
@@ -456,21 +453,3 @@ def _options(lun: ExportLun, mine: GatewayPortals, access: Access) -> str:
     if timeout := lun.timeout or access.timeout:
         options["timeout"] = timeout
     return ";".join(f"{key}={value}" for key, value in options.items())
-
-
-@dataclass(frozen=True)
-class Differences:
-    """What a gateway has to do: targets by name."""
-
-    stop: frozenset[str] = frozenset()
-    change: Mapping[str, Wanted] = field(default_factory=dict)
-    start: Mapping[str, Wanted] = field(default_factory=dict)
-
-
-def differences(wanted: Mapping[str, Wanted], running: Mapping[str, Wanted]) -> Differences:
-    """What makes `wanted` of `running`. Stopping comes first: it frees portals."""
-    return Differences(
-        stop=frozenset(running.keys() - wanted.keys()),
-        change={n: w for n, w in wanted.items() if n in running and running[n] != w},
-        start={n: w for n, w in wanted.items() if n not in running},
-    )

@@ -11,46 +11,29 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import os
 import re
 import secrets
 import shutil
-import socket
 import time
 from collections import deque
+from collections.abc import Callable
 from datetime import datetime
 from pathlib import Path
 
 from gateway.daemon import background
 from gateway.daemon.backoff import Backoff
-from gateway.daemon.child import (
-    IO_METRICS,
-    Launch,
-    Supervisor,
-    end_orphan,
-    package_folder,
-)
-from gateway.errors import (
-    BusyError,
-    ConfigError,
-    CopygateError,
-    NotFoundError,
-    UnavailableError,
-)
-from gateway.iscsi import discovery, plan, rules
+from gateway.daemon.child import Launch, Supervisor, end_orphan
+from gateway.errors import BusyError, ConfigError, CopygateError, NotFoundError, UnavailableError
+from gateway.iscsi import luns, plan, rules
+from gateway.iscsi.launch import check_free, environment, launch_command
+from gateway.iscsi.luns import LunStatus
 from gateway.iscsi.plan import Action, Present, Wanted
 from gateway.iscsi.report import Connection
 from gateway.iscsi.tgtd import DISCOVERY_TID, Tgtd, socket_path
-from gateway.rpc.endpoint import Endpoint
 
 log = logging.getLogger("gateway.iscsi")
 
 TID = 1
-MODULE = "bs_copygate.so"
-TGTD_MODULES = Path("/usr/lib/tgt/backing-store")
-# A loopback port that the kernel chooses: a tgtd that is given no portal, or one that it cannot
-# bind, would listen on every address at port 3260.
-FIRST_PORTAL = "127.0.0.1:0"
 READY_TIMEOUT_S = 15.0
 STOP_TIMEOUT_S = 5.0
 RETRY_FIRST_S = 0.2
@@ -58,9 +41,9 @@ RETRY_MAX_S = 5.0
 REFUSED_KEPT = 20
 # What csrc/frontends/tgt/tgtd/login.c says.
 REFUSED = re.compile(r"login refused: (?P<initiator>\S+) at (?P<address>\S+): (?P<reason>.*) \(")
-# From lun.c and opening.c there. tgtd waits only briefly for a volume while it serves others.
 CANNOT_OPEN = "cannot open volume"
-STILL_OPENING = "still being opened"
+OPENING_S = 5.0
+"""A new tgtd listens when its LUNs are ready, but waits no longer than this for a slow one."""
 # What it says at every start, and that we know: limits that only root may raise, no RDMA.
 NOISE = (
     "iser_ib_init",
@@ -72,119 +55,28 @@ NOISE = (
 )
 
 
-def find_tgtd() -> str:
-    """The program. Raises ConfigError when it is not installed."""
-    found = shutil.which("tgtd", path=f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin")
-    if found is None:
-        raise ConfigError(
-            "tgtd is not installed", hint="install the package copygate-tgt, or with pip only tgt"
-        )
-    return found
-
-
-def find_module() -> Path:
-    """The backing store to load. It is loaded by us also where tgtd looks by itself: only then does
-    it see to tgtd's connections as well (csrc/frontends/tgt/tgtd/keepalive.c)."""
-    named = os.environ.get("COPYGATE_TGT_MODULE")
-    if named:
-        path = Path(named).absolute()
-        if not path.is_file():
-            raise ConfigError(
-                "COPYGATE_TGT_MODULE does not point to a file", context={"file": named}
-            )
-        return _loadable(path)
-    path = package_folder() / "iscsi" / MODULE
-    if path.is_file():
-        return _loadable(path.absolute())
-    if (TGTD_MODULES / MODULE).is_file():
-        return TGTD_MODULES / MODULE
-    raise ConfigError(
-        "the backing store module for tgtd is missing",
-        context={"file": path},
-        hint="install the package copygate-tgt, or run `make build` in a checkout",
-    )
-
-
-def _loadable(path: Path) -> Path:
-    if any(separator in str(path) for separator in " :"):
-        raise ConfigError(
-            "the path of tgtd's backing store module contains a space or a colon",
-            context={"file": path},
-            hint="install Copygate in another path; the dynamic loader treats both as separators",
-        )
-    return path
-
-
-def launch_command(folder: Path) -> list[str]:
-    """The command line of a tgtd that has its files in `folder`.
-
-    The kernel ends it with us (setpriv --pdeathsig), whatever ends us; its pid is in `folder`
-    before it runs, and its words name that file.
-    """
-    pidfile = folder / "tgtd.pid"
-    command = [
-        *("/bin/sh", "-c", 'umask 077; echo $$ >"$1"; shift; exec "$@"', "tgtd-launch"),
-        *(str(pidfile), "setpriv", "--pdeathsig", "KILL"),
-    ]
-    # Not in our own environment: the shell and setpriv could not load it.
-    preload = ":".join(filter(None, (os.environ.get("LD_PRELOAD"), str(find_module()))))
-    command += ["env", f"LD_PRELOAD={preload}"]
-    tgtd = [find_tgtd(), "-f", "-C", "1", "-p", str(pidfile), "--iscsi", f"portal={FIRST_PORTAL}"]
-    return [*command, *tgtd]
-
-
-def environment(folder: Path) -> dict[str, str]:
-    """The environment of tgtd: without what a service manager tells us alone."""
-    ours = ("LISTEN_", "NOTIFY_SOCKET", "WATCHDOG_", "LD_PRELOAD")
-    kept = {key: value for key, value in os.environ.items() if not key.startswith(ours)}
-    return kept | {
-        "TGT_IPC_SOCKET": str(folder / "tgtd"),
-        discovery.VARIABLE: str(folder.parent / discovery.FILE),
-        IO_METRICS: str(metrics_endpoint(folder)),
-    }
-
-
-def metrics_endpoint(folder: Path) -> Endpoint:
-    """Where the tgtd of a folder tells what it counts of its volumes."""
-    return Endpoint(path=str(folder / "metrics"))
-
-
-def check_free(portals: frozenset[str]) -> None:
-    """Raises BusyError for a portal that somebody else has bound, or that is not this machine's."""
-    for portal in sorted(portals):
-        host, port = rules.parse_portal(portal)
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        with socket.socket(family, socket.SOCK_STREAM) as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            if family == socket.AF_INET6:
-                probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-            try:
-                probe.bind((host, port))
-            except OSError as error:
-                raise BusyError(
-                    f"cannot listen for iSCSI: {(error.strerror or str(error)).lower()}",
-                    context={"portal": portal},
-                    hint="choose another portal with --portal, or stop the process that uses it "
-                    "(see `ss -tlnp`); Debian's tgt.service listens on port 3260 by default",
-                ) from error
-
-
 class Target:
     """One target of this gateway. `wanted` may be changed while it runs.
 
     A tgtd that dies is started again; what it does not accept is tried again, with a growing pause,
-    and `problem` says why it is not as wanted.
+    and `problem` says why it is not as wanted. `on_change` is called when there may be news.
     """
 
-    def __init__(self, folder: Path, wanted: Wanted) -> None:
+    def __init__(
+        self, folder: Path, wanted: Wanted, on_change: Callable[[], None] = lambda: None
+    ) -> None:
         self.folder = folder
+        self._luns: dict[int, LunStatus] = {}
+        self._on_change = on_change
+        self._enforced: Wanted | None = None
+        """Initiators have no more access than this gives them. None: tgtd has not listened."""
+        self._launched_s = 0.0
         self.problem: str | None = "starting"
         self._wanted = wanted
         self._present = Present()
         self._tgtd = Tgtd(socket_path(folder))
         self._set_up = asyncio.Event()
         self._changed = asyncio.Event()
-        self._taking: set[str] = set()
         self._keeper: asyncio.Task[None] | None = None
         self._said: list[str] = []
         self.refused: deque[dict[str, str]] = deque(maxlen=REFUSED_KEPT)
@@ -215,12 +107,33 @@ class Target:
     @property
     def serves(self) -> bool:
         """Whether initiators can log in and find all that is wanted."""
-        return self.problem is None and self._supervisor.failure is None
+        return self.reason is None
 
     @property
     def reason(self) -> str | None:
         """Why it does not serve as wanted."""
-        return self._supervisor.failure or self.problem
+        reasons = [
+            f"LUN {number} cannot be served: {lun.reason}"
+            for number, lun in sorted(self._luns.items())
+            if lun.state == luns.UNAVAILABLE
+        ]
+        is_ready = all(lun.is_ready for lun in self._luns.values())
+        waiting = None if is_ready and self._wanted.portals <= self._present.portals else "starting"
+        return self._supervisor.failure or self.problem or "; ".join(reasons) or waiting
+
+    @property
+    def enforces(self) -> bool:
+        """Whether initiators have no access beyond what is wanted, and no write beyond it waits."""
+        return self._enforced in (None, self._wanted)
+
+    def states(self) -> dict[int, str]:
+        """The state of each LUN. A tgtd that has exited has none."""
+        return {} if self._supervisor.failure else {n: lun.state for n, lun in self._luns.items()}
+
+    def standby(self) -> list[str]:
+        """The volumes of the LUNs that are on standby."""
+        states, found = self.states(), self._present.luns & self._wanted.luns
+        return [lun.volume for lun in found if states.get(lun.number) == luns.STANDBY]
 
     def start(self) -> None:
         """Begins; `settled` says when it serves or why it cannot."""
@@ -232,19 +145,46 @@ class Target:
     def change(self, wanted: Wanted) -> None:
         """Changes what is wanted; what did not change is not touched."""
         if wanted != self._wanted:
-            self._wanted = wanted
             self.problem = "changing"
             self._changed.set()
+        self._wanted = wanted  # a comparison ignores `at_open`
 
     def try_now(self) -> None:
         """Tries again at once what failed."""
         self._changed.set()
 
-    def take(self, volume: str) -> None:
-        """Opens a volume again, and takes it over from whoever has it. Sessions stay."""
-        self._taking.add(volume)
-        self.problem = "changing"
-        self._changed.set()
+    async def take(self, volume: str, timeout_s: float) -> str | None:
+        """Takes a volume over from its writer. Returns why that failed. Sessions stay."""
+        lun = self._lun_of(volume)
+        if lun is None:
+            return self.reason or "its LUN does not exist yet"
+        try:
+            status = await self._request(lun, "take")
+            async with asyncio.timeout(timeout_s):
+                while not status.is_settled and self._luns.get(lun.number) is status:  # noqa: ASYNC110
+                    await asyncio.sleep(0.02)
+        except CopygateError as error:
+            return str(error)
+        except TimeoutError:
+            return "the cluster has not responded yet; the takeover continues"
+        if status.is_settled and status.state == luns.ACTIVE:
+            return None
+        return status.reason or self.reason or "another client has taken it again"
+
+    async def take_if_free(self, volume: str) -> None:
+        """Begins to take a volume over that has no writer. Raises a CopygateError."""
+        if lun := self._lun_of(volume):
+            await self._request(lun, "take-if-free")
+
+    def _lun_of(self, volume: str) -> plan.Lun | None:
+        found = (lun for lun in self._present.luns if lun.volume == volume and not lun.retired)
+        return next(found, None)
+
+    async def _request(self, lun: plan.Lun, request: str) -> LunStatus:
+        status = self._luns[lun.number]
+        status.requested += 1
+        await self._tgtd.update_lun(TID, lun.number, f"request={request}")
+        return status
 
     async def stop(self) -> None:
         """Ends the sessions and tgtd."""
@@ -261,20 +201,26 @@ class Target:
     async def settled(self, timeout_s: float) -> None:
         """Waits until it serves as wanted, or was tried once; `reason` says what is wrong."""
         deadline = time.monotonic() + timeout_s
-        while time.monotonic() < deadline:
-            reason = self.reason or ""
-            if reason not in ("starting", "changing") and STILL_OPENING not in reason:
-                return
+        while time.monotonic() < deadline and self.reason in ("starting", "changing"):  # noqa: ASYNC110
             await asyncio.sleep(0.02)
 
     # tgtd, the process
 
     def _launch(self) -> Launch:
         self._set_up.clear()
-        self._present = Present()
-        check_free(self._wanted.portals)
+        self._present, self._enforced, self._launched_s = Present(), None, time.monotonic()
+        self._luns.clear()
+        self._check_any_portal()
         socket_path(self.folder).unlink(missing_ok=True)
         return Launch(launch_command(self.folder), environment(self.folder))
+
+    def _check_any_portal(self) -> None:
+        """A tgtd that cannot listen anywhere must not take its volumes over."""
+        portals = sorted(self._wanted.portals)
+        for portal in portals[1:]:
+            with contextlib.suppress(BusyError):
+                return check_free(frozenset({portal}))
+        return check_free(frozenset(portals[:1]))
 
     async def _ready(self, _process: asyncio.subprocess.Process) -> None:
         """The management answers, and nobody can connect yet."""
@@ -326,7 +272,10 @@ class Target:
         if refused is not None:
             now = datetime.now().astimezone().isoformat(timespec="seconds")
             self.refused.append({"time": now, **refused.groupdict()})
-        if not noise:
+        if luns.update(self._luns, text):
+            self._changed.set()
+            self._on_change()
+        elif not noise:
             self._said = [*self._said[-7:], text]
         log.log(logging.DEBUG if noise else logging.INFO, "[%s] %s", self._wanted.iqn, text)
 
@@ -338,55 +287,68 @@ class Target:
     async def _keep(self) -> None:
         backoff = Backoff(RETRY_FIRST_S, RETRY_MAX_S)
         while True:
+            is_done = not self.problem and self._wanted.portals <= self._present.portals
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(backoff.take() if self.problem else None):
+                async with asyncio.timeout(None if is_done else backoff.take()):
                     await self._changed.wait()
                     backoff.reset()
             self._changed.clear()
             if not self._set_up.is_set():
                 continue
-            if lun := next(filter(self._needs_restart, self._going()), None):
-                iqn = self._wanted.iqn
-                log.info("[%s] restarting tgtd to remove or reopen LUN %d", iqn, lun.number)
+            wanted = self._wanted
+            if lun := plan.needs_restart(wanted, self._present):
+                log.info("[%s] restarting tgtd to remove or reopen LUN %d", wanted.iqn, lun.number)
                 self._set_up.clear()
                 await self._supervisor.stop()
                 self._supervisor.keep_trying()
                 continue
+            before = self.problem, self._enforced, self._present.portals
+            problem = "; ".join(await self._apply(wanted)) or None
+            if wanted != self._wanted:
+                continue
+            self.problem = problem
+            if problem not in (None, before[0]) and wanted.luns:
+                log.error("[%s] %s", wanted.iqn, problem)
+            if self._present.portals - before[2]:
+                log.info("[%s] serving at %s", wanted.iqn, ", ".join(sorted(self._present.portals)))
+            if before != (problem, self._enforced, self._present.portals):
+                self._on_change()
+
+    async def _apply(self, wanted: Wanted) -> list[str]:
+        """Returns the errors. A LUN or portal that fails blocks nothing else. After another
+        failure, access is only withdrawn."""
+        errors: list[str] = []
+        is_safe = True
+        for action in plan.steps(wanted, self._present, secrets.token_hex(rules.SECRET_MAX // 2)):
+            if not is_safe and not isinstance(action, plan.WITHDRAWALS):
+                continue
+            if isinstance(action, plan.OpenPortal):
+                if wanted != self._wanted or not self._may_listen():
+                    continue
+                self._enforced = self._enforced or wanted
             try:
-                await self._apply(self._wanted)
+                await self._step(action)
+            except UnavailableError as error:
+                return [str(error)]
             except CopygateError as error:
-                if self.problem != str(error):
-                    log.error("[%s] %s", self._wanted.iqn, error)
-                self.problem = str(error)
-            else:
-                if self.problem is not None:
-                    log.info("[%s] serving at %s", self._wanted.iqn, _listing(self._wanted))
-                self.problem = None
+                errors.append(str(error))
+                is_safe &= isinstance(action, plan.NewLun | plan.DeleteLun | plan.OpenPortal)
+        going = self._present.luns - wanted.luns
+        has_drained = all(self._luns[lun.number].state == luns.RETIRED for lun in going)
+        if self._enforced is not None and is_safe and has_drained:
+            self._enforced = wanted
+        return errors
 
-    def _going(self) -> list[plan.Lun]:
-        """Units that are to be taken away, for good or to be opened again."""
-        return [
-            lun
-            for lun in self._present.luns
-            if lun not in self._wanted.luns or lun.volume in self._taking
-        ]
-
-    def _needs_restart(self, going: plan.Lun) -> bool:
-        """tgtd takes every unit away but the first. And one that only gets other options must not
-        be missed meanwhile: initiators wait for a lost connection, but give a lost unit up."""
-        return going.number == 0 or any(
-            (lun.number, lun.volume, lun.uuid) == (going.number, going.volume, going.uuid)
-            and lun != going
-            for lun in self._wanted.luns
-        )
-
-    async def _apply(self, wanted: Wanted) -> None:
-        for lun in [lun for lun in self._present.luns if lun.volume in self._taking]:
-            await self._step(plan.DeleteLun(lun))
-        guard = secrets.token_hex(rules.SECRET_MAX // 2)
-        for action in plan.steps(wanted, self._present, guard):
-            await self._step(action)
-        self._taking.clear()
+    def _may_listen(self) -> bool:
+        """A host that logs in again should find its LUNs ready. If none is, a closed portal sends
+        it to another gateway."""
+        states = self._luns.values()
+        if not any(lun.is_ready for lun in states) and (
+            not states or any(lun.at_open for lun in self._wanted.luns)
+        ):
+            return False
+        is_late = time.monotonic() > self._launched_s + OPENING_S
+        return is_late or all(lun.state != luns.OPENING for lun in states)
 
     async def _step(self, action: Action) -> None:
         try:
@@ -406,8 +368,15 @@ class Target:
                 await tgtd.set_parameter(TID, name, value)
             case plan.NewLun(lun):
                 await self._new_lun(lun)
+            case plan.RetireLun(lun) if lun.bstype == plan.BSTYPE:
+                await self._request(lun, "retire")
+            case plan.RetireLun(lun):
+                self._luns[lun.number].state = luns.RETIRED
             case plan.DeleteLun(lun):
+                if self._luns[lun.number].state != luns.RETIRED:
+                    raise BusyError(f"LUN {lun.number} waits for its last writes")
                 await tgtd.delete_lun(TID, lun.number)
+                del self._luns[lun.number]
             case plan.NewAccount(account, outgoing):
                 await tgtd.new_account(account.user, account.secret)
                 await tgtd.bind_account(TID, account.user, outgoing=outgoing)
@@ -438,11 +407,14 @@ class Target:
 
     async def _new_lun(self, lun: plan.Lun) -> None:
         self._said.clear()
-        at_open = "" if lun.volume in self._taking else lun.at_open
+        if lun.number in self._luns:
+            raise BusyError(f"LUN {lun.number} is still in use by its previous volume")
         # Number 0 is taken, by tgtd's own controller: the module puts the unit in its place.
         number, first = (lun.number, "") if lun.number else (rules.LUN_MAX + 1, "lun-0=yes")
         uuid = f"uuid={lun.uuid}" if lun.uuid else ""
-        options = ";".join(filter(None, (lun.options, at_open, first, uuid)))
+        wait = "wait=no" if lun.bstype == plan.BSTYPE else ""
+        options = ";".join(filter(None, (lun.options, lun.at_open, first, uuid, wait)))
+        self._luns[lun.number] = LunStatus(luns.OPENING if wait else luns.ACTIVE)
         try:
             await self._tgtd.new_lun(
                 TID, number, path=lun.volume, bstype=lun.bstype, bsopts=options
@@ -450,6 +422,7 @@ class Target:
         except UnavailableError:
             raise
         except CopygateError as error:
+            self._luns.pop(lun.number, None)
             # tgtd's code says only that it failed; why is in its log.
             await asyncio.sleep(0.05)
             why = next((line for line in self._said if CANNOT_OPEN in line), self._last_words())
@@ -465,7 +438,3 @@ class Target:
     def _kill(self) -> None:
         log.error("[%s] tgtd does not respond; killing it", self._wanted.iqn)
         self._supervisor.kill()
-
-
-def _listing(wanted: Wanted) -> str:
-    return ", ".join(sorted(wanted.portals))

@@ -40,8 +40,6 @@ DRIVER = "iscsi"
 # Accounts that are bound to this target number apply to discovery sessions.
 DISCOVERY_TID = -1
 TIMEOUT_S = 10.0
-# A new logical unit opens its volume, which may have to wait for servers.
-OPEN_TIMEOUT_S = 90.0
 
 # mode, op, lld, len, tid, sid, lun, cid, host_no, device_type, ac_dir, pack, force.
 _REQUEST = struct.Struct("@ii64sIiQQIIIIII")
@@ -176,7 +174,7 @@ class Tgtd:
             text += f",bsopts={bsopts}"
         await self._call(
             f"open {path} as logical unit {lun}", Mode.DEVICE, Op.NEW, text,
-            tid=tid, lun=lun, timeout_s=OPEN_TIMEOUT_S,
+            tid=tid, lun=lun,
         )  # fmt: skip
 
     async def delete_lun(self, tid: int, lun: int) -> None:
@@ -299,14 +297,13 @@ class Tgtd:
         direction: int = 0,
         force: int = 0,
         driver: str = DRIVER,
-        timeout_s: float | None = None,
     ) -> str:
         """One request; returns the answer's text. `what` completes "tgtd cannot ..."."""
         request = encode(
             mode, op, text,
             tid=tid, sid=sid, lun=lun, cid=cid, direction=direction, force=force, driver=driver,
         )  # fmt: skip
-        seconds = timeout_s or self._timeout_s
+        seconds = self._timeout_s
         try:
             async with asyncio.timeout(seconds):
                 return await self._exchange(request, what)

@@ -186,7 +186,7 @@ def _check_fs_listen(plan: Plan, identity: Identity | None) -> None:
 def _check_iscsi(text: str, allow_remote: bool) -> str:
     """Checks --iscsi before anything is started; "" stands for the default portal."""
     from gateway.iscsi import rules  # noqa: PLC0415
-    from gateway.iscsi.target import find_module, find_tgtd  # noqa: PLC0415
+    from gateway.iscsi.launch import find_module, find_tgtd  # noqa: PLC0415
 
     find_tgtd()
     find_module()

@@ -132,9 +132,10 @@ def test_blocklisted_lun_responds_and_spares_its_neighbour(targets, serve, ceph)
         _good(session, scsi.write16(0, 8), NEW)
         session.lun = 1
         start = service.log.stat().st_size
-        with ThreadPoolExecutor() as pool, hanging(ceph.mon):  # longer than tgtd waits
+        with ThreadPoolExecutor() as pool, hanging(ceph.mon):
             taking = pool.submit(service.command, "take", "disk")
-            wait_until(lambda: b"cannot be served" in service.log.read_bytes()[start:], "a try")
+            wait_until(lambda: b"LUN 1 is opening" in service.log.read_bytes()[start:], "a try")
+            assert session.run(scsi.test_unit_ready()).key == scsi.NOT_READY
         taking.result()
         _good(session, scsi.write16(8, 8), NEW)
         assert _read(session, 0, 16) == OLD + NEW

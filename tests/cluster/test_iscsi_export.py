@@ -436,7 +436,6 @@ def test_a_volume_is_taken_back_from_an_nbd_client(stack: Stack, iscsi: Iscsi) -
     nbd = stack.gateway("a")
     handle = connect(nbd.uri)
     handle.pwrite(bytes(512), 0)  # the first write takes it
-    close(handle)
     wait_until(lambda: not reaches(portal), "the loss of the volume", interval=0.1)
     wait_until(lambda: iscsi.exports()["a"]["luns"][0]["taken_over"], "the report of the loss")
     assert "TAKEN OVER" in iscsi.command("list").stdout
@@ -446,6 +445,7 @@ def test_a_volume_is_taken_back_from_an_nbd_client(stack: Stack, iscsi: Iscsi) -
     assert iscsi.tgtds() == [pid]
     assert not iscsi.exports()["a"]["luns"][0]["taken_over"]
     assert iscsi.command("take", "none", status=3).stderr
+    close(handle)
 
 
 def test_a_mistyped_gateway_is_refused(iscsi: Iscsi) -> None:

@@ -27,8 +27,9 @@ from gateway.errors import (
     NotFoundError,
     UnavailableError,
 )
+from gateway.iscsi.launch import check_free, environment, launch_command
 from gateway.iscsi.plan import GUARD, Account, Lun, Wanted
-from gateway.iscsi.target import Target, check_free, environment, launch_command
+from gateway.iscsi.target import Target
 from gateway.iscsi.tgtd import Tgtd, encode, socket_path
 
 pytestmark = pytest.mark.skipif(
@@ -222,7 +223,7 @@ async def test_after_a_kill_it_is_started_and_set_up_again(
     assert not await can(target, CHAP, who="b")
 
 
-async def test_a_unit_that_cannot_be_opened_keeps_the_target_off_the_network(
+async def test_lun_that_cannot_be_created_blocks_no_other(
     start: Callable[[Wanted], Target], tmp_path: Path
 ) -> None:
     good = wanted(tmp_path)
@@ -232,7 +233,7 @@ async def test_a_unit_that_cannot_be_opened_keeps_the_target_off_the_network(
     assert not target.serves
     assert "LUN 2 cannot be served" in str(target.reason)
     assert "No such file" in str(target.reason)
-    check_free(target.wanted.portals)
+    assert await can(target, lun=1)
     disk(tmp_path, "later")
     await eventually(lambda: target.serves)
     assert await can(target, lun=2)

@@ -334,7 +334,8 @@ class Exports:
     def gateways(self, within_s: float = math.inf) -> tuple[ex.GatewayReport, ...]:
         """The last report of each gateway that has reported `within_s`."""
         since_s = asyncio.get_running_loop().time() - within_s
-        return tuple(report for heard_s, report in self._gateways.values() if heard_s >= since_s)
+        heard = (report for heard_s, report in self._gateways.values() if heard_s >= since_s)
+        return tuple(report for report in heard if not report.stopped or math.isinf(within_s))
 
     def _tell_gateways(
         self, response: ex.ListExportsResponse, now_s: float, *, logins: bool
@@ -343,7 +344,11 @@ class Exports:
         theirs = {entry.record.iqn for entry in response.exports}
         for heard_s, report in self._gateways.values():
             told = response.gateways.add(
-                gateway=report.gateway, heard_ms_ago=int((now_s - heard_s) * 1000)
+                gateway=report.gateway,
+                heard_ms_ago=int((now_s - heard_s) * 1000),
+                revision=report.revision if report.HasField("revision") else None,
+                withdrawing=report.withdrawing or None,
+                stopped=report.stopped or None,
             )
             told.targets.extend(target for target in report.targets if target.iqn in theirs)
             if not logins:

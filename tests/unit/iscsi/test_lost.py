@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Which volumes a gateway takes for lost: their targets end, under the sessions that use them."""
+"""Which volumes a gateway takes for lost, and reports as such."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -26,7 +26,7 @@ async def lost(error: CopygateError, owner: str = "copygate") -> dict[str, str]:
 
 
 @pytest.mark.asyncio
-async def test_only_what_is_said_of_the_volume_ends_its_target() -> None:
+async def test_only_what_is_said_of_the_volume_counts_as_its_loss() -> None:
     assert "does not exist" in (await lost(NotFoundError("no")))["/disk"]
     assert "another" in (await lost(AccessError("another owner's")))["/disk"]
     for error in (BusyError("too many calls"), ProtocolError("it failed")):

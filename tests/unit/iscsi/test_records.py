@@ -174,7 +174,6 @@ def test_the_time_out_is_the_export_s_or_the_gateway_s() -> None:
 
 def test_a_gateway_serves_what_names_it_and_is_there() -> None:
     assert wanted(make(), replace(ACCESS, gateway="g2")) is None
-    assert wanted(make(), ACCESS, frozenset({"/v"})) is None
     two = changed(make(), replace(BASE, gateway="g2"), [])
     found, alone = wanted(two, ACCESS), wanted(make(), ACCESS)
     assert found is not None

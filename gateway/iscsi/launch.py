@@ -1,0 +1,117 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""How a tgtd is started: its program, module, command line and environment."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+from pathlib import Path
+
+from gateway.daemon.child import IO_METRICS, package_folder
+from gateway.errors import BusyError, ConfigError
+from gateway.iscsi import discovery, rules
+from gateway.rpc.endpoint import Endpoint
+
+MODULE = "bs_copygate.so"
+TGTD_MODULES = Path("/usr/lib/tgt/backing-store")
+# A loopback port that the kernel chooses: a tgtd that is given no portal, or one that it cannot
+# bind, would listen on every address at port 3260.
+FIRST_PORTAL = "127.0.0.1:0"
+
+
+def find_tgtd() -> str:
+    """The program. Raises ConfigError when it is not installed."""
+    found = shutil.which("tgtd", path=f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin")
+    if found is None:
+        raise ConfigError(
+            "tgtd is not installed", hint="install the package copygate-tgt, or with pip only tgt"
+        )
+    return found
+
+
+def find_module() -> Path:
+    """The backing store to load. It is loaded by us also where tgtd looks by itself: only then does
+    it see to tgtd's connections as well (csrc/frontends/tgt/tgtd/keepalive.c)."""
+    named = os.environ.get("COPYGATE_TGT_MODULE")
+    if named:
+        path = Path(named).absolute()
+        if not path.is_file():
+            raise ConfigError(
+                "COPYGATE_TGT_MODULE does not point to a file", context={"file": named}
+            )
+        return _loadable(path)
+    path = package_folder() / "iscsi" / MODULE
+    if path.is_file():
+        return _loadable(path.absolute())
+    if (TGTD_MODULES / MODULE).is_file():
+        return TGTD_MODULES / MODULE
+    raise ConfigError(
+        "the backing store module for tgtd is missing",
+        context={"file": path},
+        hint="install the package copygate-tgt, or run `make build` in a checkout",
+    )
+
+
+def _loadable(path: Path) -> Path:
+    if any(separator in str(path) for separator in " :"):
+        raise ConfigError(
+            "the path of tgtd's backing store module contains a space or a colon",
+            context={"file": path},
+            hint="install Copygate in another path; the dynamic loader treats both as separators",
+        )
+    return path
+
+
+def launch_command(folder: Path) -> list[str]:
+    """The command line of a tgtd that has its files in `folder`.
+
+    The kernel ends it with us (setpriv --pdeathsig), whatever ends us; its pid is in `folder`
+    before it runs, and its words name that file.
+    """
+    pidfile = folder / "tgtd.pid"
+    command = [
+        *("/bin/sh", "-c", 'umask 077; echo $$ >"$1"; shift; exec "$@"', "tgtd-launch"),
+        *(str(pidfile), "setpriv", "--pdeathsig", "KILL"),
+    ]
+    # Not in our own environment: the shell and setpriv could not load it.
+    preload = ":".join(filter(None, (os.environ.get("LD_PRELOAD"), str(find_module()))))
+    command += ["env", f"LD_PRELOAD={preload}"]
+    tgtd = [find_tgtd(), "-f", "-C", "1", "-p", str(pidfile), "--iscsi", f"portal={FIRST_PORTAL}"]
+    return [*command, *tgtd]
+
+
+def environment(folder: Path) -> dict[str, str]:
+    """The environment of tgtd: without what a service manager tells us alone."""
+    ours = ("LISTEN_", "NOTIFY_SOCKET", "WATCHDOG_", "LD_PRELOAD")
+    kept = {key: value for key, value in os.environ.items() if not key.startswith(ours)}
+    return kept | {
+        "TGT_IPC_SOCKET": str(folder / "tgtd"),
+        discovery.VARIABLE: str(folder.parent / discovery.FILE),
+        IO_METRICS: str(metrics_endpoint(folder)),
+    }
+
+
+def metrics_endpoint(folder: Path) -> Endpoint:
+    """Where the tgtd of a folder tells what it counts of its volumes."""
+    return Endpoint(path=str(folder / "metrics"))
+
+
+def check_free(portals: frozenset[str]) -> None:
+    """Raises BusyError for a portal that somebody else has bound, or that is not this machine's."""
+    for portal in sorted(portals):
+        host, port = rules.parse_portal(portal)
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        with socket.socket(family, socket.SOCK_STREAM) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if family == socket.AF_INET6:
+                probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+            try:
+                probe.bind((host, port))
+            except OSError as error:
+                raise BusyError(
+                    f"cannot listen for iSCSI: {(error.strerror or str(error)).lower()}",
+                    context={"portal": portal},
+                    hint="choose another portal with --portal, or stop the process that uses it "
+                    "(see `ss -tlnp`); Debian's tgt.service listens on port 3260 by default",
+                ) from error

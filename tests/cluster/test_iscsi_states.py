@@ -1,0 +1,146 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The states of LUNs on real gateways: opening, takeovers, activation and retirement."""
+
+import json
+import socket
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from support import scsi
+from support.iscsi import missing
+from support.iscsi_service import PREFIX, reaches
+from support.libnbd import close, connect
+from support.process import free_port, tcp_accepts
+from support.raw_iscsi import RawSession
+from support.stack import hanging
+from support.waiting import wait_until
+
+from gateway.api import export_confirmation
+from gateway.api.exports import Exports
+from gateway.iscsi.activation import CHECK_S
+
+pytestmark = pytest.mark.skipif(missing() is not None, reason=str(missing()))
+
+IQN = f"{PREFIX}:a"
+NOT_SUPPORTED = 0x2500
+DATA = b"d" * 4096
+
+
+def states(service, lun=1):
+    """What each gateway reports of a LUN of the volume a's target."""
+    found = service.exports()["a"]["gateways"]
+    return [next((u["state"] for u in g["luns"] if u["lun"] == lun), None) for g in found]
+
+
+def write(session, lba=0):
+    return session.run(scsi.write16(lba, 8), DATA)
+
+
+@pytest.fixture
+def pair(iscsi, gateways):
+    """An active and a standby gateway, each with its portal."""
+    second = gateways("g2")
+    second.daemon.start()
+    found = [(one, one.export("a")["portals"][0]) for one in (iscsi, second)]
+    wait_until(lambda: states(iscsi) == ["active", "standby"], "both gateways")
+    return found
+
+
+def test_lun_exists_throughout_a_takeover(pair):
+    with ThreadPoolExecutor(1) as pool:
+        for service, portal in (*reversed(pair), pair[0]):
+            with RawSession(portal, IQN) as session:
+                taking = pool.submit(service.command, "take", "a")
+                while not taking.done():
+                    assert session.run(scsi.test_unit_ready()).code != NOT_SUPPORTED
+                taking.result()
+                assert write(session).status == scsi.GOOD
+
+
+def test_last_gateway_becomes_active(pair):
+    (first, _), (second, portal) = pair
+    second.command("unexport", "a", "--gateway", "g1")
+    assert first.tgtds() == []
+    wait_until(lambda: states(second) == ["active"], "the takeover", interval=0.3)
+    assert reaches(portal)
+
+
+def test_gateway_waits_for_a_live_nbd_client_and_then_becomes_active(stack, iscsi):
+    (portal,) = iscsi.export("a")["portals"]
+    nbd = stack.gateway("a")
+    handle = connect(nbd.uri)
+    handle.pwrite(bytes(512), 0)
+    wait_until(lambda: states(iscsi) == ["standby"], "the loss of the volume", interval=0.3)
+    time.sleep(2.5 * CHECK_S)
+    handle.pwrite(DATA, 0)
+    assert states(iscsi) == ["standby"]
+    close(handle)
+    stack.stop_gateways()
+    wait_until(lambda: states(iscsi) == ["active"], "the takeover", interval=0.3)
+    with RawSession(portal, IQN) as session:
+        assert session.run(scsi.read16(0, 8), in_length=4096).data == DATA
+
+
+def test_write_waits_while_the_only_gateway_cannot_open_the_volume(stack, iscsi):
+    (portal,) = iscsi.export("a")["portals"]
+    with RawSession(portal, IQN) as session:
+        assert write(session).status == scsi.GOOD
+    iscsi.daemon.stop()
+    with hanging(stack.chunkserver):
+        iscsi.daemon.start()
+        wait_until(lambda: tcp_accepts(int(portal.rpartition(":")[2])), "the portal", interval=0.2)
+        session = RawSession(portal, IQN)
+        assert session.run(scsi.test_unit_ready()).key == scsi.NOT_READY
+        task = session.submit(scsi.write16(0, 8), DATA)
+        wait_until(lambda: states(iscsi) == ["unavailable"], "a failed open", interval=0.3)
+        assert "LUN 1 cannot be served" in iscsi.command("list").stdout
+    with session:
+        session.wait([task])
+        assert task.answer.status == scsi.BUSY
+        wait_until(lambda: write(session).status == scsi.GOOD, "the open", interval=0.2)
+
+
+def test_unexport_drops_waiting_writes_and_spares_the_other_lun(stack, iscsi):
+    stack.create_volume("b", "64M")
+    stack.copygate("volume", "limit", "b", "--iops", "10")
+    (portal,) = iscsi.export("a")["portals"]
+    iscsi.export_as_is("b", "--iqn", IQN)
+    with RawSession(portal, IQN, lun=2) as session:
+        assert write(session).status == scsi.GOOD
+        tasks = [session.submit(scsi.write16(8 * n, 8), DATA) for n in range(1, 120)]
+        session.pump(0.2)
+        assert stack.copygate_json("iscsi", "unexport", "b")["unconfirmed"] == []
+        assert write(session).code == NOT_SUPPORTED
+        assert session.wait(tasks)
+        assert tasks[-1].answer.status != scsi.GOOD
+        session.lun = 1
+        assert write(session).status == scsi.GOOD
+
+
+def test_changed_acl_holds_on_a_remote_gateway_when_the_command_returns(stack, pair):
+    for allowed, refused in ("xy", "yx"):
+        stack.copygate("iscsi", "export", "a", "--acl", f"iqn.2026-11.test:{allowed}")
+        for _, portal in pair:
+            with pytest.raises(OSError):
+                RawSession(portal, IQN, initiator=f"iqn.2026-11.test:{refused}")
+            RawSession(portal, IQN, initiator=f"iqn.2026-11.test:{allowed}").close()
+
+
+def test_gateway_that_does_not_confirm_is_named(stack, pair, monkeypatch):
+    (first, _), (second, _) = pair
+    monkeypatch.setattr(export_confirmation, "PATIENCE_S", 0)
+    with stack.new_session() as session, hanging(second.daemon):
+        changed = Exports(session, first.folder).create("a", acl=["iqn.2026-11.test:x"])
+    assert export_confirmation.Unconfirmed("g2", running=True) in changed.unconfirmed
+    second.daemon.stop()
+    assert json.loads(first.command("unexport", "a", "--json").stdout)["unconfirmed"] == []
+
+
+def test_portal_in_use_blocks_no_other(iscsi):
+    free = f"127.0.0.1:{free_port()}"
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        taken = f"127.0.0.1:{other.getsockname()[1]}"
+        assert taken in iscsi.export("a", "--portal", taken, "--portal", free, status=1)["reason"]
+        wait_until(lambda: reaches(free), "the free portal")
+    wait_until(lambda: reaches(taken), "the other portal", interval=0.2)
