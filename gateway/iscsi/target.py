@@ -44,6 +44,8 @@ REFUSED = re.compile(r"login refused: (?P<initiator>\S+) at (?P<address>\S+): (?
 CANNOT_OPEN = "cannot open volume"
 OPENING_S = 5.0
 """A new tgtd listens when its LUNs are ready, but waits no longer than this for a slow one."""
+DRAINING_S = 5.0
+"""For this long, a LUN that still has commands when it is removed is not reported as a problem."""
 # What it says at every start, and that we know: limits that only root may raise, no RDMA.
 NOISE = (
     "iser_ib_init",
@@ -68,9 +70,8 @@ class Target:
         self.folder = folder
         self._luns: dict[int, LunStatus] = {}
         self._on_change = on_change
-        self._enforced: Wanted | None = None
-        """Initiators have no more access than this gives them. None: tgtd has not listened."""
-        self._launched_s = 0.0
+        self._has_listened = self._is_enforced = False
+        self._launched_s = self._changed_s = 0.0
         self.problem: str | None = "starting"
         self._wanted = wanted
         self._present = Present()
@@ -124,7 +125,7 @@ class Target:
     @property
     def enforces(self) -> bool:
         """Whether initiators have no access beyond what is wanted, and no write beyond it waits."""
-        return self._enforced in (None, self._wanted)
+        return self._is_enforced or not self._has_listened
 
     def states(self) -> dict[int, str]:
         """The state of each LUN. A tgtd that has exited has none."""
@@ -145,7 +146,7 @@ class Target:
     def change(self, wanted: Wanted) -> None:
         """Changes what is wanted; what did not change is not touched."""
         if wanted != self._wanted:
-            self.problem = "changing"
+            self.problem, self._is_enforced, self._changed_s = "changing", False, time.monotonic()
             self._changed.set()
         self._wanted = wanted  # a comparison ignores `at_open`
 
@@ -208,7 +209,8 @@ class Target:
 
     def _launch(self) -> Launch:
         self._set_up.clear()
-        self._present, self._enforced, self._launched_s = Present(), None, time.monotonic()
+        self._present, self._launched_s = Present(), time.monotonic()
+        self._has_listened = self._is_enforced = False
         self._luns.clear()
         self._check_any_portal()
         socket_path(self.folder).unlink(missing_ok=True)
@@ -302,22 +304,23 @@ class Target:
                 await self._supervisor.stop()
                 self._supervisor.keep_trying()
                 continue
-            before = self.problem, self._enforced, self._present.portals
+            before = self.problem, self.enforces, self._present.portals
             problem = "; ".join(await self._apply(wanted)) or None
             if wanted != self._wanted:
                 continue
             self.problem = problem
-            if problem not in (None, before[0]) and wanted.luns:
+            if problem not in (None, "changing", before[0]) and wanted.luns:
                 log.error("[%s] %s", wanted.iqn, problem)
             if self._present.portals - before[2]:
                 log.info("[%s] serving at %s", wanted.iqn, ", ".join(sorted(self._present.portals)))
-            if before != (problem, self._enforced, self._present.portals):
+            if before != (problem, self.enforces, self._present.portals):
                 self._on_change()
 
     async def _apply(self, wanted: Wanted) -> list[str]:
         """Returns the errors. A LUN or portal that fails blocks nothing else. After another
         failure, access is only withdrawn."""
         errors: list[str] = []
+        waits: list[str] = []
         is_safe = True
         for action in plan.steps(wanted, self._present, secrets.token_hex(rules.SECRET_MAX // 2)):
             if not is_safe and not isinstance(action, plan.WITHDRAWALS):
@@ -325,19 +328,21 @@ class Target:
             if isinstance(action, plan.OpenPortal):
                 if wanted != self._wanted or not self._may_listen():
                     continue
-                self._enforced = self._enforced or wanted
+                self._has_listened = True
             try:
                 await self._step(action)
             except UnavailableError as error:
                 return [str(error)]
             except CopygateError as error:
-                errors.append(str(error))
-                is_safe &= isinstance(action, plan.NewLun | plan.DeleteLun | plan.OpenPortal)
+                is_lun = isinstance(action, plan.NewLun | plan.DeleteLun)
+                (waits if is_lun and isinstance(error, BusyError) else errors).append(str(error))
+                is_safe &= is_lun or isinstance(action, plan.OpenPortal)
         going = self._present.luns - wanted.luns
         has_drained = all(self._luns[lun.number].state == luns.RETIRED for lun in going)
-        if self._enforced is not None and is_safe and has_drained:
-            self._enforced = wanted
-        return errors
+        self._is_enforced = is_safe and has_drained and wanted == self._wanted
+        if waits and not errors and time.monotonic() < self._changed_s + DRAINING_S:
+            return ["changing"]
+        return errors + waits
 
     def _may_listen(self) -> bool:
         """A host that logs in again should find its LUNs ready. If none is, a closed portal sends

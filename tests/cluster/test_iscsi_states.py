@@ -118,6 +118,15 @@ def test_unexport_drops_waiting_writes_and_spares_the_other_lun(stack, iscsi):
         assert write(session).status == scsi.GOOD
 
 
+def test_renumbered_lun_is_served_when_the_command_returns(iscsi):
+    (portal,) = iscsi.export("a")["portals"]
+    for before, lun in ((1, 2), (2, 3), (3, 1)):
+        assert iscsi.export_as_is("a", "--lun", str(lun))["state"] == "serving"
+        assert reaches(portal, lun=lun)
+        assert not reaches(portal, lun=before)
+    assert " ERROR " not in iscsi.log.read_text()
+
+
 def test_changed_acl_holds_on_a_remote_gateway_when_the_command_returns(stack, pair):
     for allowed, refused in ("xy", "yx"):
         stack.copygate("iscsi", "export", "a", "--acl", f"iqn.2026-11.test:{allowed}")
