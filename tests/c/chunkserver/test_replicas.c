@@ -745,6 +745,8 @@ static void send_frame(struct fixture *f, unsigned i, const struct cg_raft_messa
 // Well-formed frames that say what no member would: they change nothing.
 static void strangers_messages_do_no_harm(void **state) {
     struct fixture *f = *state;
+    // Term 1 must be over: a follower accepts the current term's leader even if it is unknown.
+    lead_with(f, (leader(f) + 1) % 3);
     for (uint32_t i = 0; i < 20; i++) {
         write_block(f, 1, i, i);
     }
