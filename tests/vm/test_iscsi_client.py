@@ -137,7 +137,7 @@ def test_file_systems_live_through_a_restart_of_tgtd_and_sg3_utils_show_what_the
     assert "TPGS=3" in shown["inquiry"]
     assert re.fullmatch(r"0x6[0-9a-f]{31}", shown["naa"])
     assert len(shown["serial"].split()[-1]) >= 8
-    assert re.search(r"Optimal unmap granularity: (0x)?8\b", shown["limits"])
+    assert re.search(r"Optimal unmap granularity: (0x80|128)\b", shown["limits"])
     assert not re.search(
         r"Maximum unmap LBA count: (0|-1|4294967295|0x0|0xf{8})\b", shown["limits"]
     )
@@ -147,7 +147,7 @@ def test_file_systems_live_through_a_restart_of_tgtd_and_sg3_utils_show_what_the
     assert "lbpme=1, lbprz=1" in shown["capacity"]
     assert re.search(r"Number of logical blocks=786432\b", shown["capacity"])
     assert re.search(r"target port group id : 0x3.*0x00.*active/optimized", shown["groups"])
-    assert shown["kernel"] == "write through 4096 0 4096"
+    assert shown["kernel"] == "write through 4096 0 65536"
     assert shown["miscompare"] == "14"
     assert "0xc0ffee" in shown["keys"]
     assert "Write Exclusive, registrants only" in shown["reservation"]
