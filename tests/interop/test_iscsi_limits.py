@@ -44,7 +44,7 @@ def test_split_commands_queue_once(targets):
             before = [session.submit(scsi.write16(1 << 20, 8), BLOCK) for _ in range(3)]
             command = session.submit(cdb, data)
             # The data of a long command arrives only after the target has asked for it.
-            for _ in range(3):
+            while command.sent < len(data) and command.answer is None:
                 session.execute(scsi.inquiry(), in_length=255)
             assert session.wait(before)
             after = [session.submit(scsi.write16(1 << 20, 8), BLOCK) for _ in range(240)]

@@ -52,6 +52,7 @@ class Task:
     out: bytes = b""
     data: bytearray = field(default_factory=bytearray)
     answer: Answer | None = None
+    sent: int = 0  # bytes of `out`
 
 
 class RawSession:
@@ -151,7 +152,8 @@ class RawSession:
         task = self._tasks[self._tag] = Task(self._tag, out)
         numbers = (self._tag, word, self._command_sn, self._status_sn)
         header = struct.pack(">BB6xH6xIIII", opcode, _FINAL | flags, self.lun, *numbers)
-        self._send(header + tail, out[: min(self._segment, self._first_burst)])
+        task.sent = min(len(out), self._segment, self._first_burst)
+        self._send(header + tail, out[: task.sent])
         return task
 
     def submit(
@@ -177,6 +179,7 @@ class RawSession:
             self._send(
                 bytes([_DATA_OUT, flags]) + bytes(6) + r2t[8:24] + numbers, task.out[start:end]
             )
+        task.sent += length
 
     def _handle(self, header: bytes, data: bytes) -> None:
         opcode = header[0] & 0x3F
