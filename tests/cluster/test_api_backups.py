@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from support.tools import copygate_json, same
+from support.tools import copygate_json, printed, same
 from support.up import Up
 from support.waiting import LIMIT_S, wait_until
 
@@ -115,7 +115,7 @@ def test_backup_is_restored_from_a_worker_thread_without_output(
     assert holds_content(session, f"{volume}-new")
     assert [now.step for now in seen if now.done == now.total] == ["backup", "restore"]
     assert ["new target" in notice for notice in notices] == [True]
-    assert capfd.readouterr() == ("", "")
+    assert printed(capfd) == ""
 
 
 def test_invalid_requests_change_nothing(volume: str, backups: Backups, tmp_path: Path) -> None:

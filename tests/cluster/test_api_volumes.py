@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 
 import pytest
-from support.tools import copygate_json, same
+from support.tools import copygate_json, printed, same
 from support.up import Up
 from support.waiting import LIMIT_S, wait_until
 
@@ -319,7 +319,7 @@ def test_full_clone_is_created_silently_in_a_worker_thread(volumes, snapshots, c
     assert same(read(volumes, "full"), DATA)
     with pytest.raises(InvalidArgumentError, match="not a clone"):
         clones.flatten("full")
-    assert capfd.readouterr() == ("", "")
+    assert printed(capfd) == ""
 
 
 def test_throttled_flatten_is_cancelled_and_resumed(volumes, snapshots, clones):

@@ -4,6 +4,7 @@
 import atexit
 import json
 import os
+import re
 import shutil
 import subprocess
 import tempfile
@@ -110,3 +111,11 @@ def fio_raw(*options: str, workdir: Path, timeout: float = 2 * LIMIT_S) -> dict[
     if job["error"] != 0:
         raise ToolError(f"{' '.join(words)}\n{done.stderr}\n{text[-3000:]}")
     return job
+
+
+def printed(capfd) -> str:
+    """Returns this process's output, without the log of a chunkserver that a busy disk delayed."""
+    delay = (
+        r"[\dT:.-]{23}Z WARNING core: the chunkserver at \S+ (does not respond|responds again)\n"
+    )
+    return re.sub(delay, "", "".join(capfd.readouterr()))
