@@ -50,9 +50,15 @@ def name_file() -> Path:
 
 def default_gateway() -> str:
     """The name of this machine's gateway."""
-    with contextlib.suppress(OSError, ValueError):
-        return name_file().read_text().strip()
+    with contextlib.suppress(ConfigError, InvalidArgumentError):
+        return _read_name(name_file())
     return socket.gethostname()
+
+
+def _read_name(path: Path) -> str:
+    from gateway.iscsi.rules import check_gateway  # noqa: PLC0415
+
+    return check_gateway(read_text(path, "the gateway's name").strip())
 
 
 def keep_name(path: Path) -> str:
@@ -64,7 +70,7 @@ def keep_name(path: Path) -> str:
 
     if os.path.exists(path):  # noqa: PTH110 - never raises
         try:
-            return check_gateway(read_text(path, "the gateway's name").strip())
+            return _read_name(path)
         except InvalidArgumentError as error:
             error.hint = f"write the name that `copygate iscsi list` shows to {path}"
             raise

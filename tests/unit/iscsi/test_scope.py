@@ -112,6 +112,14 @@ def test_gateway_keeps_its_name_unless_the_machine_is_a_clone(tmp_path, monkeypa
         host.keep_name(host.name_file())
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_commands_read_an_edited_name_as_the_gateway_does(tmp_path, monkeypatch, encoding):
+    path = tmp_path / "name"
+    monkeypatch.setattr(host, "name_file", lambda: path)
+    path.write_bytes("edited\r\n".encode(encoding))
+    assert host.default_gateway() == host.keep_name(path) == "edited"
+
+
 def test_gateway_starts_if_its_name_cannot_be_stored(tmp_path, caplog):
     (tmp_path / "file").touch()
     assert host.keep_name(tmp_path / "file" / "name") == socket.gethostname()
