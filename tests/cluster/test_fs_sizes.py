@@ -3,20 +3,24 @@
 
 import contextlib
 import ctypes
+import errno
 import fcntl
 import os
 import signal
+import struct
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
 import pytest
-from support.fs import needs_fuse, new_directory, opened, program, two_mounts
+from support.fs import needs_fuse, new_directory, opened, program, raises_errno, two_mounts
+from support.tools import run
 from support.waiting import wait_until
 
 from gateway.fs.client.kernel import RAISE_S
 
 pytestmark = needs_fuse
+NOBODY = 65534
 
 
 @pytest.fixture(scope="module")
@@ -31,6 +35,14 @@ def files(shares, request):
     here, there = (side / "file" for side in new_directory(shares, request.node.name))
     here.touch()
     return here, there
+
+
+@pytest.fixture(scope="module")
+def unprivileged(shares):
+    """A mount that, like one of another user than root, cannot open files by handle or set the
+    times of other users' files."""
+    wrapper = ("setpriv", "--bounding-set=-dac_read_search,-fowner")
+    return shares.mount("shared", "--cache-seconds=60", wrapper=wrapper)
 
 
 def kernel_size(file):
@@ -97,9 +109,12 @@ def test_size_from_an_open_does_not_undo_a_later_truncation(shares, files, pause
     assert here.read_bytes() == b"a" * 10
 
 
+@pytest.mark.parametrize("mounter", ["root", "owner", "other user"])
 @pytest.mark.parametrize("call", ["open", "lock"])
 @pytest.mark.parametrize("disturbance", ["write", "fallocate", "utime"])
-def test_size_follows_another_mount_while_the_file_is_changed_here(files, disturbance, call):
+def test_size_follows_another_mount_while_the_file_is_changed_here(
+    files, unprivileged, disturbance, call, mounter
+):
     """Each of these calls makes the kernel discard the attributes that it has asked for."""
     source = """
         import os, sys
@@ -114,6 +129,10 @@ def test_size_follows_another_mount_while_the_file_is_changed_here(files, distur
             calls[sys.argv[2]]()
     """
     here, there = files
+    if mounter != "root":
+        here = unprivileged / here.parent.name / here.name
+    if mounter == "other user":
+        os.chown(there, NOBODY, NOBODY)
     there.write_bytes(b"x" * 50_000)
     with program(source, here, disturbance) as other, opened(here, os.O_RDONLY) as kept:
         other.stdout.readline()
@@ -123,3 +142,44 @@ def test_size_follows_another_mount_while_the_file_is_changed_here(files, distur
                 assert kernel_size(file) == size
                 assert os.lseek(file, 0, os.SEEK_END) == len(os.pread(file, 1 << 20, 0)) == size
     assert here.stat().st_mtime < time.time() + 60
+
+
+@pytest.mark.parametrize("privilege", ["none", "set-user-ID", "capability"])
+def test_correcting_the_size_leaves_another_users_file_unchanged(files, unprivileged, privilege):
+    there = files[1]
+    here = unprivileged / there.parent.name / there.name
+    there.write_bytes(b"x" * 50_000)
+    assert len(here.read_bytes()) == 50_000
+    os.truncate(there, 10)
+    os.chown(there, NOBODY, NOBODY)
+    if privilege == "set-user-ID":
+        there.chmod(0o4755)
+    elif privilege == "capability":
+        os.setxattr(there, "security.capability", struct.pack("<5I", 0x02000001, 1 << 13, 0, 0, 0))
+
+    def attributes():
+        with opened(there, os.O_RDONLY) as file:
+            return os.fstat(file).st_mode, os.fstat(file).st_ctime_ns, os.listxattr(file)
+
+    before = attributes()
+    assert here.read_bytes() == b"x" * 10
+    assert attributes() == before
+
+
+def test_hidden_mount_refuses_to_open_a_shortened_file_while_it_is_written(files):
+    here, there = files
+    there.write_bytes(b"x" * 50_000)
+    with opened(here.parent, os.O_RDONLY) as directory, contextlib.ExitStack() as stack:
+        run("mount", "-t", "tmpfs", "none", here.parents[1])
+        stack.callback(run, "umount", here.parents[1])
+        hidden = Path(f"/proc/self/fd/{directory}/{here.name}")
+        with opened(hidden, os.O_WRONLY):
+            os.truncate(there, 10)
+            with raises_errno(errno.ESTALE):
+                hidden.read_bytes()
+
+        def read():
+            with contextlib.suppress(OSError):  # the kernel reports a close late
+                return hidden.read_bytes()
+
+        assert wait_until(read) == b"x" * 10

@@ -78,12 +78,12 @@ class Shares:
         self.services.append(Daemon(name, argv, log, lambda: says(log, word), self.stack.env))
         return self.services[-1]
 
-    def mount(self, name, *options):
+    def mount(self, name, *options, wrapper=()):
         """Returns the mount point. Without other options, the kernel caches no attributes."""
         path = self.stack.folder / f"mount-{len(self.mounts)}"
         path.mkdir()
         log, port = path.with_suffix(".log"), free_port()
-        argv = [*self._command, "fs", "mount", name, str(path), "--foreground"]
+        argv = [*wrapper, *self._command, "fs", "mount", name, str(path), "--foreground"]
         argv += ["--cache-seconds=0", f"--cache-dir={self.stack.folder / 'cache'}"]
         argv += [f"--metrics=127.0.0.1:{port}", *map(str, options)]
         daemon = Daemon(path.name, argv, log, lambda: says(log, "mounted at"), self.stack.env)

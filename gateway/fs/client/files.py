@@ -41,6 +41,8 @@ class File:
         """The handles that can read, or are about to. Each can map the kernel's pages."""
         self.cached_readers = 0
         """Those of them that do not bypass the pages."""
+        self.writers = 0
+        """The handles that can write."""
         self.is_unconfirmed = False
         """The kernel must not learn of the writer's data before it is committed."""
         self.maps = ChunkMaps(shared.session, number)
@@ -56,6 +58,11 @@ class File:
     @property
     def inode(self) -> pb.Inode:
         return self.maps.inode
+
+    @property
+    def has_other_writer(self) -> bool:
+        """Whether it has several handles, and one of them can write."""
+        return self.users > 1 and self.writers > 0
 
     @property
     def size(self) -> int:
@@ -74,7 +81,9 @@ class Handle(Outcome):
     opened_s: float
 
     def count(self, change: int) -> None:
-        """Adds it to the readers of its file, or takes it away."""
+        """Adds it to the readers and writers of its file, or takes it away."""
+        if self.access != os.O_RDONLY:
+            self.file.writers += change
         if self.access != os.O_WRONLY:
             self.file.readers += change
             self.file.cached_readers += 0 if self.is_direct else change

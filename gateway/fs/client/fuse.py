@@ -58,6 +58,9 @@ class Operations(FileOperations):
     # Names
 
     async def lookup(self, request: Request, parent: int, name: bytes) -> None:
+        if (number := self._mount.pages.kernel.take_reload_name(name)) is not None:
+            request.reply_entry(self._entry(parent, name, await self._mount.stat(number)))
+            return
         found = await self._namespace.lookup(self.nodes.inode(parent), name)
         await self._refresh_pages(found)
         if self._hides_rename(request.pid, found.inode):
@@ -109,7 +112,7 @@ class Operations(FileOperations):
                 _check_open(request, found.inode, flags)
                 self._end_handle(handle)
                 handle = self._new_handle(found.inode.id, flags)
-                found = await self._prepare(request, handle.file, flags)
+                found = await self._prepare(request, handle.file, flags, locks_directory=True)
         except BaseException:
             self._end_handle(handle)
             raise
@@ -177,7 +180,8 @@ class Operations(FileOperations):
         request.reply_attributes(_attributes(found.inode), found.valid_s)
 
     async def setattr(self, request: Request, node: int, values: dict[str, int]) -> None:
-        if values == {"atime_ns": RELOAD_NS, "mtime_ns": RELOAD_NS}:
+        is_reload = not values and self._mount.pages.kernel.is_reloading(node)
+        if is_reload or values == {"atime_ns": RELOAD_NS, "mtime_ns": RELOAD_NS}:
             found = await self._mount.stat(node)
             request.reply_attributes(_attributes(found.inode), found.valid_s)
             return

@@ -66,11 +66,13 @@ class FileOperations:
             raise
         request.reply_open(self._add(handle), handle.is_direct)
 
-    async def _prepare(self, request: Request, file: File, flags: int) -> Stat:
+    async def _prepare(
+        self, request: Request, file: File, flags: int, *, locks_directory: bool = False
+    ) -> Stat:
         """Brings the file up to date, and truncates it for O_TRUNC."""
         found = await self._mount.revalidate(file)
         if not flags & os.O_TRUNC:
-            await self._mount.pages.revalidate(file)
+            await self._mount.pages.revalidate(file, locks_directory=locks_directory)
             return found
         # The kernel drops its pages, but leaves it to the file system to drop privileges.
         values = {"size": 0, **_unprivileged(request, found.inode)}

@@ -27,6 +27,8 @@ MESSAGE = struct.Struct("=QQqd")  # a running mount of 0.3.0 can start this file
 """A serial number, the node, a size to raise it to or one of the next two values, and the monotonic
 time after which that size must not be set. The message is then sent back."""
 DROP_PAGES, RELOAD_SIZE = 0, -1
+FAILED = b"!"
+"""Follows a RELOAD_SIZE message that is sent back without effect."""
 RELOAD_NS = 8_765_432_109_876_543_210
 """Setting both of a file's times to this value changes nothing."""
 _REPLY = struct.Struct("=IiQ")
@@ -41,24 +43,46 @@ def _notify(device: int, kind: int, *parts: bytes | mmap.mmap) -> None:
         os.writev(device, [_REPLY.pack(_REPLY.size + sum(map(len, parts)), kind, 0), *parts])
 
 
-def _reload_size(node: int) -> None:
-    """The kernel takes the size from the reply to a change of attributes, even a smaller one, and
-    orders that with the file's writes. Opening a file by its node requires root."""
+def reload_name(serial: int) -> bytes:
+    """The name in the root directory that leads once to the node of a RELOAD_SIZE message."""
+    return b".copygate-reload-%x" % serial
+
+
+def _open_node(root: int, serial: int, node: int) -> int:
+    """Opening by handle requires root, but does not wait for the root directory's lock."""
     handle = struct.pack("=IiIII", 12, _FILEID_INO64_GEN, *divmod(node, 1 << 32), 0)
+    if (file := int(ctypes.CDLL(None).open_by_handle_at(root, handle, os.O_PATH))) >= 0:
+        return file
+    return os.open(reload_name(serial), os.O_PATH | os.O_NOFOLLOW, dir_fd=root)
+
+
+def _change_nothing(path: str) -> None:
+    """Anyone may call chown without an owner and a group, but that removes capabilities. A file
+    that has those or a set-ID bit is not being written, because a write removes them too."""
+    try:
+        os.utime(path, ns=(RELOAD_NS, RELOAD_NS))
+    except PermissionError:
+        if "security.capability" not in os.listxattr(path):
+            os.chown(path, -1, -1)
+
+
+def _reload_size(serial: int, node: int) -> bool:
+    """The kernel takes the size from the reply to a change of attributes, even a smaller one, and
+    orders that with the file's writes. Returns whether it has."""
     with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
         stack.callback(os.close, root := os.open(sys.argv[3], os.O_RDONLY | os.O_DIRECTORY))
         device = os.fstat(root).st_dev
-        if f"{os.major(device)}:{os.minor(device)}" != sys.argv[4]:
-            return  # the mount is detached or hidden
-        if (file := ctypes.CDLL(None).open_by_handle_at(root, handle, os.O_PATH)) >= 0:
-            stack.callback(os.close, file)
-            os.utime(f"/proc/self/fd/{file}", ns=(RELOAD_NS, RELOAD_NS))
+        if f"{os.major(device)}:{os.minor(device)}" == sys.argv[4]:  # not detached or hidden
+            stack.callback(os.close, file := _open_node(root, serial, node))
+            _change_nothing(f"/proc/self/fd/{file}")
+            return True
+    return False
 
 
 def _invalidate(mount: socket.socket, device: int, message: bytes) -> None:
-    _, node, size, deadline_s = MESSAGE.unpack(message)
+    serial, node, size, deadline_s = MESSAGE.unpack(message)
     if size == RELOAD_SIZE:
-        _reload_size(node)
+        message += b"" if _reload_size(serial, node) else FAILED
     elif size == DROP_PAGES:
         _notify(device, _NOTIFY_INVAL_INODE, struct.pack("=Qqq", node, 0, 0))
     elif time.monotonic() < deadline_s:

@@ -7,8 +7,8 @@ import asyncio
 import contextlib
 import errno
 import fcntl
-import itertools
 import os
+import secrets
 import socket
 import struct
 import subprocess
@@ -36,10 +36,10 @@ class Kernel:
 
     def __init__(self) -> None:
         self._invalidator: tuple[subprocess.Popen[bytes], socket.socket] | None = None
-        self._waiting: dict[bytes, asyncio.Future[bool]] = {}
+        self._waiting: dict[bytes, asyncio.Future[bytes]] = {}
         self._places = asyncio.Semaphore(CONCURRENT_MAX)
         self._reloads = asyncio.Semaphore(CONCURRENT_MAX)
-        self._serials = itertools.count()
+        self._reload_names: dict[bytes, int] = {}
 
     def attach(self, connection: Connection, path: Path) -> None:
         self._connection, self._path, self.mounted = connection, path, mountpoints.find(path)
@@ -79,11 +79,20 @@ class Kernel:
         if raises:
             await asyncio.wait(raises, timeout=2 * RAISE_S)
 
-    async def reload_size(self, number: int) -> None:
-        """Sets the kernel's size to the current one, if the mount runs as root. It waits for the
-        file's writes, truncations and syncs, so these must not wait for it."""
+    async def reload_size(self, number: int) -> bool:
+        """Sets the kernel's size to the current one, and returns whether that was possible. It
+        waits for the file's writes, truncations and syncs and for the lock of the root directory,
+        so these must not wait for it."""
         async with self._reloads:
-            await self._ask_invalidator(number, invalidator.RELOAD_SIZE, 0)
+            return await self._ask_invalidator(number, invalidator.RELOAD_SIZE, 0)
+
+    def take_reload_name(self, name: bytes) -> int | None:
+        """The file that the invalidator looks up under this name. Nobody else can guess it."""
+        return self._reload_names.pop(name, None)
+
+    def is_reloading(self, number: int) -> bool:
+        wanted = number, invalidator.RELOAD_SIZE
+        return any(invalidator.MESSAGE.unpack(one)[1:3] == wanted for one in self._waiting)
 
     def can_bypass_pages(self, access: int) -> bool:
         """Whether a handle can do so without losing the ability to be mapped."""
@@ -95,15 +104,18 @@ class Kernel:
         async with self._places:
             await self._ask_invalidator(number, invalidator.DROP_PAGES, 0)
 
-    async def _ask_invalidator(self, number: int, size: int, deadline_s: float) -> None:
-        message = invalidator.MESSAGE.pack(next(self._serials), number, size, deadline_s)
+    async def _ask_invalidator(self, number: int, size: int, deadline_s: float) -> bool:
+        message = invalidator.MESSAGE.pack(serial := secrets.randbits(64), number, size, deadline_s)
         for _ in range(2):
             channel = self._invalidator[1] if self._invalidator else self._start()
-            done = self._waiting[message] = asyncio.get_running_loop().create_future()
+            done: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+            self._waiting[message] = done
+            if size == invalidator.RELOAD_SIZE:
+                self._reload_names[invalidator.reload_name(serial)] = number
             with contextlib.suppress(ConnectionError):
                 channel.send(message)
-            if await asyncio.shield(done):  # the invalidator still acts if the caller is killed
-                return
+            if reply := await asyncio.shield(done):  # it still acts if the caller is killed
+                return reply == message
         raise OSError(errno.EIO, "the process that invalidates cached pages has failed")
 
     async def write_mapped_pages(self) -> None:
@@ -137,11 +149,12 @@ class Kernel:
     def _receive(self, process: subprocess.Popen[bytes], channel: socket.socket) -> None:
         message = b""
         with contextlib.suppress(ConnectionError):
-            message = channel.recv(invalidator.MESSAGE.size)
+            message = channel.recv(invalidator.MESSAGE.size + len(invalidator.FAILED))
         if not message:
             asyncio.get_running_loop().remove_reader(channel)
             channel.close()
             process.poll()
             self._invalidator = None
-        for key in [message] if message else list(self._waiting):
-            self._waiting.pop(key).set_result(bool(message))
+        for key in [message[: invalidator.MESSAGE.size]] if message else list(self._waiting):
+            self.take_reload_name(invalidator.reload_name(invalidator.MESSAGE.unpack(key)[0]))
+            self._waiting.pop(key).set_result(message)

@@ -9,6 +9,7 @@ followed by the new size.
 from __future__ import annotations
 
 import asyncio
+import errno
 import stat
 from collections import OrderedDict
 from dataclasses import dataclass
@@ -28,6 +29,9 @@ class OpenFile(Protocol):
     @property
     def size(self) -> int:
         """With the uncommitted writes."""
+
+    @property
+    def has_other_writer(self) -> bool: ...
 
 
 @dataclass(slots=True)
@@ -63,8 +67,9 @@ class Pages:
             cached.dropping = cached.dropping or asyncio.create_task(self._drop(file, cached))
             await asyncio.shield(cached.dropping)
 
-    async def revalidate(self, file: OpenFile) -> None:
-        """Also drops outdated attributes."""
+    async def revalidate(self, file: OpenFile, *, locks_directory: bool = False) -> None:
+        """Also drops outdated attributes. `locks_directory` says that the caller holds the
+        kernel's lock of a directory. It repeats an open without the lock after ESTALE."""
         inode, size = file.inode, file.size
         await self.refresh(file)
         if (cached := self._find(inode)).version < inode.version:
@@ -72,7 +77,10 @@ class Pages:
             cached.version = max(cached.version, inode.version)
             self.kernel.drop_attributes(inode.id)
         if size < cached.size_max or cached.size_set not in (None, size):
-            await self.kernel.reload_size(inode.id)
+            if locks_directory:
+                raise OSError(errno.ESTALE, "the kernel must look the name up again")
+            if not await self.kernel.reload_size(inode.id) and file.has_other_writer:
+                raise OSError(errno.ESTALE, "the kernel's size cannot be corrected")
             if file.inode.version == inode.version:
                 cached.size_max, cached.size_set = inode.size, None
 
