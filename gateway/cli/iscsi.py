@@ -72,7 +72,7 @@ _RUN_DIR = click.option(
 @click.option(
     "--portal", "portals", multiple=True, metavar="ADDRESS:PORT",
     help="Address at which the target listens (default: the first free port from 127.0.0.1:3260). "
-    "Can be given more than once.",
+    "Targets can share a portal. Can be given more than once.",
 )  # fmt: skip
 @click.option(
     "--acl", multiple=True, metavar="IQN|any",

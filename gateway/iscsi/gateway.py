@@ -34,6 +34,7 @@ from gateway.iscsi import activation, control, discovery, metrics, records
 from gateway.iscsi.launch import metrics_endpoint
 from gateway.iscsi.logins import Logins
 from gateway.iscsi.plan import Wanted
+from gateway.iscsi.portals import Portals
 from gateway.iscsi.records import Access
 from gateway.iscsi.target import Target
 from gateway.proto.export_pb2 import GatewayReport
@@ -77,6 +78,7 @@ class Gateway:
         self._page_address = page_address
         self._records: dict[str, tuple[int, ExportRecord]] = {}
         self._targets: dict[str, Target] = {}
+        self._portals = Portals()
         self._logins = Logins(self._targets)
         self._problems: dict[str, str] = {}
         self._lost: dict[str, str] = {}
@@ -348,7 +350,8 @@ class Gateway:
             target.change(wanted.get(iqn, nothing))
         await asyncio.gather(*(self._end(iqn) for iqn in leaving if self._targets[iqn].enforces))
         for iqn in [iqn for iqn in wanted if iqn not in self._targets]:
-            target = Target(target_folder(self.folder, iqn), wanted[iqn], self._poke.set)
+            folder = target_folder(self.folder, iqn)
+            target = Target(folder, wanted[iqn], self._poke.set, self._portals)
             try:
                 target.start()
             except OSError as error:

@@ -5,18 +5,16 @@ from __future__ import annotations
 
 import os
 import shutil
-import socket
 from pathlib import Path
 
 from gateway.daemon.child import IO_METRICS, package_folder
-from gateway.errors import BusyError, ConfigError
-from gateway.iscsi import discovery, rules
+from gateway.errors import ConfigError
+from gateway.iscsi import discovery, handover
 from gateway.rpc.endpoint import Endpoint
 
 MODULE = "bs_copygate.so"
 TGTD_MODULES = Path("/usr/lib/tgt/backing-store")
-# A loopback port that the kernel chooses: a tgtd that is given no portal, or one that it cannot
-# bind, would listen on every address at port 3260.
+# The module replaces this portal's socket with the one for `handover`.
 FIRST_PORTAL = "127.0.0.1:0"
 
 
@@ -88,6 +86,7 @@ def environment(folder: Path) -> dict[str, str]:
     return kept | {
         "TGT_IPC_SOCKET": str(folder / "tgtd"),
         discovery.VARIABLE: str(folder.parent / discovery.FILE),
+        handover.VARIABLE: str(handover.socket_path(folder)),
         IO_METRICS: str(metrics_endpoint(folder)),
     }
 
@@ -95,23 +94,3 @@ def environment(folder: Path) -> dict[str, str]:
 def metrics_endpoint(folder: Path) -> Endpoint:
     """Where the tgtd of a folder tells what it counts of its volumes."""
     return Endpoint(path=str(folder / "metrics"))
-
-
-def check_free(portals: frozenset[str]) -> None:
-    """Raises BusyError for a portal that somebody else has bound, or that is not this machine's."""
-    for portal in sorted(portals):
-        host, port = rules.parse_portal(portal)
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        with socket.socket(family, socket.SOCK_STREAM) as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            if family == socket.AF_INET6:
-                probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-            try:
-                probe.bind((host, port))
-            except OSError as error:
-                raise BusyError(
-                    f"cannot listen for iSCSI: {(error.strerror or str(error)).lower()}",
-                    context={"portal": portal},
-                    hint="choose another portal with --portal, or stop the process that uses it "
-                    "(see `ss -tlnp`); Debian's tgt.service listens on port 3260 by default",
-                ) from error

@@ -26,8 +26,6 @@ PARAMETERS: Mapping[str, str] = {
 BSTYPE = "copygate"
 # Keeps CHAP on while an account is exchanged. Its secret is random and known to nobody.
 GUARD = "copygate-guard"
-# Makes discovery require CHAP (the module's tgtd/discovery_chap.h). No export can have this name.
-DISCOVERY_GUARD = "copygate discovery guard"
 
 
 @dataclass(frozen=True)
@@ -78,7 +76,6 @@ class Present:
     names: frozenset[str] = frozenset()
     anyone: bool = False
     portals: frozenset[str] = frozenset()
-    discovery_chap: bool = False
 
 
 @dataclass(frozen=True)
@@ -128,11 +125,6 @@ class DeleteAccount:
 
 
 @dataclass(frozen=True)
-class SetDiscoveryChap:
-    required: bool
-
-
-@dataclass(frozen=True)
 class Allow:
     """An initiator by its name; None: any."""
 
@@ -169,7 +161,6 @@ Action: TypeAlias = (
     | DeleteLun
     | NewAccount
     | DeleteAccount
-    | SetDiscoveryChap
     | Allow
     | Refuse
     | OpenPortal
@@ -191,8 +182,6 @@ def steps(wanted: Wanted, present: Present, guard_secret: str) -> list[Action]:
         actions.append(NewTarget(wanted.iqn))
         actions += [SetParameter(name, value) for name, value in PARAMETERS.items()]
     actions += [ClosePortal(portal) for portal in sorted(present.portals - wanted.portals)]
-    if wanted.discovery_chap != present.discovery_chap:
-        actions.append(SetDiscoveryChap(wanted.discovery_chap))
     actions += _narrow(wanted, present)
     going = _ordered(present.luns - wanted.luns)
     retiring = [RetireLun(lun) for lun in going if not lun.retired]
@@ -291,9 +280,6 @@ def applied(  # noqa: PLR0911, PLR0912 - a case an action
             outgoing_user = None if present.outgoing == user else present.outgoing
             incoming = present.incoming - {user}
             return replace(present, accounts=kept, incoming=incoming, outgoing=outgoing_user)
-        case SetDiscoveryChap(required):
-            _must(required != present.discovery_chap, action)
-            return replace(present, discovery_chap=required)
         case Allow(name):
             _must(not present.anyone if name is None else name not in present.names, action)
             if name is None:

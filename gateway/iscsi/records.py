@@ -156,10 +156,6 @@ def changed(record: ExportRecord, change: Change, others: Sequence[ExportRecord]
     _set_lun(new, change)
     if change.gateway is not None:
         _set_gateway(new, change.gateway, change, others)
-    for entry in new.gateways:
-        # A record without LUNs is new or restored, and other targets may have taken its portals.
-        if entry.gateway == change.gateway or not record.luns:
-            _check_portals_free(entry, others)
     _set_access(new, change)
     _set_discovery(new, change)
     was_allowed = change.gateway is None or _reaches_out(record, change.gateway)
@@ -244,29 +240,6 @@ def _set_gateway(
     mine.portals[:] = portals
 
 
-def _check_portals_free(entry: GatewayPortals, others: Sequence[ExportRecord]) -> None:
-    bound = _bound(others, entry.gateway)
-    for portal in entry.portals:
-        for other, target in bound.items():
-            if rules.overlap(portal, other):
-                raise ExistsError(
-                    f"portal {portal} is used by another target",
-                    context={"target": target},
-                    hint="choose another portal with --portal; each target needs its own port",
-                )
-
-
-def _bound(records: Iterable[ExportRecord], gateway: str) -> dict[str, str]:
-    """Portals of a gateway -> target."""
-    return {
-        portal: record.iqn
-        for record in records
-        for entry in record.gateways
-        if entry.gateway == gateway
-        for portal in entry.portals
-    }
-
-
 def free_portal(
     records: Iterable[ExportRecord],
     gateway: str,
@@ -274,7 +247,7 @@ def free_portal(
     first_port: int = rules.DEFAULT_PORT,
 ) -> str:
     """The first portal at the address that no target uses on the gateway."""
-    bound = _bound(records, gateway)
+    bound = {p for r in records for g in r.gateways if g.gateway == gateway for p in g.portals}
     for port in range(first_port, 65536):
         portal = rules.format_portal(address, port)
         if not any(rules.overlap(portal, other) for other in bound):

@@ -145,16 +145,6 @@ def parse_connections(text: str) -> list[Connection]:
     return found
 
 
-def parse_portals(text: str) -> list[str]:
-    """Reads the list of portals: "Portal: 127.0.0.1:3260,1", the group behind the comma."""
-    portals = []
-    for _, content in _lines(text):
-        key, value = _pair(content)
-        if key == "Portal":
-            portals.append(value.partition(",")[0].strip())
-    return portals
-
-
 def parse_backing_stores(text: str) -> list[str]:
     """Reads the kinds of backing stores from what tgtd shows of itself."""
     kinds: list[str] = []

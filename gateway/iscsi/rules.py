@@ -7,6 +7,7 @@ Windows' initiator, whose secrets have 12 to 16 characters.
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import ipaddress
 import itertools
@@ -112,19 +113,25 @@ def is_local_portal(text: str) -> bool:
     return ipaddress.ip_address(parse_portal(text)[0]).is_loopback
 
 
+def is_wildcard(portal: str) -> bool:
+    """Whether a portal stands for all addresses of its machine."""
+    return ipaddress.ip_address(parse_portal(portal)[0]).is_unspecified
+
+
 def machine_addresses(portals: Iterable[str]) -> set[str]:
     """The addresses of portals that identify a machine: neither loopback nor a wildcard."""
     addresses = (ipaddress.ip_address(parse_portal(portal)[0]) for portal in portals)
     return {str(one) for one in addresses if not (one.is_loopback or one.is_unspecified)}
 
 
+@functools.lru_cache(maxsize=4096)
 def overlap(one: str, other: str) -> bool:
     """Whether two portals cannot be bound at once: the same port, and the same or any address."""
     (address, port), (address2, port2) = parse_portal(one), parse_portal(other)
     first, second = ipaddress.ip_address(address), ipaddress.ip_address(address2)
     if port != port2 or first.version != second.version:
         return False
-    return first == second or first.is_unspecified or second.is_unspecified
+    return first.packed == second.packed or first.is_unspecified or second.is_unspecified
 
 
 def check_chap_choice(*, disable: bool, enable: bool) -> None:

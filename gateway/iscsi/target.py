@@ -24,12 +24,13 @@ from gateway.daemon import background
 from gateway.daemon.backoff import Backoff
 from gateway.daemon.child import Launch, Supervisor, end_orphan
 from gateway.errors import BusyError, ConfigError, CopygateError, NotFoundError, UnavailableError
-from gateway.iscsi import luns, plan, rules
-from gateway.iscsi.launch import check_free, environment, launch_command
+from gateway.iscsi import handover, luns, plan, rules
+from gateway.iscsi.launch import environment, launch_command
 from gateway.iscsi.luns import LunStatus
 from gateway.iscsi.plan import Action, Present, Wanted
+from gateway.iscsi.portals import Portals
 from gateway.iscsi.report import Connection
-from gateway.iscsi.tgtd import DISCOVERY_TID, Tgtd, socket_path
+from gateway.iscsi.tgtd import Tgtd, socket_path
 
 log = logging.getLogger("gateway.iscsi")
 
@@ -65,9 +66,15 @@ class Target:
     """
 
     def __init__(
-        self, folder: Path, wanted: Wanted, on_change: Callable[[], None] = lambda: None
+        self,
+        folder: Path,
+        wanted: Wanted,
+        on_change: Callable[[], None] = lambda: None,
+        portals: Portals | None = None,
     ) -> None:
         self.folder = folder
+        self._portals = portals or Portals()
+        self._handover: handover.Handover | None = None
         self._luns: dict[int, LunStatus] = {}
         self._on_change = on_change
         self._has_listened = self._is_enforced = False
@@ -140,6 +147,7 @@ class Target:
         """Begins; `settled` says when it serves or why it cannot."""
         self.folder.mkdir(mode=0o700, exist_ok=True)
         end_orphan(self.folder / "tgtd.pid", "tgtd")
+        self._portals.add(self)
         self._supervisor.keep_trying()
         self._keeper = background.start(self._keep(), f"the target {self._wanted.iqn}")
 
@@ -191,7 +199,13 @@ class Target:
         """Ends the sessions and tgtd."""
         await background.stop(self._keeper)
         await self._supervisor.stop()
+        self._close_portals()
+        self._portals.remove(self)
         shutil.rmtree(self.folder, ignore_errors=True)
+
+    def note_refusal(self, initiator: str, address: str, reason: str) -> None:
+        """Logs and keeps a refused login that has not reached tgtd."""
+        self._relay(f"copygate: login refused: {initiator} at {address}: {reason} (discovery)")
 
     async def sessions(self) -> list[Connection]:
         """Who is logged in. Raises a CopygateError when tgtd does not answer."""
@@ -209,27 +223,37 @@ class Target:
 
     def _launch(self) -> Launch:
         self._set_up.clear()
+        self._close_portals()
         self._present, self._launched_s = Present(), time.monotonic()
         self._has_listened = self._is_enforced = False
         self._luns.clear()
         self._check_any_portal()
         socket_path(self.folder).unlink(missing_ok=True)
+        handover.socket_path(self.folder).unlink(missing_ok=True)
         return Launch(launch_command(self.folder), environment(self.folder))
+
+    def _close_portals(self) -> None:
+        self._portals.close(self)
+        if self._handover is not None:
+            self._handover.close()
+            self._handover = None
 
     def _check_any_portal(self) -> None:
         """A tgtd that cannot listen anywhere must not take its volumes over."""
         portals = sorted(self._wanted.portals)
         for portal in portals[1:]:
             with contextlib.suppress(BusyError):
-                return check_free(frozenset({portal}))
-        return check_free(frozenset(portals[:1]))
+                self._portals.check(portal)
+                return
+        for portal in portals[:1]:
+            self._portals.check(portal)
 
     async def _ready(self, _process: asyncio.subprocess.Process) -> None:
         """The management answers, and nobody can connect yet."""
         deadline = time.monotonic() + READY_TIMEOUT_S
         while True:
             try:
-                portals = await self._tgtd.portals()
+                kinds = await self._tgtd.backing_stores()
                 break
             except UnavailableError as error:
                 if time.monotonic() > deadline:
@@ -238,11 +262,8 @@ class Target:
                         context={"folder": self.folder},
                     ) from error
             await asyncio.sleep(0.01)
-        for portal in portals:
-            await self._tgtd.delete_portal(portal)
         # Where there is RDMA, tgtd listens for it at port 3260 of every address.
         await self._tgtd.stop_driver("iser")
-        kinds = await self._tgtd.backing_stores()
         missing = {lun.bstype for lun in self._wanted.luns} - set(kinds)
         if missing:
             raise ConfigError(
@@ -250,14 +271,14 @@ class Target:
                 context={"it said": self._last_words() or "nothing"},
                 hint="check that docs/iscsi.md lists this version of tgt as supported",
             )
+        self._handover = handover.Handover(self.folder)
         self._set_up.set()
         self.problem = "starting"
         self._changed.set()
 
     async def _ask(self) -> None:
         """tgtd takes no notice of SIGTERM: its target is deleted, then it ends when told to."""
-        for portal in await self._tgtd.portals():
-            await self._tgtd.delete_portal(portal)
+        self._close_portals()
         with contextlib.suppress(NotFoundError):
             while True:
                 try:
@@ -387,11 +408,6 @@ class Target:
                 await tgtd.bind_account(TID, account.user, outgoing=outgoing)
             case plan.DeleteAccount(user):
                 await tgtd.delete_account(user)
-            case plan.SetDiscoveryChap(True):
-                await tgtd.new_account(plan.DISCOVERY_GUARD, secrets.token_hex(rules.SECRET_MAX))
-                await tgtd.bind_account(DISCOVERY_TID, plan.DISCOVERY_GUARD)
-            case plan.SetDiscoveryChap(False):
-                await tgtd.delete_account(plan.DISCOVERY_GUARD)
             case plan.Allow(None):
                 await tgtd.allow_address(TID, "ALL")
             case plan.Allow(str(name)):
@@ -401,9 +417,11 @@ class Target:
             case plan.Refuse(str(name)):
                 await tgtd.refuse_name(TID, name)
             case plan.OpenPortal(portal):
-                await self._open_portal(portal)
+                if self._handover is None:
+                    raise UnavailableError("tgtd has exited")
+                self._portals.open(self, portal, self._handover)
             case plan.ClosePortal(portal):
-                await tgtd.delete_portal(portal)
+                self._portals.close(self, portal)
             case plan.EndSessions(kept):
                 for connection in await tgtd.connections(TID):
                     if kept is None or connection.initiator not in kept:
@@ -435,10 +453,6 @@ class Target:
                 f"LUN {lun.number} cannot be served: {why or error.message}",
                 context={"volume": lun.volume},
             ) from error
-
-    async def _open_portal(self, portal: str) -> None:
-        check_free(frozenset({portal}))
-        await self._tgtd.new_portal(portal)
 
     def _kill(self) -> None:
         log.error("[%s] tgtd does not respond; killing it", self._wanted.iqn)

@@ -29,7 +29,6 @@ from gateway.iscsi.report import (
     TargetReport,
     parse_backing_stores,
     parse_connections,
-    parse_portals,
     parse_targets,
 )
 
@@ -37,8 +36,6 @@ from gateway.iscsi.report import (
 REQUEST_TEXT_MAX = 8 * 1024
 REPLY_TEXT_MAX = 16 << 20
 DRIVER = "iscsi"
-# Accounts that are bound to this target number apply to discovery sessions.
-DISCOVERY_TID = -1
 TIMEOUT_S = 10.0
 
 # mode, op, lld, len, tid, sid, lun, cid, host_no, device_type, ac_dir, pack, force.
@@ -236,22 +233,6 @@ class Tgtd:
             f"bind account {user}", Mode.ACCOUNT, Op.BIND, f"user={user}",
             tid=tid, direction=int(outgoing),
         )  # fmt: skip
-
-    # Portals
-
-    async def new_portal(self, portal: str) -> None:
-        """`portal`: HOST:PORT or [V6]:PORT, of all targets of this tgtd."""
-        _check(portal=portal)
-        await self._call(f"listen on {portal}", Mode.PORTAL, Op.NEW, f"portal={portal}")
-
-    async def delete_portal(self, portal: str) -> None:
-        """Sessions that came in by it stay."""
-        _check(portal=portal)
-        await self._call(f"stop listening on {portal}", Mode.PORTAL, Op.DELETE, f"portal={portal}")
-
-    async def portals(self) -> list[str]:
-        """Where it listens."""
-        return parse_portals(await self._call("show portals", Mode.PORTAL, Op.SHOW))
 
     # Sessions
 

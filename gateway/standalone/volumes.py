@@ -110,7 +110,6 @@ def _record_exports(session: Session, plan: Plan, gateway: str) -> int:
         change = records.Change(volume=path, read_only=read_only or None)
         known = [entry.record for entry in list_exports(session)[1]]
         if (record := records.find(known, path)) is None:
-            # Each target has a tgtd, and so a port, of its own.
             portal = records.free_portal(known, gateway, address, port + index)
             change = replace(
                 change,

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The pages that lead from a volume to a connected client."""
 
-import itertools
 import shlex
 from typing import Literal
 from urllib.parse import quote
@@ -12,7 +11,7 @@ from gateway.api.export_script import ConnectScript
 from gateway.client.mds import DEFAULT_OWNER
 from gateway.errors import InvalidArgumentError, NotFoundError
 from gateway.iscsi import rules
-from gateway.iscsi.export_records import former_export, list_exports
+from gateway.iscsi.export_records import former_export
 from gateway.volumes import namespace
 from gateway.web import api_exports
 from gateway.web.pages import pool_names
@@ -24,18 +23,11 @@ router = APIRouter()
 
 
 def _export_form(request: Request, user: User) -> dict[str, object]:
-    """Proposes the address at which this server was reached, and a port that no export has."""
-    taken = {
-        rules.parse_portal(portal)[1]
-        for entry in list_exports(user.session)[1]
-        for gateway in entry.record.gateways
-        for portal in gateway.portals
-    }
-    port = next(port for port in itertools.count(rules.DEFAULT_PORT) if port not in taken)
+    """Proposes the address at which this server was reached."""
     address = request.scope["server"][0].removeprefix("::ffff:")
     return {
         "gateways": user.cluster.exports.gateways(),
-        "portal": rules.format_portal(address, port),
+        "portal": rules.format_portal(address, rules.DEFAULT_PORT),
     }
 
 

@@ -27,7 +27,8 @@ from gateway.errors import (
     NotFoundError,
     UnavailableError,
 )
-from gateway.iscsi.launch import check_free, environment, launch_command
+from gateway.iscsi.launch import environment, launch_command
+from gateway.iscsi.listeners import Listeners
 from gateway.iscsi.plan import GUARD, Account, Lun, Wanted
 from gateway.iscsi.target import Target
 from gateway.iscsi.tgtd import Tgtd, encode, socket_path
@@ -127,8 +128,10 @@ async def test_it_listens_only_where_it_was_told(
 ) -> None:
     target = start(wanted(tmp_path))
     await target.settled(LIMIT_S)
-    tgtd = Tgtd(socket_path(target.folder))
-    assert await tgtd.portals() == sorted(target.wanted.portals)
+    listening = (await asyncio.to_thread(run, "ss", "-Hltnp")).stdout.splitlines()
+    assert not [line for line in listening if f"pid={target.pid}," in line]
+    ours = {line.split()[3] for line in listening if f"pid={os.getpid()}," in line}
+    assert target.wanted.portals <= ours
 
 
 async def test_initiators_are_not_pinged(start: Callable[[Wanted], Target], tmp_path: Path) -> None:
@@ -352,12 +355,12 @@ async def test_refusals_are_in_words(start: Callable[[Wanted], Target], tmp_path
 
 async def test_a_tgtd_that_is_not_there_or_silent(short: Path) -> None:
     with pytest.raises(UnavailableError, match="does not respond"):
-        await Tgtd(short / "none").portals()
+        await Tgtd(short / "none").backing_stores()
     with socket.socket(socket.AF_UNIX) as silent:
         silent.bind(str(short / "silent"))
         silent.listen()
-        with pytest.raises(DeadlineError, match="did not show portals in time"):
-            await Tgtd(short / "silent", timeout_s=0.1).portals()
+        with pytest.raises(DeadlineError, match="did not list its backing stores in time"):
+            await Tgtd(short / "silent", timeout_s=0.1).backing_stores()
 
 
 def test_a_request_is_as_tgtd_has_it() -> None:
@@ -372,11 +375,12 @@ def test_a_request_is_as_tgtd_has_it() -> None:
 
 
 def test_a_free_port_is_free() -> None:
-    check_free(frozenset({f"127.0.0.1:{free_port()}"}))
+    check = Listeners(socket.socket.close).check
+    check(f"127.0.0.1:{free_port()}")
     with socket.socket() as other:
         other.bind(("127.0.0.1", 0))
         other.listen()
         with pytest.raises(BusyError):
-            check_free(frozenset({f"127.0.0.1:{other.getsockname()[1]}"}))
+            check(f"127.0.0.1:{other.getsockname()[1]}")
     with pytest.raises(BusyError, match="cannot assign"):
-        check_free(frozenset({"192.0.2.77:3260"}))
+        check("192.0.2.77:3260")

@@ -44,7 +44,6 @@ def targets(draw: st.DrawFn) -> Wanted:
         chap=chap,
         mutual=mutual,
         portals=draw(st.frozensets(st.sampled_from(["127.0.0.1:1", "127.0.0.1:2", "[::1]:1"]))),
-        discovery_chap=chap is not None and draw(st.booleans()),
     )
 
 
@@ -76,7 +75,6 @@ def reached(wanted: Wanted, present: Present) -> bool:
         names=wanted.acl,
         anyone=not wanted.acl,
         portals=wanted.portals,
-        discovery_chap=wanted.discovery_chap,
     )
 
 

@@ -105,7 +105,6 @@ def test_a_volume_is_found_without_its_targets_name() -> None:
         ({"chap": CHAP, "mutual": Account("alice", MUTUAL.secret)}, "user names are the same"),
         ({"chap": Account(GUARD, "x" * 12)}, GUARD),
         ({"gateway": "a;b"}, "not a valid gateway name"),
-        ({"volume": "/w", "portals": ("127.0.0.1",)}, "used by another target"),
         ({"portals": tuple(f"127.0.0.1:{n}" for n in range(1, 10))}, "at most 8"),
     ],
 )

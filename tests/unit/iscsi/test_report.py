@@ -9,7 +9,6 @@ from gateway.iscsi.report import (
     LunReport,
     parse_backing_stores,
     parse_connections,
-    parse_portals,
     parse_targets,
 )
 
@@ -106,11 +105,6 @@ def test_connections() -> None:
     ]
 
 
-def test_portals() -> None:
-    text = "Portal: [::1]:3260,1\nPortal: 127.0.0.1:13260,1\n"
-    assert parse_portals(text) == ["[::1]:3260", "127.0.0.1:13260"]
-
-
 def test_backing_stores() -> None:
     text = (
         "System:\n    State: ready\n    debug: off\nLLDs:\n    iscsi: ready\nBacking stores:\n"
@@ -125,7 +119,6 @@ def test_backing_stores() -> None:
 def test_no_text_is_too_strange(text: str) -> None:
     parse_targets(text)
     parse_connections(text)
-    parse_portals(text)
     parse_backing_stores(text)
 
 

@@ -139,10 +139,6 @@ static void record_request(struct negotiation *state, const char *text, size_t l
         copy_name(state->initiator, negotiation_value(text, length, "InitiatorName"));
         copy_name(state->target, negotiation_value(text, length, "TargetName"));
     }
-    if ((value = negotiation_value(text, length, "AuthMethod")) != NULL) {
-        state->offers_chap = position_in(value, "CHAP") != SIZE_MAX;
-        state->offers_none = position_in(value, "None") != SIZE_MAX;
-    }
     if ((value = negotiation_value(text, length, "MaxRecvDataSegmentLength")) != NULL) {
         state->segment = (uint32_t)strtoul(value, NULL, 0);
     }
@@ -151,7 +147,13 @@ static void record_request(struct negotiation *state, const char *text, size_t l
 int negotiation_request(struct negotiation *state, uint8_t flags, const char *text, size_t length,
                         char out[NEGOTIATION_TEXT_MAX]) {
     struct output edited = {.text = out};
-    if (!state->started) {
+    if (!state->started && state->resumed != NULL) {
+        char name[sizeof("InitiatorName=") + NEGOTIATION_NAME_MAX];
+        snprintf(name, sizeof(name), "InitiatorName=%s", state->resumed);
+        put_name(&edited, name);
+        put(&edited, "SessionType", "Discovery");
+        state->discovery = true;
+    } else if (!state->started) {
         const char *type = negotiation_value(text, length, "SessionType");
         state->discovery = type != NULL && strcmp(type, "Discovery") == 0;
     }
@@ -160,10 +162,6 @@ int negotiation_request(struct negotiation *state, uint8_t flags, const char *te
     }
     record_request(state, out, edited.length);
     bool operational = (flags & STAGE) == OPERATIONAL;
-    const char *user = negotiation_value(out, edited.length, "CHAP_N");
-    if (user != NULL && !operational) {
-        copy_name(state->chap_user, user);
-    }
     for (unsigned i = 0; operational && (flags & TRANSIT) && !state->discovery && i < DEFAULTS;
          i++) {
         if ((state->offered & 1U << i) == 0) {
@@ -182,7 +180,9 @@ static void edit_answer(struct negotiation *state, struct output *out, const cha
     if (value_of(pair, "TargetPortalGroupTag") != NULL) {
         char tag[sizeof("4294967295")];
         snprintf(tag, sizeof(tag), "%u", group);
-        put(out, "TargetPortalGroupTag", tag);
+        if (state->resumed == NULL) { // it belongs in the first response
+            put(out, "TargetPortalGroupTag", tag);
+        }
     } else if (state->header_digest && strcmp(pair, "HeaderDigest=None") == 0) {
         put(out, "HeaderDigest", "CRC32C");
     } else if (state->data_digest && strcmp(pair, "DataDigest=None") == 0) {

@@ -21,12 +21,12 @@
 
 // The state of one login. It begins as zeros.
 struct negotiation {
+    // Set by the caller: the initiator of a discovery session that has passed the security stage
+    // without tgtd. Its first request gets the keys with which a login begins.
+    const char *resumed;
     char initiator[NEGOTIATION_NAME_MAX];
     char target[NEGOTIATION_NAME_MAX];
-    char chap_user[NEGOTIATION_NAME_MAX]; // claimed; verified only once the login has succeeded
     bool discovery;
-    bool offers_chap;
-    bool offers_none;   // as AuthMethod
     bool uses_chap;     // tgtd has selected it
     bool lacks_md5;     // CHAP_A names only other algorithms
     bool header_digest; // CRC32C

@@ -12,13 +12,14 @@
 #include <sys/socket.h>
 
 #include "base/clock.h"
+#include "base/list.h"
 #include "copygate.h"
 #include "frontends/tgt/iscsi/discovery.h"
 #include "frontends/tgt/iscsi/flow.h"
 #include "frontends/tgt/iscsi/negotiation.h"
 #include "frontends/tgt/iscsi/target_list.h"
 #include "frontends/tgt/scsi/cdb.h"
-#include "frontends/tgt/tgtd/discovery_chap.h"
+#include "frontends/tgt/tgtd/handover.h"
 #include "frontends/tgt/tgtd/sockets.h"
 #include "frontends/tgt/tgtd/tgt_abi.h"
 
@@ -28,6 +29,8 @@
 #define SEGMENT_MAX     (256U << 10)
 #define SEGMENT_DEFAULT 8192U
 #define SEND_MS         1000
+#define WAITING_MAX     256U
+#define TID             1 // gateway/iscsi/target.py
 
 enum {
     LOGIN = 0x03,
@@ -44,6 +47,12 @@ enum {
 };
 
 struct login {
+    struct cg_list node; // in `waiting`, until it is shut down
+    int fd;
+    // Of a discovery session that the gateway has authenticated; otherwise empty and 0.
+    char initiator[NEGOTIATION_NAME_MAX];
+    char chap_user[NEGOTIATION_NAME_MAX];
+    uint32_t first_status;
     uint8_t request[HEADER + TEXT_MAX];
     size_t received; // bytes of the request that is arriving
     size_t length;   // of the complete, edited request
@@ -59,15 +68,25 @@ struct login {
 };
 
 static struct login *logins[BS_DESCRIPTORS_MAX];
+static struct cg_list waiting = {&waiting, &waiting}; // oldest first
+static unsigned waiting_count;
 
 static struct login *login_of(int fd) {
     return fd >= 0 && fd < BS_DESCRIPTORS_MAX ? logins[fd] : NULL;
+}
+
+static void stop_waiting(struct login *login) {
+    if (cg_list_linked(&login->node)) {
+        cg_list_remove(&login->node);
+        waiting_count--;
+    }
 }
 
 void bs_login_forget(int fd) {
     struct login *login = login_of(fd);
     if (login != NULL) {
         logins[fd] = NULL;
+        stop_waiting(login);
         free(login->answer);
         free(login);
     }
@@ -75,8 +94,27 @@ void bs_login_forget(int fd) {
 
 void bs_login_watch(int fd) {
     bs_login_forget(fd);
-    if (fd >= 0 && fd < BS_DESCRIPTORS_MAX) {
-        logins[fd] = calloc(1, sizeof(struct login)); // without memory it is not followed
+    struct login *login = fd >= 0 && fd < BS_DESCRIPTORS_MAX ? calloc(1, sizeof(*login)) : NULL;
+    if (login == NULL) {
+        shutdown(fd, SHUT_RDWR); // tgtd alone would list its target without authentication
+        return;
+    }
+    if (waiting_count == WAITING_MAX) {
+        struct login *oldest = CG_CONTAINER_OF(waiting.next, struct login, node);
+        stop_waiting(oldest);
+        shutdown(oldest->fd, SHUT_RDWR);
+    }
+    logins[fd] = login;
+    login->fd = fd;
+    cg_list_push_back(&waiting, &login->node);
+    waiting_count++;
+    const char *user = bs_handover_value(fd, "CHAP_N");
+    const char *initiator = bs_handover_value(fd, "InitiatorName");
+    const char *status = bs_handover_value(fd, "StatSN");
+    if (user != NULL && initiator != NULL && status != NULL) {
+        snprintf(login->chap_user, sizeof(login->chap_user), "%s", user);
+        snprintf(login->initiator, sizeof(login->initiator), "%s", initiator);
+        login->first_status = (uint32_t)strtoul(status, NULL, 10);
     }
 }
 
@@ -100,7 +138,7 @@ static void prepare_answer(int fd, struct login *login, const char *wanted) {
     (void)bs_address_of(fd, false, address, sizeof(address));
     struct discovery_asker asker = {
         .initiator = login->negotiation.initiator,
-        .chap_user = login->negotiation.uses_chap ? login->negotiation.chap_user : NULL,
+        .chap_user = login->chap_user[0] != '\0' ? login->chap_user : NULL,
         .target = strcmp(wanted, "All") != 0 ? wanted : NULL,
         .address = address,
         .local = bs_address_of(fd, true, peer, sizeof(peer)) || strcmp(peer, address) == 0,
@@ -134,6 +172,7 @@ static bool take_request(int fd, struct login *login) {
             return false;
         }
         char edited[TEXT_MAX];
+        login->negotiation.resumed = login->chap_user[0] != '\0' ? login->initiator : NULL;
         int length = negotiation_request(&login->negotiation, request[1], text,
                                          text_length(request), edited);
         if (length < 0) {
@@ -141,7 +180,6 @@ static bool take_request(int fd, struct login *login) {
         }
         memcpy(request + HEADER, edited, (size_t)length);
         login->length = finish_pdu(request, (size_t)length);
-        bs_discovery_chap_prepare(&login->negotiation);
     } else if (opcode == TEXT) {
         if (!login->logged_in) {
             return false; // tgtd would list its target without authentication
@@ -210,13 +248,9 @@ static const char *reason_of(const struct negotiation *login, uint16_t status) {
     if (login->uses_chap) {
         return "its CHAP name or secret is wrong or missing";
     }
-    if (!bs_discovery_chap_possible()) {
-        return login->discovery
-                   ? "it requires authentication for discovery, but the export has no CHAP secret"
-                   : "it requires authentication, but the export has no CHAP secret";
-    }
-    return login->discovery ? "it does not offer CHAP for discovery"
-                            : "it does not offer CHAP, which the export requires";
+    return account_available(TID, TGT_ACCOUNT_INCOMING) && !login->discovery
+               ? "it does not offer CHAP, which the export requires"
+               : "it requires authentication, but the export has no CHAP secret";
 }
 
 // At most one line a second: whoever is refused may try as often as it likes.
@@ -329,6 +363,8 @@ static bool take_header(int fd, struct login *login, const uint8_t *header) {
     uint8_t opcode = header[0] & OPCODE;
     login->data = flow_data_length(header);
     memcpy(login->reply, header, HEADER);
+    cdb_put32(login->reply + 24, cdb_get32(header + 24) + login->first_status);
+    header = login->reply;
     if (opcode == LOGIN_ANSWER) {
         return login->data > 0 || answer_login(fd, login, "", 0);
     }

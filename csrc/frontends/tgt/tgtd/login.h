@@ -3,10 +3,9 @@
 // tgtd's connections until they serve commands, and discovery sessions. Each request is received
 // whole and edited before tgtd reads it, and each response before it is sent (sockets.h).
 //
-//   login.c           passes the PDUs on, and logs refused logins
-//   negotiation.c     edits the text of logins
-//   discovery.c       answers SendTargets with the targets of all gateways
-//   discovery_chap.c  authenticates discovery sessions
+//   login.c        passes the PDUs on, and logs refused logins
+//   negotiation.c  edits the text of logins
+//   discovery.c    answers SendTargets with the targets of all gateways
 #ifndef CG_FRONTENDS_TGT_LOGIN_H
 #define CG_FRONTENDS_TGT_LOGIN_H
 
@@ -14,7 +13,7 @@
 #include <stddef.h>
 #include <sys/types.h>
 
-// tgtd has taken a new connection.
+// tgtd has taken a new connection. If too many have not logged in, the oldest is shut down.
 void bs_login_watch(int fd);
 
 // The connection is closed, or has logged in.

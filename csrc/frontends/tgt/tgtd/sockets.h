@@ -3,6 +3,7 @@
 // Between tgtd and its connections. Its iSCSI driver cannot be changed, but it reads and writes by
 // libc, and a preloaded module's functions come before libc's.
 //
+//   handover.c   receives the connections from the gateway
 //   keepalive.c  ends the connections of dead hosts
 //   login.c      until an initiator has logged in
 //   flow.c       from then on: how much it may send

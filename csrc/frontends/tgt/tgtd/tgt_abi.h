@@ -410,15 +410,9 @@ void tgt_remove_sched_event(struct tgt_scheduled *scheduled);
 // Removes a unit; number 0 with `force` only. TGTADM_*.
 int32_t tgt_device_destroy(int tid, uint64_t lun, int force);
 
-// CHAP accounts. Those of discovery sessions are bound to TGT_DISCOVERY_TID.
-enum { TGT_DISCOVERY_TID = -1, TGT_ACCOUNT_INCOMING = 0, TGT_ACCOUNT_OUTGOING = 1 };
-int32_t account_add(char *user, char *secret);                     // TGTADM_*
-int32_t account_ctl(int tid, int direction, char *user, int bind); // TGTADM_*
+// Whether the target has a CHAP account.
+enum { TGT_ACCOUNT_INCOMING = 0 };
 int account_available(int tid, int direction);
-// Returns 0 if the target has the incoming account `user`, or an outgoing one, whose name it
-// stores.
-int account_lookup(int tid, int direction, char *user, int user_size, char *secret,
-                   int secret_size);
 
 int spc_illegal_op(int host, struct scsi_cmd *cmd);
 int spc_report_luns(int host, struct scsi_cmd *cmd);

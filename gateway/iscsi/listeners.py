@@ -1,0 +1,104 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The listening sockets of a gateway's portals."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import Callable, Set
+
+from gateway.errors import BusyError
+from gateway.iscsi import rules
+
+PAUSE_S = 0.1
+"""How long a socket is ignored when the process has no descriptor left."""
+
+
+def _bind(portal: str, *, any_port: bool = False) -> socket.socket:
+    host, port = rules.parse_portal(portal)
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    try:
+        with contextlib.ExitStack() as stack:
+            bound = stack.enter_context(socket.socket(family))
+            bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if family == socket.AF_INET6:
+                bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+            bound.bind(socket.getaddrinfo(host, 0 if any_port else port, family)[0][4])
+            stack.pop_all()
+    except OSError as error:
+        raise _cannot_listen(portal, error) from error
+    return bound
+
+
+def _cannot_listen(portal: str, error: OSError) -> BusyError:
+    return BusyError(
+        f"cannot listen for iSCSI: {(error.strerror or str(error)).lower()}",
+        context={"portal": portal},
+        hint="choose another portal with --portal, or stop the process that uses it "
+        "(see `ss -tlnp`); Debian's tgt.service listens on port 3260 by default",
+    )
+
+
+class Listeners:
+    """A wildcard portal's socket also serves the other portals of its port, because the kernel
+    allows no second one. `on_connection` gets each new connection, which does not block."""
+
+    def __init__(self, on_connection: Callable[[socket.socket], None]) -> None:
+        self._on_connection = on_connection
+        self._sockets: dict[str, socket.socket] = {}
+
+    def check(self, portal: str) -> None:
+        """Raises BusyError if another process has the portal, or it is not this machine's."""
+        is_ours = portal in self._sockets or any(rules.overlap(portal, p) for p in self._sockets)
+        _bind(portal, any_port=is_ours).close()
+
+    def set(self, portals: Set[str]) -> dict[str, BusyError]:
+        """Listens at exactly these portals, and returns those at which that fails."""
+        wildcards = [portal for portal in portals if rules.is_wildcard(portal)]
+        self._close([portal for portal in self._sockets if portal not in portals])
+        errors = {}
+        for portal in (*wildcards, *portals - {*wildcards}):
+            if portal in self._sockets or portal in errors:
+                continue
+            others = [other for other in self._sockets if rules.overlap(portal, other)]
+            if others and portal not in wildcards:
+                continue
+            self._close(others)
+            try:
+                self._listen(portal)
+            except BusyError as error:
+                errors[portal] = error
+        return errors
+
+    def _listen(self, portal: str) -> None:
+        bound = _bind(portal)
+        try:
+            bound.listen(socket.SOMAXCONN)
+        except OSError as error:
+            bound.close()
+            raise _cannot_listen(portal, error) from error
+        bound.setblocking(False)
+        self._sockets[portal] = bound
+        self._watch(bound)
+
+    def _close(self, portals: list[str]) -> None:
+        for portal in portals:
+            with self._sockets.pop(portal) as bound:
+                asyncio.get_running_loop().remove_reader(bound)
+
+    def _watch(self, bound: socket.socket) -> None:
+        if bound.fileno() >= 0:
+            asyncio.get_running_loop().add_reader(bound, self._accept, bound)
+
+    def _accept(self, bound: socket.socket) -> None:
+        try:
+            connection, _ = bound.accept()
+        except (BlockingIOError, ConnectionError):
+            return
+        except OSError:
+            asyncio.get_running_loop().remove_reader(bound)
+            asyncio.get_running_loop().call_later(PAUSE_S, self._watch, bound)
+            return
+        connection.setblocking(False)
+        self._on_connection(connection)

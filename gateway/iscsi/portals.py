@@ -1,0 +1,146 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""A gateway's portals: passes each connection to the tgtd that its login names (decision 72)."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+import socket
+import time
+from collections import Counter
+from typing import Protocol
+
+from gateway.daemon import background
+from gateway.iscsi import discovery_chap, rules
+from gateway.iscsi.handover import Handover
+from gateway.iscsi.listeners import Listeners
+from gateway.iscsi.login_socket import SERVICE_UNAVAILABLE, LoginSocket, Request
+from gateway.iscsi.plan import Wanted
+
+WAITING_MAX = 256
+LOGIN_S = 15.0
+REFUSAL_LOG_S = 1.0
+
+
+class Member(Protocol):
+    """A target."""
+
+    @property
+    def wanted(self) -> Wanted: ...
+
+    def note_refusal(self, initiator: str, address: str, reason: str) -> None: ...
+
+
+class Portals:
+    """A portal listens while at least one target has opened it."""
+
+    def __init__(self) -> None:
+        self._listeners = Listeners(self._begin)
+        self._members: dict[Member, dict[str, Handover]] = {}
+        self._waiting: dict[asyncio.Task[None], str] = {}
+        """The initiators' addresses, oldest first."""
+        self._logged_s = -REFUSAL_LOG_S
+
+    def add(self, target: Member) -> None:
+        """Until the target opens a portal, initiators that ask for it are told to try again."""
+        self._members[target] = {}
+
+    def remove(self, target: Member) -> None:
+        self.close(target)
+        self._members.pop(target, None)
+
+    def check(self, portal: str) -> None:
+        """Raises BusyError if the portal cannot be opened."""
+        self._listeners.check(portal)
+
+    def open(self, target: Member, portal: str, tgtd: Handover) -> None:
+        """Raises BusyError."""
+        self.check(portal)
+        self._members[target][portal] = tgtd
+        if error := self._listeners.set(self._open()).get(portal):
+            self.close(target, portal)
+            raise error
+
+    def close(self, target: Member, portal: str | None = None) -> None:
+        """Closes one portal of the target, or all. Its sessions stay."""
+        opened = self._members.get(target, {})
+        for one in [one for one in opened if portal in (None, one)]:
+            del opened[one]
+        self._listeners.set(self._open())
+
+    def _open(self) -> set[str]:
+        return {portal for opened in self._members.values() for portal in opened}
+
+    def _begin(self, connection: socket.socket) -> None:
+        """At the limit, the address with the most waiting connections loses its oldest."""
+        try:
+            address = connection.getpeername()[0]
+        except OSError:
+            connection.close()
+            return
+        if len(self._waiting) >= WAITING_MAX:
+            ((busiest, _),) = Counter(self._waiting.values()).most_common(1)
+            oldest = next(task for task, one in self._waiting.items() if one == busiest)
+            del self._waiting[oldest]
+            oldest.cancel()
+        task = background.start(self._serve(LoginSocket(connection), address), "an iSCSI login")
+        self._waiting[task] = address
+        task.add_done_callback(lambda _: (self._waiting.pop(task, None), connection.close()))
+
+    async def _serve(self, login: LoginSocket, address: str) -> None:
+        with contextlib.suppress(OSError):
+            async with asyncio.timeout(LOGIN_S):
+                request = await login.peek()
+                portal = rules.format_portal(*login.connection.getsockname()[:2])
+                if request.keys.get("SessionType") == "Discovery":
+                    await self._discover(login, request, portal, address)
+                else:
+                    name = request.keys.get("TargetName", "").lower()
+                    named = [one for one in self._members if one.wanted.iqn == name]
+                    # Any tgtd refuses a name that is not its own, and logs that.
+                    targets = _at(portal, named) or _at(portal, list(self._members))
+                    await self._hand_over(login, request, portal, targets, {})
+
+    async def _discover(self, login: LoginSocket, first: Request, portal: str, peer: str) -> None:
+        targets = _at(portal, list(self._members))
+        initiator = first.keys.get("InitiatorName", "")[: rules.NAME_MAX]
+        user = None
+        try:
+            if targets:
+                user = await discovery_chap.authenticate(login, first, [t.wanted for t in targets])
+        except discovery_chap.RefusedError as error:
+            if time.monotonic() >= self._logged_s + REFUSAL_LOG_S:
+                self._logged_s = time.monotonic()
+                shown = re.sub(r"[^!-~]", "?", initiator.lower()) or "?"
+                targets[0].note_refusal(shown, f"[{peer}]" if ":" in peer else peer, str(error))
+            return
+        if user is None:
+            await self._hand_over(login, first, portal, targets, {})
+        else:
+            keys = {"InitiatorName": initiator, "CHAP_N": user, "StatSN": str(login.responses)}
+            await self._hand_over(login, await login.peek(), portal, targets, keys)
+
+    async def _hand_over(
+        self,
+        login: LoginSocket,
+        request: Request,
+        portal: str,
+        targets: list[Member],
+        keys: dict[str, str],
+    ) -> None:
+        """Any of the targets will do. One whose tgtd does not respond comes last."""
+        tgtds = [
+            tgtd
+            for target in targets
+            for one, tgtd in self._members.get(target, {}).items()
+            if rules.overlap(one, portal)
+        ]
+        for tgtd in sorted(tgtds, key=lambda tgtd: tgtd.is_behind):
+            with contextlib.suppress(OSError):
+                return await tgtd.send(login.connection, keys)
+        return login.respond(request, status=SERVICE_UNAVAILABLE)
+
+
+def _at(portal: str, targets: list[Member]) -> list[Member]:
+    return [t for t in targets if any(rules.overlap(one, portal) for one in t.wanted.portals)]
