@@ -37,16 +37,19 @@ def _can_confirm(report: GatewayReport | None) -> bool:
 
 
 def wait(
-    session: Session, iqn: str, revision: int, gateways: Iterable[str]
+    session: Session, iqn: str, revision: int, gateways: Iterable[str], *, repeated: bool = False
 ) -> tuple[Unconfirmed, ...]:
-    """Returns those of the gateways that have not confirmed the change."""
+    """Returns those of the gateways that have not confirmed the change. If it is `repeated`, any
+    target that a gateway still removes may be its own, because `revision` can be a later one."""
     names, deadline = sorted(set(gateways)), time.monotonic() + PATIENCE_S
     while names:
         reports = {one.gateway: one for one in session.run(lambda mds: mds.list_gateways())}
         missing = tuple(
             Unconfirmed(name, running=_can_confirm(reports.get(name)))
             for name in names
-            if name not in reports or not has_applied(reports[name], iqn, revision)
+            if name not in reports
+            or not has_applied(reports[name], iqn, revision)
+            or (repeated and reports[name].withdrawing)
         )
         if not any(one.running for one in missing) or time.monotonic() > deadline:
             return missing

@@ -19,7 +19,7 @@ from gateway.base.results import OMIT_IF_NONE
 from gateway.base.session import Session
 from gateway.errors import CopygateError, InvalidArgumentError, NotFoundError, UnavailableError
 from gateway.iscsi import control, records, rules
-from gateway.iscsi.export_records import list_exports, put_change, remove_export
+from gateway.iscsi.export_records import former_export, list_exports, put_change, remove_export
 from gateway.iscsi.host import default_gateway
 from gateway.iscsi.plan import Account
 from gateway.proto import export_pb2 as ex
@@ -201,10 +201,11 @@ class Exports:
         target = next((target for target in targets if target["iqn"] == done.iqn), None)
         if target is None:
             return result
+        problem = next((u["problem"] for u in target["luns"] if u["volume"] == change.volume), None)
         return replace(
             result,
-            state="serving" if target["serving"] else "not served",
-            reason=None if target["serving"] else target["reason"],
+            state="serving" if target["serving"] and not problem else "not served",
+            reason=problem if target["serving"] else target["reason"],
             portals=tuple(target["portals"]),
             luns=tuple(ServedLun(u["lun"], u["volume"], u["problem"]) for u in target["luns"]),
         )
@@ -218,7 +219,13 @@ class Exports:
         serving = self._gateways_by_target()
         iqn, revision = remove_export(self._session, path, gateway)
         if iqn is None:
-            return Unexported(path, None, changed=False)
+            # An earlier call may have ended before its gateways confirmed.
+            former = former_export(self._session, path, as_before=True)
+            names = [one.gateway for one in former.gateways] if former else []
+            unconfirmed = export_confirmation.wait(
+                self._session, former.iqn if former else "", revision, names, repeated=True
+            )
+            return Unexported(path, None, changed=False, unconfirmed=unconfirmed)
         self._local("settle", revision=revision, iqn=iqn)
         unconfirmed = export_confirmation.wait(self._session, iqn, revision, serving.get(iqn, ()))
         return Unexported(path, iqn, changed=True, unconfirmed=unconfirmed)

@@ -151,6 +151,7 @@ class Gateway:
         target = self._targets.get(iqn)
         reason = self._problems.get(iqn) or (target.reason if target else None)
         states = target.states() if target else {}
+        kept_out = target.kept_out() if target else {}
         sessions: list[dict[str, Any]] | None = None
         if target is not None:
             try:
@@ -175,7 +176,7 @@ class Gateway:
                 {
                     "lun": lun.lun,
                     "volume": lun.volume,
-                    "problem": self._lost.get(lun.volume),
+                    "problem": self._lost.get(lun.volume) or kept_out.get(lun.lun),
                     "state": states.get(lun.lun),
                 }
                 for lun in record.luns

@@ -86,7 +86,8 @@ class Portals:
             oldest.cancel()
         task = background.start(self._serve(LoginSocket(connection), address), "an iSCSI login")
         self._waiting[task] = address
-        task.add_done_callback(lambda _: (self._waiting.pop(task, None), connection.close()))
+        task.add_done_callback(lambda _: connection.close())
+        task.add_done_callback(lambda _: self._waiting.pop(task, None))
 
     async def _serve(self, login: LoginSocket, address: str) -> None:
         with contextlib.suppress(OSError):

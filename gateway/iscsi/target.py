@@ -43,6 +43,7 @@ REFUSED_KEPT = 20
 # What csrc/frontends/tgt/tgtd/login.c says.
 REFUSED = re.compile(r"login refused: (?P<initiator>\S+) at (?P<address>\S+): (?P<reason>.*) \(")
 CANNOT_OPEN = "cannot open volume"
+OCCUPIED = "another client writes the volume"
 OPENING_S = 5.0
 """A new tgtd listens when its LUNs are ready, but waits no longer than this for a slow one."""
 DRAINING_S = 5.0
@@ -142,6 +143,15 @@ class Target:
         """The volumes of the LUNs that are on standby."""
         states, found = self.states(), self._present.luns & self._wanted.luns
         return [lun.volume for lun in found if states.get(lun.number) == luns.STANDBY]
+
+    def kept_out(self) -> dict[int, str]:
+        """The LUNs of an export's only gateway that have never had their volume, and why."""
+        alone = {lun.number for lun in self._wanted.luns if not lun.at_open}
+        return {
+            number: f"{lun.reason or OCCUPIED}; close it there, or run `copygate iscsi take`"
+            for number, lun in self._luns.items()
+            if number in alone and lun.state == luns.STANDBY and not lun.was_active
+        }
 
     def start(self) -> None:
         """Begins; `settled` says when it serves or why it cannot."""

@@ -7,6 +7,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from gateway.proto.nameserver2_pb2 import FindFileMountPointRequest
 from support import scsi
 from support.iscsi import missing
 from support.iscsi_service import PREFIX, reaches
@@ -82,6 +83,57 @@ def test_gateway_waits_for_a_live_nbd_client_and_then_becomes_active(stack, iscs
         assert session.run(scsi.read16(0, 8), in_length=4096).data == DATA
 
 
+def test_standby_does_not_wait_for_the_lease_of_a_killed_gateway(stack, pair):
+    (first, _), (second, portal) = pair
+    first.daemon.kill()
+    wait_until(lambda: states(second)[1] == "active", "the takeover", interval=0.3)
+    with stack.new_session() as session:
+        sessions = session.call(FindFileMountPointRequest(fileName="/a")).clientInfo
+    assert ("g1", True) in [(one.process.gateway, one.silent) for one in sessions]
+    with RawSession(portal, IQN) as session:
+        assert write(session).status == scsi.GOOD
+    first.daemon.start()
+    wait_until(lambda: states(second) == ["standby", "active"], "the return", interval=0.3)
+
+
+@pytest.mark.parametrize("start", ["export", "restart", "two gateways"])
+def test_starting_gateway_leaves_the_volume_to_an_nbd_client(stack, iscsi, gateways, start):
+    services = [iscsi]
+    if start != "export":
+        iscsi.daemon.stop()
+        iscsi.export("a")
+    if start == "two gateways":
+        services.append(gateways("g2"))
+        services[1].daemon.start()
+        services[1].daemon.stop()
+        services[1].export("a")
+    handle = connect(stack.gateway("a").uri)
+    handle.pwrite(bytes(512), 0)
+    if start == "export":
+        assert "iscsi take" in iscsi.export("a", status=1)["reason"]
+    else:
+        for service in services:
+            service.daemon.start()
+    wait_until(lambda: states(iscsi) == ["standby"] * len(services), "the start", interval=0.2)
+    handle.pwrite(DATA, 0)
+    iscsi.command("take", "a")
+    assert iscsi.export_as_is("a")["state"] == "serving"
+    with pytest.raises(Exception, match="write"):
+        handle.pwrite(bytes(512), 0)
+    with RawSession(iscsi.exports()["a"]["gateways"][0]["portals"][0], IQN) as session:
+        assert session.run(scsi.read16(0, 8), in_length=4096).data == DATA
+
+
+def test_killed_gateway_resumes_at_once_beside_an_nbd_reader(stack, iscsi):
+    iscsi.export("a")
+    handle = connect(stack.gateway("a").uri)
+    handle.pread(512, 0)
+    iscsi.daemon.kill()
+    iscsi.daemon.start()
+    wait_until(lambda: iscsi.log.read_text().count("LUN 1 is active") == 2, "the restart")
+    assert "standby" not in iscsi.log.read_text()
+
+
 def test_write_waits_while_the_only_gateway_cannot_open_the_volume(stack, iscsi):
     (portal,) = iscsi.export("a")["portals"]
     with RawSession(portal, IQN) as session:
@@ -144,6 +196,20 @@ def test_gateway_that_does_not_confirm_is_named(stack, pair, monkeypatch):
     assert export_confirmation.Unconfirmed("g2", running=True) in changed.unconfirmed
     second.daemon.stop()
     assert json.loads(first.command("unexport", "a", "--json").stdout)["unconfirmed"] == []
+
+
+def test_repeated_unexport_waits_for_the_gateways_again(stack, pair, monkeypatch):
+    (first, _), (second, _) = pair
+    with stack.new_session() as session:
+        exports = Exports(session, first.folder)
+        with hanging(second.daemon), monkeypatch.context() as patch:
+            patch.setattr(export_confirmation, "PATIENCE_S", 0)
+            for changed in (True, False):
+                result = exports.delete("a")
+                assert result.changed == changed
+                assert export_confirmation.Unconfirmed("g2", running=True) in result.unconfirmed
+        assert exports.delete("a").unconfirmed == ()
+    assert second.tgtds() == []
 
 
 def test_portal_in_use_blocks_no_other(iscsi):

@@ -9,12 +9,14 @@
 
 #include "base/clock.h"
 #include "gateway/proto/nameserver2.pb.h"
+#include "volume/mds/gateway_name.h"
 #include "volume/mds/mds_wire.h"
 #include "volume/util/metrics.h"
 
 static pthread_once_t once = PTHREAD_ONCE_INIT;
 static char host[256];
 static char program[32];
+static char gateway[64];
 
 // The main thread's name: that of the script where a script runs, not its interpreter's.
 static void read_names(void) {
@@ -30,11 +32,20 @@ static void read_names(void) {
     }
 }
 
+void cg_mds_name_gateway(const char *name) {
+    if (gateway[0] == '\0') {
+        snprintf(gateway, sizeof(gateway), "%s", name);
+    }
+}
+
 void cg_mds_describe_process(curve_mds_ClientProcess *out) {
     pthread_once(&once, read_names);
     out->host = cg_mds_text_field(host);
     out->program = cg_mds_text_field(program);
     out->version = cg_mds_text_field(COPYGATE_VERSION);
+    if (gateway[0] != '\0') {
+        out->gateway = cg_mds_text_field(gateway);
+    }
     out->has_pid = true;
     out->pid = (uint32_t)getpid();
     const char *metrics = vol_metrics_address();

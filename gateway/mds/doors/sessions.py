@@ -42,6 +42,7 @@ def _process(told: ns.ClientProcess, peer: Peer) -> ns.ClientProcess | None:
         program=told.program[:NAME_MAX],
         pid=told.pid,
         version=told.version[:NAME_MAX] or None,
+        gateway=told.gateway[:NAME_MAX] or None,
         metrics=reached_at(told.metrics[:NAME_MAX], str(peer)),
     )
 
@@ -60,7 +61,7 @@ def open_file(txn: Transaction, call: Call, request: ns.OpenFileRequest) -> ns.O
     record = leases.opened_before(txn, found, request.sessionID, call.clock)
     if record is None:
         if request.onlyWriter:
-            leases.refuse_writers(txn, found, call.clock)
+            leases.refuse_writers(txn, found, call.clock, request.process.gateway)
         record = leases.begin(
             txn,
             found,

@@ -28,6 +28,8 @@ from gateway.rpc.endpoint import host_of, written
 
 SESSIONS_PER_FILE_MAX = 1024
 STALE_KEPT_US = 24 * 3600 * 1_000_000
+SILENT_US = 9_000_000
+"""An iSCSI gateway renews its lease of 20 s every 5 s. A standby must be active within 15 s."""
 SWEEP_STEP = 80
 """Sessions that one transaction of the sweep looks at: there may be tens of thousands."""
 
@@ -73,6 +75,14 @@ def may_be_live(record: st.SessionRecord, clock: Clock) -> bool:
     word is to be waited for."""
     in_doubt = record.watches and clock.now_us < clock.hears_us + clock.lease_us
     return in_doubt or is_live(record, clock)
+
+
+def is_silent_gateway(record: st.SessionRecord, clock: Clock) -> bool:
+    """Whether it is an iSCSI gateway's, and has missed a renewal that this server could hear."""
+    lease_us = max(record.lease_us, clock.lease_us)
+    heard_us = max(expires_us(record, clock) - record.lease_us, clock.hears_us, clock.started_us)
+    limit_us = max(SILENT_US, lease_us * 9 // 20)
+    return bool(record.process.gateway) and clock.now_us - heard_us > limit_us
 
 
 def is_forgotten(record: st.SessionRecord, clock: Clock) -> bool:
@@ -128,7 +138,8 @@ def holders(
             ip, port = host_of(record.client), record.client.rpartition(":")[2]
             where = (ip, int(port)) if ip and port.isdigit() else (record.client, 0)
             process = record.process if record.HasField("process") else None
-            found.append(ns.ClientInfo(ip=where[0], port=where[1], process=process))
+            silent = is_silent_gateway(record, clock) or None
+            found.append(ns.ClientInfo(ip=where[0], port=where[1], process=process, silent=silent))
     return found
 
 
@@ -160,9 +171,18 @@ def _is_writer(record: st.SessionRecord, info: ns.FileInfo) -> bool:
     return bool(record.number) or may_write(record)
 
 
-def refuse_writers(txn: Transaction, found: Found, clock: Clock) -> None:
-    """Refuses (kFileOccupied) while someone has the volume open for writing."""
+def _yields_to(record: st.SessionRecord, gateway: str, clock: Clock) -> bool:
+    """Whether an iSCSI gateway may take the volume from it without being asked to (decision 71)."""
+    is_own = record.process.gateway == gateway
+    return is_own or is_silent_gateway(record, clock) or not may_write(record)
+
+
+def refuse_writers(txn: Transaction, found: Found, clock: Clock, gateway: str = "") -> None:
+    """Refuses (kFileOccupied) while someone has the volume open for writing. A `gateway` is not
+    refused because of itself, silent gateways or clients that have not written yet."""
     for record in of_file(txn, found.info.id):
+        if gateway and _yields_to(record, gateway, clock):
+            continue
         if is_live(record, clock) and _is_writer(record, found.info):
             raise RefusalError(
                 ns.kFileOccupied, f"{found.path} is open for writing at {record.client}"

@@ -63,7 +63,7 @@ async function send(step, values) {
   const options = { method, headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) };
   const response = await fetch(base + fill(path, values, inUrl), options).catch(() => null);
   const answer = await response?.json().catch(() => null);
-  if (answer && response.ok) return;
+  if (answer && response.ok) return answer;
   if (!answer?.error) throw new Error("The web server did not respond. Reload the page to see whether the change was made.");
   const { message, context, hint } = answer.error;
   throw new Error(`${sentence(message)}${context.by ? ` (by ${context.by})` : ""}.\n${sentence(hint)}`);
@@ -74,13 +74,15 @@ async function submit(form) {
   if (form.ariaBusy) return;
   const values = valuesOf(form);
   const alert = form.querySelector("[role=alert]");
-  const done = fill(form.dataset.done ?? "", values, String);
+  let done = fill(form.dataset.done ?? "", values, String);
   const secret = form.querySelector("[name=chap_secret]:enabled")?.value;
   form.ariaBusy = "true";
   alert.textContent = "";
   try {
     for (const step of stepsOf(form)) {
-      await send(step, values);
+      for (const { gateway } of (await send(step, values)).unconfirmed ?? []) {
+        done += ` Gateway ${gateway} has not confirmed this, so hosts may keep their earlier access through it.`;
+      }
       step.disabled = true;
     }
   } catch (error) {

@@ -23,6 +23,7 @@ static void step(struct lun_state *state, enum lun_event event) {
     struct bs_lun *lun = state->lun;
     struct lun_machine before = state->machine;
     struct lun_machine now = state->machine = lun_machine_step(before, event);
+    state->take_asked &= now.takeover;
     lun->active = now.phase == LUN_ACTIVE;
     lun->retired = now.phase == LUN_RETIRED;
     if (now.takeover || lun_machine_role(now) == lun_machine_role(before))
@@ -114,12 +115,21 @@ static void publish(struct lun_state *state) {
 
 // --- Opening
 
+static void open_volume(struct lun_state *state, bool if_free);
+
 static void open_failed(struct lun_state *state, int result, const char *error) {
     if (strncmp(state->reason, error, sizeof(state->reason) - 1) != 0)
         bs_lun_log(state->lun, true, "cannot open the volume: %s", error);
     snprintf(state->reason, sizeof(state->reason), "%s", error);
     if (state->opening_if_free)
         return;
+    if (result == -EBUSY && state->opening_unasked) {
+        if (state->take_asked)
+            open_volume(state, false);
+        else
+            step(state, LUN_FENCED);
+        return;
+    }
     unsigned doublings = MIN(state->open_failures, RETRY_DOUBLINGS_MAX);
     state->open_after_ns = cg_now_ns() + (LUN_STATE_RETRY_NS << doublings);
     state->open_failures++;
@@ -158,7 +168,9 @@ static void open_volume(struct lun_state *state, bool if_free) {
     state->opening_if_free = if_free;
     state->opening_to_write = if_free || state->machine.writer;
     struct cg_volume_options options = bs_lun_volume_options(lun, state->opening_to_write);
-    options.flags |= if_free ? CG_OPEN_NO_TAKEOVER : 0;
+    // Without a gateway's process, nobody would activate the LUN later.
+    state->opening_unasked = state->machine.writer && !state->take_asked && !lun->options.wait;
+    options.flags |= if_free || state->opening_unasked ? CG_OPEN_NO_TAKEOVER : 0;
     int result = cg_volume_open_start(bs_client_core(lun->client), &options, on_opened, state);
     state->opening = result == 0;
     bs_client_kick(lun->client);
@@ -195,13 +207,7 @@ static void abort_taker(struct bs_command *command) {
     bs_command_end(command, BS_ABORTED);
 }
 
-void lun_state_take_over(struct lun_state *state, struct bs_command *command) {
-    if (command != NULL) {
-        command->abort = abort_taker;
-        command->argument = state;
-        cg_list_push_back(&state->takers, &command->node);
-        state->taker_nexus = host_session(command->cmd);
-    }
+static void begin_takeover(struct lun_state *state) {
     if (state->machine.takeover)
         return;
     step(state, LUN_TAKE);
@@ -213,6 +219,17 @@ void lun_state_take_over(struct lun_state *state, struct bs_command *command) {
         end_all(&state->takers, BS_GOOD);
         lun_state_change_resume(state, !state->lun->retired);
     }
+}
+
+void lun_state_take_over(struct lun_state *state, struct bs_command *command) {
+    if (command != NULL) {
+        command->abort = abort_taker;
+        command->argument = state;
+        cg_list_push_back(&state->takers, &command->node);
+        state->taker_nexus = host_session(command->cmd);
+    }
+    state->take_asked = true;
+    begin_takeover(state);
 }
 
 static void abort_held(struct bs_command *command) {
@@ -264,7 +281,7 @@ static void on_first_state(struct lun_state *state) {
     if (state->machine.takeover || state->lun->volume == NULL)
         return;
     if (takes && !state->machine.writer && !state->machine.read_only)
-        lun_state_take_over(state, NULL);
+        begin_takeover(state);
     else
         step(state, LUN_READY);
 }

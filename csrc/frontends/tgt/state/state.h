@@ -97,6 +97,8 @@ struct lun_state {
     bool opening;
     bool opening_to_write;
     bool opening_if_free;      // the machine learns of it only if it succeeds
+    bool opening_unasked;      // the MDS refuses it if another client writes
+    bool take_asked;           // a host or an administrator waits for the takeover
     int open_error;            // of the last open, or 0
     unsigned open_failures;    // in a row
     char reason[256];          // why the last open failed

@@ -11,6 +11,7 @@
 #include "frontends/tgt/tgtd/adapter.h"
 #include "frontends/tgt/tgtd/canary.h"
 #include "frontends/tgt/tgtd/config.h"
+#include "volume/mds/gateway_name.h"
 
 CG_API int register_bs_module(void);
 
@@ -58,6 +59,9 @@ static bool lu_become_first(struct scsi_lu *lu) {
 
 static int32_t lu_open(struct scsi_lu *lu, char *path, int *fd, uint64_t *size) {
     struct bs_lun *lun = bs_lun_of(lu);
+    if (!lun->options.wait) {
+        cg_mds_name_gateway(lun->options.gateway);
+    }
     int result = bs_lun_open(lun, path);
     if (result == 0 && lun->options.lun_0 && !lu_become_first(lu)) {
         bs_lun_close(lun);
