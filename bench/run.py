@@ -30,6 +30,7 @@ from images import judge_images, measure_images
 from iscsi import IscsiLoads
 from iscsi_copy import measure_iscsi_copy
 from iscsi_direct import measure_iscsi_direct
+from iscsi_portal import measure_iscsi_portal
 from limits import judge_limits, measure_limits
 from linked import measure_ceph
 from loads import Loads
@@ -49,7 +50,7 @@ from writes import WRITE_PARTS, measure_writes
 
 _PARTS = ("nbd", "large", "random", "sequential", "iscsi", "up", "split", "snapshots", "replicas")
 _PARTS += ("windows", "images", "limits", "iscsi-direct", "steady", "csi", "ceph", "web")
-_PARTS += ("fs", "fs-large", "iscsi-copy", "writes", *WRITE_PARTS)
+_PARTS += ("fs", "fs-large", "iscsi-copy", "iscsi-portal", "writes", *WRITE_PARTS)
 _PARTS += (
     "replica-loads",
     "replica-pauses",
@@ -145,6 +146,8 @@ def measure_ratios(
         found += measure_iscsi_copy(folder, rounds)
     if not only or "iscsi-direct" in only:
         found += measure_iscsi_direct(folder, rounds)
+    if not only or "iscsi-portal" in only:
+        found += measure_iscsi_portal(folder, rounds)
     if not only or "web" in only:
         found += measure_web(folder)
     if not only or "ceph" in only:

@@ -88,8 +88,8 @@ def put_change(
         if full is not None and former is not None and not wanted.iqn:
             records.check_rejoin(former, full.record)
         record = full.record if full is not None else chosen
-        if full is None and former is not None and former.iqn == record.iqn:
-            record = former
+        if full is None and former is not None and (as_before or former.iqn == record.iqn):
+            record, former.iqn = former, record.iqn
             del record.luns[:]
         others = [other for other in shown if other.iqn != record.iqn]
         change = replace(change, gateway=records.choose_gateway(record, change, around))

@@ -13,6 +13,8 @@ OPENING, ACTIVE, STANDBY, UNAVAILABLE, RETIRED = (
     "unavailable",
     "retired",
 )
+MARK_VARIABLE = "COPYGATE_STATE_MARK"
+"""Has a random text that begins each line with a state. tgtd also logs what initiators send."""
 _LINE = re.compile(r"copygate: LUN (\d+) is (\w+) after request (\d+)(?:: (.*))?")
 
 

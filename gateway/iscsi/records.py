@@ -158,8 +158,14 @@ def changed(record: ExportRecord, change: Change, others: Sequence[ExportRecord]
         _set_gateway(new, change.gateway, change, others)
     _set_access(new, change)
     _set_discovery(new, change)
-    was_allowed = change.gateway is None or _reaches_out(record, change.gateway)
-    check_access(new, allow_remote=change.allow_remote or was_allowed)
+    remote = _remote_portal(new, change.gateway) if change.gateway else None
+    if remote and not change.allow_remote and not _remote_portal(record, change.gateway):
+        raise ConfigError(
+            f"portal {remote} can be reached from other machines",
+            hint="use 127.0.0.1, or --allow-remote on a dedicated storage network; iSCSI "
+            "is not encrypted",
+        )
+    check_access(new)
     return new
 
 
@@ -306,24 +312,16 @@ def _set_discovery(record: ExportRecord, change: Change) -> None:
         record.ClearField("discovery_chap")
 
 
-def _reaches_out(record: ExportRecord, gateway: str) -> bool:
-    portals = [p for g in record.gateways if g.gateway == gateway for p in g.portals]
-    return any(not rules.is_local_portal(portal) for portal in portals)
+def _remote_portal(record: ExportRecord, gateway: str | None = None) -> str | None:
+    """One that other machines reach, of this gateway or of any."""
+    portals = (p for g in record.gateways if gateway in (None, g.gateway) for p in g.portals)
+    return next((portal for portal in portals if not rules.is_local_portal(portal)), None)
 
 
-def check_access(record: ExportRecord, *, allow_remote: bool = True) -> None:
+def check_access(record: ExportRecord) -> None:
     """Refuses (ConfigError) a target that other machines reach and that nothing protects."""
-    portals = [portal for gateway in record.gateways for portal in gateway.portals]
-    remote = next((portal for portal in portals if not rules.is_local_portal(portal)), None)
-    if remote is None:
-        return
-    if not allow_remote:
-        raise ConfigError(
-            f"portal {remote} can be reached from other machines",
-            hint="use 127.0.0.1, or --allow-remote on a dedicated storage network; iSCSI "
-            "is not encrypted",
-        )
-    if not (record.acl or record.chap_user or record.anyone):
+    remote = _remote_portal(record)
+    if remote and not (record.acl or record.chap_user or record.anyone):
         raise ConfigError(
             f"portal {remote} can be reached from other machines and has no access control",
             hint="use --chap or --acl, or --anyone to give every host on that network full access",

@@ -78,6 +78,7 @@ class Target:
         self._handover: handover.Handover | None = None
         self._luns: dict[int, LunStatus] = {}
         self._on_change = on_change
+        self._mark = secrets.token_hex(8)
         self._has_listened = self._is_enforced = False
         self._launched_s = self._changed_s = 0.0
         self.problem: str | None = "starting"
@@ -240,7 +241,8 @@ class Target:
         self._check_any_portal()
         socket_path(self.folder).unlink(missing_ok=True)
         handover.socket_path(self.folder).unlink(missing_ok=True)
-        return Launch(launch_command(self.folder), environment(self.folder))
+        marked = environment(self.folder) | {luns.MARK_VARIABLE: self._mark}
+        return Launch(launch_command(self.folder), marked)
 
     def _close_portals(self) -> None:
         self._portals.close(self)
@@ -299,13 +301,13 @@ class Target:
         await self._tgtd.shut_down()
 
     def _relay(self, line: str) -> None:
-        text = line.removeprefix("tgtd: ")
-        noise = any(known in text for known in NOISE)
+        text = line.removeprefix(self._mark).removeprefix("tgtd: ")
+        noise = text == "tgtd:" or any(known in text for known in NOISE)
         refused = REFUSED.search(text)
         if refused is not None:
             now = datetime.now().astimezone().isoformat(timespec="seconds")
             self.refused.append({"time": now, **refused.groupdict()})
-        if luns.update(self._luns, text):
+        if line.startswith(self._mark) and luns.update(self._luns, text):
             self._changed.set()
             self._on_change()
         elif not noise:

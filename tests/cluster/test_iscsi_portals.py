@@ -233,3 +233,11 @@ def test_each_target_keeps_its_secret_and_discovery_takes_any(iscsi: Iscsi, port
         login.step(TO_OPERATIONAL, AuthMethod="None")
         assert login.status == REFUSED
     assert discovered(portal, FIRST) == ["a", "b"]
+
+
+def test_export_as_before_keeps_its_portal_and_access_under_a_new_name(iscsi: Iscsi, portal):
+    iscsi.export_as_is("a", "--acl", "iqn.2026-11.test:raw")
+    iscsi.command("unexport", "a")
+    iscsi.command("export", "a", "--as-before", "--iqn", f"{PREFIX}:new")
+    assert [answer(portal, name) for name in ("a", "new")] == [NOT_FOUND, "a"]
+    assert iscsi.exports()["a"]["acl"] == ["iqn.2026-11.test:raw"]

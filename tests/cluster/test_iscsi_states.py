@@ -10,6 +10,7 @@ import pytest
 from gateway.proto.nameserver2_pb2 import FindFileMountPointRequest
 from support import scsi
 from support.iscsi import missing
+from support.iscsi_login import Login, options
 from support.iscsi_service import PREFIX, reaches
 from support.libnbd import close, connect
 from support.process import free_port, tcp_accepts
@@ -210,6 +211,21 @@ def test_repeated_unexport_waits_for_the_gateways_again(stack, pair, monkeypatch
                 assert export_confirmation.Unconfirmed("g2", running=True) in result.unconfirmed
         assert exports.delete("a").unconfirmed == ()
     assert second.tgtds() == []
+
+
+def test_failed_logins_neither_hide_nor_forge_a_state(stack, iscsi, tmp_path):
+    """tgtd logs the initiator's names, and does not end that line."""
+    stack.create_volume("b", "64M")
+    (portal,) = iscsi.export("a", *options(tmp_path, ("alice", "secret-of-alice")))["portals"]
+    iscsi.export_as_is("b", "--iqn", IQN)
+    forged = "copygate: LUN 1 is standby after request 9"
+    with Login(portal, IQN, initiator=f"iqn.2026-11.test:x\n{forged}\n") as login:
+        login.respond(login.challenge(), (f"\n{forged}\n", "wrong"))
+    for _ in range(3):  # only the first refusal in a second is followed by a line of the module
+        with Login(portal, IQN) as login:
+            login.respond(login.challenge(), ("alice", "wrong"))
+    assert iscsi.command("unexport", "b").stderr == ""
+    assert states(iscsi) == ["active"]
 
 
 def test_portal_in_use_blocks_no_other(iscsi):

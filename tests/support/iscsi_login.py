@@ -17,9 +17,9 @@ REFUSED = 0x0201
 class Login:
     """A login, one request at a time. Without a target it is for discovery."""
 
-    def __init__(self, portal, target=None):
+    def __init__(self, portal, target=None, initiator="iqn.2026-11.test:x"):
         self.socket = socket.create_connection(portal.split(":"), LIMIT_S)
-        self._first = {"InitiatorName": "iqn.2026-11.test:x"}
+        self._first = {"InitiatorName": initiator}
         self._first |= {"TargetName": target} if target else {"SessionType": "Discovery"}
         self.flags = self.status = None
         self.status_numbers = []

@@ -275,6 +275,18 @@ def test_slow_export_still_shows_its_secret(page, up):
     expect(page.locator("#secret")).to_contain_text(secret)
 
 
+def test_gateway_that_has_not_confirmed_is_named(page, up):
+    up.copygate("volume", "create", "unsure", "8M")
+    up.copygate("iscsi", "export", "unsure", "--portal", free_address())
+    page.goto(f"{up.ready['web']}/connect/unsure?via=linux")
+    unconfirmed = {"unconfirmed": [{"gateway": "gate2", "running": True}]}
+    page.route(
+        "**/exports/unsure", lambda route: route.fulfill(json=route.fetch().json() | unconfirmed)
+    )
+    _type_into(page, "unexport", "unsure")
+    expect(page.locator("#done")).to_contain_text("Gateway gate2 has not confirmed")
+
+
 def test_markup_stays_text_in_pages_and_commands(page, up):
     _connect_form(page, MARKUP, free_address())
     command = page.locator(".command pre").inner_text().splitlines()[0]

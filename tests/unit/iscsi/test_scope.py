@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from gateway.proto.iscsi_pb2 import ExportRecord
 
-from gateway.errors import ExistsError, InvalidArgumentError
+from gateway.errors import ConfigError, InvalidArgumentError
 from gateway.iscsi import host, records, rules
 from gateway.iscsi.plan import Account
 from gateway.iscsi.records import Change, Surroundings
@@ -78,11 +78,19 @@ def test_default_name_never_selects_an_existing_target(volume):
     assert records.choose(taken, Change(volume, iqn=taken[0].iqn)) is taken[0]
 
 
-def test_restored_target_does_not_take_a_used_portal():
-    other = target(2, ["/w"])
-    del other.gateways[0]
-    with pytest.raises(ExistsError, match="portal"):
-        records.changed(target(2, []), Change("/v"), [other])
+def test_restored_target_shares_a_portal_that_another_now_has():
+    other, former = target(2, ["/w"]), target(2, [])
+    assert records.changed(former, Change("/v"), [other]).gateways == other.gateways
+
+
+def test_only_the_changed_gateway_needs_permission_for_remote_portals():
+    record = target(2, ["/v"])
+    record.anyone = True
+    record.gateways[0].portals[:] = ["192.0.2.1:3260"]
+    record.gateways[1].portals[:] = ["127.0.0.1:3260"]
+    assert records.changed(record, Change("/v", gateway="g2", lun=9), []).luns[0].lun == 9
+    with pytest.raises(ConfigError, match=r"192\.0\.2\.2"):
+        records.changed(record, Change("/v", gateway="g2", portals=("192.0.2.2",)), [])
 
 
 def test_unexport_with_a_gateway_removes_no_other_volume():

@@ -193,5 +193,7 @@ void host_log_warning(const char *format, ...) {
     va_start(arguments, format);
     vsnprintf(line, sizeof(line), format, arguments);
     va_end(arguments);
-    log_warning("%s\n", line);
+    // The gateway trusts only marked lines (luns.py). tgtd does not end all of its own lines.
+    const char *mark = getenv("COPYGATE_STATE_MARK");
+    log_warning("%s%s%s\n", mark != NULL ? "\n" : "", mark != NULL ? mark : "", line);
 }
