@@ -13,6 +13,7 @@ static struct mode_state state_of(const struct bs_lun *lun) {
         .block_size = lun->options.block_size,
         .protected = bs_lun_protected(lun),
         .software_write_protect = lun->software_write_protect,
+        .thin = lun->thin,
     };
 }
 

@@ -4,6 +4,7 @@
 // when it completes, and there is no cache to keep clear.
 #include "frontends/tgt/commands/medium.h"
 #include "frontends/tgt/lun/pursuit.h"
+#include "frontends/tgt/lun/threshold.h"
 #include "frontends/tgt/scsi/limits.h"
 
 static uint64_t smaller(uint64_t a, uint64_t b) {
@@ -36,6 +37,9 @@ int bs_write(struct bs_lun *lun, struct scsi_cmd *cmd) {
     int status = bs_medium_range(lun, cmd, BS_TRANSFER_MAX, &offset, &length);
     if (status != 0) {
         return status;
+    }
+    if (lun->space.low && lun->thin && bs_threshold_take_warning(lun, host_session(cmd))) {
+        return bs_sense(cmd, KEY_UNIT_ATTENTION, ASC_SOFT_THRESHOLD);
     }
     host_set_out_length(cmd, (uint32_t)length);
     length = smaller(length, host_out_length(cmd));

@@ -13,6 +13,7 @@ int bs_send_diagnostic(struct bs_lun *lun, struct scsi_cmd *cmd);
 int bs_prevent_allow(struct bs_lun *lun, struct scsi_cmd *cmd);
 int bs_report_luns(struct bs_lun *lun, struct scsi_cmd *cmd);
 int bs_inquiry(struct bs_lun *lun, struct scsi_cmd *cmd);
+int bs_log_sense(struct bs_lun *lun, struct scsi_cmd *cmd);
 int bs_mode_sense(struct bs_lun *lun, struct scsi_cmd *cmd);
 int bs_mode_select(struct bs_lun *lun, struct scsi_cmd *cmd);
 int bs_read_capacity_10(struct bs_lun *lun, struct scsi_cmd *cmd);

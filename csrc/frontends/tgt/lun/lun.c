@@ -17,6 +17,7 @@
 #include "frontends/tgt/lun/pursuit.h"
 #include "frontends/tgt/lun/reach.h"
 #include "frontends/tgt/lun/reset.h"
+#include "frontends/tgt/lun/threshold.h"
 #include "volume/home.h"
 
 #define SENTENCE_MAX 512
@@ -248,6 +249,7 @@ void bs_lun_close(struct bs_lun *lun) {
 }
 
 void bs_lun_exit(struct bs_lun *lun) {
+    bs_threshold_forget(lun);
     bs_commands_destroy(lun);
     bs_options_free(&lun->options);
 }

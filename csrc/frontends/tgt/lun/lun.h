@@ -14,6 +14,7 @@
 //   options.c   bsopts (pure)
 //   lun.c       create, open, resize, close
 //   reach.c     detects an unreachable cluster and fails the path
+//   threshold.c warns sessions that the pool is nearly full
 //   client.c    the IO core's client, one for all LUNs of the process that can share it
 #ifndef CG_FRONTENDS_TGT_LUN_H
 #define CG_FRONTENDS_TGT_LUN_H
@@ -25,6 +26,7 @@
 #include "copygate.h"
 #include "frontends/tgt/lun/host.h"
 #include "frontends/tgt/lun/options.h"
+#include "frontends/tgt/scsi/space.h"
 
 #define BS_EXTENSIONS_MAX 4U
 #define BS_GROUPS_MAX     16U // gateways of a target
@@ -76,6 +78,9 @@ struct bs_lun {
     uint64_t logged_at_ns;              // the last failure that was logged
     unsigned suppressed;                // failures since then
     struct bs_lun_number *number;       // lun_reuse.h
+    struct pool_space space;            // threshold.h
+    struct bs_warned_session *warned;
+    size_t warned_count;
     bool opened;
     bool retired; // initiators no longer find it; set by an extension
 };

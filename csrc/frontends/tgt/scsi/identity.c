@@ -7,6 +7,7 @@
 #include "frontends/tgt/scsi/cdb.h"
 #include "frontends/tgt/scsi/copy_results.h"
 #include "frontends/tgt/scsi/limits.h"
+#include "frontends/tgt/scsi/space.h"
 
 #define VENDOR   "COPYGATE"
 #define PRODUCT  "VOLUME          "
@@ -153,6 +154,7 @@ static uint8_t *page_b1(uint8_t *at) {
 static uint8_t *page_b2(const struct identity *identity, uint8_t *at) {
     memset(at, 0, 4);
     if (identity->thin) {
+        at[0] = space_threshold_exponent(identity->block_size);
         at[1] = 0xe4; // LBPU, LBPWS, LBPWS10, LBPRZ
         at[2] = 0x02; // thin
     }

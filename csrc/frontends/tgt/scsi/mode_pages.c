@@ -8,7 +8,12 @@
 #define OPCODE_MODE_SELECT_6 0x15
 #define OPCODE_MODE_SENSE_6  0x1a
 
+#define PAGE_RECOVERY    0x01
+#define RECOVERY_LBP_AT  7U
+#define RECOVERY_LBPERE  0x80
 #define PAGE_CONTROL     0x0a
+#define PAGE_EXCEPTIONS  0x1c
+#define SUBPAGE_LBP      0x02
 #define PAGE_ALL         0x3f
 #define SUBPAGE_ALL      0xff
 #define CONTROL_SWP_AT   4U
@@ -26,7 +31,7 @@ struct page {
 
 static const struct page pages[] = {
     // Read-write error recovery: AWRE, ARRE.
-    {0x01, 0, 12, {0x01, 10, 0xc0}},
+    {PAGE_RECOVERY, 0, 12, {PAGE_RECOVERY, 10, 0xc0}},
     // Caching: neither WCE nor RCD.
     {0x08, 0, 20, {0x08, 18}},
     // Control: GLTSD, unrestricted reordering.
@@ -34,12 +39,19 @@ static const struct page pages[] = {
     // Control extension: IALUAE, because ALUA states also change without a command.
     {PAGE_CONTROL, 1, 32, {PAGE_CONTROL | SUBPAGE_FORMAT, 1, 0, 28, 0x01}},
     // Informational exceptions: DEXCPT.
-    {0x1c, 0, 12, {0x1c, 10, 0x08}},
+    {PAGE_EXCEPTIONS, 0, 12, {PAGE_EXCEPTIONS, 10, 0x08}},
+    // Logical block provisioning. The threshold applies to each disk of the pool, so no descriptor
+    // can express it.
+    {PAGE_EXCEPTIONS, SUBPAGE_LBP, 16, {PAGE_EXCEPTIONS | SUBPAGE_FORMAT, SUBPAGE_LBP, 0, 12}},
 };
 #define PAGE_COUNT (sizeof(pages) / sizeof(pages[0]))
 
 static bool is_control(const struct page *page) {
     return page->code == PAGE_CONTROL && page->subpage == 0;
+}
+
+static bool exists(const struct page *page, const struct mode_state *state) {
+    return state->thin || page->code != PAGE_EXCEPTIONS || page->subpage != SUBPAGE_LBP;
 }
 
 static uint8_t header_length(const struct page *page) {
@@ -49,6 +61,9 @@ static uint8_t header_length(const struct page *page) {
 static void page_values(const struct page *page, const struct mode_state *state,
                         enum mode_control control, uint8_t *out) {
     memcpy(out, page->data, page->length);
+    if (page->code == PAGE_RECOVERY && state->thin) {
+        out[RECOVERY_LBP_AT] |= RECOVERY_LBPERE; // threshold warnings are enabled
+    }
     if (control == MODE_CHANGEABLE) {
         uint8_t header = header_length(page);
         memset(out + header, 0, page->length - header);
@@ -85,7 +100,7 @@ struct bs_status mode_sense(const struct mode_state *state, const uint8_t *cdb, 
     }
     bool found = false;
     for (unsigned i = 0; i < PAGE_COUNT; i++) {
-        if (wanted(&pages[i], cdb[2] & 0x3f, cdb[3])) {
+        if (exists(&pages[i], state) && wanted(&pages[i], cdb[2] & 0x3f, cdb[3])) {
             page_values(&pages[i], state, control, at);
             at += pages[i].length;
             found = true;
@@ -143,7 +158,8 @@ static struct bs_status select_pages(const struct mode_state *state, const uint8
         }
         const struct page *page = page_at(at, left);
         // PS is reserved here.
-        if (page == NULL || (at[0] & 0x80) != 0 || !only_changeable(state, page, at)) {
+        if (page == NULL || !exists(page, state) || (at[0] & 0x80) != 0 ||
+            !only_changeable(state, page, at)) {
             return BS_CHECK(KEY_ILLEGAL_REQUEST, ASC_INVALID_FIELD_IN_PARAMETERS);
         }
         if (is_control(page)) {

@@ -17,6 +17,7 @@ struct mode_state {
     uint32_t block_size;
     bool protected; // the WP bit: for whatever reason
     bool software_write_protect;
+    bool thin;
 };
 
 enum mode_control {
