@@ -30,7 +30,7 @@ from gateway.errors import (
     NotFoundError,
     reason_of,
 )
-from gateway.iscsi import activation, control, discovery, metrics, records
+from gateway.iscsi import activation, control, discovery, metrics, records, space
 from gateway.iscsi.launch import metrics_endpoint
 from gateway.iscsi.logins import Logins
 from gateway.iscsi.plan import Wanted
@@ -39,6 +39,7 @@ from gateway.iscsi.records import Access
 from gateway.iscsi.target import Target
 from gateway.proto.export_pb2 import GatewayReport
 from gateway.proto.iscsi_pb2 import ExportRecord
+from gateway.records import Volume
 from gateway.rpc.curvebs import ROOT_OWNER
 
 log = logging.getLogger("gateway.iscsi")
@@ -83,6 +84,7 @@ class Gateway:
         self._problems: dict[str, str] = {}
         self._lost: dict[str, str] = {}
         self._lost_s = -FOLLOW_S
+        self._volumes: dict[str, Volume] = {}
         self._leaving: dict[str, int] = {}
         """Targets that end when their last writes have, with the revision that removed each."""
         self._mds_problem: str | None = "not contacted yet"
@@ -101,6 +103,7 @@ class Gateway:
         for work, name in (
             (self._follow(), "the export watcher"),
             (activation.keep_active(self._client, self._targets), "the activation of LUNs"),
+            (space.keep_reporting(self._client, self._targets, self._known), "the space reports"),
         ):
             self._cleanup.push_async_callback(background.stop, background.start(work, name))
 
@@ -304,12 +307,16 @@ class Gateway:
         self._logins.add_to(report)
         return report
 
+    def _known(self) -> Mapping[str, Volume]:
+        """The exported volumes, unless the MDS is down or belongs to another cluster."""
+        return self._volumes if self._mds_problem is None else {}
+
     async def _find_lost(self) -> dict[str, str]:
         """Which volumes of the records cannot be had, and why."""
         uuids = {
             lun.volume: lun.uuid for _, record in self._records.values() for lun in record.luns
         }
-        lost = {}
+        lost, volumes = {}, {}
         for name, uuid in sorted(uuids.items()):
             try:
                 found = await self._client.info(name)
@@ -324,6 +331,9 @@ class Gateway:
                     lost[name] = f"{name} is a directory"
                 elif uuid and found.uuid != uuid:
                     lost[name] = f"{name} is not the volume that was exported; unexport it"
+                else:
+                    volumes[name] = found
+        self._volumes = volumes
         return lost
 
     async def _reconcile(self) -> None:

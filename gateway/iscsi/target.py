@@ -196,6 +196,12 @@ class Target:
         if lun := self._lun_of(volume):
             await self._request(lun, "take-if-free")
 
+    async def update_luns(self, parameters_of: Callable[[str], str]) -> None:
+        """Sends each LUN the parameters for its volume. Raises a CopygateError."""
+        for lun in self._present.luns:
+            if lun.bstype == plan.BSTYPE and lun in self._present.luns:  # it may have been removed
+                await self._tgtd.update_lun(TID, lun.number, parameters_of(lun.volume))
+
     def _lun_of(self, volume: str) -> plan.Lun | None:
         found = (lun for lun in self._present.luns if lun.volume == volume and not lun.retired)
         return next(found, None)

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "frontends/tgt/lun/threshold.h"
 #include "frontends/tgt/tgtd/adapter.h"
 
 #define PREFIX "targetOps" // tgtadm puts it in front of the first parameter
@@ -24,6 +25,9 @@ static bool set(struct bs_lun *lun, const char *key, const char *value) {
 }
 
 static bool request(struct bs_lun *lun, const char *key, const char *value) {
+    if (strcmp(key, "space") == 0) {
+        return bs_threshold_update(lun, value);
+    }
     static const char *const names[] = {
         [BS_REQUEST_TAKE] = "take",
         [BS_REQUEST_TAKE_IF_FREE] = "take-if-free",
