@@ -18,7 +18,8 @@ declare -A packages=(
     [test]="libcmocka-dev python3-libnbd libiscsi-dev libiscsi-bin qemu-block-extra iproute2 g++
             groff-base zstd xz-utils bzip2 fdisk"
     [integration]="xfsprogs nftables etcd-server etcd-client openssl prometheus postgresql
-                   python3-swift systemd git rsync nbd-client ceph-common ceph-base ceph-mon ceph-osd chromium curl"
+                   python3-swift systemd git rsync nbd-client ceph-common ceph-base ceph-mon ceph-osd chromium curl
+                   sg3-utils"
     [fuzz]="clang libclang-rt-dev libcmocka-dev"
     [vm]="qemu-system-x86 qemu-block-extra linux-image-amd64 busybox-static file nbd-client iproute2 kmod
           e2fsprogs mmdebstrap ovmf mtools

@@ -77,6 +77,17 @@ def mode_sense10(page: int, length: int = 0x1000, control: int = 0) -> bytes:
     return struct.pack(">BBBxxxxHx", 0x5A, 0, control << 6 | page, length)
 
 
+def log_sense(page: int, length: int = 0xFF) -> bytes:
+    """LOG SENSE of a page's threshold values, as Windows sends it."""
+    return struct.pack(">BxBxxxxHx", 0x4D, page, length)
+
+
+def resources_of(data: bytes) -> dict[int, int]:
+    """Log page 0Ch: the counts by parameter code (1: available, 2: used)."""
+    assert int.from_bytes(data[2:4], "big") == len(data) - 4, data.hex()
+    return dict(struct.iter_unpack(">HxxI4x", data[4:]))
+
+
 def read10(lba: int, blocks: int, *, fua: bool = False, dpo: bool = False) -> bytes:
     """READ (10)."""
     return struct.pack(">BBIxHx", 0x28, dpo << 4 | fua << 3, lba, blocks)
