@@ -25,7 +25,7 @@ from gateway.iscsi.plan import Account
 from gateway.proto import export_pb2 as ex
 from gateway.units import parse_size
 from gateway.volumes import namespace
-from gateway.volumes.names import listed, volume_path
+from gateway.volumes.names import MARK, listed, volume_path
 
 GATEWAY_PATIENCE_S = 3.0
 
@@ -178,6 +178,10 @@ class Exports:
             discovery_chap=discovery_chap,
         )
         session = self._session
+        if read_only is False and MARK in change.volume:
+            raise InvalidArgumentError(
+                "a snapshot is always read-only", hint="clone it, and export the clone"
+            )
         if namespace.get(session, change.volume).is_read_only and read_only is None:
             change = replace(change, read_only=True)
         if gateway is not None:

@@ -29,8 +29,9 @@ async def authenticate(login: LoginSocket, first: Request, targets: Sequence[Wan
     """Returns the user name, or None if the session needs no CHAP and `first` is still unread."""
     methods = first.keys.get("AuthMethod", "None") if first.is_security_stage else "None"
     offers_chap, offers_none = (name in methods.split(",") for name in ("CHAP", "None"))
+    required = [one.discovery_chap for one in targets]
     # An initiator that also offers None may have the secret of another vendor's target.
-    if not all(one.discovery_chap for one in targets) and (offers_none or not offers_chap):
+    if not all(required) and (not offers_chap or (offers_none and not any(required))):
         return None
     if not any(one.chap for one in targets):
         reason = "it requires authentication for discovery, but the export has no CHAP secret"

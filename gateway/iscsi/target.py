@@ -297,6 +297,9 @@ class Target:
     async def _ask(self) -> None:
         """tgtd takes no notice of SIGTERM: its target is deleted, then it ends when told to."""
         self._close_portals()
+        # tgtd deletes the LUNs one by one, and no host may find one missing.
+        for lun in [lun for lun in self._present.luns if lun.bstype == plan.BSTYPE][:1]:
+            await self._tgtd.update_lun(TID, lun.number, "request=disconnect")
         with contextlib.suppress(NotFoundError):
             while True:
                 try:

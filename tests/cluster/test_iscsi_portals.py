@@ -228,6 +228,7 @@ def test_each_target_keeps_its_secret_and_discovery_takes_any(iscsi: Iscsi, port
         assert login.status_numbers == list(range(6))
 
     assert discovered(portal) == ["b"]
+    assert discovered(portal, FIRST) == ["a", "b"]  # libiscsi offers None as well
     iscsi.export_as_is("b", "--discovery-chap")
     with Login(portal) as login:
         login.step(TO_OPERATIONAL, AuthMethod="None")

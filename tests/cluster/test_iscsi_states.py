@@ -106,6 +106,8 @@ def test_starting_gateway_leaves_the_volume_to_an_nbd_client(stack, iscsi, gatew
     if start == "two gateways":
         services.append(gateways("g2"))
         services[1].daemon.start()
+        stack.create_volume("b", "64M")
+        services[1].export("b")  # waits until the MDS knows the gateway
         services[1].daemon.stop()
         services[1].export("a")
     handle = connect(stack.gateway("a").uri)
@@ -169,6 +171,32 @@ def test_unexport_drops_waiting_writes_and_spares_the_other_lun(stack, iscsi):
         assert tasks[-1].answer.status != scsi.GOOD
         session.lun = 1
         assert write(session).status == scsi.GOOD
+
+
+def test_no_lun_is_missing_while_a_busy_target_stops(stack, iscsi):
+    """tgtd deletes the highest LUN first, and cannot delete one that has commands."""
+    stack.create_volume("b", "64M")
+    stack.copygate("volume", "limit", "a", "--iops", "10")
+    (portal,) = iscsi.export("a")["portals"]
+    iscsi.export_as_is("b", "--iqn", IQN)
+    with RawSession(portal, IQN) as session, ThreadPoolExecutor(1) as pool:
+        assert write(session).status == scsi.GOOD
+        for number in range(1, 100):
+            session.submit(scsi.write16(8 * number, 8), DATA)
+        session.lun = 2
+        assert write(session).status == scsi.GOOD
+        stopping = pool.submit(iscsi.daemon.stop)
+        with pytest.raises(ConnectionError):
+            while True:
+                assert session.run(scsi.test_unit_ready()).code != NOT_SUPPORTED
+        stopping.result()
+
+
+def test_snapshot_cannot_be_exported_for_writing(stack, iscsi):
+    stack.copygate("snapshot", "create", "a@s")
+    iscsi.export("a@s")
+    assert "read-only" in iscsi.command("export", "a@s", "--read-write", status=2).stderr
+    assert iscsi.exports()["a@s"]["luns"][0]["read_only"]
 
 
 def test_renumbered_lun_is_served_when_the_command_returns(iscsi):

@@ -6,6 +6,7 @@
 
 #include "frontends/tgt/lun/threshold.h"
 #include "frontends/tgt/tgtd/adapter.h"
+#include "frontends/tgt/tgtd/login.h"
 
 #define PREFIX "targetOps" // tgtadm puts it in front of the first parameter
 
@@ -27,6 +28,11 @@ static bool set(struct bs_lun *lun, const char *key, const char *value) {
 static bool request(struct bs_lun *lun, const char *key, const char *value) {
     if (strcmp(key, "space") == 0) {
         return bs_threshold_update(lun, value);
+    }
+    if (strcmp(key, "request") == 0 && strcmp(value, "disconnect") == 0) { // before tgtd exits
+        bs_logins_end();
+        host_close_sessions(lun);
+        return true;
     }
     static const char *const names[] = {
         [BS_REQUEST_TAKE] = "take",

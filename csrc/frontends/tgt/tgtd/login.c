@@ -70,6 +70,7 @@ struct login {
 static struct login *logins[BS_DESCRIPTORS_MAX];
 static struct cg_list waiting = {&waiting, &waiting}; // oldest first
 static unsigned waiting_count;
+static bool ended;
 
 static struct login *login_of(int fd) {
     return fd >= 0 && fd < BS_DESCRIPTORS_MAX ? logins[fd] : NULL;
@@ -94,7 +95,8 @@ void bs_login_forget(int fd) {
 
 void bs_login_watch(int fd) {
     bs_login_forget(fd);
-    struct login *login = fd >= 0 && fd < BS_DESCRIPTORS_MAX ? calloc(1, sizeof(*login)) : NULL;
+    bool admitted = !ended && fd >= 0 && fd < BS_DESCRIPTORS_MAX;
+    struct login *login = admitted ? calloc(1, sizeof(*login)) : NULL;
     if (login == NULL) {
         shutdown(fd, SHUT_RDWR); // tgtd alone would list its target without authentication
         return;
@@ -115,6 +117,13 @@ void bs_login_watch(int fd) {
         snprintf(login->chap_user, sizeof(login->chap_user), "%s", user);
         snprintf(login->initiator, sizeof(login->initiator), "%s", initiator);
         login->first_status = (uint32_t)strtoul(status, NULL, 10);
+    }
+}
+
+void bs_logins_end(void) {
+    ended = true;
+    CG_LIST_FOREACH (node, &waiting) {
+        shutdown(CG_CONTAINER_OF(node, struct login, node)->fd, SHUT_RDWR);
     }
 }
 

@@ -19,6 +19,9 @@ void bs_login_watch(int fd);
 // The connection is closed, or has logged in.
 void bs_login_forget(int fd);
 
+// Shuts down the connections that have not logged in, and all later ones.
+void bs_logins_end(void);
+
 bool bs_login_watches(int fd);
 
 // In place of read() on a watched connection.
