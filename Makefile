@@ -24,6 +24,8 @@ FUZZ_SECONDS ?= 60
 CHAOS_ARGS ?=
 # Options of the operations campaign, e.g. make operations OPERATIONS_ARGS="--seed 7 --rounds 50"
 OPERATIONS_ARGS ?=
+# Options of the model test of exports, e.g. make exports EXPORTS_ARGS="--seed 1 --seeds 30"
+EXPORTS_ARGS ?=
 # Kernels of the machines that boot, Debian 12's and 13's, and the boots' options, e.g. make boot BOOT_ARGS="--boots 5"
 KERNELS ?= 6.1 6.12
 BOOT_ARGS ?=
@@ -51,7 +53,7 @@ C_ONLY := -Dwerror=true -Dpython=false -Dtests=true
 .PHONY: help deps venv build demo demo-debian test test-integration test-all test-failed test-seeds test-c \
 	test-python test-lowest test-asan test-tsan lint lint-test-calls \
 	format surface reference man deb image lock test-packages test-kubernetes test-ceph bench bench-mds \
-	sim fuzz crash chaos operations power boot check-tgt-abi install-plugin clean
+	sim fuzz crash chaos operations exports power boot check-tgt-abi install-plugin clean
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sort | \
@@ -252,6 +254,9 @@ chaos: $(VENV)/.built $(VENV)/.deps-test $(VENV)/.deps-integration ## Hosts, net
 
 operations: $(INTEGRATION_NEEDS) ## Administrators run overlapping operations while daemons are killed, OPERATIONS_ARGS
 	PYTHONPATH=tests $(BIN)/python -P -m chaos.operations.campaign $(OPERATIONS_ARGS)
+
+exports: $(INTEGRATION_NEEDS) ## Random changes of iSCSI exports and faults, compared with a model, EXPORTS_ARGS
+	PYTHONPATH=tests $(BIN)/python -P -m chaos.exports.campaign $(EXPORTS_ARGS)
 
 power: $(VENV)/.built $(VENV)/.deps-test $(VENV)/.deps-vm ## Power loss of a virtual machine under load, ROUNDS times
 	$(BIN)/python tests/vm/power_loss.py --rounds $(ROUNDS)

@@ -28,9 +28,9 @@ OSD_BYTES = 8 << 30
 _SETTINGS = """\
 [global]
 fsid = {fsid}
-mon_host = v2:127.0.0.1:{port}
-public_addr = 127.0.0.1
-cluster_addr = 127.0.0.1
+mon_host = v2:{address}:{port}
+public_addr = {address}
+cluster_addr = {address}
 ms_bind_msgr1 = false
 keyring = {folder}/keyring
 run_dir = {folder}
@@ -75,7 +75,8 @@ def _keyring_entry(name, **capabilities):
 class Ceph:
     """`mon` and `osds[i]` are Daemons. Only a `durable` OSD keeps its data when it is killed."""
 
-    def __init__(self, folder, osds=1, durable=False):
+    def __init__(self, folder, osds=1, durable=False, address="127.0.0.1"):
+        self.address = address
         self.folder = Path(folder).resolve()
         self.conf = self.folder / "ceph.conf"
         self.fsid = str(uuid.uuid4())
@@ -83,7 +84,7 @@ class Ceph:
         self._durable = durable
         self._port = free_port()
         self._image_numbers = itertools.count(1)
-        self.mon = self._daemon("mon", "a", lambda _log: tcp_accepts(self._port))
+        self.mon = self._daemon("mon", "a", lambda _log: tcp_accepts(self._port, address))
         self.osds = [
             self._daemon("osd", str(number), lambda log: says(log, "booting -> active"))
             for number in range(osds)
@@ -117,6 +118,7 @@ class Ceph:
         self.conf.write_text(
             _SETTINGS.format(
                 fsid=self.fsid,
+                address=self.address,
                 port=self._port,
                 folder=self.folder,
                 osds=len(self.osds),
@@ -140,7 +142,7 @@ class Ceph:
         """Creates the cluster. The pool takes IO afterwards."""
         self._configure()
         monmap = self.folder / "monmap"
-        address = f"[v2:127.0.0.1:{self._port}]"
+        address = f"[v2:{self.address}:{self._port}]"
         self._run("monmaptool", "--create", "--fsid", self.fsid, "--addv", "a", address, monmap)
         self._run("ceph-mon", "-i", "a", "--mkfs", "--monmap", monmap)
         self.mon.start()

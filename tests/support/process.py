@@ -64,11 +64,11 @@ def free_address() -> str:
     return f"127.0.0.1:{free_port()}"
 
 
-def tcp_accepts(port: int) -> bool:
-    """Whether somebody accepts connections on 127.0.0.1:port."""
+def tcp_accepts(port: int, host: str = "127.0.0.1") -> bool:
+    """Whether somebody accepts connections on host:port."""
     with socket.socket() as probe:
         probe.settimeout(1)
-        return probe.connect_ex(("127.0.0.1", port)) == 0
+        return probe.connect_ex((host, port)) == 0
 
 
 def unix_accepts(path: Path) -> bool:

@@ -1,0 +1,117 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Runs the `iscsi` commands, and compares their exit status and output with the model."""
+
+import json
+
+from chaos.exports.hosts import eventually, expect
+from chaos.exports.initiators import admitted
+from chaos.exports.model import predict
+from chaos.exports.state import OCCUPIED
+
+
+def run_command(site, hosts, step, before):
+    """Returns whether every running gateway has confirmed the change."""
+    state, refusal = predict(before, step)
+
+    def run():
+        done = site.copygate(step.machine, "iscsi", step.action, *step.words, "--json", status=None)
+        return done.returncode, json.loads(done.stdout or "{}"), repr(done.stdout + done.stderr)
+
+    def query():
+        status, result, printed = run()
+        assert status == 0, f"exit status {status}: {printed}"
+        _QUERIES[step.action](hosts, step, state, result)
+
+    if step.action in _QUERIES and not refusal:
+        eventually(query, interval=1)
+        return True
+    status, result, printed = run()
+    if refusal:
+        assert status and "changed" not in result, f"not refused, although {refusal}: {printed}"
+        return True
+    targets = [t for one in (before, state) if (t := one.target_of(one.volume(step.name)))]
+    degraded = any(map(state.is_degraded, targets))
+    may_fail = degraded or (
+        step.action == "export" and (OCCUPIED in targets[-1].portals or state.volume(step.name).nbd)
+    )
+    assert status == 0 or (may_fail and "changed" in result), f"exit status {status}: {printed}"
+    named = [one["gateway"] for one in result.get("unconfirmed", ())]
+    late = [name for name in named if state.gateways[name].running]
+    assert degraded or not late, f"{late} did not confirm: {printed}"
+    return not late
+
+
+def check_records(site, state):
+    """`list` must show exactly the exports of the model."""
+    listed = json.loads(site.copygate("admin", "iscsi", "list", "--json").stdout)["exports"]
+    found = {
+        export["iqn"]: {
+            "luns": {
+                u["lun"]: (u["volume"], u["block_size"], u["read_only"]) for u in export["luns"]
+            },
+            "gateways": {g["gateway"]: (g["group"], set(g["portals"])) for g in export["gateways"]},
+            "acl": set(export["acl"]),
+            **{
+                key: export[key] for key in ("chap_user", "mutual_user", "anyone", "discovery_chap")
+            },
+        }
+        for export in listed
+    }
+    assert found.keys() == state.targets.keys(), f"{[*found]} are listed, not {[*state.targets]}"
+    for iqn, target in state.targets.items():
+        for key, expected in _record(site, state, target).items():
+            assert found[iqn][key] == expected, f"{iqn} has {key} {found[iqn][key]}, not {expected}"
+
+
+def _record(site, state, target):
+    volumes = {number: state.volumes[lun.uid] for number, lun in target.luns.items()}
+    return {
+        "luns": {
+            n: (f"/{v.name}", v.block_size, target.luns[n].read_only) for n, v in volumes.items()
+        },
+        "gateways": {
+            name: (path.group, set(map(site.expand, path.portals)))
+            for name, path in target.paths.items()
+        },
+        "acl": target.acl,
+        "chap_user": target.chap and site.expand(target.chap[0]),
+        "mutual_user": target.mutual and target.mutual[0],
+        "anyone": target.anyone,
+        "discovery_chap": target.discovery_chap,
+    }
+
+
+def _check_list(hosts, _step, state, result):
+    for export in result["exports"]:
+        for gateway in export["gateways"]:
+            iqn, name = export["iqn"], gateway["gateway"]
+            if not state.gateways[name].running:
+                expect(gateway["state"] != "serving", f"the stopped {name} is listed as serving")
+            listed = {lun["lun"]: lun["state"] for lun in gateway.get("luns", ())}
+            for number in state.targets[iqn].luns:
+                seen = hosts.states.get((iqn, name, number))
+                problem = f"LUN {number} of {iqn} is {seen} on {name}, but listed in {gateway}"
+                expect(seen in (None, listed.get(number)), problem)
+
+
+def _check_sessions(hosts, step, state, result):
+    for iqn, name in hosts.sessions:
+        target = state.targets[iqn]
+        if step.name:
+            applies, wanted = target is state.target_of(state.volume(step.name)), {"gateway": name}
+        else:
+            applies, wanted = name == state.installed[step.machine], {"iqn": iqn}
+        wanted["initiator"] = admitted(target)
+        if applies and not state.is_degraded(target):
+            listed = any(wanted.items() <= session.items() for session in result["sessions"])
+            expect(listed, f"the session {wanted} is not in {result['sessions']}")
+
+
+def _check_script(_hosts, step, state, result):
+    volume = state.volume(step.name)
+    target = state.target_of(volume)
+    assert (result["iqn"], result["lun"]) == (target.iqn, target.number_of(volume)), result
+    assert target.iqn in result["script"] and "secret-of-" not in result["script"], result
+
+
+_QUERIES = {"list": _check_list, "sessions": _check_sessions, "connect-script": _check_script}

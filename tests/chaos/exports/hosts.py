@@ -1,0 +1,229 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Hosts that use every LUN after each step, and stay logged in during the next step."""
+
+import contextlib
+import itertools
+import struct
+import time
+
+from support import scsi
+from support.libiscsi import IscsiError
+from support.libnbd import nbd
+from support.waiting import wait_until
+
+from chaos.exports import initiators
+from chaos.exports.access import discover
+from chaos.exports.initiators import BLOCK, NOT_SUPPORTED, admitted, execute, read, write
+from chaos.exports.site import IOPS
+
+_FORBIDDEN = b"forbidden".ljust(BLOCK, b".")
+_OUTAGE_S = 12
+"""Longer than a gateway needs to notice that a pool is down, or to give up a takeover."""
+
+
+class NotYetError(AssertionError):
+    """A condition that must hold eventually. Any other failed assertion is a fault at once."""
+
+
+def expect(condition, problem):
+    if not condition:
+        raise NotYetError(problem)
+
+
+def eventually(check, tolerated=NotYetError, interval=0.25):
+    """Repeats `check`, and raises its last problem when the shared time limit has passed."""
+    problems = []
+
+    def holds():
+        try:
+            check()
+        except tolerated as problem:
+            problems.append(problem)
+            return False
+        return True
+
+    try:
+        wait_until(holds, interval=interval)
+    except TimeoutError as timeout:
+        raise (problems[-1] if problems else timeout) from None
+
+
+class Hosts:
+    def __init__(self, site):
+        self._site = site
+        self._stamps = itertools.count(1)
+        self._contents = {}  # by volume: the last acknowledged write, and the failed ones since
+        self._active = {}  # by volume and epoch: the gateway's name and run
+        self.sessions = {}  # by target name and gateway name
+        self.states = {}  # by target name, gateway name and LUN
+
+    def close(self):
+        while self.sessions:
+            self.sessions.popitem()[1].drop()
+
+    def _sessions_of(self, state, volume):
+        """The volume's LUN, and its sessions by gateway name."""
+        target = state.target_of(volume)
+        found = {g: s for (iqn, g), s in self.sessions.items() if target and iqn == target.iqn}
+        return target and target.number_of(volume), found
+
+    def load(self, state, volume):
+        """Queues writes that the volume's IO limit delays for about a second."""
+        number, sessions = self._sessions_of(state, volume)
+        for session in sessions.values() if not state.is_down(volume.uid) else ():
+            initiators.queue_writes(session, number, volume, 2 * IOPS)
+
+    def activate(self, step, state):
+        volume, name = state.volume(step.name), state.installed[step.machine]
+        number, sessions = self._sessions_of(state, volume)
+        group = state.target_of(volume).paths[name].group
+        answer = execute(sessions[name], number, *initiators.activation(group))
+        assert answer.status == scsi.GOOD, f"SET TARGET PORT GROUPS: {answer}"
+
+    def suffer_outage(self, step, state):
+        """Writes to the pool that is down. With --takeover, then tries to activate the standby."""
+        paths = [
+            (session, number, state.volumes[lun.uid], state.targets[iqn].paths[name].group)
+            for (iqn, name), session in self.sessions.items()
+            for number, lun in state.targets[iqn].luns.items()
+            if state.volumes[lun.uid].pool == step.name and not state.volumes[lun.uid].nbd
+        ]
+        self._await([c for path in paths for c in initiators.queue_writes(*path[:3], 1)])
+        commands = []
+        for session, number, _, group in paths if "--takeover" in step else ():
+            with contextlib.suppress(IscsiError):
+                execute(session, number, scsi.test_unit_ready())
+                commands.append(session.submit(*initiators.activation(group), lun=number))
+        self._await(commands)
+
+    def _await(self, commands):
+        deadline = time.monotonic() + _OUTAGE_S
+        while any(c.answer is None for c in commands) and time.monotonic() < deadline:
+            for session in self.sessions.values():
+                session.pump()
+            time.sleep(0.1)
+
+    def check_withdrawals(self, before, state):
+        """Sessions from before the step must not write where they have lost the right."""
+        for (iqn, name), session in self.sessions.items():
+            old, target = before.targets[iqn], state.targets.get(iqn)
+            stays = target and name in target.paths and target.admits(admitted(old))
+            for number, lun in old.luns.items():
+                now = target.luns.get(number) if stays else None
+                if now is None or now.read_only:
+                    answer = write(session, number, before.volumes[lun.uid], _FORBIDDEN)
+                    assert answer.status != scsi.GOOD, (
+                        f"an old session still writes to LUN {number} of {iqn} on {name}"
+                    )
+
+    def add_volumes(self, state):
+        """A new snapshot or clone has its source's data. Call this before the next write."""
+        for uid, volume in state.volumes.items():
+            self._contents.setdefault(uid, set(self._contents.get(volume.source, [bytes(BLOCK)])))
+
+    def check_nbd(self, state):
+        for uid, client in list(self._site.nbd_clients.items()):
+            volume = state.volumes[uid]
+            if state.is_down(uid):
+                continue
+            data = self._stamp(volume)
+            try:
+                client.pwrite(data, BLOCK)
+            except nbd.Error as error:
+                assert not volume.nbd, f"the NBD client has lost {volume.name}: {error}"
+                self._site.end_nbd(uid)
+            else:
+                assert volume.nbd, f"the NBD client still writes to {volume.name}"
+                self._contents[uid] = {data}
+
+    def check_service(self, state):
+        self.close()
+        self.states = {}
+        for target in state.targets.values():
+            eventually(lambda target=target: self._check_target(state, target))
+
+    def _stamp(self, volume):
+        return f"write {next(self._stamps)} to volume {volume.uid}".encode().ljust(BLOCK, b".")
+
+    def _check_target(self, state, target):
+        # A gateway that has a peer and has lost a volume's pool may reject logins.
+        may_reject = state.is_degraded(target) and len(target.paths) > 1
+        sessions = {}
+        for gateway in state.serving(target):
+            for address in state.addresses(target, gateway):
+                if old := self.sessions.pop((target.iqn, gateway.name), None):
+                    old.drop()
+                session = initiators.rightful_login(self._site, gateway, address, target)
+                where = f"{target.iqn} at {address} on {gateway.name}"
+                if session is None:
+                    expect(may_reject, f"no login to {where}")
+                    sessions.pop(gateway.name, None)
+                    continue
+                sessions[gateway.name] = self.sessions[target.iqn, gateway.name] = session
+                _check_inventory(session, target, where)
+                credentials = admitted(target), target.chap
+                listed = discover(self._site, gateway.machine, address, *credentials)
+                expect(target.iqn in listed or may_reject, f"discovery does not list {where}")
+        for number, lun in target.luns.items():
+            if state.serving(target) and not state.is_down(lun.uid):
+                self._check_lun(state, target, number, sessions)
+
+    def _check_lun(self, state, target, number, sessions):
+        lun = target.luns[number]
+        volume = state.volumes[lun.uid]
+        what = f"LUN {number} of {target.iqn} ({volume.name})"
+        answers = {name: read(session, number, volume) for name, session in sessions.items()}
+        seen = f"{what}: reads give { {name: str(answer) for name, answer in answers.items()} }"
+        active = [name for name, answer in answers.items() if answer.status == scsi.GOOD]
+        for name in active:
+            _check_identity(sessions[name], number, volume, target.paths[name].group, what)
+            data = answers[name].data
+            assert data in self._contents[lun.uid], f"{what} has other data on {name}: {data[:32]}"
+        assert all(answer.code != NOT_SUPPORTED for answer in answers.values()), seen
+        if lun.read_only:
+            expect(sessions and len(active) == len(sessions), f"not all are active: {seen}")
+        else:
+            expect(len(active) == (not volume.nbd), f"{len(active)} paths are active: {seen}")
+            expect(
+                all(a.key == scsi.NOT_READY for n, a in answers.items() if n not in active), seen
+            )
+        for name, session in sessions.items():
+            self.states[target.iqn, name, number] = "active" if name in active else "standby"
+            if lun.read_only or name not in active:
+                answer = write(session, number, volume, _FORBIDDEN)
+                assert answer.status != scsi.GOOD, f"{what} takes a write on {name}"
+            else:
+                self._check_writer(state, volume, state.gateways[name], what)
+                data = self._stamp(volume)
+                self._contents[lun.uid].add(data)
+                answer = write(session, number, volume, data)
+                expect(answer.status == scsi.GOOD, f"{what}: a write on {name} gives {answer}")
+                self._contents[lun.uid] = {data}
+
+    def _check_writer(self, state, volume, gateway, what):
+        """A gateway that still runs keeps the volume until a step releases it."""
+        holder = self._active.get((volume.uid, volume.epoch), volume.taken_by)
+        if holder and state.gateways[holder[0]].run == holder[1]:
+            assert gateway.name == holder[0], f"{what} has moved from {holder[0]} to {gateway.name}"
+        self._active[volume.uid, volume.epoch] = gateway.name, gateway.run
+
+
+def _check_inventory(session, target, where):
+    answer = execute(session, 0, scsi.report_luns(), in_length=4096)
+    expect(answer.status == scsi.GOOD, f"REPORT LUNS of {where}: {answer}")
+    end = 8 + int.from_bytes(answer.data[:4], "big")
+    numbers = set(answer.data[9:end:8])
+    # Without a volume, LUN 0 is tgtd's controller.
+    expect(numbers == {0, *target.luns}, f"{where} has the LUNs {sorted(numbers)}")
+
+
+def _check_identity(session, number, volume, group, what):
+    answer = execute(session, number, scsi.read_capacity16(), in_length=32)
+    expect(answer.status == scsi.GOOD, f"{what}: READ CAPACITY gives {answer}")
+    last, block_size = struct.unpack_from(">QI", answer.data)
+    assert block_size == volume.block_size, f"{what} has blocks of {block_size} bytes"
+    expect((last + 1) * block_size == volume.size, f"{what} has {last + 1} blocks")
+    answer = execute(session, number, scsi.report_target_port_groups(), in_length=4096)
+    expect(answer.status == scsi.GOOD, f"{what}: REPORT TARGET PORT GROUPS gives {answer}")
+    states = {one.group: one.state for one in scsi.port_groups_of(answer.data)}
+    expect(states.get(group) == scsi.ACTIVE_OPTIMIZED, f"{what} has the port groups {states}")

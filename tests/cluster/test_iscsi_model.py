@@ -1,0 +1,23 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""A short run of the model test of iSCSI exports; `make exports` runs a long one."""
+
+import sys
+
+import pytest
+from chaos import network
+from support import iscsi
+from support.tools import CLEAN_ENV, ROOT, run
+from support.waiting import LIMIT_S, PATIENCE
+
+MISSING = network.missing() or iscsi.missing()
+pytestmark = [
+    pytest.mark.timeout(10 * LIMIT_S),
+    pytest.mark.skipif(MISSING is not None, reason=MISSING or ""),
+]
+
+
+def test_exports_match_the_model_after_every_step(data_folder):
+    argv = [sys.executable, "-P", "-m", "chaos.exports.campaign", "--folder", data_folder / "run"]
+    env = {**CLEAN_ENV, "PYTHONPATH": str(ROOT / "tests"), "COPYGATE_TEST_PATIENCE": str(PATIENCE)}
+    done = run(*argv, "--seed=1", "--seeds=2", env=env, timeout=9 * LIMIT_S)
+    assert "all 2 runs match the model" in done.stdout
