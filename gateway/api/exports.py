@@ -178,12 +178,12 @@ class Exports:
             discovery_chap=discovery_chap,
         )
         session = self._session
-        if read_only is False and MARK in change.volume:
-            raise InvalidArgumentError(
-                "a snapshot is always read-only", hint="clone it, and export the clone"
-            )
-        if namespace.get(session, change.volume).is_read_only and read_only is None:
-            change = replace(change, read_only=True)
+        if namespace.get(session, change.volume).is_read_only:
+            if read_only is False and MARK in change.volume:
+                raise InvalidArgumentError(
+                    "a snapshot is always read-only", hint="clone it, and export the clone"
+                )
+            change = replace(change, read_only=True if read_only is None else read_only)
         if gateway is not None:
             self._check_gateway(gateway)
         around = self._surroundings(add_local) if gateway is None else None

@@ -22,6 +22,8 @@ from chaos.exports.state import (
 
 def export(state, step):
     volume = state.volume(step.name)
+    if volume.is_snapshot and step.switch("--read-only", "--read-write", None) is False:
+        raise RefusedError("a snapshot is read-only")
     target, earlier = _choose_target(state, step, volume)
     before = deepcopy(target), volume.block_size
     _set_lun(state, step, target, volume, earlier)
