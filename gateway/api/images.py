@@ -22,7 +22,7 @@ from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.client._capabilities import Capability
 from gateway.client._requests import delete_request
 from gateway.errors import BusyError, CopygateError, ExistsError, InvalidArgumentError, NoSpaceError
-from gateway.images import formats, target
+from gateway.images import block_size, formats, target
 from gateway.images import volume as volume_io
 from gateway.images.disk import Disk, data_runs
 from gateway.images.errors import naming
@@ -302,6 +302,7 @@ class _Import:
             except BaseException:
                 self.monitor.notify(f"{self.path} is partly overwritten; repeat the import")
                 raise
+            block_size.follow_content(session, self.path, volume, self.monitor)
 
     def _check_same(self, volume_id: int, existing: Volume) -> None:
         if volume_id != existing.id:

@@ -1,0 +1,63 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Takes a volume's logical block size from its content, where no record has followed the data."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from gateway.errors import BusyError, CopygateError, OperationCancelledError, UnsupportedError
+from gateway.images import sectors
+from gateway.proto.cluster_pb2 import SetBlockSizeRequest
+from gateway.volumes import namespace
+
+if TYPE_CHECKING:
+    from gateway.base.progress import Monitor
+    from gateway.base.session import Session
+    from gateway.core import Volume
+
+TIMEOUT_S = 10.0
+
+
+def detect_unrecorded(session: Session, path: str) -> int | None:
+    """The size that the content shows. None if it shows none, or if the volume has a size.
+
+    A writer keeps the volume. An unreadable volume raises an error, because the first export would
+    record a guess for good.
+    """
+    record = namespace.get_usable(session, path)
+    has_data = record.allocated or record.is_clone or record.is_snapshot or record.link is not None
+    if record.block_size or not has_data:
+        return None
+    try:
+        with (
+            session.core(errors_only=True) as client,
+            client.open_volume(
+                path, read_only=True, io_timeout=TIMEOUT_S, open_timeout=TIMEOUT_S
+            ) as volume,
+        ):
+            return sectors.detect(volume.pread, volume.info().size)
+    except OperationCancelledError:
+        raise
+    except CopygateError as error:
+        error.message = f"cannot read {path} to find its block size: {error.message}"
+        advice = "to export it without reading it, give --4kn or --512e to `copygate iscsi export`"
+        error.hint = f"{error.hint}; {advice}" if error.hint else advice
+        raise
+
+
+def follow_content(session: Session, path: str, volume: Volume, monitor: Monitor) -> None:
+    """Corrects the recorded size of a volume whose content has been replaced."""
+    recorded = namespace.get(session, path).block_size
+    found = sectors.detect(volume.pread, volume.info().size) if recorded else None
+    if found in (None, recorded):
+        return
+    try:
+        session.call(SetBlockSizeRequest(fileName=path, block_size=found))
+    except (BusyError, UnsupportedError):
+        option = "--512e" if found == sectors.SIZES[0] else "--4kn"
+        monitor.notify(
+            f"the image has blocks of {found} bytes, but {path} is exported with {recorded}; "
+            f"run `copygate iscsi export {path} {option}`"
+        )
+    else:
+        monitor.notify(f"{path} now has the image's block size of {found} bytes")
