@@ -56,6 +56,8 @@ class Exported:
     lun_reused: bool = False
     """The given LUN has passed from another volume, which hosts may still expect there."""
     unconfirmed: tuple[Unconfirmed, ...] = ()
+    detected_block_size: int | None = field(default=None, metadata=OMIT_IF_NONE)
+    """The volume had no block size, and got this one from its partition table or file system."""
 
     @property
     def urls(self) -> list[str]:
@@ -197,6 +199,7 @@ class Exports:
             done.gateway,
             lun=done.lun,
             lun_reused=done.lun_reused,
+            detected_block_size=done.detected_block_size,
             unconfirmed=export_confirmation.wait(
                 session, done.iqn, done.revision, serving.get(done.iqn, ())
             ),

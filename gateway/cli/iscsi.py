@@ -193,6 +193,8 @@ def _report_unconfirmed(gateways: Sequence[Unconfirmed]) -> int:
 def _show_export(result: Exported) -> None:
     verb = "exported" if result.changed else "already exported, nothing changed"
     click.echo(f"{result.volume} {verb}: {result.iqn}")
+    if result.detected_block_size:
+        click.echo(f"  block size: {result.detected_block_size} bytes, detected from the content")
     if result.state == "serving":
         for url in result.urls:
             click.echo(f"  serving at {url}")

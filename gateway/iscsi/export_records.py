@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from gateway.base.session import Session
 from gateway.client._requests import get_former_export
 from gateway.errors import BusyError, ExistsError, NotFoundError
+from gateway.images.block_size import detect_unrecorded
 from gateway.iscsi import records, rules
 from gateway.iscsi.records import Change, Surroundings
 from gateway.proto import export_pb2 as ex
@@ -29,6 +30,7 @@ class Recorded:
     gateway: str
     """The gateway that was set; otherwise the local one if it serves the target, or the first."""
     lun_reused: bool = False
+    detected_block_size: int | None = None
 
 
 def list_exports(session: Session) -> tuple[int, Sequence[ex.ExportEntry]]:
@@ -74,6 +76,10 @@ def put_change(
         if as_before and is_new and (former is None or not former.iqn):
             raise NotFoundError(f"the MDS knows no earlier export of {wanted.volume}")
         change = wanted if former is None else records.resumed(wanted, former)
+        detected = None
+        if is_new and change.block_size is None:
+            detected = detect_unrecorded(session, change.volume)
+            change = replace(change, block_size=detected)
         if only_new and is_new and not change.iqn:  # a taken default name is reported
             change = replace(change, iqn=rules.default_target_name(change.volume))
         chosen = records.choose(shown, change)
@@ -112,6 +118,7 @@ def put_change(
                 lun=number,
                 gateway=gateway,
                 lun_reused=reused,
+                detected_block_size=detected,
             )
         except BusyError:
             if attempt + 1 == CHANGE_TRIES:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from gateway.base.session import Session
 from gateway.daemon.folder import exclusive, make_folder
+from gateway.errors import ConfigError, CopygateError, ExistsError, InvalidArgumentError
 from gateway.iscsi.host import NAME_FILE, access_of, keep_name, running
 from gateway.standalone.plan import Plan, no_size
 from gateway.standalone.ready import IscsiVolume
@@ -122,9 +123,26 @@ def _record_exports(session: Session, plan: Plan, gateway: str) -> int:
             asked = rules.format_portal(address, port + index) if plan.iscsi else None
             for kept in _differences(record, replace(change, gateway=gateway), asked):
                 log.warning("the export of %s %s; see `copygate iscsi export`", path, kept)
-        if record is None or plan.read_only:
+        if record is None:
+            _create_export(session, change)
+        elif plan.read_only:
             put_change(session, change)
     return list_exports(session)[0]
+
+
+def _create_export(session: Session, change: Change) -> None:
+    """A volume that is superseded or cannot be read does not keep the others from being served."""
+    from gateway.iscsi.export_records import put_change  # noqa: PLC0415 - imports protobuf
+
+    try:
+        size = put_change(session, change).detected_block_size
+    except (ConfigError, ExistsError, InvalidArgumentError):
+        raise
+    except CopygateError as error:
+        log.warning("%s is not exported: %s", change.volume, error)
+    else:
+        if size:
+            log.warning("%s: block size of %d bytes detected in its content", change.volume, size)
 
 
 def _differences(record: ExportRecord, plan: Change, portal: str | None) -> Iterator[str]:
