@@ -57,7 +57,7 @@ class Replicated:
     copied: int
     """Bytes."""
     resumed: bool
-    """It completes an interrupted transfer, and so holds the state of that earlier time."""
+    """An interrupted transfer was completed first."""
     promoted: str
     """The state from which the destination has promoted a volume of the same name, or ""."""
     taken: datetime
@@ -135,6 +135,9 @@ class Replication:
         at the destination, and `keep="none"` deletes them all. Without `keep`, the snapshots that
         earlier rules retained stay. `rate` limits the bytes read per second, and progress is
         reported in percent. After a failure or cancellation, the next call resumes the transfer.
+
+        If one site's volume was promoted from the other's under the same name, and is exported or
+        is `volume` itself, the older volume loses its iSCSI export. `notice` reports that.
 
         The first call creates the replica in `pool` of the destination. The default is a pool with
         at least as many replicas as the volume has, preferably of the same name. If there is none,

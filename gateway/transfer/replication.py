@@ -24,16 +24,19 @@ from gateway.backup.operations import volume_pools
 from gateway.backup.turns import Turns
 from gateway.base.streams import Rate, parallel
 from gateway.errors import (
+    AccessError,
     BusyError,
     CopygateError,
     ExistsError,
     FencedError,
     InvalidArgumentError,
+    NotFoundError,
     UnsupportedError,
 )
 from gateway.linked import Action
 from gateway.proto.cluster_pb2 import SetBlockSizeRequest
-from gateway.unfinished import REPLICATION
+from gateway.proto.export_pb2 import ListExportsRequest
+from gateway.unfinished import REPLICAS, REPLICATION, SUPERSEDED
 from gateway.volumes import links, namespace, snapshots
 from gateway.volumes.names import BLOCK_SIZE_4KN, MARK, block_size_warning, torn_warning
 from gateway.volumes.writing import open_for_writing
@@ -48,7 +51,7 @@ if TYPE_CHECKING:
     from gateway.proto.nameserver2_pb2 import SnapshotSchedule
     from gateway.records import Snapshot
 
-FOLDER = "/replicas"
+FOLDER = REPLICAS
 PART = ".part-"
 KEEP, LAST = "-keep", "-last"
 """The endings of the names of states that were sent with and without retention rules."""
@@ -145,12 +148,50 @@ class Transfer:
         self._prefix = f"replica-{theirs[:8]}-"
 
     def run(self, report: Callable[[int], None]) -> Sent:
-        """Sends the volume's state, or first ends an interrupted copy. Raises BusyError if another
-        one copies."""
+        """Sends the volume's current state, after completing an interrupted copy. Raises BusyError
+        if another transfer is running."""
+        self._mark_superseded()
         self._prepare()
+        if _is_exported(self._target.session, self._replica):
+            raise BusyError(
+                "the replica is exported over iSCSI, and a transfer would change its hosts' disk",
+                context={"replica": self._replica},
+                hint=f"run `copygate iscsi unexport {self._replica}` in the destination cluster",
+            )
         # The open replica keeps other transfers away from the snapshots in both clusters.
         with self._open_replica() as replica:
-            return self._send(replica, report)
+            first = self._send(replica, report)
+            if not first.resumed:
+                return first
+            # The last transfer before a planned switch must not stop at an earlier state.
+            sent = self._send(replica, report)
+        copied, deleted = first.copied + sent.copied, first.deleted + sent.deleted
+        return replace(sent, copied=copied, resumed=True, deleted=deleted)
+
+    def _mark_superseded(self) -> None:
+        """Marks the volume of one site if that of the other site has replaced it.
+
+        A promoted volume may be a rehearsal until it is exported or sent back.
+        """
+        source, target, path = self._source.session, self._target.session, self._path
+        if _was_promoted(source, target, path):
+            old, where = target, "destination"
+        elif _was_promoted(target, source, path) and _is_exported(target, path):
+            old, where = source, "source"
+        else:
+            return
+        was_exported = _is_exported(old, path)
+        with contextlib.suppress(ExistsError):
+            snapshots.create(old, f"{path}{MARK}{SUPERSEDED}")  # the MDS removes the export
+        if was_exported and self._notice is not None:
+            outcome = (
+                f"its hosts get old data until you run `copygate iscsi unexport {path}` there"
+                if _is_exported(old, path)
+                else "its iSCSI export was removed"
+            )
+            self._notice(
+                f"{path} in the {where} cluster is superseded by the promoted volume; {outcome}"
+            )
 
     def _send(self, replica: Volume, report: Callable[[int], None]) -> Sent:
         base = self._prepare()
@@ -389,6 +430,26 @@ def _take(session: Session, path: str) -> Snapshot:
             hint="see `copygate volume info`",
         )
     return made
+
+
+def _was_promoted(new: Session, old: Session, path: str) -> bool:
+    """Whether the volume in cluster `new` was promoted from the one with its path in `old`."""
+    volume = namespace.find(new, path)
+    replica, _, state = (volume.parent if volume is not None else "").rpartition(MARK)
+    if replica != replica_path(path):
+        return False
+    try:
+        return state in states(old, path)
+    except (AccessError, NotFoundError):
+        return False
+
+
+def _is_exported(session: Session, path: str) -> bool:
+    try:
+        entries = session.call(ListExportsRequest()).exports
+    except UnsupportedError:
+        return False
+    return any(lun.volume == path for entry in entries for lun in entry.record.luns)
 
 
 def _has(session: Session, snapshot: str) -> bool:

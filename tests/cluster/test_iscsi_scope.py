@@ -194,6 +194,7 @@ def test_failback_keeps_the_block_size_and_refuses_the_old_export(sites, monkeyp
     copygate.Replication(there.session).promote("a")
     assert exported_block_size(there, "a") == 4096
 
+    copygate.Clones(there.session).flatten("a")  # the transfer cannot tell where it came from
     replicate(there, here)
     volumes, replication = copygate.Volumes(here.session), copygate.Replication(here.session)
     volumes.rename("a", "old")

@@ -282,7 +282,6 @@ def test_an_interrupted_copy_goes_on_where_it_was(
     here, there = sites
     monkeypatch.setattr(replica, "NOTE_S", 0.0)
     here.change(1, 200)
-    state = bytes(here.content)
 
     def stop(percent: int) -> None:
         if percent >= 60:
@@ -305,7 +304,7 @@ def test_an_interrupted_copy_goes_on_where_it_was(
         sent = replica.Transfer(*sites_, "/vol1").run(lambda _: None)
         assert sent.resumed
         assert sent.copied < 0.7 * SIZE
-        assert same(there.read(there.last()), state)
+        assert same(there.read(there.last()), here.content)
         assert not replica.Transfer(*sites_, "/vol1").run(lambda _: None).resumed
     assert same(there.read(there.last()), here.content)
     assert all(".part-" not in s["name"] or s["deleting"]

@@ -77,6 +77,7 @@ ELSEWHERE = {
     "copygate replicas": "tests/cluster/test_replicate.py",
     "copygate promote": "tests/cluster/test_replicate.py",
     "copygate volume rename vol1 vol1-old": "tests/cluster/test_replicate.py",
+    "copygate volume rename /replicas/vol1": "tests/cluster/test_site_failover.py",
 }
 
 

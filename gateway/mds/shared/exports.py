@@ -29,7 +29,7 @@ from gateway.mds.store import (
     u64,
 )
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import block_sizes, exported, former_exports, tree, unfinished
+from gateway.mds.volumes import block_sizes, exported, former_exports, replicated, tree, unfinished
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import export_pb2 as ex
 from gateway.proto import iscsi_pb2
@@ -146,6 +146,7 @@ def _resolve(
         if not file_id:
             found = tree.find_open_to_reads(txn, path, caller)
             unfinished.refuse(found)
+            replicated.refuse_export(txn, found)
             info, file_id = found.info, found.info.id
             if (tree.is_snapshot(info) or info.link.HasField("snapshotId")) and not lun.read_only:
                 raise RefusalError(
