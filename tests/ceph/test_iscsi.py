@@ -27,6 +27,7 @@ from interop.test_iscsi_fencing import (
 )
 from support import scsi
 from support.ceph import POOL, USER
+from support.disks import block_size_at, partitioned
 from support.iscsi import Lun
 from support.iscsi_service import PREFIX, Iscsi, reaches
 from support.raw_iscsi import RawSession
@@ -252,6 +253,13 @@ def test_linked_snapshot_is_exported_read_only(targets, serve, ceph):
     with _login(service.export("monday"), "monday") as session:
         assert _read(session) == OLD
         assert session.run(scsi.write16(0, 8), NEW).key == scsi.DATA_PROTECT
+
+
+def test_linked_image_is_exported_with_the_block_size_of_its_gpt(targets, serve, ceph, tmp_path):
+    ceph.rbd("import", str(partitioned(tmp_path / "disk.raw", 4096)), f"{POOL}/native")
+    targets.stack.copygate("volume", "link", "native", f"rbd:{POOL}/native", "--ceph-user", USER)
+    done = serve().export("native")
+    assert block_size_at(done["portals"][0], done["iqn"]) == 4096
 
 
 def test_module_handles_a_session_with_a_high_descriptor(targets):

@@ -5,6 +5,7 @@ import contextlib
 import random
 
 import pytest
+from support.disks import partitioned
 from support.fs import Shares
 from support.waiting import wait_until
 from support.web import Web
@@ -127,6 +128,12 @@ def test_deleting_spares_a_successor_of_the_same_name(api):
     api(f"POST /recycle-bin/twice?volume_id={old}", 409)
     api(f"DELETE /recycle-bin/twice?volume_id={old}")
     assert api("GET /volumes/twice")["id"] == new
+
+
+def test_export_detects_the_block_size(api, cluster, tmp_path):
+    cluster.images.import_image(partitioned(tmp_path / "disk.raw", 4096), "native")
+    assert api("PATCH /exports/native", lun=1)["detected_block_size"] == 4096
+    api("DELETE /exports/native")
 
 
 def test_export_never_returns_or_logs_its_secret(api, web):
