@@ -13,8 +13,6 @@ IMPORT, RESTORE, LAZY_RESTORE = "import", "restore", "lazy restore"
 MOVE, REPLICATION, CLONE = "move", "replication", "clone"
 REPLICAS = "/replicas"
 """The directory of the volumes that transfers from other clusters overwrite."""
-SUPERSEDED = "replica-superseded"
-"""A snapshot with this name marks a volume that a promoted volume at another site has replaced."""
 
 
 def mark_of(info: ns.FileInfo) -> ns.Unfinished | None:

@@ -25,7 +25,7 @@ from gateway.iscsi.plan import Account
 from gateway.proto import export_pb2 as ex
 from gateway.units import parse_size
 from gateway.volumes import namespace
-from gateway.volumes.names import MARK, listed, volume_path
+from gateway.volumes.names import listed, volume_path
 
 GATEWAY_PATIENCE_S = 3.0
 
@@ -181,11 +181,11 @@ class Exports:
         )
         session = self._session
         if namespace.get(session, change.volume).is_read_only:
-            if read_only is False and MARK in change.volume:
+            if read_only is False:
                 raise InvalidArgumentError(
                     "a snapshot is always read-only", hint="clone it, and export the clone"
                 )
-            change = replace(change, read_only=True if read_only is None else read_only)
+            change = replace(change, read_only=True)
         if gateway is not None:
             self._check_gateway(gateway)
         around = self._surroundings(add_local) if gateway is None else None

@@ -136,8 +136,8 @@ class Replication:
         earlier rules retained stay. `rate` limits the bytes read per second, and progress is
         reported in percent. After a failure or cancellation, the next call resumes the transfer.
 
-        If one site's volume was promoted from the other's under the same name, and is exported or
-        is `volume` itself, the older volume loses its iSCSI export. `notice` reports that.
+        `notice` gets a warning if one site still exports a volume that the other has promoted under
+        the same name, and exports or sends back.
 
         The first call creates the replica in `pool` of the destination. The default is a pool with
         at least as many replicas as the volume has, preferably of the same name. If there is none,

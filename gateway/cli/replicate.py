@@ -169,15 +169,10 @@ def promote(app: App, volume: str, new: str | None, pool: str | None = None) -> 
     The new volume is a clone of the latest snapshot of VOLUME that another cluster has sent, and is
     available immediately. To use an older snapshot, run `copygate clone`. The replica stays and
     continues to receive snapshots, so you can test a promotion at any time.
-
-    For a test, give NEW-VOLUME. Exporting a promoted volume under the original name is a failover:
-    the next transfer removes the iSCSI export of the original.
     """
     made = Replication(app).promote(volume, new, pool=pool)
     if made.suspect:
         click.echo(f"{made.state} is suspect: some of its data may be missing", err=True)
     age = format_period(max(1, made.age_s))
     text = f"{made.path} created from the replica of {volume_path(volume)} as of {age} ago"
-    if made.path == volume_path(volume):
-        text += "\n  once you export it, the next transfer unexports the original at the other site"
     app.emit(made, lambda: click.echo(text))

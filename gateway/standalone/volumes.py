@@ -131,7 +131,7 @@ def _record_exports(session: Session, plan: Plan, gateway: str) -> int:
 
 
 def _create_export(session: Session, change: Change) -> None:
-    """A volume that is superseded or cannot be read does not keep the others from being served."""
+    """A volume that is a replica or cannot be read does not keep the others from being served."""
     from gateway.iscsi.export_records import put_change  # noqa: PLC0415 - imports protobuf
 
     try:

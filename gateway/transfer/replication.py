@@ -36,7 +36,7 @@ from gateway.errors import (
 from gateway.linked import Action
 from gateway.proto.cluster_pb2 import SetBlockSizeRequest
 from gateway.proto.export_pb2 import ListExportsRequest
-from gateway.unfinished import REPLICAS, REPLICATION, SUPERSEDED
+from gateway.unfinished import REPLICAS, REPLICATION
 from gateway.volumes import links, namespace, snapshots
 from gateway.volumes.names import BLOCK_SIZE_4KN, MARK, block_size_warning, torn_warning
 from gateway.volumes.writing import open_for_writing
@@ -150,7 +150,7 @@ class Transfer:
     def run(self, report: Callable[[int], None]) -> Sent:
         """Sends the volume's current state, after completing an interrupted copy. Raises BusyError
         if another transfer is running."""
-        self._mark_superseded()
+        self._warn_if_superseded()
         self._prepare()
         if _is_exported(self._target.session, self._replica):
             raise BusyError(
@@ -168,10 +168,10 @@ class Transfer:
         copied, deleted = first.copied + sent.copied, first.deleted + sent.deleted
         return replace(sent, copied=copied, resumed=True, deleted=deleted)
 
-    def _mark_superseded(self) -> None:
-        """Marks the volume of one site if that of the other site has replaced it.
+    def _warn_if_superseded(self) -> None:
+        """Warns if a site still exports a volume that the other site's seems to have replaced.
 
-        A promoted volume may be a rehearsal until it is exported or sent back.
+        The promoted volume may be a rehearsal, so only an administrator can decide to unexport.
         """
         source, target, path = self._source.session, self._target.session, self._path
         if _was_promoted(source, target, path):
@@ -180,17 +180,11 @@ class Transfer:
             old, where = source, "source"
         else:
             return
-        was_exported = _is_exported(old, path)
-        with contextlib.suppress(ExistsError):
-            snapshots.create(old, f"{path}{MARK}{SUPERSEDED}")  # the MDS removes the export
-        if was_exported and self._notice is not None:
-            outcome = (
-                f"its hosts get old data until you run `copygate iscsi unexport {path}` there"
-                if _is_exported(old, path)
-                else "its iSCSI export was removed"
-            )
+        if self._notice is not None and _is_exported(old, path):
             self._notice(
-                f"{path} in the {where} cluster is superseded by the promoted volume; {outcome}"
+                f"the {where} cluster still exports {path}, although the other one has promoted "
+                f"it; unless that is a rehearsal, its hosts get old data until you run "
+                f"`copygate iscsi unexport {path}` there"
             )
 
     def _send(self, replica: Volume, report: Callable[[int], None]) -> Sent:

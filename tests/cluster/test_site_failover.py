@@ -113,7 +113,6 @@ def fail_back(first: Site, second: Site, suffix: str = "old") -> None:
     first.export()
     first.replicate(second)
     assert (first.read(), second.read()) == (b"newest", None)
-    assert "superseded" in second.run("iscsi export vol1", status=5).stderr
 
 
 def test_planned_failover_and_failback_can_be_repeated(sites: tuple[Site, Site]) -> None:
@@ -124,8 +123,7 @@ def test_planned_failover_and_failback_can_be_repeated(sites: tuple[Site, Site])
         first.replicate(second)
         second.run("promote vol1")
         second.export()
-        first.replicate(second)
-        first.start("vol1")
+        first.start()
         assert (first.read(), second.read()) == (None, b"last")
         fail_back(first, second, suffix)
         second.run(f"volume rename vol1 vol1-{suffix}")
@@ -143,45 +141,19 @@ def test_lost_site_serves_nothing_if_it_returns_by_the_manual(sites: tuple[Site,
 
 
 @pytest.mark.parametrize("direction", ["forward", "back"])
-def test_first_transfer_unexports_a_site_that_returned_by_itself(
+def test_transfer_warns_while_both_sites_export_the_volume(
     sites: tuple[Site, Site], direction: str
 ) -> None:
     first, second = sites
-    first.kill()
-    fail_over(second)
-    first.start("vol1")
-    said = first.replicate(second) if direction == "forward" else second.replicate(first)
-    wait_until(lambda: first.read() is None, "the old disk is gone")
-    assert "export was removed" in said
-    first.start("vol1")
-    assert (first.read(), second.read()) == (None, b"new")
-    first.export("vol1@replica-superseded")
-    assert first.read() == b"old"
-
-
-def test_rehearsal_keeps_the_export_and_a_failover_can_be_undone(sites: tuple[Site, Site]) -> None:
-    first, second = sites
-    first.run("volume create other 16M")
-    first.export("other")
-    other, first.lun = first.lun, 1
     second.run("promote vol1 test1")
     second.export("test1")
-    second.run("promote vol1")
-    first.replicate(second)
-    assert first.read() == b"old"
-
-    second.export()
-    first.replicate(second)
-    wait_until(lambda: first.read() is None, "the old disk is gone")
-    first.lun = other
-    assert first.read() == b""
-
-    second.run("iscsi unexport vol1")
-    first.run("snapshot delete vol1@replica-superseded")
-    first.run("iscsi export vol1 --as-before")
-    first.replicate(second)
-    first.lun = 1
-    assert first.read() == b"old"
+    assert "unexport" not in first.replicate(second)
+    fail_over(second)
+    source, target = (first, second) if direction == "forward" else (second, first)
+    assert "unexport /vol1" in source.replicate(target)
+    assert (first.read(), second.read()) == (b"old", b"new")  # it may be a rehearsal
+    first.run("iscsi unexport vol1")
+    assert "unexport" not in source.replicate(target)
 
 
 def test_replica_is_not_both_exported_and_overwritten(sites: tuple[Site, Site]) -> None:

@@ -19,7 +19,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from typing import Any
 
-from gateway.mds.shared import superseded
 from gateway.mds.shared.snapshots import Snapshots
 from gateway.mds.shared.waiting import now_s
 from gateway.mds.store import Transaction
@@ -30,7 +29,6 @@ from gateway.mds.volumes.groups import Member, TryAgainError, Wanted
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
-from gateway.unfinished import SUPERSEDED
 
 log = logging.getLogger(__name__)
 
@@ -61,8 +59,6 @@ class Groups:
     async def create(self, request: ns.CreateSnapShotRequest) -> ns.CreateSnapShotResponse:
         """Takes a snapshot, or several, and waits for the writers as long as it was asked to."""
         wanted = Wanted(self._caller_of(request), [request.fileName, *request.others])
-        if request.fileName.endswith(f"@{SUPERSEDED}"):  # even if the snapshot is refused
-            await self._run(lambda txn: superseded.withdraw(txn, wanted.caller, request.fileName))
         deadline = self._snapshots.deadline(request)
         if not request.others:
             alone = partial(groups.take_unshared, wanted=wanted, token=request.token)

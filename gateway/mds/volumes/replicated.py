@@ -7,11 +7,11 @@ from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import tree
 from gateway.proto import nameserver2_pb2 as ns
-from gateway.unfinished import REPLICAS, SUPERSEDED
+from gateway.unfinished import REPLICAS
 
 
 def refuse_export(txn: Transaction, found: tree.Found) -> None:
-    """Refuses (kFileOccupied) a replica and a superseded volume, but not their snapshots."""
+    """Refuses (kFileOccupied) a replica, but not its snapshots."""
     info, path = found.info, found.path
     if tree.is_snapshot(info):
         return
@@ -23,11 +23,4 @@ def refuse_export(txn: Transaction, found: tree.Found) -> None:
             ns.kFileOccupied,
             f"{path} is a replica, which transfers overwrite; export one of its snapshots, or a "
             "volume from: copygate promote",
-        )
-    if SUPERSEDED in names:
-        raise RefusalError(
-            ns.kFileOccupied,
-            f"{path} has old data: a promoted volume at the other site has superseded it; fail "
-            f"back, or export the snapshot {path}@{SUPERSEDED} to read it; to use the old data "
-            "again, unexport the promoted volume and delete that snapshot",
         )

@@ -22,7 +22,7 @@ from chaos.exports.state import (
 
 def export(state, step):
     volume = state.volume(step.name)
-    if volume.is_snapshot and step.switch("--read-only", "--read-write", None) is False:
+    if volume.is_snapshot and "--read-write" in step:
         raise RefusedError("a snapshot is read-only")
     target, earlier = _choose_target(state, step, volume)
     before = deepcopy(target), volume.block_size

@@ -15,6 +15,7 @@ from chaos.exports.state import (
     RefusedError,
     UndefinedError,
     host_of,
+    is_remote,
 )
 from chaos.exports.step import Step
 
@@ -89,8 +90,9 @@ def connect_script(state, step):
         hosts = set() if name in given else set(map(host_of, path.portals))
         if WILDCARD in hosts:
             raise RefusedError("a wildcard portal needs --address")
-        if hosts == {LOOPBACK} and step.value("--for") == "windows":
-            raise RefusedError("a Windows host cannot reach a loopback portal")
+        is_local = step.value("--for") == "linux" and not any(map(is_remote, target.portals))
+        if hosts == {LOOPBACK} and not is_local:
+            raise RefusedError("another host cannot reach a loopback portal")
 
 
 def _start(state, machine, name):
