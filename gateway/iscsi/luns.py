@@ -27,7 +27,6 @@ class LunStatus:
     """Why it is unavailable, or why the last takeover failed."""
     requested: int = 0
     answered: int = 0
-    was_active: bool = False
 
     @property
     def is_ready(self) -> bool:
@@ -43,5 +42,4 @@ def update(luns: dict[int, LunStatus], line: str) -> bool:
     if (found := _LINE.fullmatch(line)) is None or (lun := luns.get(int(found[1]))) is None:
         return False
     lun.state, lun.answered, lun.reason = found[2], int(found[3]), found[4] or ""
-    lun.was_active |= lun.state == ACTIVE
     return True

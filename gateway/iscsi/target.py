@@ -23,7 +23,14 @@ from pathlib import Path
 from gateway.daemon import background
 from gateway.daemon.backoff import Backoff
 from gateway.daemon.child import Launch, Supervisor, end_orphan
-from gateway.errors import BusyError, ConfigError, CopygateError, NotFoundError, UnavailableError
+from gateway.errors import (
+    BusyError,
+    ConfigError,
+    CopygateError,
+    DeadlineError,
+    NotFoundError,
+    UnavailableError,
+)
 from gateway.iscsi import handover, luns, plan, rules
 from gateway.iscsi.launch import environment, launch_command
 from gateway.iscsi.luns import LunStatus
@@ -42,6 +49,7 @@ RETRY_MAX_S = 5.0
 REFUSED_KEPT = 20
 # What csrc/frontends/tgt/tgtd/login.c says.
 REFUSED = re.compile(r"login refused: (?P<initiator>\S+) at (?P<address>\S+): (?P<reason>.*) \(")
+OTHER_TARGET = re.compile(r"\(status 0203, target (\S+), ")
 CANNOT_OPEN = "cannot open volume"
 OCCUPIED = "another client writes the volume"
 OPENING_S = 5.0
@@ -81,6 +89,8 @@ class Target:
         self._mark = secrets.token_hex(8)
         self._has_listened = self._is_enforced = False
         self._launched_s = self._changed_s = 0.0
+        self._silent_s: float | None = None
+        """When tgtd first failed to answer in time, if it has not answered since."""
         self.problem: str | None = "starting"
         self._wanted = wanted
         self._present = Present()
@@ -129,7 +139,11 @@ class Target:
         ]
         is_ready = all(lun.is_ready for lun in self._luns.values())
         waiting = None if is_ready and self._wanted.portals <= self._present.portals else "starting"
-        return self._supervisor.failure or self.problem or "; ".join(reasons) or waiting
+        return self._failure or self.problem or "; ".join(reasons) or waiting
+
+    @property
+    def _failure(self) -> str | None:
+        return self._supervisor.failure or (self._silent_s and "tgtd does not respond") or None
 
     @property
     def enforces(self) -> bool:
@@ -137,8 +151,8 @@ class Target:
         return self._is_enforced or not self._has_listened
 
     def states(self) -> dict[int, str]:
-        """The state of each LUN. A tgtd that has exited has none."""
-        return {} if self._supervisor.failure else {n: lun.state for n, lun in self._luns.items()}
+        """The state of each LUN. A tgtd that has exited or hangs has none."""
+        return {} if self._failure else {n: lun.state for n, lun in self._luns.items()}
 
     def standby(self) -> list[str]:
         """The volumes of the LUNs that are on standby."""
@@ -146,12 +160,12 @@ class Target:
         return [lun.volume for lun in found if states.get(lun.number) == luns.STANDBY]
 
     def kept_out(self) -> dict[int, str]:
-        """The LUNs of an export's only gateway that have never had their volume, and why."""
+        """The LUNs of an export's only gateway that are on standby, and why."""
         alone = {lun.number for lun in self._wanted.luns if not lun.at_open}
         return {
             number: f"{lun.reason or OCCUPIED}; close it there, or run `copygate iscsi take`"
             for number, lun in self._luns.items()
-            if number in alone and lun.state == luns.STANDBY and not lun.was_active
+            if number in alone and lun.state == luns.STANDBY
         }
 
     def start(self) -> None:
@@ -225,10 +239,24 @@ class Target:
         self._relay(f"copygate: login refused: {initiator} at {address}: {reason} (discovery)")
 
     async def sessions(self) -> list[Connection]:
-        """Who is logged in. Raises a CopygateError when tgtd does not answer."""
+        """Who is logged in. Raises a CopygateError when tgtd does not answer.
+
+        A tgtd that misses two deadlines in a row is killed. One may be due to a suspend.
+        """
         if not self._set_up.is_set() or not self._present.portals:
             return []  # nobody can be; and its thread may wait for the store
-        return await self._tgtd.connections(TID)
+        asked_s = time.monotonic()
+        try:
+            found = await self._tgtd.connections(TID)
+        except DeadlineError:
+            if self._silent_s is not None and asked_s >= self._silent_s:
+                self._kill()
+            elif asked_s > self._launched_s:
+                self._silent_s = self._silent_s or time.monotonic()
+                self._on_change()
+            raise
+        self._silent_s = None
+        return found
 
     async def settled(self, timeout_s: float) -> None:
         """Waits until it serves as wanted, or was tried once; `reason` says what is wrong."""
@@ -243,6 +271,7 @@ class Target:
         self._close_portals()
         self._present, self._launched_s = Present(), time.monotonic()
         self._has_listened = self._is_enforced = False
+        self._silent_s = None
         self._luns.clear()
         self._check_any_portal()
         socket_path(self.folder).unlink(missing_ok=True)
@@ -315,7 +344,10 @@ class Target:
         refused = REFUSED.search(text)
         if refused is not None:
             now = datetime.now().astimezone().isoformat(timespec="seconds")
-            self.refused.append({"time": now, **refused.groupdict()})
+            entry = {"time": now, **refused.groupdict()}
+            if (asked := OTHER_TARGET.search(text)) and asked[1] != self._wanted.iqn:
+                entry["reason"] = f"there is no such target at this portal: {asked[1]}"
+            self.refused.append(entry)
         if line.startswith(self._mark) and luns.update(self._luns, text):
             self._changed.set()
             self._on_change()

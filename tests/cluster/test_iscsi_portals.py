@@ -24,7 +24,7 @@ from support.iscsi_login import (
     options,
 )
 from support.iscsi_service import PREFIX, Iscsi
-from support.process import free_port
+from support.process import free_port, runs
 from support.raw_iscsi import LoginRefusedError, RawSession
 from support.waiting import LIMIT_S, wait_until
 
@@ -97,6 +97,7 @@ def is_closed(connection):
 
 def test_each_login_reaches_its_target_and_needs_the_gateway_no_longer(iscsi: Iscsi, portal):
     assert [answer(portal, name) for name in "abBc"] == ["a", "b", "b", NOT_FOUND]
+    wait_until(lambda: f"at this portal: {PREFIX}:c" in iscsi.command("sessions").stdout)
     assert discovered(portal) == ["a", "b"]
     assert len(iscsi.tgtds()) == 2
     with RawSession(portal, f"{PREFIX}:b") as session:
@@ -126,6 +127,18 @@ def test_target_that_is_down_or_stuck_affects_no_other(iscsi: Iscsi, portal):
 
     wait_until(is_back, interval=0.005)
     assert seen == {TRY_AGAIN, "a"}
+
+
+def test_hung_tgtd_is_reported_and_replaced(iscsi: Iscsi, portal):
+    def reported():
+        (export, _) = iscsi.stack.copygate_json("iscsi", "list")["exports"]
+        return export["gateways"][0]
+
+    with stopped(tgtd := tgtd_of(iscsi, "a")):
+        wait_until(lambda: reported()["reason"] == "tgtd does not respond", interval=0.5)
+        assert (reported()["state"], reported()["luns"]) == ("not served", [])
+        wait_until(lambda: not runs(tgtd), interval=0.5)
+    wait_until(lambda: answer(portal, "a") == "a", interval=0.2)
 
 
 def test_wildcard_shares_its_port_but_does_not_expose_other_targets(iscsi: Iscsi, portal):

@@ -77,6 +77,7 @@ def test_gateway_waits_for_a_live_nbd_client_and_then_becomes_active(stack, iscs
     time.sleep(2.5 * CHECK_S)
     handle.pwrite(DATA, 0)
     assert states(iscsi) == ["standby"]
+    assert "iscsi take" in iscsi.export_as_is("a", status=1)["reason"]
     close(handle)
     stack.stop_gateways()
     wait_until(lambda: states(iscsi) == ["active"], "the takeover", interval=0.3)

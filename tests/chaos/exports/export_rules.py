@@ -92,7 +92,7 @@ def _set_lun(state, step, target, volume, earlier):
     owners = state.lun_owners.setdefault(target.iqn, {})
     if "--lun" in step:
         number = int(step.value("--lun"))
-    elif number is None or owners.get(number, volume.uid) != volume.uid:
+    elif number is None or owners.get(number) != volume.uid:
         own = [n for n, uid in owners.items() if uid == volume.uid]
         if len(own) > 1:
             raise UndefinedError
