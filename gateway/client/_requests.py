@@ -43,6 +43,10 @@ async def complete_entry(mds: MdsClient, path: str, info: ns.FileInfo) -> Volume
     return Volume.of(info)
 
 
+def clients_request(path: str, *, writers: bool) -> ns.FindFileMountPointRequest:
+    return ns.FindFileMountPointRequest(fileName=path, writers=writers or None)
+
+
 async def get_former_export(
     mds: MdsClient, path: str, *, as_before: bool = False
 ) -> ExportRecord | None:

@@ -249,8 +249,7 @@ class MdsClient:
     async def clients(self, path: str, *, writers: bool = False) -> Sequence[str]:
         """Who has the volume open. ``writers`` omits readers, except on CurveBS and on an MDS of an
         earlier release."""
-        request = ns.FindFileMountPointRequest(fileName=path, writers=writers or None)
-        response = await self.call(request)
+        response = await self.call(_requests.clients_request(path, writers=writers))
         return [describe_client(client) for client in response.clientInfo]
 
     async def list(self, folder: str = "/") -> Volumes:

@@ -14,10 +14,10 @@ import contextlib
 import time
 from collections.abc import Mapping
 
+from gateway.client._requests import clients_request
 from gateway.client.mds import MdsClient
 from gateway.errors import CopygateError
 from gateway.iscsi.target import Target
-from gateway.proto.nameserver2_pb2 import FindFileMountPointRequest
 
 CHECK_S = 3.0
 
@@ -39,7 +39,7 @@ async def check(
     for target, volume in standby:
         with contextlib.suppress(CopygateError):
             asked_s = time.monotonic()
-            reply = await client.call(FindFileMountPointRequest(fileName=volume, writers=True))
+            reply = await client.call(clients_request(volume, writers=True))
             if time.monotonic() > asked_s + CHECK_S:
                 before = {}
             writers = reply.clientInfo

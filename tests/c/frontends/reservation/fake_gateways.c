@@ -37,6 +37,7 @@ struct fake_command fake_commands[COMMANDS];
 uint64_t fake_epoch;
 uint64_t fake_revision;
 int fake_open_error;
+bool fake_writer_is_silent;
 
 static struct cg_volume volumes[VOLUMES];
 static uint8_t kept[CG_STATE_LIMIT];
@@ -258,7 +259,7 @@ static bool step_open(int gateway) {
         return false;
     opening->used = false;
     bool to_write = opening->flags != CG_OPEN_READ_ONLY;
-    if (opening->flags == CG_OPEN_NO_TAKEOVER && has_writer()) {
+    if (opening->flags == CG_OPEN_NO_TAKEOVER && has_writer() && !fake_writer_is_silent) {
         opening->done(opening->user, -EBUSY, NULL, "in use");
     } else if (fake_open_error != 0) {
         fake_epoch += to_write && fake_random(2) == 0;
@@ -517,6 +518,7 @@ void fake_begin(uint64_t first, bool keeps_state) {
     mds_keeps = keeps_state;
     fake_epoch = 0;
     fake_open_error = 0;
+    fake_writer_is_silent = false;
     fake_revision = 0;
     kept_length = 0;
     memset(volumes, 0, sizeof(volumes));

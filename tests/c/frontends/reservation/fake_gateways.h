@@ -74,6 +74,8 @@ void fake_settle_without_io(void);
 
 // Opens fail with this error while it is not 0. A failed open for writing may raise the epoch.
 extern int fake_open_error;
+// The MDS lets a gateway take the volume without being asked to.
+extern bool fake_writer_is_silent;
 // Skips the gateway's pause after a failed open, and settles.
 void fake_retry(int gateway);
 

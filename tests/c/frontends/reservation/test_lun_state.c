@@ -279,6 +279,7 @@ static void fenced_gateway_reads_the_state_before_it_reports_or_registers(void *
 
 static void failed_first_open_is_retried_and_the_lun_is_not_ready_meanwhile(void **unused) {
     (void)unused;
+    fake_writer_is_silent = true;
     fake_open_error = -ENOENT;
     fake_start(2, false);
     assert_int_equal(finish(fake_io(2, 0, true)), ASC_BECOMING_READY);
@@ -292,6 +293,7 @@ static void failed_first_open_is_retried_and_the_lun_is_not_ready_meanwhile(void
 
 static void only_gateway_makes_io_wait_for_a_silent_cluster(void **unused) {
     (void)unused;
+    fake_writer_is_silent = true;
     fake_open_error = -ETIMEDOUT;
     fake_start(2, false);
     fake_gateways[2].lun.group_count = 1;
