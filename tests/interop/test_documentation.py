@@ -78,7 +78,7 @@ ELSEWHERE = {
     "copygate promote": "tests/cluster/test_replicate.py",
     "copygate volume rename vol1 vol1-old": "tests/cluster/test_replicate.py",
     "copygate volume rename /replicas/vol1": "tests/cluster/test_site_failover.py",
-    "copygate iscsi export vol1": "tests/cluster/test_site_failover.py",
+    "copygate iscsi export vol1\n": "tests/cluster/test_site_failover.py",
     "copygate iscsi unexport vol1": "tests/cluster/test_site_failover.py",
 }
 
@@ -104,7 +104,7 @@ def commands(document: str) -> list[str]:
 def run_here(command: str) -> bool:
     """Whether no other test runs it."""
     for beginning, test in ELSEWHERE.items():
-        if command.startswith(beginning):
+        if f"{command}\n".startswith(beginning):
             assert (ROOT / test).exists(), f"{command}: {test} is gone"
             return False
     return True
