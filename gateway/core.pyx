@@ -447,11 +447,13 @@ cdef class Client:
         io_timeout=None,
         open_timeout=None,
         take_over=True,
+        allow_mixed=False,
     ):
         """Opens the volume ``path`` ("name" or "/folder/name") and waits for it.
 
         Opening for writing raises the volume's epoch: whoever had it open for writing is fenced.
         Without ``take_over``, such a client makes the call raise BusyError instead.
+        ``allow_mixed`` also opens a volume that a rollback or an import is rewriting.
         ``on_write`` takes it over with the first change only. ``shared`` writes without raising it, and
         nobody is fenced. ``inflight_max`` bounds the requests to chunkservers at once (0: the core's default); ``io_timeout`` (default 25) and
         ``open_timeout`` (default 10) are seconds. With an ``io_timeout`` of math.inf requests wait
@@ -481,6 +483,8 @@ cdef class Client:
             options.flags |= CG_OPEN_ON_WRITE
         if not take_over and not read_only:
             options.flags |= CG_OPEN_NO_TAKEOVER
+        if allow_mixed:
+            options.flags |= CG_OPEN_ALLOW_MIXED
         text[0] = 0
         cdef Volume volume = Volume.__new__(Volume)
         volume.client = self

@@ -11,7 +11,7 @@ from gateway.errors import InvalidArgumentError
 from gateway.proto import moves_pb2 as mv
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.rpc.endpoint import written
-from gateway.unfinished import REPLICATION, operation_of
+from gateway.unfinished import REPLICATION, ROLLBACK, operation_of, rewrite_of
 
 PAGE = 1000
 """Entries of a folder that one call lists: as many as a server tells at once."""
@@ -61,6 +61,8 @@ class Volume:
     partial_rollback: bool = False
     block_size: int = 0
     """The logical block size for iSCSI hosts; 0: none has been chosen."""
+    rewrite: str = ""
+    """The operation that has yet to replace the volume's content; see gateway.unfinished."""
 
     @property
     def is_read_only(self) -> bool:
@@ -97,7 +99,8 @@ class Volume:
             inherited_limits=info.inheritedLimits,
             unfinished=operation_of(info),
             link=info.link if info.HasField("link") else None,
-            partial_rollback=info.partialRollback,
+            partial_rollback=rewrite_of(info) == ROLLBACK,
+            rewrite=rewrite_of(info),
             block_size=info.logicalBlockSize,
             may_be_torn=info.mayBeTorn,
         )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Tells from a volume's record whether an operation still has to complete the volume.
+"""Tells from a volume's record whether an operation has yet to create or rewrite the volume.
 
 The MDS and its clients share these functions. See docs/internals/decisions/0064-unfinished.md.
 """
@@ -11,6 +11,9 @@ from gateway.proto import nameserver2_pb2 as ns
 
 IMPORT, RESTORE, LAZY_RESTORE = "import", "restore", "lazy restore"
 MOVE, REPLICATION, CLONE = "move", "replication", "clone"
+ROLLBACK = "rollback"
+PART = ".part-"
+"""In the name of a snapshot with which a transfer records its progress."""
 REPLICAS = "/replicas"
 """The directory of the volumes that transfers from other clusters overwrite."""
 
@@ -37,6 +40,11 @@ def operation_of(info: ns.FileInfo) -> str:
     return CLONE if info.fileStatus == ns.kFileCloning else ""  # by the tools of CurveBS
 
 
+def is_reserved(info: ns.FileInfo) -> bool:
+    """A lazily restored volume is meant to be used, and CurveBS's tools guard their own clones."""
+    return operation_of(info) not in ("", LAZY_RESTORE, CLONE)
+
+
 def explain(path: str, operation: str) -> str:
     """The reason for refusing to use the volume, and what to do."""
     if operation == MOVE:
@@ -47,4 +55,34 @@ def explain(path: str, operation: str) -> str:
     return (
         f"{path} is unfinished: its {operation} is running or was interrupted; let the {operation} "
         f"complete, or give it up with: copygate volume delete {path}"
+    )
+
+
+def rewrite_of(info: ns.FileInfo) -> str:
+    """The running or interrupted operation that replaces the volume's content in place, or ""."""
+    return (info.rewrite.operation or ROLLBACK) if info.partialRollback else ""
+
+
+def is_progress_snapshot(path: str) -> bool:
+    """Whether a transfer has taken this snapshot of a replica halfway."""
+    name = path.rpartition("@")[2]
+    return path.startswith(f"{REPLICAS}/") and name.startswith("replica-") and PART in name
+
+
+def explain_rewrite(path: str, info: ns.FileInfo) -> str:
+    """Why the volume or snapshot is a mix of two states, and what to do. "" if it is not."""
+    if info.fileType == ns.INODE_SNAPSHOT_PAGEFILE and is_progress_snapshot(path):
+        return f"{path} holds only part of a transfer; use a snapshot from: copygate replicas"
+    if not (operation := rewrite_of(info)):
+        return ""
+    if operation == ROLLBACK:
+        name = info.rewrite.source.rpartition("@")[2] or "SNAPSHOT"
+        state, resume = "rolled back", f"copygate snapshot rollback {path}@{name}"
+    elif operation == REPLICATION:
+        state, resume = "overwritten", "copygate replicate, in the source cluster"
+    else:
+        state, resume = "overwritten", f"copygate import IMAGE {path} --overwrite"
+    return (
+        f"{path} is partially {state}: its {operation} is running or was interrupted; to resume "
+        f"it, run: {resume}; to keep the content as it is, run: copygate volume accept {path}"
     )

@@ -119,6 +119,9 @@ enum {
     // Opens for writing, but fails with -EBUSY if another client has the volume open for writing.
     // Of simultaneous callers, one succeeds. CurveBS and earlier metadata servers do not refuse.
     CG_OPEN_NO_TAKEOVER = 1U << 3,
+    // Can be added to any of the others. Also opens a volume that a rollback or an import is
+    // rewriting: for the operation itself, and for tools that pass none of the data on.
+    CG_OPEN_ALLOW_MIXED = 1U << 4,
 };
 
 // What may happen to an open volume by itself.

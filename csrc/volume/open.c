@@ -57,6 +57,7 @@ static void start_call(struct vol_opening *opening, struct cg_volume *volume, en
     call->path = volume->path;
     call->numbered = op == CG_MDS_OPEN && volume->reads_only;
     call->never_writes = (volume->flags & CG_OPEN_READ_ONLY) != 0;
+    call->allows_mixed = volume->allows_mixed;
     call->proposed_id = opening->proposed_id;
     call->only_writer = (volume->flags & CG_OPEN_NO_TAKEOVER) != 0;
     call->inherits = op == CG_MDS_REFRESH;

@@ -28,8 +28,8 @@ static int take_options(const struct cg_volume_options *given, struct cg_volume_
         return -EINVAL;
     }
     cg_abi_copy(options, sizeof(*options), given, given->struct_size);
-    if (options->flags == (CG_OPEN_READ_ONLY | CG_OPEN_SHARED)) {
-        options->flags = CG_OPEN_READ_ONLY; // a reader fences no client in either case
+    if (vol_open_mode(options) == (CG_OPEN_READ_ONLY | CG_OPEN_SHARED)) {
+        options->flags &= ~(uint32_t)CG_OPEN_SHARED; // a reader fences no client in either case
     }
     return 0;
 }
@@ -38,6 +38,7 @@ static int check_options(const struct cg_client *client, const struct cg_volume_
                          char *error, size_t size) {
     const char *path = options->path;
     size_t length = path != NULL ? strlen(path) : 0;
+    uint32_t mode = vol_open_mode(options);
     if (options->on_event != NULL && client->mode != CG_CLIENT_FOREIGN_LOOP) {
         snprintf(error, size, "on_event requires a client in CG_CLIENT_FOREIGN_LOOP mode");
     } else if (length == 0 || length > CG_MDS_PATH_MAX || path[length - 1] == '/') {
@@ -46,8 +47,7 @@ static int check_options(const struct cg_client *client, const struct cg_volume_
     } else if (options->inflight_max > VOL_INFLIGHT_MAX) {
         snprintf(error, size, "inflight_max is %u, but the maximum is %u", options->inflight_max,
                  VOL_INFLIGHT_MAX);
-    } else if ((options->flags & (options->flags - 1)) != 0 ||
-               options->flags > CG_OPEN_NO_TAKEOVER ||
+    } else if ((mode & (mode - 1)) != 0 || mode > CG_OPEN_NO_TAKEOVER ||
                options->io_timeout_ms > CG_TIMEOUT_FOREVER_MS ||
                options->open_timeout_ms > UINT32_MAX) {
         snprintf(error, size, "flags or timeouts are out of range");

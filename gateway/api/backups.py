@@ -24,10 +24,10 @@ from gateway.backup.operations.results import (
     backup_info,
 )
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
-from gateway.errors import InvalidArgumentError
-from gateway.linked import Action
+from gateway.errors import CopygateError, InvalidArgumentError, OperationCancelledError
 from gateway.units import format_size, parse_period, parse_size
-from gateway.volumes import links, namespace
+from gateway.volume_rules import Operation
+from gateway.volumes import namespace, permission
 from gateway.volumes.names import MARK, listed, volume_path
 from gateway.volumes.retention import parse_keep
 
@@ -171,6 +171,7 @@ class Backups(Restoring):
         `keep="24h,7d"` retains each volume's last backup of each of 24 hours and 7 days, and
         `keep_last` its latest backups. Both also retain the complete sets of each group. `volumes`
         and `cluster` (see `list`) limit which backups are deleted; an empty list selects none.
+        The rules spare the backups of a volume that is partially rewritten, if its cluster answers.
 
         Interrupted backups that are older than `give_up` (seconds, or text such as "12h")
         are discarded. An interrupted restore keeps its backup, unless it is that old too and
@@ -186,12 +187,24 @@ class Backups(Restoring):
         policy = Policy(parse_keep(keep) if keep else (), keep_last or 0, names, cluster)
         give_up_s = _seconds(give_up)
         return prune(
-            self._repository(), ids, policy, give_up_s, restores=give_up_restores, dry_run=dry_run
-        )
+            self._repository(), ids, policy, give_up_s,
+            restores=give_up_restores, dry_run=dry_run, mixed=self._mixed_volumes,
+        )  # fmt: skip
 
     def check(self) -> Pruned:
         """Returns what `prune()` without arguments would delete, and changes nothing."""
         return self.prune(dry_run=True)
+
+    def _mixed_volumes(self) -> set[str]:
+        """The UUIDs of the volumes that are being rewritten. A target also works without a
+        cluster, and then there are none."""
+        try:
+            entries = namespace.walk(self._session, "/", recursive=True)
+            return {volume.uuid.hex() for _, volume in entries if volume.rewrite}
+        except OperationCancelledError:
+            raise
+        except CopygateError:
+            return set()
 
     def _job(
         self, names: Sequence[str], streams: int, rate: int | str, full: bool, monitor: Monitor
@@ -205,8 +218,9 @@ class Backups(Restoring):
             )
         check_start(streams, monitor)
         for name in names:  # before a target is made for nothing
-            found = namespace.get_usable(self._session, name)
-            links.refuse(found, name, Action.BACKUP, hint="exclude it from scheduled backups")
+            namespace.get(self._session, name)
+            hint = "exclude it from scheduled backups"
+            permission.check(self._session, name, Operation.BACKUP, hint=hint)
         repository = self._repository(create=True)
         if repository.is_new:  # the directory may be where a file system should be mounted
             monitor.notify(f"{self._url} contains no backups: initialized as a new target")

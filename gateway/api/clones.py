@@ -20,9 +20,9 @@ from gateway.base.session import Session
 from gateway.base.streams import Rate, parallel
 from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import InvalidArgumentError
-from gateway.linked import Action
 from gateway.units import parse_size
-from gateway.volumes import links, namespace
+from gateway.volume_rules import Operation
+from gateway.volumes import namespace, permission
 from gateway.volumes.names import torn_warning, volume_path
 
 PIECE = 1 << 20
@@ -108,7 +108,7 @@ class Clones:
         """
         path, limit = volume_path(name), parse_size(str(rate or 0))
         found = namespace.get(self._session, name)
-        links.refuse(found, path, Action.CLONE)
+        permission.check(self._session, path, Operation.FLATTEN)
         if not found.is_clone:
             raise InvalidArgumentError(
                 "the volume is not a clone, or is already flattened", context={"volume": path}
@@ -126,7 +126,9 @@ def copy_missing(session: Session, path: str, rate: int, monitor: Monitor) -> tu
     pace = Rate(rate, monitor.sleep)
     with (
         session.core() as client,
-        client.open_volume(path, read_only=True, io_timeout=float(STORE_TIMEOUT)) as volume,
+        client.open_volume(
+            path, read_only=True, io_timeout=float(STORE_TIMEOUT), allow_mixed=True
+        ) as volume,
     ):
         info = volume.info()
 

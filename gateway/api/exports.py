@@ -217,12 +217,17 @@ class Exports:
             luns=tuple(ServedLun(u["lun"], u["volume"], u["problem"]) for u in target["luns"]),
         )
 
-    def delete(self, volume: str, *, gateway: str | None = None) -> Unexported:
+    def delete(
+        self, volume: str, *, gateway: str | None = None, if_id: int | None = None
+    ) -> Unexported:
         """Removes a volume's export, or one gateway of it. Succeeds if there is no export.
 
-        Waits until the running gateways have ended the volume's writes; see `unconfirmed`.
+        Waits until the running gateways have ended the volume's writes; see `unconfirmed`. With
+        `if_id`, raises NotFoundError if the name has passed to a volume with another ID.
         """
         path = volume_path(volume)
+        if if_id is not None:
+            namespace.check_id(namespace.find(self._session, path), path, if_id)
         serving = self._gateways_by_target()
         iqn, revision = remove_export(self._session, path, gateway)
         if iqn is None:

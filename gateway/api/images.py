@@ -28,10 +28,10 @@ from gateway.images.disk import Disk, data_runs
 from gateway.images.errors import naming
 from gateway.images.source import check_source, open_source
 from gateway.images.streams import Stream, spool
-from gateway.linked import Action
 from gateway.unfinished import IMPORT
 from gateway.units import format_size
-from gateway.volumes import links, namespace, space
+from gateway.volume_rules import Operation
+from gateway.volumes import namespace, permission, rewriting, space
 from gateway.volumes.names import MARK, volume_path
 from gateway.volumes.space import DEFAULT_POOL
 from gateway.volumes.writing import open_for_writing, refuse_in_use, refuse_read_only
@@ -83,6 +83,7 @@ class Images:
         pool: str | None = None,
         overwrite: bool = False,
         take_over: bool = False,
+        if_id: int | None = None,
         allow_backing_file: bool = False,
         threads: int = 8,
         progress: ProgressCallback | None = None,
@@ -95,8 +96,10 @@ class Images:
         copies the bytes as they are. A new volume gets its name only when it is complete. It is
         stored in `pool`, by default in the pool "default". An existing volume stays in its pool.
 
-        An existing volume requires `overwrite`, and `take_over` if a client has it open for
-        writing. It changes only after the whole image is known to be readable and to fit.
+        An existing volume requires `overwrite`, and `take_over` if it is exported or a client has
+        it open for writing. It changes only after the whole image is known to be readable and to
+        fit. If the import then fails, the volume is unusable until an import completes or
+        `Volumes.accept` is called. With `if_id`, the volume must exist and have that ID.
         `allow_backing_file` lets the image name other files to be read: use it only for images
         that you trust.
 
@@ -110,7 +113,7 @@ class Images:
         )
         with naming(name):
             check_source(file)
-            existing = job.check_volume(overwrite=overwrite)
+            existing = job.check_volume(overwrite=overwrite, if_id=if_id)
             began = time.monotonic()
             with open_source(file, wanted, monitor, allow_backing=allow_backing_file) as source:
                 size, data_bytes = job.run(source.content, existing)
@@ -147,7 +150,8 @@ class Images:
         with naming(name):
             chosen = target.choose_format(file, wanted, monitor)
             target.check_target(file, overwrite=overwrite)
-            namespace.get_usable(self._session, path)
+            namespace.get(self._session, path)
+            permission.check(self._session, path, Operation.OPEN)
             began = time.monotonic()
             with self._session.core() as client, _open(client, path, read_only=True) as opened:
                 disk = volume_io.as_disk(opened, monitor)
@@ -173,7 +177,7 @@ class _Import:
     monitor: Monitor
     pool: str | None
 
-    def check_volume(self, *, overwrite: bool) -> Volume | None:
+    def check_volume(self, *, overwrite: bool, if_id: int | None) -> Volume | None:
         """Returns the volume if it exists and may be overwritten."""
         if MARK in self.path:
             raise InvalidArgumentError(
@@ -183,6 +187,7 @@ class _Import:
         if self.pool is not None:
             volume_pools.check_exists(self.session, self.pool)
         existing = namespace.find(self.session, self.path)
+        namespace.check_id(existing, self.path, if_id)
         if existing is not None:
             if not overwrite:
                 raise ExistsError(
@@ -190,10 +195,10 @@ class _Import:
                     context={"volume": self.path},
                     hint="add --overwrite to replace its contents",
                 )
-            namespace.get_usable(self.session, self.path)
+            rewriting.check(self.session, self.path, take_over=self.take_over)
             refuse_read_only(existing, self.path)
-            if self.pool is not None:
-                links.refuse(existing, self.path, Action.MOVE, hint="omit --pool")
+            if self.pool is not None and existing.link is not None:
+                permission.check(self.session, self.path, Operation.MOVE, hint="omit --pool")
             volume_pools.check_unchanged(existing, self.path, self.pool)
             refuse_in_use(self.session, self.path, take_over=self.take_over)
         return existing
@@ -202,8 +207,8 @@ class _Import:
         """Returns the size of the disk and of its data."""
         with self.session.core() as client:
             if existing is not None and existing.link is not None:
-                with _open(client, self.path, read_only=True) as volume:  # Ceph may have resized it
-                    existing = replace(existing, size=volume.info().size)
+                with client.open_volume(self.path, read_only=True, allow_mixed=True) as volume:
+                    existing = replace(existing, size=volume.info().size)  # Ceph can resize it
             if not isinstance(content, Disk):
                 return self._from_stream(client, content, existing)
             if existing is None:
@@ -293,16 +298,24 @@ class _Import:
         session = self.session
         self._check_same(namespace.get(session, self.path).id, existing)
         self.monitor.check()
-        with open_for_writing(session, client, self.path, take_over=self.take_over) as volume:
+        with open_for_writing(
+            session, client, self.path, take_over=self.take_over, allow_mixed=True
+        ) as volume:
             self._check_same(volume.info().volume_id, existing)
             self._check_fits(disk.size, replace(existing, size=volume.info().size))
-            try:
-                volume_io.erase(volume, self.monitor)
-                volume_io.write_disk(disk, volume, self.threads, self.monitor)
-            except BaseException:
-                self.monitor.notify(f"{self.path} is partly overwritten; repeat the import")
-                raise
-            block_size.follow_content(session, self.path, volume, self.monitor)
+            with rewriting.marked(
+                session, self.path, volume, IMPORT, self.monitor, take_over=self.take_over
+            ):
+                try:
+                    volume_io.erase(volume, self.monitor)
+                    volume_io.write_disk(disk, volume, self.threads, self.monitor)
+                except BaseException:
+                    self.monitor.notify(
+                        f"{self.path} is partly overwritten; repeat the import, or keep the "
+                        f"content as it is with `copygate volume accept {self.path}`"
+                    )
+                    raise
+                block_size.follow_content(session, self.path, volume, self.monitor)
 
     def _check_same(self, volume_id: int, existing: Volume) -> None:
         if volume_id != existing.id:

@@ -18,13 +18,12 @@ from gateway.base.results import json_key
 from gateway.base.session import Session
 from gateway.client._capabilities import Capability
 from gateway.errors import InvalidArgumentError, NotFoundError
-from gateway.linked import Action
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.records import Snapshot
 from gateway.rpc.curvebs import RECYCLE_BIN
-from gateway.transfer.rollback import roll_back
+from gateway.transfer.rollback import check_rollback, roll_back
 from gateway.units import parse_period
-from gateway.volumes import links, namespace, snapshots
+from gateway.volumes import namespace, snapshots
 from gateway.volumes.names import MARK, volume_path
 from gateway.volumes.namespace import DEPTH_MAX
 from gateway.volumes.retention import parse_keep
@@ -159,12 +158,13 @@ class Snapshots:
                 usages.append(SnapshotUsage(**vars(snapshot_info(s)), exclusive=held.get(s.number)))
         return usages
 
-    def delete(self, name: str) -> None:
+    def delete(self, name: str, *, if_uuid: str | None = None) -> None:
         """Deletes a snapshot. Its space is freed in the background.
 
-        Raises BusyError if the snapshot is protected or a clone depends on it.
+        Raises BusyError if the snapshot is protected or a clone depends on it. With `if_uuid`,
+        raises NotFoundError if the name has passed to another snapshot.
         """
-        snapshots.delete(self._session, name)
+        snapshots.delete(self._session, name, if_uuid=if_uuid)
 
     def protect(self, name: str, *, protected: bool = True) -> None:
         """Protects a snapshot from deletion, or removes the protection."""
@@ -180,7 +180,10 @@ class Snapshots:
         volume = base.path.rpartition(MARK)[0]
         path = volume_path(newer) if newer else volume
         _check_pair(session, base, volume, path)
-        with self._session.core() as client, client.open_volume(path, read_only=True) as opened:
+        with (
+            session.core() as client,
+            client.open_volume(path, read_only=True, allow_mixed=True) as opened,
+        ):
             changed = union(opened.changes(base.number, opened.info().size, 0))
         ranges = tuple(ByteRange(offset, length) for offset, length in changed)
         return SnapshotDiff(base.path, path, sum(r.length for r in ranges), ranges)
@@ -192,6 +195,7 @@ class Snapshots:
         *,
         take_over: bool = False,
         keep_current: bool = True,
+        if_uuid: str | None = None,
         progress: ProgressCallback | None = None,
         cancel: threading.Event | None = None,
         notice: NoticeCallback | None = None,
@@ -199,16 +203,14 @@ class Snapshots:
         """Rolls a volume back to its snapshot `name`.
 
         With `keep_current`, it first saves the current state as another snapshot, and raises
-        NoSpaceError if both states may not fit. Raises BusyError if a client has the volume open
-        for writing, unless `take_over` allows fencing that client.
+        NoSpaceError if both states may not fit. Raises BusyError if the volume is exported or a
+        client has it open for writing, unless `take_over` allows fencing that client. With
+        `if_uuid`, raises NotFoundError if the name has passed to another snapshot.
 
         A failed or cancelled rollback can leave a mix of both states, and a note on the exception
-        says so. To resume, call it again with ``keep_current=False``.
+        says so. The volume is then unusable: call this again, or `Volumes.accept`.
         """
-        session = self._session
-        named = name.rpartition(MARK)[0] or name
-        links.refuse(namespace.find(session, named), named, Action.ROLLBACK)
-        base = snapshots.find(session, name)
+        base = check_rollback(self._session, name, take_over=take_over, if_uuid=if_uuid)
         volume = base.path.rpartition(MARK)[0]
         monitor = Monitor(progress, cancel, notice)
         written, kept = roll_back(

@@ -160,9 +160,15 @@ class Users:
         )
         return self._enrol(self._call("RotateUser", request), draft, target)
 
-    def delete(self, name: str, *, force: bool = False) -> UserInfo:
-        """Removes the user and its token. Its volumes stay."""
-        request = sec.DeleteUserRequest(name=_text(name), force=force)
+    def delete(
+        self, name: str, *, force: bool = False, if_created: datetime | None = None
+    ) -> UserInfo:
+        """Removes the user and its token. Its volumes stay.
+
+        With `if_created`, raises NotFoundError if the name has passed to another user.
+        """
+        created_s = None if if_created is None else int(if_created.timestamp())
+        request = sec.DeleteUserRequest(name=_text(name), force=force, created_s=created_s)
         return _changed(self._call("DeleteUser", request))
 
     def renew(self) -> LocalIdentity:

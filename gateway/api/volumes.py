@@ -23,14 +23,14 @@ from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.client._capabilities import Capability
 from gateway.client._requests import delete_request, purge_request
 from gateway.errors import BusyError, InvalidArgumentError, NotFoundError
-from gateway.linked import Action
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto.web_pb2 import FindVolumesRequest
 from gateway.records import Volume
 from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.transfer.move_result import MoveResult
 from gateway.units import format_size, parse_size
-from gateway.volumes import links, namespace, space
+from gateway.volume_rules import Operation
+from gateway.volumes import links, namespace, permission, rewriting, space
 from gateway.volumes.names import MARK, volume_path
 from gateway.volumes.namespace import walk
 from gateway.volumes.usage import used_bytes
@@ -98,6 +98,9 @@ class VolumeInfo:
     """For a linked volume, which has no pool and allocates nothing: its Ceph image."""
     partial_rollback: bool | None = field(default=None, kw_only=True, metadata=OMIT_IF_NONE)
     """True from the start of a rollback until one completes: the data is a mix of two states."""
+    rewrite: str | None = field(default=None, kw_only=True, metadata=OMIT_IF_NONE)
+    """The running or interrupted "rollback", "import" or "replication" that replaces the content.
+    The volume cannot be used until it completes, or `Volumes.accept` is called."""
 
 
 @dataclass(frozen=True)
@@ -258,7 +261,7 @@ class Volumes:
         A volume cannot shrink, so a size of many times its pool's capacity requires `force`.
         """
         record = namespace.get(self._session, name)
-        links.refuse(record, name, Action.RESIZE)
+        permission.check(self._session, name, Operation.RESIZE)
         found, text = volume_info(record, volume_path(name)), str(size)
         current = found.size
         wanted = parse_size(text.removeprefix("+")) + (current if text.startswith("+") else 0)
@@ -343,15 +346,13 @@ class Volumes:
 
         `permanent` bypasses the recycle bin; with `volume_id`, it deletes a volume that is already
         there. Raises BusyError if the volume is in use, or has snapshots and `with_snapshots` is
-        not set. The Ceph image of a linked volume is never deleted.
+        not set. A protected snapshot prevents permanent deletion. The Ceph image of a linked volume
+        is never deleted.
 
         With `if_id`, raises NotFoundError if the name has passed to a volume with another ID.
         """
-        if if_id is not None and namespace.entry(self._session, name).id != if_id:
-            raise NotFoundError(
-                f"{volume_path(name)} is no longer the volume with ID {if_id}",
-                hint="it was replaced, or moved to another pool; check it again",
-            )
+        if if_id is not None:
+            namespace.check_id(namespace.entry(self._session, name), volume_path(name), if_id)
         if volume_id is not None and not (permanent and volume_id > 0):
             # Otherwise the live volume of that name would be deleted.
             raise InvalidArgumentError(
@@ -359,16 +360,17 @@ class Volumes:
             )
         path = volume_path(name)
         if not volume_id and (found := self._find_link(path)):
+            namespace.check_id(found, path, if_id)
             links.delete(self._session, path, found, permanent=permanent)
         elif not permanent:
             self._session.call(delete_request(path, if_id=if_id, with_snapshots=with_snapshots))
         elif path.startswith(f"/{RECYCLE_BIN}/"):
-            self._session.call(purge_request(path, if_id=volume_id))
+            self._session.call(purge_request(path, if_id=volume_id or if_id))
         elif volume_id:
             namespace.purge(self._session, path, volume_id)
         else:
             try:
-                namespace.destroy(self._session, path, with_snapshots=with_snapshots)
+                namespace.destroy(self._session, path, with_snapshots=with_snapshots, if_id=if_id)
             except NotFoundError as error:
                 # Without the ID, a repeated command would destroy an older volume of this name.
                 raise self._ask_for_id(path) or error from None
@@ -416,11 +418,20 @@ class Volumes:
             raise
         return self.get(path)
 
+    @cancellation.operation
+    def accept(self, name: str, *, take_over: bool = False) -> bool:
+        """Makes a partially rolled back or overwritten volume usable with its present content.
+
+        Returns False if the volume is not in that state. Raises BusyError while the operation is
+        running or its lease lasts, unless `take_over` allows fencing it.
+        """
+        return rewriting.accept(self._session, volume_path(name), take_over=take_over)
+
     def locate(self, name: str, offset: int | str) -> Location:
         """Returns the chunk that contains the byte at `offset`, and the chunk's replicas."""
         session, at = self._session, parse_size(str(offset))
         found = namespace.get(session, name)
-        links.refuse(found, name, Action.LOCATE)
+        permission.check(session, name, Operation.LOCATE)
         if at >= found.size:
             raise InvalidArgumentError(
                 "the offset is beyond the end of the volume",
@@ -462,8 +473,10 @@ class Volumes:
             else:
                 opened = open_for_writing(self._session, client, path, take_over=take_over)
             return VolumeFile(opened)
-        except BaseException:
+        except BaseException as error:
             client.close()
+            if isinstance(error, BusyError) and mode == "rb":  # the core shortens the reason
+                permission.check(self._session, path, Operation.OPEN)
             raise
 
 
@@ -489,6 +502,7 @@ def volume_info(volume: Volume, path: str) -> VolumeInfo:
         unfinished=volume.unfinished or None,
         link=None if volume.link is None else _link_info(volume.link),
         partial_rollback=volume.partial_rollback or None,
+        rewrite=volume.rewrite or None,
     )
 
 

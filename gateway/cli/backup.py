@@ -196,5 +196,7 @@ def _print_pruned(found: Pruned, summary: str, verb: str) -> None:
     click.echo(summary)
     for name in found.unfinished:
         click.echo(f"{name} is being written or restored, or was interrupted")
+    for name in found.spared:
+        click.echo(f"{name} is kept: its volume is partially rolled back or overwritten")
     for name in found.needed:
         click.echo(f"{name} {verb} deleted by a later prune: it is still in use")

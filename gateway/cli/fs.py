@@ -122,7 +122,7 @@ def delete(app: App, *, name: str, yes: bool, dry_run: bool, force: bool, keep_d
     if not dry_run:
         if not yes:
             app.confirm(f"Delete {what}?")
-        _library(app).delete(name, force=force, keep_data=keep_data)
+        _library(app).delete(name, force=force, keep_data=keep_data, if_uuid=found.uuid)
     text = f"{'would delete' if dry_run else 'deleted'} {what}"
     app.emit({"file_system": found, "dry_run": dry_run}, lambda: click.echo(text))
 

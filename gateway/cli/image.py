@@ -58,8 +58,15 @@ def format_option(disks: tuple[str, ...], default: str) -> Callable[[Any], Any]:
     help="Read the other files that the image names: backing files, data files and VMDK extents.",
 )  # fmt: skip
 @click.option("--pool", help='Pool that stores a new volume (default: the pool "default").')
-@click.option("--take-over", is_flag=True, help="Fence a client that has the volume open.")
+@click.option(
+    "--take-over", is_flag=True,
+    help="Fence a client that has the volume open, and allow a volume that is exported.",
+)  # fmt: skip
 @click.option("--overwrite", is_flag=True, help="Overwrite an existing volume.")
+@click.option(
+    "--if-id", type=click.IntRange(1), metavar="ID",
+    help="With --overwrite: fail unless the volume exists and has this ID.",
+)  # fmt: skip
 @_threads
 @pass_app
 def import_image(

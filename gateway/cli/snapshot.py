@@ -24,6 +24,10 @@ if TYPE_CHECKING:
     from gateway.records import Snapshot
 
 merged = union
+_if_uuid = click.option(
+    "--if-uuid", metavar="UUID",
+    help="Fail if the name has passed to a snapshot with another UUID.",
+)  # fmt: skip
 
 
 def describe(found: Snapshot) -> dict[str, Any]:
@@ -121,14 +125,17 @@ def _state(found: SnapshotInfo) -> str:
 
 @snapshot.command("delete")
 @click.argument("names", metavar="VOLUME@NAME...", type=SNAPSHOT, nargs=-1, required=True)
+@_if_uuid
 @pass_app
-def delete(app: App, names: tuple[str, ...]) -> None:
+def delete(app: App, names: tuple[str, ...], if_uuid: str | None) -> None:
     """Delete snapshots.
 
     Their space is freed in the background.
     """
+    if if_uuid is not None and len(names) > 1:
+        raise click.UsageError("--if-uuid requires a single snapshot")
     for name in names:
-        Snapshots(app).delete(name)
+        Snapshots(app).delete(name, if_uuid=if_uuid)
         app.note(f"{volume_path(name)} deleted")
     app.emit([{"path": volume_path(name)} for name in names], lambda: None)
 
@@ -138,7 +145,11 @@ def delete(app: App, names: tuple[str, ...]) -> None:
 @click.option("--off", is_flag=True, help="Remove the protection.")
 @pass_app
 def protect(app: App, name: str, off: bool) -> None:
-    """Protect a snapshot from deletion."""
+    """Protect a snapshot from deletion.
+
+    Its volume can move to the recycle bin, but does not expire there and cannot be deleted
+    permanently.
+    """
     Snapshots(app).protect(name, protected=not off)
     text = f"{volume_path(name)} is " + ("no longer protected" if off else "protected")
     app.emit({"path": volume_path(name), "protected": not off}, lambda: click.echo(text))
@@ -167,23 +178,28 @@ def diff(app: App, older: str, newer: str | None) -> None:
 
 @snapshot.command("rollback")
 @click.argument("name", metavar="VOLUME@NAME", type=SNAPSHOT)
-@click.option("--take-over", is_flag=True, help="Fence a client that has the volume open.")
+@click.option(
+    "--take-over", is_flag=True,
+    help="Fence a client that has the volume open, and allow a volume that is exported.",
+)  # fmt: skip
 @click.option(
     "--no-snapshot", is_flag=True,
     help="Do not create a snapshot of the current state first.",
 )  # fmt: skip
+@_if_uuid
 @pass_app
-def rollback(app: App, name: str, take_over: bool, no_snapshot: bool) -> None:
+def rollback(app: App, name: str, take_over: bool, no_snapshot: bool, if_uuid: str | None) -> None:
     """Roll a volume back to a snapshot.
 
     The command first saves the current state as another snapshot. It then writes only the data that
-    differs. An interrupted rollback leaves a mix of both states in the volume. To resume, run the
-    command again with --no-snapshot.
+    differs. An interrupted rollback leaves a mix of both states in the volume, which cannot be used
+    until you run the command again, or run `copygate volume accept`.
     """
     with printed_notes(), progress_bar(app) as bar:
         done = Snapshots(app).rollback(
-            name, take_over=take_over, keep_current=not no_snapshot, progress=bar, notice=app.note
-        )
+            name, take_over=take_over, keep_current=not no_snapshot, if_uuid=if_uuid,
+            progress=bar, notice=app.note,
+        )  # fmt: skip
     text = f"{done.volume} rolled back to {done.path}; {format_size(done.written)} written"
     app.emit(done, lambda: click.echo(text))
 

@@ -192,10 +192,11 @@ def delete(app: App, name: str, force: bool, yes: bool) -> None:
 
     The user's volumes are not deleted. The unused tokens of an administrator are revoked.
     """
-    users = Users(app)
+    users, created = Users(app), None
     if not yes:
-        app.confirm(f"Delete the user {users.get(name).name}?")
-    found = users.delete(name, force=force)
+        created = (shown := users.get(name)).created
+        app.confirm(f"Delete the user {shown.name}?")
+    found = users.delete(name, force=force, if_created=created)
     app.emit(found, lambda: click.echo(f"deleted the user {found.name}"))
     _tell_revoked(found)
 

@@ -48,8 +48,9 @@ def _pool(entry: VolumeInfo | DirectoryInfo) -> str:
 
 
 def _name(entry: VolumeInfo | DirectoryInfo) -> str:
-    if entry.type != "folder" and entry.partial_rollback:
-        return f"{entry.path} (partially rolled back)"
+    if entry.type != "folder" and entry.rewrite and not entry.unfinished:
+        state = "rolled back" if entry.partial_rollback else "overwritten"
+        return f"{entry.path} (partially {state})"
     operation = None if entry.type == "folder" else entry.unfinished
     return f"{entry.path} (unfinished {operation})" if operation else entry.path
 
@@ -261,9 +262,19 @@ def rename(app: App, old: str, new: str, force: bool) -> None:
     "--id", "volume_id", type=click.IntRange(1), default=None,
     help="With --permanent: ID of the volume in the recycle bin to delete.",
 )  # fmt: skip
+@click.option(
+    "--if-id", type=click.IntRange(1), metavar="ID",
+    help="Fail if the name has passed to a volume with another ID.",
+)  # fmt: skip
 @pass_app
 def delete(
-    app: App, *, name: str, permanent: bool, with_snapshots: bool, volume_id: int | None
+    app: App,
+    *,
+    name: str,
+    permanent: bool,
+    with_snapshots: bool,
+    volume_id: int | None,
+    if_id: int | None,
 ) -> None:
     """Delete a volume or an empty directory.
 
@@ -273,13 +284,14 @@ def delete(
     To permanently delete a volume that is already in the recycle bin, use --permanent --id. Run
     `copygate volume list --deleted` to see the IDs.
 
-    The Ceph image of a linked volume is never deleted.
+    A protected snapshot prevents both expiry and permanent deletion. The Ceph image of a linked
+    volume is never deleted.
     """
     if volume_id is not None and not permanent:
         raise click.UsageError("--id requires --permanent")
     path = volume_path(name)
     Volumes(app).delete(
-        path, permanent=permanent, volume_id=volume_id, with_snapshots=with_snapshots
+        path, permanent=permanent, volume_id=volume_id, with_snapshots=with_snapshots, if_id=if_id
     )
     undo = "" if permanent else f"; to undo, run: copygate volume recover {path}"
     app.emit({"path": path, "permanent": permanent}, lambda: click.echo(f"{path} deleted{undo}"))
@@ -299,3 +311,19 @@ def recover(app: App, name: str, volume_id: int | None) -> None:
     """
     found = Volumes(app).recover(name, volume_id=volume_id)
     app.emit(found, lambda: click.echo(f"{found.path} recovered ({_size(found)})"))
+
+
+@volume.command("accept")
+@click.argument("name", type=VOLUME)
+@click.option("--take-over", is_flag=True, help="Fence the operation if it may still be running.")
+@pass_app
+def accept(app: App, name: str, take_over: bool) -> None:
+    """Keep the content of a partially rewritten volume.
+
+    An interrupted rollback, overwriting import or transfer leaves a mix of two states, and the
+    volume cannot be used. This command makes it usable as it is. Its file system may be damaged.
+    To get a consistent volume instead, repeat the operation or roll back to a snapshot.
+    """
+    path, changed = volume_path(name), Volumes(app).accept(name, take_over=take_over)
+    text = "can be used again, with its present content" if changed else "is not being rewritten"
+    app.emit({"path": path, "changed": changed}, lambda: click.echo(f"{path} {text}"))

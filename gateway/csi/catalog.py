@@ -23,9 +23,9 @@ from gateway.api.snapshots import Snapshots
 from gateway.api.volumes import VolumeInfo, Volumes, volume_info
 from gateway.base.session import Session
 from gateway.errors import ExistsError, InvalidArgumentError, NotFoundError
-from gateway.linked import Action
 from gateway.proto.csi_records_pb2 import VolumeRecord
-from gateway.volumes import links, namespace
+from gateway.volume_rules import Operation
+from gateway.volumes import namespace, permission
 from gateway.volumes.attributes import Attributes, Values
 from gateway.volumes.names import volume_path
 
@@ -105,7 +105,7 @@ class Catalog:
             except (NotFoundError, InvalidArgumentError):
                 pass
             else:
-                links.refuse(found, volume_id, Action.CSI)
+                permission.check(self.session, volume_id, Operation.CSI)
                 return volume_info(found, volume_path(volume_id))
         raise NotFoundError(
             f"there is no volume with the ID {volume_id[:ID_MAX]!r}",

@@ -22,6 +22,8 @@ from gateway.csi.status import AbortedError, PreconditionError
 from gateway.errors import ExistsError, FencedError, NotFoundError
 from gateway.proto import csi_pb2 as csi
 from gateway.proto.csi_records_pb2 import Grant, PublicationRecord
+from gateway.volume_rules import Operation
+from gateway.volumes import namespace, permission
 from gateway.volumes.attributes import Values
 from gateway.volumes.names import MARK
 
@@ -44,6 +46,7 @@ class Publications:
     ) -> None:
         """Returns when the node has a grant and no earlier writer can write any more."""
         self._catalog.volume(volume_id)
+        permission.check(self._catalog.session, volume_id, Operation.OPEN)
         if len(node.encode()) > ID_MAX or self._catalog.get(NODE + node) is None:
             raise NotFoundError(
                 f"no node {node[:ID_MAX]!r} has registered",
@@ -108,7 +111,9 @@ class Publications:
                 grant.state = Grant.REVOKED
             else:
                 with contextlib.suppress(NotFoundError):
-                    stored = self._fence(volume_id, stored, record, node)
+                    # A rewrite has fenced the node, and does not let the driver open the volume.
+                    if not namespace.get(self._catalog.session, volume_id).rewrite:
+                        stored = self._fence(volume_id, stored, record, node)
                 del record.nodes[node]
             self._write(volume_id, stored, record, garbage)
 

@@ -21,8 +21,10 @@ from gateway.errors import (
 from gateway.fs import registry
 from gateway.fs.data import volume
 from gateway.fs.link import PATIENCE_S, START_HINT, BlockingLink
-from gateway.fs.report import FileSystemInfo, info_of
+from gateway.fs.report import FileSystemInfo, info_of, volume_of
 from gateway.proto import fs_pb2 as pb
+from gateway.volume_rules import Operation
+from gateway.volumes import permission
 
 RELEASE_TIMEOUT_S = 30.0
 """The data volume can stay open for this long after a mount was killed."""
@@ -91,10 +93,24 @@ def activate(
     return info_of(link.call(configure=request).descriptions[0])
 
 
-def delete(cluster: Session, name: str, *, force: bool = False, keep_data: bool = False) -> None:
+def delete(
+    cluster: Session,
+    name: str,
+    *,
+    force: bool = False,
+    keep_data: bool = False,
+    if_uuid: str | None = None,
+) -> None:
     """Destroys a file system. Raises BusyError if it is mounted, unless `force` is set."""
     with open_link(cluster, name) as link:
         system = link.describe().file_system
+        if if_uuid not in (None, system.uuid):
+            raise NotFoundError(
+                f"{name} is no longer the file system with UUID {if_uuid}",
+                hint="it was replaced; check it again",
+            )
+        if not system.data and not keep_data:  # such as a protected snapshot of its volume
+            permission.check_if_exists(cluster, volume_of(system), Operation.PURGE)
         if system.data and not keep_data and system.state == pb.FileSystem.READY:
             from gateway.fs.data import objects  # noqa: PLC0415 - slow import
 

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING
 from gateway.errors import BusyError, CopygateError, OperationCancelledError, UnsupportedError
 from gateway.images import sectors
 from gateway.proto.cluster_pb2 import SetBlockSizeRequest
-from gateway.volumes import namespace
+from gateway.volume_rules import Operation
+from gateway.volumes import namespace, permission
 
 if TYPE_CHECKING:
     from gateway.base.progress import Monitor
@@ -24,10 +25,11 @@ def detect_unrecorded(session: Session, path: str) -> int | None:
     A writer keeps the volume. An unreadable volume raises an error, because the first export would
     record a guess for good.
     """
-    record = namespace.get_usable(session, path)
+    record = namespace.get(session, path)
     has_data = record.allocated or record.is_clone or record.is_snapshot or record.link is not None
     if record.block_size or not has_data:
         return None
+    permission.check(session, path, Operation.OPEN)
     try:
         with (
             session.core(errors_only=True) as client,

@@ -71,9 +71,14 @@ class FileSystems:
             change.values.uuid = link.describe().file_system.uuid
             return info_of(link.call(configure=change).descriptions[0])
 
-    def delete(self, name: str, *, force: bool = False, keep_data: bool = False) -> None:
-        """Destroys a file system. Raises BusyError if it is mounted, unless `force` is set."""
-        manage.delete(self._session, name, force=force, keep_data=keep_data)
+    def delete(
+        self, name: str, *, force: bool = False, keep_data: bool = False, if_uuid: str | None = None
+    ) -> None:
+        """Destroys a file system. Raises BusyError if it is mounted, unless `force` is set.
+
+        With `if_uuid`, raises NotFoundError if the name has passed to another file system.
+        """
+        manage.delete(self._session, name, force=force, keep_data=keep_data, if_uuid=if_uuid)
 
     @cancellation.operation
     def check(

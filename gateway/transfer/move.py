@@ -382,7 +382,10 @@ class Move:
     def _open(self, client: Client, snapshot: FileInfo | None) -> Volume:
         """Raises NotFoundError if the name now belongs to another snapshot or volume."""
         path = self._path if snapshot is None else self._path_of(snapshot)
-        opened = client.open_volume(path, read_only=True, io_timeout=float(STORE_TIMEOUT))
+        opened = client.open_volume(
+            path, read_only=True, io_timeout=float(STORE_TIMEOUT),
+            allow_mixed=snapshot is not None,  # a transfer's progress moves with its replica
+        )  # fmt: skip
         if opened.info().uuid.bytes != (snapshot or self._state.volume).uuid:
             opened.close()
             raise NotFoundError(f"{path} was replaced during the move")

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from gateway.backup.layout import Range, intersection, union
 from gateway.backup.operations import volume_pools
 from gateway.backup.turns import Turns
+from gateway.base.progress import Monitor
 from gateway.base.streams import Rate, parallel
 from gateway.errors import (
     AccessError,
@@ -33,11 +34,11 @@ from gateway.errors import (
     NotFoundError,
     UnsupportedError,
 )
-from gateway.linked import Action
 from gateway.proto.cluster_pb2 import SetBlockSizeRequest
-from gateway.proto.export_pb2 import ListExportsRequest
+from gateway.unfinished import PART as PART  # noqa: PLC0414
 from gateway.unfinished import REPLICAS, REPLICATION
-from gateway.volumes import links, namespace, snapshots
+from gateway.volume_rules import Operation
+from gateway.volumes import namespace, permission, rewriting, snapshots
 from gateway.volumes.names import BLOCK_SIZE_4KN, MARK, block_size_warning, torn_warning
 from gateway.volumes.writing import open_for_writing
 
@@ -52,7 +53,6 @@ if TYPE_CHECKING:
     from gateway.records import Snapshot
 
 FOLDER = REPLICAS
-PART = ".part-"
 KEEP, LAST = "-keep", "-last"
 """The endings of the names of states that were sent with and without retention rules."""
 NAME = re.compile(r"replica-\w+-\d{8}T\d{6}Z-")
@@ -152,12 +152,6 @@ class Transfer:
         if another transfer is running."""
         self._warn_if_superseded()
         self._prepare()
-        if _is_exported(self._target.session, self._replica):
-            raise BusyError(
-                "the replica is exported over iSCSI, and a transfer would change its hosts' disk",
-                context={"replica": self._replica},
-                hint=f"run `copygate iscsi unexport {self._replica}` in the destination cluster",
-            )
         # The open replica keeps other transfers away from the snapshots in both clusters.
         with self._open_replica() as replica:
             first = self._send(replica, report)
@@ -176,11 +170,11 @@ class Transfer:
         source, target, path = self._source.session, self._target.session, self._path
         if _was_promoted(source, target, path):
             old, where = target, "destination"
-        elif _was_promoted(target, source, path) and _is_exported(target, path):
+        elif _was_promoted(target, source, path) and permission.exporter(target, path):
             old, where = source, "source"
         else:
             return
-        if self._notice is not None and _is_exported(old, path):
+        if self._notice is not None and permission.exporter(old, path):
             self._notice(
                 f"the {where} cluster still exports {path}, although the other one has promoted "
                 f"it; unless that is a rehearsal, its hosts get old data until you run "
@@ -235,10 +229,14 @@ class Transfer:
     def _prepare(self) -> Base | None:
         """Makes the replica if there is none. Returns what both have in common; None: nothing."""
         source, target = self._source.session, self._target.session
-        volume = namespace.get_usable(source, self._path)
+        volume = namespace.get(source, self._path)
+        permission.check(source, self._path, Operation.REPLICATE)
         replica = namespace.find(target, self._replica)
-        links.refuse(volume, self._path, Action.REPLICATE)
-        links.refuse(replica, self._replica, Action.REPLICATE)
+        try:
+            permission.check_if_exists(target, self._replica, Operation.RECEIVE)
+        except BusyError as error:
+            error.hint = "the replica is in the destination cluster, so run that command there"
+            raise
         # A volume that was made from a replica, and is to go back to where it came from.
         origin = volume.parent.removeprefix(FOLDER) if volume.parent.startswith(FOLDER) else ""
         if replica is None:
@@ -284,7 +282,7 @@ class Transfer:
             try:
                 return open_for_writing(
                     target.session, target.client, self._replica,
-                    take_over=False, io_timeout=PATIENCE_S,
+                    take_over=False, io_timeout=PATIENCE_S, allow_mixed=True,
                 )  # fmt: skip
             except BusyError as error:
                 if time.monotonic() > deadline:
@@ -331,7 +329,10 @@ class Transfer:
             planned = list(steps(here, wanted, state.size))
             copied, noted = 0, time.monotonic()
             # Closing stops the threads before the volumes are closed.
-            with contextlib.closing(self._write(here, there, planned)) as lengths:
+            with (
+                self._marked(there),
+                contextlib.closing(self._write(here, there, planned)) as lengths,
+            ):
                 for count, length in enumerate(lengths, 1):
                     copied += length
                     report(100 * count // len(planned))
@@ -341,6 +342,10 @@ class Transfer:
                         noted = time.monotonic()
             self._note(there, state.name)
         return copied
+
+    def _marked(self, there: Volume) -> contextlib.AbstractContextManager[None]:
+        monitor = Monitor(notice=self._notice)
+        return rewriting.marked(self._target.session, self._replica, there, REPLICATION, monitor)
 
     def _write(
         self, here: Volume, there: Volume, planned: Iterable[Step]
@@ -436,14 +441,6 @@ def _was_promoted(new: Session, old: Session, path: str) -> bool:
         return state in states(old, path)
     except (AccessError, NotFoundError):
         return False
-
-
-def _is_exported(session: Session, path: str) -> bool:
-    try:
-        entries = session.call(ListExportsRequest()).exports
-    except UnsupportedError:
-        return False
-    return any(lun.volume == path for entry in entries for lun in entry.record.luns)
 
 
 def _has(session: Session, snapshot: str) -> bool:

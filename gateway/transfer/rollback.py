@@ -6,18 +6,19 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
-from functools import partial
 from typing import TYPE_CHECKING
+from uuid import UUID
 
 from gateway.backup.layout import Range, intersection, union
 from gateway.base.streams import parallel
 from gateway.base.timeouts import STORE_TIMEOUT
-from gateway.errors import NoSpaceError, UnsupportedError
+from gateway.errors import NoSpaceError
 from gateway.images.volume import erase
-from gateway.proto.cluster_pb2 import MarkRollbackRequest
+from gateway.unfinished import ROLLBACK
 from gateway.units import format_size
-from gateway.volumes import namespace, snapshots, space
-from gateway.volumes.names import torn_warning
+from gateway.volume_rules import Operation
+from gateway.volumes import namespace, permission, rewriting, snapshots, space
+from gateway.volumes.names import MARK, torn_warning
 from gateway.volumes.writing import open_for_writing
 
 if TYPE_CHECKING:
@@ -31,6 +32,17 @@ PIECE = 1 << 20
 """Bytes that are read and compared at a time."""
 PARALLEL = 8
 ZEROS = bytes(BLOCK)
+
+
+def check_rollback(
+    session: Session, name: str, *, take_over: bool, if_uuid: str | None
+) -> Snapshot:
+    """Returns the snapshot if its state and that of its volume permit a rollback."""
+    permission.check_if_exists(session, name.rpartition(MARK)[0] or name, Operation.ROLLBACK)
+    snapshot = snapshots.find(session, name, if_uuid=if_uuid)
+    permission.check(session, snapshot.path, Operation.OPEN)
+    rewriting.check(session, snapshot.path.rpartition(MARK)[0], take_over=take_over)
+    return snapshot
 
 
 def roll_back(
@@ -49,41 +61,47 @@ def roll_back(
     if snapshot.may_be_torn:
         monitor.notify(torn_warning(snapshot.path))
     monitor.check()  # opening the volume may fence its client
-    with (
-        session.core() as client,
-        client.open_volume(snapshot.path, read_only=True, io_timeout=patience) as old,
-        open_for_writing(session, client, path, take_over=take_over) as volume,
-    ):
+    with contextlib.ExitStack() as stack:
+        client = stack.enter_context(session.core())
+        old = stack.enter_context(
+            client.open_volume(snapshot.path, read_only=True, io_timeout=patience)
+        )
+        # While the snapshot is open, neither it nor its volume can be deleted or renamed.
+        snapshots.find(session, snapshot.path, if_uuid=str(UUID(bytes=snapshot.uuid)))
+        volume = stack.enter_context(
+            open_for_writing(session, client, path, take_over=take_over, allow_mixed=True)
+        )
         changed = union(volume.changes(snapshot.number, snapshot.size, 0))
         monitor.check()
-        kept = None
-        if keep:
-            _check_space(space.free_bytes(session, namespace.get(session, path).pool), old, changed)
+        kept, record = None, namespace.get(session, path)
+        if keep and record.rewrite:
+            monitor.notify(f"{path} is a mix of two states, so it is not saved as a snapshot")
+        elif keep:
+            _check_space(space.free_bytes(session, record.pool), old, changed)
             kept = snapshots.create(session, path)
             monitor.notify(f"current state of {path} saved as {kept.path}")
-        mark = partial(_mark, session, path, volume.info().epoch, snapshot.path, monitor)
+        has_begun = False
         try:
-            mark(incomplete=True)
-            written = _write(old, volume, changed, monitor)
-            mark(incomplete=False)
+            with rewriting.marked(
+                session, path, volume, ROLLBACK, monitor, source=snapshot.path, take_over=take_over
+            ):
+                has_begun = True
+                written = _write(old, volume, changed, monitor)
         except BaseException as error:
-            command = "copygate snapshot rollback {} --no-snapshot"
-            error.add_note(
-                f"{path} is partially rolled back; do not use it in this state\n  to resume: "
-                + command.format(snapshot.path)
-                + (f"\n  to undo: {command.format(kept.path)}" if kept else "")
-            )
+            if has_begun:
+                error.add_note(_advice(path, snapshot, kept))
             raise
     return written, kept
 
 
-def _mark(
-    session: Session, path: str, epoch: int, source: str, monitor: Monitor, *, incomplete: bool
-) -> None:
-    """Sets VolumeInfo.partial_rollback, except on an MDS of an earlier release."""
-    request = MarkRollbackRequest(fileName=path, epoch=epoch, source=source, incomplete=incomplete)
-    with contextlib.suppress(UnsupportedError):
-        monitor.persist(lambda: session.call(request), float(STORE_TIMEOUT))
+def _advice(path: str, snapshot: Snapshot, kept: Snapshot | None) -> str:
+    command = "copygate snapshot rollback {} --no-snapshot"
+    return (
+        f"{path} is partially rolled back, and cannot be used in this state"
+        f"\n  to resume: {command.format(snapshot.path)}"
+        + (f"\n  to undo: {command.format(kept.path)}" if kept else "")
+        + f"\n  to keep the content as it is: copygate volume accept {path}"
+    )
 
 
 def _check_space(free: int | None, old: Volume, changed: list[Range]) -> None:
@@ -113,7 +131,6 @@ def _write(old: Volume, volume: Volume, changed: list[Range], monitor: Monitor) 
     size, then = volume.info().size, old.info().size
     if size > then:  # it has grown since, and cannot shrink
         erase(volume, monitor, then)
-    volume.flush()
     return written
 
 

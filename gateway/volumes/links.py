@@ -9,22 +9,12 @@ from gateway.base.session import Session
 from gateway.client._requests import delete_request
 from gateway.errors import (
     CopygateError,
-    InvalidArgumentError,
     NotFoundError,
     OperationCancelledError,
 )
-from gateway.linked import Action, explain
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.records import Volume
 from gateway.volumes import namespace
-from gateway.volumes.names import volume_path
-
-
-def refuse(volume: Volume | None, name: str, action: Action, *, hint: str = "") -> None:
-    """Raises the MDS's error for a linked volume, where the MDS cannot tell the action."""
-    if volume is not None and volume.link is not None:
-        message = explain(volume_path(name), volume.link.name, action)
-        raise InvalidArgumentError(message, hint=hint, details={"code": "kNotSupported"})
 
 
 def link(session: Session, path: str, image: str, user: str) -> Volume:
@@ -95,4 +85,4 @@ def _fence(session: Session, path: str, volume: Volume, *, force: bool) -> bool:
 
 def _open_and_close(session: Session, path: str, *, read_only: bool) -> None:
     with session.core(errors_only=True) as client:
-        client.open_volume(path, read_only=read_only, take_over=read_only).close()
+        client.open_volume(path, read_only=read_only, take_over=read_only, allow_mixed=True).close()

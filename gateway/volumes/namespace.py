@@ -9,11 +9,12 @@ from functools import partial
 
 from gateway.base.session import Session
 from gateway.client._capabilities import Capability
-from gateway.client._requests import complete_entry, list_request, purge_request
-from gateway.errors import BusyError, InvalidArgumentError, NotFoundError, UnsupportedError
+from gateway.client._requests import complete_entry, delete_request, list_request, purge_request
+from gateway.errors import InvalidArgumentError, NotFoundError, UnsupportedError
 from gateway.records import Volume
 from gateway.rpc.curvebs import RECYCLE_BIN
-from gateway.unfinished import LAZY_RESTORE, explain
+from gateway.volume_rules import Operation
+from gateway.volumes import permission
 from gateway.volumes.names import volume_path
 
 # What lists a folder must not run for ever in one that contains itself by some defect.
@@ -35,20 +36,21 @@ def get(session: Session, name: str) -> Volume:
     return volume
 
 
-def get_usable(session: Session, name: str) -> Volume:
-    """Like `get`, but raises BusyError if only the operation that creates it may use it."""
-    volume = get(session, name)
-    if volume.unfinished not in ("", LAZY_RESTORE):
-        raise BusyError(explain(volume_path(name), volume.unfinished))
-    return volume
-
-
 def find(session: Session, name: str) -> Volume | None:
     """A volume, or None."""
     try:
         return get(session, name)
     except NotFoundError:
         return None
+
+
+def check_id(found: Volume | None, path: str, if_id: int | None) -> None:
+    """Raises NotFoundError if the caller has seen another volume at the path."""
+    if if_id is not None and (found is None or found.id != if_id):
+        raise NotFoundError(
+            f"{path} is no longer the volume with ID {if_id}",
+            hint="it was replaced, or moved to another pool; check it again",
+        )
 
 
 def walk(
@@ -122,22 +124,26 @@ def rename(session: Session, old: str, new: str, *, own_id: int | None = None) -
     session.run(lambda mds: mds.rename(old, new, own_id=own_id))
 
 
-def destroy(session: Session, name: str, *, with_snapshots: bool = False) -> None:
+def destroy(
+    session: Session, name: str, *, with_snapshots: bool = False, if_id: int | None = None
+) -> None:
     """Deletes a volume permanently, or an empty directory."""
     found = entry(session, name)
     if not found.is_folder:
         hint = "omit --permanent, or use --owner root"
         session.capabilities.require(Capability.SYSTEM_DIRECTORIES, "delete permanently", hint)
-    session.run(lambda mds: mds.delete(name, with_snapshots=with_snapshots))
+        permission.check(session, name, Operation.PURGE)  # or it would stay in the recycle bin
+    volume_id = if_id or found.id
+    session.call(delete_request(name, if_id=volume_id, with_snapshots=with_snapshots))
     if not found.is_folder:
-        purge(session, volume_path(name), found.id)
+        purge(session, volume_path(name), volume_id)
 
 
 def purge(session: Session, path: str, volume_id: int) -> None:
     """Removes a volume that was deleted at `path` from the recycle bin."""
     for name, item in walk(session, f"/{RECYCLE_BIN}"):
         if (item.original_path, item.id) == (path, volume_id):
-            session.call(purge_request(name))
+            session.call(purge_request(name, if_id=volume_id))
             return
     raise NotFoundError(
         f"no volume with ID {volume_id} was deleted at {path}",

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 
 from gateway.base.session import Session
 from gateway.errors import ExistsError
-from gateway.linked import Action
-from gateway.volumes import links, namespace
+from gateway.volume_rules import Operation
+from gateway.volumes import namespace, permission
 from gateway.volumes.names import volume_path
 
 SOURCE = "backup "
@@ -42,7 +42,8 @@ def unfinished(session: Session, new: str) -> Unfinished | None:
     for path in (volume_path(new), part_path(new)):
         if (volume := namespace.find(session, path)) is None:
             continue
-        links.refuse(volume, path, Action.REPLACE)
+        if volume.link is not None:  # the refusal says what to use instead
+            permission.check(session, path, Operation.REPLACE)
         if not (volume.is_clone and volume.parent.startswith(SOURCE)):
             raise ExistsError("the volume already exists", context={"volume": path})
         return Unfinished(path, volume.parent.removeprefix(SOURCE))

@@ -4,10 +4,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from uuid import UUID
 
 from gateway.base.session import Session
 from gateway.client._capabilities import Capability
 from gateway.errors import InvalidArgumentError, NotFoundError
+from gateway.proto.nameserver2_pb2 import DeleteSnapShotRequest
 from gateway.records import Snapshot
 from gateway.volumes import namespace
 from gateway.volumes.names import MARK, volume_path
@@ -28,13 +30,17 @@ def of_volume(session: Session, name: str) -> list[Snapshot]:
     return list(session.run(lambda mds: mds.list_snapshots(name)))
 
 
-def delete(session: Session, name: str) -> None:
-    """Deletes "volume@name"."""
-    session.run(lambda mds: mds.delete_snapshot(name))
+def delete(session: Session, name: str, *, if_uuid: str | None = None) -> None:
+    """Deletes "volume@name", but with `if_uuid` only that snapshot."""
+    if if_uuid is None:
+        session.run(lambda mds: mds.delete_snapshot(name))
+    else:  # an MDS of an earlier release ignores the UUID in the request
+        found = find(session, name, if_uuid=if_uuid)
+        session.call(DeleteSnapShotRequest(fileName=found.path, uuid=found.uuid))
 
 
-def find(session: Session, name: str) -> Snapshot:
-    """The snapshot "volume@name"."""
+def find(session: Session, name: str, *, if_uuid: str | None = None) -> Snapshot:
+    """The snapshot "volume@name". Raises NotFoundError if it does not have `if_uuid`."""
     path = volume_path(name)
     volume, mark, own = path.rpartition(MARK)
     if not mark:
@@ -48,4 +54,18 @@ def find(session: Session, name: str) -> Snapshot:
     if not found:
         namespace.get(session, path)  # raises the MDS's own error, unless it was just created
         raise NotFoundError(f"snapshot {path} does not exist")
+    if if_uuid is not None and found[0].uuid != _uuid_bytes(if_uuid):
+        raise NotFoundError(
+            f"{path} is no longer the snapshot with UUID {if_uuid}",
+            hint="it was replaced by another snapshot; check it again",
+        )
     return found[0]
+
+
+def _uuid_bytes(text: str) -> bytes:
+    try:
+        return UUID(text).bytes
+    except ValueError:
+        raise InvalidArgumentError(
+            f"{text[:64]!r} is not a UUID", hint="see: copygate snapshot list --json"
+        ) from None

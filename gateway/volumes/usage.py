@@ -51,7 +51,7 @@ def _is_linked(session: Session, path: str) -> bool:
 
 def _used(client: Client, path: str) -> int:
     with client.open_volume(
-        path, read_only=True, open_timeout=PATIENCE_S, io_timeout=PATIENCE_S
+        path, read_only=True, open_timeout=PATIENCE_S, io_timeout=PATIENCE_S, allow_mixed=True
     ) as volume:
         extents = volume.data_extents(volume.info().size, 0)
         return sum(extent.length for extent in extents if not extent.inherited)
@@ -63,9 +63,9 @@ def held_alone(session: Session, volume: str, snapshots: Sequence[Snapshot]) -> 
     paths = [snapshot.path for snapshot in snapshots] + [volume]
     found, older = [], 0
     with session.core(errors_only=True) as client:
-        opened = client.open_volume(paths[0], read_only=True)
+        opened = client.open_volume(paths[0], read_only=True, allow_mixed=True)
         for snapshot, next_path in zip(snapshots, paths[1:], strict=True):
-            following = client.open_volume(next_path, read_only=True)
+            following = client.open_volume(next_path, read_only=True, allow_mixed=True)
             own = _data(opened, snapshot.size)
             if older:  # what it does not share with the one before
                 own = list(_common(own, opened.changes(older, snapshot.size, 0)))

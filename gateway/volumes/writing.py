@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 
 from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import BusyError, InvalidArgumentError
-from gateway.volumes import namespace
+from gateway.volume_rules import Operation
+from gateway.volumes import namespace, permission
 from gateway.volumes.names import volume_path
 
 if TYPE_CHECKING:
@@ -45,16 +46,20 @@ def open_for_writing(
     take_over: bool,
     io_timeout: float | None = float(STORE_TIMEOUT),
     inflight_max: int = 0,
+    allow_mixed: bool = False,
 ) -> Volume:
     """Raises BusyError if another client has the volume open for writing, unless `take_over`."""
     found = namespace.get(session, path)
     refuse_read_only(found, path)
+    if found.rewrite and not allow_mixed:  # or the next error would recommend a takeover
+        permission.check(session, path, Operation.OPEN)
     # CurveBS and earlier releases do not refuse the opening.
     refuse_in_use(session, path, take_over=take_over)
     try:
         return client.open_volume(
-            path, take_over=take_over, io_timeout=io_timeout, inflight_max=inflight_max
-        )
+            path, take_over=take_over, io_timeout=io_timeout, inflight_max=inflight_max,
+            allow_mixed=allow_mixed,
+        )  # fmt: skip
     except BusyError as error:
         if not take_over:
             refuse_in_use(session, path, take_over=False)  # names the client

@@ -78,11 +78,13 @@ def export_volume(user: User, name: str, body: ExportSettings) -> Exported:
 
 
 @route(router, "DELETE /exports/{name:path}")
-def unexport_volume(user: User, name: str, gateway: str | None = None) -> Unexported:
+def unexport_volume(
+    user: User, name: str, gateway: str | None = None, if_id: int | None = None
+) -> Unexported:
     """As `copygate iscsi unexport`. Connected initiators lose the disk."""
     if not user.is_admin:  # an export that the caller cannot see would count as removed
         raise AccessError("removing an export needs the role admin")
-    return user.cluster.exports.delete(name, gateway=gateway)
+    return user.cluster.exports.delete(name, gateway=gateway, if_id=if_id)
 
 
 @route(router, "GET /connect-scripts/{name:path}")

@@ -8,11 +8,10 @@ from fastapi import APIRouter, Query
 
 from gateway.api.clones import CloneResult
 from gateway.api.limits import Limit
-from gateway.api.snapshots import SnapshotInfo
+from gateway.api.snapshots import SnapshotInfo, snapshot_info
 from gateway.api.volumes import VolumeDetails, VolumeInfo
-from gateway.errors import BusyError
+from gateway.transfer.rollback import check_rollback
 from gateway.volumes.names import MARK, volume_path
-from gateway.web import api_exports
 from gateway.web.jobs import Job
 from gateway.web.routes import Body, Page, Selected, route
 from gateway.web.site import User
@@ -66,6 +65,7 @@ class Rollback(Body):
     snapshot: str
     take_over: bool = False
     keep_current: bool = True
+    if_uuid: str | None = None
 
 
 class Flatten(Body):
@@ -175,9 +175,9 @@ def create_snapshot(user: User, body: NewSnapshot) -> SnapshotInfo:
 
 
 @route(router, "DELETE /snapshots/{name:path}")
-def delete_snapshot(user: User, name: str) -> Deleted:
-    """Deletes the snapshot VOLUME@NAME."""
-    user.cluster.snapshots.delete(name)
+def delete_snapshot(user: User, name: str, if_uuid: str | None = None) -> Deleted:
+    """Deletes the snapshot VOLUME@NAME. With `if_uuid`, only if it has that UUID."""
+    user.cluster.snapshots.delete(name, if_uuid=if_uuid)
     return Deleted(volume_path(name), permanent=True)
 
 
@@ -190,11 +190,10 @@ def create_clone(user: User, body: NewClone) -> CloneResult:
 @route(router, "POST /rollback", 202)
 def roll_back(user: User, body: Rollback) -> Job:
     """Starts `copygate snapshot rollback`. A cancelled rollback leaves a mix of both states."""
-    found = user.cluster.snapshots.get(body.snapshot)
-    # Initiators keep their caches while the gateway is down or only reads.
-    if not body.take_over and api_exports.find(user, found.volume):
-        raise BusyError("the volume is exported over iSCSI", hint="remove the export first")
-    options = body.model_dump(exclude={"snapshot"})
+    found = snapshot_info(
+        check_rollback(user.session, body.snapshot, take_over=body.take_over, if_uuid=body.if_uuid)
+    )
+    options = body.model_dump(exclude={"snapshot"}) | {"if_uuid": found.uuid}
     return user.site.jobs.start(
         user.session,
         "rollback",

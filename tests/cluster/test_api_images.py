@@ -197,9 +197,11 @@ def test_interrupted_overwrite_leaves_no_boot_sector(site, tmp_path):
             image, name, overwrite=True, notice=notices.append, **cancel_at("import")
         )
     out = io.BytesIO()
+    assert Volumes(site.session).accept(name)
     site.images.export_image(name, out)
     assert same(out.getvalue()[:MIB], bytes(MIB))
-    assert notices == [f"/{name} is partly overwritten; repeat the import"]
+    [notice] = notices
+    assert notice.startswith(f"/{name} is partly overwritten; repeat the import")
 
 
 def test_killed_import_leaves_only_a_part(site, name):

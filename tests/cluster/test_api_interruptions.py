@@ -177,6 +177,7 @@ def test_operation_under_a_limit_ends_and_releases_the_volume(cg, tmp_path, what
         signal.signal(signal.SIGUSR1, previous)
     assert not clients(cg, name)
     cg.limits.set(name, clear=True)
+    cg.volumes.accept(name)
     with cg.volumes.open(name) as file:
         same = sum(file.read(MIB) == DATA[:MIB] for _ in range(4)) * MIB
     # The four requests were all waiting, and the limit lets one pass every 16 s.

@@ -74,7 +74,7 @@ def test_import_over_a_volume_corrects_its_size(stack: Stack, iscsi: Iscsi, tmp_
     image = partitioned(tmp_path / "disk.raw", 4096)
     iscsi.export("a", "--512e")
     iscsi.daemon.stop()
-    assert "--4kn" in stack.copygate("import", image, "a", "--overwrite").stderr
+    assert "--4kn" in stack.copygate("import", image, "a", "--overwrite", "--take-over").stderr
     iscsi.command("unexport", "a")
     stack.copygate("import", image, "a", "--overwrite")
     iscsi.daemon.start()

@@ -299,6 +299,8 @@ def test_an_interrupted_copy_goes_on_where_it_was(
         (found,) = there.ask("replicas")
         assert found["last"] is None
         there.run("promote", "vol1", status=3)
+        assert there.ask("volume", "info", "/replicas/vol1")["rewrite"] == "replication"
+        there.run("volume", "accept", "/replicas/vol1")
         there.change(2, 5, "/replicas/vol1")
         here.change(3, 20)  # not a part of the state that was begun
         sent = replica.Transfer(*sites_, "/vol1").run(lambda _: None)

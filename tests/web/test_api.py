@@ -219,16 +219,18 @@ def test_cancelled_job_says_how_to_resume(api, web, secured, slow_rollback):
     assert "to resume" in job["error"]["hint"]
 
 
-def test_job_outlasts_a_logout(api, web, cluster, slow_rollback):
+def test_job_outlasts_a_logout(api, web, secured, cluster, slow_rollback):
     leaving = web.api()
     job = _start(leaving, slow_rollback)
     assert leaving.post("/logout").ok
     leaving(f"GET /jobs/{job['id']}", 401)
-    with cluster.volumes.open(slow_rollback) as file:
+    with (
+        secured.session.core() as client,
+        client.open_volume(slow_rollback, read_only=True, allow_mixed=True) as volume,
+    ):
 
         def content():
-            file.seek(0)
-            return file.read()
+            return volume.pread(SIZE, 0)
 
         wait_until(lambda: content().count(b"1") > 1 << 20, interval=0.5)  # more than one recheck
         cluster.limits.set(slow_rollback, clear=True)

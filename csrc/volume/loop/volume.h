@@ -342,6 +342,7 @@ struct cg_volume {
     struct cg_list node; // the client's volumes
     char *path;
     uint32_t flags;
+    bool allows_mixed;
     uint64_t io_timeout_ns;
 
     uint64_t file_id;
@@ -422,6 +423,11 @@ static inline bool vol_may_go_on(const struct cg_volume *volume) {
     bool needs_lease = !volume->native || volume->snapshots.shown != 0 ||
                        (volume->shared.follows && !volume->exclusive);
     return !volume->shared.unknown && (!needs_lease || vol_lease_holds(volume));
+}
+
+// The flag that chooses how the volume is opened.
+static inline uint32_t vol_open_mode(const struct cg_volume_options *options) {
+    return options->flags & ~(uint32_t)CG_OPEN_ALLOW_MIXED;
 }
 
 // ---- Events

@@ -175,6 +175,7 @@ struct cg_mds_call {
     bool has_since;           // likewise
     uint64_t since;           // likewise
     bool never_writes;        // OPEN, REFRESH: snapshots need not wait for it
+    bool allows_mixed;        // OPEN, REFRESH, RAISE_EPOCH: see OpenFileRequest
     bool only_writer;         // OPEN: see OpenFileRequest
     const char *proposed_id;  // OPEN: its sessionID; NULL or "": none
     bool inherits;            // REFRESH: the session was another program's
@@ -232,7 +233,7 @@ struct cg_mds_call {
     struct _curve_mds_RbdLink *link; // OPEN; NULL: none. Released likewise.
 
     int last_error;
-    char last_text[160];
+    char last_text[400];
 
     // The implementation's.
     struct cg_rpc_call rpc;

@@ -80,6 +80,7 @@ static int send_open(struct cg_mds_call *call, struct cg_channel *channel, uint6
     m.date = date;
     m.clientVersion = cg_mds_text_field(client_version);
     m.has_numbered = m.numbered = call->numbered;
+    m.has_allowsMixed = m.allowsMixed = call->allows_mixed;
     m.has_process = true;
     cg_mds_describe_process(&m.process);
     m.has_watches = m.watches = !call->never_writes;
@@ -130,6 +131,8 @@ static int send_refresh(struct cg_mds_call *call, struct cg_channel *channel, ui
     m.has_clientPort = true;
     m.clientPort = call->mds->client_port;
     m.has_numbered = m.numbered = call->numbered;
+    m.has_allowsMixed = true; // see ReFreshSessionRequest
+    m.allowsMixed = call->allows_mixed;
     m.has_wantsTicket = m.wantsTicket = call->wants_ticket && call->mds->identity != NULL;
     m.has_process = call->inherits;
     if (call->inherits) {
@@ -151,6 +154,7 @@ static int send_raise_epoch(struct cg_mds_call *call, struct cg_channel *channel
         m.sessionID = cg_mds_text_field(call->session_id);
     }
     m.has_numbered = m.numbered = call->numbered;
+    m.has_allowsMixed = m.allowsMixed = call->allows_mixed;
     m.has_opening = call->opening != 0;
     m.opening = call->opening;
     m.has_since = call->has_since;

@@ -33,9 +33,10 @@ int vol_create(struct cg_client *client, const struct cg_volume_options *options
     }
     volume->client = client;
     volume->reactor = client->reactor;
-    volume->flags = options->flags;
+    volume->flags = vol_open_mode(options);
+    volume->allows_mixed = (options->flags & CG_OPEN_ALLOW_MIXED) != 0;
     volume->reads_only = (options->flags & CG_OPEN_ON_WRITE) != 0;
-    volume->exclusive = (options->flags & ~(uint32_t)CG_OPEN_NO_TAKEOVER) == 0;
+    volume->exclusive = (volume->flags & ~(uint32_t)CG_OPEN_NO_TAKEOVER) == 0;
     volume->send_epoch = (options->flags & (CG_OPEN_READ_ONLY | CG_OPEN_ON_WRITE)) == 0;
     volume->io_timeout_ns = options->io_timeout_ms * CG_NS_PER_MS; // 0: set with the engine
     volume->sending.inflight_max = cg_limit(options->inflight_max, VOL_INFLIGHT_DEFAULT, 1);

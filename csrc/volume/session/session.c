@@ -150,6 +150,7 @@ static void call_mds(struct cg_volume *volume, enum cg_mds_op op) {
     call->metrics = &volume->metrics;
     call->numbered = op == CG_MDS_OPEN && volume->reads_only;
     call->never_writes = (volume->flags & CG_OPEN_READ_ONLY) != 0;
+    call->allows_mixed = volume->allows_mixed;
     call->proposed_id = NULL;
     call->only_writer = false;
     call->inherits = false;
@@ -210,6 +211,10 @@ static void on_session(struct cg_mds_call *call, int result) {
     }
     if (call->status == curve_mds_StatusCode_kFileNotExists) {
         vol_fence(volume, -ENOENT, "the volume was deleted");
+        return;
+    }
+    if (call->status == curve_mds_StatusCode_kEpochTooOld) {
+        vol_fence(volume, -ESTALE, "a rollback, import or transfer is replacing its content");
         return;
     }
     if (call->status != curve_mds_StatusCode_kOK) {

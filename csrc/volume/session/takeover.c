@@ -69,7 +69,7 @@ int vol_mds_failure(const struct cg_volume *volume, const struct cg_mds_call *ca
                  volume->client->mds.owner, colon, text);
         break;
     case -EBUSY:
-        snprintf(error, error_size, "%s: the volume is in use", volume->path);
+        snprintf(error, error_size, "%s: the volume is in use%s%s", volume->path, colon, text);
         break;
     case -ESTALE:
         snprintf(error, error_size, "%s: another client has taken it over", volume->path);
@@ -112,6 +112,7 @@ static void start_call(struct vol_takeover *takeover, enum cg_mds_op op,
     call->path = volume->path;
     call->session_id = volume->lease.session;
     call->numbered = takeover->numbered;
+    call->allows_mixed = volume->allows_mixed;
     call->opening = volume->writers.own;
     call->has_since = volume->first_write.goes_on;
     call->since = volume->first_write.since;

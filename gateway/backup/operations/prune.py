@@ -70,8 +70,10 @@ def prune(
     *,
     restores: bool,
     dry_run: bool,
+    mixed: Callable[[], set[str]] = set,
 ) -> Pruned:
-    """Deletes the backups `ids` and those that the policy does not keep."""
+    """Deletes the backups `ids` and those that the policy does not keep. `mixed` returns the UUIDs
+    of the volumes whose backups the policy must spare."""
     unknown = sorted(set(ids) - set(repository.ids()))
     if unknown:
         raise NotFoundError(
@@ -84,7 +86,14 @@ def prune(
         raise InvalidArgumentError(f"backup {outside[0]} is not of the given volumes or cluster")
     # A backup that is deleted by its ID must not take the place of one that the policy keeps.
     others = [backup for backup in backups if backup.id not in ids]
-    deleted = sorted({*ids, *(selected & _expired(repository, others, policy))})
+    old = selected & _expired(repository, others, policy)
+    uuids = mixed() if old else set()
+    spared = {backup.id for backup in others if backup.id in old and backup.volume_uuid in uuids}
+    for sets in complete_sets(others) if spared else ():  # a group is restored as a whole
+        for members in sets:
+            if any(member.volume_uuid in uuids for member in members):
+                spared.update(old.intersection(member.id for member in members))
+    deleted = sorted({*ids, *(old - spared)})
     sweep = partial(repository.sweep, timedelta(seconds=give_up_s), restores=restores)
     found = sweep(look=True, deleting=deleted) if dry_run else _delete(repository, deleted, sweep)
     return Pruned(
@@ -94,6 +103,7 @@ def prune(
         unfinished=tuple(found.unfinished),
         needed=tuple(found.needed),
         backups=tuple(backup_info(backup) for backup in backups if backup.id in deleted),
+        spared=tuple(sorted(spared)),
     )
 
 

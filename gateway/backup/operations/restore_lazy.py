@@ -114,7 +114,9 @@ def copy_missing(
             monitor.notify(block_size_warning(final))
         with (
             session.core() as core,
-            core.open_volume(path, read_only=True, io_timeout=float(STORE_TIMEOUT)) as opened,
+            core.open_volume(
+                path, read_only=True, io_timeout=float(STORE_TIMEOUT), allow_mixed=True
+            ) as opened,
         ):
             if on_open is not None:
                 on_open()

@@ -141,3 +141,5 @@ class Pruned:
     """Deleted backups that those still use. A later prune frees their space."""
     backups: tuple[BackupInfo, ...] = field(default=(), metadata=NOT_IN_JSON)
     """The backups in `deleted` whose records were readable, oldest first."""
+    spared: tuple[str, ...] = ()
+    """Expired backups that are kept, because their volume is only partially rewritten."""

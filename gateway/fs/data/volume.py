@@ -13,9 +13,9 @@ from gateway.fs import layout
 from gateway.fs.data.backend import Bytes
 from gateway.fs.layout import Span
 from gateway.fs.report import volume_of
-from gateway.linked import Action
 from gateway.proto import fs_pb2 as pb
-from gateway.volumes import links, namespace, space
+from gateway.volume_rules import Operation
+from gateway.volumes import permission, space
 
 STATUS_STEP = 1 << 30
 OPEN_TIMEOUT_S = 30.0
@@ -26,7 +26,7 @@ def create(cluster: Session, system: pb.FileSystem) -> None:
     try:
         Volumes(cluster).create(path, layout.ADDRESS_MAX, pool=system.pool or None)
     except ExistsError:
-        links.refuse(namespace.find(cluster, path), path, Action.FILE_SYSTEM)
+        permission.check_if_exists(cluster, path, Operation.FILE_SYSTEM)
 
 
 def destroy(cluster: Session, system: pb.FileSystem) -> None:

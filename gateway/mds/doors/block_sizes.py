@@ -8,21 +8,17 @@ from typing import Any
 from gateway.mds.doors.answers import answer
 from gateway.mds.doors.context import Context
 from gateway.mds.store import Transaction
-from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import block_sizes, exported, tree
+from gateway.mds.volumes import block_sizes, states, tree
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.rpc.service import Peer, Reply
+from gateway.volume_rules import Operation
 
 
 async def change(context: Context, request: Any, _: bytes, peer: Peer) -> Reply:
     def transaction(txn: Transaction) -> cl.SetBlockSizeResponse:
         found = tree.find_open_to_io(txn, request.fileName, context.caller(request))
-        if exported.lun_of(txn, found.info.id) is not None:
-            raise RefusalError(
-                ns.kFileOccupied,
-                f"{found.path} is exported over iSCSI; unexport it to change its block size",
-            )
+        states.check(txn, found, Operation.SET_BLOCK_SIZE)
         block_sizes.change(txn, found.info, request.block_size)
         return cl.SetBlockSizeResponse(statusCode=ns.kOK)
 

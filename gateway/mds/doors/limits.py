@@ -11,10 +11,11 @@ from gateway.mds.doors.answers import answer
 from gateway.mds.doors.context import Context
 from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import ClusterRefusalError, RefusalError
-from gateway.mds.volumes import limits, tree
+from gateway.mds.volumes import limits, states, tree
 from gateway.proto import limits_pb2 as lm
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.rpc.service import Handler, Peer, Reply
+from gateway.volume_rules import Operation
 
 
 def handlers(context: Context) -> dict[str, Handler]:
@@ -27,7 +28,9 @@ def handlers(context: Context) -> dict[str, Handler]:
 
 async def _set_volume_limits(context: Context, request: Any, _: bytes, peer: Peer) -> Reply:
     def transaction(txn: Transaction) -> lm.SetVolumeLimitsResponse:
-        info = tree.find_open_to_io(txn, request.fileName, context.caller(request)).info
+        found = tree.find_open_to_io(txn, request.fileName, context.caller(request))
+        states.check(txn, found, Operation.CONFIGURE)
+        info = found.info
         wanted = limits.changed(info.throttleParams.throttleParams, request.change)
         info.ClearField("throttleParams")
         if wanted:

@@ -24,20 +24,21 @@ from gateway.mds.volumes import (
     holes,
     leases,
     limits,
-    linked,
     links,
+    openings,
     prune,
     recycle,
     rules,
     schedule,
     segments,
     snapshots,
+    states,
     tree,
-    unfinished,
 )
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
 from gateway.rpc.service import Handler, Method, Peer, Reply, methods_of
+from gateway.unfinished import is_reserved
 
 ALWAYS_ANSWERED = {"GetFileInfo", "ListDir"}
 """What harms nobody if it is old."""
@@ -86,9 +87,16 @@ def _recover_file(
 def _get_file_info(
     txn: Transaction, call: Call, request: ns.GetFileInfoRequest
 ) -> ns.GetFileInfoResponse:
-    info = files.describe(txn, call.caller(request), request.fileName)
+    caller = call.caller(request)
+    if request.operation:
+        states.check_named(txn, tree.find(txn, request.fileName, caller), request.operation)
+    info = files.describe(txn, caller, request.fileName)
     block_sizes.describe(txn, info)
-    return ns.GetFileInfoResponse(statusCode=ns.kOK, fileInfo=limits.resolved(txn, info))
+    return ns.GetFileInfoResponse(
+        statusCode=ns.kOK,
+        fileInfo=limits.resolved(txn, info),
+        checked=bool(request.operation) or None,
+    )
 
 
 def _get_or_allocate_segment(
@@ -139,7 +147,7 @@ def _list_dir(txn: Transaction, call: Call, request: ns.ListDirRequest) -> ns.Li
     caller = call.caller(request)
     entries, more = files.listing(txn, caller, request.fileName, request.after, request.limit)
     if request.usableOnly:
-        entries = [info for info in entries if not unfinished.is_reserved(info)]
+        entries = [info for info in entries if not is_reserved(info)]
     response = ns.ListDirResponse(statusCode=ns.kOK, fileInfo=entries, next=more)
     if request.withSnapshots and request.limit:
         _add_snapshots(txn, caller, response)
@@ -163,8 +171,7 @@ def _increase_file_epoch(
 ) -> ns.IncreaseFileEpochResponse:
     found = tree.find_open_to_io(txn, request.fileName, call.caller(request))
     info = found.info
-    if not request.sessionID:  # libcurve takes a volume over before it opens it
-        linked.refuse_client(found)
+    openings.check_takeover(txn, found, request)
     leases.take_over(txn, info, request)
     if info.HasField("link"):
         return ns.IncreaseFileEpochResponse(statusCode=ns.kOK, fileInfo=limits.resolved(txn, info))
@@ -211,7 +218,8 @@ def _list_snapshots(
 def _delete_snapshot(
     txn: Transaction, call: Call, request: ns.DeleteSnapShotRequest
 ) -> ns.DeleteSnapShotResponse:
-    snapshots.delete(txn, call.caller(request), request.fileName, request.seq, call.clock)
+    caller = call.caller(request)
+    snapshots.delete(txn, caller, request.fileName, request.seq, call.clock, uuid=request.uuid)
     return ns.DeleteSnapShotResponse(statusCode=ns.kOK)
 
 

@@ -11,10 +11,9 @@ from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import (
     leases,
     limits,
-    linked,
     moving,
+    openings,
     tree,
-    unfinished,
 )
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.rpc.endpoint import reached_at
@@ -49,9 +48,7 @@ def _process(told: ns.ClientProcess, peer: Peer) -> ns.ClientProcess | None:
 
 def open_file(txn: Transaction, call: Call, request: ns.OpenFileRequest) -> ns.OpenFileResponse:
     found = tree.find_open_to_reads(txn, request.fileName, call.caller(request))
-    unfinished.check_opening(found, request.process)
-    if not request.links:
-        linked.refuse_client(found)
+    openings.check_open(txn, found, request)
     if found.info.clone and not request.clones:
         raise RefusalError(
             ns.kClientVersionNotMatch,
@@ -92,8 +89,8 @@ def refresh_session(
     txn: Transaction, call: Call, request: ns.ReFreshSessionRequest
 ) -> ns.ReFreshSessionResponse:
     found = tree.find_open_to_reads(txn, request.fileName, call.caller(request))
-    if not request.sessionID:
-        linked.refuse_client(found)
+    if evicted := openings.evict(txn, found, request):
+        return evicted
     client = _client(call, request)
     record = leases.refresh(
         txn,

@@ -92,6 +92,8 @@ def rotate(txn: Transaction, request: sec.RotateUserRequest, now_s: int) -> sec.
 
 def delete(txn: Transaction, request: sec.DeleteUserRequest, now_s: int) -> sec.UserResponse:
     user = users.get(txn, request.name)
+    if request.HasField("created_s") and request.created_s != user.created_s:
+        raise ClusterRefusalError("NOT_FOUND", f"{user.name} was replaced by another user")
     if not request.force:
         _keep_administrator(txn, user, now_s)
     txn.delete(Space.USERS, user.name.encode())

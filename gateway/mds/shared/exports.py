@@ -29,12 +29,19 @@ from gateway.mds.store import (
     u64,
 )
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import block_sizes, exported, former_exports, replicated, tree, unfinished
+from gateway.mds.volumes import (
+    block_sizes,
+    exported,
+    former_exports,
+    states,
+    tree,
+)
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import export_pb2 as ex
 from gateway.proto import iscsi_pb2
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
+from gateway.volume_rules import Operation
 
 EXPORTS_MAX = 1024
 RECORD_MAX = 32 << 10
@@ -145,8 +152,7 @@ def _resolve(
         path, file_id = exported.path_of(lun), known.get(lun.volume, 0)
         if not file_id:
             found = tree.find_open_to_reads(txn, path, caller)
-            unfinished.refuse(found)
-            replicated.refuse_export(txn, found)
+            states.check(txn, found, Operation.EXPORT)
             info, file_id = found.info, found.info.id
             if (tree.is_snapshot(info) or info.link.HasField("snapshotId")) and not lun.read_only:
                 raise RefusalError(

@@ -33,11 +33,12 @@ from typing import Any
 from gateway.mds.shared.waiting import now_s, wait_among, wake, wake_all
 from gateway.mds.store import Space, Transaction, get_record, put_record, u64
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import epochs, leases, tree
+from gateway.mds.volumes import epochs, leases, states, tree
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import shared_state_pb2 as ss
 from gateway.proto import store_pb2 as st
+from gateway.volume_rules import Operation
 
 log = logging.getLogger(__name__)
 
@@ -107,6 +108,7 @@ def replace(
             f"the shared state of {found.path} would have {len(request.state)} bytes; the limit "
             f"is {STATE_MAX}",
         )
+    states.check(txn, found, Operation.CONFIGURE)
     record = read(txn, found.info.id)
     if record.revision > 0 and record.token == request.token:
         return record

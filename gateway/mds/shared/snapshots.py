@@ -21,7 +21,7 @@ from typing import Any
 from gateway.mds.shared.waiting import now_s, wait_among, wake_all
 from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import leases, limits, snapshots, tree
+from gateway.mds.volumes import leases, limits, openings, snapshots, tree
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
@@ -152,9 +152,11 @@ class Snapshots:
 
         def transaction(txn: Transaction) -> tuple[ns.FileInfo, bool]:
             found, record = _look(txn, caller, request)
-            if not record.follows:
+            # Without a renewal the client calls RefreshSession, which can stop it.
+            renews = not record.follows and not openings.must_leave(found.info, record)
+            if renews:
                 leases.keep(txn, record, clock)
-            return limits.resolved(txn, found.info), not record.follows
+            return limits.resolved(txn, found.info), renews
 
         info, renewed = await self._run(transaction)
         answer = ns.WatchFileResponse(statusCode=ns.kOK, fileInfo=info)

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from gateway.linked import Action
 from gateway.mds.store import Transaction, next_ids
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import (
@@ -14,16 +13,17 @@ from gateway.mds.volumes import (
     files,
     leases,
     limits,
-    linked,
     parents,
     snapshots,
     sources,
+    states,
     tree,
     unfinished,
 )
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
+from gateway.volume_rules import Operation
 
 
 def make(
@@ -33,8 +33,7 @@ def make(
     files.create does, and a snapshot that may still change, or is of a deleted volume. Its own
     data goes to ``pool``, or to the pool of the snapshot's volume."""
     found = tree.find_open_to_reads(txn, path, caller)
-    linked.refuse(found, Action.CLONE)
-    unfinished.refuse(found)
+    states.check(txn, found, Operation.CLONE)
     volume, record = snapshots.find(txn, caller, path)
     if record.pending:
         raise RefusalError(
@@ -92,7 +91,7 @@ def begin(
 
 def set_status(txn: Transaction, found: tree.Found, status: ns.FileStatus.ValueType) -> None:
     """Refuses (kCloneStatusNotMatch) what cannot come next."""
-    linked.refuse(found, Action.CLONE)
+    states.check(txn, found, Operation.FLATTEN, states.OWN)
     info = found.info
     if status != info.fileStatus and status not in _NEXT.get(info.fileStatus, ()):
         was, wanted = ns.FileStatus.Name(info.fileStatus), ns.FileStatus.Name(status)
@@ -150,6 +149,5 @@ def detach(txn: Transaction, caller: Caller, path: str, file_id: int, clock: lea
         raise RefusalError(
             ns.kFileIdNotMatch, f"{found.path} has ID {found.info.id}, not {file_id}"
         )
-    unfinished.refuse(found)
-    linked.refuse(found, Action.CLONE)
+    states.check(txn, found, Operation.FLATTEN)
     parents.complete(txn, found.info, clock)

@@ -1,16 +1,13 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""What it means for a volume that a target exports it: it can be renamed, and the export's record
-follows; it cannot be deleted or given away."""
+"""The exports of a volume. Their records follow its name and its block size."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
 from gateway.mds.store import Space, Transaction, add_u64, get_record, parse, put_record, u64
-from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import rules, tree
 from gateway.proto import iscsi_pb2
-from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
 
 REVISION = b"exports"
@@ -52,18 +49,6 @@ def exporting(txn: Transaction, file_id: int) -> dict[str, str]:
 def lun_of(txn: Transaction, file_id: int) -> iscsi_pb2.ExportLun | None:
     """The LUN of the volume itself."""
     return next((lun for _, lun in _luns(txn, file_id) if not _is_snapshot(lun)), None)
-
-
-def refuse_exported(txn: Transaction, info: ns.FileInfo) -> None:
-    """Refuses (kFileOccupied) while a target exports the volume, or a snapshot of it; or this
-    snapshot."""
-    for path, iqn in exporting(txn, info.id).items():
-        if not tree.is_snapshot(info) or path.endswith(f"/{info.fileName}"):
-            raise RefusalError(
-                ns.kFileOccupied,
-                f"{path} is exported over iSCSI by {iqn}; unexport it first: copygate iscsi "
-                "unexport",
-            )
 
 
 def follow_rename(txn: Transaction, file_id: int, path: str) -> None:

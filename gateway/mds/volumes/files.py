@@ -8,7 +8,6 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from gateway.linked import Action
 from gateway.mds.copysets import pool
 from gateway.mds.store import Space, Transaction, add_u64, next_ids
 from gateway.mds.store.refusal import RefusalError
@@ -17,10 +16,10 @@ from gateway.mds.volumes import (
     exported,
     leases,
     limits,
-    linked,
     moving,
     recycle,
     rules,
+    states,
     tree,
     unfinished,
 )
@@ -28,6 +27,7 @@ from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
 from gateway.rpc.curvebs import RECYCLE_BIN
+from gateway.volume_rules import Operation
 
 SIZES_STEP = 250
 """Entries of folders that are counted in one transaction."""
@@ -178,10 +178,9 @@ def extend(
 ) -> ns.FileInfo:
     """Makes a volume longer; open clients learn it when they refresh their session."""
     found = tree.find_open_to_io(txn, path, caller)
-    linked.refuse(found, Action.RESIZE)
     info = found.info
-    if not unfinished.is_owned(info, file_id):
-        unfinished.refuse(found)
+    is_own = unfinished.is_owned(info, file_id)
+    states.check(txn, found, Operation.RESIZE, states.OWN if is_own else ())
     rules.check_extension(info.length, new_length)
     if new_length != info.length:
         txn.require_space()
@@ -216,10 +215,11 @@ def rename(txn: Transaction, caller: Caller, request: Rename, clock: leases.Cloc
     if target.names == source.names:
         raise RefusalError(ns.kFileExists, f"{source.path} already has that name")
     check_destination(target)
-    if unfinished.is_owned(source.info, request.old_id):
+    is_own = unfinished.is_owned(source.info, request.old_id)
+    states.check(txn, source, Operation.RENAME, states.OWN if is_own else ())
+    if is_own:
         leases.end_all(txn, source.info.id)  # a reader must not make the operation fail
     else:
-        unfinished.refuse(source)
         leases.refuse_open(txn, source, clock)
     if target.info is not None:
         limits.inherit(source.info, target.info)
@@ -236,7 +236,7 @@ def _replace(
     found = tree.find(txn, target.path, caller, expected_id)
     if not expected_id or found.info.fileType != ns.INODE_PAGEFILE:
         raise RefusalError(ns.kFileExists, f"{target.path} already exists")
-    linked.refuse(found, Action.REPLACE)
+    states.check(txn, found, Operation.REPLACE)
     if found.info.newestSnapshot:
         raise RefusalError(ns.kFileUnderSnapShot, f"{target.path} has snapshots; delete them first")
     recycle.delete(txn, found, clock)
@@ -254,9 +254,8 @@ def change_owner(txn: Transaction, path: str, owner: str, clock: leases.Clock) -
         if tree.entries(txn, found.info.id):
             raise RefusalError(ns.kDirNotEmpty, f"the directory {found.path} is not empty")
     else:
-        unfinished.refuse(found)
+        states.check(txn, found, Operation.CHANGE_OWNER)
         leases.refuse_open(txn, found, clock)
-        exported.refuse_exported(txn, found.info)
         epochs.raise_epoch(txn, found.info)  # over for a client whose lease ran out, too
     found.info.owner = owner
     tree.put(txn, found.info)

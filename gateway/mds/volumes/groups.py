@@ -14,10 +14,11 @@ from dataclasses import dataclass, replace
 
 from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import leases, schedule, snapshots, tree
+from gateway.mds.volumes import leases, schedule, snapshots, states, tree
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
+from gateway.volume_rules import Operation
 
 VOLUMES_MAX = 64
 
@@ -156,6 +157,7 @@ def take(
     torn = any(snapshots.can_tear(txn, m.info, sessions, paused=True) for m in members)
     for member in members:
         found = tree.find_open_to_io(txn, member.path, wanted.caller)
+        states.check(txn, found, Operation.SNAPSHOT)  # a rewrite may have begun since
         same = found.info.id == member.file_id and found.info.seqNum == member.number
         if not same or _writers(txn, found, sessions) != member.writers:
             raise TryAgainError("the volumes' snapshots or writers changed during the operation")

@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""What other operations have to observe for a volume that is linked to a Ceph RBD image."""
+"""The index of the volumes that are linked to Ceph RBD images, and their recorded writers."""
 
 from __future__ import annotations
 
-from gateway.linked import Action, explain
 from gateway.mds.store import Space, Transaction, get_u64, u64
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import tree
@@ -14,22 +13,6 @@ def key(link: ns.RbdLink) -> bytes:
     """The key in Space.LINKS. Renaming the image or its pool does not change it."""
     snapshot = link.snapshotId if link.HasField("snapshotId") else ""
     return f"{link.fsid}\0{link.poolId}\0{link.poolNamespace}\0{link.imageId}\0{snapshot}".encode()
-
-
-def refuse(found: tree.Found, action: Action) -> None:
-    """Refuses (kNotSupported) a linked volume."""
-    if found.info.HasField("link"):
-        raise RefusalError(ns.kNotSupported, explain(found.path, found.info.link.name, action))
-
-
-def refuse_client(found: tree.Found) -> None:
-    """Refuses a linked volume to a client that would look for its data on the chunkservers."""
-    if found.info.HasField("link"):
-        raise RefusalError(
-            ns.kClientVersionNotMatch,
-            f"{found.path} is linked to a Ceph image, which this client cannot use; upgrade the "
-            "client",
-        )
 
 
 def refuse_unfenced(found: tree.Found) -> None:

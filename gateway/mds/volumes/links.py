@@ -8,8 +8,9 @@ import re
 
 from gateway.mds.store import Space, Transaction, get_u64, u64
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import epochs, files, linked, rules, tree
+from gateway.mds.volumes import epochs, files, linked, rules, states, tree
 from gateway.proto import nameserver2_pb2 as ns
+from gateway.volume_rules import Operation
 
 SECTOR_SIZE = 512
 BYTES_MAX = {"fsid": 36, "poolNamespace": 127, "imageId": 63, "user": 127, "name": 511}
@@ -91,6 +92,7 @@ def update(txn: Transaction, caller: rules.Caller, request: ns.UpdateLinkRequest
         raise RefusalError(ns.kFileNotExists, f"{found.path} is another volume now")
     if not info.HasField("link"):
         raise RefusalError(ns.kNotSupported, f"{found.path} is not a linked volume")
+    states.check(txn, found, Operation.CONFIGURE)
     if request.HasField("length"):
         rules.check_extension(0, request.length)
         info.length = request.length

@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from gateway.linked import Action
 from gateway.mds.store import Space, Transaction, put_record, u64
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import (
@@ -22,20 +21,18 @@ from gateway.mds.volumes import (
     former_exports,
     leases,
     limits,
-    linked,
     moving,
-    parents,
     recycle,
     rules,
     snapshots,
-    sources,
+    states,
     tree,
-    unfinished,
 )
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import moves_pb2 as mv
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
+from gateway.volume_rules import Operation, State
 
 NAME_KEPT = 100
 """Characters of the volume's name in that of its copy."""
@@ -43,7 +40,7 @@ SNAPSHOTS_SPARE = 4
 """A move takes no snapshot of a volume that has room for fewer: its users need them more."""
 SUFFIX_MAX = 8
 """Characters in the name of such a snapshot besides the volume's name and the prefix."""
-_INHERITED = ("owner", "ctime", "uuid", "fileStatus", "partialRollback", "logicalBlockSize")
+_INHERITED = ("owner", "ctime", "uuid", "fileStatus", "logicalBlockSize")
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,9 +56,8 @@ class Call:
 def begin(txn: Transaction, call: Call, request: mv.MoveRequest) -> None:
     """Creates the copy, unless it exists or the volume is in the pool already."""
     found = tree.find_open_to_io(txn, request.fileName, call.caller)
-    linked.refuse(found, Action.MOVE)
+    states.check(txn, found, Operation.MOVE, (State.RESTORING, State.CLONED))  # it may stay
     info, wanted = found.info, files.find_pool(txn, request.pool)
-    unfinished.refuse(found)
     if (copy := moving.copy_of(txn, info)) is not None:
         if tree.pool_of(txn, copy[1]) != wanted.logical_pool_id:
             raise RefusalError(
@@ -71,7 +67,7 @@ def begin(txn: Transaction, call: Call, request: mv.MoveRequest) -> None:
             )
     elif tree.pool_of(txn, info) == wanted.logical_pool_id:
         return
-    _check_movable(txn, found)
+    _check_movable(txn, found, Operation.MOVE)
     if copy is not None:
         return
     if not call.accepts_data(wanted.logical_pool_id):
@@ -94,15 +90,13 @@ def begin(txn: Transaction, call: Call, request: mv.MoveRequest) -> None:
     moving.put(txn, info, mv.MoveRecord(copy_id=made.id, pool=made.poolset))
 
 
-def _check_movable(txn: Transaction, found: tree.Found) -> None:
-    parent = next(parents.lineage(txn, found.info), None)
-    restoring = parent is not None and sources.get(txn, parent[0]) is not None
-    if restoring or found.info.fileStatus not in (ns.kFileCreated, ns.kFileCloned):
+def _check_movable(txn: Transaction, found: tree.Found, operation: Operation) -> None:
+    states.check(txn, found, operation)
+    if found.info.fileStatus not in (ns.kFileCreated, ns.kFileCloned):  # set by CurveBS's tools
         raise RefusalError(
             ns.kFileOccupied,
-            f"{found.path} is being restored or copied; move it after that has completed",
+            f"{found.path} is being copied; move it after that has completed",
         )
-    parents.refuse_cloned(txn, found.info)
 
 
 def _both(txn: Transaction, call: Call, request: mv.MoveRequest) -> tuple[tree.Found, tree.Found]:
@@ -114,6 +108,7 @@ def _both(txn: Transaction, call: Call, request: mv.MoveRequest) -> tuple[tree.F
             ns.kFileIdNotMatch,
             f"the move of {found.path} was cancelled or completed by another process",
         )
+    states.check(txn, found, Operation.CONTINUE_MOVE)
     copy = tree.find(txn, located[0], None)
     if copy.info.length > found.info.length:
         raise _unusable(found, "was resized")
@@ -201,8 +196,7 @@ def fence(txn: Transaction, call: Call, request: mv.MoveRequest) -> None:
     """
     found, _ = _both(txn, call, request)
     clock, record = call.sessions.clock, moving.record_of(found.info)
-    _check_movable(txn, found)
-    exported.refuse_exported(txn, found.info)
+    _check_movable(txn, found, Operation.FINISH_MOVE)
     leases.refuse_open(txn, found, clock)
     if _is_fenced(found.info, clock):
         return
@@ -234,7 +228,7 @@ def finish(txn: Transaction, call: Call, request: mv.MoveRequest) -> None:
         return  # the request is repeated
     found, copy = _both(txn, call, request)
     old, new, clock = found.info, copy.info, call.sessions.clock
-    _check_movable(txn, found)
+    _check_movable(txn, found, Operation.FINISH_MOVE)
     _check_only_writer(copy, request)
     wanted, present = _live(txn, old), _live(txn, new)
     own = _own_prefix(old)
@@ -242,7 +236,7 @@ def finish(txn: Transaction, call: Call, request: mv.MoveRequest) -> None:
     if not _is_fenced(old, clock) or old.epoch != request.epoch or kept.keys() - present.keys():
         raise RefusalError(ns.kFileOccupied, f"{found.path} was used during the final copy")
     leases.refuse_open(txn, copy, clock)
-    exported.refuse_exported(txn, new)
+    states.check(txn, copy, Operation.FINISH_MOVE)
 
     for record in kept.values():
         _put_snapshot(txn, new, record)
@@ -281,7 +275,7 @@ def _inherit(txn: Transaction, old: ns.FileInfo, new: ns.FileInfo) -> None:
 def cancel(txn: Transaction, call: Call, request: mv.MoveRequest) -> None:
     """Destroys the copy, also while a client fills it. Harmless if there is none."""
     found = tree.find_open_to_io(txn, request.fileName, call.caller)
-    unfinished.refuse(found)
+    states.check(txn, found, Operation.CANCEL_MOVE)
     if (located := moving.copy_of(txn, found.info)) is not None:
         leases.end_all(txn, located[1].id)
         _destroy(txn, tree.find(txn, located[0], None), call.sessions.clock)

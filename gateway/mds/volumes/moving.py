@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 from gateway.mds.store import Transaction, parse
-from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import leases, tree, unfinished
 from gateway.proto import moves_pb2 as mv
 from gateway.proto import nameserver2_pb2 as ns
@@ -47,19 +46,6 @@ def note_session(txn: Transaction, info: ns.FileInfo, session: st.SessionRecord)
     if record.source_id:
         record.openings += 1
     put(txn, info, record)
-
-
-def before_deletion(txn: Transaction, found: tree.Found) -> None:
-    """Refuses (kFileOccupied) to delete a volume that is being moved. Deleting the copy ends the
-    move. ``found.info`` is changed."""
-    if copy_of(txn, found.info) is not None:
-        raise RefusalError(
-            ns.kFileOccupied,
-            f"{found.path} is being moved to another pool; first run: copygate volume move "
-            f"{found.path} --cancel",
-        )
-    release_copy(txn, found.info)
-    found.info.ClearField("move")
 
 
 def release_copy(txn: Transaction, info: ns.FileInfo) -> None:

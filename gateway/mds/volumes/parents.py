@@ -94,22 +94,18 @@ def has_clones(txn: Transaction, file_id: int, snapshot: int) -> bool:
     return txn.count(Space.CLONES, _key((file_id, snapshot))) > 0
 
 
-def refuse_cloned(txn: Transaction, info: ns.FileInfo, snapshot: int | None = None) -> None:
-    """Refuses (kDeleteFileBeingCloned) to delete what clones need: the volume, or a snapshot."""
-    prefix = u64(info.id) if snapshot is None else _key((info.id, snapshot))
-    needed = [key for key, _ in txn.scan(Space.CLONES, prefix)]
-    users = {int.from_bytes(key[16:24], "big") for key in needed}
+def explain_clones(txn: Transaction, path: str, info: ns.FileInfo) -> str:
+    """Names the clones that need the snapshot, or any snapshot of the volume. "" if none does."""
+    is_snapshot = tree.is_snapshot(info)
+    prefix = _key(place_of(info)) if is_snapshot else u64(info.id)
+    users = {int.from_bytes(key[16:24], "big") for key, _ in txn.scan(Space.CLONES, prefix)}
     if not users:
-        return
-    names = sorted(path for path, _ in tree.by_id(txn, users).values())
-    what = tree.full_path(txn, info) + (
-        " has snapshots that" if snapshot is None else "'s snapshot"
-    )
-    raise RefusalError(
-        ns.kDeleteFileBeingCloned,
-        f"{what} {'are' if snapshot is None else 'is'} needed by {', '.join(names[:4])}, cloned "
-        "from it; run copygate flatten CLONE and delete the clone's earlier snapshots, or delete "
-        "the clone with copygate volume delete --permanent",
+        return ""
+    names = sorted(clone for clone, _ in tree.by_id(txn, users).values())
+    return (
+        f"{path} {'is' if is_snapshot else 'has snapshots that are'} needed by "
+        f"{', '.join(names[:4])}, cloned from it; run copygate flatten CLONE and delete the "
+        "clone's earlier snapshots, or delete the clone with copygate volume delete --permanent"
     )
 
 

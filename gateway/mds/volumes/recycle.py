@@ -11,20 +11,20 @@ from gateway.mds.store.seal import DamagedRecordError
 from gateway.mds.volumes import (
     attributes,
     epochs,
-    exported,
     former_exports,
     leases,
     linked,
     moving,
-    parents,
     rules,
     segments,
     snapshots,
+    states,
     tree,
 )
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.rpc.curvebs import RECYCLE_BIN
+from gateway.volume_rules import Operation
 
 PURGE_STEP_SEGMENTS = 40
 """Segments that one transaction of a purge gives up, each of which changes two keys."""
@@ -80,7 +80,7 @@ def delete_path(
         )
     if found.info.fileStatus == ns.kFileDeleting:
         raise RefusalError(ns.kFileUnderDeleting, f"{found.path} is already being purged")
-    parents.refuse_cloned(txn, found.info)
+    states.check(txn, found, Operation.PURGE)
     begin_purge(txn, found.info)
     return True
 
@@ -97,12 +97,18 @@ def expire(txn: Transaction, keep_h: int, after: bytes = b"") -> tuple[bool, byt
         info = parse(ns.FileInfo, value)
         if info.fileStatus == ns.kFileDeleting:
             continue
-        # In older metadata that were restored a volume may be in the bin that was cloned since.
-        needed = txn.count(Space.CLONES, u64(info.id)) > 0
-        if add_u64(txn, Space.COUNTERS, _age_key(info), 1) > keep_h and not needed:
+        if add_u64(txn, Space.COUNTERS, _age_key(info), 1) > keep_h and _may_purge(txn, info):
             begin_purge(txn, info)
             due = True
     return due, found[-1][0] if found else None
+
+
+def _may_purge(txn: Transaction, info: ns.FileInfo) -> bool:
+    try:
+        path = f"/{RECYCLE_BIN}/{info.fileName}"
+        return states.refusal_of(txn, path, info, Operation.PURGE) is None
+    except DamagedRecordError:  # it may be that of a protected snapshot
+        return False
 
 
 def _age_key(info: ns.FileInfo) -> bytes:
@@ -131,10 +137,10 @@ def delete(txn: Transaction, found: tree.Found, clock: leases.Clock) -> None:
     """Moves a closed volume to the recycle bin; its path is remembered. A client whose lease ran
     out may still have it open, cut off from us: its epoch is over."""
     leases.refuse_open(txn, found, clock)
-    exported.refuse_exported(txn, found.info)
-    parents.refuse_cloned(txn, found.info)
+    states.check(txn, found, Operation.DELETE)
     linked.refuse_unfenced(found)
-    moving.before_deletion(txn, found)
+    moving.release_copy(txn, found.info)
+    found.info.ClearField("move")
     epochs.raise_epoch(txn, found.info)
     leases.end_all(txn, found.info.id)
     found.info.originalFullPathName = found.path
@@ -163,6 +169,7 @@ def recover(txn: Transaction, caller: Caller, path: str, file_id: int = 0) -> ns
         info = _find_deleted(txn, caller, path, file_id)
     if info.fileStatus == ns.kFileDeleting:
         raise RefusalError(ns.kFileUnderDeleting, f"{path} is being purged and cannot be recovered")
+    states.check_record(txn, info, Operation.UNDELETE)
     txn.delete(Space.COUNTERS, _age_key(info))
     target = tree.locate(txn, info.originalFullPathName, caller)
     if target.info is not None:

@@ -8,24 +8,21 @@ import time
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 
-from gateway.linked import Action
 from gateway.mds.store import Space, Transaction, get_record, u64
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.store.seal import DamagedRecordError
 from gateway.mds.volumes import (
-    exported,
     leases,
-    linked,
-    parents,
-    rules,
     snapshots,
+    states,
     tree,
-    unfinished,
 )
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
+from gateway.unfinished import is_reserved
 from gateway.units import MONTH_S, YEAR_S
+from gateway.volume_rules import Operation
 
 EVERY_MIN_S = 60
 EVERY_MAX_S = 366 * 86_400
@@ -41,12 +38,11 @@ def put(txn: Transaction, caller: Caller, path: str, wanted: ns.SnapshotSchedule
     """Gives the volume another schedule, or none. Refuses (kParaError) what makes no sense."""
     found = tree.find_open_to_io(txn, path, caller)
     info = found.info
+    states.check(txn, found, Operation.CONFIGURE if wanted is None else Operation.SCHEDULE)
     if wanted is None:
         info.ClearField("snapshotSchedule")
         txn.delete(Space.SCHEDULED, u64(info.id))
     else:
-        linked.refuse(found, Action.SNAPSHOT)
-        unfinished.refuse(found)
         _check(wanted)
         wanted.takenUs = info.snapshotSchedule.takenUs
         info.snapshotSchedule.CopyFrom(wanted)
@@ -107,7 +103,7 @@ def due(txn: Transaction, clock: leases.Clock, after: bytes) -> tuple[list[bytes
 
 def _is_due(info: ns.FileInfo, clock: leases.Clock) -> bool:
     """Also if the clock was set back since the last one."""
-    if unfinished.is_reserved(info):  # an MDS of an earlier release accepted the schedule
+    if is_reserved(info):  # an MDS of an earlier release accepted the schedule
         return False
     schedule = info.snapshotSchedule
     return not schedule.takenUs <= clock.date_us < schedule.takenUs + schedule.everyS * 1_000_000
@@ -119,6 +115,7 @@ def take(txn: Transaction, key: bytes, sessions: snapshots.Sessions, group: int 
     info, clock = volume(txn, key), sessions.clock
     if info is None or not _is_due(info, clock):
         return
+    states.check_record(txn, info, Operation.SNAPSHOT)
     name = f"auto-{datetime.fromtimestamp(clock.date_us / 1e6, UTC):%Y%m%dT%H%M%SZ}"
     if name in {record.name for record in tree.snapshots(txn, info.id)}:
         name += f".{info.seqNum}"  # the clock was set back
@@ -148,14 +145,16 @@ def note_taken(txn: Transaction, key: bytes, clock: leases.Clock) -> None:
     ]
     old = expired([record.created_us for record in ours], info.snapshotSchedule.keep)
     read = {session.snapshot for session in leases.of_file(txn, info.id)}
-    served = {path.rpartition(rules.SNAPSHOT_MARK)[2] for path in exported.exporting(txn, info.id)}
     unused = [
         record
         for place, record in enumerate(ours)
-        if place in old
-        and record.number not in read
-        and record.name not in served
-        and not parents.has_clones(txn, info.id, record.number)
+        if place in old and record.number not in read and _may_delete(txn, info, record)
     ]
     if unused:
         snapshots.begin_deletion(txn, info, unused, clock)
+
+
+def _may_delete(txn: Transaction, info: ns.FileInfo, record: st.SnapshotRecord) -> bool:
+    shown = tree.describe_snapshot(info, record)
+    path = tree.full_path(txn, shown)
+    return states.refusal_of(txn, path, shown, Operation.DELETE_SNAPSHOT) is None

@@ -6,7 +6,6 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
 from gateway.errors import StorageError
-from gateway.linked import Action
 from gateway.mds.copysets import changes, pool
 from gateway.mds.copysets.table import Usable
 from gateway.mds.store import (
@@ -25,16 +24,17 @@ from gateway.mds.volumes import (
     holes,
     layout,
     leases,
-    linked,
     parents,
     reclaim,
     rules,
     sources,
+    states,
     tree,
 )
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
+from gateway.volume_rules import Operation
 
 SNAPSHOT_PROMISE_MS = 3_600_000
 
@@ -122,7 +122,7 @@ def get_or_allocate(
     ``choose`` says where new ones go. Of a clone, also where the rest of its data may be."""
     find = tree.find_open_to_io if request.allocateIfNotExist else tree.find_open_to_reads
     found = find(txn, request.fileName, caller)
-    linked.refuse(found, Action.LOCATE)
+    states.check(txn, found, Operation.LOCATE)
     info = found.info
     if request.allocateIfNotExist and request.HasField("epoch"):
         epochs.check(txn, info, request.epoch)
@@ -201,7 +201,7 @@ def deallocate(txn: Transaction, caller: Caller, request: ns.DeAllocateSegmentRe
     """Gives a segment up: its range reads as zeros, its chunks go to the list of those to
     delete, and their ids are never used again."""
     found = tree.find_open_to_io(txn, request.fileName, caller)
-    linked.refuse(found, Action.LOCATE)
+    states.check(txn, found, Operation.LOCATE)
     info = found.info
     if info.newestSnapshot:
         raise RefusalError(

@@ -17,24 +17,23 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from gateway.linked import Action
 from gateway.mds.store import Space, Transaction, get_record, parse, put_record, u64
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import (
     epochs,
-    exported,
     leases,
-    linked,
     parents,
     prune,
     rules,
-    sources,
+    states,
     tree,
     unfinished,
 )
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
+from gateway.unfinished import REPLICATION, is_progress_snapshot, operation_of, rewrite_of
+from gateway.volume_rules import Operation, State
 
 log = logging.getLogger(__name__)
 
@@ -178,8 +177,7 @@ def place(txn: Transaction, caller: Caller, path: str) -> tuple[tree.Found, str]
     Refuses a bad name, kSnapshotExist, and (kFileOccupied) a name that a group has not settled."""
     volume_path, mark, name = split(txn, path, caller)
     found = tree.find_open_to_io(txn, volume_path, caller)
-    linked.refuse(found, Action.SNAPSHOT)
-    unfinished.check_snapshot(found, name)
+    states.check(txn, found, Operation.SNAPSHOT, _own_states(found, name))
     for record in tree.snapshots(txn, found.info.id) if name else ():
         if record.name != name or record.deleting:
             continue
@@ -195,6 +193,16 @@ def place(txn: Transaction, caller: Caller, path: str) -> tuple[tree.Found, str]
     if mark:
         rules.check_snapshot_name(found.info.fileName, name)
     return found, name
+
+
+def _own_states(found: tree.Found, name: str) -> list[State]:
+    """The states of a replica that do not hold back the snapshots of its transfer."""
+    own = []
+    if operation_of(found.info) == REPLICATION and name.startswith("replica-"):
+        own.append(State.UNFINISHED)
+    if rewrite_of(found.info) == REPLICATION and is_progress_snapshot(f"{found.path}@{name}"):
+        own.append(State.REWRITING)
+    return own
 
 
 def add(
@@ -252,15 +260,8 @@ def prepare(
 
 
 def _inherit(txn: Transaction, info: ns.FileInfo, made: st.SnapshotRecord) -> None:
-    """A snapshot of a clone may need its parent for longer than the clone. Refuses one of a volume
-    that is being restored (kFileUnderSnapShot): who does that will not stay."""
+    """A snapshot of a clone may need its parent for longer than the clone."""
     parent = next(parents.lineage(txn, info), None)
-    if parent is not None and sources.get(txn, parent[0]) is not None:
-        raise RefusalError(
-            ns.kFileUnderSnapShot,
-            f"{tree.full_path(txn, info)} is being restored; create the snapshot after the "
-            "restore completes",
-        )
     if parent is not None:
         made.clone = True
         parents.link(txn, (info.id, made.number), parent)
@@ -398,7 +399,7 @@ def find(
     """The volume and the snapshot that are named by "volume@name", or by the volume and a number.
     Refuses kSnapshotFileNotExists."""
     found = tree.find_readable(txn, path, caller)
-    linked.refuse(found, Action.SNAPSHOT)
+    states.check(txn, found, Operation.PROTECT)
     if tree.is_snapshot(found.info):
         number = found.info.seqNum
     elif not number:
@@ -424,21 +425,25 @@ def _volume_of(txn: Transaction, found: tree.Found) -> ns.FileInfo:
     return info
 
 
-def delete(txn: Transaction, caller: Caller, path: str, number: int, clock: leases.Clock) -> None:
-    """Begins to delete a snapshot, which cannot be read any more. Refuses one that is protected,
-    open or cloned, and kSnapshotDeleting."""
+def delete(
+    txn: Transaction,
+    caller: Caller,
+    path: str,
+    number: int,
+    clock: leases.Clock,
+    *,
+    uuid: bytes = b"",
+) -> None:
+    """Begins to delete a snapshot, which cannot be read any more. Refuses one that is open or has
+    another ``uuid``, and kSnapshotDeleting."""
     volume, record = find(txn, caller, path, number)
-    name = f"{tree.full_path(txn, volume)}{rules.SNAPSHOT_MARK}{record.name}"
+    shown = tree.describe_snapshot(volume, record)
+    name = tree.full_path(txn, shown)
+    if uuid and uuid != record.uuid:
+        raise RefusalError(ns.kFileIdNotMatch, f"{name} was replaced by another snapshot")
     if record.deleting:
         raise RefusalError(ns.kSnapshotDeleting, f"{name} is already being deleted")
-    if record.protected:
-        raise RefusalError(
-            ns.kSnapshotFileProtected,
-            f"{name} is protected; remove the protection first: copygate snapshot protect --off",
-        )
-    parents.refuse_cloned(txn, volume, record.number)
-    shown = tree.describe_snapshot(volume, record)
-    exported.refuse_exported(txn, shown)
+    states.check_record(txn, shown, Operation.DELETE_SNAPSHOT)
     readers = leases.holders(txn, shown, clock)
     if readers:
         raise RefusalError(ns.kFileOccupied, f"{name} is open at {readers[0].ip}; close it first")

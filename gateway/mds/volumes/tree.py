@@ -7,7 +7,6 @@ import contextlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from gateway.linked import Action, explain
 from gateway.mds.copysets import pool
 from gateway.mds.store import (
     Space,
@@ -26,6 +25,7 @@ from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
 from gateway.rpc.curvebs import RECYCLE_BIN, ROOT_OWNER
+from gateway.volume_rules import Operation, State, recorded_reason
 
 ROOT_ID = 0
 RECYCLE_BIN_ID = 1
@@ -291,6 +291,7 @@ def describe_snapshot(volume: ns.FileInfo, record: st.SnapshotRecord) -> ns.File
     info.fileStatus = ns.kFileDeleting if record.deleting else ns.kFileCreated
     info.ClearField("newestSnapshot")
     info.ClearField("partialRollback")
+    info.ClearField("rewrite")
     info.ClearField("snapshotSchedule")
     if record.protected:
         info.isProtected = True
@@ -317,8 +318,8 @@ def _snapshot_at(txn: Transaction, place: Place, caller: Caller | None) -> ns.Fi
     if volume is not None:
         if volume.HasField("link"):
             check_owner(volume, place.path, caller)
-            path = full_path(txn, volume)
-            raise RefusalError(ns.kNotSupported, explain(path, volume.link.name, Action.SNAPSHOT))
+            why = recorded_reason(State.LINKED, full_path(txn, volume), volume, Operation.SNAPSHOT)
+            raise RefusalError(ns.kNotSupported, why)
         for record in taken(txn, volume):
             if record.name == name and not record.deleting:
                 return describe_snapshot(volume, record)

@@ -42,6 +42,7 @@ COMMANDS = (
     "snapshot diff imported@one imported@two",
     "snapshot protect imported@one",
     "snapshot rollback imported@one",
+    "volume accept imported",
     "snapshot schedule imported --every 1d --keep 7d",
     "snapshot delete dir/small@two",
     "clone imported@one cloned",

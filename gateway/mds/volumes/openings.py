@@ -1,0 +1,60 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Applies the table of rules to the requests that begin or continue a client's use of a volume."""
+
+from __future__ import annotations
+
+from gateway import volume_rules
+from gateway.mds.store import Transaction
+from gateway.mds.volumes import leases, states, tree
+from gateway.proto import nameserver2_pb2 as ns
+from gateway.proto import store_pb2 as st
+from gateway.unfinished import mark_of
+from gateway.volume_rules import Operation
+
+
+def check_open(txn: Transaction, found: tree.Found, request: ns.OpenFileRequest) -> None:
+    """An unfinished volume is open to the process in its mark, or to any if the mark has none."""
+    if not request.allowsMixed:
+        operation = Operation.OPEN if request.links else Operation.OPEN_NO_LINKS
+    elif not request.watches or tree.is_snapshot(found.info):
+        operation = Operation.INSPECT
+    else:
+        resumes = found.info.partialRollback
+        operation = volume_rules.rewrite(take_over=not request.onlyWriter, resumes=resumes)
+    mark = mark_of(found.info)
+    is_own = mark is None or mark.pid in (0, request.process.pid)
+    states.check(txn, found, operation, states.OWN if is_own else ())
+
+
+def check_takeover(
+    txn: Transaction, found: tree.Found, request: ns.IncreaseFileEpochRequest
+) -> None:
+    """The volume may have been marked since the client opened it. libcurve opens it afterwards."""
+    operation = Operation.OPEN if request.sessionID else Operation.OPEN_NO_LINKS
+    forced = Operation.FORCE_REWRITE
+    states.check(txn, found, forced if request.allowsMixed else operation, states.OWN)
+
+
+def must_leave(info: ns.FileInfo, session: st.SessionRecord | None) -> bool:
+    """Whether the session could read a mix of two states. One with an epoch is either that of the
+    rewrite, or the chunkservers refuse it."""
+    return info.partialRollback and not (session and (session.epoch or session.snapshot))
+
+
+def evict(
+    txn: Transaction, found: tree.Found, request: ns.ReFreshSessionRequest
+) -> ns.ReFreshSessionResponse | None:
+    """Ends the session of a reader if the volume is being rewritten, and returns the reply that
+    stops its IO. None: the lease may be renewed."""
+    if not request.sessionID:  # this begins a session
+        states.check(txn, found, Operation.OPEN_NO_LINKS, states.OWN)
+    if request.allowsMixed or not found.info.partialRollback:
+        return None
+    session = leases.lookup(txn, found.info.id, request.sessionID)
+    if not must_leave(found.info, session):
+        return None
+    if session is not None:
+        leases.end(txn, session)
+    # Clients of earlier releases read without a lease, and stop only for a deleted volume.
+    status = ns.kEpochTooOld if request.HasField("allowsMixed") else ns.kFileNotExists
+    return ns.ReFreshSessionResponse(statusCode=status, sessionID=request.sessionID)
