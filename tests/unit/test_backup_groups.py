@@ -13,6 +13,7 @@ from gateway.api.backups import Backups
 from gateway.backup.operations.prune import Policy
 from gateway.backup.repository import Backup, Plan, Repository, new_id
 from gateway.backup.target import Target
+from gateway.base.session import Session
 from gateway.health import scrub
 from gateway.volumes.retention import parse_keep
 
@@ -39,7 +40,7 @@ def stored(folder, days):
     for backup in history(days):
         repository.begin(Plan(**{f.name: getattr(backup, f.name) for f in fields(Plan)}))
         repository.finish(backup, [])
-    return Backups(None, str(folder))
+    return Backups(Session(f"unix:{folder}/none"), str(folder))
 
 
 def names(backups):
