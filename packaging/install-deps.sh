@@ -17,7 +17,7 @@ declare -A packages=(
     [run]="nbdkit nbdkit-plugin-python libnbd0 libnbd-bin qemu-utils fio e2fsprogs tgt fuse3"
     [test]="libcmocka-dev python3-libnbd libiscsi-dev libiscsi-bin qemu-block-extra iproute2 g++
             groff-base zstd xz-utils bzip2 fdisk"
-    [integration]="xfsprogs nftables etcd-server etcd-client openssl prometheus postgresql
+    [integration]="xfsprogs btrfs-progs nftables etcd-server etcd-client openssl prometheus postgresql
                    python3-swift systemd git rsync nbd-client ceph-common ceph-base ceph-mon ceph-osd chromium curl
                    sg3-utils"
     [fuzz]="clang libclang-rt-dev libcmocka-dev"

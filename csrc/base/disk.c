@@ -6,16 +6,23 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <linux/fs.h>
+#include <linux/magic.h>
 #include <pthread.h>
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/file.h>
+#include <sys/ioctl.h>
 #include <sys/stat.h>
+#include <sys/statfs.h>
 #include <sys/statvfs.h>
 #include <sys/uio.h>
 #include <unistd.h>
+
+#include "base/disk_fault.h"
+#include "base/log.h"
 
 #define FILE_MODE   0640
 #define FOLDER_MODE 0750
@@ -25,6 +32,7 @@ struct real_disk {
     struct cg_reactor *reactor;
     int folder;
     int lock;
+    bool btrfs;
     // Descriptors that wait for files: copies of the folder's. Files are opened by pool threads,
     // too.
     pthread_mutex_t mutex;
@@ -135,8 +143,32 @@ int cg_disk_reserve(struct cg_disk *disk, unsigned files) {
     return 0;
 }
 
+// ---- Files
+
+// Btrfs writes each overwrite to new space, and frees an extent only when all of it is replaced.
+// The attribute that prevents this is inherited from a directory, and has no effect on a file that
+// has data. The kernel refuses it until the compression attributes are cleared.
+static int disable_copy_on_write(int fd) {
+    const int compression = FS_COMPR_FL | FS_NOCOMP_FL;
+    int flags = 0;
+    int status = ioctl(fd, FS_IOC_GETFLAGS, &flags);
+    if (status == 0 && (flags & compression) != 0) {
+        flags &= ~compression;
+        status = ioctl(fd, FS_IOC_SETFLAGS, &flags);
+    }
+    if (status == 0 && (flags & FS_NOCOW_FL) == 0) {
+        flags |= FS_NOCOW_FL;
+        status = ioctl(fd, FS_IOC_SETFLAGS, &flags);
+    }
+    return status < 0 ? -errno : 0;
+}
+
 static int disk_open(struct cg_disk *disk, const char *path, int flags) {
-    return open_at(real(disk), path, flags);
+    int fd = open_at(real(disk), path, flags);
+    if (fd >= 0 && (flags & O_CREAT) != 0 && real(disk)->btrfs) {
+        (void)disable_copy_on_write(fd); // its directory may be of an earlier release, or a copy
+    }
+    return fd;
 }
 
 static void disk_close(struct cg_disk *disk, int handle) {
@@ -201,7 +233,7 @@ static int disk_replace(struct cg_disk *disk, const char *from, const char *to) 
     }
     int status = disk_rename(disk, from, to);
     if (status == 0 && fsync(fd) < 0) {
-        status = -EIO;
+        status = cg_disk_no_space(-errno) ? -CG_EUNSYNCED : -EIO;
     }
     close_at(real(disk), fd);
     return status;
@@ -241,6 +273,17 @@ static int64_t disk_size(struct cg_disk *disk, int handle) {
     (void)disk;
     struct stat st;
     return fstat(handle, &st) < 0 ? -errno : (int64_t)st.st_size;
+}
+
+static enum cg_backing disk_backing(struct cg_disk *disk, int handle) {
+    int flags = 0;
+    if (real(disk)->btrfs && ioctl(handle, FS_IOC_GETFLAGS, &flags) == 0 &&
+        (flags & FS_NOCOW_FL) == 0) {
+        return CG_BACKING_COPIED;
+    }
+    struct stat st;
+    return fstat(handle, &st) == 0 && st.st_blocks * 512 < st.st_size ? CG_BACKING_SPARSE
+                                                                      : CG_BACKING_ALLOCATED;
 }
 
 static int disk_truncate(struct cg_disk *disk, int handle, uint64_t length) {
@@ -301,7 +344,7 @@ static int64_t disk_write(struct cg_disk *disk, int handle, const void *data, ui
 
 static int disk_sync(struct cg_disk *disk, int handle) {
     (void)disk;
-    return fdatasync(handle) < 0 ? sync_failed(errno) : 0;
+    return fdatasync(handle) < 0 ? sync_failed(-cg_sync_failed(handle, -errno)) : 0;
 }
 
 static int64_t disk_read_cached(struct cg_disk *disk, int handle, const struct iovec *iov,
@@ -355,6 +398,7 @@ static const struct cg_disk_ops real_disk_ops = {
     .sync_directory = disk_sync_directory,
     .list = disk_list,
     .size = disk_size,
+    .backing = disk_backing,
     .truncate = disk_truncate,
     .allocate = disk_allocate,
     .read = disk_read,
@@ -378,6 +422,17 @@ static int take_lock(struct real_disk *disk) {
     return 0;
 }
 
+// For the files that do not go through disk_open.
+static void prepare_btrfs(struct real_disk *disk, const char *folder) {
+    struct statfs fs;
+    disk->btrfs = fstatfs(disk->folder, &fs) == 0 && (uint32_t)fs.f_type == BTRFS_SUPER_MAGIC;
+    int status = disk->btrfs ? disable_copy_on_write(disk->folder) : 0;
+    if (status < 0) {
+        cg_log(CG_LOG_WARNING, "cannot disable copy on write for %s: %s", folder,
+               strerror(-status));
+    }
+}
+
 int cg_disk_open(const char *folder, struct cg_reactor *reactor, struct cg_disk **out) {
     struct real_disk *disk = calloc(1, sizeof(*disk));
     if (disk == NULL) {
@@ -393,6 +448,7 @@ int cg_disk_open(const char *folder, struct cg_reactor *reactor, struct cg_disk 
         cg_disk_close(&disk->base);
         return status;
     }
+    prepare_btrfs(disk, folder);
     *out = &disk->base;
     return 0;
 }

@@ -18,13 +18,23 @@
 
 struct cg_disk;
 
+// The errno of a call that has changed something, and then found no space to make that durable.
+#define CG_EUNSYNCED EXFULL
+
+// Whether overwriting a file needs new space.
+enum cg_backing {
+    CG_BACKING_ALLOCATED, // no, unless a snapshot or a reflink shares its blocks
+    CG_BACKING_SPARSE,    // in its holes
+    CG_BACKING_COPIED,    // always: it is a copy-on-write file on Btrfs, and new files are not
+};
+
 struct cg_disk_ops {
     // flags as open(2): O_RDWR, O_CREAT, O_EXCL, O_DIRECT, O_DSYNC. Returns a handle.
     int (*open)(struct cg_disk *disk, const char *path, int flags);
     void (*close)(struct cg_disk *disk, int handle);
     int (*rename)(struct cg_disk *disk, const char *from, const char *to);
-    // The same, and syncs the folder of `to`. -EIO: it may have happened, or come to nothing later;
-    // after any other failure it has not.
+    // The same, and syncs the folder of `to`. -EIO or -CG_EUNSYNCED: it may have happened, or
+    // come to nothing later; after any other failure it has not.
     int (*replace)(struct cg_disk *disk, const char *from, const char *to);
     // Gives the file a second name, which must not exist.
     int (*link)(struct cg_disk *disk, const char *from, const char *to);
@@ -38,6 +48,7 @@ struct cg_disk_ops {
     int (*list)(struct cg_disk *disk, const char *path,
                 int (*each)(void *context, const char *name), void *context);
     int64_t (*size)(struct cg_disk *disk, int handle);
+    enum cg_backing (*backing)(struct cg_disk *disk, int handle);
     int (*truncate)(struct cg_disk *disk, int handle, uint64_t length);
     int (*allocate)(struct cg_disk *disk, int handle, uint64_t offset, uint64_t length);
     // Blocking, for start-up and rare work. A short read means the end of the file.
@@ -77,9 +88,14 @@ static inline bool cg_disk_error_passes(int error) {
     }
 }
 
-// The real disk at `folder` (must exist). An exclusive lock on the file "lock" inside it is held
-// until cg_disk_close: -EBUSY if another process holds it. `reactor` runs the asynchronous
-// operations.
+// Whether a result (-errno) says that the file system or a quota has no space or inodes left.
+static inline bool cg_disk_no_space(int64_t error) {
+    return error == -ENOSPC || error == -EDQUOT;
+}
+
+// The real disk at `folder` (must exist). On Btrfs, it creates files without copy on write. An
+// exclusive lock on the file "lock" inside it is held until cg_disk_close: -EBUSY if another
+// process holds it. `reactor` runs the asynchronous operations.
 int cg_disk_open(const char *folder, struct cg_reactor *reactor, struct cg_disk **out);
 void cg_disk_close(struct cg_disk *disk);
 

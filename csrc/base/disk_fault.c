@@ -2,6 +2,7 @@
 #include "base/disk_fault.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <string.h>
 
 #define BLOCK     4096U
@@ -19,12 +20,23 @@ enum cg_disk_fault cg_disk_fault(enum cg_disk_call call, int64_t error) {
     if (call == CG_CALL_READ) {
         return CG_FAULT_UNREADABLE;
     }
-    if (number == ENOSPC || number == EDQUOT || number == EFBIG) { // the last: of this user's limit
+    if (cg_disk_no_space(error) || number == EFBIG) { // the last: of this user's limit
         return CG_FAULT_FULL;
     }
     // What says where the file is cannot be read, or has a wrong checksum.
     bool lost = number == EIO || number == EUCLEAN || number == EBADMSG;
     return call == CG_CALL_OPEN && lost ? CG_FAULT_UNREADABLE : CG_FAULT_FATAL;
+}
+
+bool cg_disk_suspends(int64_t error) {
+    return cg_disk_no_space(error) || error == -CG_EUNSYNCED;
+}
+
+int cg_sync_failed(int fd, int error) {
+    if (cg_disk_no_space(error)) {
+        (void)posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED);
+    }
+    return error;
 }
 
 void cg_fill_unreadable(void *data, uint64_t length) {

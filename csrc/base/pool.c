@@ -10,6 +10,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/disk_fault.h"
 #include "base/log.h"
 
 struct cg_pool {
@@ -59,6 +60,10 @@ static int64_t write_buffered(const struct cg_file_op *op) {
     return total;
 }
 
+static int64_t synced(const struct cg_file_op *op, int status) {
+    return status < 0 ? cg_sync_failed(op->fd, -errno) : 0;
+}
+
 static int64_t perform(struct cg_file_op *op) {
     switch (op->opcode) {
     case CG_FILE_READ:
@@ -68,17 +73,17 @@ static int64_t perform(struct cg_file_op *op) {
     case CG_FILE_WRITE:
         return errno_of(pwritev2(op->fd, op->iov, op->iovcnt, (off_t)op->offset, op->rw_flags));
     case CG_FILE_FDATASYNC:
-        return errno_of(fdatasync(op->fd));
+        return synced(op, fdatasync(op->fd));
     case CG_FILE_FSYNC:
-        return errno_of(fsync(op->fd));
+        return synced(op, fsync(op->fd));
     case CG_FILE_FALLOCATE:
         return errno_of(fallocate(op->fd, op->mode, (off_t)op->offset, (off_t)op->length));
     case CG_FILE_SYNC_RANGE:
         return errno_of(
             sync_file_range(op->fd, (off_t)op->offset, (off_t)op->length, SYNC_FILE_RANGE_WRITE));
     case CG_FILE_WRITE_BACK:
-        return errno_of(sync_file_range(op->fd, (off_t)op->offset, (off_t)op->length,
-                                        SYNC_FILE_RANGE_WRITE_AND_WAIT));
+        return synced(op, sync_file_range(op->fd, (off_t)op->offset, (off_t)op->length,
+                                          SYNC_FILE_RANGE_WRITE_AND_WAIT));
     case CG_FILE_CALL:
         op->call(op);
         return op->result;

@@ -358,12 +358,16 @@ static void *thread_main(void *argument) {
     report_start(server, 0);
     result = cg_reactor_run(server->reactor);
     // What begins drives the reactor: it cannot do so from inside a call.
-    while (result == 0 && server->admission != NULL) {
+    while (result == 0 && (server->admission != NULL || server->reopen.due)) {
         struct cg_host_call *call = server->admission;
         server->admission = NULL;
-        struct admission *admission = call->with;
-        call->result = begin(server, admission->error, admission->error_size);
-        cg_host_finish(call);
+        if (call != NULL) {
+            struct admission *admission = call->with;
+            call->result = begin(server, admission->error, admission->error_size);
+            cg_host_finish(call);
+        } else {
+            cg_reopen(server);
+        }
         result = cg_reactor_run(server->reactor);
     }
     if (result != 0) {

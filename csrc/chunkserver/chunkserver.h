@@ -202,4 +202,7 @@ void cg_chunkserver_stats(struct cg_chunkserver *server, struct cg_chunkserver_s
 // short.
 char *cg_chunkserver_metrics(struct cg_chunkserver *server);
 
+// Before a stop: calls that wait for space in the log fail instead. Any thread.
+void cg_chunkserver_stop_waiting(struct cg_chunkserver *server);
+
 #endif

@@ -11,6 +11,7 @@
 
 void cg_host_finish(struct cg_host_call *call) {
     struct cg_chunkserver *server = call->server;
+    server->host_calls--;
     pthread_mutex_lock(&server->mutex);
     call->done = true;
     pthread_cond_broadcast(&server->changed);
@@ -19,6 +20,7 @@ void cg_host_finish(struct cg_host_call *call) {
 
 static void run_call(struct cg_task *task) {
     struct cg_host_call *call = CG_CONTAINER_OF(task, struct cg_host_call, task);
+    call->server->host_calls++;
     call->run(call);
 }
 

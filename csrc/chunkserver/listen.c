@@ -73,6 +73,16 @@ static void set_address(struct cg_chunkserver *server) {
     }
 }
 
+void cg_share_chunks(struct cg_chunkserver *server) {
+    const char *address =
+        server->options.advertise != NULL ? server->options.advertise : server->address;
+    int result = cg_store_share(server->store, address);
+    if (result != 0 && result != -ENOTSUP) {
+        cg_log(CG_LOG_WARNING, "local reads are disabled: cannot open the local-read socket: %s",
+               strerror(-result));
+    }
+}
+
 void cg_open_door(struct cg_chunkserver *server) {
     const char *address =
         server->options.advertise != NULL ? server->options.advertise : server->address;
@@ -85,11 +95,7 @@ void cg_open_door(struct cg_chunkserver *server) {
         cg_log(CG_LOG_WARNING, "local clients will use TCP: cannot listen on the Unix socket: %s",
                strerror(-result));
     }
-    result = cg_store_share(server->store, address);
-    if (result != 0 && result != -ENOTSUP) {
-        cg_log(CG_LOG_WARNING, "local reads are disabled: cannot open the local-read socket: %s",
-               strerror(-result));
-    }
+    cg_share_chunks(server);
 }
 
 int cg_open_service(struct cg_chunkserver *server) {

@@ -2,7 +2,8 @@
 # that stand before it, which packaging/check_rooms.py checks.
 
 wal_sources = files(
-  'wal/batch.c', 'wal/fetch.c', 'wal/format.c', 'wal/gather.c', 'wal/reader.c', 'wal/recovery.c',
+  'wal/batch.c', 'wal/fetch.c', 'wal/format.c', 'wal/gather.c', 'wal/no_space.c',
+  'wal/reader.c', 'wal/recovery.c',
   'wal/scan.c', 'wal/segments.c', 'wal/wal.c', 'wal/writer.c')
 wal_lib = static_library('copygate-wal', wal_sources,
   pic: true,
@@ -57,7 +58,7 @@ store_lib = static_library('copygate-store',
     'scrub/chunk.c', 'scrub/list.c', 'scrub/plan.c', 'scrub/read.c', 'scrub/save.c',
     'scrub/scrub.c',
     'store/copyset_add.c', 'store/copyset_install.c', 'store/copyset_remove.c', 'store/replay.c',
-    'store/store.c'),
+    'store/store.c', 'store/suspended.c'),
   pic: true,
   include_directories: csrc_inc,
   dependencies: [log_dep, proto_dep])
@@ -87,7 +88,7 @@ chunkserver_lib = static_library('copygate-chunkserver',
     'service/chunk_request.c', 'service/control.c', 'service/epoch_raise.c', 'service/read.c',
     'service/request.c', 'service/service.c', 'service/turns.c', 'service/write.c',
     'chunkserver.c', 'host_calls.c', 'host_replicas.c', 'inventory.c', 'limits.c', 'listen.c',
-    'metrics.c', 'slow_disk.c', 'stop.c', 'yield.c'),
+    'metrics.c', 'reopen.c', 'slow_disk.c', 'stop.c', 'yield.c'),
   pic: true,
   include_directories: csrc_inc,
   dependencies: [recovery_dep, peers_dep])

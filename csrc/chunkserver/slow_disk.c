@@ -60,11 +60,12 @@ static void check(struct cg_timer *timer) {
     uint64_t since = cg_store_logging_since(server->store);
     uint64_t waited = since != 0 ? now - since : 0;
     bool hangs = waited > HANGS_NS;
-    tell_of_hanging(server, hangs ? since : 0, now);
+    tell_of_hanging(server, hangs && !cg_wal_blocked(server->store->wal) ? since : 0, now);
     bool ahead = waited > SLOW_NS && others_are_ahead(server->store);
     if (is_slow(server, ahead ? waited : 0) || (hangs && ahead)) {
         cg_hand_over_all(server);
     }
+    cg_reopen_check(server);
     // At once: the place that this one had among the timers is free.
     (void)cg_timer_arm(server->reactor, timer, now + CHECK_NS);
 }

@@ -23,6 +23,13 @@ enum cg_stop_stage {
     STOP_CHECKPOINT, // what was applied is saved
 };
 
+struct cg_reopen {
+    bool due;                  // from the check until the end of cg_reopen
+    struct cg_host_call *stop; // has come meanwhile
+    uint64_t next_ns;          // no attempt before
+    uint64_t pause_ns;
+};
+
 struct cg_chunkserver {
     struct cg_chunkserver_options options;
     pthread_t thread;
@@ -58,6 +65,8 @@ struct cg_chunkserver {
     uint64_t disk_hangs_ns; // since when; 0: it does not
     unsigned disk_slow;     // slow_disk.c
     struct cg_timer yield_timer;
+    struct cg_reopen reopen;
+    unsigned host_calls; // running
 };
 
 // ---- Listening (listen.c)
@@ -68,6 +77,8 @@ int cg_open_service(struct cg_chunkserver *server);
 // For clients on this machine: a unix socket, which costs less than TCP, and chunk files that they
 // may read by themselves. Not vital.
 void cg_open_door(struct cg_chunkserver *server);
+// The second of these alone.
+void cg_share_chunks(struct cg_chunkserver *server);
 
 // ---- Calls from other threads (host_calls.c)
 
@@ -106,6 +117,13 @@ bool cg_handing_over(struct cg_chunkserver *server);
 
 // For cg_host_call. The reactor stops when all is saved, or that takes too long.
 void cg_begin_stop(struct cg_host_call *call);
+
+// ---- reopen.c
+
+// Now and then: if the store is to be replaced, sets reopen.due and stops the reactor.
+void cg_reopen_check(struct cg_chunkserver *server);
+// Tries to replace it. This drives the reactor, so it cannot be called from a callback.
+void cg_reopen(struct cg_chunkserver *server);
 
 // ---- slow_disk.c
 

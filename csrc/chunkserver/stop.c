@@ -44,6 +44,11 @@ void cg_begin_stop(struct cg_host_call *call) {
         cg_host_finish(call);
         return;
     }
+    if (server->reopen.due) {
+        server->reopen.stop = call;
+        return;
+    }
+    cg_store_stop_waiting(server->store);
     cg_store_scrub_stop(server->store);
     cg_recovery_stop(server->recovery);
     cg_hand_over_all(server);
@@ -53,4 +58,13 @@ void cg_begin_stop(struct cg_host_call *call) {
     server->stop_timer.fire = stop_step;
     stop_step(&server->stop_timer);
     cg_host_finish(call);
+}
+
+static void stop_waiting(struct cg_host_call *call) {
+    cg_store_stop_waiting(call->server->store);
+    cg_host_finish(call);
+}
+
+void cg_chunkserver_stop_waiting(struct cg_chunkserver *server) {
+    cg_host_call(server, stop_waiting, NULL);
 }

@@ -281,6 +281,7 @@ cdef extern from "chunkserver/chunkserver.h" nogil:
     int cg_chunkserver_admit(cg_chunkserver *server, uint32_t chunkserver, cg_raft_speaker self,
                              char *error, size_t error_size)
     void cg_chunkserver_stop(cg_chunkserver *server)
+    void cg_chunkserver_stop_waiting(cg_chunkserver *server)
     void cg_chunkserver_uuid(const cg_chunkserver *server, char *out)
     void cg_chunkserver_address(const cg_chunkserver *server, char *out, size_t size)
     void cg_chunkserver_home(cg_chunkserver *server, cg_home *out)
@@ -363,7 +364,7 @@ def _start_error(int code, str text, str folder):
     context = {"folder": folder}
     if code in (_errno.EBUSY, _errno.EADDRINUSE):
         return errors.BusyError(text, context=context, hint="stop the other process")
-    if code == _errno.ENOSPC:
+    if code in (_errno.ENOSPC, _errno.EDQUOT):
         return errors.NoSpaceError(
             text, context=context, hint="free up space on the disk or configure a smaller log"
         )
@@ -1039,6 +1040,9 @@ cdef class Chunkserver:
         with self._condition:
             server = self._server
             self._server = NULL
+            if server != NULL:
+                with nogil:
+                    cg_chunkserver_stop_waiting(server)
             self._condition.wait_for(lambda: self._users == 0)
         if server != NULL:
             with nogil:

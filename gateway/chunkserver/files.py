@@ -3,10 +3,16 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+
+
+def lacks_space(error: OSError) -> bool:
+    """Whether the file system or a quota is full."""
+    return error.errno in (errno.ENOSPC, errno.EDQUOT)
 
 
 def replace(path: Path, data: bytes) -> None:

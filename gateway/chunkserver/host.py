@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from gateway.chunkserver import addresses, memory, replicas, reports
 from gateway.chunkserver.access import Access, option_of
 from gateway.chunkserver.epochs import Epochs, Raised
+from gateway.chunkserver.full_disk import with_space
 from gateway.chunkserver.identity import Identity, place_of
 from gateway.chunkserver.mds_mark import MdsMark
 from gateway.chunkserver.rejoin import check_whole
@@ -223,11 +224,12 @@ class Host:
         await asyncio.to_thread(self._engine.stop)
 
     async def _register(self) -> None:
-        request = await asyncio.to_thread(self._introduction)
+        request = await with_space(self._settings.folder, self._introduction)
         response = await self._persist(lambda: self._introduce(request), TAKEN_S)
         if response.cluster_uuid:
-            await asyncio.to_thread(
-                self._identity.admitted, response.cluster_uuid, response.incarnation
+            await with_space(
+                self._settings.folder,
+                lambda: self._identity.admitted(response.cluster_uuid, response.incarnation),
             )
         if self._access is not None:
             await asyncio.to_thread(self._access.take_list, response)

@@ -3,11 +3,12 @@
 
 Each start draws a random id and names the one before, so that the MDS tells the folder from an old
 copy of it (gateway/mds/copysets/identity.py). The file has two slots that are written in turn, in
-place: it needs no space on a full disk, and one slot is whole at any time.
+place: it needs no space on most file systems, and one slot is whole at any time.
 """
 
 from __future__ import annotations
 
+import copy
 import os
 import secrets
 import struct
@@ -16,8 +17,8 @@ from pathlib import Path
 
 from google.protobuf.message import DecodeError
 
-from gateway.chunkserver.files import replace
-from gateway.errors import StorageError
+from gateway.chunkserver.files import lacks_space, replace
+from gateway.errors import NoSpaceError, StorageError
 from gateway.proto import cluster_pb2 as cl
 
 FILE = "identity"
@@ -57,8 +58,9 @@ class Identity:
     def draw(self) -> int:
         """The id of a start, durable before anybody is told of it."""
         if len(self.record.start_ids) < STARTS_MAX:
-            self.record.start_ids.append(secrets.randbits(63) + 1)
-            self._write()
+            record = copy.deepcopy(self.record)
+            record.start_ids.append(secrets.randbits(63) + 1)
+            self._write(record)
         return self.record.start_ids[-1]
 
     def admitted(self, cluster_uuid: str, incarnation: int) -> None:
@@ -66,27 +68,29 @@ class Identity:
         record = cl.StoredIdentity(
             cluster_uuid=cluster_uuid, incarnation=incarnation, start_ids=self.record.start_ids[-1:]
         )
-        if record == self.record:
-            return
-        self.record = record
-        self._write()
-        self._write()  # damage to one slot costs nothing
+        if record != self.record:
+            self._write(record, slots=2)  # damage to one slot costs nothing
 
     def keep(self) -> None:
         """The next start is to be admitted with what the folder has: there is nothing newer."""
         self.record.keeps = True
-        self._write()
+        self._write(self.record)
 
-    def _write(self) -> None:
-        self._written += 1
-        slot = encode(self._written, self.record)
-        try:
-            if self._path.exists():
-                _overwrite(self._path, slot, self._written % 2 * SLOT)
-            else:
-                replace(self._path, slot + slot)
-        except OSError as error:
-            raise StorageError(f"cannot write {self._path}: {error.strerror}") from error
+    def _write(self, record: cl.StoredIdentity, slots: int = 1) -> None:
+        """Makes it the record. After NoSpaceError the call can be repeated."""
+        for _ in range(slots):
+            number = self._written + 1
+            slot = encode(number, record)
+            try:
+                if self._path.exists():
+                    _overwrite(self._path, slot, number % 2 * SLOT)
+                else:
+                    replace(self._path, slot + slot)
+            except OSError as error:
+                kind = NoSpaceError if lacks_space(error) else StorageError
+                raise kind(f"cannot write {self._path}: {error.strerror}") from error
+            self._written = number
+        self.record = record
 
 
 def place_of(folder: Path) -> str:

@@ -4,7 +4,6 @@ with old data is recognised (gateway/mds/rebuild/age.py)."""
 
 from __future__ import annotations
 
-import errno
 import logging
 import os
 import time
@@ -13,7 +12,7 @@ from pathlib import Path
 
 from google.protobuf.message import DecodeError
 
-from gateway.chunkserver.files import replace
+from gateway.chunkserver.files import lacks_space, replace
 from gateway.mds.volumes.layout import number_of
 from gateway.proto import cluster_pb2 as cl
 
@@ -78,7 +77,7 @@ class MdsMark:
         try:
             replace(self._path, _encode(data))
         except OSError as error:
-            if error.errno not in (errno.ENOSPC, errno.EDQUOT) or not self._path.exists():
+            if not lacks_space(error) or not self._path.exists():
                 raise
             # In the space that it has. Should the power go meanwhile: the others know it, too.
             with self._path.open("r+b", buffering=0) as file:

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from gateway.chunkserver import confirm
+from gateway.chunkserver.files import lacks_space
 from gateway.proto import cluster_pb2 as cl
 
 if TYPE_CHECKING:
@@ -44,7 +45,7 @@ class Replicas:
 
     def assign(self, assigned: Sequence[cl.CopysetAssignment]) -> bool:
         """Makes what has to be made; returns whether all of that was done.
-        Raises OSError when the disk does not take a replica."""
+        Raises OSError when the disk fails."""
         self._set_peers(assigned)
         here = {(c.pool, c.copyset): c.member for c in self._engine.copysets()}
         complete = True
@@ -65,6 +66,9 @@ class Replicas:
                     pool, copyset, member=assignment.member_id, founders=list(assignment.founders)
                 )
             except OSError as error:
+                if lacks_space(error):  # the deletions that free some must still be carried out
+                    self._complain(f"cannot create a replica yet: {error.strerror}")
+                    return False
                 if error.errno != errno.EEXIST:
                     raise
                 self._complain(

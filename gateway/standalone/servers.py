@@ -141,6 +141,7 @@ async def _start_disk(
 ) -> list[Disk]:
     """One chunkserver in this process."""
     from gateway.chunkserver import engine  # noqa: PLC0415
+    from gateway.chunkserver.full_disk import with_space  # noqa: PLC0415
     from gateway.chunkserver.host import SCRUB_RATE, Host, Settings, open_engine  # noqa: PLC0415
 
     settings = Settings(
@@ -155,7 +156,7 @@ async def _start_disk(
         group=plan.group,
         identity=plan.identity,
     )
-    opened = await asyncio.to_thread(open_engine, settings)
+    opened = await with_space(settings.folder, lambda: open_engine(settings))
     host = Host(settings, opened)
     stack.push_async_callback(host.stop)
     await host.start()

@@ -37,6 +37,7 @@ async def start(
     An empty `settings.listen` selects a Unix socket in the run directory. `settings.mds_grpc` and
     `settings.metrics` are set from `session` and `metrics`.
     """
+    from gateway.chunkserver.full_disk import with_space  # noqa: PLC0415
     from gateway.chunkserver.host import Host, open_engine  # noqa: PLC0415 - the compiled part
     from gateway.daemon.metrics import Page, reached, serving  # noqa: PLC0415
 
@@ -48,7 +49,7 @@ async def start(
     _avoid_other_cluster(settings.folder)
     mds_grpc = await _mds_grpc(session)
     settings = replace(settings, listen=listen, mds_grpc=mds_grpc, metrics=reached(bound))
-    opened = await asyncio.to_thread(open_engine, settings)
+    opened = await with_space(settings.folder, lambda: open_engine(settings))
     page.add("chunkserver", lambda: asyncio.to_thread(opened.metrics))
     host = Host(settings, opened)
     stack.push_async_callback(host.stop)

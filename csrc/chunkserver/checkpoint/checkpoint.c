@@ -5,7 +5,7 @@
 // wait until that is applied; (2) write the backlog and the metadata of the dirty chunks and sync
 // them; (3) sync folders with new or deleted files; (4) write the checkpoint file; (5) only then
 // recycle the log, but for what no replica has committed yet and what slow ones may ask for. Every
-// sync is waited for; one that fails retires the disk.
+// sync is waited for; one that fails stops the store (base/disk_fault.h).
 //
 // Chunk metadata may be ahead of the captured state. That does no harm: the entries after it are
 // applied again in order, and each of them writes whole blocks whatever was there before.
@@ -304,7 +304,7 @@ static void save_failed(struct cg_store *store, struct cg_file_op *op) {
         cg_store_fault(store, CG_CALL_WRITE, op->result, "writing the checkpoint");
     if (fault == CG_FAULT_FATAL) {
         end(store);
-    } else if (fault == CG_FAULT_FULL && op->result != -EFBIG && cg_space_make_room(store)) {
+    } else if (cg_space_make_room(store, op->result)) {
         store->disk->ops->submit(store->disk, op);
     } else {
         abandon(store, strerror((int)-op->result));

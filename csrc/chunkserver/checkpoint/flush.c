@@ -133,7 +133,7 @@ static void flush_written_back(struct cg_file_op *op) {
 
 static void write_failed(struct cg_flush *flush, int64_t error, const char *what) {
     if (cg_store_fault(flush->store, CG_CALL_WRITE, error, what) == CG_FAULT_FULL &&
-        cg_space_make_room(flush->store)) {
+        cg_space_make_room(flush->store, error)) {
         flush_write(flush);
     } else {
         flush_end(flush, false);

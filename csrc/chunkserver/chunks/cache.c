@@ -25,8 +25,15 @@ static size_t slots_length(const struct cg_store *store) {
 
 static int make_slots(struct cg_store *store) {
     if (store->options.share_folder != NULL) {
-        int result = cg_local_share_create(store->options.share_folder, store->options.chunks_max,
-                                           CG_CHUNK_DATA_OFFSET, &store->share);
+        int result;
+        do {
+            result = cg_local_share_close_predecessor(store->options.share_folder);
+        } while (cg_space_make_room(store, result));
+        if (cg_disk_no_space(result)) {
+            return result; // its readers would not notice our writes
+        }
+        result = cg_local_share_create(store->options.share_folder, store->options.chunks_max,
+                                       CG_CHUNK_DATA_OFFSET, &store->share);
         if (result == 0) {
             store->cache->slots = cg_local_share_slot(store->share, 0);
             return 0;

@@ -39,7 +39,7 @@ static int restore_length(struct cg_chunk *chunk) {
     int result;
     do {
         result = cg_chunk_file_extend(store, handle);
-    } while (result == -ENOSPC && cg_space_make_room(store));
+    } while (cg_space_make_room(store, result));
     return result;
 }
 

@@ -4,6 +4,7 @@
 #include <assert.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -28,7 +29,9 @@ struct door_connection {
 };
 
 struct cg_local_share {
-    struct cg_local_header *header;
+    int writable_fd; // of the header
+    uint64_t epoch_generation;
+    bool revoked; // the header could not be written: there are no leases any more
     struct cg_local_slot *slots;
     struct cg_local_lease *leases;
     size_t length;           // of both
@@ -45,31 +48,47 @@ struct cg_local_share {
     void *context;
 };
 
+// The header is a file, which is never written through a map: where that needs space, as after a
+// snapshot of the file system, a full disk would raise SIGBUS.
+static int write_field(int fd, size_t offset, uint64_t value) {
+    ssize_t written = pwrite(fd, &value, sizeof(value), (off_t)offset);
+    int result = written < 0 ? -errno : written == sizeof(value) ? 0 : -EIO;
+    atomic_thread_fence(memory_order_seq_cst);
+    return result;
+}
+
 // A predecessor that was killed could not close its map, and clients may still have it.
 static int close_predecessor(int folder) {
     int fd = openat(folder, MAP_NAME, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
     if (fd < 0) {
         return errno == ENOENT ? 0 : -errno;
     }
-    int result = 0;
-    struct stat info;
-    if (fstat(fd, &info) != 0) {
-        result = -errno;
-    } else if (info.st_size >= (off_t)sizeof(struct cg_local_header)) {
-        struct cg_local_header *header =
-            mmap(NULL, sizeof(struct cg_local_header), PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
-        if (header == MAP_FAILED) {
-            result = -errno;
-        } else {
-            atomic_store(&header->closed, 1);
-            munmap(header, sizeof(struct cg_local_header));
-        }
-    }
+    size_t at = offsetof(struct cg_local_header, closed);
+    uint64_t closed = 0;
+    ssize_t got = pread(fd, &closed, sizeof(closed), (off_t)at);
+    int result = got != 0 && closed == 0 ? write_field(fd, at, 1) : 0;
     close(fd);
     if (result == 0 && unlinkat(folder, MAP_NAME, 0) != 0) {
         result = -errno;
     }
     return result;
+}
+
+int cg_local_share_close_predecessor(const char *folder) {
+    int fd = open(folder, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (fd < 0) {
+        return -errno;
+    }
+    int result = close_predecessor(fd);
+    close(fd);
+    return result;
+}
+
+static int open_read_only(int fd, int *out) {
+    char path[32];
+    snprintf(path, sizeof(path), "/proc/self/fd/%d", fd);
+    *out = open(path, O_RDONLY | O_CLOEXEC);
+    return *out < 0 ? -errno : 0;
 }
 
 // Maps `length` bytes of `fd` for writing and reopens it for clients, read-only.
@@ -79,26 +98,31 @@ static int map_and_reopen(int fd, size_t length, void **map, int *read_only) {
         *map = NULL;
         return -errno;
     }
-    char path[32];
-    snprintf(path, sizeof(path), "/proc/self/fd/%d", fd);
-    *read_only = open(path, O_RDONLY | O_CLOEXEC);
-    return *read_only < 0 ? -errno : 0;
+    return open_read_only(fd, read_only);
 }
 
-static int make_header(struct cg_local_share *share, int folder) {
-    int fd = openat(folder, MAP_NAME, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    if (fd < 0) {
+static int make_header(struct cg_local_share *share, int folder, uint32_t slots,
+                       uint32_t data_offset) {
+    share->writable_fd = openat(folder, MAP_NAME, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    if (share->writable_fd < 0) {
         return -errno;
     }
-    // Allocated, not sparse: a full disk must not become a SIGBUS at a store into the map.
-    int result = -posix_fallocate(fd, 0, sizeof(struct cg_local_header));
-    void *map = NULL;
-    if (result == 0) {
-        result = map_and_reopen(fd, sizeof(struct cg_local_header), &map, &share->header_fd);
+    // Unlike any of a predecessor's: what a client learned from that one must not fit here.
+    share->epoch_generation = cg_boottime_ns() & ~UINT64_C(1);
+    const struct cg_local_header header = {
+        .magic = CG_LOCAL_MAGIC,
+        .version = CG_LOCAL_VERSION,
+        .slot_count = slots,
+        .slot_size = sizeof(struct cg_local_slot),
+        .data_offset = data_offset,
+        .epoch_generation = share->epoch_generation,
+        .lease_count = CG_LOCAL_LEASES,
+    };
+    ssize_t written = pwrite(share->writable_fd, &header, sizeof(header), 0);
+    if (written != sizeof(header)) {
+        return written < 0 ? -errno : -ENOSPC;
     }
-    share->header = map;
-    close(fd);
-    return result;
+    return open_read_only(share->writable_fd, &share->header_fd);
 }
 
 static int make_slots(struct cg_local_share *share, uint32_t slots) {
@@ -128,6 +152,7 @@ int cg_local_share_create(const char *folder, uint32_t slots, uint32_t data_offs
     if (share == NULL) {
         return -ENOMEM;
     }
+    share->writable_fd = -1;
     share->header_fd = -1;
     share->slots_fd = -1;
     share->length = (size_t)slots * sizeof(struct cg_local_slot) +
@@ -137,7 +162,7 @@ int cg_local_share_create(const char *folder, uint32_t slots, uint32_t data_offs
     int folder_fd = open(folder, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     int result = folder_fd < 0 ? -errno : close_predecessor(folder_fd);
     if (result == 0) {
-        result = make_header(share, folder_fd);
+        result = make_header(share, folder_fd, slots, data_offset);
     }
     if (result == 0) {
         result = make_slots(share, slots);
@@ -149,15 +174,6 @@ int cg_local_share_create(const char *folder, uint32_t slots, uint32_t data_offs
         cg_local_share_destroy(share);
         return result;
     }
-    share->header->slot_count = slots;
-    share->header->slot_size = sizeof(struct cg_local_slot);
-    share->header->data_offset = data_offset;
-    share->header->version = CG_LOCAL_VERSION;
-    share->header->lease_count = CG_LOCAL_LEASES;
-    // Unlike any of a predecessor's: what a client learned from that one must not fit here.
-    atomic_store(&share->header->epoch_generation, cg_boottime_ns() & ~UINT64_C(1));
-    atomic_thread_fence(memory_order_release);
-    share->header->magic = CG_LOCAL_MAGIC;
     *out = share;
     return 0;
 }
@@ -166,16 +182,35 @@ struct cg_local_slot *cg_local_share_slot(struct cg_local_share *share, uint32_t
     return &share->slots[index];
 }
 
+// The leases are in memory, so taking them away stops the readers on any disk.
+static void revoke_leases(struct cg_local_share *share) {
+    share->revoked = true;
+    for (uint32_t place = 0; share->lease_count > 0 && place < CG_LOCAL_LEASES; place++) {
+        atomic_store(&share->leases[place].until_ns, 0);
+    }
+}
+
+static void next_generation(struct cg_local_share *share) {
+    size_t at = offsetof(struct cg_local_header, epoch_generation);
+    int result =
+        share->revoked ? 0 : write_field(share->writable_fd, at, ++share->epoch_generation);
+    if (result != 0) {
+        cg_log(CG_LOG_WARNING, "local reads are disabled until the next start: cannot write %s: %s",
+               MAP_NAME, strerror(-result));
+        revoke_leases(share);
+    }
+}
+
 void cg_local_share_epoch_begin(struct cg_local_share *share) {
     if (share->epochs_pending++ == 0) {
-        atomic_fetch_add(&share->header->epoch_generation, 1);
+        next_generation(share);
     }
 }
 
 void cg_local_share_epoch_end(struct cg_local_share *share) {
     assert(share->epochs_pending > 0);
     if (--share->epochs_pending == 0) {
-        atomic_fetch_add(&share->header->epoch_generation, 1);
+        next_generation(share);
     }
 }
 
@@ -193,7 +228,7 @@ void cg_local_share_lease(struct cg_local_share *share, uint64_t group, uint64_t
         }
         place = (place + 1) & (CG_LOCAL_LEASES - 1);
     }
-    atomic_store(&share->leases[place].until_ns, until_ns);
+    atomic_store(&share->leases[place].until_ns, share->revoked ? 0 : until_ns);
 }
 
 // ---- The door
@@ -345,9 +380,11 @@ void cg_local_share_destroy(struct cg_local_share *share) {
     CG_LIST_FOREACH_SAFE (node, following, &share->connections) {
         drop(CG_CONTAINER_OF(node, struct door_connection, node));
     }
-    if (share->header != NULL) {
-        atomic_store(&share->header->closed, 1);
-        munmap(share->header, sizeof(struct cg_local_header));
+    if (share->writable_fd >= 0) {
+        if (write_field(share->writable_fd, offsetof(struct cg_local_header, closed), 1) != 0) {
+            revoke_leases(share);
+        }
+        close(share->writable_fd);
     }
     if (share->slots != NULL) {
         munmap(share->slots, share->length);

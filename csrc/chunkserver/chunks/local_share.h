@@ -66,4 +66,8 @@ static inline void cg_local_slot_end(struct cg_local_slot *slot, uint32_t *pendi
     }
 }
 
+// Only stops the readers of a predecessor's map, which cg_local_share_create does first. Returns 0
+// or -errno.
+int cg_local_share_close_predecessor(const char *folder);
+
 #endif

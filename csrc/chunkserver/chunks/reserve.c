@@ -47,6 +47,13 @@ int cg_reserve_open(struct cg_reserve *reserve, struct cg_disk *disk, uint64_t k
         reserve->handle = -1;
         return result == -ENOENT ? 0 : result;
     }
+    // The holes of a sparse copy hold no space. Such a file is allocated again from its start.
+    int result = disk->ops->backing(disk, reserve->handle) == CG_BACKING_SPARSE
+                     ? disk->ops->truncate(disk, reserve->handle, 0)
+                     : 0;
+    if (result != 0) {
+        return result;
+    }
     cg_reserve_measure(reserve);
     int64_t size = disk->ops->size(disk, reserve->handle);
     if (size < 0 || (uint64_t)size <= reserve->full_bytes) {
@@ -81,7 +88,7 @@ bool cg_reserve_give(struct cg_reserve *reserve) {
     }
     struct cg_disk *disk = reserve->disk;
     uint64_t piece = piece_bytes(reserve);
-    uint64_t rest = reserve->held_bytes > piece ? reserve->held_bytes - piece : 0;
+    uint64_t rest = (reserve->held_bytes - 1) / piece * piece;
     int result = disk->ops->truncate(disk, reserve->handle, rest);
     if (result < 0) {
         cg_log(CG_LOG_ERROR, "cannot use the reserve: %s", strerror(-result));
@@ -128,10 +135,27 @@ uint64_t cg_reserve_target(const struct cg_reserve *reserve, uint64_t free_bytes
                                                             : reserve->held_bytes;
 }
 
+// Each piece is allocated by itself, because Btrfs frees only whole extents.
 int cg_reserve_extend(const struct cg_reserve *reserve, uint64_t length) {
     struct cg_disk *disk = reserve->disk;
-    int result = disk->ops->allocate(disk, reserve->handle, 0, length);
-    return result < 0 ? result : disk->ops->sync(disk, reserve->handle);
+    uint64_t piece = piece_bytes(reserve);
+    int64_t size;
+    while ((size = disk->ops->size(disk, reserve->handle)) >= 0 && (uint64_t)size < length) {
+        uint64_t from = (uint64_t)size;
+        uint64_t to = (from / piece + 1) * piece;
+        int result =
+            disk->ops->allocate(disk, reserve->handle, from, (to < length ? to : length) - from);
+        if (result < 0) {
+            return result;
+        }
+    }
+    return size < 0 ? (int)size : disk->ops->sync(disk, reserve->handle);
+}
+
+void cg_reserve_trim(const struct cg_reserve *reserve) {
+    if (reserve->handle >= 0) {
+        (void)reserve->disk->ops->truncate(reserve->disk, reserve->handle, reserve->held_bytes);
+    }
 }
 
 void cg_reserve_measure(struct cg_reserve *reserve) {

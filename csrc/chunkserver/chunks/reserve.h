@@ -52,6 +52,9 @@ uint64_t cg_reserve_target(const struct cg_reserve *reserve, uint64_t free_bytes
 // cg_reserve_measure afterwards.
 int cg_reserve_extend(const struct cg_reserve *reserve, uint64_t length);
 
+// Frees what a failed extension has allocated behind the end of the file, as XFS does.
+void cg_reserve_trim(const struct cg_reserve *reserve);
+
 // Makes the file if there is none. Returns 0 or -errno.
 int cg_reserve_make(struct cg_reserve *reserve);
 

@@ -325,7 +325,7 @@ static void salvage_done(struct cg_file_op *op) {
     struct salvage *salvage = CG_CONTAINER_OF(op, struct salvage, op);
     struct cg_chunk *chunk = salvage->chunk;
     struct cg_store *store = chunk->copyset->store;
-    if (op->result == -ENOSPC && cg_space_make_room(store)) {
+    if (cg_space_make_room(store, op->result)) {
         store->disk->ops->submit(store->disk, op);
         return;
     }

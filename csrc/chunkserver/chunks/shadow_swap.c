@@ -103,7 +103,7 @@ static void exchange(struct cg_file_op *op) {
     swap->swapped = result == 0;
     result = swap->swapped ? disk->ops->sync_directory(disk, CG_SHADOW_FOLDER) : result;
     swap->reusable = linked && result == 0;
-    op->result = result == -EIO ? result : 0; // other failures leave a consistent state
+    op->result = result == -EIO || result == -CG_EUNSYNCED ? result : 0; // others change nothing
 }
 
 // ---- On the reactor

@@ -75,7 +75,7 @@ void cg_space_view(const struct cg_store *store, struct cg_space_view *out) {
 uint64_t cg_space_room(const struct cg_store *store) {
     uint64_t kept = store->options.reserve_bytes + store->space->claimed_bytes;
     uint64_t all = available(store->space);
-    return all > kept ? all - kept : 0;
+    return all > kept && !store->space->over_quota ? all - kept : 0;
 }
 
 bool cg_space_without_inodes(const struct cg_store *store) {
@@ -128,10 +128,23 @@ void cg_space_given_back(struct cg_store *store) {
 
 // ---- The reserve
 
-bool cg_space_make_room(struct cg_store *store) {
+// The file system's free space does not show most quotas, nor a full Btrfs metadata area.
+static void note_refusal(struct cg_space *space) {
+    space->over_quota = space->over_quota || (space->reserve.full_bytes > 0 &&
+                                              space->free_bytes > space->reserve.kept_bytes);
+}
+
+bool cg_space_make_room(struct cg_store *store, int64_t error) {
     struct cg_space *space = store->space;
+    if (!cg_disk_no_space(error) || store->disk_error != 0) {
+        return false;
+    }
     cg_space_look(store);
     bool files = space->total_inodes != 0 && space->free_inodes == 0;
+    if (!files) {
+        note_refusal(space);
+        files = error == -EDQUOT && space->reserve.held_bytes == 0; // the quota may be of inodes
+    }
     if (files ? !cg_reserve_give_file(&space->reserve) : !cg_reserve_give(&space->reserve)) {
         return false;
     }
@@ -143,18 +156,38 @@ bool cg_space_make_room(struct cg_store *store) {
     return true;
 }
 
+bool cg_space_make_room_to_overwrite(struct cg_store *store, int64_t error) {
+    store->space->copies_overwrites = store->space->copies_overwrites || cg_disk_no_space(error);
+    return cg_space_make_room(store, error);
+}
+
+bool cg_space_overwrites_count(const struct cg_store *store) {
+    return store->space->copies_overwrites && cg_reserve_low(&store->space->reserve);
+}
+
 uint64_t cg_space_missing(const struct cg_store *store) {
     return cg_reserve_missing(&store->space->reserve);
+}
+
+static void note_if_whole(struct cg_space *space) {
+    if (space->reserve.held_bytes == space->reserve.full_bytes) {
+        space->over_quota = space->copies_overwrites = false;
+    }
+    if (is_whole(space) && space->told) {
+        space->told = false;
+        cg_log(CG_LOG_INFO, "free space is available again: the reserve is restored");
+    }
 }
 
 static void note_reserve(struct cg_space *space, int result) {
     struct cg_store *store = space->store;
     cg_reserve_measure(&space->reserve);
     cg_space_look(store);
-    if (is_whole(space) && space->told) {
-        space->told = false;
-        cg_log(CG_LOG_INFO, "free space is available again: the reserve is restored");
+    if (cg_disk_no_space(result) && !cg_space_without_inodes(store)) {
+        cg_reserve_trim(&space->reserve);
+        note_refusal(space);
     }
+    note_if_whole(space);
     if (result == -EOPNOTSUPP || result == -ENOSYS) {
         cg_log(CG_LOG_WARNING, "the file system cannot preallocate files: no space is reserved");
         space->reserve.full_bytes = space->reserve.held_bytes;
@@ -197,6 +230,7 @@ void cg_space_tend(struct cg_store *store) {
     struct cg_space *space = store->space;
     cg_space_look(store);
     keep_files(space);
+    note_if_whole(space);
     tend_log(store);
     if (store->disk_error != 0 || space->growing || !may_grow(space)) {
         return;

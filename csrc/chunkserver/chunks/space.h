@@ -44,9 +44,14 @@ void cg_space_file_made(struct cg_store *store);
 // Some was given back: it counts for the next write.
 void cg_space_given_back(struct cg_store *store);
 
-// The disk has no space for what cannot wait: true if a piece of the reserve was given back, so
-// that it is worth another try.
-bool cg_space_make_room(struct cg_store *store);
+// Something that cannot wait has ended with `error` (-errno). True if that is a lack of space and a
+// piece of the reserve was given back, so that it is worth another try.
+bool cg_space_make_room(struct cg_store *store, int64_t error);
+// The same for a write to blocks that were allocated already.
+bool cg_space_make_room_to_overwrite(struct cg_store *store, int64_t error);
+// Overwrites need space here, and have used half of the reserve. They count as new data, so that
+// the other half is left for trims and deletions.
+bool cg_space_overwrites_count(const struct cg_store *store);
 // Bytes that are still to be left free for the operator's wish to be kept.
 uint64_t cg_space_missing(const struct cg_store *store);
 // Looks at the space and lets the reserve and the log grow or give back accordingly.

@@ -107,7 +107,10 @@ struct cg_space {
     struct cg_file_op op; // makes it grow
     uint64_t target;
     bool growing;
-    bool told; // in the log, once until it is whole again
+    // These three last until the reserve is whole again.
+    bool told;              // in the log
+    bool over_quota;        // the disk refuses although it reports free space
+    bool copies_overwrites; // an overwrite has found no space
 };
 
 #endif

@@ -14,8 +14,14 @@ void cg_store_retire(struct cg_store *store, int error, const char *what) {
     if (store->disk_error != 0) {
         return;
     }
-    store->disk_error = error;
-    cg_log(CG_LOG_ERROR, "the disk is retired: %s: %s", what, strerror(error));
+    if (cg_disk_suspends(-error)) {
+        store->disk_error = ENOSPC;
+        cg_log(CG_LOG_WARNING, "the disk is full: %s found no space; the log must be replayed",
+               what);
+    } else {
+        store->disk_error = error;
+        cg_log(CG_LOG_ERROR, "the disk is retired: %s: %s", what, strerror(error));
+    }
     cg_reactor_defer(store->reactor, &store->fault_work);
 }
 

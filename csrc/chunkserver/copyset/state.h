@@ -56,6 +56,7 @@ struct cg_store {
 
     // What was noted, and who looks at it.
     int disk_error; // errno that retired the disk; set at once, so that nothing begins any more
+    bool quiescing; // store/suspended.c
     uint32_t unreadable;                // blocks, see CG_BAD_READS_MAX
     struct cg_deferred fault_work;      // store/: what waits fails
     struct cg_deferred checkpoint_work; // checkpoint/: one begins
@@ -73,8 +74,12 @@ enum cg_disk_fault cg_store_fault(struct cg_store *store, enum cg_disk_call call
                                   const char *what);
 // One more block cannot be read that other replicas have.
 void cg_store_unreadable(struct cg_store *store);
-// The disk is retired, for `error` (an errno).
+// Stops the store for `error` (an errno). The disk is retired, unless it only lacks space.
 void cg_store_retire(struct cg_store *store, int error, const char *what);
+// Whether the store has stopped for lack of space, and waits for cg_store_reopen.
+static inline bool cg_store_suspended(const struct cg_store *store) {
+    return store->disk_error == ENOSPC;
+}
 
 // Something is short that a checkpoint gives back: one begins soon.
 void cg_store_want_checkpoint(struct cg_store *store);

@@ -17,6 +17,7 @@ enum cg_shortage cg_store_shortage(const struct cg_store *store) {
         return CG_SHORT_OF_INODES;
     }
     bool stalled = store->ops->stalled_count > 0 && store->ops->stalled_by_space;
+    stalled = stalled || cg_wal_blocked(store->wal) || cg_store_suspended(store);
     return stalled || cg_space_room(store) < CG_WAL_PAYLOAD_MAX ? CG_SHORT_OF_SPACE
                                                                 : CG_SHORT_OF_NOTHING;
 }
@@ -37,6 +38,12 @@ void cg_store_peer_full(struct cg_store *store, uint32_t chunkserver, bool full)
         store->ops->unable[store->ops->unable_count++] = chunkserver;
     } else if (!full && at < store->ops->unable_count) {
         store->ops->unable[at] = store->ops->unable[--store->ops->unable_count];
+    }
+}
+
+void cg_store_inherit_peers(struct cg_store *store, const struct cg_store *from) {
+    for (uint32_t i = 0; i < from->ops->unable_count; i++) {
+        cg_store_peer_full(store, from->ops->unable[i], true);
     }
 }
 
@@ -107,7 +114,8 @@ bool cg_admission_is_due(const struct cg_op *op) {
         !request->no_hole) {
         return false;
     }
-    return cg_op_blocks_there(op) < op->count || may_be_sparse(op) || needs_versions(op);
+    return cg_op_blocks_there(op) < op->count || may_be_sparse(op) || needs_versions(op) ||
+           cg_space_overwrites_count(op->store);
 }
 
 // Whether the entry's new blocks will find room here when it is applied, whatever was promised
@@ -130,12 +138,15 @@ static cg_status hand_over(const struct cg_copyset *copyset, uint64_t target) {
 
 cg_status cg_admission_log_full(const struct cg_copyset *copyset) {
     const struct cg_store *store = copyset->store;
-    if (store->ops->stalled_count == 0 || !store->ops->stalled_by_space) {
+    bool blocked = cg_wal_blocked(store->wal);
+    if (!blocked && (store->ops->stalled_count == 0 || !store->ops->stalled_by_space)) {
         return CG_STATUS(OVERLOAD);
     }
     struct members members = count_members(copyset);
-    return members.able >= members.voters / 2 + 1 ? hand_over(copyset, members.target)
-                                                  : CG_STATUS(OVERLOAD);
+    if (members.able >= members.voters / 2 + 1) {
+        return hand_over(copyset, members.target);
+    }
+    return blocked ? CG_STATUS(NOSPACE) : CG_STATUS(OVERLOAD);
 }
 
 cg_status cg_admission_claim(struct cg_op *op) {

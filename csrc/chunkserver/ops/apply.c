@@ -130,13 +130,22 @@ void cg_stall_timer(struct cg_timer *timer) {
     }
 }
 
+static bool make_room(const struct cg_op *op, int error) {
+    const struct cg_chunk_op *change = &op->change;
+    bool overwrites =
+        change->type == CG_ENTRY_WRITE && cg_op_blocks_there(op) == op->count &&
+        cg_step_run_at(op, change->offset, change->length).place == CG_VERSION_PRESENT;
+    return overwrites ? cg_space_make_room_to_overwrite(op->store, error)
+                      : cg_space_make_room(op->store, error);
+}
+
 // A step failed: either there will be space later (the log keeps the entry), or the disk is done
 // for.
 static void failed(struct cg_op *op, int error, const char *what) {
     enum cg_disk_fault fault = cg_store_fault(op->store, CG_CALL_WRITE, -error, what);
     if (fault == CG_FAULT_FATAL) {
         cg_op_applied(op);
-    } else if (fault == CG_FAULT_FULL && error != EFBIG && cg_space_make_room(op->store)) {
+    } else if (make_room(op, -error)) {
         apply_next(op);
     } else {
         stall(op, error);

@@ -61,12 +61,34 @@ static void part_done(struct home_write *home, bool good) {
     free(home);
 }
 
+static void checked(struct cg_file_op *op) {
+    struct home_write *home = CG_CONTAINER_OF(op, struct home_write, write);
+    if (op->result < 0) {
+        (void)cg_store_fault(home->chunk->copyset->store, CG_CALL_SYNC, op->result,
+                             "syncing a chunk");
+    }
+    part_done(home, false);
+}
+
+// A synchronous write also reports the failed write-back of other blocks of the file, and a
+// descriptor that is opened later does not report it again. The one that is open still does.
+static void check_write_back(struct home_write *home) {
+    struct cg_disk *disk = home->chunk->copyset->store->disk;
+    home->write =
+        (struct cg_file_op){.opcode = CG_FILE_FDATASYNC, .fd = home->file->handle, .done = checked};
+    disk->ops->submit(disk, &home->write);
+}
+
 static void written(struct cg_file_op *op) {
     struct home_write *home = CG_CONTAINER_OF(op, struct home_write, write);
     if (home->shadow != NULL) {
         home->shadow->users--;
     } else {
         cg_direct_write_end(home->chunk, 0);
+    }
+    if (cg_disk_no_space(op->result) && home->file != NULL) {
+        check_write_back(home);
+        return;
     }
     if (op->result < 0) {
         (void)cg_store_fault(home->chunk->copyset->store, CG_CALL_WRITE, op->result,

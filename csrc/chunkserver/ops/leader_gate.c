@@ -26,8 +26,9 @@ static enum gate gate_of(const struct cg_copyset *copyset) {
 }
 
 cg_status cg_leader_status(const struct cg_copyset *copyset, cg_status status) {
-    return status == CG_STATUS(DISK_FAIL) && cg_copyset_has_others(copyset) ? CG_STATUS(REDIRECTED)
-                                                                            : status;
+    bool repeats = status == CG_STATUS(DISK_FAIL) &&
+                   (cg_copyset_has_others(copyset) || cg_store_suspended(copyset->store));
+    return repeats ? CG_STATUS(REDIRECTED) : status;
 }
 
 // It has waited long enough, or need not wait.

@@ -8,6 +8,7 @@
 // REDIRECTED with the leader's member id if that is known. What was redirected may have been logged
 // and may still take effect: clients repeat it with the same number, which the window recognises.
 // That goes for a disk that has failed, too, unless it has the only replica: then it is DISK_FAIL.
+// A store that is only suspended always redirects.
 //
 // The life of a 4 KiB write on its leader, and where it may wait:
 //   service/write.c     the request is checked, and becomes a struct cg_mutation
@@ -169,6 +170,8 @@ enum cg_shortage cg_store_shortage(const struct cg_store *store);
 
 // The other one's disk has no room for new data, or has some (again).
 void cg_store_peer_full(struct cg_store *store, uint32_t chunkserver, bool full);
+// Takes over what a predecessor knew of that.
+void cg_store_inherit_peers(struct cg_store *store, const struct cg_store *from);
 
 // ---- For those who lock blocks, or replace a chunk's file, on their own
 

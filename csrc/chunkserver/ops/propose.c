@@ -67,6 +67,9 @@ static cg_status admit(struct cg_op *op) {
     if (is_backward(op)) {
         return CG_STATUS(BACKWARD);
     }
+    if (cg_wal_blocked(store->wal)) {
+        return cg_admission_log_full(op->request.copyset);
+    }
     if (op->chunk != NULL && cg_admission_is_due(op)) {
         cg_status status = cg_admission_claim(op);
         if (status != CG_STATUS(SUCCESS)) {

@@ -136,7 +136,7 @@ bool cg_admission_is_due(const struct cg_op *op);
 // REDIRECTED: another one is going to lead, which has; OVERLOAD: there may be some in a moment.
 cg_status cg_admission_claim(struct cg_op *op);
 // The log has no room: a moment later it may; or, while the disk has no space to apply what is in
-// it, only another member's: REDIRECTED.
+// it, only another member's: REDIRECTED. NOSPACE if the log is blocked and no other can lead.
 cg_status cg_admission_log_full(const struct cg_copyset *copyset);
 
 // ---- owner.c

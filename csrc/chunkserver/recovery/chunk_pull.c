@@ -65,7 +65,7 @@ static void fail(struct cg_chunk_pull *pull, int status) {
 static void fail_disk(struct cg_chunk_pull *pull, int status, const char *what) {
     struct cg_store *store = pull->recovery->store;
     (void)cg_store_fault(store, CG_CALL_WRITE, status, what);
-    fail(pull, status == -EDQUOT ? -ENOSPC : status);
+    fail(pull, cg_disk_no_space(status) ? -ENOSPC : status);
 }
 
 // ---- Finishing

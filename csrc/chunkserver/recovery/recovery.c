@@ -180,6 +180,7 @@ static int clear(struct cg_recovery *recovery) {
 
 int cg_recovery_start(struct cg_recovery *recovery, struct cg_store *store) {
     recovery->store = store;
+    recovery->stopped = false;
     int result = clear(recovery);
     if (result == 0) {
         result = cg_timer_arm(store->reactor, &recovery->tick, cg_reactor_now(store->reactor));

@@ -39,7 +39,7 @@ static void save_done(struct cg_file_op *op) {
     struct cg_scrub *scrub = CG_CONTAINER_OF(op, struct cg_scrub, op);
     struct cg_store *store = scrub->store;
     scrub->active = false;
-    if (op->result < 0 && op->result != -ENOSPC) {
+    if (op->result < 0 && !cg_disk_no_space(op->result)) {
         cg_log(CG_LOG_WARNING, "cannot save the scrub's progress: %s", strerror((int)-op->result));
     }
     cg_scrub_look_in(store, 0);

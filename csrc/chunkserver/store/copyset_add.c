@@ -142,7 +142,7 @@ static int save_member(struct cg_store *store, const char *folder, const struct 
     int result;
     do {
         result = cg_member_save(store->disk, folder, member);
-    } while ((result == -ENOSPC || result == -EDQUOT) && cg_space_make_room(store));
+    } while (cg_space_make_room(store, result));
     if (result != 0) {
         (void)cg_store_fault(store, CG_CALL_WRITE, result, "saving a replica's identity");
     }

@@ -122,7 +122,7 @@ static bool saved(struct cg_copyset *copyset, const char *what) {
         return true;
     }
     if (cg_store_fault(store, CG_CALL_WRITE, op->result, what) == CG_FAULT_FULL &&
-        cg_space_make_room(store)) {
+        cg_space_make_room(store, op->result)) {
         submit(copyset, op->call, op->done);
         return false;
     }

@@ -131,8 +131,11 @@ static void remove_files(struct cg_timer *timer) {
 }
 
 static void files_done(struct cg_file_op *op) {
-    if (!again(removal_of(op), remove_files)) {
-        end(removal_of(op), (int)op->result);
+    struct removal *removal = removal_of(op);
+    if (cg_space_make_room(removal->store, op->result)) {
+        remove_files(&removal->timer);
+    } else if (!again(removal, remove_files)) {
+        end(removal, (int)op->result);
     }
 }
 
@@ -175,8 +178,7 @@ static void mark_done(struct cg_file_op *op) {
     if (again(removal, mark)) {
         return;
     }
-    bool full = op->result == -ENOSPC || op->result == -EDQUOT;
-    if (full && cg_space_make_room(removal->store)) {
+    if (cg_space_make_room(removal->store, op->result)) {
         mark(&removal->timer);
     } else if (op->result != 0) {
         end(removal, (int)op->result);
@@ -193,15 +195,27 @@ static void look(struct cg_timer *timer) {
     struct cg_store *store = removal->store;
     if (is_quiet(removal) && cg_chunks_forget(removal->copyset)) {
         leave(removal);
+    } else if (cg_wal_blocked(store->wal) && !cg_copyset_log_idle(removal->copyset->log)) {
+        end(removal, -ENOSPC); // the caller's heartbeats must not wait for that
     } else if (cg_timer_arm(store->reactor, &removal->timer,
                             cg_reactor_now(store->reactor) + QUIET_POLL_NS) != 0) {
         end(removal, -ENOMEM);
     }
 }
 
+// Also one whose removal has failed for lack of space, and which requests no longer find.
+static struct cg_copyset *find(struct cg_store *store, uint32_t pool, uint32_t id) {
+    for (uint32_t i = 0; i < store->copyset_count && store->removals == 0; i++) {
+        if (store->copysets[i]->pool == pool && store->copysets[i]->id == id) {
+            return store->copysets[i];
+        }
+    }
+    return cg_store_copyset(store, pool, id);
+}
+
 void cg_store_remove_copyset(struct cg_store *store, uint32_t pool, uint32_t id, uint64_t self,
                              void (*done)(void *user, int status), void *user) {
-    struct cg_copyset *copyset = cg_store_copyset(store, pool, id);
+    struct cg_copyset *copyset = find(store, pool, id);
     if (copyset == NULL) {
         done(user, 0);
         return;

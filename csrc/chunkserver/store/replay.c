@@ -4,6 +4,7 @@
 // and so to be applied again, turns out when the copyset's replicas have found a leader; a replica
 // that is alone knows it at once.
 #include <errno.h>
+#include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -94,8 +95,12 @@ static int replay_record(void *context, uint64_t lsn, const struct cg_wal_record
     return result == 0 ? 0 : refuse(replay, result, record, strerror(-result));
 }
 
-static bool make_room(void *context) {
-    return cg_space_make_room(context);
+static bool make_room(void *context, int64_t error) {
+    return cg_space_make_room(context, error);
+}
+
+static bool make_room_to_overwrite(void *context, int64_t error) {
+    return cg_space_make_room_to_overwrite(context, error);
 }
 
 static void log_full(void *context) {
@@ -195,7 +200,7 @@ static void update_format(struct cg_store *store) {
     int result;
     do {
         result = cg_folder_save(store->disk, &store->format);
-    } while ((result == -ENOSPC || result == -EDQUOT) && cg_space_make_room(store));
+    } while (cg_space_make_room(store, result));
     store->format.outdated = store->format.outdated && result != 0;
     if (result != 0) {
         cg_log(CG_LOG_WARNING,
@@ -204,11 +209,29 @@ static void update_format(struct cg_store *store) {
     }
 }
 
+// In a directory that an earlier release created on Btrfs, or in a copy of one.
+static bool has_copied_files(struct cg_disk *disk) {
+    int handle = disk->ops->open(disk, "identity", O_RDWR);
+    if (handle < 0) {
+        return false;
+    }
+    bool copied = disk->ops->backing(disk, handle) == CG_BACKING_COPIED;
+    disk->ops->close(disk, handle);
+    return copied;
+}
+
 static void make_identity(struct cg_store *store) {
+    if (has_copied_files(store->disk)) {
+        cg_log(CG_LOG_WARNING, "the data directory has copy-on-write files, whose overwrites need "
+                               "free space; see \"Host file systems\" in the manual");
+        if (cg_space_room(store) == 0) {
+            (void)cg_space_make_room(store, -ENOSPC); // the host is about to write this one
+        }
+    }
     int result;
     do {
         result = cg_folder_make_identity(store->disk);
-    } while ((result == -ENOSPC || result == -EDQUOT) && cg_space_make_room(store));
+    } while (cg_space_make_room(store, result));
     if (result != 0) {
         cg_log(CG_LOG_WARNING, "cannot reserve space for the identity file: %s", strerror(-result));
     }
@@ -229,6 +252,7 @@ int cg_store_replay(struct cg_store *store, uint64_t from_lsn, char *error, size
         .capacity_bytes = store->options.wal_bytes,
         .keep_free_bytes = cg_space_missing(store),
         .make_room = make_room,
+        .make_room_to_overwrite = make_room_to_overwrite,
         .room_context = store,
         .full = log_full,
         .delay_ns = log_delay_ns,
@@ -285,7 +309,7 @@ int cg_store_find_spare(struct cg_store *store) {
         return -store->disk_error;
     }
     int result = cg_wal_has_spare(store->wal) ? 0 : cg_wal_make_spare(store->wal);
-    if (result == -ENOSPC || result == -EDQUOT) {
+    if (cg_disk_no_space(result)) {
         cg_log(CG_LOG_ERROR, "the disk is full: no space for a second log segment; nothing can be "
                              "written or deleted until space is freed on the file system");
         return 0;

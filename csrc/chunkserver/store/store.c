@@ -96,14 +96,19 @@ static void init_lists(struct cg_store *store) {
     store->tick.fire = tick;
 }
 
-// Each room's own part; none of them looks at the disk yet.
+// Each layer's own part. The reserve comes first, because every later step may need it.
 static int create_parts(struct cg_store *store, char *error, size_t error_size) {
     snprintf(error, error_size, "out of memory");
     if (cg_space_create(store) != 0 || cg_checkpoint_create(store) != 0 ||
         cg_ops_create(store) != 0 || cg_scrub_create(store) != 0 || make_log_disk(store) != 0) {
         return -ENOMEM;
     }
-    int result = cg_chunk_cache_create(store);
+    int result = cg_space_open(store);
+    if (result != 0) {
+        snprintf(error, error_size, "cannot use the reserve: %s", strerror(-result));
+        return result;
+    }
+    result = cg_chunk_cache_create(store);
     if (result != 0) {
         snprintf(error, error_size, "cannot create the chunk metadata cache: %s",
                  strerror(-result));
@@ -139,11 +144,6 @@ static int open_all(struct cg_store *store, char *error, size_t error_size) {
         return result;
     }
     cg_scrub_load(store);
-    result = cg_space_open(store);
-    if (result != 0) {
-        snprintf(error, error_size, "cannot use the reserve: %s", strerror(-result));
-        return result;
-    }
     result = cg_shadows_open(store);
     if (result != 0) {
         snprintf(error, error_size, "cannot list the shadow files: %s", strerror(-result));
@@ -166,14 +166,14 @@ int cg_store_begin(struct cg_store *store, char *error, size_t error_size) {
     error[0] = '\0';
     int result = cg_store_start_logs(store, error, error_size);
     if (result != 0) {
-        return result;
+        return cg_store_suspended(store) ? 0 : result;
     }
     result = cg_store_find_spare(store);
     if (result == 0) {
         cg_space_begin(store);
         result = -store->disk_error;
     }
-    if (result != 0) {
+    if (result != 0 && !cg_store_suspended(store)) {
         snprintf(error, error_size, "cannot measure the disk's space: %s", strerror(-result));
         return result;
     }
@@ -206,7 +206,7 @@ int cg_store_open(struct cg_disk *disk, struct cg_reactor *reactor, struct cg_bu
     }
     if (result != 0) {
         free_parts(store);
-        return result;
+        return cg_disk_suspends(result) ? -ENOSPC : result;
     }
     result = open_all(store, error, error_size);
     if (result == 0 && !options->silent) {
@@ -217,7 +217,7 @@ int cg_store_open(struct cg_disk *disk, struct cg_reactor *reactor, struct cg_bu
         while (!cg_store_idle(store) && cg_reactor_wait(reactor, UINT64_MAX) >= 0) {
         }
         cg_store_close(store);
-        return result;
+        return cg_disk_suspends(result) ? -ENOSPC : result;
     }
     *out = store;
     return 0;
@@ -228,7 +228,14 @@ bool cg_store_idle(const struct cg_store *store) {
            cg_scrub_idle(store) && store->removals == 0;
 }
 
+void cg_store_stop_waiting(struct cg_store *store) {
+    if (store->wal != NULL) {
+        cg_wal_stop_waiting(store->wal);
+    }
+}
+
 void cg_store_stop(struct cg_store *store) {
+    cg_store_stop_waiting(store);
     cg_shadows_stop(store);
     for (uint32_t i = 0; i < store->copyset_count; i++) {
         if (store->copysets[i]->log != NULL) {
@@ -237,7 +244,7 @@ void cg_store_stop(struct cg_store *store) {
     }
 }
 
-static bool logs_idle(const struct cg_store *store) {
+bool cg_store_logs_idle(const struct cg_store *store) {
     for (uint32_t i = 0; i < store->copyset_count; i++) {
         if (store->copysets[i]->log != NULL && !cg_copyset_log_idle(store->copysets[i]->log)) {
             return false;
@@ -252,7 +259,7 @@ void cg_store_close(struct cg_store *store) {
     cg_ops_stop(store);
     cg_timer_disarm(&store->tick);
     // Who waited behind a proposal that failed by it is told, too.
-    while (!logs_idle(store) || !cg_list_empty(&store->woken)) {
+    while (!cg_store_logs_idle(store) || !cg_list_empty(&store->woken)) {
         if (store->wal != NULL && cg_wal_full(store->wal)) {
             cg_log_set_failed(store->log_set, -ECANCELED);
             cg_wal_give_up(store->wal);
@@ -306,13 +313,14 @@ void cg_store_stats(const struct cg_store *store, struct cg_store_stats *out) {
     out->checkpoints = cg_checkpoint_count(store);
     out->capacity_bytes = space.total_bytes;
     out->free_bytes = space.free_bytes;
-    out->room_bytes = cg_space_room(store);
+    bool stopped = cg_store_suspended(store) || cg_wal_blocked(store->wal);
+    out->room_bytes = stopped ? 0 : cg_space_room(store);
     out->free_inodes = space.free_inodes;
     out->total_inodes = space.total_inodes;
     out->shortage = cg_store_shortage(store);
     out->crc_errors = store->bad->crc_errors;
     out->copysets = store->copyset_count;
     out->dirty_chunks = cg_chunks_dirty(store);
-    out->disk_error = store->disk_error;
+    out->disk_error = cg_store_suspended(store) ? 0 : store->disk_error;
     out->highest_chunk = cg_chunk_highest(store);
 }

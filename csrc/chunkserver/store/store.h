@@ -112,4 +112,18 @@ struct cg_store_stats {
 };
 void cg_store_stats(const struct cg_store *store, struct cg_store_stats *out);
 
+// Before a stop: log writes that find no space suspend the store instead of waiting.
+void cg_store_stop_waiting(struct cg_store *store);
+
+// ---- A store that is suspended (cg_store_suspended)
+
+// Ends its work. True once it has none left and will not touch the disk again. It still refuses
+// requests and reports its state.
+bool cg_store_quiesce(struct cg_store *store);
+
+// Opens a successor of a quiesced store, as a start does. Blocking. On success the caller closes
+// `store`, which does not run the reactor then, and calls cg_store_begin on `*out`. Returns 0;
+// -ENOSPC or an error that passes: try again later; after any other error the disk is retired.
+int cg_store_reopen(struct cg_store *store, struct cg_store **out);
+
 #endif

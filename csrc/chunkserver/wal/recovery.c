@@ -130,8 +130,11 @@ static int write_region(struct wal_recovery *r, const struct wal_segment *segmen
     memset(region, 0, wal_region_size(used));
     memcpy(region, bytes, used);
     wal_reader_forget(&r->reader);
-    int64_t n = disk->ops->write(disk, segment->handle, region, wal_region_size(used),
-                                 wal_offset_of(segment, lsn));
+    int64_t n;
+    do {
+        n = disk->ops->write(disk, segment->handle, region, wal_region_size(used),
+                             wal_offset_of(segment, lsn));
+    } while (wal_segments_room_made(r->set, n));
     int status = n < 0 ? (int)n : disk->ops->sync(disk, segment->handle);
     free(region);
     struct wal_batch_view view;

@@ -18,10 +18,8 @@ static void segment_name(uint32_t slot, char out[WAL_NAME_SIZE]) {
     snprintf(out, WAL_NAME_SIZE, WAL_NAME_FORMAT, slot);
 }
 
-// The disk is full: true if it is worth another try.
-static bool room_made(struct wal_segments *set, int status) {
-    return (status == -ENOSPC || status == -EDQUOT) && set->make_room != NULL &&
-           set->make_room(set->room_context);
+bool wal_segments_room_made(struct wal_segments *set, int64_t error) {
+    return set->make_room != NULL && set->make_room(set->room_context, error);
 }
 
 // tmpfs and some network file systems refuse O_DIRECT. O_DSYNC alone is as durable there, but goes
@@ -32,7 +30,7 @@ int wal_segments_probe(struct wal_segments *set) {
     int handle;
     do {
         handle = disk->ops->open(disk, probe, O_RDWR | O_CREAT | O_DIRECT);
-    } while (room_made(set, handle));
+    } while (wal_segments_room_made(set, handle));
     if (handle == -EINVAL || handle == -EOPNOTSUPP) {
         cg_log(CG_LOG_WARNING, "wal: the file system refuses O_DIRECT; writing through the page "
                                "cache with O_DSYNC, which is slower");
@@ -119,6 +117,16 @@ static int segment_attach(struct wal_segments *set, struct wal_segment *segment)
     return 0;
 }
 
+// A copy of the data directory may have turned the segment's zeros into holes. If they cannot be
+// filled now, writes meet them later (no_space.c).
+static void check_backing(struct wal_segments *set, struct wal_segment *segment) {
+    enum cg_backing backing = set->disk->ops->backing(set->disk, segment->handle);
+    segment->copied = backing == CG_BACKING_COPIED;
+    if (backing == CG_BACKING_SPARSE && segment->size > 0) {
+        (void)set->disk->ops->allocate(set->disk, segment->handle, 0, segment->size);
+    }
+}
+
 int wal_segment_open(struct wal_segments *set, uint32_t slot, struct wal_segment **out) {
     struct wal_segment *segment = segment_alloc(slot);
     if (segment == NULL) {
@@ -129,6 +137,7 @@ int wal_segment_open(struct wal_segments *set, uint32_t slot, struct wal_segment
         segment_free(set, segment);
         return status;
     }
+    check_backing(set, segment);
     set->held_bytes += segment->size;
     if (slot >= set->next_slot) {
         set->next_slot = slot + 1;
@@ -148,8 +157,19 @@ void wal_segment_remove(struct wal_segments *set, struct wal_segment *segment) {
     segment_free(set, segment);
 }
 
+// What was accepted already has to find space in the chunk files, or the log could never be
+// recycled.
+static bool leaves_enough(const struct wal_segments *set, uint64_t size) {
+    uint64_t free_bytes;
+    uint64_t total_bytes;
+    return set->keep_free_bytes == 0 ||
+           set->disk->ops->space(set->disk, &free_bytes, &total_bytes) != 0 ||
+           free_bytes >= size + set->keep_free_bytes;
+}
+
 void wal_segment_release(struct wal_segments *set, struct wal_segment *segment) {
-    if (segment->size < set->smallest_bytes || set->held_bytes > set->capacity_bytes) {
+    if (segment->size < set->smallest_bytes || set->held_bytes > set->capacity_bytes ||
+        (segment->copied && leaves_enough(set, segment->size))) {
         wal_segment_remove(set, segment);
         return;
     }
@@ -310,7 +330,7 @@ int wal_segment_create(struct wal_segments *set, uint64_t size) {
     int status;
     do {
         status = create_once(set, size);
-    } while (room_made(set, status));
+    } while (wal_segments_room_made(set, status));
     return status;
 }
 
@@ -345,7 +365,7 @@ static void preparation_done(struct cg_file_op *op) {
     p->running = false;
     int status = (int)op->result;
     preparation_end(p, status);
-    if (status < 0 && p->needed && room_made(set, status)) {
+    if (status < 0 && p->needed && wal_segments_room_made(set, status)) {
         prepare(set, set->smallest_bytes, true, true);
         return;
     }
@@ -376,16 +396,6 @@ static uint64_t next_size(const struct wal_segments *set) {
     return size >= set->smallest_bytes ? size : 0;
 }
 
-// What was accepted already has to find space in the chunk files, or the log could never be
-// recycled.
-static bool leaves_enough(const struct wal_segments *set, uint64_t size) {
-    uint64_t free_bytes;
-    uint64_t total_bytes;
-    return set->keep_free_bytes == 0 ||
-           set->disk->ops->space(set->disk, &free_bytes, &total_bytes) != 0 ||
-           free_bytes >= size + set->keep_free_bytes;
-}
-
 void wal_segments_give_back(struct wal_segments *set) {
     while (set->give_back && set->free_count > 1 && !leaves_enough(set, 0)) {
         wal_segment_remove(set, wal_segment_take(set));
@@ -405,7 +415,7 @@ void wal_segments_try_again(struct wal_segments *set) {
 
 static void prepare(struct wal_segments *set, uint64_t size, bool hurry, bool needed) {
     struct wal_preparation *p = &set->preparation;
-    if (preparation_begin(p, size) < 0) {
+    if (set->closed || preparation_begin(p, size) < 0) {
         set->growth_failed = true; // until wal_segments_try_again
         return;
     }

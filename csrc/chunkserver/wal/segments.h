@@ -25,6 +25,7 @@ struct wal_segment {
     int handle;    // O_DIRECT | O_DSYNC
     uint64_t size; // bytes of the file
     struct wal_segment_header header;
+    bool copied;      // found at the start as a copy-on-write file: to be replaced
     bool unprepared;  // its making was cut short
     uint64_t end_lsn; // sealed segments: where the log went on in the next one
     unsigned readers; // fetches and gathers: not to be released meanwhile
@@ -52,10 +53,10 @@ struct wal_preparation {
 struct wal_segments {
     struct cg_disk *disk;
     uint8_t uuid[CG_WAL_UUID_SIZE];
-    uint64_t segment_bytes;           // of a full-grown file
-    uint64_t keep_free_bytes;         // on the disk, for others
-    bool give_back;                   // free segments, while less than that is free
-    bool (*make_room)(void *context); // see cg_wal_options
+    uint64_t segment_bytes;                          // of a full-grown file
+    uint64_t keep_free_bytes;                        // on the disk, for others
+    bool give_back;                                  // free segments, while less than that is free
+    bool (*make_room)(void *context, int64_t error); // see cg_wal_options
     void *room_context;
     uint64_t smallest_bytes; // of any file in use: takes at least one largest batch
     uint64_t capacity_bytes;
@@ -70,6 +71,7 @@ struct wal_segments {
     uint32_t next_slot;
 
     struct wal_preparation preparation;
+    bool closed;        // no more files are made
     bool growth_failed; // the disk is full: no other attempt until something is recycled
     bool limited;       // nor was there a success since: the log has to do with what is held
     void (*prepared)(void *context); // a preparation has ended, for better or worse
@@ -85,6 +87,9 @@ int wal_segments_init(struct wal_segments *set, struct cg_disk *disk, uint64_t s
 // Finds out whether the disk takes O_DIRECT: needed before any segment is opened. Returns 0 or
 // -errno.
 int wal_segments_probe(struct wal_segments *set);
+
+// Whether something that failed with `error` (-errno) is worth another try.
+bool wal_segments_room_made(struct wal_segments *set, int64_t error);
 
 // Closes and frees everything. No preparation may run.
 void wal_segments_destroy(struct wal_segments *set);
@@ -110,7 +115,7 @@ int wal_segment_create(struct wal_segments *set, uint64_t size);
 void wal_segment_remove(struct wal_segments *set, struct wal_segment *segment);
 
 // Puts a segment that holds nothing needed on the free list, or removes it where it is too small
-// for today's options or more is held than allowed.
+// for today's options, more is held than allowed, or it is to be replaced.
 void wal_segment_release(struct wal_segments *set, struct wal_segment *segment);
 
 // Takes the next free segment off the list; NULL if there is none.

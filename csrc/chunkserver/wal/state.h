@@ -89,6 +89,12 @@ struct cg_wal {
     struct iovec header_iov;
     uint8_t *header_block;
 
+    // Writes that found no space (no_space.c).
+    bool (*make_room)(void *context, int64_t error);
+    struct cg_list parked; // struct cg_file_op; they still count as in flight
+    bool blocked;
+    bool impatient;
+
     // Reading back: who waits, who is read for, and the memory that this takes.
     struct cg_list fetches;
     struct cg_list fetching;
@@ -123,6 +129,14 @@ void wal_batch_add(struct cg_wal *wal, struct wal_batch *batch, struct cg_wal_ap
 // Gives it the next LSN, which moves on, and fills in its region: it can be written to `current`.
 void wal_batch_complete(struct cg_wal *wal, struct wal_batch *batch,
                         const struct wal_segment *current);
+
+// ---- no_space.c
+
+// A write of `bytes` in all has ended with another result; `iov` is op->iov. True: its `done` will
+// be called again. False: op->result is `bytes` or an error.
+bool wal_write_continues(struct cg_wal *wal, struct cg_file_op *op, struct iovec *iov,
+                         uint32_t bytes);
+void wal_repeat_parked(struct cg_wal *wal);
 
 // ---- writer.c
 

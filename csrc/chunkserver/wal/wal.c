@@ -88,8 +88,10 @@ static int begin(struct cg_wal *wal, const struct wal_recovered *recovered) {
     wal_segment_header_encode(&segment->header, wal->previous, wal->previous_used,
                               wal->header_block);
     wal_segments_push_live(&wal->segments, segment);
-    int64_t n =
-        wal->disk->ops->write(wal->disk, segment->handle, wal->header_block, CG_WAL_BLOCK, 0);
+    int64_t n;
+    do {
+        n = wal->disk->ops->write(wal->disk, segment->handle, wal->header_block, CG_WAL_BLOCK, 0);
+    } while (wal_segments_room_made(&wal->segments, n));
     return n < 0 ? (int)n : 0;
 }
 
@@ -163,6 +165,7 @@ int cg_wal_open(struct cg_disk *disk, struct cg_reactor *reactor,
     wal->reactor = reactor;
     wal->batches_in_flight = complete.batches_in_flight;
     wal->batch_bytes_max = complete.batch_bytes_max;
+    wal->make_room = complete.make_room_to_overwrite;
     wal->full = complete.full;
     wal->delay_ns = complete.delay_ns;
     wal->full_context = complete.full_context;
@@ -182,6 +185,7 @@ void cg_wal_close(struct cg_wal *wal) {
     assert(cg_list_empty(&wal->fetches) && cg_list_empty(&wal->fetching));
     // What may be under way without any append: a seal, a segment's header, a file being made.
     wal->segments.capacity_bytes = 0;
+    cg_wal_stop_waiting(wal);
     while (wal->in_flight_count != 0 || wal->opening != NULL || wal->segments.preparation.running) {
         wal_segments_grow(&wal->segments, true);
         if (cg_reactor_wait(wal->reactor, UINT64_MAX) < 0) {
@@ -223,6 +227,14 @@ void cg_wal_tend(struct cg_wal *wal, uint64_t keep_free_bytes, bool give_back) {
     set->give_back = give_back;
     wal_segments_give_back(set);
     wal_segments_try_again(set);
+    wal_repeat_parked(wal);
+}
+
+bool cg_wal_idle(const struct cg_wal *wal) {
+    return wal->in_flight_count == 0 && wal->opening == NULL &&
+           !wal->segments.preparation.running && cg_list_empty(&wal->queue) &&
+           cg_list_empty(&wal->refused) && cg_list_empty(&wal->waiting) &&
+           cg_list_empty(&wal->fetches) && cg_list_empty(&wal->fetching);
 }
 
 bool cg_wal_full(const struct cg_wal *wal) {

@@ -62,6 +62,7 @@ struct cg_wal_append {
     int payload_count;
     void (*done)(struct cg_wal_append *append);
     // From `done` on: 0 or -errno. After the first failure every append fails: the disk is retired.
+    // A lack of space is no failure: the append waits (cg_wal_blocked).
     int status;
     uint64_t lsn;         // where the record's batch begins, set before done
     uint64_t payload_lsn; // likewise, its payload (gather.h); 0: it has none
@@ -72,10 +73,12 @@ struct cg_wal_options {
     uint64_t segment_bytes;   // 0: 64 MiB
     uint64_t capacity_bytes;  // 0: 1 GiB; more than this is never held
     uint64_t keep_free_bytes; // the log does not grow where less than this would stay free
-    // Asked when the disk has no space for what cg_wal_open cannot do without; true: try again.
-    // NULL: there is nobody to ask.
-    bool (*make_room)(void *context);
-    void *room_context;
+    // Called with the error (-errno) of something that the log cannot do without; true: space was
+    // freed, try again. May be NULL.
+    bool (*make_room)(void *context, int64_t error);
+    // The same for a write into an existing segment.
+    bool (*make_room_to_overwrite)(void *context, int64_t error);
+    void *room_context; // of both
     // Appends wait for a segment, and none is being made: cg_wal_recycle or cg_wal_exceed is due.
     // Called from the reactor, but not again while the disk has no space for it: the owner looks
     // at cg_wal_full now and then. NULL: it always does.
@@ -169,7 +172,7 @@ void cg_wal_recycle(struct cg_wal *wal, uint64_t lsn);
 
 // What has become of the disk's space: see cg_wal_options.keep_free_bytes. With `give_back`
 // segments that are not needed go back to the disk while less than that is free. A log that could
-// not grow tries again once there is space.
+// not grow tries again once there is space, and writes that found no space are repeated.
 void cg_wal_tend(struct cg_wal *wal, uint64_t keep_free_bytes, bool give_back);
 
 // Whether the log has a segment to go on in when the one being written is full, or is making one.
@@ -186,8 +189,17 @@ bool cg_wal_full(const struct cg_wal *wal);
 // twice the capacity, whatever keep_free_bytes says.
 void cg_wal_exceed(struct cg_wal *wal);
 
+// Whether a write has found no space, and waits for cg_wal_tend. All later appends wait behind it.
+bool cg_wal_blocked(const struct cg_wal *wal);
+
+// From now on a write that finds no space fails the log with that error.
+void cg_wal_stop_waiting(struct cg_wal *wal);
+
+// Whether no write, read or preparation is in flight.
+bool cg_wal_idle(const struct cg_wal *wal);
+
 // Before the log is closed: appends that wait for a segment, which nobody will make or recycle any
-// more, end with -ECANCELED, and so does every later one.
+// more, end with -ECANCELED, and so does every later one. No more segments are made.
 void cg_wal_give_up(struct cg_wal *wal);
 
 // Bytes of disk between the oldest needed record and the tail, queued appends included, and the

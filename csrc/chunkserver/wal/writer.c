@@ -110,7 +110,7 @@ static void finish_appends(struct wal_batch *batch, int status) {
 static void set_error(struct cg_wal *wal, int error, const char *what) {
     if (wal->error == 0) {
         wal->error = error;
-        cg_log(CG_LOG_ERROR, "wal: %s at log position %llu failed: %s; the disk is retired", what,
+        cg_log(CG_LOG_ERROR, "wal: %s at log position %llu failed: %s", what,
                (unsigned long long)wal->next_lsn, strerror(-error));
     }
 }
@@ -146,6 +146,21 @@ static void finish_refused(struct cg_wal *wal) {
     }
 }
 
+// Whether the write has ended, for better or worse.
+static bool write_ended(struct cg_wal *wal, struct cg_file_op *op, struct iovec *iov,
+                        uint32_t bytes, const char *what) {
+    if (op->result != (int64_t)bytes && wal_write_continues(wal, op, iov, bytes)) {
+        return false;
+    }
+    if (op->result < 0) {
+        set_error(wal, (int)op->result, what);
+        wal_repeat_parked(wal); // they wait no longer
+    } else if (wal->blocked && cg_list_empty(&wal->parked)) {
+        wal->blocked = false;
+    }
+    return true;
+}
+
 // ---- Switching segments
 
 void wal_fill_header(const struct cg_wal *wal, uint64_t sequence,
@@ -159,12 +174,11 @@ void wal_fill_header(const struct cg_wal *wal, uint64_t sequence,
 
 static void header_done(struct cg_file_op *op) {
     struct cg_wal *wal = CG_CONTAINER_OF(op, struct cg_wal, header_op);
-    struct wal_segment *segment = wal->opening;
-    wal->opening = NULL;
-    wal_segments_push_live(&wal->segments, segment);
-    if (op->result != CG_WAL_BLOCK) {
-        set_error(wal, op->result < 0 ? (int)op->result : -EIO, "writing a segment's header");
+    if (!write_ended(wal, op, &wal->header_iov, CG_WAL_BLOCK, "writing a segment's header")) {
+        return;
     }
+    wal_segments_push_live(&wal->segments, wal->opening);
+    wal->opening = NULL;
     wal_resume(wal);
 }
 
@@ -268,6 +282,8 @@ static void flush(struct cg_deferred *deferred) {
 
 void cg_wal_give_up(struct cg_wal *wal) {
     wal->error = wal->error != 0 ? wal->error : -ECANCELED;
+    wal->segments.closed = true;
+    wal_repeat_parked(wal);
     defer_flush(wal);
 }
 
@@ -327,12 +343,11 @@ static void complete_in_order(struct cg_wal *wal) {
 void wal_batch_done(struct cg_file_op *op) {
     struct wal_batch *batch = CG_CONTAINER_OF(op, struct wal_batch, op);
     struct cg_wal *wal = batch->wal;
+    if (!write_ended(wal, op, batch->iov, wal_batch_bytes(batch), "a write")) {
+        return;
+    }
     batch->complete = true;
     cg_latency_add(&wal->stats.latency, cg_reactor_now(wal->reactor) - batch->submitted_ns);
-    if (op->result != (int64_t)wal_batch_bytes(batch)) {
-        // A short write is a failure too: what the device did not take has no second chance here.
-        set_error(wal, op->result < 0 ? (int)op->result : -EIO, "a write");
-    }
     complete_in_order(wal);
     arm_seal(wal);
     wal_resume(wal);
@@ -352,6 +367,7 @@ int wal_writer_init(struct cg_wal *wal) {
     cg_list_init(&wal->spare);
     cg_list_init(&wal->refused);
     cg_list_init(&wal->waiting);
+    cg_list_init(&wal->parked);
     cg_list_init(&wal->flush.node);
     wal->flush.run = flush;
     wal->seal_timer.fire = seal_fire;

@@ -8,14 +8,19 @@ deleted, which is what frees some. So what SQLite writes is allocated before:
   closed; a second link ("-reserve") keeps it for the next start.
 - the database may not grow by itself (max_page_count), or a commit could be stuck in the log. Rows
   of zeros hold pages: one goes when pages are needed, and comes back when the disk has room for it.
+- on Btrfs new files are created without copy on write, so that overwriting them needs no space.
 """
 
 from __future__ import annotations
 
 import contextlib
+import errno
+import fcntl
 import logging
 import os
 import sqlite3
+import struct
+import tempfile
 from pathlib import Path
 
 from gateway.errors import NoSpaceError
@@ -29,6 +34,20 @@ PIECE_BYTES = 512 << 10
 PIECES = 4
 SCARCE_BYTES = 1 << 20
 """With less than that free on the disk nothing is made that needs more space later."""
+
+_WRITE_ERRORS = ("SQLITE_IOERR_WRITE", "SQLITE_IOERR_FSYNC", "SQLITE_IOERR_SHMSIZE")
+_FS_IOC_GETFLAGS = 0x80086601
+_FS_IOC_SETFLAGS = 0x40086602
+_FS_NOCOW_FL = 0x00800000
+
+
+def _disable_copy_on_write(folder: Path) -> None:
+    """Sets the attribute that new files inherit. File systems other than Btrfs refuse it."""
+    fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    with contextlib.suppress(OSError):
+        [flags] = struct.unpack_from("I", fcntl.ioctl(fd, _FS_IOC_GETFLAGS, bytes(8)))
+        fcntl.ioctl(fd, _FS_IOC_SETFLAGS, struct.pack("I4x", flags | _FS_NOCOW_FL))
+    os.close(fd)
 
 
 def _log_of(path: Path) -> Path:
@@ -46,6 +65,7 @@ class StoreSpace:
     def __init__(self, path: Path) -> None:
         """Makes the file if there is none; before SQLite opens it. Raises OSError."""
         self._path = path
+        _disable_copy_on_write(path.parent)
         # Open as long as SQLite's: closing any descriptor gives up the locks that SQLite has.
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         self._page_bytes = 0
@@ -90,22 +110,41 @@ class StoreSpace:
         try:
             with _log_of(self._path).open("r+b", buffering=0) as file:
                 os.posix_fallocate(file.fileno(), 0, LOG_BYTES)
+            found = os.fstat(self._fd)
+            if found.st_blocks * 512 < found.st_size:  # a sparse copy has holes for the zeros
+                os.posix_fallocate(self._fd, 0, found.st_size)
         except OSError as error:
             self._tell(error)
         self.tend(db)
 
     def tend(self, db: sqlite3.Connection) -> None:
         """Takes back what was given, if the disk has room for it."""
-        if self._pieces >= PIECES:
-            return
-        # One more, and that is given at once: a row takes the pages that are free.
-        while self._pieces <= PIECES:
-            if not self._add(db):
-                return
-        self._give(db)
-        if self._why:
+        if self._pieces < PIECES:
+            # One more, and that is given at once: a row takes the pages that are free.
+            while self._pieces <= PIECES:
+                if not self._add(db):
+                    return
+            self._give(db)
+        if self._why and not self._refuses():
             log.info("the disk of the metadata store has free space again")
             self._why = ""
+
+    def explains(self, error: sqlite3.Error) -> bool:
+        """Whether an IO error comes from a lack of space. SQLite reports an exceeded quota and a
+        sync without space like a failed disk, and Python does not pass on the errno."""
+        return getattr(error, "sqlite_errorname", "") in _WRITE_ERRORS and self._refuses()
+
+    def _refuses(self) -> bool:
+        try:
+            with tempfile.TemporaryFile(dir=self._path.parent) as file:
+                file.write(os.urandom(PIECE_BYTES))  # zeros might be compressed
+                file.flush()
+                os.fsync(file.fileno())
+        except OSError as error:
+            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+                self._tell(error)
+                return True
+        return False
 
     def make_room(self, db: sqlite3.Connection) -> bool:
         """The database has no free pages: gives it some. False: there are none."""

@@ -305,7 +305,8 @@ class SqliteStore:
             return error.failure
         name = getattr(error, "sqlite_errorname", "")
         context = {"file": self._path, "reason": f"{error} {name}".strip()}
-        if is_full(error):
+        # The next commit writes the same part of SQLite's log again, so no dropped page matters.
+        if is_full(error) or self._space.explains(error):
             return StorageError(
                 "the disk of the metadata store is full",
                 context=context,

@@ -46,6 +46,10 @@ test_store_power = executable('test_store_power', 'test_store_power.c', 'storemo
   dependencies: store_dep)
 test('store-power', test_store_power, timeout: 180)
 
+test('store-no-space', executable('test_store_no_space', 'test_store_no_space.c', 'storemodel.c',
+  'mutated.c', 'dropped_stores.c', 'simreactor.c', simdisk_sources,
+  dependencies: store_dep), timeout: 300, env: environment({'MALLOC_PERTURB_': '0'}))
+
 test('scrub-plan', executable('test_scrub_plan', 'test_scrub_plan.c',
   dependencies: [store_dep, cmocka_dep]), timeout: 60)
 test('store-scrub', executable('test_store_scrub', 'test_store_scrub.c',

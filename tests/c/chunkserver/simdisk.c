@@ -67,6 +67,9 @@ static int sim_open(struct cg_disk *disk, const char *path, int flags) {
     if (name == NULL && files_left(sim) == 0) {
         return -ENOSPC;
     }
+    if (name == NULL && simdisk_space_error(sim) != 0) {
+        return sim->space_error;
+    }
     if (name == NULL && power(sim) != POWER_ON) {
         return -EIO;
     }
@@ -100,6 +103,9 @@ static int sim_rename(struct cg_disk *disk, const char *from, const char *to) {
     if (simdisk_find(&sim->seen, from) == NULL) {
         return -ENOENT;
     }
+    if (simdisk_space_error(sim) != 0) {
+        return sim->space_error;
+    }
     if (power(sim) != POWER_ON) {
         return -EIO;
     }
@@ -113,6 +119,9 @@ static int sim_link(struct cg_disk *disk, const char *from, const char *to) {
     const struct name *name = simdisk_find(&sim->seen, from);
     if (name == NULL || simdisk_find(&sim->seen, to) != NULL) {
         return name == NULL ? -ENOENT : -EEXIST;
+    }
+    if (simdisk_space_error(sim) != 0) {
+        return sim->space_error;
     }
     if (power(sim) != POWER_ON) {
         return -EIO;
@@ -131,6 +140,9 @@ static int sim_unlink(struct cg_disk *disk, const char *path) {
     if (name->folder) {
         return -EISDIR;
     }
+    if (simdisk_space_error(sim) != 0) {
+        return sim->space_error;
+    }
     if (power(sim) != POWER_ON) {
         return -EIO;
     }
@@ -144,6 +156,9 @@ static int sim_mkdir(struct cg_disk *disk, const char *path) {
     const struct name *name = simdisk_find(&sim->seen, path);
     if (name != NULL) {
         return name->folder ? 0 : -ENOTDIR;
+    }
+    if (simdisk_space_error(sim) != 0) {
+        return sim->space_error;
     }
     if (power(sim) != POWER_ON) {
         return -EIO;
@@ -164,6 +179,7 @@ static int take_sync_error(struct simdisk *sim) {
 
 static int sync_names(struct simdisk *sim, const char *path) {
     int error = take_sync_error(sim);
+    error = error != 0 ? error : simdisk_space_error(sim);
     if (error != 0 || power(sim) != POWER_ON) {
         return error != 0 ? error : -EIO;
     }
@@ -190,9 +206,12 @@ static int sim_replace(struct cg_disk *disk, const char *from, const char *to) {
     int error = simdisk_open_error(sim_of(disk), folder);
     if (error == 0) {
         error = sim_rename(disk, from, to);
-        error = error == 0 && sync_names(sim_of(disk), folder) != 0 ? -EIO : error;
     }
-    return error;
+    if (error != 0) {
+        return error;
+    }
+    error = sync_names(sim_of(disk), folder);
+    return error == 0 ? 0 : cg_disk_no_space(error) ? -CG_EUNSYNCED : -EIO;
 }
 
 static int sim_list(struct cg_disk *disk, const char *path,
@@ -228,9 +247,17 @@ static int64_t sim_size(struct cg_disk *disk, int handle) {
     return (int64_t)simdisk_handle(sim_of(disk), handle)->inode->size;
 }
 
+static enum cg_backing sim_backing(struct cg_disk *disk, int handle) {
+    (void)simdisk_handle(sim_of(disk), handle);
+    return CG_BACKING_ALLOCATED; // a file takes as much space as it is long
+}
+
 static int sim_truncate(struct cg_disk *disk, int handle, uint64_t length) {
     struct simdisk *sim = sim_of(disk);
     struct inode *inode = simdisk_handle(sim, handle)->inode;
+    if (simdisk_space_error(sim) != 0) {
+        return sim->space_error;
+    }
     if (length >= inode->size) {
         return simdisk_inode_extend(sim, inode, length);
     }
@@ -245,6 +272,9 @@ static int sim_truncate(struct cg_disk *disk, int handle, uint64_t length) {
 
 static int sim_allocate(struct cg_disk *disk, int handle, uint64_t offset, uint64_t length) {
     struct simdisk *sim = sim_of(disk);
+    if (simdisk_space_error(sim) != 0) {
+        return sim->space_error;
+    }
     return simdisk_inode_extend(sim, simdisk_handle(sim, handle)->inode, offset + length);
 }
 
@@ -390,9 +420,13 @@ static int64_t sim_write(struct cg_disk *disk, int handle, const void *data, uin
     check_kind(sim, h);
     struct iovec iov = {.iov_len = length};
     memcpy(&iov.iov_base, &data, sizeof(data)); // a const pointer into an iovec
+    const struct cg_file_op op = {.fd = handle, .iov = &iov, .iovcnt = 1, .offset = offset};
+    if (simdisk_space_error(sim) != 0) {
+        simdisk_leave_part(sim, &op);
+        return sim->space_error;
+    }
     enum power state = power(sim);
     if (state != POWER_ON) {
-        const struct cg_file_op op = {.fd = handle, .iov = &iov, .iovcnt = 1, .offset = offset};
         if (state == POWER_GOING) {
             simdisk_leave_part(sim, &op);
         }
@@ -405,6 +439,7 @@ static int64_t sim_write(struct cg_disk *disk, int handle, const void *data, uin
 static int sim_sync(struct cg_disk *disk, int handle) {
     struct simdisk *sim = sim_of(disk);
     int error = take_sync_error(sim);
+    error = error != 0 ? error : simdisk_sync_space_error(sim, simdisk_handle(sim, handle)->inode);
     if (error == 0 && power(sim) != POWER_ON) {
         error = -EIO;
     }
@@ -476,6 +511,7 @@ static const struct cg_disk_ops sim_ops = {
     .sync_directory = sim_sync_directory,
     .list = sim_list,
     .size = sim_size,
+    .backing = sim_backing,
     .truncate = sim_truncate,
     .allocate = sim_allocate,
     .read = sim_read,
@@ -495,13 +531,22 @@ bool simdisk_is_write(const struct cg_file_op *op) {
 
 static int64_t perform_write(struct simdisk *sim, struct cg_file_op *op) {
     int error = take_write_error(sim);
-    if (error != 0) {
+    bool is_short = false;
+    if (error == 0 && (error = simdisk_space_error(sim)) != 0) {
+        is_short = iov_length(op->iov, op->iovcnt) > DIRECT_ALIGNMENT && simdisk_coin(sim);
+    }
+    if (error != 0 && !is_short) {
         simdisk_leave_part(sim, op);
         return error;
     }
     const struct handle *h = simdisk_handle(sim, op->fd);
     bool dsync = (h->flags & O_DSYNC) != 0 || (op->rw_flags & RWF_DSYNC) != 0;
-    return simdisk_write_at(sim, h, simdisk_gather(sim, h, op->iov, op->iovcnt, op->offset), dsync);
+    struct unsynced *write = simdisk_gather(sim, h, op->iov, op->iovcnt, op->offset);
+    if (is_short) {
+        write->length =
+            (1 + simdisk_random(sim) % ((write->length - 1) / DIRECT_ALIGNMENT)) * DIRECT_ALIGNMENT;
+    }
+    return simdisk_write_at(sim, h, write, dsync);
 }
 
 // As much as can be read, or the error.
@@ -534,6 +579,8 @@ static void perform(struct simdisk *sim, struct cg_file_op *op) {
             op->result = sim_allocate(&sim->base, op->fd, op->offset, op->length);
         } else if ((op->mode & FALLOC_FL_ZERO_RANGE) != 0 && sim->options.refuse_zero_range) {
             op->result = -EOPNOTSUPP;
+        } else if (simdisk_space_error(sim) != 0) {
+            op->result = sim->space_error;
         } else {
             // Punching and zeroing read as zeros afterwards.
             const struct handle *h = simdisk_handle(sim, op->fd);
@@ -556,6 +603,9 @@ static void perform(struct simdisk *sim, struct cg_file_op *op) {
         break;
     case CG_FILE_WRITE_BACK:
         op->result = take_sync_error(sim);
+        if (op->result == 0) {
+            op->result = simdisk_sync_space_error(sim, simdisk_handle(sim, op->fd)->inode);
+        }
         break;
     case CG_FILE_CALL:
         op->call(op);

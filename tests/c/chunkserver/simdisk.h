@@ -65,6 +65,14 @@ void simdisk_fail_write(struct simdisk *sim, unsigned nth, int error, bool stick
 // As simdisk_fail_write for sync and sync_directory.
 void simdisk_fail_sync(struct simdisk *sim, unsigned nth, int error);
 
+// Every call that changes or syncs something may find no space, as on a copy-on-write file system.
+// The nth (0: the next) from now on, and those after it, `count` in all, give `error`. A write
+// leaves any part of its bytes behind or is short. A sync drops any of the file's unsynced writes,
+// and the next one does not report that. This outlasts crashes.
+void simdisk_run_out(struct simdisk *sim, unsigned nth, unsigned count, int error);
+// How many calls were refused since.
+unsigned simdisk_refused_for_space(const struct simdisk *sim);
+
 // The 4 KiB at `offset` of a file cannot be read: that gives -EIO so many times; 0: until they are
 // written. Nothing of them is in the page cache. Returns 0 or -ENOENT, -EINVAL.
 int simdisk_lose(struct simdisk *sim, const char *path, uint64_t offset, unsigned times);

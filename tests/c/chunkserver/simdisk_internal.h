@@ -88,6 +88,8 @@ struct simdisk {
     unsigned off_in;
     unsigned open_error_in, open_errors; // simdisk_fail_open
     int open_error;
+    unsigned space_error_in, space_errors, space_refusals; // simdisk_run_out
+    int space_error;
     unsigned handles_max; // 0: HANDLES_MAX
     char refused[PATH_SIZE];
 };
@@ -107,6 +109,10 @@ int simdisk_rewrite(struct inode *inode, uint64_t offset, uint64_t length);
 void simdisk_lost_forget(struct inode *inode);
 // Asked by whatever opens something: 0, or what it gives instead.
 int simdisk_open_error(struct simdisk *sim, const char *path);
+// Asked by whatever may need space: 0, or what it gives instead.
+int simdisk_space_error(struct simdisk *sim);
+// The same for a sync or write-back of the file.
+int simdisk_sync_space_error(struct simdisk *sim, struct inode *inode);
 
 // True half of the time.
 bool simdisk_coin(struct simdisk *sim);

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// What a disk, or the system, refuses: sectors that cannot be read, files that cannot be opened.
+// What a disk, or the system, refuses: sectors that cannot be read, files that cannot be opened,
+// calls that find no space.
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -109,4 +110,45 @@ int simdisk_open_error(struct simdisk *sim, const char *path) {
     }
     sim->open_errors--;
     return sim->open_error;
+}
+
+void simdisk_run_out(struct simdisk *sim, unsigned nth, unsigned count, int error) {
+    sim->space_error_in = nth;
+    sim->space_errors = count;
+    sim->space_error = error;
+    sim->space_refusals = 0;
+}
+
+unsigned simdisk_refused_for_space(const struct simdisk *sim) {
+    return sim->space_refusals;
+}
+
+int simdisk_space_error(struct simdisk *sim) {
+    if (sim->space_errors == 0) {
+        return 0;
+    }
+    if (sim->space_error_in > 0) {
+        sim->space_error_in--;
+        return 0;
+    }
+    sim->space_errors--;
+    sim->space_refusals++;
+    return sim->space_error;
+}
+
+int simdisk_sync_space_error(struct simdisk *sim, struct inode *inode) {
+    int error = simdisk_space_error(sim);
+    if (error == 0 || cg_list_empty(&inode->unsynced)) {
+        return error;
+    }
+    struct cg_list *node;
+    while ((node = cg_list_pop_front(&inode->unsynced)) != NULL) {
+        struct unsynced *write = CG_CONTAINER_OF(node, struct unsynced, node);
+        if (simdisk_coin(sim)) {
+            simdisk_settle(sim, inode, write, SETTLE_TORN);
+        }
+        free(write);
+    }
+    memcpy(inode->seen, inode->durable, inode->capacity);
+    return error;
 }

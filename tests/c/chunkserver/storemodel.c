@@ -181,7 +181,15 @@ static void answered(void *user, const struct cg_mutation_result *result) {
     case CG_STATUS(EPOCH_TOO_OLD):
     case CG_STATUS(OVERLOAD):
         break;
+    case CG_STATUS(REDIRECTED):
+        if (!model->suspends) {
+            storemodel_fail(model, "the only replica redirects");
+        }
+        return;
     case CG_STATUS(DISK_FAIL):
+        if (model->suspends) {
+            storemodel_fail(model, "a client is told that the disk has failed");
+        }
         return; // it may have reached the log: as good as no answer
     case CG_STATUS(NOSPACE):
         if (!model->full_disk) {
@@ -658,10 +666,8 @@ void storemodel_spoil(struct storemodel *model) {
 }
 
 static bool busy(const struct storemodel *model) {
-    struct cg_store_stats stats;
-    cg_store_stats(model->store, &stats);
     // On a retired disk what had no answer keeps its place until the next life tells.
-    for (unsigned i = 0; i < MODEL_PENDING && stats.disk_error == 0; i++) {
+    for (unsigned i = 0; i < MODEL_PENDING && cg_store_disk_error(model->store) == 0; i++) {
         if (model->pending[i].used) {
             return true;
         }
@@ -768,9 +774,30 @@ int storemodel_open(struct storemodel *model) {
             storemodel_fail(model, "cannot add a copyset");
         }
     }
+    storemodel_settle(model);
+    return 0;
+}
+
+void storemodel_settle(struct storemodel *model) {
     until_led(model);
     settle(model);
-    return 0;
+}
+
+int storemodel_reopen(struct storemodel *model) {
+    for (unsigned turns = 0; !cg_store_quiesce(model->store); turns++) {
+        step(model);
+        if (turns > 3000) {
+            storemodel_fail(model, "a suspended store does not come to rest");
+        }
+    }
+    struct cg_store *store;
+    int result = cg_store_reopen(model->store, &store);
+    if (result == 0) {
+        cg_store_close(model->store);
+        model->store = store;
+        result = cg_store_begin(store, model->error, sizeof(model->error));
+    }
+    return result;
 }
 
 // The objects of a dead process are dropped as they are.

@@ -71,6 +71,7 @@ struct storemodel {
     uint64_t unreadable; // blocks of spoiled chunks
     uint64_t spoiled;    // chunks
     bool full_disk;      // NOSPACE is no surprise
+    bool suspends;       // nor is REDIRECTED, which is as good as no answer
     bool clone;          // the volume is one: it matters what is a hole
     char error[512];
 };
@@ -82,6 +83,11 @@ uint64_t storemodel_pick(struct storemodel *model, uint64_t below);
 
 // Opens the store; after a death settles which pending mutations took effect.
 int storemodel_open(struct storemodel *model);
+
+// The second part of that, for a store that has been opened otherwise.
+void storemodel_settle(struct storemodel *model);
+// Replaces a suspended store. Returns as cg_store_reopen.
+int storemodel_reopen(struct storemodel *model);
 
 // Submits a random mutation (or a read); does nothing if too many are under way.
 void storemodel_mutate(struct storemodel *model);

@@ -300,11 +300,11 @@ static void a_segment_header_that_cannot_be_written_fails_the_log(void **state) 
         walmodel_drain(&model);
     }
     model.expect_failures = true;
-    simdisk_fail_write(model.sim, 0, -ENOSPC, true);
+    simdisk_fail_write(model.sim, 0, -EIO, true);
     walmodel_append_blocks(&model, 6);
     walmodel_append_blocks(&model, 6);
     walmodel_drain(&model);
-    assert_int_equal(model.failure, -ENOSPC);
+    assert_int_equal(model.failure, -EIO);
     walmodel_crash(&model, SIMDISK_DROP_ALL);
     assert_int_equal(walmodel_open(&model), 0);
     walmodel_destroy(&model);

@@ -3,6 +3,7 @@
 
 import contextlib
 import os
+import sqlite3
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -153,3 +154,23 @@ async def test_volumes_are_used_and_deleted_but_not_made_on_a_full_disk(mds, mon
     await mds.client.raise_epoch("disk")
     assert "0 bytes free" in (await mds.client.status()).metadata_full
     await mds.client.delete("disk")
+
+
+@pytest.mark.parametrize("name", ["SQLITE_IOERR_WRITE", "SQLITE_IOERR_FSYNC"])
+async def test_store_resumes_after_an_io_error_on_a_full_disk(disk, name):
+    """SQLite reports an exceeded quota and a sync without space in this way."""
+    store = await SqliteStore.open(disk.path)
+    await store.run(put(b"a", b"1"))
+    disk.fill()
+
+    def refused(txn):
+        error = sqlite3.OperationalError("disk I/O error")
+        error.sqlite_errorname = name
+        raise error
+
+    with pytest.raises(StorageError, match="full"):
+        await store.run(refused)
+    assert await store.run(everything) == {b"a": b"1"}
+    disk.free()
+    await store.run(put(b"b", b"2"))
+    await store.close()
