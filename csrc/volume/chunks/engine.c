@@ -86,7 +86,7 @@ static void chunks_free(struct cg_volume *volume) {
 }
 
 static void chunks_interrupt(struct cg_volume *volume) {
-    for (uint32_t i = 0; i < volume->sending.inflight_max; i++) {
+    for (uint32_t i = 0; i < volume->sending.prepared; i++) {
         vol_timer_expire(volume, &volume->sending.requests[i].timer); // the pause before a retry
     }
     if (volume->clone != NULL) {
@@ -128,7 +128,7 @@ static void chunks_resume(struct cg_volume *volume) {
 
 static void chunks_withdraw(struct vol_transfer *transfer) {
     struct cg_volume *volume = transfer->volume;
-    for (uint32_t i = 0; i < volume->sending.inflight_max && transfer->pending > 0; i++) {
+    for (uint32_t i = 0; i < volume->sending.prepared && transfer->pending > 0; i++) {
         struct vol_request *request = &volume->sending.requests[i];
         if (request->transfer == transfer && request->doubts == 0) {
             vol_timer_expire(volume, &request->timer);

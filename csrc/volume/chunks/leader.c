@@ -115,7 +115,7 @@ static void settle(struct vol_copyset *copyset) {
     vol_copyset_stop_looking(copyset);
     // What another server, which does not answer, was asked to do: the new leader knows by client
     // and sequence whether it has been done.
-    for (uint32_t i = 0; volume->native && i < volume->sending.inflight_max; i++) {
+    for (uint32_t i = 0; volume->native && i < volume->sending.prepared; i++) {
         struct vol_request *request = &volume->sending.requests[i];
         if (request->in_flight && request->copyset == copyset && request->sent_to != leader &&
             (request->sent_to->away || now_of(copyset) - request->sent_ns >= VOL_DOUBT_NS)) {

@@ -49,8 +49,26 @@ static const struct cg_rpc_method read_snapshot = {CHUNK_SERVICE, "ReadChunkSnap
 static void on_reply(struct cg_rpc_call *call);
 static void on_timer(struct cg_timer *timer);
 
+// Requests are initialized one ahead of their use, so an idle volume touches little memory, and the
+// free list is empty only when all are in use.
+static void prepare_request(struct cg_volume *volume) {
+    struct vol_sending *sending = &volume->sending;
+    if (!cg_list_empty(&sending->free) || sending->prepared == sending->inflight_max) {
+        return;
+    }
+    struct vol_request *request = &sending->requests[sending->prepared++];
+    memset(request, 0, sizeof(*request));
+    request->volume = volume;
+    request->call.done = on_reply;
+    cg_list_init(&request->unsettled);
+    cg_list_init(&request->call.node);
+    cg_list_init(&request->node);
+    cg_list_push_back(&sending->free, &request->node);
+}
+
 struct vol_request *vol_request_get(struct cg_volume *volume) {
     struct cg_list *node = cg_list_pop_front(&volume->sending.free);
+    prepare_request(volume);
     return node == NULL ? NULL : CG_CONTAINER_OF(node, struct vol_request, node);
 }
 
@@ -410,7 +428,7 @@ void vol_requests_resume(struct cg_volume *volume) {
 }
 
 void vol_requests_fail_waiting(struct cg_volume *volume, int error) {
-    for (uint32_t i = 0; i < volume->sending.inflight_max; i++) {
+    for (uint32_t i = 0; i < volume->sending.prepared; i++) {
         struct vol_request *request = &volume->sending.requests[i];
         if ((request->waiting || request->in_line) && (error != -EAGAIN || !must_settle(request))) {
             finish(request, error);
@@ -429,7 +447,7 @@ void vol_requests_fail_leaderless(struct vol_copyset *copyset, int error) {
 
 void vol_requests_cancel(struct cg_volume *volume) {
     assert(vol_io_error(volume) != 0);
-    for (uint32_t i = 0; i < volume->sending.inflight_max; i++) {
+    for (uint32_t i = 0; i < volume->sending.prepared; i++) {
         struct vol_request *request = &volume->sending.requests[i];
         if (request->in_flight) {
             cg_channel_cancel(request->sent_to->channel, &request->call);
@@ -710,18 +728,10 @@ static void on_reply(struct cg_rpc_call *call) {
 
 int vol_requests_create(struct cg_volume *volume) {
     volume->sending.requests =
-        calloc(volume->sending.inflight_max, sizeof(*volume->sending.requests));
+        malloc(volume->sending.inflight_max * sizeof(*volume->sending.requests));
     if (volume->sending.requests == NULL) {
         return -ENOMEM;
     }
-    for (uint32_t i = 0; i < volume->sending.inflight_max; i++) {
-        struct vol_request *request = &volume->sending.requests[i];
-        request->volume = volume;
-        request->call.done = on_reply;
-        cg_list_init(&request->node);
-        cg_list_init(&request->unsettled);
-        cg_list_init(&request->call.node);
-        cg_list_push_back(&volume->sending.free, &request->node);
-    }
+    prepare_request(volume);
     return 0;
 }

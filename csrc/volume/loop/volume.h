@@ -327,6 +327,7 @@ struct vol_merging {
 struct vol_sending {
     struct vol_request *requests;
     uint32_t inflight_max;
+    uint32_t prepared;     // how many of `requests` are initialized
     struct cg_list free;   // the engine's unused requests
     struct cg_list queue;  // transfers that wait for a request or the lease
     struct cg_list paused; // requests that wait for the lease
