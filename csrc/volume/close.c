@@ -34,6 +34,7 @@ static void close_session(struct cg_volume *volume) {
     call->mds = &volume->client->mds;
     call->op = CG_MDS_CLOSE;
     call->path = volume->path;
+    call->opened_id = volume->opened_id;
     call->session_id = volume->lease.session;
     call->metrics = &volume->metrics;
     call->deadline_ns =

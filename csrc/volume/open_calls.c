@@ -188,6 +188,7 @@ static void begin_reopen(struct cg_task *task) {
         .mds = &volume->client->mds,
         .op = CG_MDS_REFRESH,
         .path = volume->path,
+        .opened_id = volume->opened_id,
         .session_id = volume->lease.session,
         .numbered = reopen->position == NULL,
         .deadline_ns = cg_reactor_now(volume->reactor) + VOL_OPEN_TIMEOUT_MS * CG_NS_PER_MS,

@@ -22,6 +22,18 @@ SHOWN = 8
 
 
 @dataclass(frozen=True, slots=True)
+class UnknownVolume:
+    """A volume of which a recovery could not determine everything."""
+
+    id: int
+    volume: str
+    """Its path. Empty if too little is known to add the volume."""
+    unknown: tuple[str, ...]
+    """Some of: `name`, `owner`, `size`, `striping`, `block_size`, `parent`, `data`, `snapshots`
+    (which were deleted), and `changes` (whether it was renamed, resized, deleted or rewritten)."""
+
+
+@dataclass(frozen=True, slots=True)
 class Recovery:
     """The changes to the metadata, and what could not be determined, one sentence each."""
 
@@ -33,6 +45,8 @@ class Recovery:
     """The active users. After a restore, they include those that were revoked after the backup."""
     tokens: tuple[Token, ...] = ()
     """The usable tokens, likewise."""
+    unknown_volumes: tuple[UnknownVolume, ...] = ()
+    """Every volume that `unknown` concerns."""
 
 
 @cancellation.operation
@@ -61,7 +75,9 @@ def recover_metadata(
             )
         )
         if step.finished:
-            return Recovery(not dry_run, tuple(step.done), tuple(step.unknown), *_access(session))
+            volumes = (UnknownVolume(v.id, v.path, tuple(v.unknown)) for v in step.unknown_volumes)
+            done, unknown = tuple(step.done), tuple(step.unknown)
+            return Recovery(not dry_run, done, unknown, *_access(session), tuple(volumes))
         text = step.stage
         if step.missing:
             text += (

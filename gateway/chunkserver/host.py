@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from gateway.chunkserver import addresses, memory, replicas, reports
 from gateway.chunkserver.access import Access, option_of
+from gateway.chunkserver.descriptions import Descriptions
 from gateway.chunkserver.epochs import Epochs, Raised
 from gateway.chunkserver.full_disk import with_space
 from gateway.chunkserver.identity import Identity, place_of
@@ -166,6 +167,8 @@ class Host:
         self._replicas = replicas.Replicas(engine)
         self._sizes = Sizes(settings.folder)
         self._mds_mark = MdsMark(settings.folder)
+        self._descriptions = Descriptions(settings.folder, self._mds, self._mds_mark.hear)
+        self._following: asyncio.Task[None] | None = None
         self._epochs = Epochs(engine)
         self._founded = 0
         self._assignment_revision: int | None = None
@@ -205,6 +208,9 @@ class Host:
         if self._access is not None:
             self._access.start(self._settings.mds_grpc)
             await self._access.usable()
+        await self._descriptions.load()
+        following = self._descriptions.follow(lambda: self._id, self._engine.uuid)
+        self._following = background.start(following, "the task for volume descriptions")
         await self._register()
         self._task = background.start(self._heartbeats(), "the chunkserver's heartbeat task")
 
@@ -215,8 +221,9 @@ class Host:
     async def stop(self) -> None:
         """Ends the heartbeats and the engine, which finishes what is in flight and checkpoints."""
         asyncio.get_running_loop().remove_reader(self._engine.event_fd)
-        for task in (self._task, self._chores, self._checks):
+        for task in (self._task, self._chores, self._checks, self._following):
             await background.stop(task)
+        await self._descriptions.close()
         if self._access is not None:
             await self._access.stop()
         await self._mds.close()
@@ -404,6 +411,7 @@ class Host:
             clones=True,
             installation=installation.THIS.describe(),
             unreachable=self._self_check.problem,
+            descriptions=None if stats.disk_error else self._descriptions.mark,
         )
         self._tell_space(request.space)
         if self._access is not None:
@@ -415,6 +423,7 @@ class Host:
             self._mds.interval_s = response.heartbeat_interval_ms / 1000
         if response.HasField("mds_mark"):
             self._mds_mark.hear(response.mds_mark)
+            self._descriptions.note_heartbeat(response)
             await asyncio.to_thread(self._mds_mark.save)
         if stats.disk_error:
             return
@@ -469,6 +478,8 @@ class Host:
             await self._epochs.hear(epochs, response.epoch_revision)
             await self._reclaim(list(response.reclaim)[:RECLAIM_BATCH])
             await self._prune(response.prunes)
+            if response.inventory.descriptions:
+                await self._descriptions.send()
             for wanted in response.inventory.copysets:
                 await self._list_copyset(response.inventory.run, wanted)
         except (OSError, CopygateError) as error:

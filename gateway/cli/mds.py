@@ -350,6 +350,4 @@ def _show_recovery(result: recovery.Recovery) -> None:
         click.echo(f"  {line}")
     if result.unknown:
         click.echo("\n  ".join(["could not be determined:", *result.unknown]))
-    verb = "are" if result.changed else "would be"
-    click.echo(f"names, owners, deletions and iSCSI exports {verb} those of the backup, if any")
     _show_access(VALID, result.users, result.tokens)

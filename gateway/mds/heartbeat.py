@@ -54,6 +54,8 @@ class Heartbeats:
             "ReclaimDone": self._reclaim_done,
             "PruneDone": self._prune_done,
             "ReportInventory": self._report_inventory,
+            "FollowDescriptions": self._follow_descriptions,
+            "ReportDescriptions": self._report_descriptions,
         }
 
     async def _with_access(self, handler: Handler, request: Any, data: bytes, peer: Peer) -> Reply:
@@ -134,6 +136,8 @@ class Heartbeats:
         context = self._context
         self._refuse_stale(request)
         if not context.age.fit or not context.age.confirmed:
+            if request.HasField("descriptions"):
+                context.holders.expect()
             await context.look(request)
         if not context.age.fit:
             await self._hear_unfit(request, peer)
@@ -284,6 +288,17 @@ class Heartbeats:
 
     async def _report_inventory(self, request: Any, _: bytes, peer: Peer) -> Reply:
         return Reply(self._context.recovery.take(request))
+
+    async def _follow_descriptions(self, request: Any, _: bytes, peer: Peer) -> Reply:
+        context = self._context
+        await context.fit()
+        record = context.table.servers.get(request.chunkserver_id)
+        if record is None or record.uuid != request.uuid:
+            raise ClusterRefusalError("NOT_FOUND", "the chunkserver must register first")
+        return Reply(await context.holders.follow(request, changes.zone_of(record), context.pace()))
+
+    async def _report_descriptions(self, request: Any, _: bytes, peer: Peer) -> Reply:
+        return Reply(self._context.recovery.take_descriptions(request))
 
     async def save_positions(self) -> None:
         """Keeps how far the chunkservers' logs have come, if they have moved."""

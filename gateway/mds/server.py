@@ -347,6 +347,7 @@ class MdsServer:
         self._admission.follow(None)
         if self.term is not None:
             self.term.service.shared.close()
+            self.term.service.context.holders.close()
 
     async def _end_term(self) -> None:
         term, self.term = self.term, None

@@ -178,7 +178,6 @@ def test_backup_check_says_would(up: Up, tmp_path: Path) -> None:
 def test_recover_dry_run_says_would(up: Up) -> None:
     lines = copygate("mds", "recover", "--dry-run").stdout.splitlines()
     assert "would be brought up to date" in lines[0]
-    assert "would be those of the backup" in lines[-1]
 
 
 @pytest.mark.unforked

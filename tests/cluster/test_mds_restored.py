@@ -73,7 +73,14 @@ def read(client: Client, name: str, *offsets: int) -> list[int]:
     return [block[0] for block in blocks]
 
 
-def test_a_restored_backup_is_brought_up_to_date_under_load(stack: Stack, tmp_path: Path) -> None:
+def volume_id(stack: Stack, name: str) -> int:
+    return stack.copygate_json("volume", "info", name)["id"]
+
+
+@pytest.mark.parametrize("described", [True, False])
+def test_a_restored_backup_is_brought_up_to_date_under_load(
+    stack: Stack, tmp_path: Path, described: bool
+) -> None:
     data = ("mds", "--data", stack.folder / "mds")
     with Client(stack.mds_address) as client:
         for name in ("busy", "grown", "gone", "trimmed"):
@@ -100,14 +107,18 @@ def test_a_restored_backup_is_brought_up_to_date_under_load(stack: Stack, tmp_pa
         stack.copygate("snapshot", "create", "clone@own")
         stack.copygate("clone", "clone@own", "second")
         fill(client, "second", 5, 8192)
-        clones = [stack.copygate_json("volume", "info", name)["id"] for name in ("clone", "second")]
+        names = {
+            name: name if described else f"recovered-{volume_id(stack, name)}"
+            for name in ("clone", "second")
+        }
         stack.copygate("volume", "resize", "busy", "4G")
         load = Load(client, "busy", first=3 * GIB)
         stack.copygate("volume", "resize", "grown", "6G")
         fill(client, "grown", 2, 0, 5 * GIB + 3 * CHUNK)
         stack.create_volume("later", "3G")
         fill(client, "later", 3, 7 * CHUNK, 2 * GIB)
-        later = stack.copygate_json("volume", "info", "later")["id"]
+        names["later"] = "later" if described else f"recovered-{volume_id(stack, 'later')}"
+        newer = Load(client, "later", first=GIB)
         volume = client.open_volume("trimmed")
         volume.trim(GIB, GIB)
         volume.close()
@@ -116,37 +127,49 @@ def test_a_restored_backup_is_brought_up_to_date_under_load(stack: Stack, tmp_pa
         wait_until(lambda: len(load.written) > 10, "load")
 
         stack.mds.kill()
+        if not described:
+            stack.chunkserver.stop()
+            (stack.folder / "chunkserver" / "descriptions.sqlite").unlink()
         stack.copygate(*data, "restore", tmp_path / "backup", "--set-aside")
         stack.mds.start()
+        if not described:
+            stack.chunkserver.start()
         refused = stack.copygate("volume", "create", "new", "1G", status=8)
         assert "older than its chunkservers" in refused.stderr
         stack.copygate("status", "--check", status=1)
-        before = len(load.written)
+        before = len(load.written), len(newer.written)
         told = stack.copygate_json("mds", "recover")
-        wait_until(lambda: len(load.written) > before, "the load goes on")
+        wait_until(lambda: len(load.written) > before[0], "the load goes on")
+        wait_until(lambda: len(newer.written) > before[1], "the load on the newer volume goes on")
         load.stop()
+        newer.stop()
 
         assert read(client, "grown", 0, GIB, 5 * GIB + 3 * CHUNK, 3 * GIB) == [2, 1, 2, 0]
-        assert read(client, f"recovered-{later}", 7 * CHUNK, 2 * GIB, 0) == [3, 3, 0]
+        assert read(client, names["later"], 7 * CHUNK, 2 * GIB, 0) == [3, 3, 0]
         assert read(client, "trimmed", 0, GIB) == [1, 0]
         volume = client.open_volume("busy", read_only=True)
         for offset, number in load.written.items():
             assert volume.pread(8, offset) == number.to_bytes(8, "little"), offset
         volume.close()
         assert any(line.startswith("/gone: ") for line in told["done"]), told
-        assert any(line.startswith("/copied: which snapshots") for line in told["unknown"]), told
+        unknown = {one["volume"]: one["unknown"] for one in told["unknown_volumes"]}
+        if described:
+            assert (unknown, told["unknown"]) == ({}, [])
+        else:
+            assert "snapshots" in unknown["/copied"]
+            assert "striping" in unknown[f"/{names['later']}"]
         stack.copygate("backup", "create", "copied", tmp_path / "volumes")
         stack.copygate("backup", "restore", tmp_path / "volumes", "copied", "again")
         assert read(client, "again", 0, 4096, 8192) == [1, 0, 1]
         assert read(client, "flattened", 0, 4096, 12288) == [1, 1, 0]
-        assert read(client, f"recovered-{clones[0]}", 0, 4096, 8192) == [1, 0, 1]
-        assert read(client, f"recovered-{clones[1]}", 0, 4096, 8192) == [1, 0, 5]
+        assert read(client, names["clone"], 0, 4096, 8192) == [1, 0, 1]
+        assert read(client, names["second"], 0, 4096, 8192) == [1, 0, 5]
         fill(client, "copied", 6, 0)
-        assert read(client, f"recovered-{clones[1]}", 0, 4096, 8192) == [1, 0, 5]
+        assert read(client, names["second"], 0, 4096, 8192) == [1, 0, 5]
         stack.copygate("snapshot", "create", "copied@friday")
         uri = stack.gateway("copied").uri
         run("nbdinfo", "--map=qemu:dirty-bitmap:friday", uri)
         run("nbdinfo", "--map=qemu:dirty-bitmap:monday", uri, status=1)
         stack.copygate("status", "--check")
         fill(client, "grown", 4, 4 * GIB)
-        assert read(client, f"recovered-{later}", 7 * CHUNK, 0) == [3, 0]
+        assert read(client, names["later"], 7 * CHUNK, 0) == [3, 0]

@@ -352,6 +352,7 @@ static void fetch(struct vol_segment *segment, bool allocate) {
     call->mds = &volume->client->mds;
     call->op = CG_MDS_SEGMENT;
     call->path = volume->path;
+    call->opened_id = volume->opened_id;
     call->session_id = volume->lease.session;
     call->offset = segment->index * volume->segment_size;
     call->allocate = allocate;

@@ -152,6 +152,7 @@ static bool give_back(struct vol_segment *segment) {
     call->mds = &volume->client->mds;
     call->op = CG_MDS_DEALLOCATE;
     call->path = volume->path;
+    call->opened_id = volume->opened_id;
     call->session_id = volume->lease.session;
     call->offset = segment->index * volume->segment_size;
     call->epoch = volume->native ? volume->epoch : 0;

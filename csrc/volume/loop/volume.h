@@ -347,6 +347,7 @@ struct cg_volume {
     uint64_t io_timeout_ns;
 
     uint64_t file_id;
+    uint64_t opened_id; // file_id if the metadata server is Copygate's, else 0
     _Atomic uint64_t size;
     _Atomic uint64_t epoch;
     uint64_t seq; // of the volume's next change

@@ -166,6 +166,7 @@ struct cg_mds_call {
     enum cg_mds_op op;
     uint64_t deadline_ns;     // monotonic
     const char *path;         // all but PEERS
+    uint64_t opened_id;       // with a session, and OPEN after one: the volume's ID; 0: not sent
     const char *session_id;   // all but OPEN, INFO, PEERS; "": none
     uint64_t offset;          // SEGMENT, DEALLOCATE
     uint64_t epoch;           // SEGMENT, DEALLOCATE, STATE_GET, STATE_SET: sent when not 0; WATCH

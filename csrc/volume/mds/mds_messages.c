@@ -75,6 +75,8 @@ static int send_open(struct cg_mds_call *call, struct cg_channel *channel, uint6
                      const char *signature) {
     curve_mds_OpenFileRequest m = curve_mds_OpenFileRequest_init_zero;
     m.fileName = cg_mds_text_field(call->path);
+    m.has_openedId = call->opened_id != 0;
+    m.openedId = call->opened_id;
     m.owner = cg_mds_text_field(call->mds->owner);
     m.signature = cg_mds_text_field(signature);
     m.date = date;
@@ -107,6 +109,8 @@ static int send_close(struct cg_mds_call *call, struct cg_channel *channel, uint
                       const char *signature) {
     curve_mds_CloseFileRequest m = curve_mds_CloseFileRequest_init_zero;
     m.fileName = cg_mds_text_field(call->path);
+    m.has_openedId = call->opened_id != 0;
+    m.openedId = call->opened_id;
     m.sessionID = cg_mds_text_field(call->session_id);
     m.owner = cg_mds_text_field(call->mds->owner);
     m.signature = cg_mds_text_field(signature);
@@ -122,6 +126,8 @@ static int send_refresh(struct cg_mds_call *call, struct cg_channel *channel, ui
                         const char *signature) {
     curve_mds_ReFreshSessionRequest m = curve_mds_ReFreshSessionRequest_init_zero;
     m.fileName = cg_mds_text_field(call->path);
+    m.has_openedId = call->opened_id != 0;
+    m.openedId = call->opened_id;
     m.sessionID = cg_mds_text_field(call->session_id);
     m.owner = cg_mds_text_field(call->mds->owner);
     m.date = date;
@@ -147,6 +153,8 @@ static int send_raise_epoch(struct cg_mds_call *call, struct cg_channel *channel
                             const char *signature) {
     curve_mds_IncreaseFileEpochRequest m = curve_mds_IncreaseFileEpochRequest_init_zero;
     m.fileName = cg_mds_text_field(call->path);
+    m.has_openedId = call->opened_id != 0;
+    m.openedId = call->opened_id;
     m.owner = cg_mds_text_field(call->mds->owner);
     m.signature = cg_mds_text_field(signature);
     m.date = date;
@@ -166,6 +174,8 @@ static int send_watch(struct cg_mds_call *call, struct cg_channel *channel, uint
                       const char *signature) {
     curve_mds_WatchFileRequest m = curve_mds_WatchFileRequest_init_zero;
     m.fileName = cg_mds_text_field(call->path);
+    m.has_openedId = call->opened_id != 0;
+    m.openedId = call->opened_id;
     m.sessionID = cg_mds_text_field(call->session_id);
     m.owner = cg_mds_text_field(call->mds->owner);
     m.signature = cg_mds_text_field(signature);
@@ -184,6 +194,8 @@ static int send_segment(struct cg_mds_call *call, struct cg_channel *channel, ui
                         const char *signature) {
     curve_mds_GetOrAllocateSegmentRequest m = curve_mds_GetOrAllocateSegmentRequest_init_zero;
     m.fileName = cg_mds_text_field(call->path);
+    m.has_openedId = call->opened_id != 0;
+    m.openedId = call->opened_id;
     m.owner = cg_mds_text_field(call->mds->owner);
     m.offset = call->offset;
     m.allocateIfNotExist = call->allocate;
@@ -201,6 +213,8 @@ static int send_deallocate(struct cg_mds_call *call, struct cg_channel *channel,
                            const char *signature) {
     curve_mds_DeAllocateSegmentRequest m = curve_mds_DeAllocateSegmentRequest_init_zero;
     m.fileName = cg_mds_text_field(call->path);
+    m.has_openedId = call->opened_id != 0;
+    m.openedId = call->opened_id;
     m.owner = cg_mds_text_field(call->mds->owner);
     m.offset = call->offset;
     m.signature = cg_mds_text_field(signature);

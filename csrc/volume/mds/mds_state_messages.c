@@ -21,6 +21,8 @@ static int send_get(struct cg_mds_call *call, uint64_t date, const char *signatu
     const struct cg_mds_state *state = call->state;
     copygate_GetStateRequest m = copygate_GetStateRequest_init_zero;
     m.fileName = cg_mds_text_field(call->path);
+    m.has_openedId = call->opened_id != 0;
+    m.openedId = call->opened_id;
     m.owner = cg_mds_text_field(call->mds->owner);
     m.signature = cg_mds_text_field(signature);
     m.date = date;
@@ -51,6 +53,8 @@ static int send_set(struct cg_mds_call *call, uint64_t date, const char *signatu
     struct cg_mds_state *state = call->state;
     copygate_SetStateRequest m = copygate_SetStateRequest_init_zero;
     m.fileName = cg_mds_text_field(call->path);
+    m.has_openedId = call->opened_id != 0;
+    m.openedId = call->opened_id;
     m.owner = cg_mds_text_field(call->mds->owner);
     m.signature = cg_mds_text_field(signature);
     m.date = date;
@@ -71,6 +75,8 @@ static int send_await(struct cg_mds_call *call, uint64_t date, const char *signa
                       struct cg_channel *channel) {
     copygate_AwaitStateRequest m = copygate_AwaitStateRequest_init_zero;
     m.fileName = cg_mds_text_field(call->path);
+    m.has_openedId = call->opened_id != 0;
+    m.openedId = call->opened_id;
     m.owner = cg_mds_text_field(call->mds->owner);
     m.signature = cg_mds_text_field(signature);
     m.date = date;

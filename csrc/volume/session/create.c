@@ -116,6 +116,7 @@ bool vol_take_file(struct cg_volume *volume, const struct cg_mds_file *file) {
     volume->segment_size = file->segment_size;
     volume->chunks_per_segment = file->segment_size / file->chunk_size;
     volume->native = (file->features & FEATURE_NATIVE) != 0;
+    volume->opened_id = volume->native ? file->id : 0;
     volume->max_request = volume->native ? VOL_REQUEST_NATIVE : VOL_REQUEST_CURVEBS;
     if (file->has_uuid) {
         memcpy(volume->uuid, file->uuid, sizeof(volume->uuid));

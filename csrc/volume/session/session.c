@@ -146,6 +146,7 @@ static void call_mds(struct cg_volume *volume, enum cg_mds_op op) {
     call->mds = &volume->client->mds;
     call->op = op;
     call->path = volume->path;
+    call->opened_id = volume->opened_id;
     call->session_id = volume->lease.session;
     call->metrics = &volume->metrics;
     call->numbered = op == CG_MDS_OPEN && volume->reads_only;

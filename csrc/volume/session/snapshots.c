@@ -175,6 +175,7 @@ static void ask(struct cg_volume *volume) {
     call->mds = &volume->client->mds;
     call->op = CG_MDS_WATCH;
     call->path = volume->path;
+    call->opened_id = volume->opened_id;
     call->session_id = volume->lease.session;
     call->metrics = &volume->metrics;
     call->seq = volume->seq;

@@ -212,6 +212,7 @@ static void ask(struct vol_state_call *state) {
     mds->mds = &volume->client->mds;
     mds->state = &state->wire;
     mds->path = volume->path;
+    mds->opened_id = volume->opened_id;
     mds->session_id = volume->lease.session;
     mds->deadline_ns = state->deadline_ns == UINT64_MAX ? now + TRY_NS : state->deadline_ns;
     mds->done = on_answer;

@@ -110,6 +110,7 @@ static void start_call(struct vol_takeover *takeover, enum cg_mds_op op,
     call->mds = &volume->client->mds;
     call->op = op;
     call->path = volume->path;
+    call->opened_id = volume->opened_id;
     call->session_id = volume->lease.session;
     call->numbered = takeover->numbered;
     call->allows_mixed = volume->allows_mixed;

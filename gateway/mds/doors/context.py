@@ -22,9 +22,10 @@ from gateway.mds.copysets.liveness import Liveness, Transfers
 from gateway.mds.copysets.table import CopysetTable, Usable
 from gateway.mds.rebuild import recover
 from gateway.mds.rebuild.age import Age
+from gateway.mds.rebuild.holders import Holders
 from gateway.mds.security.expiries import Expiries
 from gateway.mds.security.users import Users
-from gateway.mds.store import Store, Transaction
+from gateway.mds.store import Space, Store, Transaction
 from gateway.mds.volumes import holes, leases, rules
 from gateway.mds.volumes.activity import ActivityLog
 from gateway.mds.volumes.file_services import FileServices
@@ -89,6 +90,7 @@ class Context:
             now_ms=now_ms,
             now_us=now_us,
         )
+        self.holders = Holders(store)
         self.cluster = 0
         """The cluster's uuid, the first half of it: clients know by it whose server answers."""
         self.purge_wanted = asyncio.Event()
@@ -107,6 +109,7 @@ class Context:
 
     async def begin(self, *, is_current: bool = False) -> None:
         """Before anybody is served."""
+        self.store.listen(Space.DESCRIPTION_LOG, self.holders.changed)
         await self.name_cluster()
         await self.users.load()
         await self.store.run(copysets.settle)
@@ -116,6 +119,8 @@ class Context:
             lambda _: self.choose(pool.POOL_ID)
         )  # the first time it looks at all copysets
         await self.store.run(partial(self.age.begin, is_current=is_current))
+        if is_current and self.table.servers:
+            self.holders.expect()
         self.pace()
         if self.age.confirmed:
             self._confirmed.set()

@@ -25,7 +25,14 @@ from gateway.proto import topology_pb2 as topo
 from gateway.proto import web_pb2 as web
 from gateway.rpc.service import Handler, Method, Peer, Reply, methods_of
 
-WAITS = {"GetState", "AwaitState", "ListExports", "WatchFile", "CreateSnapShot"}
+WAITS = {
+    "GetState",
+    "AwaitState",
+    "ListExports",
+    "WatchFile",
+    "CreateSnapShot",
+    "FollowDescriptions",
+}
 """Methods whose calls may wait for something to happen."""
 
 

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any
 
 from gateway.daemon.audit import AuditLog
+from gateway.mds.doors import opened
 from gateway.mds.doors.admission import Admission, Caller, user_name
 from gateway.mds.doors.answers import answer, refused
 from gateway.mds.doors.context import Context
@@ -91,10 +92,20 @@ class Guard:
         roles = caller.roles & rule.roles
         if not roles:
             raise DeniedError(_lacks_role(method, rule, peer))
-        if roles != {"client"} or caller.user is None:
+        scoped = caller.user if roles == {"client"} else None
+        try:
+            await opened.follow(self._context, request, partial(_is_visible, scoped))
+        except RefusalError as refusal:
+            return refused(method.name, method.response, request, refusal, peer)
+        if scoped is None:
             reply = await method.handler(request, attachment, peer)
         else:
-            reply = await self._serve_client(method, rule, request, caller.user, peer)
+            rule = rules.rule_for(method.service, method.name, request)  # for the present path
+            reply = await self._serve_client(method, rule, request, scoped, peer)
+        if _must_be_held(method, rule, request) and self._context.age.fit:
+            if method.name != "Heartbeat":
+                await self._context.holders.wait_for_first()
+            await self._context.holders.wait_until_held()
         if isinstance(reply.message, cl.ClusterStatusResponse):
             self._complete_status(reply.message, caller)
         if method.name in expiries.OBSERVED:
@@ -192,6 +203,21 @@ class Guard:
             self._audit.change(method.name, **fields)
         else:
             self._audit.refusal(method.name, reason, **fields)
+
+
+def _is_visible(user: User | None, path: str) -> bool:
+    return user is None or allows(user.scope, path, write=False)
+
+
+def _must_be_held(method: Method, rule: Rule, request: Any) -> bool:
+    """Whether the caller relies on what the call has changed, also after a recovery.
+
+    A heartbeat's reply has chunks deleted. A client whose session is lost opens the volume again.
+    """
+    if method.name in ("OpenFile", "RegisterChunkserver"):
+        return False
+    allocates = getattr(request, "allocateIfNotExist", False)
+    return rule.audited or allocates or method.name in ("DeAllocateSegment", "Heartbeat")
 
 
 def _lacks_role(method: Method, rule: Rule, peer: Peer) -> str:

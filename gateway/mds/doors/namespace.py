@@ -403,8 +403,6 @@ def _handler(context: Context, name: str) -> Handler:
     response_type = getattr(ns, descriptor.output_type.name)
 
     async def handle(request: Message, _: bytes, peer: Peer) -> Reply:
-        if isinstance(request, ns.ReFreshSessionRequest) and not context.age.fit:
-            context.recovery.note_in_use(request.fileName, request.sessionID)
         needs_fit = name not in ALWAYS_ANSWERED or (
             isinstance(request, ns.ListDirRequest) and request.withSnapshots
         )

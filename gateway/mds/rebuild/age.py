@@ -42,8 +42,8 @@ class Age:
     started_ms: int
     behind: st.BehindRecord | None = None
     unfit_since_ms: int = 0
-    highest_seen: int = 0
-    """Revision that a chunkserver has heard of."""
+    newest: cl.MdsMark = field(default_factory=cl.MdsMark)
+    """The highest mark that a chunkserver has heard."""
     strangers: dict[str, str] = field(default_factory=dict)
     """Disks of other clusters that ask for their metadata server here, and which clusters."""
     confirmed: bool = False
@@ -82,7 +82,8 @@ class Age:
             return
         self.strangers.pop(request.uuid, None)
         self.absent.hear(request)
-        self.highest_seen = max(self.highest_seen, request.mds_mark.revision)
+        if request.mds_mark.revision > self.newest.revision:
+            self.newest = request.mds_mark
         if self.behind is None or self.is_sound:
             found = self._compare(txn, request) or self._find_unlisted(txn, request)
             if found is not None:

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from gateway.mds.copysets.liveness import CopysetKey, Leader
+from gateway.mds.rebuild.descriptions import Copy
 from gateway.mds.volumes.epochs import PARENT_BIT, PURGED, parent_of
 from gateway.proto import cluster_pb2 as cl
 
@@ -155,6 +156,12 @@ class Knowledge:
     """As Inventory.parents gives them."""
     outdated: bool = False
     """The store is older than they are."""
+    copy: Copy | None = None
+    """Their descriptions of the volumes, if these are to replace the store's."""
+    described: bool = False
+    """The copy, or else the store, has every change to a volume that they have heard of."""
+    ids_in_use: frozenset[int] = frozenset()
+    """As `in_use`, from the clients that send an ID."""
 
     def is_purged(self, file_id: int) -> bool:
         at = bisect.bisect_right(self.purged, file_id, key=lambda volumes: volumes[0])

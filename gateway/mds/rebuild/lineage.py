@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 
 from gateway.mds.rebuild.inventory import Knowledge
+from gateway.mds.rebuild.result import Result
 from gateway.mds.store import Space, Transaction, get_record, u64
 from gateway.mds.volumes import parents, snapshots, tree
 from gateway.proto import nameserver2_pb2 as ns
@@ -23,12 +24,12 @@ def bring_up_to_date(
     known: Knowledge,
     before: Collection[int],
     make: Callable[[int], tuple[str, ns.FileInfo]],
+    result: Result,
+    *,
     now_us: int,
-) -> tuple[list[str], list[str]]:
-    """``before`` are the volumes that the store had, ``make`` names one that it has lost. Tells
-    what was done and what is not known."""
-    done: list[str] = []
-    unknown: list[str] = []
+) -> None:
+    """``before`` are the volumes that the store had, or has purged. ``make`` names one that it has
+    lost."""
     volumes = tree.volumes(txn) if known.parents else {}
     for file_id, parent in sorted(known.parents.items()):  # a parent has a lower id than its clones
         if known.is_purged(file_id):
@@ -37,15 +38,17 @@ def bring_up_to_date(
             path, info = volumes.get(file_id, ("", None))
             if info is not None and info.clone and info.HasField("cloneSource"):
                 parents.let_go(txn, info)
-                done.append(f"{path}: mark as flattened")
+                result.done.append(f"{path}: mark as flattened")
         elif file_id not in before:
             path, info = volumes.setdefault(file_id, make(file_id))
             if parent[0] in volumes:
                 _link(txn, info, volumes[parent[0]], parent[1], now_us)
-                done.append(f"{path}: mark as a clone of {info.cloneSource}")
+                result.done.append(f"{path}: mark as a clone of {info.cloneSource}")
             else:
-                unknown.append(f"{path}: the data of its parent, the lost volume {parent[0]}")
-    return done, unknown
+                result.name(file_id, path, "parent")
+                result.unknown.append(
+                    f"{path}: the data of its parent, the lost volume {parent[0]}"
+                )
 
 
 def _link(

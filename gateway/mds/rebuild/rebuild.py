@@ -1,7 +1,11 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Brings a store up to date from what the chunkservers know (`copygate mds recover`).
 
-One transaction, that may be repeated. Chunks know which volume they belong to and where in it they
+One transaction, that may be repeated. The chunkservers' descriptions replace the store's records of
+the volumes (descriptions.py). The chunks then confirm them, or supply what they lack, and every
+volume of which something remains unknown is named.
+
+Chunks know which volume they belong to and where in it they
 are. Where the chunks of a segment are that were never written follows from the id of any other one
 (gateway/mds/volumes/layout.py), so that clients which have the segment's list may keep it. Where it
 does not follow, they get new places, and the volume's epoch is raised: its client has to open it
@@ -11,17 +15,21 @@ again.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from functools import partial
 
 from gateway.mds.copysets import changes, copysets, pool
 from gateway.mds.copysets.liveness import place_of
-from gateway.mds.rebuild import lineage, pools
+from gateway.mds.rebuild import descriptions, gaps, lineage, pools
 from gateway.mds.rebuild.inventory import Chunk, Knowledge
+from gateway.mds.rebuild.result import LOST, Result, some
 from gateway.mds.shared import exports
 from gateway.mds.store import (
     Space,
     Transaction,
+    add_u64,
+    get_record,
     get_u64,
     next_ids,
     parse,
@@ -29,6 +37,7 @@ from gateway.mds.store import (
     u32,
     u64,
 )
+from gateway.mds.store.changes import is_described
 from gateway.mds.store.seal import describe
 from gateway.mds.volumes import (
     epochs,
@@ -41,26 +50,15 @@ from gateway.mds.volumes import (
     reclaim,
     recycle,
     segments,
-    snapshots,
     tree,
 )
 from gateway.proto import cluster_pb2 as cl
+from gateway.proto import iscsi_pb2
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
 
 SLACK = 1 << 20
 """Ids and revisions that are left out: the lost server may have given out some that nobody has."""
-LISTED_MAX = 20
-
-
-@dataclass(slots=True)
-class Result:
-    """What was done, and what could not be told, for people; and the volumes whose clients have to
-    open them again. ``done`` is in the imperative, so that it is true of a dry run too."""
-
-    done: list[str] = field(default_factory=list)
-    unknown: list[str] = field(default_factory=list)
-    fenced: set[int] = field(default_factory=set)
 
 
 def rebuild(
@@ -68,12 +66,9 @@ def rebuild(
 ) -> Result:
     """Brings everything up to date. New volumes are given to ``owner``."""
     result = Result()
-    for space, key in damaged:
-        txn.delete(space, key)
-        result.unknown.append(
-            f"the contents of the damaged record of {describe(space, key)} (recovery removes it)"
-        )
+    _restore(txn, known, damaged, result)
     exports.drop_orphans(txn)
+    next_id = get_u64(txn, Space.COUNTERS, b"file_id") if known.copy is not None else 0
     _copysets(txn, known, result, now_us)
     _counters(txn, known)
     _revisions(txn)
@@ -87,6 +82,9 @@ def rebuild(
             left.add(chunk.id)
     _strays(txn, chunks.pop(0, []), result)
     volumes = tree.volumes(txn)
+    # The descriptions learn of a purge before the copysets do.
+    gone = {i for i in known.epochs.keys() | known.parents.keys() if i < next_id}
+    gone -= volumes.keys() | chunks.keys()
     for file_id in sorted(chunks.keys() | volumes.keys() - purged):
         there = chunks.get(file_id, [])
         path, info = volumes.get(file_id) or _new(txn, file_id, owner, now_us)
@@ -96,29 +94,61 @@ def rebuild(
         stored = txn.get(Space.FILES, tree.file_key(info.parentId, info.fileName)) is not None
         if known.is_purged(file_id) and stored:
             recycle.purge_again(txn, path, info, now_us)
+            _unexport(txn, file_id, result)
             result.done.append(f"{path}: purge again (purged after the backup)")
-    if known.outdated:
-        _snapshots(txn, result)
-    done, unknown = lineage.bring_up_to_date(
-        txn, known, volumes, lambda file_id: _new(txn, file_id, owner, now_us), now_us
-    )
-    result.done += done
-    result.unknown += unknown
+    if known.outdated and not known.described:
+        gaps.suspect_snapshots(txn, result)
+    make = partial(_new, txn, owner=owner, now_us=now_us)
+    lineage.bring_up_to_date(txn, known, gone | volumes.keys(), make, result, now_us=now_us)
     epochs.announce_all(txn)
     parents.announce_all(txn)
+    for file_id in known.parents.keys() | volumes.keys():
+        if known.is_purged(file_id):  # older chunkservers never confirm the parent of such a clone
+            epochs.forget(txn, file_id | epochs.PARENT_BIT)
+    for file_id in sorted(gone):
+        epochs.purge(txn, file_id)
+    for file_id, (_, info) in tree.volumes(txn).items():
+        if file_id not in volumes:  # so that its clients find it by its ID
+            txn.put(Space.PLACES, u64(file_id), tree.file_key(info.parentId, info.fileName))
     tree.recount(txn)
     linked.reindex(txn)
+    gaps.name_volumes(txn, known, result)
     return result
 
 
-def _snapshots(txn: Transaction, result: Result) -> None:
-    """Chunks do not know which of them have been deleted since: they have forgotten these."""
-    found = snapshots.suspect_all(txn)
-    for file_id, (path, _) in sorted(tree.by_id(txn, found).items()):
-        result.unknown.append(
-            f"{path}: which snapshots were deleted after the backup and lack data: "
-            f"{_some(found[file_id])}"
-        )
+def _restore(
+    txn: Transaction, known: Knowledge, damaged: list[tuple[Space, bytes]], result: Result
+) -> None:
+    """Removes the damaged records, and takes over the descriptions."""
+    for space, key in damaged:
+        txn.delete(space, key)
+        what = f"the damaged record of {describe(space, key)}"
+        if known.copy is not None and is_described(space, key):
+            result.done.append(f"restore {what}")
+        else:
+            result.unknown.append(f"the contents of {what} (recovery removes it)")
+    if known.copy is not None:
+        before = tree.volumes(txn)
+        if descriptions.restore(txn, known.copy):
+            result.compare(before, tree.volumes(txn))
+
+
+def _unexport(txn: Transaction, file_id: int, result: Result) -> None:
+    """Removes the LUNs of a purged volume, which would serve the next volume with its name."""
+    for iqn in exported.targets(txn, file_id):
+        txn.delete(Space.EXPORTED_FILES, u64(file_id) + iqn.encode())
+        stored = get_record(txn, Space.EXPORTS, iqn.encode(), st.StoredExport)
+        assert stored is not None  # noqa: S101 - orphans were dropped
+        record = parse(iscsi_pb2.ExportRecord, stored.record)
+        for index in reversed([i for i, one in enumerate(stored.file_ids) if one == file_id]):
+            result.done.append(f"{iqn}: remove the LUN of {record.luns[index].volume}")
+            del record.luns[index], stored.file_ids[index]
+        stored.record = record.SerializeToString()
+        stored.revision = add_u64(txn, Space.COUNTERS, exported.REVISION, 1)
+        if record.luns:
+            put_record(txn, Space.EXPORTS, iqn.encode(), stored)
+        else:
+            txn.delete(Space.EXPORTS, iqn.encode())
 
 
 # ---- Chunkservers and copysets
@@ -177,7 +207,8 @@ def _copysets(txn: Transaction, known: Knowledge, result: Result, now_us: int) -
     found = txn.count(Space.COPYSETS) - before
     if found:
         result.done.append(f"add {found} copysets")
-    done, unknown = pools.bring_up_to_date(txn, voters, members, was_empty=not before)
+    was_empty = not before and known.copy is None
+    done, unknown = pools.bring_up_to_date(txn, voters, members, was_empty=was_empty)
     result.done += done
     result.unknown += unknown
 
@@ -213,8 +244,8 @@ def _counters(txn: Transaction, known: Knowledge) -> None:
     slack = {"chunk_id": SLACK, "file_id": 1000}
     for name, highest in used.items():
         following = get_u64(txn, Space.COUNTERS, name.encode())
-        # Copysets that could not be listed may have higher IDs than any that was seen.
-        if highest >= following or (known.unlisted and name in slack):
+        # Unlisted copysets and clients may have higher IDs than any that was seen.
+        if highest >= following or ((known.unlisted or known.outdated) and name in slack):
             _raise(txn, name.encode(), max(highest + 1, following) + slack.get(name, 0))
     _raise(txn, epochs.REVISION, known.revision + SLACK)
 
@@ -256,7 +287,7 @@ def _strays(txn: Transaction, chunks: list[Chunk], result: Result) -> None:
     }
     lost = [chunk.id for chunk in chunks if chunk.id not in placed]
     if lost:
-        result.unknown.append(f"which volume {len(lost)} chunks belong to: {_some(lost)}")
+        result.unknown.append(f"which volume {len(lost)} chunks belong to: {some(lost)}")
 
 
 def _new(txn: Transaction, file_id: int, owner: str, now_us: int) -> tuple[str, ns.FileInfo]:
@@ -285,6 +316,7 @@ class _Volume:
         new = not self.info.length
         places, lost = self._places(chunks)
         if new and not places:
+            self.result.name(self.info.id, "", *LOST, "data")
             self.result.unknown.append(
                 f"the offsets of the {len(lost)} chunks of volume {self.info.id}"
             )
@@ -295,7 +327,7 @@ class _Volume:
             self.result.done.append(
                 f"{self.path}: add a volume of at least {end >> 30} GiB whose name is lost"
             )
-        elif end >= self.info.length + self.info.segmentSize:
+        elif end >= self.info.length + self.info.segmentSize or self._is_cut_off(chunks):
             self.result.done.append(
                 f"{self.path}: extend to {end >> 30} GiB (it may have been larger)"
             )
@@ -304,7 +336,13 @@ class _Volume:
         found = [o for o, there in sorted(places.items()) if self._segment(o, there)]
         if found and not new:
             self.result.done.append(f"{self.path}: recover {len(found)} segments")
-        self._give_up(places)
+        if not self.known.described:
+            self._give_up(places)
+        # The chunks show changes that reached no description.
+        if self.known.outdated and not new and (found or epoch > self.info.epoch):
+            self.result.name(self.info.id, self.path, "changes")
+        if not new and end != self.info.length:
+            self.result.name(self.info.id, self.path, "size")
         if epoch > self.info.epoch:
             leases.note_owner(self.txn, self.info.id, epoch)
         epoch += self.info.id in self.result.fenced
@@ -316,9 +354,15 @@ class _Volume:
             tree.put(self.txn, self.info)
         placed = segments.chunk_offsets(self.txn, self.info.id, lost) if lost else {}
         if rest := sorted(lost - placed.keys()):
+            self.result.name(self.info.id, self.path, "data")
             self.result.unknown.append(
-                f"{self.path}: the offsets of {len(rest)} chunks: {_some(rest)}"
+                f"{self.path}: the offsets of {len(rest)} chunks: {some(rest)}"
             )
+
+    def _is_cut_off(self, chunks: list[Chunk]) -> bool:
+        """Whether a chunk begins behind the end. The last stripes of a striped volume may."""
+        offsets = (chunk.volume_offset or 0 for chunk in chunks)
+        return self.info.stripeCount <= 1 and max(offsets, default=0) >= self.info.length
 
     def _places(self, chunks: list[Chunk]) -> tuple[dict[int, dict[int, Chunk]], set[int]]:
         """The chunks by segment and place in it; and those that do not know their place."""
@@ -367,15 +411,10 @@ class _Volume:
         of a volume that is in use stay: its client may have their list. So may one that reaches the
         chunkservers and not this server: it is fenced."""
         gone = [o for o, s in segments.of_volume(self.txn, self.info.id) if self._gone(s)]
-        if not gone or self.path in self.known.in_use:
+        if not gone or self.path in self.known.in_use or self.info.id in self.known.ids_in_use:
             return
         self.result.fenced.add(self.info.id)
         for offset in gone:
             self.txn.delete(Space.SEGMENTS, segments.segment_key(self.info.id, offset))
         left = "" if places else " (no data remains; the volume may have been deleted)"
         self.result.done.append(f"{self.path}: release {len(gone)} segments{left}")
-
-
-def _some(found: Sequence[object]) -> str:
-    more = ", ..." if len(found) > LISTED_MAX else ""
-    return ", ".join(map(str, found[:LISTED_MAX])) + more

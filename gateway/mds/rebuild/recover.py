@@ -3,9 +3,10 @@
 
 The command asks again and again, and each call takes a step: the server stops serving; chunkservers
 that it does not know may register; when all who have a volume open had the time to show it, the
-chunkservers list what they have (inventory.py); then one transaction brings the store up to date
-(rebuild.py). Volumes whose clients could write where nobody would look are taken from them first,
-and the chunkservers asked once more. Whatever is interrupted is begun anew.
+chunkservers list what they have (inventory.py), and one sends its descriptions of the volumes
+(descriptions.py); then one transaction brings the store up to date (rebuild.py). Volumes whose
+clients could write where nobody would look are taken from them first, and the chunkservers asked
+once more. Whatever is interrupted is begun anew.
 """
 
 from __future__ import annotations
@@ -18,10 +19,11 @@ from dataclasses import dataclass, field
 
 from gateway.mds.copysets import chunkservers, copysets, identity
 from gateway.mds.copysets.liveness import CopysetKey, Liveness, place_of
-from gateway.mds.rebuild import absent, pools, rebuild
+from gateway.mds.rebuild import absent, descriptions, pools, rebuild
 from gateway.mds.rebuild.age import STRANGERS_MAX, Age
 from gateway.mds.rebuild.inventory import Inventory, Knowledge
-from gateway.mds.store import Space, Store, Transaction, get_u64, origin, put_record
+from gateway.mds.rebuild.result import Result, some
+from gateway.mds.store import Space, Store, Transaction, changes, get_u64, origin, put_record
 from gateway.mds.store.refusal import ClusterRefusalError, RefusalError
 from gateway.mds.volumes import epochs, leases, tree
 from gateway.proto import cluster_pb2 as cl
@@ -44,11 +46,11 @@ class _Undone(Exception):  # noqa: N818 - nothing is wrong
     """Ends the transaction of a dry run."""
 
 
-def _with_lost_sessions(txn: Transaction, in_use: Iterable[tuple[str, str]]) -> Iterator[int]:
+def _with_lost_sessions(txn: Transaction, in_use: Iterable[tuple[str, str, int]]) -> Iterator[int]:
     """The volumes that somebody has open of whom the store does not know."""
-    for path, session_id in in_use:
+    for path, session_id, opened_id in in_use:
         try:
-            file_id = tree.find_volume(txn, path, None).info.id
+            file_id = opened_id or tree.find_volume(txn, path, None).info.id
         except RefusalError:
             continue  # a snapshot, or a name that the store does not have
         if leases.lookup(txn, file_id, session_id) is None:
@@ -68,15 +70,16 @@ class Recovery:
     awaited: dict[int, int] = field(default_factory=dict)
     """By volume: until when (monotonic, us) clients may open it again whose sessions were lost."""
     _inventory: Inventory | None = None
-    _in_use: set[tuple[str, str]] = field(default_factory=set)
-    """Paths and sessions."""
+    _fetch: descriptions.Fetch = field(default_factory=descriptions.Fetch)
+    _in_use: set[tuple[str, str, int]] = field(default_factory=set)
+    """Paths, sessions, and the IDs of the volumes or 0."""
     _refused: dict[str, str] = field(default_factory=dict)
     """By disk: a sentence about each chunkserver with replicas that could not register."""
     _fence: int = 0
     """Revision of the epochs that all chunkservers have to know before they are asked again."""
     _fenced_ms: int = 0
     _epochs: dict[int, int] = field(default_factory=dict)
-    _before: rebuild.Result = field(default_factory=rebuild.Result)
+    _before: Result = field(default_factory=Result)
     _asked_ms: int = 0
     _only_links: bool = False
     """The cluster serves Ceph images and has no chunkserver to wait for."""
@@ -88,10 +91,10 @@ class Recovery:
         """Whether chunkservers are to be let in for the sake of this."""
         return self._inventory is not None and self.age.behind is not None
 
-    def note_in_use(self, path: str, session_id: str) -> None:
+    def note_in_use(self, path: str, session_id: str, file_id: int = 0) -> None:
         """A client has the volume open."""
         if len(self._in_use) < IN_USE_MAX:
-            self._in_use.add((path, session_id))
+            self._in_use.add((path, session_id, file_id))
 
     # ---- Chunkservers
 
@@ -144,10 +147,27 @@ class Recovery:
 
     def ask(self, request: cl.HeartbeatRequest, response: cl.HeartbeatResponse) -> None:
         """Adds to the answer what the chunkserver is to list."""
+        self._fetch.hear(request)
         if self._inventory is not None and self._waiting() is None:
             wanted = self._inventory.ask(request.copysets, self.now_ms())
             if wanted is not None:
                 response.inventory.CopyFrom(wanted)
+            mark = self._wanted_copy()
+            if mark is not None and self._fetch.ask(request.chunkserver_id, mark, self.now_ms()):
+                response.inventory.run, response.inventory.descriptions = self._inventory.run, True
+
+    def _wanted_copy(self) -> cl.MdsMark | None:
+        """The newest descriptions, if they are newer than the store or can repair it."""
+        mark = self._fetch.newest(self.liveness.reporting(self.now_ms()))
+        history = self.store.history
+        if mark is None or not history.has(mark):
+            return mark
+        return mark if self.store.damage and changes.same_descriptions(mark, history.last) else None
+
+    def take_descriptions(self, page: cl.DescriptionsPage) -> cl.InventoryPageResponse:
+        """A page of a chunkserver's copy."""
+        copy = self._fetch.copy
+        return cl.InventoryPageResponse(more=copy is not None and copy.take(page, self.now_ms()))
 
     def take(self, page: cl.InventoryPage) -> cl.InventoryPageResponse:
         """A page of a chunkserver's list."""
@@ -181,8 +201,11 @@ class Recovery:
         for the next: clients write meanwhile."""
         abandoned = self.now_ms() - self._asked_ms > ABANDONED_MS
         if abandoned:
-            self._inventory, self._before = None, rebuild.Result()
+            self._forget()
         return abandoned
+
+    def _forget(self) -> None:
+        self._inventory, self._before, self._fetch.copy = None, Result(), None
 
     async def _step(self, request: cl.RecoverRequest) -> cl.RecoverResponse:
         if self._inventory is None:
@@ -205,19 +228,26 @@ class Recovery:
                 missing=names,
                 finished=False,
             )
-        result = await self._rebuild(request, wanted)
+        mark = self._wanted_copy()
+        if mark is not None and not self._fetch.has(mark):
+            holders = some(self._fetch.holders(mark))
+            stage = f"waiting for the volume descriptions from one of the chunkservers {holders}"
+            return cl.RecoverResponse(stage=stage, finished=False)
+        result = await self._rebuild(request, wanted, self._fetch.copy if mark else None)
         result.unknown += [f"the chunks of copyset {pool}-{copyset}" for pool, copyset in missing]
+        result.continues(self._before)
         if result.fenced and not request.look:
             self._before, self._fenced_ms = result, self.now_ms()
             self._inventory = Inventory()
             return cl.RecoverResponse(
                 stage="fencing the clients of changed volumes", finished=False
             )
-        done = self._before.done + result.done
-        unknown = list(dict.fromkeys(self._before.unknown + result.unknown))
-        unknown += await self._left_out()
-        self._inventory, self._before = None, rebuild.Result()
-        return cl.RecoverResponse(stage="done", finished=True, done=done, unknown=unknown)
+        result.unknown += await self._left_out()
+        self._forget()
+        response = result.response()
+        for text in () if request.look else response.unknown:  # the command may have ended
+            log.warning("metadata recovery could not determine %s", text)
+        return response
 
     async def _left_out(self) -> list[str]:
         """The chunkservers of this cluster that made contact but took no part in the recovery."""
@@ -284,8 +314,11 @@ class Recovery:
         reporting = self.liveness.reporting(self.now_ms())
         if not reporting and not self._only_links:
             return "no chunkserver has reported yet"
-        if any(self._epochs.get(i, 0) < self._fence for i in reporting):
-            return "sending the new epochs to the chunkservers"
+        if late := sorted(i for i in reporting if self._epochs.get(i, 0) < self._fence):
+            return (
+                f"sending the new epochs to the chunkservers {some(late)}; each of their copysets "
+                "needs a leader, or use --incomplete"
+            )
         return None
 
     def _quiet(self, missing: Iterable[CopysetKey]) -> bool:
@@ -320,25 +353,36 @@ class Recovery:
                 yield from (m.member_id for m in report.members)
 
     async def _rebuild(
-        self, request: cl.RecoverRequest, wanted: frozenset[CopysetKey]
-    ) -> rebuild.Result:
+        self,
+        request: cl.RecoverRequest,
+        wanted: frozenset[CopysetKey],
+        copy: descriptions.Copy | None,
+    ) -> Result:
         assert self._inventory is not None  # noqa: S101 - the caller's
         in_use = frozenset(self._in_use)
+        history, newest = self.store.history, self.age.newest
+        outdated = self.age.is_outdated or (newest.revision > 0 and not history.has(newest))
+        best = history.last if copy is None else copy.mark
         known = Knowledge(
             inventory=self._inventory,
             leaders=self.liveness.leaders(self.now_ms()),
             copysets=wanted,
             unlisted=frozenset(self._inventory.missing(wanted)),
-            revision=max(self.age.highest_seen, self.store.history.last.revision),
+            revision=max(newest.revision, best.revision, history.last.revision),
             configuration_epoch=max(map(copysets.epoch_of, self._members()), default=0),
             epochs=self._inventory.epochs(),
-            in_use=frozenset(path for path, _ in in_use),
+            in_use=frozenset(path for path, _, _ in in_use),
+            ids_in_use=frozenset(file_id for _, _, file_id in in_use),
             purged=self._inventory.purged(),
             replicas=self._replicas(),
             parents=self._inventory.parents(),
-            outdated=self.age.is_outdated,
+            outdated=outdated,
+            copy=copy,
+            described=not outdated
+            or changes.same_descriptions(best, newest)
+            or (copy is not None and best.revision > newest.revision),
         )
-        results: list[rebuild.Result] = []
+        results: list[Result] = []
 
         def transaction(txn: Transaction) -> None:
             damaged = self.store.damage.current(txn)

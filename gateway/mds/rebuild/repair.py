@@ -184,4 +184,5 @@ _REPAIRS: Mapping[Space, Callable[[Transaction, bytes, leases.Clock], None]] = {
     Space.PLACES: _drop,
     Space.TOKENS: _drop,
     Space.LOGINS: _drop,
+    Space.DESCRIPTION_LOG: _drop,
 }

@@ -179,6 +179,8 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "ReclaimDone": _REPORT,
         "PruneDone": _REPORT,
         "ReportInventory": _REPORT,
+        "FollowDescriptions": _REPORT,
+        "ReportDescriptions": _REPORT,
         "Status": Rule(READERS | CHUNKSERVERS),
         "ListCopysets": Rule(OBSERVERS | CHUNKSERVERS),
         "ListDaemons": _OBSERVE,

@@ -66,6 +66,7 @@ class Space(enum.IntEnum):
     FORMER_EXPORTS = 40  # file u64, a snapshot's name or nothing -> StoredExport
     LINKS = 41  # the IDs of a Ceph image, see volumes/linked.py -> file u64
     LOGINS = 42  # SHA-256 of the secret -> LoginRecord of web.proto
+    DESCRIPTION_LOG = 47  # revision u64 -> DescriptionLogEntry
     # Only in the store of the file metadata service. Below FS_SYSTEMS, each key begins with the
     # ID u32 of its file system. The messages are those of fs.proto.
     FS_SYSTEMS = 64  # name -> FileSystem
@@ -127,6 +128,10 @@ class Store(Protocol):
     async def run(self, function: Callable[[Transaction], T]) -> T:
         """Runs a transaction; durable when it returns. Raises what the function raises, or
         StorageError."""
+        ...
+
+    async def read(self, function: Callable[[Transaction], T]) -> T:
+        """As `run` for a short function that only reads. It sees the last commit."""
         ...
 
     def follow(self, space: Space, listener: Listener) -> None:

@@ -7,15 +7,19 @@ last, and a random number.
 
 from __future__ import annotations
 
+import contextlib
 import secrets
+from collections.abc import Iterable
 
-from gateway.mds.store import Space, Transaction, u64
+from gateway.mds.store import Space, Transaction, changes, get_record, u64
 from gateway.mds.store.seal import DamagedRecordError
 from gateway.proto import cluster_pb2 as cl
+from gateway.proto import store_pb2 as st
 
 MARK = b"mark"
 """Revision u64, random u64, and the revision u64 below which all marks were this store's: the same
-one, but for stores that an earlier version changed before it knew whether it might."""
+one, but for stores that an earlier version changed before it knew whether it might. Then
+MdsMark.described u64, which an earlier version drops, because it does not log its changes."""
 HISTORY_MAX = 65_536
 COUNTERS = (b"chunkserver_id", b"copyset_id")
 """Prefixes of the counters that marks carry."""
@@ -26,12 +30,8 @@ class History:
     is durable. Marks are told only by a store that is known to be up to date."""
 
     def __init__(self, txn: Transaction) -> None:
-        try:
-            value = txn.get(Space.CLUSTER, MARK) or bytes(24)
-        except DamagedRecordError:
-            value = bytes(24)  # the chunkservers find it old then
-        revision, nonce, first = (int.from_bytes(value[i : i + 8], "big") for i in (0, 8, 16))
-        self.last = cl.MdsMark(revision=revision, nonce=nonce, counters=_counters(txn))
+        revision, nonce, first, _ = _numbers(txn)
+        self.last = stored_mark(txn)
         self.confirmed = True
         self._floor = 0
         self._first = first + (first < revision)
@@ -41,15 +41,22 @@ class History:
         """The next mark is above that one, and all below it count as known."""
         self._floor = revision
 
-    def advance(self, txn: Transaction) -> cl.MdsMark | None:
+    def advance(self, txn: Transaction, keys: Iterable[tuple[Space, bytes]]) -> cl.MdsMark | None:
         """Puts the next mark into the store; ``add`` it when that is durable. None: as long as it
         is not known whether the store is up to date, it keeps the mark that it had, for that is the
-        one that the chunkservers have heard."""
+        one that the chunkservers have heard. ``keys`` are those that the commit changes."""
+        names = changes.described_names(keys)
         if not self.confirmed and self._floor <= self.last.revision:
-            return None
+            if not names or not self.last.described:
+                return None
+            # The change cannot be logged without a revision, so the log ends here.
+            txn.delete(Space.DESCRIPTION_LOG, u64(self.last.described))
+            return stored_mark(txn)
         revision = max(self.last.revision, self._floor) + 1
         mark = cl.MdsMark(revision=revision, nonce=secrets.randbits(64), counters=_counters(txn))
-        txn.put(Space.CLUSTER, MARK, u64(revision) + u64(mark.nonce) + u64(revision))
+        changes.append(txn, stored_mark(txn, counters=False), mark, names)
+        numbers = (revision, mark.nonce, revision, mark.described)
+        txn.put(Space.CLUSTER, MARK, b"".join(map(u64, numbers)))
         return mark
 
     def add(self, mark: cl.MdsMark) -> None:
@@ -67,6 +74,26 @@ class History:
     def has(self, mark: cl.MdsMark) -> bool:
         """Whether the store had the mark."""
         return mark.revision < self._first or self._nonces.get(mark.revision) == mark.nonce
+
+
+def _numbers(txn: Transaction) -> list[int]:
+    value = b""
+    with contextlib.suppress(DamagedRecordError):  # the chunkservers find the store old then
+        value = txn.get(Space.CLUSTER, MARK) or b""
+    return [int.from_bytes(value[i : i + 8], "big") for i in (0, 8, 16, 24)]
+
+
+def stored_mark(txn: Transaction, *, counters: bool = True) -> cl.MdsMark:
+    """The mark of the last commit."""
+    revision, nonce, _, described = _numbers(txn)
+    mark = cl.MdsMark(revision=revision, nonce=nonce, described=0)
+    if counters:
+        mark.counters.update(_counters(txn))
+    with contextlib.suppress(DamagedRecordError):
+        entry = get_record(txn, Space.DESCRIPTION_LOG, u64(described), st.DescriptionLogEntry)
+        if entry is not None:
+            mark.described, mark.described_nonce = described, entry.nonce
+    return mark
 
 
 def _counters(txn: Transaction) -> dict[str, int]:

@@ -277,9 +277,10 @@ class SqliteStore:
         mark = None
         if batch.writes:
             view = self._view()
-            mark = self.history.advance(self._on(view))
+            mark = self.history.advance(self._on(view), batch.writes)
+            batch.writes.update(view.writes)
             began = perf_counter()
-            self._journal.commit({**batch.writes, **view.writes})
+            self._journal.commit(batch.writes)
             self.committed(perf_counter() - began)
         else:
             self._journal.check()

@@ -97,12 +97,10 @@ def recover_metadata(admin):
     data, backup = site.cluster.metadata.disk.path / FIRST, site.folder / admin.model.name("mds")
     run(COPYGATE, "mds", "--data", data, "backup", backup)
     volume = volume_work.create(admin, ready=False)
-    number = admin.do("site.volumes.get", volume.name).id
     with _down(admin, FIRST):
         shutil.rmtree(data)
         run(COPYGATE, "mds", "--data", data, "restore", backup)
     admin.do("recover_metadata", long=True)
-    admin.do("site.volumes.rename", f"recovered-{number}", volume.name, busy=Busy.TEMPORARY)
     size = max(admin.do("site.volumes.get", volume.name).size, volume.content.size)
     admin.do("site.volumes.resize", volume.name, size)
     volume.content.size = volume.content.largest = size

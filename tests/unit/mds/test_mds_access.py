@@ -49,7 +49,9 @@ TABLE = {
         TransferLeader SetPoolReplicas RetireChunkserver InitAuthority SetPolicy CreateToken
         RenewAuthority CreateLink
         ListTokens RevokeToken CreateUser ChangeUser RotateUser DeleteUser SetVolumeLimits""",
-    "chunkserver": "RegisterChunkserver Heartbeat ReclaimDone PruneDone ReportInventory",
+    "chunkserver": """
+        RegisterChunkserver Heartbeat ReclaimDone PruneDone ReportInventory FollowDescriptions
+        ReportDescriptions""",
 }
 ALLOWED = {name: set(who.split()) for who, names in TABLE.items() for name in names.split()}
 PUBLIC = {"GetAuthority", "Join", "FetchAuthority", "Reissue"}

@@ -10,8 +10,10 @@ from gateway.mds.copysets import changes, copysets, pool
 from gateway.mds.copysets.liveness import Leader
 from gateway.mds.rebuild import rebuild
 from gateway.mds.rebuild.inventory import Chunk, Inventory, Knowledge
+from gateway.mds.shared import exports
 from gateway.mds.store import Space, get_record, get_u64, put_record, u64
 from gateway.mds.volumes import (
+    epochs,
     exported,
     files,
     layout,
@@ -23,6 +25,7 @@ from gateway.mds.volumes import (
     tree,
 )
 from gateway.proto import cluster_pb2 as cl
+from gateway.proto import export_pb2 as ex
 from gateway.proto import store_pb2 as st
 
 GIB = 1 << 30
@@ -130,6 +133,40 @@ def test_what_was_purged_after_the_backup_is_purged_again(store):
     assert purges == [u64(3), u64(8)]
     assert store.run(lambda txn: get_u64(txn, Space.COUNTERS, b"file_id")) > 900
     assert not run(store, known).done
+
+
+def test_purged_clone_has_no_parent_to_announce_and_no_export(store):
+    """Chunkservers would never confirm the parent, and the LUN would serve the next /vm."""
+    volume(store, 3)
+    volume(store, 4, "vm")
+    store.run(lambda txn: parents.link(txn, (4, 0), (3, 1)))
+    request = ex.PutExportRequest(expected_revision=0)
+    request.record.iqn = "iqn.2026-11.io.copygate:v"
+    request.record.luns.add(lun=1, volume="/vm")
+    request.record.luns.add(lun=2, volume="/disk")
+    alice = rules.authenticate("alice", "", 1, now_us=1, root_password=None)
+    store.run(lambda txn: exports.put(txn, alice, request))
+    run(store, replace(known_of([]), purged=[(4, 4)]))
+    assert not store.run(lambda txn: epochs.told(txn, 4 | epochs.PARENT_BIT))
+    entry = store.run(lambda txn: exports.lookup(txn, alice, request.record.iqn))
+    assert [lun.volume for lun in entry.record.luns] == ["/disk"]
+
+
+def test_data_behind_the_end_of_the_last_segment_extends_and_names_the_volume(store):
+    info = volume(store, 3, length=1500 << 20)
+    segment = segment_at(info, GIB, first=65)
+    assert not run(store, known_of(chunks_of(segment, 3, 29))).volumes
+    assert run(store, known_of(chunks_of(segment, 3, 30))).volumes == {3: ("/disk", {"size"})}
+    assert store.run(tree.volumes)[3][1].length == 2 * GIB
+
+
+def test_volume_is_named_if_its_chunks_are_newer_than_its_description(store):
+    info = volume(store, 3)
+    volume(store, 4, "taken")
+    volume(store, 5, "idle")
+    known = known_of(chunks_of(segment_at(info, 0, first=65), 3, 1), epochs={4: 2})
+    named = run(store, replace(known, outdated=True, described=True)).volumes
+    assert named == {3: ("/disk", {"changes"}), 4: ("/taken", {"changes"})}
 
 
 def test_where_it_does_not_follow_the_client_has_to_open_again(store):

@@ -88,6 +88,7 @@ async def test_an_empty_server_takes_over_a_cluster_when_told_to(mds, beat):
     await listed(mds, (await mds.client.heartbeat(report(beat))).inventory)
     told = await mds.client.recover_metadata()
     assert told.finished
+    assert [(v.id, "striping" in v.unknown) for v in told.unknown_volumes] == [(9, True)]
     [volume] = await mds.client.list("/")
     assert (volume.name, volume.id, volume.size, volume.epoch) == ("recovered-9", 9, 4 * GIB, 6)
     response = await mds.client.heartbeat(report(beat))
@@ -161,7 +162,7 @@ async def test_copysets_without_a_leader_do_not_keep_it_waiting_for_epochs(mds, 
     await mds.client.recover_metadata(incomplete=True)
     for _ in range(2):
         step = await mds.client.recover_metadata(incomplete=True)
-        assert step.stage == "sending the new epochs to the chunkservers"
+        assert step.stage.startswith("sending the new epochs to the chunkservers 4")
         mds.clock.move(16)
         await mds.client.heartbeat(report(beat))
     await mds.client.recover_metadata(incomplete=True)

@@ -238,7 +238,7 @@ async def test_transactions_that_wait_together_share_a_commit_of_limited_size(st
     await asyncio.gather(*small, *large)
     commits = store._journal.commits[before:]
     assert 4 <= len(commits) <= 5, "the event loop may hand over some of them later"
-    assert max(map(len, commits)) <= KEYS_MAX + 1, "and the mark of the commit"
+    assert max(map(len, commits)) <= KEYS_MAX + 4, "and the mark and the description log"
     assert len(await store.run(everything)) == len(small) + len(large)
 
 

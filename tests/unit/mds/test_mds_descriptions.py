@@ -1,0 +1,440 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Chunkservers keep the descriptions of volumes, and a recovery rebuilds the volumes from them.
+
+The MDS and the chunkservers' copies are real. The test plays the heartbeats and the chunks.
+"""
+
+import asyncio
+import contextlib
+import random
+import sqlite3
+import uuid
+
+import pytest
+from support.waiting import LIMIT_S, eventually
+
+from gateway.chunkserver import description_file
+from gateway.chunkserver.descriptions import Descriptions
+from gateway.daemon import background
+from gateway.errors import CopygateError, NotFitError
+from gateway.mds.rebuild import descriptions, holders
+from gateway.mds.store import Space, backup, changes, history, seal
+from gateway.proto import attributes_pb2 as at
+from gateway.proto import cluster_pb2 as cl
+from gateway.proto import iscsi_pb2
+from gateway.proto import nameserver2_pb2 as ns
+
+GIB = 1 << 30
+
+
+class Holder:
+    """A chunkserver without chunks."""
+
+    def __init__(self, mds, beat, number, folder):
+        self.mds, self.beat, self.number, self.folder = mds, beat, number, folder
+        self.heard = None
+        self.task = self.client = None
+        folder.mkdir()
+
+    def hear(self, mark):
+        if self.heard is None or mark.revision > self.heard.revision:
+            self.heard = mark
+
+    async def start(self):
+        self.client = self.mds.client_of("alice")
+        self.copy = Descriptions(self.folder, self.client, self.hear)
+        await self.copy.load()
+        following = self.copy.follow(lambda: self.number, str(uuid.UUID(int=self.number)))
+        self.task = background.start(following, "descriptions")
+
+    async def stop(self):
+        if self.task is not None:
+            await background.stop(self.task)
+            await self.copy.close()
+            await self.client.close()
+            self.task = None
+            self.holders._drop(self.number)  # if it stopped between two calls
+
+    async def report(self):
+        leads = [
+            cl.CopysetReport(
+                logical_pool_id=1, copyset_id=n, leader=True, applied_index=1, last_index=1, term=1,
+                member_id=self.number, members_index=0, members_committed=True,
+                members=[cl.MemberReport(member_id=self.number, learner=False)],
+            )
+            for n in range(8 * self.number - 7, 8 * self.number + 1)
+        ]  # fmt: skip
+        request = self.beat(
+            self.number,
+            self.number,
+            copysets=leads,
+            mds_mark=self.heard,
+            descriptions=self.copy.mark,
+        )
+        response = await self.mds.client.heartbeat(request)
+        if response.HasField("mds_mark"):
+            self.hear(response.mds_mark)
+            self.copy.note_heartbeat(response)
+        if response.inventory.descriptions:
+            await self.copy.send()
+        for wanted in response.inventory.copysets:
+            page = cl.InventoryPage(
+                run=response.inventory.run,
+                logical_pool_id=1,
+                copyset_id=wanted.copyset_id,
+                start=0,
+                next=0,
+            )
+            await self.mds.client.report_inventory(page)
+
+    @property
+    def holders(self):
+        return self.mds.server.term.service.context.holders
+
+    @property
+    def is_current(self):
+        last = self.mds.server.store.history.last
+        return self.copy.mark is not None and changes.same_descriptions(self.copy.mark, last)
+
+    async def catch_up(self):
+        await self.report()
+        prompt = self.holders._prompt
+        await eventually(lambda: self.is_current and self.number in prompt, "a current copy")
+
+    async def records(self):
+        await self.stop()
+        with contextlib.closing(sqlite3.connect(self.folder / description_file.FILE)) as db:
+            rows = db.execute("SELECT * FROM records WHERE name > x''")
+            return {name: value[: -seal.SEAL_SIZE] for name, value in rows}
+
+
+@pytest.fixture
+async def add(mds, beat, tmp_path, monkeypatch):
+    monkeypatch.setattr(holders, "WAIT_S", LIMIT_S / 4)
+    monkeypatch.setattr(holders, "FIRST_WAIT_S", 0.05)
+    made = []
+
+    async def add():
+        made.append(Holder(mds, beat, len(made) + 1, tmp_path / f"disk-{len(made)}"))
+        await mds.add_chunkserver(len(made))
+        await made[-1].start()
+        await made[-1].catch_up()
+        return made[-1]
+
+    yield add
+    for holder in made:
+        await holder.stop()
+
+
+async def described(mds):
+    return await mds.server.store.run(lambda txn: dict(descriptions._scan(txn, b"")))
+
+
+async def state(mds):
+    """The described records, without the numbers that a recovery raises."""
+    records = {n: v for n, v in (await described(mds)).items() if n[0] != Space.COUNTERS}
+    for name in [name for name in records if name[0] == Space.FILES]:
+        records[name] = ns.FileInfo.FromString(records[name])
+        records[name].ClearField("seqNum")
+    return records
+
+
+def back_up(mds):
+    saved = mds.config.store.with_name("saved.db")
+    backup.copy(mds.config.store, saved)
+    return saved
+
+
+async def restore(mds, saved, *servers):
+    for holder in servers:
+        await holder.stop()
+    await mds.restart(store=saved)
+    for holder in servers:
+        await holder.start()
+        with contextlib.suppress(NotFitError):
+            await holder.report()
+
+
+async def recover(mds, *servers, **options):
+    for _ in range(12):
+        step = await mds.client.recover_metadata(**options)
+        if step.finished:
+            return step
+        mds.clock.move(7)
+        for holder in servers:
+            await holder.report()
+    pytest.fail(f"the recovery does not end: {step.stage}")
+
+
+async def allocate(mds, path, **fields):
+    request = ns.GetOrAllocateSegmentRequest(
+        fileName=path, offset=0, allocateIfNotExist=True, **fields
+    )
+    return await mds.call(request, ns.GetOrAllocateSegmentResponse)
+
+
+def export(*paths):
+    record = iscsi_pb2.ExportRecord(iqn="iqn.2026-11.io.copygate:v")
+    for number, path in enumerate(paths, 1):
+        record.luns.add(lun=number, volume=path)
+    return record
+
+
+async def test_recovery_restores_every_change_since_the_backup(mds, add):
+    holder, client = await add(), mds.client
+    for name in ("a", "b", "grown", "deleted", "purged", "undeleted", "golden"):
+        await client.create_volume(name, GIB)
+    await client.create_snapshot("golden@old")
+    await client.delete("undeleted")
+    await client.put_export(export("/a"), 0)
+    saved = back_up(mds)
+    for old, new in (("a", "x"), ("b", "a"), ("x", "b")):
+        await client.rename(old, new)
+    await client.create_folder("new")
+    await client.create_volume("new/striped", GIB, stripe_unit=1 << 20, stripe_count=8)
+    await client.resize("grown", 10 * GIB)
+    await client.delete("purged")
+    await client.purge(next(v.name for v in await client.list_deleted() if "purged" in v.name))
+    await client.delete("deleted")
+    await client.recover("undeleted")
+    await client.create_snapshot("golden@base")
+    await client.protect_snapshot("golden@base")
+    await client.delete_snapshot("golden@old")
+    await client.clone("golden@base", "clone")
+    await client.put_export(export("/new/striped"), (await client.list_exports())[0])
+    await mds.next_snapshot_check()
+    assert (await allocate(mds, "/grown")).statusCode == ns.kOK  # and never written
+    assert holder.is_current
+    before = await state(mds)
+
+    await restore(mds, saved, holder)
+    with pytest.raises(NotFitError):
+        await mds.client.create_volume("other", GIB)
+    look = await recover(mds, holder, look=True)
+    assert await state(mds) != before
+    result = await recover(mds, holder)
+    assert await state(mds) == before
+    assert (list(result.unknown), list(result.unknown_volumes)) == ([], [])
+    assert {"/a: rename to /b", "/new/striped: add"} <= set(result.done) == set(look.done)
+
+    await holder.catch_up()
+    await mds.client.rename("clone", "later")
+    before = await state(mds)
+    assert not (await recover(mds, holder)).done
+    assert await state(mds) == before
+
+
+async def test_change_is_durable_at_return_and_waits_for_no_dead_chunkserver(mds, add, monkeypatch):
+    monkeypatch.setattr(holders, "WAIT_S", 2 * LIMIT_S)
+    monkeypatch.setattr(holders, "POLL_S", 2 * LIMIT_S)
+    hung, live = await add(), await add()
+    with hung.copy._file._lock:
+        for number in range(5):
+            await mds.client.create_volume(f"v{number}", GIB)
+            assert live.is_current
+            await mds.client.rename(f"v{number}", f"w{number}")
+            assert live.is_current
+        assert not hung.is_current
+    await hung.catch_up()
+    await eventually(lambda: len(live.holders._polls) == 2, "two open calls")
+    for holder in (hung, live):
+        await background.stop(holder.task)
+    await eventually(lambda: not live.holders._polls, "the end of the calls")
+    await mds.client.create_volume("alone", GIB)
+
+
+async def test_first_change_after_a_restart_is_durable_at_return(mds, add, monkeypatch):
+    holder = await add()
+    monkeypatch.setattr(holders, "FIRST_WAIT_S", 2 * LIMIT_S)
+    await holder.stop()
+    await mds.restart()
+    await mds.client.heartbeat(holder.beat(descriptions=holder.copy.mark))
+    creation = asyncio.create_task(mds.client.create_volume("first", GIB))
+    await mds.next_sweep()
+    await mds.next_sweep()
+    assert not creation.done()
+    await holder.start()
+    await holder.report()
+    await creation
+    assert holder.is_current
+
+
+async def test_only_chunkserver_that_hangs_delays_one_change(mds, add, monkeypatch):
+    hung = await add()
+    with hung.copy._file._lock:
+        monkeypatch.setattr(holders, "WAIT_S", 0.05)
+        await mds.client.create_volume("first", GIB)
+        monkeypatch.setattr(holders, "WAIT_S", 2 * LIMIT_S)
+        await mds.client.create_volume("second", GIB)
+    await hung.catch_up()
+
+
+async def test_full_disk_stops_no_change_and_keeps_the_last_copy(mds, add, monkeypatch):
+    monkeypatch.setattr(holders, "WAIT_S", 0.1)
+    monkeypatch.setattr("gateway.chunkserver.descriptions.RETRY_S", 0.05)
+    holder = await add()
+    file = holder.copy._file
+    opened, mark = file._open, file.mark
+
+    def limited():
+        db = opened()
+        db.execute("PRAGMA max_page_count = 1")  # no more than it has
+        return db
+
+    file.close()
+    with monkeypatch.context() as patch:
+        patch.setattr(file, "_open", limited)
+        await mds.client.create_folder("d")
+        await mds.client.set_attributes("d", [], [at.Attribute(key="large", value=bytes(60_000))])
+        await eventually(lambda: holder.copy._failing and not holder.holders._prompt, "the error")
+        patch.setattr(holders, "WAIT_S", 2 * LIMIT_S)
+        await mds.client.create_volume("v", GIB)
+        assert mark.revision <= file.mark.revision
+        assert not holder.is_current
+    await holder.catch_up()
+    assert await holder.records() == await described(mds)
+
+
+@pytest.mark.parametrize("seed", range(2))
+async def test_copy_equals_the_store_after_paged_updates_and_gaps(mds, add, monkeypatch, seed):
+    monkeypatch.setattr(descriptions, "PAGE_RECORDS", 3)
+    monkeypatch.setattr(changes, "REVISIONS_KEPT", 12)
+    monkeypatch.setattr(holders, "WAIT_S", 0.1)
+    holder, chance, names = await add(), random.Random(seed), list("abcdefgh")
+    for _ in range(80):
+        one, other = chance.sample(names, 2)
+        with contextlib.suppress(CopygateError):
+            match chance.randrange(10):
+                case 0:
+                    await holder.stop()
+                case 1 if holder.task is None:
+                    await holder.start()
+                    await holder.report()
+                case 2:
+                    await mds.client.delete(one)
+                case 3 | 4:
+                    await mds.client.rename(one, other)
+                case 5:
+                    await mds.client.resize(one, chance.randrange(1, 99) * GIB)
+                case _:
+                    await mds.client.create_volume(one, GIB)
+    await holder.stop()
+    await holder.start()
+    await holder.catch_up()
+    assert await holder.records() == await described(mds)
+    assert await mds.server.store.run(lambda txn: txn.count(Space.DESCRIPTION_LOG)) <= 14
+
+
+async def test_changes_of_an_earlier_version_reach_the_copy(mds, add):
+    holder = await add()
+    await mds.client.create_volume("old", GIB)
+    await holder.stop()
+    await mds.stop()
+    with contextlib.closing(sqlite3.connect(mds.config.store)) as db, db:
+        place = (int(Space.CLUSTER), history.MARK)
+        [(mark,)] = db.execute("SELECT value FROM kv WHERE space = ? AND key = ?", place)
+        short = seal.seal(Space.CLUSTER, history.MARK, mark[:24])
+        db.execute("UPDATE kv SET value = ? WHERE space = ? AND key = ?", (short, *place))
+        db.execute("DELETE FROM kv WHERE space = ?", (int(Space.PLACES),))
+    await mds.start()
+    await holder.start()
+    await holder.catch_up()
+    assert await holder.records() == await described(mds)
+
+
+async def test_volumes_are_named_if_no_copy_is_current(mds, add):
+    holder = await add()
+    saved = back_up(mds)
+    await mds.client.create_volume("known", GIB)
+    await mds.client.create_snapshot("known@s")
+    await holder.stop()
+    await mds.client.resize("known", 2 * GIB)
+    await holder.report()
+    await restore(mds, saved, holder)
+    result = await recover(mds, holder)
+    assert [(v.path, list(v.unknown)) for v in result.unknown_volumes] == [
+        ("/known", ["changes", "snapshots"])
+    ]
+    assert any(line.startswith("/known: whether") for line in result.unknown)
+    assert (await mds.client.list_snapshots("known"))[0].is_suspect
+
+
+async def test_damaged_copy_is_passed_over_and_fetched_again(mds, add):
+    first, second = await add(), await add()
+    saved = back_up(mds)
+    await mds.client.create_volume("precious", GIB)
+    for holder in (first, second):
+        await holder.catch_up()
+    await first.stop()
+    path = first.folder / description_file.FILE
+    path.write_bytes(path.read_bytes().replace(b"precious", b"previous"))
+    await restore(mds, saved, first, second)
+    assert not (await recover(mds, first, second)).unknown
+    assert [volume.name for volume in await mds.client.list("/")] == ["precious"]
+    await first.catch_up()
+    assert await first.records() == await described(mds)
+
+
+async def test_damaged_record_of_a_volume_is_restored(mds, add):
+    holder = await add()
+    await mds.client.create_volume("disk", GIB)
+    before = await state(mds)
+    await holder.stop()
+    await mds.stop()
+    with contextlib.closing(sqlite3.connect(mds.config.store)) as db, db:
+        db.execute("UPDATE kv SET value = x'00' WHERE space = 2 AND key = ?", (bytes(8) + b"disk",))
+    await mds.start()
+    await holder.start()
+    await holder.report()
+    await mds.client.list("/")
+    assert not (await recover(mds, holder)).unknown
+    assert await state(mds) == before
+
+
+async def test_chunkserver_of_another_cluster_gets_no_descriptions(mds, add):
+    await add()
+    request = cl.FollowDescriptionsRequest(chunkserver_id=1, uuid=str(uuid.UUID(int=9)))
+    with pytest.raises(CopygateError, match="register"):
+        await mds.client.call(request)
+
+
+async def test_stale_server_does_not_overwrite_a_newer_copy(mds, add):
+    holder = await add()
+    saved = back_up(mds)
+    await mds.client.create_volume("new", GIB)
+    await holder.stop()
+    await mds.restart(store=saved)
+    await mds.client.heartbeat(holder.beat())  # as from a chunkserver that has heard nothing
+    request = cl.FollowDescriptionsRequest(
+        chunkserver_id=1, uuid=str(uuid.UUID(int=1)), have=holder.copy.mark
+    )
+    with pytest.raises(NotFitError, match="newer"):
+        await mds.client.call(request)
+
+
+async def test_requests_of_an_open_volume_follow_its_id(mds):
+    await mds.add_chunkserver()
+    volume = await mds.client.create_volume("old", GIB)
+    await mds.client.create_snapshot("old@s")
+    sessions = {}
+    for suffix in ("", "@s"):
+        opened = await mds.call(ns.OpenFileRequest(fileName=f"/old{suffix}"), ns.OpenFileResponse)
+        sessions[suffix] = opened.protoSession.sessionID
+    mds.clock.move(21)
+    await mds.client.rename("old", "new")
+    await mds.client.create_volume("old", GIB)
+
+    async def renew(suffix="", owner="alice", **fields):
+        path, session = f"/old{suffix}", sessions[suffix]
+        request = ns.ReFreshSessionRequest(fileName=path, sessionID=session, **fields)
+        return await mds.call(request, ns.ReFreshSessionResponse, owner=owner)
+
+    assert (await renew()).statusCode == ns.kSessionNotExist
+    assert (await renew(owner="bob", openedId=volume.id)).statusCode == ns.kOwnerAuthFail
+    for suffix in sessions:
+        assert (await renew(suffix, openedId=volume.id)).fileInfo.fileName == f"new{suffix}"
+    await allocate(mds, "/old", openedId=volume.id)
+    assert [(v.name, v.allocated) for v in await mds.client.list("/")] == [("new", GIB), ("old", 0)]
+    mds.clock.move(21)
+    await mds.client.delete("new", with_snapshots=True)
+    assert (await allocate(mds, "/old", openedId=volume.id)).statusCode == ns.kFileNotExists
