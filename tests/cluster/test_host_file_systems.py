@@ -6,6 +6,7 @@ import errno
 import os
 import random
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -76,6 +77,38 @@ class Volume:
     def overwrite(self, mib):
         for _ in range(mib * MIB // PIECE):
             self.write(self.random.randrange(len(self.content) // PIECE) * PIECE, PIECE)
+
+    def _start_write(self, at):
+        """Returns a function that gives the write's outcome: "written", "refused" or None."""
+        data = self.random.randbytes(PIECE)
+        cookie = self.handle.aio_pwrite(nbd.Buffer.from_bytearray(bytearray(data)), at)
+        outcome = None
+
+        def poll():
+            nonlocal outcome
+            try:
+                while outcome is None and not self.handle.aio_command_completed(cookie):
+                    if not self.handle.poll(1000):
+                        return None
+            except nbd.Error as error:
+                assert error.errnum == errno.ENOSPC
+                outcome = "refused"
+            if outcome is None:
+                self.content[at : at + PIECE] = data
+                outcome = "written"
+            return outcome
+
+        return poll
+
+    def overwrite_until_full(self):
+        """Stops at a write that is refused or waits, and returns its `_start_write` function."""
+        for at in range(0, len(self.content) - MIB, 2 * PIECE):
+            poll = self._start_write(at)
+            while poll() is None and self.state() != "full":
+                pass
+            if poll() != "written":
+                return poll
+        pytest.fail("the overwrites needed no space")
 
     def accepts(self):
         try:
@@ -180,31 +213,35 @@ def test_service_resumes_after_overwrites_found_no_space(mount, stack_factory, k
     prepare(stack, folder)
     volume.overwrite(1)
     hog = fill(folder)
-    # A write ends with ENOSPC, or waits in the log.
-    handle, waiting = volume.handle, None
-    for at in range(0, len(volume.content), 2 * PIECE):
-        data = volume.random.randbytes(PIECE)
-        cookie = handle.aio_pwrite(nbd.Buffer.from_bytearray(bytearray(data)), at)
-        try:
-            while not (done := handle.aio_command_completed(cookie)):
-                if not handle.poll(1000) and volume.state() == "full":
-                    break
-        except nbd.Error as error:
-            assert error.errnum == errno.ENOSPC
-            break
-        volume.content[at : at + PIECE] = data
-        if not done:
-            waiting = cookie
-            break
-    else:
-        pytest.fail("the overwrites needed no space")
+    has_ended = volume.overwrite_until_full()
     wait_until(lambda: volume.state() == "full", "the status says that the disk is full")
-    assert same(handle.pread(MIB, 31 * MIB), volume.content[31 * MIB :])
+    assert same(volume.handle.pread(MIB, 31 * MIB), volume.content[31 * MIB :])
     hog.unlink()
-    while waiting is not None and not handle.aio_command_completed(waiting):
-        handle.poll(-1)
+    wait_until(has_ended, "the last write ends", limits=2)
     wait_until(volume.accepts, "a write after space was freed", interval=0.1, limits=2)
     wait_until(lambda: volume.state() != "full", "the status says that there is space")
+    volume.check_after_crash()
+
+
+def test_blocked_log_allows_a_stop_and_the_start_waits_for_space(mount, stack_factory):
+    folder = mount("btrfs", 320)
+    stack = stack_factory(data=folder / "data", chunkserver_options=OPTIONS)
+    volume = Volume(stack, 16)
+    run("btrfs", "subvolume", "snapshot", folder, folder / "snapshot")
+    hog = fill(folder)
+    has_ended = volume.overwrite_until_full()
+    assert "writes wait for free space" in stack.logs()
+    stack.chunkserver.stop()
+
+    def free_space():
+        wait_until(lambda: "waiting for free space" in stack.logs(), "the start waits")
+        hog.unlink()
+
+    with ThreadPoolExecutor() as threads:
+        freed = threads.submit(free_space)
+        stack.chunkserver.start()
+        freed.result()
+    wait_until(has_ended, "the last write ends", limits=2)
     volume.check_after_crash()
 
 

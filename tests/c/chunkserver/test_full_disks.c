@@ -2,6 +2,7 @@
 //
 // Replicas of which some have no room for new data, on simulated disks. Arguments: [seeds [first
 // seed]].
+#include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -187,6 +188,61 @@ static void a_stuck_follower_leaves_room_in_its_log(uint64_t seed) {
     model_destroy(model);
 }
 
+// As reopen.c does.
+static void reopen(struct replicamodel *model, struct member *member) {
+    cg_recovery_stop(member->recovery);
+    for (unsigned turns = 0;
+         !cg_store_quiesce(member->store) || !cg_recovery_idle(member->recovery); turns++) {
+        require(model, turns < 100000, "a suspended store does not come to rest");
+        model_turn(model);
+    }
+    struct cg_store *old = member->store;
+    char error[256];
+    require(model, cg_store_reopen(old, &member->store) == 0, "it is not opened again");
+    cg_store_close(old);
+    require(model,
+            cg_recovery_start(member->recovery, member->store) == 0 &&
+                cg_store_begin(member->store, error, sizeof(error)) == 0,
+            "it does not begin again");
+}
+
+// Any call of any member may find no space, while one of them copies the state and clients write.
+static void refused_calls_retire_no_replica(uint64_t seed) {
+    struct replicamodel *model = begin(seed);
+    unsigned behind = (model_leader(model) + 1) % 3;
+    model_crash(model, behind, SIMDISK_ANY_SECTORS);
+    for (unsigned round = 0; round < 8; round++) {
+        write_all(model, round % CHUNKS);
+    }
+    model_start(model, behind);
+    unsigned refusals = 0;
+    for (unsigned round = 0; round < 24; round++) {
+        struct member *member = &model->member[round % 3 < 2 ? behind : model_pick(model, 3)];
+        simdisk_run_out(member->sim, (unsigned)model_pick(model, 12),
+                        1 + (unsigned)model_pick(model, 40), round % 2 == 0 ? -ENOSPC : -EDQUOT);
+        for (unsigned i = 0; i < 10; i++) {
+            model_mutate(model);
+            model_run(model, 150);
+            if (i == 5) {
+                cg_store_checkpoint(member->store);
+            }
+        }
+        refusals += simdisk_refused_for_space(member->sim);
+        simdisk_run_out(member->sim, 0, 0, 0);
+        model_run(model, 200); // refusals that are still to be delivered
+        if (cg_store_suspended(member->store)) {
+            reopen(model, member);
+        }
+        require(model, cg_store_disk_error(member->store) == 0, "a full disk is retired");
+    }
+    model_drain(model);
+    model_check_equal(model);
+    require(model, refusals > 0, "nothing was refused");
+    require(model, model_stats(&model->member[behind]).completed > 0,
+            "it has not copied the state");
+    model_destroy(model);
+}
+
 int main(int argc, char **argv) {
     unsigned seeds = argc > 1 ? (unsigned)strtoul(argv[1], NULL, 10) : 5;
     uint64_t first = argc > 2 ? strtoull(argv[2], NULL, 10) : 1;
@@ -195,6 +251,7 @@ int main(int argc, char **argv) {
         two_full_disks_refuse_new_data(seed);
         a_stuck_log_holds_up_no_overwrites(seed);
         a_stuck_follower_leaves_room_in_its_log(seed);
+        refused_calls_retire_no_replica(seed);
     }
     printf("%u seeds\n", seeds);
     return 0;
