@@ -233,7 +233,7 @@ fuzz: $(BUILD)/fuzz/build.ninja ## Fuzz the parsers for FUZZ_SECONDS (60) each
 	packaging/fuzz.sh $(BUILD)/fuzz $(FUZZ_SECONDS)
 
 sim: $(BUILD)/c/build.ninja ## Simulate Raft clusters, SIM_ARGS (--seeds 10000); then check that injected defects are found
-	meson compile -C $(BUILD)/c tests/sim/simulate test_store_trio test_store_power
+	meson compile -C $(BUILD)/c tests/sim/simulate test_store_trio test_store_power test_store_no_space
 	$(BUILD)/c/tests/sim/simulate $(SIM_ARGS)
 	$(BUILD)/c/tests/sim/simulate --wild-clocks $(SIM_ARGS)
 	$(BUILD)/c/tests/sim/simulate --log $(SIM_ARGS)
@@ -241,6 +241,7 @@ sim: $(BUILD)/c/build.ninja ## Simulate Raft clusters, SIM_ARGS (--seeds 10000);
 	$(BUILD)/c/tests/sim/simulate --defects --seeds 20000
 	$(BUILD)/c/tests/sim/simulate --log --defects --seeds 20000
 	$(BUILD)/c/tests/c/chunkserver/test_store_power 1 $(STORE_SEEDS)
+	$(BUILD)/c/tests/c/chunkserver/test_store_no_space 1 3
 	$(BUILD)/c/tests/c/chunkserver/test_store_trio 1 $(STORE_SEEDS)
 	$(BUILD)/c/tests/c/chunkserver/test_store_trio --defects
 

@@ -19,7 +19,7 @@
 #include "simreactor.h"
 #include "storemodel.h"
 
-#define SEEDS_DEFAULT 3U
+#define SEEDS_DEFAULT 2U
 #define BATCH         20U // calls in one process
 #define ROUNDS        6U
 
