@@ -20,6 +20,8 @@ from support.waiting import wait_until
 
 from gateway.api import export_confirmation
 from gateway.api.exports import Exports
+from gateway.api.snapshots import Snapshots
+from gateway.base.session import Session
 from gateway.iscsi.activation import CHECK_S
 
 pytestmark = pytest.mark.skipif(missing() is not None, reason=str(missing()))
@@ -47,6 +49,28 @@ def pair(iscsi, gateways):
     found = [(one, one.export("a")["portals"][0]) for one in (iscsi, second)]
     wait_until(lambda: states(iscsi) == ["active", "standby"], "both gateways")
     return found
+
+
+def test_no_gateway_serves_a_partial_rollback(stack, iscsi, pair):
+    def read(portal):
+        with RawSession(portal, IQN) as session:
+            return session.run(scsi.read16(0, 8), in_length=4096).data
+
+    def interrupt(_):
+        raise KeyboardInterrupt
+
+    with Session(stack.mds_address, f"127.0.0.1:{stack.grpc_port}") as cluster:
+        with RawSession(pair[0][1], IQN) as session:
+            assert write(session).status == scsi.GOOD
+            Snapshots(cluster).create("a@s")
+            assert session.run(scsi.write16(0, 8), bytes(4096)).status == scsi.GOOD
+        with pytest.raises(KeyboardInterrupt):
+            Snapshots(cluster).rollback("a@s", take_over=True, progress=interrupt)
+        wait_until(lambda: states(iscsi) == ["unavailable"] * 2, "both gateways' refusal")
+        assert not any(read(portal) for _, portal in pair)
+        Snapshots(cluster).rollback("a@s")
+    wait_until(lambda: sorted(states(iscsi)) == ["active", "standby"], "an active gateway")
+    assert read(pair[states(iscsi).index("active")][1]) == DATA
 
 
 def test_lun_exists_throughout_a_takeover(pair):
