@@ -34,6 +34,16 @@ def purge_request(path: str, *, if_id: int | None = None) -> ns.DeleteFileReques
     return ns.DeleteFileRequest(fileName=path, fileId=if_id, forceDelete=True)
 
 
+def delete_snapshot_request(path: str, uuid: bytes) -> ns.DeleteSnapShotRequest:
+    """Deletes the snapshot at a path if it has this UUID."""
+    return ns.DeleteSnapShotRequest(fileName=path, uuid=uuid)
+
+
+def check_request(path: str, operation: str) -> ns.GetFileInfoRequest:
+    """Asks whether the volume's state permits an operation of gateway/volume_rules.py."""
+    return ns.GetFileInfoRequest(fileName=path, operation=operation)
+
+
 async def complete_entry(mds: MdsClient, path: str, info: ns.FileInfo) -> Volume:
     """Converts a directory entry. CurveBS reports the allocated size in a separate call."""
     if info.fileType == ns.INODE_PAGEFILE and not info.HasField("allocatedBytes"):

@@ -7,6 +7,7 @@ import contextlib
 
 from gateway import unfinished, volume_rules
 from gateway.base.session import Session
+from gateway.client._requests import check_request
 from gateway.errors import BusyError, InvalidArgumentError, NotFoundError, UnsupportedError
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.volume_rules import Operation, State
@@ -17,7 +18,7 @@ def check(session: Session, name: str, operation: Operation, *, hint: str = "") 
     """Raises the MDS's refusal, or NotFoundError. `hint` is for a refusal that is not temporary."""
     path = volume_path(name)
     try:
-        reply = session.call(ns.GetFileInfoRequest(fileName=path, operation=operation.name))
+        reply = session.call(check_request(path, operation.name))
         if not reply.checked:
             _check_here(session, path, reply.fileInfo, operation)
     except InvalidArgumentError as error:

@@ -8,8 +8,8 @@ from uuid import UUID
 
 from gateway.base.session import Session
 from gateway.client._capabilities import Capability
+from gateway.client._requests import delete_snapshot_request
 from gateway.errors import InvalidArgumentError, NotFoundError
-from gateway.proto.nameserver2_pb2 import DeleteSnapShotRequest
 from gateway.records import Snapshot
 from gateway.volumes import namespace
 from gateway.volumes.names import MARK, volume_path
@@ -36,7 +36,7 @@ def delete(session: Session, name: str, *, if_uuid: str | None = None) -> None:
         session.run(lambda mds: mds.delete_snapshot(name))
     else:  # an MDS of an earlier release ignores the UUID in the request
         found = find(session, name, if_uuid=if_uuid)
-        session.call(DeleteSnapShotRequest(fileName=found.path, uuid=found.uuid))
+        session.call(delete_snapshot_request(found.path, found.uuid))
 
 
 def find(session: Session, name: str, *, if_uuid: str | None = None) -> Snapshot:
