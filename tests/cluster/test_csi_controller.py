@@ -235,6 +235,28 @@ def test_readers_share_a_volume_only_with_readers(driver):
         driver.publish(volume, "a", reader)
 
 
+def test_partial_rollback_can_be_unpublished_but_not_published(driver, cluster):
+    def interrupt(_):
+        raise KeyboardInterrupt
+
+    volume = driver.create("v")
+    driver.publish(volume, "a")
+    cluster.snapshots.create(f"{volume}@s")
+    write(cluster, volume, b"late")
+    with pytest.raises(KeyboardInterrupt):
+        cluster.snapshots.rollback(f"{volume}@s", progress=interrupt)
+    driver.unpublish(volume, "a")
+    for call in (
+        lambda: driver.publish(volume, "b", readonly=True),
+        lambda: driver.snapshot("mixed", volume),
+        lambda: driver.create("copy", clone=volume),
+    ):
+        with status("ABORTED", "partially rolled back"):
+            call()
+    cluster.volumes.accept(volume)
+    driver.publish(volume, "b")
+
+
 def test_existing_volume_can_be_used_but_not_deleted(driver, cluster):
     cluster.volumes.create("legacy", "64M")
     write(cluster, "legacy", b"mine")

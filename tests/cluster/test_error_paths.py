@@ -20,6 +20,6 @@ def test_refusals_name_the_full_path(tmp_path: Path) -> None:
         run("clone a/b/db@one db")
         refused = run("volume delete a/b/db --with-snapshots --permanent", 5)
         assert "/a/b/db has snapshots that are needed by /db" in refused
-        assert "/a/b/db's snapshot is needed" in run("snapshot delete a/b/db@one", 5)
+        assert "/a/b/db@one is needed" in run("snapshot delete a/b/db@one", 5)
         run("snapshot protect a/b/db@one")
         assert "/a/b/db@one is protected" in run("snapshot delete a/b/db@one", 5)
