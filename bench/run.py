@@ -40,6 +40,7 @@ from pauses import measure_failover, measure_idle, measure_pauses, measure_rejoi
 from replica_report import EVENTS, judge_replicas, print_replicas
 from replicas import ReplicaLoads
 from snapshots import SnapshotLoads, judge_snapshots
+from status import measure_status
 from steady import measure_steady
 from support.tools import COPYGATE
 from targets import Target, judge, print_details, print_targets
@@ -50,7 +51,7 @@ from writes import WRITE_PARTS, measure_writes
 
 _PARTS = ("nbd", "large", "random", "sequential", "iscsi", "up", "split", "snapshots", "replicas")
 _PARTS += ("windows", "images", "limits", "iscsi-direct", "steady", "csi", "ceph", "web")
-_PARTS += ("fs", "fs-large", "iscsi-copy", "iscsi-portal", "writes", *WRITE_PARTS)
+_PARTS += ("fs", "fs-large", "iscsi-copy", "iscsi-portal", "status", "writes", *WRITE_PARTS)
 _PARTS += (
     "replica-loads",
     "replica-pauses",
@@ -150,6 +151,8 @@ def measure_ratios(
         found += measure_iscsi_portal(folder, rounds)
     if not only or "web" in only:
         found += measure_web(folder)
+    if not only or "status" in only:
+        found += measure_status(folder)
     if not only or "ceph" in only:
         found += measure_ceph(folder, build, rounds, min(seconds, 5.0))
     if not only or "steady" in only:

@@ -75,14 +75,23 @@ def explain_rewrite(path: str, info: ns.FileInfo) -> str:
         return f"{path} holds only part of a transfer; use a snapshot from: copygate replicas"
     if not (operation := rewrite_of(info)):
         return ""
-    if operation == ROLLBACK:
-        name = info.rewrite.source.rpartition("@")[2] or "SNAPSHOT"
-        state, resume = "rolled back", f"copygate snapshot rollback {path}@{name}"
-    elif operation == REPLICATION:
-        state, resume = "overwritten", "copygate replicate, in the source cluster"
-    else:
-        state, resume = "overwritten", f"copygate import IMAGE {path} --overwrite"
+    state = "rolled back" if operation == ROLLBACK else "overwritten"
     return (
-        f"{path} is partially {state}: its {operation} is running or was interrupted; to resume "
-        f"it, run: {resume}; to keep the content as it is, run: copygate volume accept {path}"
+        f"{path} is partially {state}: its {operation} is running or was interrupted; "
+        f"{rewrite_remedy(path, info)}"
+    )
+
+
+def rewrite_remedy(path: str, info: ns.FileInfo) -> str:
+    """How to resume an interrupted rewrite, or to accept its result."""
+    if (operation := rewrite_of(info)) == ROLLBACK:
+        name = info.rewrite.source.rpartition("@")[2] or "SNAPSHOT"
+        resume = f"copygate snapshot rollback {path}@{name}"
+    elif operation == REPLICATION:
+        resume = "copygate replicate, in the source cluster"
+    else:
+        resume = f"copygate import IMAGE {path} --overwrite"
+    return (
+        f"to resume it, run: {resume}; to keep the content as it is, run: "
+        f"copygate volume accept {path}"
     )

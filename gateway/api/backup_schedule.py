@@ -23,9 +23,11 @@ from gateway.errors import (
     OperationCancelledError,
     UnavailableError,
 )
+from gateway.health.condition import BACKUP
 from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.units import format_size, parse_period
 from gateway.volumes import namespace
+from gateway.volumes.jobs import JobLog, backup_target
 from gateway.volumes.names import MARK, volume_path
 from gateway.volumes.namespace import walk
 from gateway.volumes.retention import parse_keep
@@ -63,7 +65,7 @@ class BackupJob:
     rate: int | str = 0
     metrics_file: str | os.PathLike[str] | None = None
     max_age: int | str = MAX_AGE
-    """The age at which the alert reports a backup as late: seconds, or text such as "36h"."""
+    """The age at which a backup is reported as late: seconds, or text such as "36h"."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,6 +153,7 @@ class _Run:
         max_age_s = parse_period(job.max_age if isinstance(job.max_age, str) else f"{job.max_age}s")
         path = None if job.metrics_file is None else Path(job.metrics_file)
         self._metrics = MetricsFile(path, job.target, max_age_s)
+        self._log = JobLog(session, BACKUP, backup_target(job.target), max_age_s, monitor.notify)
         self._backups = Backups(
             session, job.target, job.key_file, endpoint=job.endpoint, region=job.region
         )
@@ -165,7 +168,12 @@ class _Run:
             self._select()
             self._write_metrics()
             cluster_id = self._session.status().cluster_uuid
-            self._read_last_backups(cluster_id)
+            self._log.announce(self._paths())
+            try:
+                self._read_last_backups(cluster_id)
+            except UnavailableError as error:
+                self._log.fail(self._paths(), error)
+                raise
             for group in self._groups:
                 self._write_metrics()  # before each step that may hang or be killed
                 with self._step("backup", group):
@@ -281,10 +289,11 @@ class _Run:
 
     def _back_up(self, group: tuple[str, ...]) -> Sequence[CreatedBackup]:
         job, monitor = self._job, self._monitor
-        created = self._backups.create_group(
-            group, streams=job.streams, rate=job.rate,
-            progress=monitor.progress, cancel=monitor.cancel, notice=monitor.notice,
-        )  # fmt: skip
+        with self._log.attempt(group):
+            created = self._backups.create_group(
+                group, streams=job.streams, rate=job.rate,
+                progress=monitor.progress, cancel=monitor.cancel, notice=monitor.notice,
+            )  # fmt: skip
         for path, backup in zip(group, created, strict=True):
             self._metrics.last_backup[path] = backup.created.timestamp()
             monitor.notify(f"backup {backup.id} of {path}: {format_size(backup.added)} added")

@@ -11,12 +11,12 @@ from typing import Any
 from gateway.base.results import NOT_IN_JSON
 from gateway.base.session import Session
 from gateway.errors import CopygateError, NotFoundError, StorageError
+from gateway.health import paths
 from gateway.proto.export_pb2 import ExportEntry, GatewayReport
-from gateway.proto.iscsi_pb2 import ExportLun, GatewayPortals, LunState
+from gateway.proto.iscsi_pb2 import ExportLun, ExportRecord, GatewayPortals, LunState
 from gateway.volumes import namespace
 
-AWAY_MS = 15_000
-"""A gateway reports every 5 s."""
+AWAY_MS = paths.SILENCE_S * 1000
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +36,10 @@ class ExportedLun:
 
 @dataclass(frozen=True, slots=True)
 class GatewayLun:
-    """The state that a gateway reports: opening, active, standby, unavailable or retired."""
+    """The state that a gateway reports: opening, active, standby, unavailable or retired.
+
+    It is "fenced" if the gateway's last report says active, but another gateway has taken over.
+    """
 
     lun: int
     state: str
@@ -116,11 +119,13 @@ def describe(
 ) -> Export:
     """`here` is the status that the local gateway returned, if one runs."""
     record = entry.record
+    luns = tuple(_lun(session, lun) for lun in record.luns)
+    gateways = (_gateway(record.iqn, one, here, reports) for one in record.gateways)
     return Export(
         iqn=record.iqn,
         owner=entry.owner,
-        luns=tuple(_lun(session, lun) for lun in record.luns),
-        gateways=tuple(_gateway(record.iqn, one, here, reports) for one in record.gateways),
+        luns=luns,
+        gateways=tuple(_without_stale_claims(one, record, luns) for one in gateways),
         acl=tuple(record.acl),
         chap_user=record.chap_user or None,
         mutual_user=record.mutual_user or None,
@@ -128,6 +133,17 @@ def describe(
         damaged=entry.damaged,
         discovery_chap=record.discovery_chap,
     )
+
+
+def _without_stale_claims(
+    gateway: ExportGateway, record: ExportRecord, luns: Sequence[ExportedLun]
+) -> ExportGateway:
+    lost = {u.lun for u in luns if paths.is_replaced(gateway.gateway, record, u.active_gateway)}
+    states = (
+        GatewayLun(u.lun, "fenced") if u.state == paths.ACTIVE and u.lun in lost else u
+        for u in gateway.luns
+    )
+    return replace(gateway, luns=tuple(states))
 
 
 def _gateway(

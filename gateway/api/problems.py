@@ -10,7 +10,7 @@ from datetime import timedelta
 from gateway.api import balance
 from gateway.api.copysets import Copysets
 from gateway.base.session import Session
-from gateway.health import faults, health, restores
+from gateway.health import faults, health, restores, volumes
 from gateway.health.faults import Problem
 from gateway.health.status import Status
 from gateway.units import format_period
@@ -34,7 +34,7 @@ class Report:
 
 
 def check(session: Session) -> Report:
-    """Checks the metadata servers, chunkservers, copysets and balance."""
+    """Checks the metadata servers, chunkservers, copysets, volumes and balance."""
     status = health.status(session)
     return Report(status.healthy, tuple(_problems(session, status)))
 
@@ -49,7 +49,7 @@ def _problems(session: Session, status: Status) -> Iterator[Problem]:
 def warnings(session: Session, status: Status) -> Iterator[Problem]:
     """Yields the problems that are not faults. Needs the role admin or monitor."""
     waiting = [restores.describe(restore) for restore in status.waiting_restores]
-    hints = {"; ".join(parts): parts for parts in waiting}
+    hints = {"; ".join(parts): parts for parts in (*waiting, *volumes.warnings(status))}
     for warning in status.warnings:
         what, hint = hints.get(warning, (warning, None))
         yield Problem(what, hint, serious=False)

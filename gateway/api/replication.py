@@ -23,6 +23,7 @@ from gateway.errors import (
     NotFoundError,
     UnavailableError,
 )
+from gateway.health.condition import REPLICA
 from gateway.iscsi.export_records import list_exports
 from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 from gateway.security.identity import find
@@ -35,8 +36,9 @@ from gateway.transfer.replication import (
     states,
     taken,
 )
-from gateway.units import parse_size
+from gateway.units import parse_period, parse_size
 from gateway.volumes import namespace
+from gateway.volumes.jobs import JobLog
 from gateway.volumes.names import MARK, volume_path
 from gateway.volumes.namespace import walk
 from gateway.volumes.retention import parse_keep
@@ -122,6 +124,7 @@ class Replication:
         rate: int | str = 0,
         pool: str | None = None,
         to_identity: str | os.PathLike[str] | None = None,
+        max_age: int | str | None = None,
         progress: ProgressCallback | None = None,
         cancel: Event | None = None,
         notice: NoticeCallback | None = None,
@@ -142,17 +145,22 @@ class Replication:
         The first call creates the replica in `pool` of the destination. The default is a pool with
         at least as many replicas as the volume has, preferably of the same name. If there is none,
         `notice` gets a warning.
+
+        `max_age` (seconds, or text such as "1h") declares that the call is repeated on a schedule.
+        The volume's condition then shows a failed call, and a replica that is older than this.
         """
-        began, monitor = time.monotonic(), Monitor(progress, cancel)
+        began, monitor = time.monotonic(), Monitor(progress, cancel, notice)
         rules, limit = keep_rules(keep) if keep else None, parse_size(str(rate))
         monitor.check()
-        here = self._session
+        here, path = self._session, volume_path(volume)
+        period = f"{max_age}s" if isinstance(max_age, int) else max_age
+        max_age_s = None if period is None else parse_period(period)
         with (
+            JobLog(here, REPLICA, to, max_age_s, monitor.notify).attempt([path]),
             destination(self._session, to, to_identity) as other,
             self._session.core() as reader,
             other.core() as writer,
         ):
-            path = volume_path(volume)
             if to_identity is None:
                 _check_shared_identity(other, path)
             sites = Site(here, reader), Site(other, writer)

@@ -6,14 +6,14 @@ from __future__ import annotations
 import builtins
 import contextlib
 import uuid
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from itertools import islice
 from threading import Event
-from typing import Literal
+from typing import Literal, TypeGuard, TypeVar
 
 from gateway import cancellation
-from gateway.api import copysets
+from gateway.api import copysets, jobs
 from gateway.api.limits import Limit, limits_of
 from gateway.api.volume_file import VolumeFile
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
@@ -23,6 +23,8 @@ from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.client._capabilities import Capability
 from gateway.client._requests import delete_request, purge_request
 from gateway.errors import BusyError, InvalidArgumentError, NotFoundError
+from gateway.health.condition import Condition
+from gateway.health.volumes import conditions
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto.web_pb2 import FindVolumesRequest
 from gateway.records import Volume
@@ -101,6 +103,10 @@ class VolumeInfo:
     rewrite: str | None = field(default=None, kw_only=True, metadata=OMIT_IF_NONE)
     """The running or interrupted "rollback", "import" or "replication" that replaces the content.
     The volume cannot be used until it completes, or `Volumes.accept` is called."""
+    condition: Condition | None = field(
+        default=None, kw_only=True, compare=False, metadata=OMIT_IF_NONE
+    )
+    """Set by `list`, `search` and `details`, except with CurveBS or an earlier release's MDS."""
 
 
 @dataclass(frozen=True)
@@ -126,6 +132,9 @@ class Location:
     chunk_offset: int
     pool: str | None
     copyset: copysets.Copyset | None
+
+
+_Entry = TypeVar("_Entry", VolumeInfo, VolumeInfo | DirectoryInfo)
 
 
 class Volumes:
@@ -198,7 +207,7 @@ class Volumes:
         used = self.used(name)[volume_path(name)]
         if found.link is not None:  # opening it has reported the image's present size
             found = namespace.get(self._session, name)
-        info = volume_info(found, volume_path(name))
+        (info,) = self._with_conditions([volume_info(found, volume_path(name))])
         return VolumeDetails(**vars(info), used=used, clients=clients, limits=limits_of(found))
 
     def list(
@@ -218,7 +227,7 @@ class Volumes:
             raise InvalidArgumentError("after cannot be combined with recursive")
         session = self._session
         entries = walk(session, volume_path(directory), recursive=recursive, after=after or "")
-        return [entry_info(item, path) for path, item in islice(entries, limit)]
+        return self._with_conditions([entry_info(v, path) for path, v in islice(entries, limit)])
 
     def search(
         self,
@@ -241,7 +250,29 @@ class Volumes:
             search=text, sort=sort, offset=offset, limit=limit, deleted=deleted, moving=moving
         )
         page = self._session.call(request)
-        return [volume_info(Volume.of(info), info.fileName) for info in page.volumes], page.total
+        found = [volume_info(Volume.of(info), info.fileName) for info in page.volumes]
+        return self._with_conditions(found), page.total
+
+    def _with_conditions(self, entries: builtins.list[_Entry]) -> builtins.list[_Entry]:
+        live = [e.path for e in entries if _is_live(e)]
+        found = conditions(self._session, live)
+        return [replace(e, condition=found.get(e.path)) if _is_live(e) else e for e in entries]
+
+    def conditions(self, *names: str) -> dict[str, Condition]:
+        """Returns whether each volume is served, consistent, redundant and backed up.
+
+        The keys are full paths. A name that is not a volume is omitted, and so are all names with
+        CurveBS or an earlier release's MDS.
+        """
+        return conditions(self._session, [volume_path(name) for name in names])
+
+    def forget_jobs(self, *names: str, target: str | None = None) -> tuple[jobs.ForgottenJob, ...]:
+        """Stops expecting the scheduled backups and replications of volumes, until they run again.
+
+        `target` selects the jobs with that backup target or destination. Without `names`, it
+        applies to all volumes. Backups and replicas are not deleted.
+        """
+        return jobs.forget(self._session, names, target)
 
     def list_deleted(self) -> builtins.list[VolumeInfo]:
         """Lists the volumes in the recycle bin, under their original paths."""
@@ -478,6 +509,10 @@ class Volumes:
             if isinstance(error, BusyError) and mode == "rb":  # the core shortens the reason
                 permission.check(self._session, path, Operation.OPEN)
             raise
+
+
+def _is_live(entry: VolumeInfo | DirectoryInfo) -> TypeGuard[VolumeInfo]:
+    return isinstance(entry, VolumeInfo) and not entry.original_path
 
 
 def volume_info(volume: Volume, path: str) -> VolumeInfo:

@@ -45,7 +45,7 @@ from gateway.cli.progress import progress_bar
 )  # fmt: skip
 @click.option(
     "--max-age", type=PERIOD, default=MAX_AGE, show_default=True, metavar="PERIOD",
-    help="Age of a volume's latest backup at which the Prometheus alert fires.",
+    help="Age of a volume's latest backup at which the status and the alerts report it as late.",
 )  # fmt: skip
 @pass_app
 def run(app: App, *, target: str | None, groups: tuple[str, ...], **options: Any) -> int:

@@ -32,6 +32,8 @@ def _who(export: Export) -> str:
 
 def _state(lun: ExportedLun, gateway: ExportGateway) -> str:
     reported = next((one.state for one in gateway.luns if one.lun == lun.lun), None)
+    if reported == "fenced":
+        return f"fenced: {lun.active_gateway} has taken over"
     state = (
         "serving" if reported in ("active", "standby") and not _blocks(gateway) else gateway.state
     )

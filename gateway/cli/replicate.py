@@ -13,13 +13,15 @@ from gateway.backup.streams import end_at_once, yield_processor
 from gateway.cli.app import PERIOD, SIZE, VOLUME, App, pass_app, table
 from gateway.cli.progress import progress_bar
 from gateway.errors import CopygateError
-from gateway.units import format_period, format_size
+from gateway.units import format_period, format_size, parse_period
 from gateway.volumes.names import volume_path
 
 log = logging.getLogger(__name__)
 
 RETRY_S = 30
 """After an error it is tried again after so long, or when the next state is due."""
+TRANSFER_S = 600
+"""The default of --max-age is twice the interval, plus this time."""
 
 
 @click.command()
@@ -36,6 +38,11 @@ RETRY_S = 30
 @click.option(
     "--every", type=PERIOD, metavar="PERIOD",
     help="Keep running and replicate at this interval, for example 5m (default: replicate once).",
+)  # fmt: skip
+@click.option(
+    "--max-age", type=PERIOD, metavar="PERIOD",
+    help="Age of the replica at which the status reports it as late. Give it if a timer repeats "
+    "the command (default: twice --every plus 10 minutes; without --every, never).",
 )  # fmt: skip
 @click.option(
     "--keep", metavar="COUNT[,COUNT...]",
@@ -63,6 +70,7 @@ def replicate(
     rate: int,
     pool: str | None,
     to_identity: str | None = None,
+    max_age: int | None = None,
 ) -> None:
     """Replicate a volume to another cluster.
 
@@ -74,6 +82,10 @@ def replicate(
     docs/replication.md.
     """
     keep_rules(keep, every)  # with --every, invalid rules would be retried forever
+    if every and max_age and max_age <= every:
+        raise click.UsageError("--max-age must be longer than --every")
+    if every and not max_age:
+        max_age = min(2 * every + TRANSFER_S, parse_period("10y"))
     other = destination(app, to, to_identity)
     end_at_once()
     yield_processor()
@@ -83,7 +95,7 @@ def replicate(
             with progress_bar(app) as bar:
                 sent = Replication(app).replicate(
                     path, to, keep=keep, rate=rate, pool=pool, to_identity=to_identity,
-                    progress=bar, notice=_warn,
+                    max_age=max_age, progress=bar, notice=_warn,
                 )  # fmt: skip
             _print_sent(app, sent, to)
             wait = every or 0

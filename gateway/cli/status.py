@@ -28,18 +28,24 @@ COLOURS = {"unavailable": "red", "full": "red", "degraded": "yellow"}
 @click.option(
     "--check", is_flag=True,
     help="Exit with status 1 unless every pool can be written and survives the failures that it "
-    "was built for. A disk with less than 10% free is a warning; less than 1% or 16M is a fault.",
+    "was built for, every iSCSI export is served, and no rewrite of a volume was interrupted. A "
+    "disk with less than 10% free is a warning; less than 1% or 16M is a fault.",
+)  # fmt: skip
+@click.option(
+    "--ready", is_flag=True,
+    help="Like --check, but ignore the faults of single volumes. Use it in readiness probes and "
+    "between the steps of an upgrade.",
 )  # fmt: skip
 @pass_app
-def status(app: App, check: bool) -> int:
+def status(app: App, check: bool, ready: bool = False) -> int:
     """Show the status of the cluster.
 
-    The output covers the MDS, the pools, the chunkservers, the file metadata services and the
-    clients that have volumes open.
+    The output covers the MDS, the pools, the chunkservers, the file metadata services, the volumes
+    that have a problem, and the clients that have volumes open.
     """
     found = health.status(app)
     app.emit(found, lambda: _show(found))
-    return FAILING if check and not found.healthy else 0
+    return FAILING if (check and not found.healthy) or (ready and not found.ready) else 0
 
 
 def _show(found: Status) -> None:

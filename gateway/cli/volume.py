@@ -11,6 +11,7 @@ import click
 from gateway.api.volumes import DirectoryInfo, VolumeInfo, Volumes, entry_info
 from gateway.base.results import to_json
 from gateway.cli.app import SIZE, VOLUME, App, pairs, pass_app, table, volume_path
+from gateway.cli.condition import condition_rows, forget_jobs
 from gateway.cli.limit import summary, volume_limit
 from gateway.cli.link import link, unlink
 from gateway.cli.locate import locate
@@ -55,6 +56,10 @@ def _name(entry: VolumeInfo | DirectoryInfo) -> str:
     return f"{entry.path} (unfinished {operation})" if operation else entry.path
 
 
+def _condition(entry: VolumeInfo | DirectoryInfo) -> str:
+    return "" if entry.type == "folder" else entry.condition.summary if entry.condition else "-"
+
+
 def _used(count: int | None) -> str:
     return "unknown" if count is None else format_size(count)
 
@@ -65,6 +70,7 @@ def volume() -> None:
 
 
 volume.add_command(volume_limit)
+volume.add_command(forget_jobs)
 volume.add_command(link)
 volume.add_command(locate)
 volume.add_command(move)
@@ -162,11 +168,11 @@ def list_volumes(
         for e in found:
             allocated = "" if e.type == "folder" else "-" if e.link else format_size(e.allocated)
             usage = [_used(written[e.path]) if e.path in written else ""] if used else []
-            rows.append(
-                [_name(e), _size(e), allocated, *usage, _pool(e), e.owner, _created(e), e.id]
-            )
+            facts = [_pool(e), e.owner, _created(e), e.id, *([] if deleted else [_condition(e)])]
+            rows.append([_name(e), _size(e), allocated, *usage, *facts])
         empty = "no deleted volumes" if deleted else "no volumes"
-        table([*columns, "pool", "owner", "created", ">id"], rows, empty)
+        columns += ["pool", "owner", "created", ">id", *([] if deleted else ["condition"])]
+        table(columns, rows, empty)
         if not (used or deleted) and any(e.type != "folder" and e.allocated for e in found):
             click.echo("address space is not disk usage: --used shows the written data", err=True)
         if len(listed) > len(found):
@@ -181,7 +187,7 @@ def list_volumes(
 @click.argument("name", type=VOLUME)
 @pass_app
 def info(app: App, name: str) -> None:
-    """Show the size, allocation, pool, limits and clients of a volume."""
+    """Show the size, allocation, pool, limits, clients and condition of a volume."""
     found = Volumes(app).details(name)
     stripes = f"{found.stripe_count} of {format_size(found.stripe_unit)}"
     used = _used(found.used)
@@ -211,6 +217,7 @@ def info(app: App, name: str) -> None:
         *([] if found.parent is None else [("clone of", found.parent)]),
         ("limits", summary(found.limits)),
         ("clients", ", ".join(found.clients) or "none"),
+        *(condition_rows(found.condition) if found.condition else []),
     ]
     app.emit(found, lambda: pairs(rows))
 

@@ -18,6 +18,8 @@ def severity(status: Status) -> str:
     space is refused); unavailable (some IO waits, or volumes cannot be opened)."""
     if status.healthy:
         return "healthy"
+    if status.ready:
+        return "degraded"
     servers = [s for s in status.chunkservers if s.needed]
     lacks_servers = not servers and not status.links_only
     if status.not_fit or status.zones_missing or status.copysets.leaderless or lacks_servers:
@@ -44,6 +46,8 @@ def headline(status: Status) -> str:
             return "FULL: operations that need new space are refused"
         case "degraded" if status.file_systems_wait:
             return "DEGRADED: IO to volumes continues, but file systems are not served"
+        case "degraded" if status.ready:
+            return "DEGRADED: the servers work, but some volumes need attention"
         case "degraded":
             return "DEGRADED: IO continues, but the cluster needs attention"
     return f"UNAVAILABLE: {_outage(status)}"
@@ -89,6 +93,11 @@ def steps(status: Status) -> list[str]:
     """What to do, the most urgent first."""
     if status.healthy:
         return []
+    of_volumes = [fault.hint for fault in faults.of_volumes(status) if fault.hint][:SHOWN]
+    return of_volumes if status.ready else [*_cluster(status), *of_volumes]
+
+
+def _cluster(status: Status) -> list[str]:
     connections = [fault.hint for fault in faults.of_connections(status) if fault.hint][:SHOWN]
     found = [*_metadata(status), *connections, *_disks(status), *_space(status), *_pools(status)]
     found += (fault.hint for fault in faults.of_file_services(status) if fault.hint)

@@ -2,7 +2,8 @@
 """Decides whether a cluster is healthy. Pure.
 
 A cluster is healthy if every pool can be written now and survives the failures that it was built
-for. `copygate status`, `copygate cluster check` and the metrics all use this one list of faults.
+for, and no volume has a fault. `copygate status`, `copygate cluster check` and the metrics all use
+this one list of faults.
 """
 
 from __future__ import annotations
@@ -30,6 +31,19 @@ class Problem:
 
 def find(status: Status) -> list[Problem]:
     """Returns every reason why the cluster is not healthy. Ignores the verdict in `status`."""
+    return [*of_cluster(status), *of_volumes(status)]
+
+
+def of_volumes(status: Status) -> Iterator[Problem]:
+    """Yields the faults of single volumes, which do not keep the cluster from being ready."""
+    for one in status.volume_conditions:
+        yield from (Problem(p.what, p.hint) for p in one.condition.problems if p.serious)
+    if status.volumes_unchecked:
+        yield Problem("the MDS has not checked all volumes since its start", "repeat the command")
+
+
+def of_cluster(status: Status) -> list[Problem]:
+    """Returns the faults of the servers, pools and metadata."""
     needed = [server for server in status.chunkservers if server.needed]
     found = [*_metadata(status)]
     for pool in status.pools:

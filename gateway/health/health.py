@@ -11,7 +11,7 @@ from gateway.base import loop
 from gateway.base.session import Session
 from gateway.daemon import installation
 from gateway.errors import AccessError, UnsupportedError
-from gateway.health import advice, daemons, faults, reachability, restores, scrub
+from gateway.health import advice, daemons, faults, reachability, restores, scrub, volumes
 from gateway.health.space import describe_space
 from gateway.health.status import (
     Chunkserver,
@@ -44,7 +44,8 @@ def status(session: Session) -> Status:
     """Returns the health, capacity, servers and clients of the cluster, as this client sees it."""
     from gateway.client.link import identity_for  # noqa: PLC0415 - imports gRPC
 
-    report, servers = session.status(), loop.wait(session.client.servers())
+    report = session.call(cl.ClusterStatusRequest(conditions=True))
+    servers = loop.wait(session.client.servers())
     identity = identity_for(session.grpc_address, session.identity)
     mds = session.mds if session.given_mds or not session.mds_grpc else None
     unreachable = reachability.probe(report, mds, servers, identity)
@@ -122,6 +123,7 @@ def describe(
     file_services = tuple(map(_file_service, report.file_services))
     interrupted = restores.waiting(report)
     resume = ("; ".join(restores.describe(restore)) for restore in interrupted)
+    conditions = volumes.with_problems(report.conditions)
     found = Status(
         healthy=False,
         metadata_full=report.metadata_full or None,
@@ -159,8 +161,16 @@ def describe(
         placement_faults=tuple(report.placement_faults),
         mds_unreachable=unreachable.mds if unreachable else None,
         links_only=links_only,
+        volume_conditions=conditions,
+        volume_problems=volumes.count(report.conditions, conditions),
+        volumes_unchecked=report.conditions.incomplete,
     )
-    found = replace(found, faults=tuple(fault.what for fault in faults.find(found)))
+    found = replace(
+        found,
+        ready=not faults.of_cluster(found),
+        faults=tuple(fault.what for fault in faults.find(found)),
+        warnings=(*found.warnings, *map("; ".join, volumes.warnings(found))),
+    )
     if not found.faults:
         return replace(found, healthy=True)
     state = advice.severity(found)

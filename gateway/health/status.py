@@ -6,6 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from gateway.base.results import OMIT_IF_NONE
+from gateway.health.condition import VolumeCondition
 from gateway.health.scrub import Scrub
 from gateway.units import format_period
 
@@ -282,6 +283,14 @@ class Status:
     """Why this client cannot connect to the data path of the MDS."""
     links_only: bool = False
     """The cluster serves only linked volumes, so it needs no chunkserver and has no pool."""
+    ready: bool = False
+    """Like `healthy`, but ignores the faults of single volumes. Probes and upgrades wait for it."""
+    volume_conditions: tuple[VolumeCondition, ...] = ()
+    """The volumes that have a problem. Of those with only a late or failed job, it has ten."""
+    volume_problems: dict[str, int] = field(default_factory=dict, hash=False)
+    """The number of volumes with each problem, by its code."""
+    volumes_unchecked: bool = False
+    """The MDS has just started, and has not yet found all volumes with problems."""
 
     @property
     def file_systems_wait(self) -> bool:

@@ -302,6 +302,7 @@ class Gateway:
             entry = report.targets.add(iqn=iqn, serving=False, reason=(reason or "")[:200])
             if target is not None:
                 entry.serving, entry.changing = target.serves, not target.enforces
+                entry.open_portals = target.open_portals
                 for number, state in target.states().items():
                     entry.luns.add(lun=number, state=state)
         self._logins.add_to(report)

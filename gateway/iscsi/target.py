@@ -150,6 +150,11 @@ class Target:
         """Whether initiators have no access beyond what is wanted, and no write beyond it waits."""
         return self._is_enforced or not self._has_listened
 
+    @property
+    def open_portals(self) -> int:
+        """The number of portals at which initiators can connect."""
+        return len(self._present.portals)
+
     def states(self) -> dict[int, str]:
         """The state of each LUN. A tgtd that has exited or hangs has none."""
         return {} if self._failure else {n: lun.state for n, lun in self._luns.items()}

@@ -9,6 +9,7 @@ from gateway.api.export_script import ConnectScript
 from gateway.api.export_state import Export, ExportList
 from gateway.api.exports import Exported, Exports
 from gateway.api.images import ImageCopy, Images
+from gateway.api.jobs import ForgottenJob
 from gateway.api.join import LocalIdentity, Token
 from gateway.api.limits import Limit, Limits
 from gateway.api.pools import Pools, ReplicaChange
@@ -49,6 +50,7 @@ from gateway.errors import (
 )
 from gateway.fs.report import FileSystemInfo
 from gateway.health.activity import Activity
+from gateway.health.condition import Condition
 from gateway.health.status import Pool, Status
 from gateway.library.connection import Connection, connect
 from gateway.library.filesystems import FileSystems
@@ -65,6 +67,7 @@ __all__ = [
     "BusyError",
     "CloneResult",
     "Clones",
+    "Condition",
     "ConfigError",
     "ConnectScript",
     "Connection",
@@ -85,6 +88,7 @@ __all__ = [
     "FileSystemInfo",
     "FileSystems",
     "FlattenResult",
+    "ForgottenJob",
     "ImageCopy",
     "Images",
     "Initialised",

@@ -6,14 +6,12 @@ from __future__ import annotations
 from typing import Any
 
 from gateway.daemon import installation
+from gateway.health.paths import SILENCE_S
 from gateway.mds.doors.context import Context
 from gateway.mds.doors.shared import Shared
 from gateway.mds.security.readiness import is_plain
 from gateway.proto.daemons_pb2 import ListDaemonsResponse, ReportFileServiceResponse
 from gateway.rpc.service import Handler, Peer, Reply
-
-GATEWAY_SILENCE_S = 15.0
-"""A running iSCSI gateway reports more often."""
 
 
 def handlers(context: Context, shared: Shared) -> dict[str, Handler]:
@@ -26,7 +24,7 @@ def handlers(context: Context, shared: Shared) -> dict[str, Handler]:
         for number in sorted(context.reporting()):
             if presence := context.liveness.seen.get(number):
                 add(kind="chunkserver", name=str(number), installation=presence.installation)
-        for report in sorted(shared.gateways(GATEWAY_SILENCE_S), key=lambda one: one.gateway):
+        for report in sorted(shared.gateways(SILENCE_S), key=lambda one: one.gateway):
             known = report.installation if report.HasField("installation") else None
             add(kind="iscsi", name=report.gateway, installation=known)
         for service in context.file_services.describe(None):

@@ -108,6 +108,7 @@ def _health(status: Status) -> list[Metric]:
         GaugeMetricFamily(f"copygate_mds_{name}", text, value)
         for name, text, value in (
             ("healthy", "1 if `copygate status --check` would succeed.", int(status.healthy)),
+            ("ready", "1 if `copygate status --ready` would succeed.", int(status.ready)),
             (
                 "available",
                 "0 if `copygate status` shows UNAVAILABLE or FULL.",
@@ -125,6 +126,12 @@ def _health(status: Status) -> list[Metric]:
             ),
         )
     ]
+    problems = GaugeMetricFamily(
+        "copygate_mds_volume_problems", "Volumes that have each problem.", labels=["problem"]
+    )
+    for code, number in status.volume_problems.items():
+        problems.add_metric([code], number)
+    found.append(problems)
     for name, text, value_of in _POOL_METRICS:
         metric = GaugeMetricFamily(f"copygate_mds_pool_{name}", text, labels=["pool"])
         for pool in status.pools:

@@ -4,12 +4,13 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from typing import Any
 
 from gateway.mds import status
+from gateway.mds.conditions import Conditions
 from gateway.mds.copysets import changes, chunkservers, copysets, moves, recovery, topology
 from gateway.mds.copysets.destinations import Destinations
 from gateway.mds.doors.context import Context
@@ -43,6 +44,8 @@ class Operators:
         version: str,
         members: Callable[[], Mapping[str, str]],
         groups: Groups,
+        *,
+        conditions: Conditions,
     ) -> None:
         """``members`` as in Election; ``groups`` takes the snapshots of schedules."""
         self._context = context
@@ -50,6 +53,7 @@ class Operators:
         self._version = version
         self._members = members
         self._groups = groups
+        self._conditions = conditions
         self._since = status.Since()
 
     def handlers(self) -> dict[str, Handler]:
@@ -70,7 +74,19 @@ class Operators:
         }
 
     async def _status(self, request: Any, _: bytes, peer: Peer) -> Reply:
-        return Reply(self._activity() if request.activity_only else await self.status(locate=True))
+        if request.activity_only:
+            return Reply(self._activity())
+        response = await self.status(locate=True)
+        if request.conditions:
+            await self.add_conditions(response, request.scope)
+        return Reply(response)
+
+    async def add_conditions(
+        self, response: cl.ClusterStatusResponse, scope: Sequence[str] = ()
+    ) -> None:
+        """Completes a status. Gateways cannot report to a server that is not fit."""
+        if not response.not_fit:
+            response.conditions.CopyFrom(await self._conditions.report(response.pools, scope))
 
     def _activity(self) -> cl.ClusterStatusResponse:
         context = self._context

@@ -229,7 +229,9 @@ class MdsServer:
         text = metrics.leads(self.term is not None)
         if self.term is not None:
             operators = self.term.service.operators
-            text += metrics.describe(await operators.status(), await operators.schedule())
+            status = await operators.status()
+            await operators.add_conditions(status)
+            text += metrics.describe(status, await operators.schedule())
         return text
 
     async def _tell_targets(self) -> tuple[str, str]:

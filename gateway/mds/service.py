@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 from gateway.mds import daemons, pools
+from gateway.mds.conditions import Conditions
 from gateway.mds.doors import (
     attributes,
     block_sizes,
@@ -48,7 +49,15 @@ class MetadataService:
             now_ms=context.now_ms,
             now_us=context.now_us,
         )
-        self.operators = Operators(context, self.scheduler, version, members, self.shared.groups)
+        self.conditions = Conditions(context, self.shared)
+        self.operators = Operators(
+            context,
+            self.scheduler,
+            version,
+            members,
+            self.shared.groups,
+            conditions=self.conditions,
+        )
         self.housekeeping = Housekeeping(
             context, self.heartbeats, self.operators, self.scheduler, self.shared
         )
@@ -69,6 +78,7 @@ class MetadataService:
         handlers |= pools.handlers(self.context) | daemons.handlers(self.context, self.shared)
         handlers |= limits.handlers(self.context) | attributes.handlers(self.context)
         handlers["MarkRollback"] = partial(rollbacks.mark, self.context)
+        handlers |= self.conditions.handlers()
         handlers["SetBlockSize"] = partial(block_sizes.change, self.context)
         service = cl.DESCRIPTOR.services_by_name["ClusterService"]
         methods = methods_of(service, handlers.__getitem__) + self.shared.export_methods()

@@ -14,12 +14,12 @@ from gateway.api.copysets import Copyset, Copysets
 from gateway.api.logins import Login
 from gateway.api.users import UserInfo
 from gateway.api.volumes import VolumeInfo
-from gateway.backup.operations.find import CLOCK_SKEW_S
 from gateway.backup.operations.results import BackupInfo
 from gateway.errors import NotFoundError
 from gateway.fs.registry import DIRECTORY
 from gateway.fs.report import FileSystemInfo
 from gateway.health.activity import Activity
+from gateway.health.condition import BACKUP, is_late
 from gateway.health.status import Chunkserver, Pool, Status
 from gateway.library.filesystems import FileSystems
 from gateway.web.jobs import Job
@@ -37,6 +37,8 @@ class LastBackup:
     state: Literal["current", "late", "none"]
     created: datetime | None = None
     backup: BackupInfo | None = None
+    error: str | None = None
+    """Why the volume's scheduled backup has failed."""
 
 
 @route(router, "GET /login")
@@ -97,11 +99,20 @@ def list_last_backups(user: User, selection: Selected) -> Page[LastBackup]:
         latest, now = user.site.latest_backups(), datetime.now(UTC)
 
     def describe(volume: VolumeInfo) -> LastBackup:
+        jobs = (
+            [job for job in volume.condition.jobs if job.kind == BACKUP] if volume.condition else []
+        )
+        error = next((job.error for job in jobs if job.error), None)
         if (backup := latest.get(volume.uuid or "")) is None:
-            return LastBackup(volume.path, "none")
-        age_s = (now - backup.created).total_seconds()
-        is_current = -CLOCK_SKEW_S <= age_s <= user.site.settings.backup_max_age_s
-        return LastBackup(volume.path, "current" if is_current else "late", backup.created, backup)
+            return LastBackup(volume.path, "none", error=error)
+        # The target can have lost a backup that the job has recorded.
+        is_old = is_late(
+            (now - backup.created).total_seconds(), user.site.settings.backup_max_age_s
+        )
+        is_old |= any(job.state == "late" for job in jobs)
+        return LastBackup(
+            volume.path, "late" if is_old else "current", backup.created, backup, error
+        )
 
     rows: list[LastBackup] = []
     for offset in itertools.count(0, PAGE_MAX):

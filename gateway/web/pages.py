@@ -69,6 +69,7 @@ def volume(request: Request, user: User, name: str, selection: Selected) -> Resp
         request,
         "volume",
         volume=found,
+        condition=cluster.volumes.conditions(found.path).get(found.path),
         clients=namespace.clients(user.session, found.path),
         limits=cluster.limits.get(found.path),
         page=selection.page(reversed(snapshots)),

@@ -8,7 +8,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A pool cannot be written, or would not survive the failures that it was built for
+          summary: A pool cannot be written or would not survive the failures that it was built for, or a volume has a fault
           action: "Run `copygate cluster check` to see the faults and their remedies."
       - alert: CopygateNotWritable
         expr: min(copygate_mds_available) == 0
@@ -153,6 +153,27 @@ groups:
 
   - name: copygate-volumes
     rules:
+      - alert: CopygateVolumeNotServed
+        expr: max(copygate_mds_volume_problems{problem="not_served"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No iSCSI gateway serves the exports of {{ $value }} volumes"
+          action: "Run `copygate status` to see the volumes and their gateways."
+      - alert: CopygateVolumeInconsistent
+        expr: max(copygate_mds_volume_problems{problem="interrupted"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} volumes cannot be used, because their rollback or import was interrupted"
+          action: "Run `copygate status` to see how to resume it, or how to accept the content."
+      - alert: CopygateVolumeAtRisk
+        expr: max by (problem) (copygate_mds_volume_problems{problem!~"not_served|interrupted"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} volumes have the warning {{ $labels.problem }}"
+          action: "Run `copygate status` to see the lost iSCSI paths, and the late or failed backups and replicas."
       - alert: CopygateVolumeFailures
         expr: increase(copygate_volume_failures_total[5m]) > 0
         labels: {severity: critical}
@@ -217,9 +238,11 @@ groups:
         expr: time() - copygate_backup_last_timestamp_seconds
       - alert: CopygateBackupLate
         # A volume without a backup has the timestamp 0. A date in the future hides the real age.
+        # For jobs that cannot record their results, as with CurveBS. It yields to CopygateVolumeAtRisk.
         expr: >
-          copygate:backup_age_seconds > ignoring (volume) group_left copygate_backup_max_age_seconds
-          or copygate:backup_age_seconds < -600
+          (copygate:backup_age_seconds > ignoring (volume) group_left copygate_backup_max_age_seconds
+          or copygate:backup_age_seconds < -600)
+          unless on () copygate_mds_volume_problems{problem="backup_late"} > 0
         for: 15m
         labels: {severity: warning}
         annotations:

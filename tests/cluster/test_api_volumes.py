@@ -144,7 +144,7 @@ def test_json_has_iso_times_and_only_the_keys_that_apply(session, volumes, snaps
     volume, snapshot = volumes.create("json", "8M"), snapshots.create("json@s")
     shown = copygate_json("--mds", session.mds, "volume", "info", "json")
     assert shown["created"] == volume.created.isoformat()
-    assert list(shown)[-4:] == ["uuid", "used", "sessions", "limits"]
+    assert list(shown)[-5:] == ["uuid", "condition", "used", "sessions", "limits"]
     shown = json.loads(json.dumps(to_json(snapshot), default=str))
     assert shown["created"] == snapshot.created.isoformat()
 

@@ -91,6 +91,10 @@ def prometheus(tmp_path_factory: pytest.TempPathFactory, etcd: Etcd) -> Iterator
         _metadata_server(folder, etcd) as metrics,
     ):
         copygate("--mds", up.ready["mds"], "fs", "create", "shared")
+        # The NBD client would take "disk" from its gateway, which is a fault.
+        up.copygate("iscsi", "unexport", "disk", *iscsi[2:])
+        up.copygate("volume", "create", "lun", "64M")
+        up.copygate("iscsi", "export", "lun", "--portal", *iscsi[1:])
         server = Prometheus(folder, up.ready["metrics"], metrics)
         server.daemon.start()
         over = threading.Event()
@@ -151,7 +155,7 @@ def test_no_alert_fires_for_a_store_that_is_well(prometheus: Prometheus) -> None
 
 
 def test_how_many_series_there_are(prometheus: Prometheus) -> None:
-    """With one volume over two protocols and one disk: a volume has about 65, a disk 120."""
+    """With a volume for each of two protocols and one disk: a volume has about 65, a disk 120."""
     (count,) = prometheus.values('count({job="copygate",component!="etcd"})')
     assert count < 1000
 

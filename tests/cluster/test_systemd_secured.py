@@ -30,7 +30,7 @@ echo COPYGATE_IDENTITY=/var/lib/copygate-identity >>/etc/copygate/environment
 systemctl start copygate-mds
 copygate cluster init
 systemctl start copygate-chunkserver@disk1
-until copygate status --check; do sleep 0.2; done
+until copygate status --ready; do sleep 0.2; done
 copygate volume create vol1 1G
 systemctl start copygate-nbd@vol1
 nbdinfo --size 'nbd+unix:///?socket=/run/copygate-nbd/vol1/nbd.sock'

@@ -155,3 +155,6 @@ def test_earlier_mds_refuses_logins_and_still_rolls_back(tmp_path):
             session.acting_as("any", "copygate").status()
         stack.copygate("snapshot", "create", "v@s")
         stack.copygate("snapshot", "rollback", "v@s")
+        done = stack.copygate("backup", "run", "--target", tmp_path / "backups", "--volume", "v")
+        assert "warning" not in done.stderr
+        assert "condition" not in stack.copygate_json("volume", "list")[0]

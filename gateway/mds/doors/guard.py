@@ -130,6 +130,8 @@ class Guard:
             return refused(method.name, method.response, request, refusal, peer)
         if method.name == "ListDir":
             return await scope.listing(user.scope, request, lambda r: method.handler(r, b"", peer))
+        if method.name == "Status":
+            request.scope[:] = [entry.path for entry in user.scope]
         reply = await method.handler(request, b"", peer)
         response: Any = reply.message
         if method.name == "ListExports":

@@ -185,4 +185,5 @@ _REPAIRS: Mapping[Space, Callable[[Transaction, bytes, leases.Clock], None]] = {
     Space.TOKENS: _drop,
     Space.LOGINS: _drop,
     Space.DESCRIPTION_LOG: _drop,
+    Space.JOBS: _drop,
 }

@@ -26,7 +26,7 @@ _STATUS_FIELDS = frozenset(
     {
         *("volumes", "allocated_bytes", "version", "replicas", "copysets", "zones_missing"),
         *("cluster_uuid", "metadata_full", "not_fit", "pools", "security", "chunkservers"),
-        *("sessions", "restores", "missed_schedules", "serves_links", "activity"),
+        *("sessions", "restores", "missed_schedules", "serves_links", "activity", "conditions"),
     }
 )
 
@@ -109,6 +109,8 @@ def narrow_status(scope: Scope, status: cl.ClusterStatusResponse) -> None:
     lists: tuple[Any, ...] = (status.sessions, status.restores, status.missed_schedules)
     for entries in lists:
         _keep(entries, lambda entry: allows(scope, entry.volume, write=False))
+    if not scope:  # the handler has applied any other scope
+        status.ClearField("conditions")
     for server in status.chunkservers:
         server.data_directory = ""
         if server.HasField("scrub"):

@@ -67,6 +67,7 @@ class Space(enum.IntEnum):
     LINKS = 41  # the IDs of a Ceph image, see volumes/linked.py -> file u64
     LOGINS = 42  # SHA-256 of the secret -> LoginRecord of web.proto
     DESCRIPTION_LOG = 47  # revision u64 -> DescriptionLogEntry
+    JOBS = 51  # file u64 -> JobRecords of conditions.proto
     # Only in the store of the file metadata service. Below FS_SYSTEMS, each key begins with the
     # ID u32 of its file system. The messages are those of fs.proto.
     FS_SYSTEMS = 64  # name -> FileSystem

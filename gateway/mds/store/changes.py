@@ -17,7 +17,7 @@ _WHOLE_SPACES = (
     *(Space.FILES, Space.PLACES, Space.ATTRIBUTES, Space.LINKS, Space.POOLS),
     *(Space.SEGMENTS, Space.RECLAIM, Space.PURGES),
     *(Space.SNAPSHOTS, Space.PRUNES, Space.UNSETTLED, Space.SCHEDULED),
-    *(Space.PARENTS, Space.CLONES, Space.SESSIONS, Space.SHARED_STATES),
+    *(Space.PARENTS, Space.CLONES, Space.SESSIONS, Space.SHARED_STATES, Space.JOBS),
     *(Space.EXPORTS, Space.EXPORTED_FILES, Space.LUN_HISTORY, Space.FORMER_EXPORTS),
 )
 DESCRIBED: Mapping[Space, tuple[bytes, ...]] = {

@@ -33,6 +33,7 @@ _NAMES = {
     Space.SHARED_STATES: "the shared state of volume {id}",
     Space.SNAPSHOTS: "snapshot {number} of volume {id}",
     Space.PARENTS: "the parent of volume {id}",
+    Space.JOBS: "the scheduled jobs of volume {id}",
     Space.EXPORTS: "the export {text}",
     Space.FORMER_EXPORTS: "the last iSCSI settings of volume {id}",
     Space.LUN_HISTORY: "the earlier LUNs of the export {text}",

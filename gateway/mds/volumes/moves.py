@@ -19,6 +19,7 @@ from gateway.mds.volumes import (
     exported,
     files,
     former_exports,
+    jobs,
     leases,
     limits,
     moving,
@@ -266,6 +267,7 @@ def _inherit(txn: Transaction, old: ns.FileInfo, new: ns.FileInfo) -> None:
     if (state := txn.get(Space.SHARED_STATES, u64(old.id))) is not None:
         txn.put(Space.SHARED_STATES, u64(new.id), state)
     former_exports.pass_on(txn, old.id, new.id)
+    jobs.pass_on(txn, old.id, new.id)
     # The shared state refuses epochs below the last one that it has seen.
     new.lastOpening = max(new.lastOpening, old.lastOpening, old.epoch)
     epochs.raise_epoch(txn, new)

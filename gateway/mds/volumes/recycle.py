@@ -12,6 +12,7 @@ from gateway.mds.volumes import (
     attributes,
     epochs,
     former_exports,
+    jobs,
     leases,
     linked,
     moving,
@@ -226,6 +227,7 @@ def _purge_some(txn: Transaction, key: bytes, file_key: bytes) -> None:
     snapshots.drop_all(txn, file_id)
     txn.delete(Space.SHARED_STATES, u64(file_id))
     former_exports.forget(txn, file_id)
+    jobs.forget(txn, file_id)
     txn.delete(Space.PURGES, key)
     if info is not None:
         linked.forget(txn, info)

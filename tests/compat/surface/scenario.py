@@ -56,6 +56,8 @@ COMMANDS = (
     "backup export backups imported from-backup.raw",
     "backup prune backups --keep 7d",
     "backup run --target backups --volume imported --keep 7d",
+    "volume info imported",
+    "volume forget-jobs imported",
     "fs create files --capacity 1G",
     "fs set files --trash 1h",
     "fs list",
@@ -72,6 +74,7 @@ COMMANDS = (
     "replicas",
     "iscsi list --run-dir {run}",
     "iscsi sessions --run-dir {run}",
+    "iscsi take disk --run-dir {run}",  # from the NBD client, or else the export is a fault
     "iscsi export dir/small --portal 127.0.0.1:{port} --run-dir {run}",
     "iscsi connect-script dir/small --for linux",
     "iscsi take dir/small --run-dir {run}",

@@ -32,14 +32,14 @@ TABLE = {
         GetFileInfo ListDir GetAllocatedSize GetFileSize FindFileMountPoint ListSnapShot GetState
         CheckSnapShotStatus GetSnapShotFileSegment GetOrAllocateSegment ListExports
         GetChunkServerListInCopySets GetTopology PoolLimits GetAttributes
-        CreateLogin GetLogin ListLogins RevokeLogin WebServers FindVolumes""",
+        CreateLogin GetLogin ListLogins RevokeLogin WebServers FindVolumes GetConditions""",
     "admin gateway writer reader": """
         OpenFile RefreshSession WatchFile CloseFile UpdateLink AuthorizeIo""",
     "admin gateway writer": """
         CreateFile DeleteFile RecoverFile RenameFile ExtendFile DeAllocateSegment IncreaseFileEpoch
         CreateSnapShot DeleteSnapShot ProtectSnapShot UnprotectSnapShot ScheduleSnapshots CloneFile
         CreateCloneFile SetCloneFileStatus DetachClone SetState AwaitState SetAttributes
-        MarkRollback SetBlockSize""",
+        MarkRollback SetBlockSize RecordJob ForgetJobs""",
     "admin gateway": "RestoreFile GetExport GetAccess ReportFileService RedeemLink",
     "admin monitor chunkserver": "ListCopysets",
     "admin monitor": "ListDaemons ListPools Schedule GetMove GetSecurity ListUsers",

@@ -8,6 +8,7 @@ from gateway.backup.operations.volume_pools import closest
 from gateway.backup.records import Placement
 from gateway.errors import BusyError, FencedError, NoSpaceError, NotFoundError
 from gateway.proto import cluster_pb2 as cl
+from gateway.proto import conditions_pb2 as co
 from gateway.proto import iscsi_pb2
 from gateway.proto import nameserver2_pb2 as ns
 
@@ -52,6 +53,16 @@ async def test_root_moves_a_volume_and_the_owner_stays(mds, client):
     after = await client.info("v")
     assert (after.owner, after.uuid, after.pool) == ("alice", before.uuid, "fast")
     assert after.epoch > fields["epoch"]
+
+
+async def test_scheduled_job_follows_the_volume(client):
+    job = {"kind": "backup", "target": "/b", "max_age_s": 60, "error": "full"}
+    await client.call(co.RecordJobRequest(fileName="v", **job))
+    await client.move_step("FinishMove", "v", **await _fence(client, await _begin(client)))
+    found = (await client.call(cl.ClusterStatusRequest(conditions=True))).conditions
+    assert [(one.volume, one.pool.name, len(one.jobs)) for one in found.volumes] == [
+        ("/v", "fast", 1)
+    ]
 
 
 @pytest.mark.parametrize("how", [{}, {"watches": True}, {"numbered": True}])

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from gateway.health.condition import PROBLEMS
+
 FOLDER = Path(__file__).parents[3] / "packaging/monitoring"
 RULES = FOLDER / "copygate-rules.yml"
 
@@ -26,6 +28,8 @@ BACKUP_RUN = f"copygate_backup_run_timestamp_seconds{{{TARGET}}}"
 BACKUP_FAILED = f"copygate_backup_run_failed{{{TARGET}}}"
 FILES = 'copygate_fs_request_duration_seconds_bucket{instance="a:6791",operation="commit",'
 LIVE = 'copygate_fs_bytes{filesystem="a",kind="live"}'
+
+PROBLEM = 'copygate_mds_volume_problems{{problem="{}"}}'
 
 WELL = {
     "copygate_mds_file_service_available": "1x60",
@@ -47,6 +51,7 @@ WELL = {
     'copygate_mds_copysets{state="unavailable"}': "0x60",
     'copygate_mds_copysets{state="degraded"}': "0x60",
     "copygate_mds_fit": "1x60",
+    **{PROBLEM.format(code): "0x60" for code in PROBLEMS},
     "copygate_mds_healthy": "1x60",
     "copygate_mds_available": "1x60",
     "copygate_mds_damaged_records": "0x60",
@@ -80,6 +85,9 @@ WELL = {
 """Samples a minute apart, as promtool writes them."""
 
 CASES = {
+    "CopygateVolumeNotServed": {PROBLEM.format("not_served"): "0x30 2x30"},
+    "CopygateVolumeInconsistent": {PROBLEM.format("interrupted"): "0x30 1x30"},
+    "CopygateVolumeAtRisk": {PROBLEM.format("path_lost"): "0x30 1x30"},
     "CopygateNoFileService": {"copygate_mds_file_service_available": "1x30 0x30"},
     "CopygateFileServiceSlow": {f'{FILES}le="1"}}': "0+100x30 3000+50x30"},
     "CopygateFileSystemNearlyFull": {LIVE: "50x30 95x30"},
@@ -160,6 +168,11 @@ def test_alert_fires(name: str, tmp_path: Path) -> None:
 )
 def test_backup_is_late_although_no_run_failed(changed: dict[str, str], tmp_path: Path) -> None:
     alerts(WELL | changed, ["CopygateBackupLate"], tmp_path)
+
+
+def test_late_backup_that_the_mds_reports_fires_one_alert(tmp_path: Path) -> None:
+    late = CASES["CopygateBackupLate"] | {PROBLEM.format("backup_late"): "0x30 1x30"}
+    alerts(WELL | late, ["CopygateVolumeAtRisk"], tmp_path)
 
 
 def test_no_alert_without_scheduled_backups(tmp_path: Path) -> None:

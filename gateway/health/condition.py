@@ -1,0 +1,223 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Computes the condition of a volume from what the MDS knows about it. Pure.
+
+Lists, the status, the metrics and the web page all show the result of `assess`. See decision 76.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Literal
+
+from gateway.health.paths import ACTIVE, STANDBY
+from gateway.proto.conditions_pb2 import JobRecord, LunFacts, VolumeFacts
+from gateway.unfinished import REPLICATION
+from gateway.units import format_period
+
+BACKUP, REPLICA = "backup", "replica"
+CLOCK_SKEW_S = 600
+"""A result that is dated further in the future hides its real age, so it counts as late."""
+PROBLEMS = {
+    "interrupted": "interrupted rewrite",
+    "not_served": "not served",
+    "path_lost": "path lost",
+    "transfer_interrupted": "interrupted transfer",
+    "backup_failed": "backup failed",
+    "backup_late": "backup late",
+    "replica_failed": "replication failed",
+    "replica_late": "replica late",
+}
+"""The code of each problem, and its summary."""
+
+JobState = Literal["ok", "pending", "late", "failed"]
+Redundancy = Literal["full", "reduced", "none", "unavailable", "external"]
+
+
+@dataclass(frozen=True, slots=True)
+class VolumeProblem:
+    """A fault of a volume, or a warning if it is not serious."""
+
+    code: str
+    """Such as not_served or backup_late; docs/monitoring.md lists all."""
+    what: str
+    hint: str
+    serious: bool
+
+
+@dataclass(frozen=True, slots=True)
+class ScheduledJob:
+    """A backup or replication of a volume that is expected to be repeated."""
+
+    kind: str
+    """Either backup or replica."""
+    target: str
+    state: JobState
+    """A job is pending until its first result, or until that is late."""
+    last_success: datetime | None
+    """When the last successful attempt began."""
+    max_age_s: int
+    error: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class Condition:
+    """Whether a volume is served, consistent, redundant and backed up."""
+
+    level: Literal["ok", "warning", "fault"]
+    summary: str
+    """A few words, such as "not served, backup late"."""
+    served: bool | None
+    """Whether a gateway serves each iSCSI export of the volume. None: it has no export."""
+    consistent: bool
+    """False while an operation rewrites or fills the volume, or after that was interrupted."""
+    redundancy: Redundancy
+    """That of the volume's pool: "none" means one replica, and "external" a Ceph image."""
+    jobs: tuple[ScheduledJob, ...]
+    problems: tuple[VolumeProblem, ...]
+    """Without the problems of the pool, which the cluster's status reports once."""
+
+
+@dataclass(frozen=True, slots=True)
+class VolumeCondition:
+    """A volume and its condition."""
+
+    volume: str
+    condition: Condition
+
+
+def assess(facts: VolumeFacts) -> Condition:
+    """The only place that decides a volume's condition."""
+    problems = [*_of_rewrite(facts)]
+    for lun in facts.luns:
+        problems += of_lun(lun)
+    for job in facts.jobs:
+        problems += _of_job(facts.volume, job, facts.now_s)
+    redundancy = _redundancy(facts)
+    words = [*dict.fromkeys(PROBLEMS[problem.code] for problem in problems)]
+    if facts.rewrite and facts.has_writer:
+        words.append("being rewritten")
+    if facts.unfinished:
+        words.append(f"unfinished {facts.unfinished}")
+    if redundancy in ("reduced", "unavailable"):
+        words.append("reduced redundancy" if redundancy == "reduced" else "pool unavailable")
+    is_faulty = redundancy == "unavailable" or any(problem.serious for problem in problems)
+    return Condition(
+        level="fault" if is_faulty else "warning" if words else "ok",
+        summary=", ".join(words) or "ok",
+        served=all(map(_is_served, facts.luns)) if facts.luns else None,
+        consistent=not (facts.rewrite or facts.unfinished),
+        redundancy=redundancy,
+        jobs=tuple(_job(job, facts.now_s) for job in facts.jobs),
+        problems=tuple(problems),
+    )
+
+
+def _redundancy(facts: VolumeFacts) -> Redundancy:
+    pool = facts.pool
+    if not facts.HasField("pool"):
+        return "external"
+    if pool.leaderless or not pool.copysets:
+        return "unavailable"
+    if pool.degraded or pool.missing_replicas or pool.misplaced:
+        return "reduced"
+    return "full" if pool.replicas > 1 else "none"
+
+
+def _of_rewrite(facts: VolumeFacts) -> Iterator[VolumeProblem]:
+    if not facts.rewrite or facts.has_writer:
+        return
+    if facts.rewrite == REPLICATION:  # only the replica's snapshots are used, and they are intact
+        what = f"the last transfer to the replica {facts.volume} was interrupted"
+        yield VolumeProblem("transfer_interrupted", what, facts.remedy, serious=False)
+    else:
+        yield VolumeProblem(
+            "interrupted",
+            f"volume {facts.volume} is inconsistent: its {facts.rewrite} was interrupted",
+            facts.remedy,
+            serious=True,
+        )
+
+
+def _is_served(lun: LunFacts) -> bool:
+    return any(path.state == ACTIVE for path in lun.paths)
+
+
+def of_lun(lun: LunFacts) -> Iterator[VolumeProblem]:
+    """Yields a fault if no gateway is active, or else a warning if a path is lost."""
+    lost = [f"gateway {path.gateway} {path.problem}" for path in lun.paths if path.problem]
+    if _is_served(lun):
+        if lost:
+            what = f"the iSCSI export of {lun.volume} has lost a path: {'; '.join(lost)}"
+            yield VolumeProblem("path_lost", what, "see: copygate iscsi list", serious=False)
+        return
+    name = shlex.quote(lun.volume)
+    waiting = [
+        f"gateway {path.gateway} is on standby" for path in lun.paths if path.state == STANDBY
+    ]
+    remedy = f"close other writers or run `copygate iscsi take {name}`"
+    yield VolumeProblem(
+        "not_served",
+        f"the iSCSI export of {lun.volume} is not served: "
+        + ("; ".join(lost + waiting) or "it has no gateway"),
+        f"{remedy if waiting else 'start or check its gateways'}, or remove the export with "
+        f"`copygate iscsi unexport {name}`",
+        serious=True,
+    )
+
+
+def is_late(age_s: float, max_age_s: int) -> bool:
+    """Whether a backup or replica of this age is too old, or has an implausible date."""
+    return not -CLOCK_SKEW_S <= age_s <= max_age_s
+
+
+def _counted_from(job: JobRecord) -> int:
+    return job.last_success_s or job.since_s
+
+
+def job_state(job: JobRecord, now_s: int) -> JobState:
+    """A job that is killed or never runs again records nothing, and so becomes late."""
+    if job.error:
+        return "failed"
+    if is_late(now_s - _counted_from(job), job.max_age_s):
+        return "late"
+    return "ok" if job.last_success_s else "pending"
+
+
+def job_code(job: JobRecord, now_s: int) -> str | None:
+    """The code of the job's problem, if it has one."""
+    code = f"{job.kind}_{job_state(job, now_s)}"
+    return code if code in PROBLEMS else None
+
+
+def job_changes_s(job: JobRecord) -> tuple[int, int]:
+    """The times at which `job_state` can change without a new record."""
+    return _counted_from(job) - CLOCK_SKEW_S, _counted_from(job) + job.max_age_s + 1
+
+
+def _job(job: JobRecord, now_s: int) -> ScheduledJob:
+    last = datetime.fromtimestamp(job.last_success_s, UTC) if job.last_success_s else None
+    state = job_state(job, now_s)
+    return ScheduledJob(job.kind, job.target, state, last, job.max_age_s, job.error or None)
+
+
+def _of_job(volume: str, job: JobRecord, now_s: int) -> Iterator[VolumeProblem]:
+    if (code := job_code(job, now_s)) is None:
+        return
+    age_s = now_s - _counted_from(job)
+    if age_s < 0:
+        history = "its record is dated in the future"
+    elif job.last_success_s:
+        history = f"last success {format_period(age_s)} ago"
+    else:
+        history = f"no success in {format_period(age_s)}"
+    name = f"the {'backup' if job.kind == BACKUP else 'replication'} of {volume} to {job.target}"
+    yield VolumeProblem(
+        code,
+        f"{name} failed ({history}): {job.error}" if job.error else f"{name} is late ({history})",
+        "check the job, or if it was given up, run: "
+        + shlex.join(["copygate", "volume", "forget-jobs", volume, "--target", job.target]),
+        serious=False,
+    )

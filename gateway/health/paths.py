@@ -1,0 +1,59 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Derives the state of a LUN's paths from the reports of the iSCSI gateways. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from gateway.proto.conditions_pb2 import LunFacts
+from gateway.proto.export_pb2 import GatewayReport
+from gateway.proto.iscsi_pb2 import ExportLun, ExportRecord, GatewayPortals
+
+SILENCE_S = 15
+"""A running gateway reports every 5 s."""
+ACTIVE, STANDBY, DOWN = "active", "standby", "down"
+
+Targets = Mapping[str, Mapping[str, GatewayReport.Target]]
+"""The targets of each running gateway, by gateway and IQN."""
+
+
+def is_replaced(gateway: str, record: ExportRecord, active_gateway: str | None) -> bool:
+    """Whether another gateway has taken a LUN over. A killed gateway cannot report that."""
+    return any(gateway != other.gateway == active_gateway for other in record.gateways)
+
+
+def describe(
+    record: ExportRecord, lun: ExportLun, targets: Targets, active_gateway: Callable[[], str]
+) -> LunFacts:
+    """`active_gateway` reads the LUN's shared state, which decides between conflicting reports."""
+    paths = [_path(record.iqn, lun.lun, entry, targets) for entry in record.gateways]
+    active = [path for path in paths if path.state == ACTIVE]
+    assumed = {path.gateway for path in active if not targets[path.gateway][record.iqn].luns}
+    if (len(active) > 1 or assumed) and not lun.read_only:
+        successor = active_gateway()
+        for path in (path for path in active if is_replaced(path.gateway, record, successor)):
+            if path.gateway in assumed:
+                path.state = STANDBY
+            else:
+                path.state, path.problem = DOWN, f"has not reported since {successor} took over"
+    return LunFacts(volume="/" + lun.volume.removeprefix("/"), paths=paths)
+
+
+def _path(iqn: str, number: int, entry: GatewayPortals, targets: Targets) -> LunFacts.Path:
+    def path(state: str, problem: str | None = None) -> LunFacts.Path:
+        return LunFacts.Path(gateway=entry.gateway, state=state, problem=problem)
+
+    if entry.gateway not in targets:
+        return path(DOWN, "is not running, or cannot reach the MDS")
+    if (target := targets[entry.gateway].get(iqn)) is None:
+        return path(DOWN, "has not set up the target")
+    # A gateway of an earlier release reports only whether the whole target is served.
+    is_detailed = target.HasField("open_portals")
+    assumed = ACTIVE if target.serving and not target.luns else DOWN
+    state = next((lun.state for lun in target.luns if lun.lun == number), assumed)
+    reason = f"reports: {target.reason}" if target.reason else "has not set up the LUN"
+    listens = target.open_portals if is_detailed else target.serving
+    if state not in (ACTIVE, STANDBY) or not listens:
+        return path(DOWN, reason)
+    lacks_portal = not target.serving and target.open_portals < len(entry.portals)
+    return path(state, reason if lacks_portal else None)
