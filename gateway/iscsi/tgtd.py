@@ -9,6 +9,7 @@ error code and text. tgtd answers one request after another, on the thread that 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import enum
 import struct
 from dataclasses import dataclass
@@ -80,7 +81,7 @@ class _Reason:
 _REASONS = {
     1: _Reason("unknown error"),
     2: _Reason("out of memory"),
-    3: _Reason("the driver does not exist or did not start"),
+    3: _Reason("the driver does not exist or did not start", NotFoundError),
     4: _Reason("the target does not exist", NotFoundError),
     5: _Reason("the logical unit does not exist", NotFoundError),
     6: _Reason("the session does not exist", NotFoundError),
@@ -257,8 +258,9 @@ class Tgtd:
         )
 
     async def stop_driver(self, name: str) -> None:
-        """Ends a driver, as "iser"; one that does not run is no error."""
-        await self._call(f"stop its driver {name}", Mode.LLD, Op.STOP, driver=name)
+        """Ends a driver, as "iser"; one that does not run or was not built is no error."""
+        with contextlib.suppress(NotFoundError):
+            await self._call(f"stop its driver {name}", Mode.LLD, Op.STOP, driver=name)
 
     async def shut_down(self) -> None:
         """Tells it to end. Refused unless its targets are deleted."""

@@ -20,7 +20,6 @@ from support.waiting import LIMIT_S, eventually, wait_until
 from gateway.daemon.child import end_orphan
 from gateway.errors import (
     BusyError,
-    CopygateError,
     DeadlineError,
     ExistsError,
     InvalidArgumentError,
@@ -144,15 +143,14 @@ async def test_initiators_are_not_pinged(start: Callable[[Wanted], Target], tmp_
     assert "Nop interval" not in shown.stdout
 
 
-async def test_the_other_driver_is_stopped_and_an_unknown_one_is_said(
+async def test_other_driver_is_stopped_if_it_exists(
     start: Callable[[Wanted], Target], tmp_path: Path
 ) -> None:
     target = start(wanted(tmp_path))
     await target.settled(LIMIT_S)
     tgtd = Tgtd(socket_path(target.folder))
     await tgtd.stop_driver("iser")
-    with pytest.raises(CopygateError, match="the driver does not exist"):
-        await tgtd.stop_driver("none")
+    await tgtd.stop_driver("none")  # as iser in a tgtd that was built without RDMA
     with pytest.raises(BusyError, match="in use"):
         await tgtd.stop_driver("iscsi")
 
