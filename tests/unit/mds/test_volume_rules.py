@@ -121,7 +121,8 @@ UNGUARDED = {
     "concerns the cluster or a directory": """
         RegisterChunkserver Heartbeat ReclaimDone PruneDone ReportInventory ReportFileService
         Schedule Recover ForceCopyset ApplyTopology StartScrub MoveReplica CancelChange
-        TransferLeader SetPoolReplicas PoolLimits RetireChunkserver SetAttributes""",
+        TransferLeader SetPoolReplicas PoolLimits RetireChunkserver SetAttributes FollowDescriptions
+        ReportDescriptions""",
     "concerns identities": """
         CreateLogin RedeemLink GetLogin ListLogins RevokeLogin WebServers GetAuthority Join CheckIn
         Renew Reissue FetchAuthority GetAccess GetSecurity ListUsers ListTokens InitAuthority
