@@ -41,7 +41,7 @@ from gateway.rpc.service import Handler, Method, Peer, Reply, methods_of
 from gateway.unfinished import is_reserved
 
 ALWAYS_ANSWERED = {"GetFileInfo", "ListDir"}
-"""What harms nobody if it is old."""
+"""What harms nobody if it is old, unless it is that a path does not exist."""
 PAGE_SNAPSHOTS = 2000
 """A page of a directory ends with the volume that brings it to this many snapshots."""
 
@@ -429,6 +429,9 @@ def _handler(context: Context, name: str) -> Handler:
 
         work = _unheld(context, transaction)
         reply = await answer(name, work, response_type, request, peer)
+        status = getattr(reply.message, "statusCode", ns.kOK)
+        if not needs_fit and status in (ns.kFileNotExists, ns.kDirNotExist):
+            await context.fit()  # callers would take a newer volume for a deleted one
         if name == "DeleteFile":
             context.purge_wanted.set()
         return reply

@@ -210,6 +210,9 @@ async def test_recovery_restores_every_change_since_the_backup(mds, add):
     await restore(mds, saved, holder)
     with pytest.raises(NotFitError):
         await mds.client.create_volume("other", GIB)
+    for look_up in (mds.client.info("clone"), mds.client.list("/new")):
+        with pytest.raises(NotFitError):
+            await look_up
     look = await recover(mds, holder, look=True)
     assert await state(mds) != before
     result = await recover(mds, holder)
