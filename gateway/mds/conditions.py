@@ -120,7 +120,9 @@ class Conditions:
                 found[path] = tree.find_open_to_reads(txn, path, caller).info
                 iqns.update(exported.targets(txn, found[path].id))
         luns = _luns(txn, _exports(txn, iqns), targets)
-        pools = status.status(txn, context.liveness, context.now_ms(), context.table).pools
+        pools = status.status(
+            txn, context.liveness, context.now_ms(), context.table, context.used_pools
+        ).pools
         gatherer = _Gatherer(txn, context.clock(), pools)
         facts = (gatherer.facts(path, info, luns.get(info.id, ())) for path, info in found.items())
         return co.GetConditionsResponse(statusCode=ns.kOK, volumes=facts)

@@ -118,7 +118,9 @@ class Operators:
         clock, now_ms = context.clock(), context.now_ms()
 
         def transaction(txn: Transaction) -> cl.ClusterStatusResponse:
-            response = status.status(txn, context.liveness, now_ms, context.table)
+            response = status.status(
+                txn, context.liveness, now_ms, context.table, context.used_pools
+            )
             response.serves_links = context.config.for_links or txn.count(Space.LINKS) > 0
             response.placement_faults.extend(self._scheduler.faults())
             if certificates := context.expiries.report(txn, clock.date_us // 1_000_000):

@@ -25,9 +25,6 @@ from gateway.proto import cluster_pb2 as cl
 from gateway.proto import pools_pb2
 from gateway.proto import store_pb2 as st
 
-UNUSED_STEPS = 10
-"""How many steps of provisioned.count_some() a status spends on a pool without chunkservers."""
-
 
 @dataclass(frozen=True, slots=True)
 class _View:
@@ -279,7 +276,11 @@ def summary(
 
 
 def status(
-    txn: Transaction, liveness: Liveness, now_ms: int, table: CopysetTable
+    txn: Transaction,
+    liveness: Liveness,
+    now_ms: int,
+    table: CopysetTable,
+    used: provisioned.UsedPools,
 ) -> cl.ClusterStatusResponse:
     """The whole cluster; sessions and version are added by the caller."""
     volumes, allocated = tree.totals(txn)
@@ -302,7 +303,7 @@ def status(
         replicas=replicas,
         copysets=counts.summary,
         zones_missing=0 if counts.summary.copysets else placement.missing_zones(zones, replicas),
-        pools=_pools(txn, pool_report.reports(table, liveness, now_ms), counts),
+        pools=_pools(txn, pool_report.reports(table, liveness, now_ms), counts, used),
         cluster_uuid=identity.cluster_uuid(txn),
     )
     try:
@@ -350,27 +351,20 @@ def status(
 
 
 def _pools(
-    txn: Transaction, reports: Mapping[int, pools_pb2.PoolReport], counts: _Counts
+    txn: Transaction,
+    reports: Mapping[int, pools_pb2.PoolReport],
+    counts: _Counts,
+    used_pools: provisioned.UsedPools,
 ) -> list[pools_pb2.PoolReport]:
     for pool_id, report in reports.items():
         numbers = counts.pools.get(pool_id, Counter())
         report.leaderless, report.degraded = numbers["leaderless"], numbers["degraded"]
         report.full = numbers["full"]
     empty = [report for report in reports.values() if not (report.chunkservers or report.copysets)]
-    used = _pools_with_volumes(txn) if empty else set()
+    used = used_pools.names(txn) if empty else set()
     for report in empty:
         report.unused = report.name not in used
     return list(reports.values())
-
-
-def _pools_with_volumes(txn: Transaction) -> set[str]:
-    found: set[str] = set()
-    after: bytes | None = b""
-    for _ in range(UNUSED_STEPS):
-        if after is not None:
-            some, after = provisioned.count_some(txn, after)
-            found.update(some.volumes)
-    return found
 
 
 def _standing(

@@ -12,6 +12,7 @@ from gateway.mds.copysets import copysets, identity, pool
 from gateway.mds.copysets.liveness import Liveness, Presence
 from gateway.mds.copysets.table import CopysetTable
 from gateway.mds.store import Space, put_record, u32
+from gateway.mds.volumes.provisioned import UsedPools
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import store_pb2 as st
 
@@ -90,7 +91,7 @@ def test_counted_as_listed(states, copyset_groups) -> None:
             liveness.heard(i, Presence(seen_ms=state["seen"], reports=said[i]))
     table = CopysetTable()
     store.run(table.load)
-    counted = store.run(lambda txn: status.status(txn, liveness, NOW, table))
+    counted = store.run(lambda txn: status.status(txn, liveness, NOW, table, UsedPools()))
     listed = store.run(lambda txn: status.describe(txn, cl.ListCopysetsRequest(), liveness, NOW))
     by_state = Counter(copyset.state for copyset in listed.copysets)
     summary = counted.copysets

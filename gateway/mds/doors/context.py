@@ -26,7 +26,7 @@ from gateway.mds.rebuild.holders import Holders
 from gateway.mds.security.expiries import Expiries
 from gateway.mds.security.users import Users
 from gateway.mds.store import Space, Store, Transaction
-from gateway.mds.volumes import holes, leases, rules
+from gateway.mds.volumes import holes, leases, provisioned, rules
 from gateway.mds.volumes.activity import ActivityLog
 from gateway.mds.volumes.file_services import FileServices
 
@@ -73,6 +73,7 @@ class Context:
         self.expiries = Expiries()
         self.activity = ActivityLog(now_ms() * 1000, now_us())
         self.transfers = Transfers()
+        self.used_pools = provisioned.UsedPools()
         self.file_services = FileServices(now_ms)
         self.table = CopysetTable() if table is None else table
         self._has_table = table is not None

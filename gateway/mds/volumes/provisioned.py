@@ -7,12 +7,14 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from gateway.mds.copysets import pool
-from gateway.mds.store import Space, Transaction, parse
+from gateway.mds.store import Space, Transaction, get_u64, parse
 from gateway.mds.volumes import tree
 from gateway.proto import nameserver2_pb2 as ns
 
 STEP = 2000
 """Records that one transaction reads. Other requests are served between the steps."""
+UNUSED_STEPS = 10
+"""How many steps a status spends on a pool without chunkservers."""
 
 
 @dataclass(slots=True)
@@ -36,3 +38,24 @@ def count_some(txn: Transaction, after: bytes = b"") -> tuple[Provisioned, bytes
             found.volumes[name] += 1
             found.size_bytes[name] += info.length
     return found, last
+
+
+class UsedPools:
+    """Finds the pools that have volumes, and again only after a creation, deletion or recovery."""
+
+    def __init__(self) -> None:
+        self._version: list[int] = []
+        self._names: set[str] = set()
+
+    def names(self, txn: Transaction) -> set[str]:
+        counters = (b"file_id", b"last_deletion_s", tree.VOLUMES)
+        version = [txn.count(Space.POOLS), *(get_u64(txn, Space.COUNTERS, c) for c in counters)]
+        if version != self._version:
+            found: set[str] = set()
+            after: bytes | None = b""
+            for _ in range(UNUSED_STEPS):
+                if after is not None:
+                    some, after = count_some(txn, after)
+                    found.update(some.volumes)
+            self._version, self._names = version, found
+        return self._names

@@ -20,7 +20,7 @@ from gateway.health import health, paths, reachability
 from gateway.health.condition import PROBLEMS
 from gateway.mds import conditions
 from gateway.mds.store import Space, put_record, u64
-from gateway.mds.volumes import jobs, watchlist
+from gateway.mds.volumes import jobs, provisioned, watchlist
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import conditions_pb2 as co
 from gateway.proto import iscsi_pb2
@@ -180,6 +180,24 @@ async def test_status_is_not_healthy_before_all_volumes_are_read(cluster, mds, m
     statuses = [await call(mds, health.status) for _ in range(5)]
     assert all(status.ready for status in statuses)
     assert (statuses[0].healthy, statuses[-1].healthy) == (False, True)
+
+
+async def test_repeated_status_does_not_read_the_volumes_again(mds, monkeypatch):
+    """Only its volumes show whether a pool without chunkservers is in use."""
+
+    async def is_unused():
+        return (await mds.client.status()).pools[0].unused
+
+    assert await is_unused()
+    await mds.client.create_volume("v", GIB)
+    assert not await is_unused()
+    with monkeypatch.context() as patch:
+        patch.delattr(provisioned, "count_some")
+        assert not await is_unused()
+    await mds.client.delete("v")
+    assert await is_unused()
+    await mds.client.recover("v")
+    assert not await is_unused()
 
 
 async def test_redundancy_is_that_of_the_pool(cluster, mds):
