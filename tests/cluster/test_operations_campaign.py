@@ -22,19 +22,20 @@ def campaign(folder, *options):
 
 
 def test_overlapping_operations_match_the_model(data_folder):
-    printed = campaign(data_folder, "--seed=1", "--rounds=1", "--steps=14", "--without=kill")
+    printed = campaign(data_folder, "--seed=1", "--rounds=1", "--steps=12", "--without=kill")
     assert "match the model; nothing remains" in printed
 
 
 def test_round_with_kills_and_a_recovery_matches_the_model(data_folder):
-    only_kills = "--without=replicas,retire"  # so that every step of the operator kills a daemon
-    printed = campaign(data_folder, "--seed=4", "--rounds=1", "--steps=16", only_kills)
+    # Every step of the operator kills a daemon. This seed has etcd and a recovery under load.
+    only_kills = "--without=replicas,retire,pool-limit,dead-gateway"
+    printed = campaign(data_folder, "--seed=6", "--rounds=1", "--steps=9", only_kills)
     assert "match the model; nothing remains" in printed
     assert "recovery 1" in printed
     assert re.search(r"(kill-\w+|after-kill) [1-9]", printed)
 
 
 def test_operations_survive_kills_and_the_loss_of_the_metadata(data_folder):
-    printed = campaign(data_folder, "--seed=3", "--rounds=2")
+    printed = campaign(data_folder, "--seed=4", "--rounds=2")
     assert printed.count("match the model; nothing remains") == 2
     assert "recovery 1" in printed

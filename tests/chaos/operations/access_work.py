@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """iSCSI exports and users."""
 
-import math
 import time
 
 import copygate
@@ -11,17 +10,16 @@ from chaos.operations.content import ProblemError
 from chaos.operations.volume_work import any_volume
 
 
-def iscsi(admin):
+def iscsi(admin, volume=None):
     """Exports a volume for a moment, and reads it through the gateway."""
-    volume = any_volume(admin)
+    volumes = [volume] if volume else admin.model.all_volumes()
+    volume = admin.model.choose(admin.random, volumes, lambda volume: not volume.held)
     block_size = admin.random.choice((512, 4096))
-    with admin.model.claim("iscsi", volume), volume.content.watch() as window:
-        volume.exported_until = math.inf
-        iqn = admin.do(
-            "site.exports.create", volume.name, block_size=block_size,
-            about=[volume], busy=Busy.TEMPORARY,
-        ).iqn  # fmt: skip
+    with admin.model.claim("name", volume), volume.exported, volume.history.watch() as window:
         try:
+            iqn = admin.do(
+                "site.exports.create", volume, block_size=block_size, busy=Busy.TEMPORARY
+            ).iqn
             time.sleep(admin.random.random())
             exports = []
 
@@ -35,22 +33,28 @@ def iscsi(admin):
             if lun.block_size != block_size:
                 raise ProblemError(f"expected blocks of {block_size} bytes: {lun}")
             url = f"iscsi://{gateway.portals[0]}/{iqn}/{lun.lun}"
-            window.check(admin.do("read_lun", url), url)
+            window.check_read(admin.do("read_lun", url), url)
         finally:
-            admin.do("site.exports.delete", volume.name)
-            volume.exported_until = time.monotonic()
+            admin.do("site.exports.delete", volume)
 
 
 def users(admin):
     """A user reads its volume and no other, until it loses access in one of three ways."""
     volume = any_volume(admin)
+    with admin.model.claim("name", volume):
+        _use_as_user(admin, volume)
+
+
+def _use_as_user(admin, volume):
     name = admin.model.name("user")
     identity = str(admin.site.identity(name))
     admin.do("site.users.create", name, read=[volume.name], done=copygate.ExistsError)
     try:
         admin.do("site.users.rotate", name, output=identity)
-        with volume.content.watch() as window:
-            window.check(admin.do("read_as", identity, volume.name, about=[volume]), volume.name)
+        admin.do("site.users.disable", name)
+        admin.do("site.users.enable", name)
+        with volume.history.watch() as window:
+            window.check_read(admin.do("read_as", identity, volume), volume.name)
         _await_refusal(admin, identity, "probe-default")
         match admin.random.choice(("disable", "rotate", "change")):
             case "change":

@@ -15,11 +15,21 @@ from support.process import tail
 from support.waiting import LIMIT_S, wait_until
 
 from chaos.operations.content import ProblemError
-from chaos.operations.model import RefusedError
+from chaos.operations.history import now
+from chaos.operations.model import AbandonedError, RefusedError, Snapshot, Volume
 
 _UNINTERRUPTED = (None, -1, 0)
 _INTERRUPTED = 0.3
 """The share of the attempts at long operations."""
+_LISTINGS = {
+    "site.volumes.get",
+    "site.volumes.list",
+    "site.volumes.list_deleted",
+    "site.limits.get",
+}
+"""An outdated MDS answers them from its old data (decision 17)."""
+_ABANDONED = 0.5
+"""The share of the interruptions."""
 
 
 class Busy(enum.Enum):
@@ -51,6 +61,7 @@ class Admin:
         self.random = None
         self.model = None
         self.interruptions = tuple(_ERRORS)
+        self.abandons = True
         self.counts = Counter()
         self.lost = False
         """An attempt of the last do() was killed or lost a server, and could not clean up."""
@@ -63,44 +74,52 @@ class Admin:
             self._process.communicate()
             self._process = None
 
-    def do(self, call, *args, about=(), busy=Busy.WRONG, done=(), final=(), long=False, **kwargs):
+    def do(
+        self, call, *args, about=(), busy=Busy.WRONG, done=(), final=(), doubt=False,
+        long=False, abandon=False, eager=False, **kwargs,
+    ):  # fmt: skip
         """Repeats a call until it succeeds, and returns its result.
 
-        `about` are the objects that it uses; one that is doomed may be missing. An error in `done`
-        means that an earlier attempt had succeeded; the result is then None. An error in `final`
-        raises RefusedError. A `long` call takes `progress` and `cancel`, and may be interrupted.
+        A Volume or Snapshot in `args` is passed by its present name. `about` are other objects that
+        the call uses; one that is doomed may be missing. An error in `done` means that an earlier
+        attempt had succeeded; the result is then None. With `doubt`, there was an attempt before.
+        An error in `final` raises RefusedError.
+
+        A `long` call takes `progress` and `cancel`, and may be interrupted; an `eager` one usually
+        is, in the middle. With `abandon`, that may raise AbandonedError.
         """
-        doubt = self.lost = False
+        about = [*about, *(arg for arg in args if isinstance(arg, Volume | Snapshot))]
+        self.lost = doubt
         results, last = [], ""
 
         def attempt():
-            nonlocal doubt, last
-            stop = self._interruption() if long else _UNINTERRUPTED
+            nonlocal doubt, last, eager
+            stop = self._interruption(eager) if long else _UNINTERRUPTED
             pause = self.random.choice((0, 0, 0.05, 0.3)) if long else None
-            began = time.monotonic()
-            result, error = self._call(call, args, kwargs, pause, stop)
+            began, eager = now(), False
+            result, error = self._call(call, _named(args), kwargs, pause, stop)
+            if call in _LISTINGS and self.site.outdated.since(began):
+                return False
             if error is None:
                 results.append(result)
                 return True
             kind, text, trace = error
             last = f"{kind.__name__}: {text}"
-            is_busy = issubclass(kind, copygate.BusyError)
             if kind is _ERRORS.get(stop[0]):
                 self.counts[stop[0]] += 1
                 doubt, self.lost = True, self.lost or kind is KilledError
+                if abandon and self.abandons and self.random.random() < _ABANDONED:
+                    self.counts["abandon"] += 1
+                    raise AbandonedError(last, doubt=True)
             elif issubclass(kind, copygate.UnavailableError):
                 doubt = self.lost = True
-            elif kind is copygate.FencedError and any(_exported(t, began) for t in about):
+            elif _was_disturbed(kind, about, began):
                 doubt = True
             elif doubt and issubclass(kind, done):
                 results.append(None)
-            elif (
-                issubclass(kind, final)
-                or (is_busy and busy is Busy.FINAL)
-                or (kind is copygate.NotFoundError and any(thing.doomed for thing in about))
-            ):
+            elif issubclass(kind, final) or _is_refusal(kind, about, began, busy):
                 raise RefusedError(last, doubt=doubt)
-            elif not (is_busy and (self.lost or busy is Busy.TEMPORARY)):
+            elif not (kind is copygate.BusyError and self._may_wait(about, began, busy)):
                 raise ProblemError(f"{self.name}: {_shown(call, args)} failed:\n{trace}")
             return bool(results)
 
@@ -110,20 +129,25 @@ class Admin:
             raise ProblemError(f"{self.name} {error}; its last error was {last}") from None
         return results[0]
 
+    def _may_wait(self, about, began, busy):
+        volumes = [thing for thing in about if isinstance(thing, Volume)]
+        return self.lost or busy is Busy.TEMPORARY or any(v.rewriting.since(began) for v in volumes)
+
     def once(self, call, *args, **kwargs):
         """One attempt. Returns the result, or the class of a CopygateError."""
-        result, error = self._call(call, args, kwargs, None, _UNINTERRUPTED)
+        result, error = self._call(call, _named(args), kwargs, None, _UNINTERRUPTED)
         if error is not None and not issubclass(error[0], copygate.CopygateError):
             raise ProblemError(f"{self.name}: {_shown(call, args)} failed:\n{error[2]}")
         return result if error is None else error[0]
 
-    def _interruption(self):
-        if not self.interruptions or self.random.random() > _INTERRUPTED:
+    def _interruption(self, eager):
+        if not self.interruptions or not (eager or self.random.random() < _INTERRUPTED):
             return _UNINTERRUPTED
         # Others have to wait for the leases of a killed process, so that is rare.
         weights = [1 if how == "kill" else 5 for how in self.interruptions]
         (how,) = self.random.choices(self.interruptions, weights)
-        return how, self.random.choice((0, 0, 0, 1, 2, 3)), self.random.expovariate(8)
+        reports = (1, 1, 2) if eager else (0, 0, 0, 1, 2, 3)
+        return how, self.random.choice(reports), self.random.expovariate(8)
 
     def _call(self, call, args, kwargs, pause, stop):
         self.site.check()
@@ -163,9 +187,25 @@ class Admin:
             )
 
 
-def _exported(thing, since):
-    return getattr(thing, "volume", thing).exported_until > since
+def _was_disturbed(kind, about, began):
+    """Whether another operation has taken the volume or its name from under the attempt."""
+    volumes = [thing.volume for thing in about]
+    if kind is copygate.FencedError:
+        return any(v.exported.since(began) or v.rewriting.since(began) for v in volumes)
+    return kind is copygate.NotFoundError and any(v.renaming.since(began) for v in volumes)
+
+
+def _is_refusal(kind, about, began, busy):
+    """The state of a volume is no excuse for a call that uses only its snapshot."""
+    if kind is copygate.BusyError:
+        volumes = [thing for thing in about if isinstance(thing, Volume)]
+        return busy is Busy.FINAL or any(v.held or v.stalled.since(began) for v in volumes)
+    return kind is copygate.NotFoundError and any(thing.doomed for thing in about)
+
+
+def _named(args):
+    return [arg.name if isinstance(arg, Volume | Snapshot) else arg for arg in args]
 
 
 def _shown(call, args):
-    return f"{call}({', '.join(str(arg) for arg in args if isinstance(arg, str | int))})"
+    return f"{call}({', '.join(str(arg) for arg in _named(args) if isinstance(arg, str | int))})"

@@ -2,6 +2,7 @@
 """The end of a round: compares everything with the model, deletes it, and looks for remains."""
 
 import contextlib
+import math
 import shutil
 
 import copygate
@@ -9,25 +10,76 @@ import copygate
 from chaos.operations import backup_work, volume_work
 from chaos.operations.admin import Busy
 from chaos.operations.content import ProblemError
+from chaos.operations.history import check_same
 from chaos.operations.model import RefusedError
-from chaos.operations.site import POOLS
 
-_PROBES = {f"/probe-{pool}" for pool in POOLS}
+
+def compare_data(admin):
+    """No operation runs. Returns the volumes and the snapshots that were compared."""
+    volumes, found = admin.model.ready_volumes(), {e.uuid: e for e in volume_work.listing(admin)}
+    problems = []
+    for volume in volumes:
+        try:
+            _compare_volume(admin, volume, found)
+        except ProblemError as problem:
+            problems.append(str(problem))
+    if problems:
+        known = {volume.uuid for volume in volumes}
+        others = [f"there is also {info}" for uuid, info in found.items() if uuid not in known]
+        raise ProblemError("\n".join(problems + others))
+    snapshots = [snapshot for snapshot in admin.model.snapshots.values() if snapshot.ready]
+    for snapshot in snapshots:
+        info = admin.do("site.snapshots.get", snapshot.name)
+        if info.suspect or (snapshot.protected < math.inf and not info.protected):
+            raise ProblemError(f"a snapshot is suspect or has lost its protection: {info}")
+        check_same(admin.do("read", snapshot.name), snapshot.image, snapshot.name)
+    deleted = {info.uuid for info in admin.do("site.volumes.list_deleted") if not info.purging}
+    if different := deleted ^ {v.uuid for v in admin.model.all_volumes() if v.in_bin}:
+        raise ProblemError(f"these are left over or missing in the recycle bin: {different}")
+    return volumes, snapshots
+
+
+def _compare_volume(admin, volume, found):
+    if volume.uuid not in found:
+        raise ProblemError(f"{volume.name} with the striping {volume.stripe} is missing")
+    volume_work.check_identity(volume, found[volume.uuid])
+    try:
+        volume_work.read(admin, volume)
+    except RefusedError:
+        if not volume.rewriting:
+            raise
+
+
+def finish_everything(admin):
+    """Brings back the deleted volumes, and ends the abandoned operations."""
+    for volume in admin.model.all_volumes():
+        if volume.in_bin:
+            volume_work.undelete(admin, volume)
+
+    def refusals():
+        found = []
+        for _ in list(admin.model.abandoned):
+            try:
+                volume_work.resume(admin)
+            except RefusedError as refusal:
+                found.append(refusal)
+        return found
+
+    admin.site.until(refusals, "the end of the abandoned operations")
 
 
 def compare(admin):
     """Returns how much was compared."""
-    volumes = [volume for volume in admin.model.volumes.values() if volume.ready]
-    listed = {entry.path for entry in admin.do("site.volumes.list")} - _PROBES
-    if different := listed ^ {f"/{volume.name}" for volume in volumes}:
-        raise ProblemError(f"these volumes are left over or missing: {sorted(different)}")
+    volumes, snapshots = compare_data(admin)
+    listed = {entry.path for entry in volume_work.listing(admin)}
+    if left := listed - {volume.path for volume in volumes}:
+        raise ProblemError(f"these volumes are left over: {sorted(left)}")
     for volume in volumes:
         volume_work.check_settings(admin, volume)
-        with volume.content.watch() as window:
-            window.check(admin.do("read", volume.name), volume.name)
-    snapshots = [snapshot for snapshot in admin.model.snapshots.values() if snapshot.ready]
-    for snapshot in snapshots:
-        volume_work.check_same(admin.do("read", snapshot.name), snapshot.image, snapshot.name)
+    for replica in admin.do("second.replication.list"):
+        if replica.last:
+            history = admin.model.volumes[replica.volume.lstrip("/")].history
+            history.lifetime.check(admin.do("read_replica", replica.last), replica.last)
     if left := [s.path for s in admin.do("site.snapshots.list") if _is_temporary(s)]:
         raise ProblemError(f"temporary snapshots are left: {left}")
     backup_work.check_retained(admin)
@@ -43,8 +95,13 @@ def _is_temporary(snapshot):
 
 def delete_everything(admin):
     site = admin.site
+    for snapshot in admin.do("site.snapshots.list"):
+        if snapshot.protected:
+            admin.do("site.snapshots.protect", snapshot.path, protected=False)
     for name in ("site", "second"):
         site.until(lambda name=name: _delete_volumes(admin, name), "the deletion of all volumes")
+    for entry in admin.do("site.volumes.list"):
+        admin.do("site.volumes.delete", entry.path)  # a directory
     if site.target.exists():
         ids = [info.id for info in backup_work.listing(admin)]
         with contextlib.suppress(RefusedError):

@@ -8,16 +8,17 @@ import copygate
 
 from chaos.operations.admin import Busy
 from chaos.operations.content import ProblemError
-from chaos.operations.model import Backup, RefusedError
-from chaos.operations.volume_work import any_pool, any_rate, any_volume, check_same
+from chaos.operations.history import check_same, now
+from chaos.operations.model import AbandonedError, Backup, RefusedError
+from chaos.operations.volume_work import any_pool, any_rate, any_volume, build
 
 
-def backup(admin):
-    volume = any_volume(admin)
-    with volume.content.watch() as window:
+def backup(admin, volume=None):
+    volume = volume or any_volume(admin)
+    with volume.history.watch() as window:
         created = admin.do(
-            "backups.create", volume.name, rate=any_rate(admin),
-            about=[volume], busy=Busy.TEMPORARY, long=True,
+            "backups.create", volume, rate=any_rate(admin),
+            busy=Busy.TEMPORARY, long=True, abandon=True,
         )  # fmt: skip
     volume.backed_up = True
     check_backup(admin, created, window)
@@ -25,10 +26,7 @@ def backup(admin):
 
 def check_backup(admin, info, window=None):
     """Reads a backup. Without `window`, it may show any state that its volume has had."""
-    model = admin.model
-    volume = model.volumes.get(info.volume.lstrip("/"))
-    if volume is None:
-        raise ProblemError(f"the temporary volume {info.volume} was backed up")
+    model, volume = admin.model, _volume_of(admin, info)
     try:
         image = admin.do("read_backup", info.id, final=copygate.NotFoundError)
     except RefusedError:
@@ -36,8 +34,15 @@ def check_backup(admin, info, window=None):
             raise ProblemError(f"the backup {info.id} is listed, but cannot be read") from None
         return
     what = f"the backup {info.id} of {info.volume}"
-    (window or volume.content.lifetime).check(image, what)
+    (window or volume.history.lifetime).check(image, what)
     check_same(image, model.backups.setdefault(info.id, Backup(info.id, image)).image, what)
+
+
+def _volume_of(admin, info):
+    volume = admin.model.volumes.get(info.volume.lstrip("/"))
+    if volume is None:
+        raise ProblemError(f"the temporary volume {info.volume} was backed up")
+    return volume
 
 
 def listing(admin):
@@ -51,60 +56,97 @@ def _pruning(admin):
     """Any backup may go. Afterwards, checks that those that must stay are there."""
     model = admin.model
     with model.claim("prune"):
+        marked = _marked(admin)
+        kept = [info for info in listing(admin) if _volume_of(admin, info) in marked]
         model.prunes += 1
         try:
             yield
         finally:
             model.prunes += 1
         check_retained(admin)
+        if kept:
+            listed, still = {info.id for info in listing(admin)}, _marked(admin)
+            for info in kept:
+                volume = _volume_of(admin, info)
+                if info.id not in listed and still.get(volume) == marked[volume]:
+                    raise ProblemError(f"{info.id} was pruned while {volume.name} is a mix")
+
+
+def _marked(admin):
+    """The volumes whose interrupted rewrite nobody repeats, and their numbers of rewrites."""
+    found = {}
+    for volume in admin.model.ready_volumes():
+        rewrites = [change for change in list(volume.history.changes) if change.whole]
+        if volume.rewriting and all(change.ended < now() for change in rewrites):
+            with contextlib.suppress(RefusedError):
+                if admin.do("site.volumes.get", volume).rewrite:
+                    found[volume] = len(rewrites)
+    return found
 
 
 def check_retained(admin):
     model = admin.model
-    expected = {f"/{volume.name}" for volume in list(model.volumes.values()) if volume.backed_up}
+    expected = {volume for volume in model.all_volumes() if volume.backed_up}
     known = list(model.backups.values())
     listed = listing(admin)
     for backup in known:
         backup.ready = backup.name in {info.id for info in listed}
-    if missing := expected - {info.volume for info in listed}:
-        raise ProblemError(f"the last backups of {sorted(missing)} are gone")
+    if missing := expected - {_volume_of(admin, info) for info in listed}:
+        raise ProblemError(f"the last backups of {sorted(v.name for v in missing)} are gone")
     sets = defaultdict(set)
     for info in listed:
-        sets[info.snapshot.rpartition("@")[2]].add(info.volume)
-    group = {f"/{volume.name}" for volume in model.group}
-    if model.group_complete and not any(group <= members for members in sets.values()):
-        raise ProblemError(f"no complete backup of the group {sorted(group)} is left")
+        sets[info.snapshot.rpartition("@")[2]].add(_volume_of(admin, info))
+    if model.group_complete and not any(set(model.group) <= members for members in sets.values()):
+        raise ProblemError("no complete backup of the group is left")
 
 
 def scheduled(admin):
-    """The nightly run. Its failures are repeated, unless volumes were deleted under it."""
-    model = admin.model
-    job = copygate.BackupJob(
-        target=str(admin.site.target),
-        all_volumes=True,
-        exclude=["probe-*"],
-        groups=[[volume.name for volume in model.group]],
-        keep_last=admin.random.choice((1, 2)),
-    )
-    created = []
+    """The nightly run. It is repeated until it fails only for volumes that are being rewritten."""
+    model, began, created = admin.model, now(), []
+    keep_last = admin.random.choice((1, 2))
+
+    def is_excused(failure):
+        volumes = [model.volumes.get(path.lstrip("/")) for path in failure.volumes]
+        return any(volume and volume.rewriting.since(began) for volume in volumes)
 
     def failures():
-        run = admin.do("site.run_backups", job, long=True)
+        job = copygate.BackupJob(
+            target=str(admin.site.target),
+            all_volumes=True,
+            exclude=["probe-*", "draft*"],
+            groups=[[volume.name for volume in model.group]],
+            keep_last=keep_last,
+        )
+        run = admin.do("site.run_backups", job, long=True, abandon=True)
         created.extend(run.created)
-        for info in run.created:
-            if info.volume.lstrip("/") not in model.volumes:
-                raise ProblemError(f"the temporary volume {info.volume} was backed up")
-        return run.failures
+        left = [failure for failure in run.failures if not is_excused(failure)]
+        if not run.failures:
+            saved = {_volume_of(admin, info) for info in run.created}
+            wanted = [v for v in windows if not (v.doomed or v.name.startswith("draft"))]
+            if omitted := [v.name for v in wanted if v not in saved]:
+                raise ProblemError(f"a run without failures has omitted {omitted}")
+        return left
 
     with _pruning(admin), contextlib.ExitStack() as stack:
-        volumes = [volume for volume in list(model.volumes.values()) if volume.ready]
-        windows = {f"/{v.name}": stack.enter_context(v.content.watch()) for v in volumes}
+        windows = {v: stack.enter_context(v.history.watch()) for v in model.ready_volumes()}
         admin.site.until(failures, "a scheduled backup without failures")
-        model.group_complete = True
-        for volume in volumes:
-            volume.backed_up |= not volume.doomed
+        saved = {_volume_of(admin, info) for info in created}
+        model.group_complete |= set(model.group) <= saved
+        for volume in saved:
+            volume.backed_up = True
     for info in created:
-        check_backup(admin, info, windows.get(info.volume))
+        check_backup(admin, info, windows.get(_volume_of(admin, info)))
+
+
+def forget_jobs(admin):
+    admin.do("site.volumes.forget_jobs", any_volume(admin))
+
+
+def verify(admin):
+    with admin.model.claim("prune"):
+        found = admin.do("backups.verify", deep=True, final=copygate.NotFoundError, long=True)
+    if not found.ok:
+        raise ProblemError(f"the backups are damaged: {found}")
 
 
 def prune(admin):
@@ -122,34 +164,42 @@ def prune_nothing(admin):
 def restore(admin):
     model = admin.model
     prunes = model.prunes
-    backup, pool = model.choose(admin.random, model.backups), any_pool(admin)
+    backup, pool = model.choose(admin.random, model.backups.values()), any_pool(admin)
     lazy = admin.random.random() < 0.3
     volume = model.add_volume("restored", backup.image, [pool])
-    try:
-        admin.do(
-            "backups.restore", backup.name, volume.name, pool=pool, lazy=lazy,
-            listen=f"{admin.site.client_address}:0" if lazy else None,
-            done=copygate.ExistsError, final=copygate.NotFoundError, long=True,
-        )  # fmt: skip
-    except RefusedError as refusal:
-        if prunes == model.prunes and backup.name in {info.id for info in listing(admin)}:
-            raise ProblemError(f"the restore of {backup.name} failed: {refusal}") from None
-        raise
-    volume.ready = True
+
+    def make(admin, **attempt):
+        try:
+            admin.do(
+                "backups.restore", backup.name, volume.name, pool=pool, lazy=lazy,
+                listen=f"{admin.site.client_address}:0" if lazy else None,
+                done=copygate.ExistsError, final=copygate.NotFoundError, long=True, **attempt,
+            )  # fmt: skip
+        except AbandonedError:
+            raise
+        except RefusedError as refusal:
+            if prunes == model.prunes and backup.name in {info.id for info in listing(admin)}:
+                raise ProblemError(f"the restore of {backup.name} failed: {refusal}") from None
+            raise
+
+    build(admin, volume, make)
 
 
-def replicate(admin):
-    volume = any_volume(admin)
+def replicate(admin, volume=None):
+    volume = volume or any_volume(admin)
     with admin.model.claim("replicate", volume):
-        with volume.content.watch() as window:
+        with volume.history.watch() as window:
             sent = admin.do(
-                "site.replication.replicate", volume.name, admin.site.second_mds,
+                "site.replication.replicate", volume, admin.site.second_mds,
                 to_identity="none", rate=any_rate(admin),
-                about=[volume], busy=Busy.TEMPORARY, long=True,
+                busy=Busy.TEMPORARY, long=True, abandon=True,
             )  # fmt: skip
         # A transfer that was given up when its volume went to the recycle bin resumes later.
-        window = volume.content.lifetime if sent.resumed and volume.doomed else window
+        window = volume.history.lifetime if sent.resumed and volume.doomed else window
         name = f"{sent.replica}@{sent.state}"
+        if admin.random.random() < 0.3:
+            name = admin.model.name("promoted")
+            admin.do("second.replication.promote", sent.path, name, done=copygate.ExistsError)
         window.check(admin.do("read_replica", name), name)
 
 
@@ -158,6 +208,8 @@ OPERATIONS = {
     "scheduled": (scheduled, 3),
     "prune": (prune, 2),
     "prune-nothing": (prune_nothing, 1),
+    "forget-jobs": (forget_jobs, 1),
+    "verify": (verify, 1),
     "restore": (restore, 4),
     "replicate": (replicate, 4),
 }

@@ -14,25 +14,42 @@ import threading
 import time
 import traceback
 from collections import Counter
+from functools import partial
 from pathlib import Path
 from random import Random
 
 from chaos import network
 from chaos.disks import own_mounts
-from chaos.operations import access_work, audit, backup_work, cluster_work, volume_work
+from chaos.operations import (
+    access_work,
+    audit,
+    backup_work,
+    cluster_work,
+    recovery,
+    rewrite_work,
+    snapshot_work,
+    volume_work,
+)
 from chaos.operations.admin import Admin
+from chaos.operations.clients import Clients
 from chaos.operations.health import Health
-from chaos.operations.model import Model, RefusedError
-from chaos.operations.site import HOSTS, Site
+from chaos.operations.model import IdleError, Model, RefusedError
+from chaos.operations.site import Site, all_hosts
 
-WORK = volume_work.OPERATIONS | backup_work.OPERATIONS | access_work.OPERATIONS
+WORK = (
+    volume_work.OPERATIONS
+    | snapshot_work.OPERATIONS
+    | rewrite_work.OPERATIONS
+    | backup_work.OPERATIONS
+    | access_work.OPERATIONS
+)
 INTERRUPTIONS = ("cancel", "ctrl-c", "kill")
-RECOVERY = "recovery"
-KINDS = (*WORK, *cluster_work.OPERATIONS, *INTERRUPTIONS, RECOVERY)
-_SURVIVE_RECOVERY = ("write", "read", "flatten")
-"""Other changes since a metadata backup are lost, as the manual says."""
-_RECOVERY_EVERY = 4
+ABANDON, CLIENTS, RECOVERY = "abandon", "clients", "recovery"
+KINDS = (*WORK, *cluster_work.OPERATIONS, *INTERRUPTIONS, ABANDON, CLIENTS, RECOVERY)
+_ETCD_EVERY = 3
 _ADMINS = 3
+_DRAWS = 5
+"""Of a step, until an operation has something to work on."""
 
 
 class Campaign:
@@ -42,7 +59,8 @@ class Campaign:
         self._site, self._kinds, self._steps = site, kinds, steps
         self._operator = Admin("operator", site)
         self._admins = [Admin(f"admin{number + 1}", site) for number in range(_ADMINS)]
-        self._everyone = [self._operator, *self._admins]
+        self._client = Admin("clients", site)
+        self._everyone = [self._operator, self._client, *self._admins]
 
     @property
     def counts(self):
@@ -58,56 +76,88 @@ class Campaign:
         for admin in self._everyone:
             admin.model, admin.random = model, Random(f"{seed} {admin.name}")
             admin.interruptions = [how for how in INTERRUPTIONS if how in self._kinds]
+            admin.abandons = ABANDON in self._kinds
         health = Health(operator)
         model.group += [volume_work.create(operator) for _ in range(2)]
-        self._work(health)
-        if RECOVERY in self._kinds and seed % _RECOVERY_EVERY == 0:
-            self._recover()
-        self._work(health)
-        cluster_work.reset(operator, health)
+        recovers = RECOVERY in self._kinds and seed % 2 == 0
+        if recovers and "clone" in self._kinds:  # few rounds would have one so early
+            with contextlib.suppress(RefusedError):
+                snapshot_work.snapshot(operator)
+                snapshot_work.clone(operator)
+        with self._clients() as clients:
+            with self._work(WORK):
+                time.sleep(operator.random.uniform(0, 4))
+                backup, clones = recovery.back_up(operator) if recovers else (None, ())
+                self._disturb(health)
+            with self._work(WORK):
+                recovery.destroy_one(operator, clones)
+                if clients:
+                    clients.add_more()
+                self._disturb(health)
+            if recovers and seed % 4 == 0:
+                recovery.lose_and_recover(operator, backup)
+                audit.compare_data(operator)
+            # The recovery would undo the changes to a user in the middle of that operation.
+            under_load = recovers and seed % 4 != 0
+            with self._work({k: v for k, v in WORK.items() if not (under_load and k == "users")}):
+                if under_load:
+                    time.sleep(operator.random.uniform(0, 2))
+                    recovery.lose_and_recover(operator, backup)
+                self._disturb(health)
+            cluster_work.reset(operator, health)
+        if model.abandoned:
+            health.check_volumes()
+        audit.finish_everything(operator)
+        health.check_volumes()
         compared = audit.compare(operator)
         audit.delete_everything(operator)
         self._site.check_daemons()
         self._site.say(f"seed {seed}: {compared} match the model; nothing remains")
 
-    def _work(self, health):
-        def work(admin):
-            for _ in range(self._steps // 2):
-                self._step(admin, WORK)
-
-        # Their number is limited, because each start of the MDS prolongs the leases of the dead.
-        with self._threads(work):
-            for _ in range(max(1, self._steps // 8)):
-                time.sleep(self._operator.random.uniform(1, 4))
-                self._step(self._operator, cluster_work.OPERATIONS, health)
-
-    def _recover(self):
-        recovered = threading.Event()
-
-        def work(admin):
-            while not recovered.wait(admin.random.uniform(0, 1)):
-                self._step(admin, {kind: WORK[kind] for kind in _SURVIVE_RECOVERY})
-
-        with self._threads(work):
+    @contextlib.contextmanager
+    def _clients(self):
+        if CLIENTS not in self._kinds:
+            yield None
+            return
+        clients = Clients(self._client, self._operator)
+        with self._threads([clients.run]):
             try:
-                cluster_work.recover_metadata(self._operator)
+                yield clients
             finally:
-                recovered.set()
-        self._operator.counts[RECOVERY] += 1
+                clients.end()
+
+    def _work(self, table):
+        """The administrators run a third of their steps during the body."""
+
+        def work(admin):
+            for _ in range(max(1, self._steps // 3)):
+                self._step(admin, table)
+
+        return self._threads([partial(work, admin) for admin in self._admins])
+
+    def _disturb(self, health):
+        # Their number is limited, because each start of the MDS prolongs the leases of the dead.
+        for _ in range(max(1, self._steps // 12)):
+            time.sleep(self._operator.random.uniform(0.5, 2))
+            self._step(self._operator, cluster_work.OPERATIONS, health)
 
     def _step(self, admin, table, *args):
         kinds = [kind for kind in table if kind in self._kinds]
-        for kind in admin.random.choices(kinds, [table[k][1] for k in kinds], k=1) if kinds else ():
+        weights = [table[kind][1] for kind in kinds]
+        for kind in admin.random.choices(kinds, weights, k=_DRAWS) if kinds else ():
             try:
                 table[kind][0](admin, *args)
+            except IdleError:
+                continue
             except RefusedError:
                 admin.counts["refused"] += 1
             else:
                 admin.counts[kind] += 1
+            return
 
     @contextlib.contextmanager
-    def _threads(self, work):
-        """Runs `work` for each administrator during the body. Raises the first problem."""
+    def _threads(self, functions):
+        """Runs each function in a thread during the body. Raises the first problem."""
         site = self._site
 
         @contextlib.contextmanager
@@ -117,10 +167,7 @@ class Campaign:
             except Exception as error:  # noqa: BLE001 - raised below
                 site.failure = site.failure or error
 
-        threads = [
-            threading.Thread(target=recorded()(work), args=[admin], daemon=True)
-            for admin in self._admins
-        ]
+        threads = [threading.Thread(target=recorded()(one), daemon=True) for one in functions]
         for thread in threads:
             thread.start()
         with recorded():
@@ -139,6 +186,31 @@ def _kinds(text):
     return kinds
 
 
+def _run_rounds(folder, seeds, options, *, etcd):
+    """Runs them on one cluster. Returns the counts, or None after a failure."""
+    folder.mkdir(parents=True, exist_ok=True)
+    kinds, seed = set(options.kinds) - set(options.without), seeds[0]
+    with (
+        network.Network(all_hosts(etcd), folder) as hosts,
+        contextlib.closing(Site(folder, hosts, etcd=etcd)) as site,
+        contextlib.closing(Campaign(site, kinds, options.steps)) as campaign,
+    ):
+        try:
+            site.start()
+            for seed in seeds:
+                campaign.run(seed)
+        except Exception:  # noqa: BLE001 - the campaign's own mistakes need the seed too
+            traceback.print_exc(file=sys.stdout)
+            site.say(f"FAILED with seed {seed}; files stay in {folder}")
+            if options.hold:
+                look = site.on_client(["copygate", site.cluster.options])
+                print("look with:", *look, flush=True)
+                with contextlib.suppress(KeyboardInterrupt):
+                    signal.pause()
+            return None
+    return campaign.counts
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--seed", type=int, help="of the first round; default: from the clock")
@@ -152,32 +224,18 @@ def main():
     if reason := network.missing():
         print(reason, file=sys.stderr)
         return 2
-    first = seed = time.time_ns() % 1_000_000 if options.seed is None else options.seed
+    first = time.time_ns() % 1_000_000 if options.seed is None else options.seed
     folder = options.folder or Path(tempfile.mkdtemp(prefix="copygate-operations-"))
-    folder.mkdir(parents=True, exist_ok=True)
-    print(f"seed {seed}, {options.rounds} rounds, files in {folder}", flush=True)
+    print(f"seed {first}, {options.rounds} rounds, files in {folder}", flush=True)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     own_mounts()
-    kinds = set(options.kinds) - set(options.without)
-    with (
-        network.Network(HOSTS, folder) as hosts,
-        contextlib.closing(Site(folder, hosts)) as site,
-        contextlib.closing(Campaign(site, kinds, options.steps)) as campaign,
-    ):
-        try:
-            site.start()
-            for seed in range(first, first + options.rounds):
-                campaign.run(seed)
-        except Exception:  # noqa: BLE001 - the campaign's own mistakes need the seed too
-            traceback.print_exc(file=sys.stdout)
-            site.say(f"FAILED with seed {seed}; files stay in {folder}")
-            if options.hold:
-                look = site.on_client(["copygate", site.cluster.options])
-                print("look with:", *look, flush=True)
-                with contextlib.suppress(KeyboardInterrupt):
-                    signal.pause()
-            return 1
-    print(", ".join(f"{kind} {count}" for kind, count in sorted(campaign.counts.items())))
+    counts, all_seeds = Counter(), range(first, first + options.rounds)
+    for name, etcd in (("file", False), ("etcd", True)):
+        if seeds := [seed for seed in all_seeds if (seed % _ETCD_EVERY == 0) == etcd]:
+            if (counted := _run_rounds(folder / name, seeds, options, etcd=etcd)) is None:
+                return 1
+            counts += counted
+    print(", ".join(f"{kind} {count}" for kind, count in sorted(counts.items())))
     if options.folder is None:
         shutil.rmtree(folder)
     return 0

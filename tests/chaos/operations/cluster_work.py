@@ -5,14 +5,10 @@ Each function takes the Admin and the Health.
 """
 
 import contextlib
-import shutil
 import time
 
 import copygate
-from support.tools import COPYGATE, run
 
-from chaos.metadata import FIRST
-from chaos.operations import volume_work
 from chaos.operations.admin import Busy
 from chaos.operations.model import RefusedError
 from chaos.operations.site import CHUNKSERVERS, POOLS, REPLICAS, SECOND
@@ -48,13 +44,23 @@ def kill_chunkserver(admin, health):
 
 
 def kill_mds(admin, health):
-    with _down(admin, FIRST):
+    with _down(admin, admin.random.choice(admin.site.metadata_hosts)):
         health.check_outage()
 
 
 def kill_gateway(admin, _):
     with _down(admin, admin.random.choice(("iscsi", SECOND))):
         pass
+
+
+def dead_gateway(admin, health):
+    with health.export(), _down(admin, "iscsi"):
+        health.check_dead_gateway()
+
+
+def pool_limit(admin, _):
+    settings = admin.random.choice(({}, {"read_bandwidth": "200M"}))
+    admin.do("site.limits.set_pool", admin.random.choice(list(POOLS)), clear=True, **settings)
 
 
 def replicas(admin, _):
@@ -85,32 +91,18 @@ def retire(admin, _):
 
 
 def reset(admin, health):
-    """Returns to the initial numbers of replicas, and waits until the cluster is healthy."""
+    """Returns to the initial numbers of replicas, and waits until the cluster is ready."""
     for pool, count in REPLICAS.items():
         admin.do("site.pools.set_replicas", pool, count, allow_fewer=True, busy=Busy.TEMPORARY)
-    health.await_healthy()
-
-
-def recover_metadata(admin):
-    """Loses the metadata and restores a backup, which lacks one volume."""
-    site = admin.site
-    data, backup = site.cluster.metadata.disk.path / FIRST, site.folder / admin.model.name("mds")
-    run(COPYGATE, "mds", "--data", data, "backup", backup)
-    volume = volume_work.create(admin, ready=False)
-    with _down(admin, FIRST):
-        shutil.rmtree(data)
-        run(COPYGATE, "mds", "--data", data, "restore", backup)
-    admin.do("recover_metadata", long=True)
-    size = max(admin.do("site.volumes.get", volume.name).size, volume.content.size)
-    admin.do("site.volumes.resize", volume.name, size)
-    volume.content.size = volume.content.largest = size
-    volume.ready = True
+    health.await_ready()
 
 
 OPERATIONS = {
     "kill-chunkserver": (kill_chunkserver, 4),
     "kill-mds": (kill_mds, 3),
     "kill-gateway": (kill_gateway, 2),
+    "dead-gateway": (dead_gateway, 2),
+    "pool-limit": (pool_limit, 1),
     "replicas": (replicas, 4),
     "lower-after-kill": (lower_after_kill, 2),
     "retire": (retire, 2),

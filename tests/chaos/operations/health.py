@@ -1,21 +1,29 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Compares what `status` says with whether each copyset of each pool can be written."""
+"""Compares what `status` says with whether each copyset of each pool can be written,
+and the conditions of the volumes with the model.
+"""
+
+import contextlib
 
 import copygate
 
+from chaos.operations.admin import Busy
 from chaos.operations.content import ProblemError
+from chaos.operations.model import RefusedError
 from chaos.operations.site import POOLS
 
 _SIZE, _CHUNK = 256 << 20, 16 << 20
 _IO_S = 3.0
+_EXPORTED = "probe-export"
 
 
 class Health:
-    """Has a volume "probe-POOL" in each pool."""
+    """Has a volume "probe-POOL" in each pool, and one to export."""
 
     def __init__(self, admin):
         self._admin = admin
         self._offsets = {}
+        admin.do("site.volumes.create", _EXPORTED, _CHUNK)
         for pool in POOLS:
             name = f"probe-{pool}"
             admin.do("site.volumes.create", name, _SIZE, pool=pool)
@@ -35,14 +43,14 @@ class Health:
 
         self._admin.site.until(obstacle, f"IO in the pool {pool}")
 
-    def await_healthy(self):
-        """With all daemons running, the cluster must become healthy, and IO must work."""
+    def await_ready(self):
+        """With all daemons running, the servers and pools must have no fault, and IO must work."""
 
         def problems():
             status = self._admin.do("site.status")
-            return not status.healthy and (status.state, status.next, status.faults, status.pools)
+            return not status.ready and (status.state, status.next, status.faults, status.pools)
 
-        self._admin.site.until(problems, "a healthy cluster")
+        self._admin.site.until(problems, "a ready cluster")
         for pool in POOLS:
             self.await_io(pool)
 
@@ -59,3 +67,63 @@ class Health:
             return [p for p in pools if (p.state == "unavailable") == self._writes(p.name)]
 
         self._admin.site.until(disagreement, "a status that agrees with IO")
+
+    @contextlib.contextmanager
+    def export(self):
+        """The gateway must serve an export before and after the body."""
+        self._admin.do("site.exports.create", _EXPORTED, busy=Busy.TEMPORARY)
+        self._await_served(True)
+        yield
+        self._await_served(True)
+        self._admin.do("site.exports.delete", _EXPORTED)
+
+    def check_dead_gateway(self):
+        site = self._admin.site
+        site.until(lambda: self._admin.do("site.status").healthy, "a fault of the dead gateway")
+        self._await_served(False)
+        if site.is_healthy():
+            raise ProblemError("status --check succeeds while no gateway serves an export")
+
+    def _await_served(self, served):
+        def disagreement():
+            found = self._condition(_EXPORTED)
+            agrees = found.served is served and ("not_served" in _faults(found)) != served
+            return not agrees and found
+
+        self._admin.site.until(disagreement, f"the condition served={served}")
+
+    def _condition(self, name):
+        return self._admin.do("site.volumes.conditions", name)[f"/{name}"]
+
+    def check_volumes(self):
+        """No operation runs. A volume must be whole and without fault, or refused and reported."""
+        admin, site = self._admin, self._admin.site
+        expected = {}
+        for volume in admin.model.ready_volumes():
+            expected[volume.name] = set()
+            if volume.rewriting:
+                try:
+                    with volume.history.watch() as window:
+                        window.check_read(admin.do("read", volume), volume.name)
+                except RefusedError:
+                    expected[volume.name] = {"interrupted"}
+
+        def disagreement():
+            found = admin.do("site.volumes.conditions", *expected)
+            return [
+                (name, faults, condition)
+                for name, faults in expected.items()
+                if _faults(condition := found[f"/{name}"]) != faults
+                or condition.consistent == bool(faults)
+                or condition.served is not None
+            ]
+
+        if not any(expected.values()):
+            site.until(lambda: not site.is_healthy() and admin.do("site.status"), "good health")
+        site.until(disagreement, "conditions that agree with the model")
+        if any(expected.values()) and site.is_healthy():
+            raise ProblemError(f"status --check succeeds with interrupted rewrites: {expected}")
+
+
+def _faults(condition):
+    return {problem.code for problem in condition.problems if problem.serious}

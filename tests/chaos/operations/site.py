@@ -9,8 +9,9 @@ from support.tools import CLEAN_ENV, COPYGATE, ROOT, run
 from support.waiting import wait_until
 
 from chaos.cluster import Cluster
-from chaos.metadata import FIRST
+from chaos.metadata import FIRST, SHARING
 from chaos.operations.content import ProblemError
+from chaos.operations.model import Periods
 from chaos.secured import ADMIN, Identities
 from gateway.security.identity import VARIABLE
 
@@ -18,17 +19,27 @@ POOLS = {"default": ("cs1", "cs2", "cs3", "cs4"), "fast": ("cs5", "cs6")}
 REPLICAS = {"default": 3, "fast": 1}
 CHUNKSERVERS = [host for hosts in POOLS.values() for host in hosts]
 CLIENT, SECOND = "app", "second"
-HOSTS = [FIRST, *CHUNKSERVERS, CLIENT, SECOND]
 _LIFETIME_S = 300
 """Of certificates. Renewal is due after a third of it."""
 
 
+def metadata_hosts(etcd):
+    return SHARING if etcd else (FIRST,)
+
+
+def all_hosts(etcd):
+    return [*metadata_hosts(etcd), *CHUNKSERVERS, CLIENT, SECOND]
+
+
 class Site:
-    def __init__(self, folder, network):
+    def __init__(self, folder, network, *, etcd):
         self.folder = folder
+        self.metadata_hosts = metadata_hosts(etcd)
         self.target = folder / "target"
         self.failure = None
         """The first problem of any thread. It ends the others."""
+        self.outdated = Periods()
+        """From the loss of the metadata to the end of the recovery."""
         self._network = network
         self._began = time.monotonic()
         self._identities = Identities(folder, (), (), lifetime_s=_LIFETIME_S)
@@ -41,6 +52,7 @@ class Site:
             wal_size="64M",
             breakable=(),
             operator=CLIENT,
+            metadata_hosts=self.metadata_hosts,
             identities=self._identities,
         )
         self.mds = self.cluster.metadata.address
@@ -52,7 +64,7 @@ class Site:
             "PYTHONPATH": str(ROOT / "tests"),
         }
         self.daemons = {
-            FIRST: self.cluster.metadata.first,
+            **self.cluster.metadata.daemons,
             **self.cluster.chunkservers,
             "iscsi": self._gateway(),
             SECOND: self._second_site(),
@@ -78,10 +90,27 @@ class Site:
     def on_client(self, argv):
         return self._network.argv(CLIENT, argv)
 
+    def is_healthy(self):
+        """The verdict of `copygate status --check`."""
+        argv = [COPYGATE, *self.cluster.metadata.command_options, "status", "--check"]
+        return run(*self.on_client(argv), status=None).returncode == 0
+
+    def on_metadata(self, *words, check=True):
+        """Runs `copygate mds` with the data directory and the etcd of the first server.
+
+        Without `check`, it returns the error message of a failure.
+        """
+        argv = self.daemons[FIRST].argv
+        options = [w for o in ("--data", "--etcd") if o in argv for w in argv[argv.index(o) :][:2]]
+        command = self._network.argv(FIRST, [COPYGATE, "mds", *options, *map(str, words)])
+        done = run(*command, status=0 if check else None)
+        return done.returncode and done.stderr
+
     def start(self):
         run("mount", "-t", "tmpfs", "copygate-chaos", "/run")  # in the campaign's mount namespace
         self.daemons[SECOND].launch()
         self.cluster.metadata.start(CHUNKSERVERS)
+        self.cluster.await_metadata()
         topology = self.folder / "topology.toml"
         topology.write_text(
             "".join(
@@ -120,6 +149,7 @@ class Site:
         found = []
 
         def clear():
+            self.check()
             found[:] = [condition()]
             return not found[0]
 

@@ -37,6 +37,17 @@ class Tools:
         self.second = copygate.connect(second_site, identity="none")
         self.backups = self.site.backups(target)
         self.copysets = Copysets(self._session)
+        self._held = {}
+
+    def hold(self, name):
+        self._held[name] = self.site.volumes.open(name, "r+b")
+
+    def write_held(self, name, blocks):
+        store(self._held[name], blocks)
+
+    def release(self):
+        while self._held:
+            self._held.popitem()[1].close()
 
     def write(self, name, blocks):
         with self.site.volumes.open(name, "r+b") as file:
@@ -75,11 +86,14 @@ class Tools:
         with self._scratch.open("rb") as file:
             return decode(file)
 
-    def import_image(self, name, image, pool, **monitor):
+    def import_image(self, name, image, **options):
         with self._scratch.open("wb") as file:
             store(file, image.blocks)
             file.truncate(image.size)
-        self.site.images.import_image(self._scratch, name, format="raw", pool=pool, **monitor)
+        self.site.images.import_image(self._scratch, name, format="raw", **options)
+
+    def snapshot_group(self, first, second, label):
+        self.site.snapshots.create_group(f"{first}@{label}", second)
 
     def can_write(self, name, offsets, seconds):
         try:
@@ -91,8 +105,12 @@ class Tools:
             return False
         return True
 
-    def recover_metadata(self, **monitor):
-        return recover_metadata(self._session, cancel=monitor["cancel"])
+    def recover_metadata(self, progress, cancel):
+        def notice(text):
+            print(text, file=sys.stderr, flush=True)
+            progress(text)
+
+        return recover_metadata(self._session, cancel=cancel, notice=notice)
 
 
 class Interruption:
