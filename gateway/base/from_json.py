@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, TypeVar, get_args, get_type_hints
+from typing import Any, TypeVar, get_args, get_origin, get_type_hints
 
 _T = TypeVar("_T")
 
@@ -18,6 +18,6 @@ def from_json(kind: type[_T], data: Mapping[str, Any]) -> _T:
 def _value(hint: Any, value: Any) -> Any:
     if isinstance(value, list):
         return tuple(_value(get_args(hint)[0], item) for item in value)
-    if isinstance(value, Mapping):
+    if isinstance(value, Mapping) and get_origin(hint) is not dict:
         return from_json(get_args(hint)[0] if get_args(hint) else hint, value)
     return value

@@ -43,7 +43,7 @@ _KEYS = {
     "etcd_password_file etcd_discovery lease allow_remote metrics group",
     "backup": "target volumes groups all_volumes exclude key_file endpoint region keep "
     "keep_last streams rate metrics_file max_age",
-    "replicate": "to to_identity every pool keep rate",
+    "replicate": "to to_identity every max_age pool keep rate",
     "iscsi": "gateway metrics run_dir timeout",
     "web": "listen url tls_cert tls_key behind_proxy nbd_uri run_dir",
 }
