@@ -61,6 +61,7 @@ def facts() -> Iterator[str]:
                 yield from _api(cluster, web)
             client = libnbd.connect(cluster.ready["volumes"]["disk"])
             client.pwrite(b"\x01" * 4096, 0)
+            wait_until(lambda: _shows_takeover(cluster), "the gateway's report of the takeover")
             for line in (*scenario.COMMANDS, *scenario.FAILURES):
                 yield from _command(cluster, line, line.format(**values).split())
             yield from _http("chunkserver", cluster.ready["chunkserver"])
@@ -68,6 +69,12 @@ def facts() -> Iterator[str]:
                 yield from _http("mds", cluster.ready["metrics"])
             libnbd.close(client)
             cluster.stop()
+
+
+def _shows_takeover(cluster: Embedded) -> bool:
+    """Only then are the keys of a volume's problems printed. Earlier releases have no condition."""
+    info = json.loads(_run([*cluster.client_options, "--json", "volume", "info", "disk"])[1])
+    return "condition" not in info or bool(info["condition"]["problems"])
 
 
 def _command_name(words: list[str]) -> str | None:
