@@ -187,7 +187,7 @@ def list_volumes(
 @click.argument("name", type=VOLUME)
 @pass_app
 def info(app: App, name: str) -> None:
-    """Show the size, pool, limits, clients and condition of a volume."""
+    """Show the size, pool, clients and condition of a volume."""
     found = Volumes(app).details(name)
     stripes = f"{found.stripe_count} of {format_size(found.stripe_unit)}"
     used = _used(found.used)
