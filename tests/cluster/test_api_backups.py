@@ -269,7 +269,8 @@ def test_verify_and_prune_need_no_cluster(volume: str, backups: Backups, tmp_pat
     assert not found.ok
     assert [fault.backups for fault in found.faults] == [(second.id,)]
     assert offline.prune(second.id).size > len(CONTENT) // 2
-    assert list(to_json(offline.check())) == ["deleted", "orphans", "bytes", "unfinished", "needed"]
+    keys = ["deleted", "orphans", "bytes", "unfinished", "needed", "spared"]
+    assert list(to_json(offline.check())) == keys
 
 
 def test_volume_is_replicated_and_promoted(
