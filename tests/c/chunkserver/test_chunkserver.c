@@ -48,6 +48,11 @@ static int remove_one(const char *path, const struct stat *info, int type, struc
     return remove(path);
 }
 
+static bool leads(struct fixture *f) {
+    struct cg_chunkserver_copyset copyset;
+    return cg_chunkserver_copysets(f->server, &copyset, 1) == 1 && copyset.log.ready;
+}
+
 static void start(struct fixture *f) {
     char error[512] = "";
     char listen[160];
@@ -66,6 +71,8 @@ static void start(struct fixture *f) {
     const struct cg_copyset_spec spec = {
         .pool = 1, .copyset = 11, .self = 1, .founders = &founder, .founder_count = 1};
     assert_int_equal(0, cg_chunkserver_add_copyset(f->server, &spec));
+    // The election writes to the log. A request that waits for it too long is redirected.
+    AWAIT(leads(f));
     char address[128];
     cg_chunkserver_address(f->server, address, sizeof(address));
     f->fd = wire_connect(address);
@@ -127,6 +134,16 @@ static int patiently(struct fixture *f, const char *method,
     AWAIT((status = (int)wire_chunk(f->fd, method, request, data, length, &f->reply)) !=
           CG_STATUS(OVERLOAD));
     return status;
+}
+
+// Asks again as long as the contract says so: a loaded machine may refuse.
+static int raise_epochs(struct fixture *f, const struct cg_epoch *epochs, uint32_t count) {
+    for (;;) {
+        int result = cg_chunkserver_raise_epochs(f->server, epochs, count);
+        if (result != -EAGAIN && result != -EBUSY) {
+            return result;
+        }
+    }
 }
 
 static int write_at(struct fixture *f, uint64_t chunk, uint32_t offset, const void *data,
@@ -804,7 +821,7 @@ static void a_snapshot_of_a_volume_that_is_gone_for_good_is_answered(void **stat
     struct fixture *f = *state;
     assert_int_equal(CG_STATUS(SUCCESS), write_late(f, 1));
     const struct cg_epoch gone = {7, CG_EPOCH_PURGED};
-    assert_int_equal(0, cg_chunkserver_raise_epochs(f->server, &gone, 1));
+    assert_int_equal(0, raise_epochs(f, &gone, 1));
     assert_int_equal(CG_STATUS(SUCCESS), read_snapshot_1(f, 1));
 }
 
@@ -975,7 +992,7 @@ static void a_copyset_tells_its_chunks_in_pages_and_its_epochs(void **state) {
         assert_int_equal(CG_STATUS(SUCCESS),
                          patiently(f, "WriteChunk", &request, data, sizeof(data)));
     }
-    assert_int_equal(0, cg_chunkserver_raise_epochs(f->server, &(struct cg_epoch){5, 3}, 1));
+    assert_int_equal(0, raise_epochs(f, &(struct cg_epoch){5, 3}, 1));
     stop(f);
     start(f); // most of the metadata are not in memory
     struct cg_chunkserver_chunk page[CG_INVENTORY_PAGE];
@@ -995,16 +1012,6 @@ static void a_copyset_tells_its_chunks_in_pages_and_its_epochs(void **state) {
     struct cg_chunkserver_stats stats;
     cg_chunkserver_stats(f->server, &stats);
     assert_int_equal(7 + 2 * (count - 1), stats.highest_chunk);
-}
-
-// Asks again as long as the contract says so: a loaded machine may refuse, or not lead yet.
-static int raise_epochs(struct fixture *f, const struct cg_epoch *epochs, uint32_t count) {
-    for (;;) {
-        int result = cg_chunkserver_raise_epochs(f->server, epochs, count);
-        if (result != -EAGAIN && result != -EBUSY) {
-            return result;
-        }
-    }
 }
 
 // More than may be under way at once.
