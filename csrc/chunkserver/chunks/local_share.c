@@ -190,10 +190,17 @@ static void revoke_leases(struct cg_local_share *share) {
     }
 }
 
-static void next_generation(struct cg_local_share *share) {
+// A reader can see a write in part, and must not see an earlier even generation. So the upper bytes
+// change only while the lowest byte is odd, which stops the readers.
+static int write_generation(int fd, uint64_t generation) {
     size_t at = offsetof(struct cg_local_header, epoch_generation);
+    int result = (generation & 0xff) == 0 ? write_field(fd, at, generation | 1) : 0;
+    return result == 0 ? write_field(fd, at, generation) : result;
+}
+
+static void next_generation(struct cg_local_share *share) {
     int result =
-        share->revoked ? 0 : write_field(share->writable_fd, at, ++share->epoch_generation);
+        share->revoked ? 0 : write_generation(share->writable_fd, ++share->epoch_generation);
     if (result != 0) {
         cg_log(CG_LOG_WARNING, "local reads are disabled until the next start: cannot write %s: %s",
                MAP_NAME, strerror(-result));

@@ -12,6 +12,7 @@
 #include <string.h>
 #include <sys/resource.h>
 #include <sys/socket.h>
+#include <sys/uio.h>
 #include <sys/un.h>
 #include <unistd.h>
 
@@ -320,6 +321,36 @@ static void an_epoch_being_raised_stops_reads_until_its_end(void **state) {
     assert_int_equal(try_read(store, data, 0, 1), 0);
 }
 
+// While this is set, writes proceed byte by byte, and its reader must be refused after each byte.
+static struct store *watched;
+
+ssize_t pwrite(int fd, const void *data, size_t length, off_t offset) {
+    struct iovec part = {(void *)(uintptr_t)data, length};
+    if (watched == NULL) {
+        return pwritev(fd, &part, 1, offset);
+    }
+    uint8_t block[BLOCK];
+    for (size_t i = 0; i < length; i++) {
+        struct iovec byte = {(uint8_t *)part.iov_base + i, 1};
+        assert_int_equal(pwritev(fd, &byte, 1, offset + (off_t)i), 1);
+        assert_int_equal(try_read(watched, block, 0, 1), -EAGAIN);
+    }
+    return (ssize_t)length;
+}
+
+static void a_partly_written_generation_admits_no_fenced_reader(void **state) {
+    struct store *store = *state;
+    while ((cg_local_door_generation(store->door) & 0xff) != 0) {
+        cg_local_share_epoch_raised(store->share);
+    }
+    after_request(store);
+    watched = store;
+    for (unsigned i = 0; i < 300; i++) {
+        cg_local_share_epoch_raised(store->share);
+    }
+    watched = NULL;
+}
+
 static void a_slot_with_another_chunk_is_noticed_and_asked_for_again(void **state) {
     struct store *store = *state;
     uint8_t data[BLOCK];
@@ -489,6 +520,8 @@ int main(void) {
         cmocka_unit_test_setup_teardown(as_many_copysets_as_a_disk_may_have_have_a_lease, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(an_epoch_being_raised_stops_reads_until_its_end, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(a_partly_written_generation_admits_no_fenced_reader, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(a_slot_with_another_chunk_is_noticed_and_asked_for_again,
                                         setup, teardown),
