@@ -59,7 +59,7 @@ def _connect(path: Path, space: StoreSpace) -> sqlite3.Connection:
     try:
         return _open_database(path)
     except sqlite3.OperationalError as error:
-        if not space.lack():
+        if not space.lack() and not space.explains(error):
             raise
         log.warning(
             "the disk of the metadata store is full: %s; other processes cannot read %s until "

@@ -122,6 +122,18 @@ async def test_opens_on_a_full_disk(disk, end):
     await store.close()
 
 
+async def test_opens_under_an_exceeded_quota(disk, monkeypatch):
+    """A quota refuses writes while the file system reports free space."""
+    live(disk, "stopped")
+    roomy = os.statvfs(disk.folder)
+    disk.fill()
+    monkeypatch.setattr(os, "fstatvfs", lambda fd: roomy)
+    store = await SqliteStore.open(disk.path)
+    assert await store.run(everything) == {b"a": b"1"}
+    await renew(store, disk, 100)
+    await store.close()
+
+
 async def test_opens_and_renews_without_an_inode(disk):
     store = await SqliteStore.open(disk.path)
     await store.close()
