@@ -18,7 +18,6 @@ from typing import Any
 
 from gateway.daemon.run_folder import named_folder
 from gateway.errors import (
-    CopygateError,
     DeadlineError,
     InvalidArgumentError,
     UnavailableError,
@@ -131,5 +130,5 @@ def ask(folder: Path, **request: Any) -> dict[str, Any]:
     try:
         answer: dict[str, Any] = json.loads(data)
     except ValueError as error:
-        raise CopygateError("the iSCSI gateway exited before it responded") from error
+        raise UnavailableError("the iSCSI gateway exited before it responded") from error
     return answer

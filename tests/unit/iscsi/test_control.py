@@ -65,11 +65,12 @@ def test_nobody_there_is_said(short: Path) -> None:
 
 
 async def test_a_gateway_that_ends_meanwhile_is_said(short: Path) -> None:
-    async def close(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def close(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readline()
         writer.close()
 
     async with await asyncio.start_unix_server(close, str(short / control.SOCKET)):
-        with pytest.raises(CopygateError):
+        with pytest.raises(UnavailableError, match="exited"):
             await asyncio.to_thread(control.ask, short, ask="x")
 
 
