@@ -141,11 +141,19 @@ def destroy(
 
 def purge(session: Session, path: str, volume_id: int) -> None:
     """Removes a volume that was deleted at `path` from the recycle bin."""
-    for name, item in walk(session, f"/{RECYCLE_BIN}"):
-        if (item.original_path, item.id) == (path, volume_id):
-            session.call(purge_request(name, if_id=volume_id))
-            return
-    raise NotFoundError(
-        f"no volume with ID {volume_id} was deleted at {path}",
-        hint="see: copygate volume list --deleted",
-    )
+    name = _name_in_bin(session, path, volume_id)
+    if name is None:
+        # An outdated MDS lists its old recycle bin, but refuses to say that a path is missing.
+        find(session, f"/{RECYCLE_BIN}/{volume_id}")
+        name = _name_in_bin(session, path, volume_id)
+    if name is None:
+        raise NotFoundError(
+            f"no volume with ID {volume_id} was deleted at {path}",
+            hint="see: copygate volume list --deleted",
+        )
+    session.call(purge_request(name, if_id=volume_id))
+
+
+def _name_in_bin(session: Session, path: str, volume_id: int) -> str | None:
+    deleted = walk(session, f"/{RECYCLE_BIN}")
+    return next((n for n, v in deleted if (v.original_path, v.id) == (path, volume_id)), None)

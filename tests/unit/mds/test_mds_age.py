@@ -8,9 +8,11 @@ import sqlite3
 import pytest
 from support.waiting import LIMIT_S
 
+from gateway.base.session import Session
 from gateway.errors import NotFitError
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import nameserver2_pb2 as ns
+from gateway.volumes import namespace
 
 GIB = 1 << 30
 
@@ -75,6 +77,24 @@ async def test_a_restored_backup_serves_nobody_and_the_right_one_does_again(back
     assert (await heartbeat(mds, beat, heard)).revision >= heard.revision
     await mds.client.create_volume("new", GIB)
     assert not (await mds.client.status()).not_fit
+
+
+async def test_old_recycle_bin_does_not_make_a_purge_report_a_missing_volume(backed_up, beat):
+    mds = backed_up
+    await mds.client.delete("disk")
+    (deleted,) = await mds.client.list_deleted()
+    heard = await heartbeat(mds, beat)
+    await mds.restart(store=mds.backup)
+    with pytest.raises(NotFitError):
+        await heartbeat(mds, beat, heard)
+
+    def purge():
+        with Session(mds.server.address, mds.server.grpc_address, mds.client.owner) as session:
+            session.client._now_us = mds.clock.now_us
+            namespace.purge(session, "/disk", deleted.id)
+
+    with pytest.raises(NotFitError):
+        await asyncio.to_thread(purge)
 
 
 async def test_starts_that_reach_nobody_leave_the_store_as_new_as_it_was(backed_up, beat):
