@@ -15,6 +15,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
+from support.forked import copygate_after
 from support.process import Daemon, says
 from support.tools import COPYGATE, ROOT, ToolError, run
 from support.waiting import wait_until
@@ -39,6 +40,9 @@ _CHUNK, _SEGMENT = 16 << 20, 1 << 30
 _STARTS = (2048, 2 * _CHUNK - 3072, 5 * _CHUNK + 7 * 512, 9 * _CHUNK + 2048, _SEGMENT + 2048)
 # That a chunkserver may have open: few, so that connections can use them up.
 FILES = 256
+_WITH_FEW_FILES = copygate_after(
+    f"import resource; resource.setrlimit(resource.RLIMIT_NOFILE, ({FILES}, {FILES}))"
+)
 LAYOUT = ",".join(f"{start}:{_CELLS}" for start in _STARTS)
 
 
@@ -199,6 +203,7 @@ class Cluster:
         metadata_hosts: Sequence[str] = (FIRST,),
         zones: Mapping[str, Sequence[str]] = MappingProxyType({}),
         identities: Identities | None = None,
+        preload: bool = True,
     ) -> None:
         self.folder = folder
         self.zones = zones
@@ -206,7 +211,7 @@ class Cluster:
         self.network = network
         self._operator = operator
         """Where commands run: a host that is never cut off from the metadata servers."""
-        self.shims = Shims(folder, identities)
+        self.shims = Shims(folder, identities, preload=preload)
         self.identities = identities
         self._wal_size = wal_size
         self.disks = {host: Disk(folder, host, megabytes) for host in hosts}
@@ -233,13 +238,12 @@ class Cluster:
     ) -> Daemon:
         """A chunkserver on a host. `breakable`: its disk, if that is to give EIO."""
         where = f"{self.network.address(host)}:{_CHUNKSERVER}"
-        argv = [COPYGATE, *self.metadata.options, "chunkserver", "--data", str(data)]
+        argv = [*_WITH_FEW_FILES, *self.metadata.options, "chunkserver", "--data", str(data)]
         argv += ["--listen", where, "--allow-remote"]
         argv += ["--zone", self._zone_of(name.partition(".")[0])]
         argv += ["--wal-size", self._wal_size, "--reserve", "32M"]
         if not name.startswith("cs2"):  # left to themselves none would have one, for the reads
             argv += ["--backlog", "always"]
-        argv = ["prlimit", f"--nofile={FILES}:{FILES}", *argv]
         if breakable is not None:
             # The shim is between the process and libc, where io_uring does not pass.
             argv += ["--backend", "epoll"]

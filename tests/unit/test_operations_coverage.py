@@ -7,9 +7,11 @@ to a campaign (docs/internals/operations-campaign.md) and to one of the tables b
 
 import inspect
 import re
+from collections import Counter
 
 import click
 import copygate
+from chaos.operations.campaign import KINDS, report
 from support.tools import ROOT
 
 from gateway.cli.main import cli
@@ -175,3 +177,12 @@ def test_campaigns_run_the_operations_that_the_tables_claim():
         assert re.search(rf'\b{re.escape(method)}["(]', operations), method
     for name, (campaign, text) in OTHERWISE.items():
         assert text in source(campaign), name
+
+
+def test_long_run_fails_if_a_kind_never_succeeded(capsys):
+    counts = Counter(KINDS)
+    assert report(counts, KINDS, rounds=30)
+    del counts["purge"]
+    assert report(counts, KINDS, rounds=1)
+    assert "purge 0" in capsys.readouterr().out
+    assert not report(counts, KINDS, rounds=30)

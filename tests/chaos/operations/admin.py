@@ -6,11 +6,11 @@ import pickle
 import select
 import signal
 import subprocess
-import sys
 import time
 from collections import Counter
 
 import copygate
+from support import forked
 from support.process import tail
 from support.waiting import LIMIT_S, wait_until
 
@@ -28,6 +28,8 @@ _LISTINGS = {
     "site.limits.get",
 }
 """An outdated MDS answers them from its old data (decision 17)."""
+_PAUSES_S = (0, 0.3, 0.3, 0.3, 0.5, 0.5)
+"""Before the first attempts of a call. The later ones follow after a second."""
 _ABANDONED = 0.5
 """The share of the interruptions."""
 
@@ -90,15 +92,16 @@ class Admin:
         """
         about = [*about, *(arg for arg in args if isinstance(arg, Volume | Snapshot))]
         self.lost = doubt
-        results, last = [], ""
+        results, last, pauses = [], "", iter(_PAUSES_S)
 
         def attempt():
             nonlocal doubt, last, eager
+            time.sleep(next(pauses, 1))
             stop = self._interruption(eager) if long else _UNINTERRUPTED
             pause = self.random.choice((0, 0, 0.05, 0.3)) if long else None
             began, eager = now(), False
             result, error = self._call(call, _named(args), kwargs, pause, stop)
-            if call in _LISTINGS and self.site.outdated.since(began):
+            if _is_from_old_data(call, error) and self.site.outdated.since(began):
                 return False
             if error is None:
                 results.append(result)
@@ -124,7 +127,7 @@ class Admin:
             return bool(results)
 
         try:
-            wait_until(attempt, _shown(call, args), interval=0.3)
+            wait_until(attempt, _shown(call, args), interval=0)
         except TimeoutError as error:
             raise ProblemError(f"{self.name} {error}; its last error was {last}") from None
         return results[0]
@@ -175,16 +178,22 @@ class Admin:
 
     def _start(self):
         site = self.site
-        argv = [sys.executable, "-P", "-m", "chaos.operations.worker", site.mds, site.second_mds]
-        argv += [str(site.target), str(site.folder / f"{self.name}.raw")]
+        args = (site.mds, site.second_mds, str(site.target), str(site.folder / f"{self.name}.raw"))
+        argv = forked.copygate_after(f"from chaos.operations.worker import main; main{args}")
         with self._log.open("ab") as log:
-            self._process = subprocess.Popen(
+            self._process = forked.Popen(
                 site.on_client(argv),
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,
                 env=site.client_environment,
             )
+
+
+def _is_from_old_data(call, error):
+    """An undeletion looks at a listing to see whether the name is free."""
+    is_name_taken = call == "site.volumes.recover" and error and error[0] is copygate.BusyError
+    return is_name_taken or call in _LISTINGS
 
 
 def _was_disturbed(kind, about, began):

@@ -6,6 +6,7 @@ PYTHONPATH=tests python -P -m chaos.operations.campaign --seed 1 --rounds 10
 
 import argparse
 import contextlib
+import os
 import shutil
 import signal
 import sys
@@ -17,6 +18,8 @@ from collections import Counter
 from functools import partial
 from pathlib import Path
 from random import Random
+
+from support import forked
 
 from chaos import network
 from chaos.disks import own_mounts
@@ -50,6 +53,10 @@ _ETCD_EVERY = 3
 _ADMINS = 3
 _DRAWS = 5
 """Of a step, until an operation has something to work on."""
+_UNTRIED = 8
+"""Multiplies the weight of a kind until it has succeeded on the cluster."""
+_LONG_RUN = 10
+"""With so many rounds, every kind must have succeeded."""
 
 
 class Campaign:
@@ -65,7 +72,7 @@ class Campaign:
     @property
     def counts(self):
         """The operations that succeeded and the interruptions, by kind."""
-        return sum((admin.counts for admin in self._everyone), Counter())
+        return sum((Counter(dict(admin.counts)) for admin in self._everyone), Counter())
 
     def close(self):
         for admin in self._everyone:
@@ -125,6 +132,7 @@ class Campaign:
                 yield clients
             finally:
                 clients.end()
+        self._client.counts[CLIENTS] += 1
 
     def _work(self, table):
         """The administrators run a third of their steps during the body."""
@@ -143,7 +151,8 @@ class Campaign:
 
     def _step(self, admin, table, *args):
         kinds = [kind for kind in table if kind in self._kinds]
-        weights = [table[kind][1] for kind in kinds]
+        counts = self.counts
+        weights = [table[kind][1] * (1 if counts[kind] else _UNTRIED) for kind in kinds]
         for kind in admin.random.choices(kinds, weights, k=_DRAWS) if kinds else ():
             try:
                 table[kind][0](admin, *args)
@@ -186,14 +195,28 @@ def _kinds(text):
     return kinds
 
 
+def _chosen(options):
+    return set(options.kinds) - set(options.without)
+
+
+def report(counts, kinds, rounds):
+    """Prints how often each kind has succeeded. Returns False if a long run has missed one."""
+    print(", ".join(f"{kind} {counts[kind]}" for kind in sorted({*kinds, *counts})))
+    missed = sorted(kind for kind in kinds if not counts[kind])
+    if missed and rounds >= _LONG_RUN:
+        print(f"FAILED: never succeeded in {rounds} rounds: {', '.join(missed)}")
+        return False
+    return True
+
+
 def _run_rounds(folder, seeds, options, *, etcd):
     """Runs them on one cluster. Returns the counts, or None after a failure."""
     folder.mkdir(parents=True, exist_ok=True)
-    kinds, seed = set(options.kinds) - set(options.without), seeds[0]
+    seed = seeds[0]
     with (
         network.Network(all_hosts(etcd), folder) as hosts,
         contextlib.closing(Site(folder, hosts, etcd=etcd)) as site,
-        contextlib.closing(Campaign(site, kinds, options.steps)) as campaign,
+        contextlib.closing(Campaign(site, _chosen(options), options.steps)) as campaign,
     ):
         try:
             site.start()
@@ -228,6 +251,7 @@ def main():
     folder = options.folder or Path(tempfile.mkdtemp(prefix="copygate-operations-"))
     print(f"seed {first}, {options.rounds} rounds, files in {folder}", flush=True)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    os.environ.setdefault(forked.VARIABLE, "yes")
     own_mounts()
     counts, all_seeds = Counter(), range(first, first + options.rounds)
     for name, etcd in (("file", False), ("etcd", True)):
@@ -235,7 +259,8 @@ def main():
             if (counted := _run_rounds(folder / name, seeds, options, etcd=etcd)) is None:
                 return 1
             counts += counted
-    print(", ".join(f"{kind} {count}" for kind, count in sorted(counts.items())))
+    if not report(counts, _chosen(options), options.rounds):
+        return 1
     if options.folder is None:
         shutil.rmtree(folder)
     return 0

@@ -4,16 +4,16 @@ and the conditions of the volumes with the model.
 """
 
 import contextlib
+import itertools
 
 import copygate
 
 from chaos.operations.admin import Busy
 from chaos.operations.content import ProblemError
 from chaos.operations.model import RefusedError
-from chaos.operations.site import POOLS
+from chaos.operations.site import COPYSETS, POOLS
 
 _SIZE, _CHUNK = 256 << 20, 16 << 20
-_IO_S = 3.0
 _EXPORTED = "probe-export"
 
 
@@ -29,15 +29,24 @@ class Health:
             admin.do("site.volumes.create", name, _SIZE, pool=pool)
             self._offsets[pool] = [0]
             self.await_io(pool)
-            places = [admin.do("site.volumes.locate", name, at) for at in range(0, _SIZE, _CHUNK)]
-            self._offsets[pool] = list({p.copyset.copyset: p.offset for p in places}.values())
+            self._offsets[pool] = self._one_in_each_copyset(name)
 
-    def _writes(self, pool):
-        return self._admin.do("can_write", f"probe-{pool}", self._offsets[pool], _IO_S)
+    def _one_in_each_copyset(self, name):
+        offsets = {}
+        for offset in range(0, _SIZE, _CHUNK):
+            if len(offsets) < COPYSETS:
+                place = self._admin.do("site.volumes.locate", name, offset)
+                offsets[place.copyset.copyset] = offset
+        return list(offsets.values())
+
+    def _writes(self, pool, limits):
+        return self._admin.do("can_write", f"probe-{pool}", self._offsets[pool], next(limits))
 
     def await_io(self, pool):
+        limits = _io_limits()
+
         def obstacle():
-            if self._writes(pool):
+            if self._writes(pool, limits):
                 return None
             return [c for c in self._admin.do("copysets.list") if c.state != "healthy"] or "unknown"
 
@@ -57,14 +66,16 @@ class Health:
     def check_outage(self):
         """A daemon that IO uses is down. Each pool must be unavailable exactly if it has no IO."""
         status = self._admin.once("site.status")
-        if status is copygate.UnavailableError or status is copygate.DeadlineError:
+        if isinstance(status, type) and issubclass(status, copygate.UnavailableError):
             return
         if status.healthy:
             raise ProblemError("the status is healthy while a daemon is down")
 
+        limits = _io_limits()
+
         def disagreement():
             pools = self._admin.do("site.status").pools
-            return [p for p in pools if (p.state == "unavailable") == self._writes(p.name)]
+            return [p for p in pools if (p.state == "unavailable") == self._writes(p.name, limits)]
 
         self._admin.site.until(disagreement, "a status that agrees with IO")
 
@@ -123,6 +134,11 @@ class Health:
         site.until(disagreement, "conditions that agree with the model")
         if any(expected.values()) and site.is_healthy():
             raise ProblemError(f"status --check succeeds with interrupted rewrites: {expected}")
+
+
+def _io_limits():
+    """Seconds for each attempt to write. They grow, so that a slow machine is not an outage."""
+    return itertools.count(3.0, 0.5)
 
 
 def _faults(condition):

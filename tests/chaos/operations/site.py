@@ -5,8 +5,8 @@ import time
 from datetime import UTC, datetime
 
 from support.process import Daemon, says
-from support.tools import CLEAN_ENV, COPYGATE, ROOT, run
-from support.waiting import wait_until
+from support.tools import CLEAN_ENV, COPYGATE, run
+from support.waiting import LIMIT_S, wait_until
 
 from chaos.cluster import Cluster
 from chaos.metadata import FIRST, SHARING
@@ -19,8 +19,10 @@ POOLS = {"default": ("cs1", "cs2", "cs3", "cs4"), "fast": ("cs5", "cs6")}
 REPLICAS = {"default": 3, "fast": 1}
 CHUNKSERVERS = [host for hosts in POOLS.values() for host in hosts]
 CLIENT, SECOND = "app", "second"
-_LIFETIME_S = 300
-"""Of certificates. Renewal is due after a third of it."""
+COPYSETS = 3
+"""Of each pool."""
+_LIFETIME_S = max(300, round(2.5 * LIMIT_S))
+"""Of certificates. Renewal is due after a third of it, and the rest outlasts any wait."""
 
 
 def metadata_hosts(etcd):
@@ -54,15 +56,12 @@ class Site:
             operator=CLIENT,
             metadata_hosts=self.metadata_hosts,
             identities=self._identities,
+            preload=False,
         )
         self.mds = self.cluster.metadata.address
         self.second_mds = f"{network.address(SECOND)}:6700"
         self.client_address = network.address(CLIENT)
-        self.client_environment = {
-            **CLEAN_ENV,
-            **self._identities.environment(ADMIN),
-            "PYTHONPATH": str(ROOT / "tests"),
-        }
+        self.client_environment = {**CLEAN_ENV, **self._identities.environment(ADMIN)}
         self.daemons = {
             **self.cluster.metadata.daemons,
             **self.cluster.chunkservers,
@@ -114,7 +113,7 @@ class Site:
         topology = self.folder / "topology.toml"
         topology.write_text(
             "".join(
-                f'[[pool]]\nname = "{pool}"\nreplicas = {count}\ncopysets = 3\n'
+                f'[[pool]]\nname = "{pool}"\nreplicas = {count}\ncopysets = {COPYSETS}\n'
                 for pool, count in REPLICAS.items()
             )
         )

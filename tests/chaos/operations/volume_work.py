@@ -96,10 +96,7 @@ def _delete_parts(admin, volume):
 
 
 def delete_path(admin, path, *, site="site", **options):
-    admin.do(
-        f"{site}.volumes.delete", path, permanent=True, with_snapshots=True,
-        done=copygate.NotFoundError, **options,
-    )  # fmt: skip
+    admin.do("destroy", site, path, done=copygate.NotFoundError, **options)
 
 
 def import_image(admin):
@@ -218,14 +215,32 @@ def delete(admin, volume=None, *, permanent=None):
             raise IdleError
         volume.doomed = True
         if permanent:
-            with _destroying(admin, volume):
-                delete_path(admin, volume.name, busy=Busy.FINAL)
+            _destroy(admin, volume)
         else:
             admin.do(
                 "site.volumes.delete", volume.name, with_snapshots=True,
                 busy=Busy.FINAL, done=copygate.NotFoundError,
             )  # fmt: skip
         volume.in_bin, volume.ready = not permanent, False
+    return volume
+
+
+def _destroy(admin, volume):
+    """It takes two requests. A snapshot that is protected between them keeps it in the bin."""
+    began = now()
+    try:
+        with _destroying(admin, volume):
+            delete_path(admin, volume.name, busy=Busy.FINAL)
+    except RefusedError as refusal:
+        late = all(s.protected > began for s in admin.model.snapshots_of(volume))
+        if late and "protect" in str(refusal) and _id_in_bin(admin, volume):
+            volume.in_bin, volume.ready = True, False
+        raise
+
+
+def _id_in_bin(admin, volume):
+    deleted = admin.do("site.volumes.list_deleted")
+    return next((info.id for info in deleted if info.uuid == volume.uuid), None)
 
 
 @contextlib.contextmanager
@@ -238,10 +253,10 @@ def _destroying(admin, volume):
 
 @contextlib.contextmanager
 def _from_bin(admin, volume):
-    deleted = [volume] if volume else [v for v in admin.model.all_volumes() if v.in_bin]
-    if not deleted:
-        raise IdleError
-    volume = admin.random.choice(deleted)
+    """Chooses a volume in the recycle bin. If there is none, it deletes one."""
+    if volume is None:
+        deleted = [v for v in admin.model.all_volumes() if v.in_bin]
+        volume = admin.random.choice(deleted) if deleted else delete(admin, permanent=False)
     with admin.model.claim("name", volume):
         if not volume.in_bin:
             raise IdleError
@@ -258,7 +273,8 @@ def undelete(admin, volume=None):
 
 def purge(admin):
     with _from_bin(admin, None) as volume, _destroying(admin, volume):
-        (number,) = [v.id for v in admin.do("site.volumes.list_deleted") if v.uuid == volume.uuid]
+        if (number := _id_in_bin(admin, volume)) is None:
+            raise ProblemError(f"{volume.name} is missing in the recycle bin")
         admin.do(
             "site.volumes.delete", volume.name, permanent=True, volume_id=number,
             busy=Busy.FINAL, done=copygate.NotFoundError,

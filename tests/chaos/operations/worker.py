@@ -9,6 +9,7 @@ import itertools
 import operator
 import os
 import pickle
+import re
 import signal
 import sys
 import threading
@@ -92,6 +93,16 @@ class Tools:
             file.truncate(image.size)
         self.site.images.import_image(self._scratch, name, format="raw", **options)
 
+    def destroy(self, site, path):
+        """An earlier attempt may have left the volume in the recycle bin. The error says so."""
+        volumes = getattr(self, site).volumes
+        try:
+            volumes.delete(path, permanent=True, with_snapshots=True)
+        except copygate.BusyError as error:
+            if not (number := re.search(r"--permanent --id (\d+)$", error.hint or "")):
+                raise
+            volumes.delete(path, permanent=True, volume_id=int(number[1]))
+
     def snapshot_group(self, first, second, label):
         self.site.snapshots.create_group(f"{first}@{label}", second)
 
@@ -170,7 +181,8 @@ def serve(tools, requests, replies):
         replies.flush()
 
 
-if __name__ == "__main__":
+def main(*args):
     faulthandler.enable()
     faulthandler.register(signal.SIGUSR1)
-    serve(Tools(*sys.argv[1:]), sys.stdin.buffer, sys.stdout.buffer)
+    serve(Tools(*args), sys.stdin.buffer, sys.stdout.buffer)
+    sys.exit()
