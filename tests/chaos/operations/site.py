@@ -4,9 +4,10 @@
 import time
 from datetime import UTC, datetime
 
+from support.forked import copygate_after
 from support.process import Daemon, says
 from support.tools import CLEAN_ENV, COPYGATE, run
-from support.waiting import LIMIT_S, wait_until
+from support.waiting import LIMIT_S, PATIENCE, wait_until
 
 from chaos.cluster import Cluster
 from chaos.metadata import FIRST, SHARING
@@ -23,6 +24,13 @@ COPYSETS = 3
 """Of each pool."""
 _LIFETIME_S = max(300, round(2.5 * LIMIT_S))
 """Of certificates. Renewal is due after a third of it, and the rest outlasts any wait."""
+_PATIENT_MDS = copygate_after(
+    "from gateway.mds.rebuild import holders\n"
+    f"holders.WAIT_S *= {10 * PATIENCE}; holders.FIRST_WAIT_S *= {10 * PATIENCE}"
+)
+"""The MDS acknowledges a change that the chunkservers have not stored within a second, and a
+recovery may then lose it (decision 74). A slow machine must not cause that.
+"""
 
 
 def metadata_hosts(etcd):
@@ -68,6 +76,10 @@ class Site:
             "iscsi": self._gateway(),
             SECOND: self._second_site(),
         }
+        for host in self.metadata_hosts:
+            argv = self.daemons[host].argv
+            at = argv.index(COPYGATE)
+            argv[at : at + 1] = _PATIENT_MDS
 
     def _gateway(self):
         log = self.folder / "iscsi.log"
