@@ -253,7 +253,9 @@ class Transfer:
             return Base(0, 0)
         # With older metadata than the last state: what they both had may be unknown here.
         restored = any(snapshot.is_suspect for snapshot in here.values())
-        if any(PART not in name for name in there) and not restored:
+        # An unfinished replica can be reused for another volume, but it cannot shrink.
+        is_foreign = replica.size > volume.size or any(PART not in name for name in there)
+        if is_foreign and not restored:
             raise InvalidArgumentError(
                 "the replica belongs to another volume, or its latest snapshot was deleted "
                 "in the source cluster",

@@ -275,6 +275,11 @@ def test_copies_that_never_begin_leave_one_snapshot(sites: tuple[Site, Site]) ->
     refused = here.run("replicate", "vol1", "--to", there.mds, "--keep", "24h,365d", status=2)
     assert "150" in refused.stderr
 
+    # The unfinished replica cannot shrink for a smaller volume that takes the name.
+    here.run("volume", "rename", "vol1", "old")
+    here.run("volume", "create", "vol1", "64M")
+    assert "another volume" in here.run("replicate", "vol1", "--to", there.mds, status=2).stderr
+
 
 def test_an_interrupted_copy_goes_on_where_it_was(
     sites: tuple[Site, Site], monkeypatch: pytest.MonkeyPatch
