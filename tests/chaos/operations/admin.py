@@ -17,6 +17,7 @@ from support.waiting import LIMIT_S, wait_until
 from chaos.operations.content import ProblemError
 from chaos.operations.history import now
 from chaos.operations.model import AbandonedError, RefusedError, Snapshot, Volume
+from chaos.operations.site import LIMITS
 
 _UNINTERRUPTED = (None, -1, 0)
 _INTERRUPTED = 0.3
@@ -127,7 +128,7 @@ class Admin:
             return bool(results)
 
         try:
-            wait_until(attempt, _shown(call, args), interval=0)
+            wait_until(attempt, _shown(call, args), interval=0, limits=LIMITS)
         except TimeoutError as error:
             raise ProblemError(f"{self.name} {error}; its last error was {last}") from None
         return results[0]
@@ -159,7 +160,7 @@ class Admin:
         began = time.monotonic()
         pickle.dump((call, args, kwargs, pause, stop), self._process.stdin)
         self._process.stdin.flush()
-        if not select.select([self._process.stdout], [], [], 2 * LIMIT_S)[0]:
+        if not select.select([self._process.stdout], [], [], LIMITS * LIMIT_S)[0]:
             self._process.send_signal(signal.SIGUSR1)  # it logs its stacks
             wait_until(lambda: "most recent call first" in self._log.read_text())
             raise ProblemError(f"{self.name}: {_shown(call, args)} hangs; see {self._log}")

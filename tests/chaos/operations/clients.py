@@ -29,11 +29,23 @@ class Clients:
         operator, name = self._operator, self._draft.name
         with contextlib.suppress(RefusedError):
             volume_work.resize(operator, self._old)
-        volume_work.rename(operator, self._draft)
+        operator.site.until(self._rename_draft, "the rename of the draft")
         self._add(self._draft)
         stripe = operator.random.choice(volume_work.STRIPES)
         self._add(volume_work.create(operator, ready=False, name=name, stripe=stripe))
         operator.site.until(lambda: [v.name for v in self._wanted if not v.ready], "the clients")
+
+    def _rename_draft(self):
+        """Like `_hold`, it may have to wait for a lease whose release has not reached the MDS."""
+        try:
+            volume_work.rename(self._operator, self._draft)
+        except RefusedError as refusal:
+            return refusal
+        return None
+
+    def _hold(self, volume):
+        admin = self._admin
+        admin.site.until(lambda: admin.once("hold", volume), f"a client on {volume.name}")
 
     def end(self):
         self._ended.set()
@@ -46,7 +58,7 @@ class Clients:
             for volume in list(self._wanted):
                 if volume not in sizes:
                     sizes[volume] = volume.history.size
-                    admin.do("hold", volume)
+                    self._hold(volume)
                 blocks = new_blocks(admin.random, sizes[volume], 2, (1, 3))
                 with volume.history.change(blocks):
                     if error := admin.once("write_held", volume, blocks):

@@ -83,25 +83,36 @@ class Health:
     def export(self):
         """The gateway must serve an export before and after the body."""
         self._admin.do("site.exports.create", _EXPORTED, busy=Busy.TEMPORARY)
-        self._await_served(True)
+        self._await_served()
         yield
-        self._await_served(True)
+        self._await_served()
         self._admin.do("site.exports.delete", _EXPORTED)
 
     def check_dead_gateway(self):
         site = self._admin.site
         site.until(lambda: self._admin.do("site.status").healthy, "a fault of the dead gateway")
-        self._await_served(False)
-        if site.is_healthy():
-            raise ProblemError("status --check succeeds while no gateway serves an export")
+        self._await_failed_check(lambda: self._unless_served(False), "an export without a gateway")
 
-    def _await_served(self, served):
-        def disagreement():
-            found = self._condition(_EXPORTED)
-            agrees = found.served is served and ("not_served" in _faults(found)) != served
-            return not agrees and found
+    def _await_failed_check(self, disagreement, what):
+        """`status --check` must fail while the conditions agree. A new leader first waits again."""
+        site = self._admin.site
 
-        self._admin.site.until(disagreement, f"the condition served={served}")
+        def obstacle():
+            if (found := disagreement()) or not site.is_healthy():
+                return found
+            if found := disagreement():
+                return found
+            raise ProblemError(f"status --check succeeds with {what}")
+
+        site.until(obstacle, f"the condition of {what}")
+
+    def _await_served(self):
+        self._admin.site.until(lambda: self._unless_served(True), "a served export")
+
+    def _unless_served(self, served):
+        found = self._condition(_EXPORTED)
+        agrees = found.served is served and ("not_served" in _faults(found)) != served
+        return not agrees and found
 
     def _condition(self, name):
         return self._admin.do("site.volumes.conditions", name)[f"/{name}"]
@@ -129,11 +140,11 @@ class Health:
                 or condition.served is not None
             ]
 
-        if not any(expected.values()):
+        if faulty := {name: faults for name, faults in expected.items() if faults}:
+            self._await_failed_check(disagreement, f"the faults {faulty}")
+        else:
             site.until(lambda: not site.is_healthy() and admin.do("site.status"), "good health")
-        site.until(disagreement, "conditions that agree with the model")
-        if any(expected.values()) and site.is_healthy():
-            raise ProblemError(f"status --check succeeds with interrupted rewrites: {expected}")
+            site.until(disagreement, "conditions that agree with the model")
 
 
 def _io_limits():

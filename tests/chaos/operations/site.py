@@ -22,8 +22,12 @@ CHUNKSERVERS = [host for hosts in POOLS.values() for host in hosts]
 CLIENT, SECOND = "app", "second"
 COPYSETS = 3
 """Of each pool."""
+LIMITS = 2
+"""Of a wait. It can span a recovery and its repetitions, each of which waits for the leases."""
+_LEADER_LEASE_S = 5
+"""With the default, a busy machine changes the leader often, even while the cluster is set up."""
 _LIFETIME_S = max(300, round(2.5 * LIMIT_S))
-"""Of certificates. Renewal is due after a third of it, and the rest outlasts any wait."""
+"""Of certificates. Renewal is due after a third of it, and the rest outlasts an outage."""
 _PATIENT_MDS = copygate_after(
     "from gateway.mds.rebuild import holders\n"
     f"holders.WAIT_S *= {10 * PATIENCE}; holders.FIRST_WAIT_S *= {10 * PATIENCE}"
@@ -80,6 +84,7 @@ class Site:
             argv = self.daemons[host].argv
             at = argv.index(COPYGATE)
             argv[at : at + 1] = _PATIENT_MDS
+            argv += [f"--leader-lease={_LEADER_LEASE_S}"] if etcd else []
 
     def _gateway(self):
         log = self.folder / "iscsi.log"
@@ -165,7 +170,7 @@ class Site:
             return not found[0]
 
         try:
-            wait_until(clear, what, interval=0.3)
+            wait_until(clear, what, interval=0.3, limits=LIMITS)
         except TimeoutError as error:
             raise ProblemError(f"{error}: {found[0]}") from None
 
