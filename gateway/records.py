@@ -63,6 +63,8 @@ class Volume:
     """The logical block size for iSCSI hosts; 0: none has been chosen."""
     rewrite: str = ""
     """The operation that has yet to replace the volume's content; see gateway.unfinished."""
+    held: tuple[str, ...] = ()
+    """What a metadata recovery could not determine; see gateway.held."""
 
     @property
     def is_read_only(self) -> bool:
@@ -101,6 +103,7 @@ class Volume:
             link=info.link if info.HasField("link") else None,
             partial_rollback=rewrite_of(info) == ROLLBACK,
             rewrite=rewrite_of(info),
+            held=tuple(info.held),
             block_size=info.logicalBlockSize,
             may_be_torn=info.mayBeTorn,
         )

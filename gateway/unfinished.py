@@ -6,12 +6,13 @@ The MDS and its clients share these functions. See docs/internals/decisions/0064
 
 from __future__ import annotations
 
+from gateway import held
 from gateway.proto import moves_pb2 as mv
 from gateway.proto import nameserver2_pb2 as ns
 
 IMPORT, RESTORE, LAZY_RESTORE = "import", "restore", "lazy restore"
 MOVE, REPLICATION, CLONE = "move", "replication", "clone"
-ROLLBACK = "rollback"
+ROLLBACK, RECOVERY = "rollback", "recovery"
 PART = ".part-"
 """In the name of a snapshot with which a transfer records its progress."""
 REPLICAS = "/replicas"
@@ -59,7 +60,12 @@ def explain(path: str, operation: str) -> str:
 
 
 def rewrite_of(info: ns.FileInfo) -> str:
-    """The running or interrupted operation that replaces the volume's content in place, or ""."""
+    """The running or interrupted operation that replaces the volume's content in place, or "".
+
+    RECOVERY stands for any that a held volume may have undergone.
+    """
+    if info.held:
+        return RECOVERY
     return (info.rewrite.operation or ROLLBACK) if info.partialRollback else ""
 
 
@@ -73,7 +79,7 @@ def explain_rewrite(path: str, info: ns.FileInfo) -> str:
     """Why the volume or snapshot is a mix of two states, and what to do. "" if it is not."""
     if info.fileType == ns.INODE_SNAPSHOT_PAGEFILE and is_progress_snapshot(path):
         return f"{path} holds only part of a transfer; use a snapshot from: copygate replicas"
-    if not (operation := rewrite_of(info)):
+    if (operation := rewrite_of(info)) in ("", RECOVERY):
         return ""
     state = "rolled back" if operation == ROLLBACK else "overwritten"
     return (
@@ -84,6 +90,8 @@ def explain_rewrite(path: str, info: ns.FileInfo) -> str:
 
 def rewrite_remedy(path: str, info: ns.FileInfo) -> str:
     """How to resume an interrupted rewrite, or to accept its result."""
+    if info.held:
+        return held.remedy(path, info.held)
     if (operation := rewrite_of(info)) == ROLLBACK:
         name = info.rewrite.source.rpartition("@")[2] or "SNAPSHOT"
         resume = f"copygate snapshot rollback {path}@{name}"

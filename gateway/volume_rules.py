@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from enum import Enum
 from typing import TypeAlias
 
-from gateway import unfinished
+from gateway import held, unfinished
 from gateway.proto import nameserver2_pb2 as ns
 
 
@@ -21,6 +21,7 @@ class State(Enum):
     LINKED = "linked"
     UNFINISHED = "unfinished"
     MOVE_COPY = "copy of a move"
+    HELD = "held"
     REWRITING = "being rewritten"
     RESTORING = "being restored"
     REPLICA = "replica"
@@ -39,7 +40,7 @@ class Operation(Enum):
     INSPECT = "Open to measure or flatten"
     LOCATE = "Locate, allocate or free chunks"
     REWRITE = "Rewrite in place"
-    FORCE_REWRITE = "The same with `--take-over`; resume or accept"
+    FORCE_REWRITE = "The same with `--take-over`; resume or accept a rewrite"
     ROLLBACK = "Roll back, which also rewrites in place"
     RESIZE = "Resize"
     RENAME = "Rename"
@@ -75,40 +76,40 @@ Op = Operation
 
 # fmt: off
 TABLE: Mapping[Operation, tuple[Status, ...]] = {
-    #                    link- unfin- move  rewri- resto- rep-  expor- snap. pro-  clo-  mov-
-    #                    ed    ished  copy  ting   ring   lica  ted    exp.  tect. ned   ing
-    Op.OPEN:            (YES,  BUSY,  BUSY, BUSY,  YES,   YES,  YES,   YES,  YES,  YES,  YES),
-    Op.OPEN_NO_LINKS:   (OLD,  BUSY,  BUSY, BUSY,  YES,   YES,  YES,   YES,  YES,  YES,  YES),
-    Op.INSPECT:         (YES,  BUSY,  BUSY, YES,   YES,   YES,  YES,   YES,  YES,  YES,  YES),
-    Op.LOCATE:          (NO,   YES,   YES,  YES,   YES,   YES,  YES,   YES,  YES,  YES,  YES),
-    Op.REWRITE:         (YES,  BUSY,  BUSY, YES,   YES,   YES,  BUSY,  YES,  YES,  YES,  YES),
-    Op.FORCE_REWRITE:   (YES,  BUSY,  BUSY, YES,   YES,   YES,  YES,   YES,  YES,  YES,  YES),
-    Op.ROLLBACK:        (NO,   BUSY,  BUSY, YES,   YES,   YES,  YES,   YES,  YES,  YES,  YES),
-    Op.RESIZE:          (NO,   BUSY,  NO,   YES,   YES,   YES,  YES,   YES,  YES,  YES,  YES),
-    Op.RENAME:          (YES,  BUSY,  NO,   YES,   YES,   YES,  YES,   YES,  YES,  YES,  YES),
-    Op.REPLACE:         (NO,   YES,   YES,  YES,   YES,   YES,  BUSY,  BUSY, YES,  USED, BUSY),
-    Op.CHANGE_OWNER:    (YES,  BUSY,  NO,   YES,   YES,   YES,  BUSY,  BUSY, YES,  YES,  YES),
-    Op.SET_BLOCK_SIZE:  (YES,  YES,   YES,  YES,   YES,   YES,  BUSY,  YES,  YES,  YES,  YES),
-    Op.CONFIGURE:       (YES,  YES,   YES,  YES,   YES,   YES,  YES,   YES,  YES,  YES,  YES),
-    Op.DELETE:          (YES,  YES,   YES,  YES,   YES,   YES,  BUSY,  BUSY, YES,  USED, BUSY),
-    Op.UNDELETE:        (YES,  YES,   YES,  YES,   YES,   YES,  YES,   YES,  YES,  YES,  YES),
-    Op.PURGE:           (YES,  YES,   YES,  YES,   YES,   YES,  BUSY,  BUSY, KEPT, USED, BUSY),
-    Op.SNAPSHOT:        (NO,   BUSY,  NO,   BUSY,  WAIT,  YES,  YES,   YES,  YES,  YES,  YES),
-    Op.SCHEDULE:        (NO,   BUSY,  NO,   YES,   YES,   YES,  YES,   YES,  YES,  YES,  YES),
-    Op.PROTECT:         (NO,   YES,   YES,  YES,   YES,   YES,  YES,   YES,  YES,  YES,  YES),
-    Op.DELETE_SNAPSHOT: (NO,   YES,   YES,  YES,   YES,   YES,  BUSY,  YES,  KEPT, USED, YES),
-    Op.CLONE:           (NO,   BUSY,  NO,   BUSY,  YES,   YES,  YES,   YES,  YES,  YES,  YES),
-    Op.FLATTEN:         (NO,   BUSY,  NO,   YES,   YES,   YES,  YES,   YES,  YES,  YES,  YES),
-    Op.EXPORT:          (YES,  BUSY,  NO,   BUSY,  YES,   BUSY, YES,   YES,  YES,  YES,  YES),
-    Op.BACKUP:          (NO,   BUSY,  BUSY, BUSY,  YES,   YES,  YES,   YES,  YES,  YES,  YES),
-    Op.REPLICATE:       (NO,   BUSY,  BUSY, BUSY,  YES,   YES,  YES,   YES,  YES,  YES,  YES),
-    Op.RECEIVE:         (NO,   YES,   YES,  YES,   YES,   YES,  BUSY,  YES,  YES,  YES,  YES),
-    Op.MOVE:            (NO,   BUSY,  NO,   BUSY,  BUSY,  YES,  YES,   YES,  YES,  USED, YES),
-    Op.CONTINUE_MOVE:   (YES,  YES,   YES,  BUSY,  YES,   YES,  YES,   YES,  YES,  YES,  YES),
-    Op.FINISH_MOVE:     (YES,  YES,   YES,  BUSY,  BUSY,  YES,  BUSY,  BUSY, YES,  USED, YES),
-    Op.CANCEL_MOVE:     (YES,  BUSY,  NO,   YES,   YES,   YES,  YES,   YES,  YES,  YES,  YES),
-    Op.CSI:             (NO,   YES,   YES,  YES,   YES,   YES,  YES,   YES,  YES,  YES,  YES),
-    Op.FILE_SYSTEM:     (NO,   YES,   YES,  YES,   YES,   YES,  YES,   YES,  YES,  YES,  YES),
+    #                     link- unfi- move  held  rewr- rest- rep-  expo- snap. pro-  clo-  mov-
+    #                     ed    nish. copy        iting oring lica  rted  exp.  tect. ned   ing
+    Op.OPEN:             (YES,  BUSY, BUSY, BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.OPEN_NO_LINKS:    (OLD,  BUSY, BUSY, BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.INSPECT:          (YES,  BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.LOCATE:           (NO,   YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.REWRITE:          (YES,  BUSY, BUSY, BUSY, YES,  YES,  YES,  BUSY, YES,  YES,  YES,  YES),
+    Op.FORCE_REWRITE:    (YES,  BUSY, BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.ROLLBACK:         (NO,   BUSY, BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.RESIZE:           (NO,   BUSY, NO,   YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.RENAME:           (YES,  BUSY, NO,   YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.REPLACE:          (NO,   YES,  YES,  BUSY, YES,  YES,  YES,  BUSY, BUSY, YES,  USED, BUSY),
+    Op.CHANGE_OWNER:     (YES,  BUSY, NO,   YES,  YES,  YES,  YES,  BUSY, BUSY, YES,  YES,  YES),
+    Op.SET_BLOCK_SIZE:   (YES,  YES,  YES,  YES,  YES,  YES,  YES,  BUSY, YES,  YES,  YES,  YES),
+    Op.CONFIGURE:        (YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.DELETE:           (YES,  YES,  YES,  YES,  YES,  YES,  YES,  BUSY, BUSY, YES,  USED, BUSY),
+    Op.UNDELETE:         (YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.PURGE:            (YES,  YES,  YES,  BUSY, YES,  YES,  YES,  BUSY, BUSY, KEPT, USED, BUSY),
+    Op.SNAPSHOT:         (NO,   BUSY, NO,   BUSY, BUSY, WAIT, YES,  YES,  YES,  YES,  YES,  YES),
+    Op.SCHEDULE:         (NO,   BUSY, NO,   YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.PROTECT:          (NO,   YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.DELETE_SNAPSHOT:  (NO,   YES,  YES,  YES,  YES,  YES,  YES,  BUSY, YES,  KEPT, USED, YES),
+    Op.CLONE:            (NO,   BUSY, NO,   BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.FLATTEN:          (NO,   BUSY, NO,   BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.EXPORT:           (YES,  BUSY, NO,   BUSY, BUSY, YES,  BUSY, YES,  YES,  YES,  YES,  YES),
+    Op.BACKUP:           (NO,   BUSY, BUSY, BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.REPLICATE:        (NO,   BUSY, BUSY, BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.RECEIVE:          (NO,   YES,  YES,  BUSY, YES,  YES,  YES,  BUSY, YES,  YES,  YES,  YES),
+    Op.MOVE:             (NO,   BUSY, NO,   BUSY, BUSY, BUSY, YES,  YES,  YES,  YES,  USED, YES),
+    Op.CONTINUE_MOVE:    (YES,  YES,  YES,  BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.FINISH_MOVE:      (YES,  YES,  YES,  BUSY, BUSY, BUSY, YES,  BUSY, BUSY, YES,  USED, YES),
+    Op.CANCEL_MOVE:      (YES,  BUSY, NO,   BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.CSI:              (NO,   YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.FILE_SYSTEM:      (NO,   YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
 }
 # fmt: on
 
@@ -150,6 +151,9 @@ def recorded_reason(state: State, path: str, info: ns.FileInfo, operation: Opera
         return f"{path} is linked to rbd:{info.link.name} and cannot {advice}"
     if creating and state is (State.MOVE_COPY if creating == unfinished.MOVE else State.UNFINISHED):
         return unfinished.explain(path, creating)
+    if state is State.HELD and info.held:
+        volume = path.rpartition("@")[0] if info.fileType == ns.INODE_SNAPSHOT_PAGEFILE else path
+        return f"{volume} is held after a metadata recovery; {held.remedy(volume, info.held)}"
     return unfinished.explain_rewrite(path, info) if state is State.REWRITING else ""
 
 

@@ -31,6 +31,8 @@ class UnknownVolume:
     unknown: tuple[str, ...]
     """Some of: `name`, `owner`, `size`, `striping`, `block_size`, `parent`, `data`, `snapshots`
     (which were deleted), and `changes` (whether it was renamed, resized, deleted or rewritten)."""
+    held: bool = False
+    """It cannot be used until `Volumes.accept` is called."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +44,7 @@ class Recovery:
     done: tuple[str, ...]
     unknown: tuple[str, ...]
     users: tuple[UserInfo, ...] = ()
-    """The active users. After a restore, they include those that were revoked after the backup."""
+    """The active users. Without current descriptions, they can include revoked ones."""
     tokens: tuple[Token, ...] = ()
     """The usable tokens, likewise."""
     unknown_volumes: tuple[UnknownVolume, ...] = ()
@@ -62,7 +64,8 @@ def recover_metadata(
     """Updates the metadata from the chunkservers, and passes each new stage to `notice`.
 
     No client can open a volume meanwhile. A cancelled recovery can be started again. `incomplete`
-    continues without the copysets that have lost their majority and without refused chunkservers.
+    continues without the copysets that have lost their majority, and without chunkservers that are
+    refused or down. If those may have newer descriptions, all volumes are then held.
     `cluster_uuid` selects the cluster that an empty MDS takes over.
     """
     monitor = Monitor(cancel=cancel, notice=notice)
@@ -75,7 +78,9 @@ def recover_metadata(
             )
         )
         if step.finished:
-            volumes = (UnknownVolume(v.id, v.path, tuple(v.unknown)) for v in step.unknown_volumes)
+            volumes = (
+                UnknownVolume(v.id, v.path, tuple(v.unknown), v.held) for v in step.unknown_volumes
+            )
             done, unknown = tuple(step.done), tuple(step.unknown)
             return Recovery(not dry_run, done, unknown, *_access(session), tuple(volumes))
         text = step.stage

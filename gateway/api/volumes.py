@@ -102,7 +102,11 @@ class VolumeInfo:
     """True from the start of a rollback until one completes: the data is a mix of two states."""
     rewrite: str | None = field(default=None, kw_only=True, metadata=OMIT_IF_NONE)
     """The running or interrupted "rollback", "import" or "replication" that replaces the content.
-    The volume cannot be used until it completes, or `Volumes.accept` is called."""
+    The volume cannot be used until it completes, or `Volumes.accept` is called. It is "recovery"
+    for a held volume."""
+    held: tuple[str, ...] | None = field(default=None, kw_only=True, metadata=OMIT_IF_NONE)
+    """What a metadata recovery could not determine, as in `UnknownVolume.unknown`. Neither the
+    volume nor its snapshots can be used until `Volumes.accept` is called."""
     condition: Condition | None = field(
         default=None, kw_only=True, compare=False, metadata=OMIT_IF_NONE
     )
@@ -451,10 +455,11 @@ class Volumes:
 
     @cancellation.operation
     def accept(self, name: str, *, take_over: bool = False) -> bool:
-        """Makes a partially rolled back or overwritten volume usable with its present content.
+        """Makes a held or partially rewritten volume usable with its present content.
 
-        Returns False if the volume is not in that state. Raises BusyError while the operation is
-        running or its lease lasts, unless `take_over` allows fencing it.
+        Returns False if the volume is in neither state. One that is in both needs two calls. Raises
+        BusyError while a rewrite is running or its lease lasts, unless `take_over` allows fencing
+        it.
         """
         return rewriting.accept(self._session, volume_path(name), take_over=take_over)
 
@@ -538,6 +543,7 @@ def volume_info(volume: Volume, path: str) -> VolumeInfo:
         link=None if volume.link is None else _link_info(volume.link),
         partial_rollback=volume.partial_rollback or None,
         rewrite=volume.rewrite or None,
+        held=volume.held or None,
     )
 
 

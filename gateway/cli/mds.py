@@ -30,7 +30,8 @@ REPLICAS_HELP = (
     "Number of replicas of each chunk in a new cluster, each in a different zone (default: 1). To "
     "change it later, use `copygate pool set`."
 )
-VALID = "these users and tokens are valid; repeat any revocation that was made after the backup:"
+VALID = "these users and tokens are valid; a recovery repeats later revocations if it can:"
+VALID_NOW = "these users and tokens are valid:"
 VALID_AGAIN = "of these, the replaced metadata had revoked, changed or used up:"
 FILE = etcd_options.FILE
 FOLDER, POLL_S, SHOWN = directory.FOLDER, recovery.POLL_S, recovery.SHOWN  # formerly defined here
@@ -316,8 +317,9 @@ def migrate(ctx: click.Context, app: App, *, direction: str | None) -> None:
 )  # fmt: skip
 @click.option(
     "--incomplete", is_flag=True,
-    help="Continue without the copysets that have lost their majority, and without refused "
-    "chunkservers. Their data reads as zeros until they return and you recover again.",
+    help="Continue without the copysets that have lost their majority, and without "
+    "chunkservers that are refused or down. Their data is missing until they return and you "
+    "recover again. If they may have newer volume descriptions, all volumes are held.",
 )  # fmt: skip
 @click.option(
     "--cluster", metavar="UUID",
@@ -350,4 +352,9 @@ def _show_recovery(result: recovery.Recovery) -> None:
         click.echo(f"  {line}")
     if result.unknown:
         click.echo("\n  ".join(["could not be determined:", *result.unknown]))
-    _show_access(VALID, result.users, result.tokens)
+    if held := sum(volume.held for volume in result.unknown_volumes):
+        click.echo(
+            f"volumes that {'are' if result.changed else 'would be'} held, and cannot be used: "
+            f"{held}; check each, then run: copygate volume accept VOLUME (or --all)"
+        )
+    _show_access(VALID_NOW, result.users, result.tokens)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from gateway import held
 from gateway.api.volumes import DirectoryInfo, VolumeInfo, Volumes, entry_info
 from gateway.base.results import to_json
 from gateway.cli.app import SIZE, VOLUME, App, pairs, pass_app, table, volume_path
@@ -16,6 +17,8 @@ from gateway.cli.limit import summary, volume_limit
 from gateway.cli.link import link, unlink
 from gateway.cli.locate import locate
 from gateway.cli.move import move
+from gateway.errors import AccessError
+from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.units import format_size
 from gateway.volumes.namespace import DEPTH_MAX as DEPTH_MAX  # noqa: PLC0414 - its former location
 from gateway.volumes.namespace import walk as walk  # noqa: PLC0414 - its former location
@@ -49,6 +52,8 @@ def _pool(entry: VolumeInfo | DirectoryInfo) -> str:
 
 
 def _name(entry: VolumeInfo | DirectoryInfo) -> str:
+    if entry.type != "folder" and entry.held:
+        return f"{entry.path} (held)"
     if entry.type != "folder" and entry.rewrite and not entry.unfinished:
         state = "rolled back" if entry.partial_rollback else "overwritten"
         return f"{entry.path} (partially {state})"
@@ -217,6 +222,7 @@ def info(app: App, name: str) -> None:
         *([] if found.parent is None else [("clone of", found.parent)]),
         ("limits", summary(found.limits)),
         ("clients", ", ".join(found.clients) or "none"),
+        *([("unknown", held.describe(found.held))] if found.held else []),
         *(condition_rows(found.condition) if found.condition else []),
     ]
     app.emit(found, lambda: pairs(rows))
@@ -321,16 +327,60 @@ def recover(app: App, name: str, volume_id: int | None) -> None:
 
 
 @volume.command("accept")
-@click.argument("name", type=VOLUME)
+@click.argument("name", type=VOLUME, required=False)
+@click.option(
+    "--all", "all_held", is_flag=True,
+    help="Accept every held volume, also in the recycle bin, but no partial rewrite.",
+)  # fmt: skip
 @click.option("--take-over", is_flag=True, help="Fence the operation if it may still be running.")
 @pass_app
-def accept(app: App, name: str, take_over: bool) -> None:
-    """Keep the content of a partially rewritten volume.
+def accept(app: App, name: str | None, all_held: bool, take_over: bool) -> None:
+    """Use a held or partially rewritten volume as it is.
 
     An interrupted rollback, overwriting import or transfer leaves a mix of two states, and the
     volume cannot be used. This command makes it usable as it is. Its file system may be damaged.
     To get a consistent volume instead, repeat the operation or roll back to a snapshot.
+
+    `copygate mds recover` holds each volume of which it cannot determine everything, and `copygate
+    volume info` shows what is unknown. Check the volume's name, size and exports first.
     """
-    path, changed = volume_path(name), Volumes(app).accept(name, take_over=take_over)
-    text = "can be used again, with its present content" if changed else "is not being rewritten"
-    app.emit({"path": path, "changed": changed}, lambda: click.echo(f"{path} {text}"))
+    if all_held == (name is not None):
+        raise click.UsageError("specify either NAME or --all")
+    volumes = Volumes(app)
+    if name is not None:
+        one = _accept(volumes, volumes.get(name), take_over=take_over)
+        app.emit(one, lambda: click.echo(_accepted(volumes, one)))
+        return
+    entries = [*volumes.list(recursive=True), *volumes.list(f"/{RECYCLE_BIN}")]
+    waiting = {entry.path: entry for entry in entries if entry.type != "folder" and entry.held}
+    done, refused = [], []
+    for entry in waiting.values():
+        try:
+            # Another command may have released it, and a second call would accept a rewrite.
+            if volumes.get(entry.path).held:
+                done.append(_accept(volumes, entry, take_over=False))
+                if not app.json:
+                    click.echo(_accepted(volumes, done[-1]))
+        except AccessError as error:
+            refused.append(error)
+    if refused:
+        refused[0].hint = f"{len(refused)} volumes are still held; their owners must accept them"
+        raise refused[0]
+    app.emit(done, lambda: None if done else click.echo("no volume is held"))
+
+
+def _accept(volumes: Volumes, found: VolumeInfo, *, take_over: bool) -> dict[str, Any]:
+    result = {"path": found.path, "changed": volumes.accept(found.path, take_over=take_over)}
+    return result | ({"unknown": found.held} if found.held else {})
+
+
+def _accepted(volumes: Volumes, result: dict[str, Any]) -> str:
+    path = result["path"]
+    if not result["changed"]:
+        return f"{path} is not being rewritten, and is not held"
+    if "unknown" not in result:
+        return f"{path} can be used again, with its present content"
+    text = f"{path} is no longer held; still unknown: {held.describe(result['unknown'])}"
+    if operation := volumes.get(path).rewrite:
+        text += f"\n{path} cannot be used yet: repeat its interrupted {operation}, or accept again"
+    return text

@@ -14,7 +14,7 @@ from typing import Literal
 
 from gateway.health.paths import ACTIVE, STANDBY
 from gateway.proto.conditions_pb2 import JobRecord, LunFacts, VolumeFacts
-from gateway.unfinished import REPLICATION
+from gateway.unfinished import RECOVERY, REPLICATION
 from gateway.units import format_period
 
 BACKUP, REPLICA = "backup", "replica"
@@ -22,6 +22,7 @@ CLOCK_SKEW_S = 600
 """A result that is dated further in the future hides its real age, so it counts as late."""
 PROBLEMS = {
     "interrupted": "interrupted rewrite",
+    "held": "held",
     "not_served": "not served",
     "path_lost": "path lost",
     "transfer_interrupted": "interrupted transfer",
@@ -129,7 +130,10 @@ def _redundancy(facts: VolumeFacts) -> Redundancy:
 def _of_rewrite(facts: VolumeFacts) -> Iterator[VolumeProblem]:
     if not facts.rewrite or facts.has_writer:
         return
-    if facts.rewrite == REPLICATION:  # only the replica's snapshots are used, and they are intact
+    if facts.rewrite == RECOVERY:
+        what = f"volume {facts.volume} is held after a metadata recovery"
+        yield VolumeProblem("held", what, facts.remedy, serious=True)
+    elif facts.rewrite == REPLICATION:  # only the replica's snapshots are used, and they are intact
         what = f"the last transfer to the replica {facts.volume} was interrupted"
         yield VolumeProblem("transfer_interrupted", what, facts.remedy, serious=False)
     else:

@@ -11,7 +11,16 @@ from gateway.base import loop
 from gateway.base.session import Session
 from gateway.daemon import installation
 from gateway.errors import AccessError, UnsupportedError
-from gateway.health import advice, daemons, faults, reachability, restores, scrub, volumes
+from gateway.health import (
+    advice,
+    daemons,
+    descriptions,
+    faults,
+    reachability,
+    restores,
+    scrub,
+    volumes,
+)
 from gateway.health.space import describe_space
 from gateway.health.status import (
     Chunkserver,
@@ -130,6 +139,7 @@ def describe(
         warnings=(
             *_pool_warnings(pools),
             *_disk_warnings(servers),
+            *descriptions.warnings(report.descriptions),
             *_missed(report.missed_schedules),
             *resume,
             *_file_service_warnings(file_services),

@@ -129,6 +129,7 @@ class Heartbeats:
         )
         for assignment in response.copysets:
             assignment.create = assignment.create and context.age.behind is None
+        context.coverage.forget(response.chunkserver_id)
         log.info("chunkserver %d registered at %s (%s)", response.chunkserver_id, address, peer)
         return Reply(response)
 
@@ -136,8 +137,9 @@ class Heartbeats:
         context = self._context
         self._refuse_stale(request)
         if not context.age.fit or not context.age.confirmed:
-            if request.HasField("descriptions"):
-                context.holders.expect()
+            zone = context.holder_zone(request.chunkserver_id)
+            if zone and request.HasField("descriptions"):
+                context.holders.expect([zone])
             await context.look(request)
         if not context.age.fit:
             await self._hear_unfit(request, peer)
@@ -175,6 +177,7 @@ class Heartbeats:
             )
         presence = self._presence(request, peer)
         context.liveness.heard(request.chunkserver_id, presence)
+        context.coverage.hear(request, context.store.history.last.described, presence.seen_ms)
         context.note_served()
         position = max(request.log_position, self._positions.get(request.chunkserver_id, 0))
         self._positions[request.chunkserver_id] = position
@@ -295,7 +298,9 @@ class Heartbeats:
         record = context.table.servers.get(request.chunkserver_id)
         if record is None or record.uuid != request.uuid:
             raise ClusterRefusalError("NOT_FOUND", "the chunkserver must register first")
-        return Reply(await context.holders.follow(request, changes.zone_of(record), context.pace()))
+        context.coverage.note_call(record.id)
+        zone = context.holder_zone(record.id)
+        return Reply(await context.holders.follow(request, zone, context.pace()))
 
     async def _report_descriptions(self, request: Any, _: bytes, peer: Peer) -> Reply:
         return Reply(self._context.recovery.take_descriptions(request))

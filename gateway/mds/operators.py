@@ -161,6 +161,8 @@ class Operators:
             response.not_fit = context.age.why()
         elif context.age.strangers and not response.chunkservers:
             response.not_fit = context.age.tell_strangers()
+        else:
+            response.descriptions.CopyFrom(context.coverage.report(response.chunkservers, now_ms))
         return response
 
     async def _list_copysets(self, request: Any, _: bytes, peer: Peer) -> Reply:

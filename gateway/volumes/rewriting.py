@@ -12,6 +12,7 @@ from gateway import volume_rules
 from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import BusyError, CopygateError, UnsupportedError
 from gateway.proto.cluster_pb2 import MarkRollbackRequest, MarkRollbackResponse
+from gateway.unfinished import RECOVERY
 from gateway.volumes import namespace, permission
 from gateway.volumes.writing import open_for_writing
 
@@ -62,9 +63,16 @@ def marked(
 
 
 def accept(session: Session, path: str, *, take_over: bool) -> bool:
-    """Fences the rewrite and removes its mark. Returns False if the volume has none."""
-    if not namespace.get(session, path).rewrite:
+    """Releases a held volume, or else fences the rewrite and removes its mark. Returns False if
+    there is nothing to accept."""
+    found = namespace.get(session, path)
+    if not found.rewrite:
         return False
+    if found.held:
+        request = _end(path, found.epoch)
+        request.operation = RECOVERY
+        session.call(request)
+        return True
     with (
         session.core() as client,
         open_for_writing(session, client, path, take_over=take_over, allow_mixed=True) as volume,

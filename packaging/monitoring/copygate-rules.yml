@@ -161,14 +161,14 @@ groups:
           summary: "No iSCSI gateway serves the exports of {{ $value }} volumes"
           action: "Run `copygate status` to see the volumes and their gateways."
       - alert: CopygateVolumeInconsistent
-        expr: max(copygate_mds_volume_problems{problem="interrupted"}) > 0
+        expr: max(copygate_mds_volume_problems{problem=~"interrupted|held"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} volumes cannot be used, because their rollback or import was interrupted"
+          summary: "{{ $value }} volumes cannot be used, because their rollback or import was interrupted, or a recovery holds them"
           action: "Run `copygate status` to see how to resume it, or how to accept the content."
       - alert: CopygateVolumeAtRisk
-        expr: max by (problem) (copygate_mds_volume_problems{problem!~"not_served|interrupted"}) > 0
+        expr: max by (problem) (copygate_mds_volume_problems{problem!~"not_served|interrupted|held"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:

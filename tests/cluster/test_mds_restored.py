@@ -12,6 +12,7 @@ from support.tools import run
 from support.waiting import LIMIT_S, wait_until
 
 from gateway.core import Client
+from gateway.errors import BusyError, FencedError
 
 GIB = 1 << 30
 CHUNK = 16 << 20
@@ -77,6 +78,18 @@ def volume_id(stack: Stack, name: str) -> int:
     return stack.copygate_json("volume", "info", name)["id"]
 
 
+def accept_held(stack: Stack, client: Client, lost: str, target: Path) -> None:
+    with pytest.raises(BusyError, match=f"volume accept /{lost}"):
+        client.open_volume(lost, read_only=True)
+    assert "held" in stack.copygate("backup", "create", "copied", target, status=5).stderr
+    assert "is held" in stack.copygate("status", "--check", status=1).stdout
+    assert "striping" in stack.copygate("volume", "accept", lost).stdout
+    accepted = stack.copygate("volume", "accept", "--all").stdout
+    assert "/copied is no longer held" in accepted
+    assert "/RecycleBin/binned" in accepted
+    assert stack.copygate_json("volume", "accept", "--all") == []
+
+
 @pytest.mark.parametrize("described", [True, False])
 def test_a_restored_backup_is_brought_up_to_date_under_load(
     stack: Stack, tmp_path: Path, described: bool
@@ -86,6 +99,8 @@ def test_a_restored_backup_is_brought_up_to_date_under_load(
         for name in ("busy", "grown", "gone", "trimmed"):
             stack.create_volume(name, "2G")
             fill(client, name, 1, 0, GIB)
+        stack.create_volume("binned", "1G")
+        stack.copygate("volume", "delete", "binned")
         stack.create_volume("copied", "1G")
         fill(client, "copied", 1, *range(0, CHUNK, 4096))
         stack.copygate("backup", "create", "copied", tmp_path / "volumes")
@@ -139,10 +154,17 @@ def test_a_restored_backup_is_brought_up_to_date_under_load(
         stack.copygate("status", "--check", status=1)
         before = len(load.written), len(newer.written)
         told = stack.copygate_json("mds", "recover")
-        wait_until(lambda: len(load.written) > before[0], "the load goes on")
-        wait_until(lambda: len(newer.written) > before[1], "the load on the newer volume goes on")
-        load.stop()
-        newer.stop()
+        if described:
+            wait_until(lambda: len(load.written) > before[0], "the load goes on")
+            wait_until(lambda: len(newer.written) > before[1], "the newer volume's load goes on")
+            load.stop()
+            newer.stop()
+        else:
+            wait_until(lambda: load.error and newer.error, "the fence")
+            for fenced in (load, newer):
+                with pytest.raises(FencedError):
+                    fenced.stop()
+            accept_held(stack, client, names["later"], tmp_path / "volumes")
 
         assert read(client, "grown", 0, GIB, 5 * GIB + 3 * CHUNK, 3 * GIB) == [2, 1, 2, 0]
         assert read(client, names["later"], 7 * CHUNK, 2 * GIB, 0) == [3, 3, 0]

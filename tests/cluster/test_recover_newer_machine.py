@@ -79,8 +79,9 @@ def test_recovery_waits_until_the_refused_machine_has_joined_again(stack):
     recover_until(stack, "join --replace --name chunkserver-2")
     admit(stack)
     result = recover_metadata(stack.session)
-    assert "dismissed" in [user.name for user in result.users]
-    assert stack.token.id in [token.id for token in result.tokens]
+    assert "dismissed" not in [user.name for user in result.users]
+    assert stack.token.id not in [token.id for token in result.tokens]
+    assert not result.unknown_volumes
     assert_complete(stack)
 
 
@@ -93,8 +94,7 @@ def test_machine_that_is_down_is_awaited_and_recovered_when_it_returns(stack):
     assert any("chunkserver 2" in line for line in result.unknown)
     cluster = Connection(stack.session)
     assert not cluster.status().healthy
-    admit(stack)
-    newer.launch()
+    newer.launch()  # the recovery has restored its user
     wait_until(lambda: "mds recover" in (cluster.status().not_fit or ""), "the MDS to notice")
     recover_metadata(stack.session)
     assert_complete(stack)

@@ -17,11 +17,12 @@ from typing import Any, TypeVar
 from uuid import UUID
 
 from gateway.mds.config import MdsConfig
-from gateway.mds.copysets import copysets, identity, pool
+from gateway.mds.copysets import changes, copysets, identity, pool
 from gateway.mds.copysets.liveness import Liveness, Transfers
 from gateway.mds.copysets.table import CopysetTable, Usable
 from gateway.mds.rebuild import recover
 from gateway.mds.rebuild.age import Age
+from gateway.mds.rebuild.coverage import Coverage
 from gateway.mds.rebuild.holders import Holders
 from gateway.mds.security.expiries import Expiries
 from gateway.mds.security.users import Users
@@ -92,6 +93,7 @@ class Context:
             now_us=now_us,
         )
         self.holders = Holders(store)
+        self.coverage = Coverage()
         self.cluster = 0
         """The cluster's uuid, the first half of it: clients know by it whose server answers."""
         self.purge_wanted = asyncio.Event()
@@ -120,11 +122,16 @@ class Context:
             lambda _: self.choose(pool.POOL_ID)
         )  # the first time it looks at all copysets
         await self.store.run(partial(self.age.begin, is_current=is_current))
-        if is_current and self.table.servers:
-            self.holders.expect()
+        if is_current:
+            self.holders.expect(filter(None, map(self.holder_zone, list(self.table.servers))))
         self.pace()
         if self.age.confirmed:
             self._confirmed.set()
+
+    def holder_zone(self, chunkserver_id: int) -> str | None:
+        """The zone for which its descriptions count. None if it has no replicas."""
+        record = self.table.servers.get(chunkserver_id)
+        return changes.zone_of(record) if record and self.table.held().get(record.id) else None
 
     def pace(self) -> int:
         """After how many milliseconds chunkservers are to report again; leaders may be silent three

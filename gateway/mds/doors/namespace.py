@@ -41,7 +41,7 @@ from gateway.rpc.service import Handler, Method, Peer, Reply, methods_of
 from gateway.unfinished import is_reserved
 
 ALWAYS_ANSWERED = {"GetFileInfo", "ListDir"}
-"""What harms nobody if it is old, unless it is that a path does not exist."""
+"""Also answered before the chunkservers have confirmed the store, unless a path does not exist."""
 PAGE_SNAPSHOTS = 2000
 """A page of a directory ends with the volume that brings it to this many snapshots."""
 
@@ -403,8 +403,10 @@ def _handler(context: Context, name: str) -> Handler:
     response_type = getattr(ns, descriptor.output_type.name)
 
     async def handle(request: Message, _: bytes, peer: Peer) -> Reply:
-        needs_fit = name not in ALWAYS_ANSWERED or (
-            isinstance(request, ns.ListDirRequest) and request.withSnapshots
+        needs_fit = (
+            name not in ALWAYS_ANSWERED
+            or context.age.is_behind
+            or (isinstance(request, ns.ListDirRequest) and request.withSnapshots)
         )
         if needs_fit:
             await context.fit()

@@ -10,18 +10,20 @@ from gateway.mds.doors.answers import answer
 from gateway.mds.doors.context import Context
 from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import block_sizes, leases, openings, states, tree
+from gateway.mds.volumes import block_sizes, epochs, leases, openings, states, tree
 from gateway.mds.volumes.unfinished import TEXT_MAX
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.rpc.service import Peer, Reply
-from gateway.unfinished import REPLICATION, ROLLBACK
+from gateway.unfinished import RECOVERY, REPLICATION, ROLLBACK
 
 SOURCE_MAX = 1024
 
 
 async def mark(context: Context, request: Any, _: bytes, peer: Peer) -> Reply:
     def transaction(txn: Transaction) -> cl.MarkRollbackResponse:
+        if request.operation == RECOVERY:
+            return _release(txn, tree.find_volume(txn, request.fileName, context.caller(request)))
         found = tree.find_open_to_io(txn, request.fileName, context.caller(request))
         if found.info.epoch != request.epoch:
             raise RefusalError(ns.kEpochTooOld, f"another client has taken {found.path} over")
@@ -36,6 +38,18 @@ async def mark(context: Context, request: Any, _: bytes, peer: Peer) -> Reply:
 
     work = context.run(transaction)
     return await answer("MarkRollback", work, cl.MarkRollbackResponse, request, peer)
+
+
+def _release(txn: Transaction, found: tree.Found) -> cl.MarkRollbackResponse:
+    """Ends the hold of a recovery, also in the recycle bin. The mark of a rewrite stays.
+
+    A client from before the recovery may know segments that the store does not, so none remains.
+    """
+    if found.info.held:
+        found.info.ClearField("held")
+        epochs.raise_epoch(txn, found.info)
+        leases.end_all(txn, found.info.id)
+    return cl.MarkRollbackResponse(statusCode=ns.kOK)
 
 
 def _begin(

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""How large volumes and folders are. Answered even by a store that may be old, which harms
-nobody."""
+"""How large volumes and folders are. Refused only by a store that is known to be old."""
 
 from __future__ import annotations
 
@@ -20,6 +19,8 @@ def handlers(context: Context) -> dict[str, Handler]:
     """Methods of CurveFSService, by name."""
 
     async def count(path: str) -> files.Sizes:
+        if context.age.is_behind:
+            context.age.check()
         found = await context.store.run(partial(files.sizes, path=path))
         while found.left:
             found = await context.store.run(partial(files.more_sizes, known=found))

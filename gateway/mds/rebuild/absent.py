@@ -7,14 +7,17 @@ Chunkservers and copysets may be newer than the backup. The other chunkservers r
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from gateway.mds.copysets import copysets, pool
+from gateway.mds.copysets import changes, copysets, pool
 from gateway.mds.copysets.liveness import CopysetKey
 from gateway.mds.security import users
-from gateway.mds.store import Space, Transaction, get_u64, u32, u64
+from gateway.mds.store import Space, Transaction, get_u64, parse, u32, u64
+from gateway.mds.store.seal import DamagedRecordError
 from gateway.proto import cluster_pb2 as cl
+from gateway.proto import store_pb2 as st
 
 UNLISTED = b"unlisted/"
 """In Space.CLUSTER, followed by a copyset's key: the last recovery went on without its chunks."""
@@ -77,13 +80,34 @@ class Absent:
                 found.update((pool_id, i) for i in range(1, end))
         return found
 
+    def zones(
+        self, txn: Transaction, reported: Iterable[int], leaderless: Iterable[CopysetKey]
+    ) -> dict[int, str | None]:
+        """The zone of each chunkserver that may have replicas. None: the store does not know it."""
+        found: dict[int, str | None] = dict.fromkeys(reported)
+        for key in leaderless:
+            with contextlib.suppress(DamagedRecordError):
+                record = copysets.get(txn, *key)
+                members = copysets.chunkservers_of(record) if record else None
+                found |= dict.fromkeys(members or self._unknown_chunkservers(txn))
+        for _, value in txn.scan(Space.CHUNKSERVERS, skip_damaged=True):
+            server = parse(st.ChunkserverRecord, value)
+            if server.id in found and server.uuid:
+                found[server.id] = changes.zone_of(server)
+        return found
+
+    def _unknown_chunkservers(self, txn: Transaction) -> list[int]:
+        """Those that have joined after the store's last one, and have not registered again."""
+        first = max(1, get_u64(txn, Space.COUNTERS, CHUNKSERVERS.encode()))
+        newer = range(first, self.counters.get(CHUNKSERVERS, 0))
+        return [i for i in newer if txn.get(Space.CHUNKSERVERS, u32(i)) is None]
+
     def reserve_chunkservers(self, txn: Transaction) -> list[int]:
         """Keeps the IDs of the chunkservers that the store lacks, and returns the new ones."""
-        name, end = CHUNKSERVERS.encode(), self.counters.get(CHUNKSERVERS, 0)
-        first = max(1, get_u64(txn, Space.COUNTERS, name))
-        if first < end:
+        name, unknown = CHUNKSERVERS.encode(), self._unknown_chunkservers(txn)
+        if get_u64(txn, Space.COUNTERS, name) < (end := self.counters.get(CHUNKSERVERS, 0)):
             txn.put(Space.COUNTERS, name, u64(end))
-        return [i for i in range(first, end) if txn.get(Space.CHUNKSERVERS, u32(i)) is None]
+        return unknown
 
 
 def _remedy(txn: Transaction, name: str) -> str:

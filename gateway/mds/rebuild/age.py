@@ -164,6 +164,11 @@ class Age:
         )
 
     @property
+    def is_behind(self) -> bool:
+        """Whether the store is known to lack something, so that even a listing could be wrong."""
+        return self.behind is not None and not self.is_sound
+
+    @property
     def is_outdated(self) -> bool:
         """Whether the chunkservers know of something that the store never had."""
         record = self.behind

@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from gateway.mds.copysets import pool
+from gateway.mds.security import unconfirmed
 from gateway.mds.store import Space, Transaction, changes, get_record, history, parse, u32, u64
 from gateway.mds.store.seal import seal, unseal
 from gateway.proto import cluster_pb2 as cl
@@ -187,9 +188,14 @@ def restore(txn: Transaction, copy: Copy) -> bool:
     if default is not None and txn.count(Space.COPYSETS):
         pool.set_replicas(txn, default, default.replicas)  # --replicas may still name this number
     stored = dict(_scan(txn, b""))
-    for name in stored.keys() - copy.records.keys():
+    kept = unconfirmed.changed(txn)
+    if not txn.count(Space.COPYSETS):  # an empty store does not have the authority of these users
+        kept.update(name for name in (*stored, *copy.records) if name[0] in unconfirmed.SPACES)
+    for name in stored.keys() - copy.records.keys() - kept:
         txn.delete(Space(name[0]), name[1:])
     for name, value in copy.records.items():
+        if name in kept:
+            continue
         is_known = name[0] in changes.DESCRIBED and changes.is_described(Space(name[0]), name[1:])
         if is_known and stored.get(name) != value:  # a later version may describe more
             txn.put(Space(name[0]), name[1:], value)

@@ -1,25 +1,28 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Names the volumes of which neither the descriptions nor the chunks tell everything."""
+"""Names and holds the volumes of which neither the descriptions nor the chunks tell everything."""
 
 from __future__ import annotations
 
+from gateway.held import UNKNOWN
 from gateway.mds.rebuild.inventory import Knowledge
-from gateway.mds.rebuild.result import LOST, Result, some
+from gateway.mds.rebuild.result import Result, some
 from gateway.mds.store import Transaction
-from gateway.mds.volumes import layout, segments, snapshots, tree
+from gateway.mds.volumes import epochs, layout, segments, snapshots, tree
 from gateway.proto import nameserver2_pb2 as ns
 
 
 def name_volumes(txn: Transaction, known: Knowledge, result: Result) -> None:
-    """What is unknown follows from the state alone, so a repeated recovery names it again."""
+    """A repeated recovery names a volume again for as long as it is held."""
     for file_id, (path, info) in tree.volumes(txn).items():
         if info.fileStatus == ns.kFileDeleting:
             result.volumes.pop(file_id, None)
             continue
-        if info.fileName.replace("-again", "") == f"recovered-{file_id}":
-            result.name(file_id, path, *LOST)
-        elif known.outdated and not known.described:
+        if known.outdated and not known.described:
             result.name(file_id, path, "changes")
+        if info.held or file_id in result.volumes:
+            result.name(file_id, path, *info.held)
+            _hold(txn, info, result)
+        # This alone holds no volume: the segments are known, so their reads wait for the copyset.
         if known.unlisted and any(
             (segment.logical_pool_id, copyset_id) in known.unlisted
             for _, segment in segments.of_volume(txn, file_id)
@@ -28,9 +31,20 @@ def name_volumes(txn: Transaction, known: Knowledge, result: Result) -> None:
             result.name(file_id, path, "data")
     if known.outdated and not known.described:
         result.unknown.append(
-            "the latest changes to volumes and iSCSI exports: no chunkserver has current "
-            "descriptions, so check the exports and each volume that is named here"
+            "the latest changes to volumes, iSCSI exports and users: no chunkserver is known to "
+            "have current descriptions, so check the exports, the users and each volume named here"
         )
+
+
+def _hold(txn: Transaction, info: ns.FileInfo, result: Result) -> None:
+    """Also fences the volume's clients, which may write to segments that the store lacks."""
+    is_new = not info.held
+    info.held[:] = [key for key in UNKNOWN if key in result.volumes[info.id][1]]
+    tree.put(txn, info)
+    result.held.add(info.id)
+    if is_new and info.id not in result.fenced:
+        epochs.raise_epoch(txn, info)
+        result.fenced.add(info.id)
 
 
 def suspect_snapshots(txn: Transaction, result: Result) -> None:

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
 
 from gateway.mds.rebuild import descriptions
+from gateway.mds.rebuild.coverage import ZONES
 from gateway.mds.shared.waiting import now_s, wait_among, wake_all
 from gateway.mds.store import Space, Store, changes
 from gateway.mds.store.refusal import NotFitError
@@ -58,7 +59,8 @@ class Holders:
         """By chunkserver: when it received its last page."""
         self._polls: set[asyncio.Future[None]] = set()
         self._replies: set[asyncio.Future[None]] = set()
-        self._expects = False
+        self._expected: set[str] = set()
+        """The zones of the chunkservers that are about to make their first call."""
         self._closed = False
 
     def changed(self, _: Mapping[bytes, object]) -> None:
@@ -67,23 +69,24 @@ class Holders:
 
     def close(self) -> None:
         """The server stops: ends the open calls, now and from now on."""
-        self._closed, self._expects = True, False
+        self._closed = True
+        self._expected.clear()
         self._prompt.clear()
         wake_all(self._polls | self._replies)
 
-    def expect(self) -> None:
-        """Chunkservers will call as soon as they notice that this server serves."""
-        self._expects = True
+    def expect(self, zones: Iterable[str]) -> None:
+        """Chunkservers in these zones will call as soon as they notice that this server serves."""
+        self._expected.update(zones)
 
     async def wait_for_first(self) -> None:
-        """Waits, once, for a chunkserver that is expected."""
+        """Waits, once, for the chunkservers that are expected."""
         deadline = now_s() + FIRST_WAIT_S
-        while self._expects:
+        while self._expected:
             if not await wait_among(self._replies, deadline - now_s()):
-                self._expects = False
+                self._expected.clear()
 
     async def wait_until_held(self) -> None:
-        """Waits until all changes so far are durable in half of the prompt chunkservers' zones."""
+        """Waits until all changes so far are durable in ZONES zones, or in all prompt ones."""
         revision, deadline = self._store.history.last.described, now_s() + WAIT_S
         self._drop_overdue()
         while not self._is_held(revision):
@@ -96,7 +99,7 @@ class Holders:
     def _is_held(self, revision: int) -> bool:
         zones = {one.zone for one in self._prompt.values()}
         held = {one.zone for one in self._prompt.values() if one.revision >= revision}
-        return 2 * len(held) >= len(zones)
+        return len(held) >= min(ZONES, len(zones))
 
     def _drop(self, chunkserver_id: int) -> None:
         if self._prompt.pop(chunkserver_id, None) is not None:
@@ -106,20 +109,27 @@ class Holders:
         for number in [i for i, one in self._prompt.items() if one.due_s < now_s()]:
             self._drop(number)
 
-    def _admit(self, chunkserver_id: int, zone: str, revision: int) -> None:
+    def _admit(self, chunkserver_id: int, zone: str | None, revision: int) -> None:
         """Makes it a prompt chunkserver if there is a place."""
+        if zone is None:
+            self._drop(chunkserver_id)
+            return
         self._drop_overdue()
         zones = {one.zone for one in self._prompt.values()}
         has_place = len(self._prompt) < PROMPT or (zone not in zones and len(zones) < PROMPT)
         if not self._closed and (has_place or chunkserver_id in self._prompt):
             self._prompt[chunkserver_id] = _Prompt(zone, revision, now_s() + POLL_S + WAIT_S)
-            self._expects = False
+            if len(zones | {zone}) >= min(ZONES, len(self._expected)):
+                self._expected.clear()
             wake_all(self._replies)
 
     async def follow(
-        self, request: cl.FollowDescriptionsRequest, zone: str, interval_ms: int
+        self, request: cl.FollowDescriptionsRequest, zone: str | None, interval_ms: int
     ) -> cl.FollowDescriptionsResponse:
-        """Answers a chunkserver of this cluster. Raises NotFitError if its copy is newer."""
+        """Answers a chunkserver of this cluster. Raises NotFitError if its copy is newer.
+
+        `zone` is None if it has no replicas. It then only polls: no recovery would wait for it.
+        """
         history, number = self._store.history, request.chunkserver_id
         if request.HasField("have") and not history.has(request.have):
             raise NotFitError("the chunkserver's volume descriptions are newer than the metadata")
@@ -138,7 +148,7 @@ class Holders:
             raise
 
     async def _next_page(
-        self, request: cl.FollowDescriptionsRequest, zone: str, interval_ms: int
+        self, request: cl.FollowDescriptionsRequest, zone: str | None, interval_ms: int
     ) -> cl.FollowDescriptionsResponse:
         number, began_s = request.chunkserver_id, now_s()
         page = await self._store.read(partial(descriptions.read_page, request=request))

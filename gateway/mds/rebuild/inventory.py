@@ -159,7 +159,7 @@ class Knowledge:
     copy: Copy | None = None
     """Their descriptions of the volumes, if these are to replace the store's."""
     described: bool = False
-    """The copy, or else the store, has every change to a volume that they have heard of."""
+    """The copy, or else the store, is known to have every acknowledged change to a volume."""
     ids_in_use: frozenset[int] = frozenset()
     """As `in_use`, from the clients that send an ID."""
 

@@ -3,7 +3,7 @@
 
 One transaction, that may be repeated. The chunkservers' descriptions replace the store's records of
 the volumes (descriptions.py). The chunks then confirm them, or supply what they lack, and every
-volume of which something remains unknown is named.
+volume of which something remains unknown is named and held (gaps.py).
 
 Chunks know which volume they belong to and where in it they
 are. Where the chunks of a segment are that were never written follows from the id of any other one
@@ -107,8 +107,10 @@ def rebuild(
             epochs.forget(txn, file_id | epochs.PARENT_BIT)
     for file_id in sorted(gone):
         epochs.purge(txn, file_id)
-    for file_id, (_, info) in tree.volumes(txn).items():
-        if file_id not in volumes:  # so that its clients find it by its ID
+    for file_id, (path, info) in tree.volumes(txn).items():
+        if file_id not in volumes:
+            result.name(file_id, path, *LOST)
+            # So that its clients find it by its ID.
             txn.put(Space.PLACES, u64(file_id), tree.file_key(info.parentId, info.fileName))
     tree.recount(txn)
     linked.reindex(txn)
@@ -127,6 +129,9 @@ def _restore(
             result.done.append(f"restore {what}")
         else:
             result.unknown.append(f"the contents of {what} (recovery removes it)")
+    if known.outdated:  # any of them may have been revoked; a backup has none for that reason
+        for key, _ in list(txn.scan(Space.LOGINS)):
+            txn.delete(Space.LOGINS, key)
     if known.copy is not None:
         before = tree.volumes(txn)
         if descriptions.restore(txn, known.copy):

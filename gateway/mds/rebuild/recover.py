@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 
 from gateway.mds.copysets import chunkservers, copysets, identity
 from gateway.mds.copysets.liveness import CopysetKey, Liveness, place_of
-from gateway.mds.rebuild import absent, descriptions, pools, rebuild
+from gateway.mds.rebuild import absent, coverage, descriptions, pools, rebuild
 from gateway.mds.rebuild.age import STRANGERS_MAX, Age
 from gateway.mds.rebuild.inventory import Inventory, Knowledge
 from gateway.mds.rebuild.result import Result, some
@@ -233,7 +233,16 @@ class Recovery:
             holders = some(self._fetch.holders(mark))
             stage = f"waiting for the volume descriptions from one of the chunkservers {holders}"
             return cl.RecoverResponse(stage=stage, finished=False)
-        result = await self._rebuild(request, wanted, self._fetch.copy if mark else None)
+        copy = self._fetch.copy if mark else None
+        lacking = await self.store.run(lambda txn: self._may_know_more(txn, copy))
+        if lacking and not request.incomplete:
+            stage = (
+                f"waiting for the chunkservers {some(lacking)}, which may have newer volume "
+                "descriptions; start them, or use --incomplete, which holds all volumes"
+            )
+            return cl.RecoverResponse(stage=stage, finished=False)
+        described = not lacking and self._is_described(copy)
+        result = await self._rebuild(request, wanted, copy, described=described)
         result.unknown += [f"the chunks of copyset {pool}-{copyset}" for pool, copyset in missing]
         result.continues(self._before)
         if result.fenced and not request.look:
@@ -248,6 +257,32 @@ class Recovery:
         for text in () if request.look else response.unknown:  # the command may have ended
             log.warning("metadata recovery could not determine %s", text)
         return response
+
+    @property
+    def _is_outdated(self) -> bool:
+        newest = self.age.newest
+        return self.age.is_outdated or (newest.revision > 0 and not self.store.history.has(newest))
+
+    def _is_described(self, copy: descriptions.Copy | None) -> bool:
+        """Whether the copy, or else the store, has each change that a chunkserver has heard of."""
+        newest = self.age.newest
+        if not self._is_outdated:
+            return True
+        if copy is None:
+            logged = cl.MdsMark(revision=newest.described, nonce=newest.described_nonce)
+            return newest.described > 0 and self.store.history.has(logged)
+        return changes.same_descriptions(copy.mark, newest) or copy.mark.revision > newest.revision
+
+    def _may_know_more(self, txn: Transaction, copy: descriptions.Copy | None) -> list[int]:
+        """The chunkservers that do not report, unless the others prove to have every change."""
+        if not self._is_outdated or not self.age.newest.HasField("described"):
+            return []
+        members = set(map(copysets.chunkserver_of, self._members()))
+        leaderless = self._copysets(txn) - self.liveness.leaders(self.now_ms()).keys()
+        zones = self.age.absent.zones(txn, members, leaderless)
+        silent = sorted(zones.keys() - self.liveness.reporting(self.now_ms()))
+        is_proven = self._is_described(copy) and not coverage.could_hide_change(silent, zones)
+        return [] if is_proven else silent
 
     async def _left_out(self) -> list[str]:
         """The chunkservers of this cluster that made contact but took no part in the recovery."""
@@ -357,11 +392,12 @@ class Recovery:
         request: cl.RecoverRequest,
         wanted: frozenset[CopysetKey],
         copy: descriptions.Copy | None,
+        *,
+        described: bool,
     ) -> Result:
         assert self._inventory is not None  # noqa: S101 - the caller's
         in_use = frozenset(self._in_use)
         history, newest = self.store.history, self.age.newest
-        outdated = self.age.is_outdated or (newest.revision > 0 and not history.has(newest))
         best = history.last if copy is None else copy.mark
         known = Knowledge(
             inventory=self._inventory,
@@ -376,11 +412,9 @@ class Recovery:
             purged=self._inventory.purged(),
             replicas=self._replicas(),
             parents=self._inventory.parents(),
-            outdated=outdated,
+            outdated=self._is_outdated,
             copy=copy,
-            described=not outdated
-            or changes.same_descriptions(best, newest)
-            or (copy is not None and best.revision > newest.revision),
+            described=described,
         )
         results: list[Result] = []
 

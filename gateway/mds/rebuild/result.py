@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from gateway.held import UNKNOWN, describe
 from gateway.mds.volumes.tree import RECYCLE_BIN_ID
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import nameserver2_pb2 as ns
@@ -13,18 +14,6 @@ from gateway.proto import nameserver2_pb2 as ns
 LISTED_MAX = 20
 LINES_MAX = 1000
 
-UNKNOWN = {
-    "name": "its name",
-    "owner": "its owner",
-    "size": "its size",
-    "striping": "its striping (if it was striped, its data is now at wrong offsets)",
-    "block_size": "its logical block size",
-    "changes": "whether it was renamed, resized, deleted or left partly rewritten",
-    "snapshots": "its snapshots",
-    "parent": "its parent",
-    "data": "part of its data",
-}
-"""What can be unknown of a volume."""
 LOST = ("name", "owner", "size", "striping", "block_size", "changes")
 """What is unknown of a volume without a description."""
 
@@ -41,6 +30,8 @@ class Result:
     """By ID: a volume's path, and the keys of UNKNOWN that apply to it."""
     fenced: set[int] = field(default_factory=set)
     """The volumes whose clients have to open them again."""
+    held: set[int] = field(default_factory=set)
+    """The volumes that cannot be used until the operator accepts them."""
 
     def name(self, file_id: int, path: str, *unknown: str) -> None:
         self.volumes.setdefault(file_id, (path, set()))[1].update(unknown)
@@ -68,8 +59,9 @@ class Result:
         lines = []
         for file_id, (path, unknown) in sorted(self.volumes.items()):
             keys = [key for key in UNKNOWN if key in unknown]
-            response.unknown_volumes.add(id=file_id, path=path, unknown=keys)
-            lines.append(f"{path or f'volume {file_id}'}: {'; '.join(UNKNOWN[k] for k in keys)}")
+            is_held = file_id in self.held
+            response.unknown_volumes.add(id=file_id, path=path, unknown=keys, held=is_held)
+            lines.append(f"{path or f'volume {file_id}'}: {describe(keys)}")
         response.unknown.extend(_limited(self.unknown))
         response.unknown.extend(_limited(lines, " volumes, which --json lists"))
         return response

@@ -10,11 +10,11 @@ from __future__ import annotations
 import errno
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
-from gateway.mds.security import accounts, authority, tokens, users
+from gateway.mds.security import accounts, authority, tokens, unconfirmed, users
 from gateway.mds.security.expiries import Expiries
 from gateway.mds.security.readiness import (
     NO_IDENTITY,
@@ -30,6 +30,7 @@ from gateway.proto import security_pb2 as sec
 from gateway.rpc import frame
 from gateway.rpc.service import Handler, Method, Peer, Reply, RpcError, methods_of
 
+T = TypeVar("T")
 _Answer = Callable[[Any, Peer], Awaitable[Message]]
 _WIRE_CODES = {"UNAUTHENTICATED": frame.ERPCAUTH, "ALREADY_EXISTS": errno.EEXIST}
 _OPEN_TO_PLAIN = {"GetSecurity", "ListUsers", "FetchAuthority", "Reissue"}
@@ -102,9 +103,18 @@ class SecurityService:
     def _transaction(self, function: Callable[[Transaction, Any, int], Message]) -> _Answer:
         async def answer(request: Any, _: Peer) -> Message:
             now_s = self._now_s()
-            return await self._store.run(lambda txn: function(txn, request, now_s))
+            return await self._change(lambda txn: function(txn, request, now_s))
 
         return answer
+
+    async def _change(self, function: Callable[[Transaction], T]) -> T:
+        """Not for a renewal, with which a revoked identity would outlast a recovery."""
+
+        def transaction(txn: Transaction) -> T:
+            with unconfirmed.noting(txn, self._store.history):
+                return function(txn)
+
+        return await self._store.run(transaction)
 
     def _with_token(self, function: Callable[[Transaction, Any, int], Message]) -> _Answer:
         """A transaction whose request has a NewToken, in which this records the creator."""
@@ -140,7 +150,7 @@ class SecurityService:
                 "the command on its machine"
             )
         now_s, was_secured = self._now_s(), self._has_identity()
-        created = await self._store.run(
+        created = await self._change(
             lambda txn: authority.initialise(txn, request, now_s, was_secured=was_secured)
         )
         state = await self._state()

@@ -19,6 +19,7 @@ _WHOLE_SPACES = (
     *(Space.SNAPSHOTS, Space.PRUNES, Space.UNSETTLED, Space.SCHEDULED),
     *(Space.PARENTS, Space.CLONES, Space.SESSIONS, Space.SHARED_STATES, Space.JOBS),
     *(Space.EXPORTS, Space.EXPORTED_FILES, Space.LUN_HISTORY, Space.FORMER_EXPORTS),
+    *(Space.USERS, Space.TOKENS),  # they have no key or secret, unlike Space.AUTHORITY
 )
 DESCRIBED: Mapping[Space, tuple[bytes, ...]] = {
     Space.COUNTERS: (b"chunk_id", b"deleted_h:", b"exports", b"file_id", b"last_deletion_s"),

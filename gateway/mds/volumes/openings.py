@@ -8,7 +8,7 @@ from gateway.mds.store import Transaction
 from gateway.mds.volumes import leases, states, tree
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
-from gateway.unfinished import mark_of
+from gateway.unfinished import mark_of, rewrite_of
 from gateway.volume_rules import Operation
 
 
@@ -38,6 +38,8 @@ def check_takeover(
 def must_leave(info: ns.FileInfo, session: st.SessionRecord | None) -> bool:
     """Whether the session could read a mix of two states. One with an epoch is either that of the
     rewrite, or the chunkservers refuse it."""
+    if info.held:
+        return True
     return info.partialRollback and not (session and (session.epoch or session.snapshot))
 
 
@@ -48,7 +50,7 @@ def evict(
     stops its IO. None: the lease may be renewed."""
     if not request.sessionID:  # this begins a session
         states.check(txn, found, Operation.OPEN_NO_LINKS, states.OWN)
-    if request.allowsMixed or not found.info.partialRollback:
+    if request.allowsMixed or not rewrite_of(found.info):
         return None
     session = leases.lookup(txn, found.info.id, request.sessionID)
     if not must_leave(found.info, session):

@@ -60,7 +60,8 @@ async def assert_serves_nobody(mds, beat, heard):
     with pytest.raises(Exception, match="older than its chunkservers"):
         await mds.call(opening, ns.OpenFileResponse)
     assert "older than" in (await mds.client.status()).not_fit
-    assert [v.name for v in await mds.client.list("/")] == ["disk"]
+    with pytest.raises(NotFitError):
+        await mds.client.list("/")
 
 
 async def test_a_restored_backup_serves_nobody_and_the_right_one_does_again(backed_up, beat):

@@ -7,6 +7,7 @@ The MDS and the chunkservers' copies are real. The test plays the heartbeats and
 import asyncio
 import contextlib
 import random
+import re
 import sqlite3
 import uuid
 
@@ -15,14 +16,19 @@ from support.waiting import LIMIT_S, eventually
 
 from gateway.chunkserver import description_file
 from gateway.chunkserver.descriptions import Descriptions
+from gateway.client.security import SecurityClient
 from gateway.daemon import background
-from gateway.errors import CopygateError, NotFitError
+from gateway.errors import BusyError, CopygateError, NotFitError
+from gateway.health import health
 from gateway.mds.rebuild import descriptions, holders
+from gateway.mds.security import users
 from gateway.mds.store import Space, backup, changes, history, seal
+from gateway.mds.volumes import recycle
 from gateway.proto import attributes_pb2 as at
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import iscsi_pb2
 from gateway.proto import nameserver2_pb2 as ns
+from gateway.proto import security_pb2 as sec
 
 GIB = 1 << 30
 
@@ -33,6 +39,8 @@ class Holder:
     def __init__(self, mds, beat, number, folder):
         self.mds, self.beat, self.number, self.folder = mds, beat, number, folder
         self.heard = None
+        self.leads, self.members = range(8 * number - 7, 8 * number + 1), [number]
+        self.epoch_revision, self.epochs = 0, {}
         self.task = self.client = None
         folder.mkdir()
 
@@ -60,9 +68,9 @@ class Holder:
             cl.CopysetReport(
                 logical_pool_id=1, copyset_id=n, leader=True, applied_index=1, last_index=1, term=1,
                 member_id=self.number, members_index=0, members_committed=True,
-                members=[cl.MemberReport(member_id=self.number, learner=False)],
+                members=[cl.MemberReport(member_id=m, learner=False) for m in self.members],
             )
-            for n in range(8 * self.number - 7, 8 * self.number + 1)
+            for n in self.leads
         ]  # fmt: skip
         request = self.beat(
             self.number,
@@ -70,8 +78,11 @@ class Holder:
             copysets=leads,
             mds_mark=self.heard,
             descriptions=self.copy.mark,
+            epoch_revision=self.epoch_revision,
         )
         response = await self.mds.client.heartbeat(request)
+        self.epoch_revision = response.epoch_revision
+        self.epochs |= {one.file_id: one.epoch for one in response.epochs}
         if response.HasField("mds_mark"):
             self.hear(response.mds_mark)
             self.copy.note_heartbeat(response)
@@ -84,6 +95,7 @@ class Holder:
                 copyset_id=wanted.copyset_id,
                 start=0,
                 next=0,
+                epochs=[cl.FileEpoch(file_id=i, epoch=e) for i, e in self.epochs.items()],
             )
             await self.mds.client.report_inventory(page)
 
@@ -126,6 +138,23 @@ async def add(mds, beat, tmp_path, monkeypatch):
         await holder.stop()
 
 
+@pytest.fixture
+async def trio(mds, beat, tmp_path, add):
+    """Three zones, and the first chunkserver leads every copyset."""
+    await mds.remake(replicas=3)
+    made = [Holder(mds, beat, number, tmp_path / f"zone-{number}") for number in (1, 2, 3)]
+    for holder in made:
+        holder.leads, holder.members = range(1, 9) if holder.number == 1 else (), [1, 2, 3]
+        await mds.add_chunkserver(holder.number, zone=f"z{holder.number}")
+        await mds.client.heartbeat(beat(holder.number, holder.number))
+    for holder in made:
+        await holder.start()
+        await holder.catch_up()
+    yield made
+    for holder in made:
+        await holder.stop()
+
+
 async def described(mds):
     return await mds.server.store.run(lambda txn: dict(descriptions._scan(txn, b"")))
 
@@ -155,10 +184,11 @@ async def restore(mds, saved, *servers):
             await holder.report()
 
 
-async def recover(mds, *servers, **options):
+async def recover(mds, *servers, until=None, **options):
     for _ in range(12):
         step = await mds.client.recover_metadata(**options)
-        if step.finished:
+        if step.finished or (until and until in step.stage):
+            assert step.finished == (until is None)
             return step
         mds.clock.move(7)
         for holder in servers:
@@ -210,9 +240,14 @@ async def test_recovery_restores_every_change_since_the_backup(mds, add):
     await restore(mds, saved, holder)
     with pytest.raises(NotFitError):
         await mds.client.create_volume("other", GIB)
-    for look_up in (mds.client.info("clone"), mds.client.list("/new")):
+    size = ns.GetFileSizeRequest(fileName="/grown")
+    for look_up, argument in (
+        *((mds.client.info, name) for name in ("clone", "grown")),
+        *((mds.client.list, name) for name in ("/new", "/")),
+        (mds.client.call, size),
+    ):
         with pytest.raises(NotFitError):
-            await look_up
+            await look_up(argument)
     look = await recover(mds, holder, look=True)
     assert await state(mds) != before
     result = await recover(mds, holder)
@@ -345,21 +380,170 @@ async def test_changes_of_an_earlier_version_reach_the_copy(mds, add):
     assert await holder.records() == await described(mds)
 
 
-async def test_volumes_are_named_if_no_copy_is_current(mds, add):
+async def mark(mds, path, **fields):
+    await mds.client.call(cl.MarkRollbackRequest(fileName=path, epoch=0, source="", **fields))
+
+
+async def accept(mds, path):
+    await mark(mds, path, incomplete=False, operation="recovery")
+
+
+async def test_volumes_are_held_if_no_copy_is_current(mds, add):
     holder = await add()
     saved = back_up(mds)
-    await mds.client.create_volume("known", GIB)
+    for name in ("known", "mixed", "deleted"):
+        await mds.client.create_volume(name, GIB)
     await mds.client.create_snapshot("known@s")
+    await mark(mds, "/mixed", incomplete=True)
+    await mds.client.delete("deleted")
+    opened = await mds.client.call(ns.OpenFileRequest(fileName="/known"))
     await holder.stop()
     await mds.client.resize("known", 2 * GIB)
     await holder.report()
     await restore(mds, saved, holder)
     result = await recover(mds, holder)
-    assert [(v.path, list(v.unknown)) for v in result.unknown_volumes] == [
-        ("/known", ["changes", "snapshots"])
+    assert [(list(v.unknown), v.held) for v in result.unknown_volumes] == [
+        (["changes", "snapshots"], True),
+        *[(["changes"], True)] * 2,
     ]
     assert any(line.startswith("/known: whether") for line in result.unknown)
     assert (await mds.client.list_snapshots("known"))[0].is_suspect
+    assert holder.epochs[opened.fileInfo.id] > opened.fileInfo.epoch
+
+    await mds.restart()
+    await holder.report()
+    renewal = ns.ReFreshSessionRequest(
+        fileName="/known", sessionID=opened.protoSession.sessionID, allowsMixed=False
+    )
+    assert (await mds.call(renewal, ns.ReFreshSessionResponse)).statusCode == ns.kEpochTooOld
+    for path in ("/known", "/known@s"):
+        with pytest.raises(BusyError, match=r"held.*volume accept /known .*resized"):
+            await mds.client.call(ns.OpenFileRequest(fileName=path))
+    assert await mds.server.store.run(lambda txn: recycle.expire(txn, 0)[0]) is False
+    status = health.describe(
+        await mds.client.call(cl.ClusterStatusRequest(conditions=True)), "", {}
+    )
+    assert (status.healthy, status.volume_problems["held"]) == (False, 2)
+
+    for volume in result.unknown_volumes[1:]:
+        await accept(mds, volume.path)
+    assert (await mds.client.info("mixed")).rewrite == "rollback"
+    assert await mds.server.store.run(lambda txn: recycle.expire(txn, 0)[0])
+    assert [v.path for v in (await recover(mds, holder)).unknown_volumes] == ["/known"]
+    await accept(mds, "/known")
+    await mds.client.call(ns.OpenFileRequest(fileName="/known"))
+
+
+async def test_only_the_volume_with_a_newer_epoch_is_held(mds, add):
+    holder = await add()
+    saved = back_up(mds)
+    taken = await mds.client.create_volume("taken", GIB)
+    await mds.client.create_volume("idle", GIB)
+    await restore(mds, saved, holder)
+    holder.epochs[taken.id] = 5
+    await recover(mds, holder)
+    found = [(v.name, v.held, v.epoch) for v in await mds.client.list("/")]
+    assert found == [("idle", (), 0), ("taken", ("changes",), 6)]
+
+
+@pytest.mark.parametrize("ending", ["one returns", "given up"])
+async def test_recovery_waits_for_chunkservers_that_may_have_a_newer_copy(mds, trio, ending):
+    first, second, third = trio
+    saved = back_up(mds)
+    await mds.client.create_volume("old", GIB)
+    await first.catch_up()
+    await first.stop()
+    await mds.client.rename("old", "new")
+    assert second.is_current
+    assert third.is_current
+    await second.stop()
+    await third.stop()
+    await restore(mds, saved, first)
+    await recover(mds, first, until="chunkservers 2, 3, which")
+    if ending == "one returns":
+        await second.start()
+        await recover(mds, first, second)
+    else:
+        await recover(mds, first, incomplete=True)
+    expected = ("new", ()) if ending == "one returns" else ("old", ("changes",))
+    assert [(v.name, v.held) for v in await mds.client.list("/")] == [expected]
+
+
+async def test_recovery_waits_for_one_chunkserver_if_the_others_know_of_a_change(mds, trio):
+    first, second, third = trio
+    saved = back_up(mds)
+    await first.stop()
+    await second.stop()
+    await mds.client.create_volume("new", GIB)
+    await first.report()
+    await third.stop()
+    await restore(mds, saved, first, second)
+    await recover(mds, first, second, until="chunkservers 3, which")
+    await third.start()
+    assert not (await recover(mds, *trio)).unknown
+    await mds.client.info("new")
+
+
+async def test_change_waits_for_both_remaining_zones(mds, trio):
+    first, slow, dead = trio
+    await dead.stop()
+    with slow.copy._file._lock:
+        creation = asyncio.create_task(mds.client.create_volume("v", GIB))
+        await eventually(lambda: first.is_current and not slow.is_current, "the first copy")
+        await eventually(lambda: len(first.holders._polls) == 1, "its confirmation")
+        await mds.next_sweep()
+        assert not creation.done()
+    await creation
+    assert slow.is_current
+
+
+async def test_status_warns_of_descriptions_that_stay_behind(mds, trio, beat):
+    async def warnings_after(seconds):
+        for _ in range(seconds // 5):
+            mds.clock.move(5)
+            for holder in trio:
+                await holder.report()
+        status = health.describe(await mds.client.status(), "", {})
+        return " ".join(text for text in status.warnings if "descri" in text)
+
+    assert not await warnings_after(45)
+    for holder in trio[1:]:
+        await holder.stop()
+    await mds.client.create_volume("v", GIB)
+    assert not await warnings_after(15)
+    assert re.search("1 of the 2 required zones.*chunkserver 2, 3 are", await warnings_after(30))
+    await trio[1].start()
+    await trio[1].catch_up()
+    assert re.match("the volume descriptions on chunkserver 3 ", await warnings_after(5))
+    for holder in trio[1:]:  # they start again, with a version that has no descriptions
+        await holder.stop()
+        await mds.add_chunkserver(holder.number, zone=f"z{holder.number}")
+        holder.copy._file.mark = None
+    assert re.fullmatch("chunkserver 2, 3 will .* upgraded", await warnings_after(45))
+
+
+async def test_revocations_survive_and_so_do_changes_after_the_restore(mds, add, tmp_path):
+    def put(txn, names, credential_id):
+        for name in names.split():
+            users.put(txn, sec.UserRecord(name=name, credential_id=credential_id))
+
+    async def delete(name):
+        async with SecurityClient(mds.server.grpc_address, None) as client:
+            await client.call("DeleteUser", sec.DeleteUserRequest(name=name), sec.UserResponse)
+
+    await mds.restart(grpc_listen=(f"unix:{tmp_path}/grpc",))
+    holder = await add()
+    await mds.server.store.run(lambda txn: put(txn, "deleted rotated late", 1))
+    saved = back_up(mds)
+    await mds.server.store.run(lambda txn: put(txn, "rotated new", 2))
+    await delete("deleted")
+    await restore(mds, saved, holder)
+    await delete("late")
+    await mds.server.store.run(lambda txn: txn.put(Space.LOGINS, bytes(32), b""))
+    await recover(mds, holder)
+    found = await mds.server.store.run(lambda txn: list(users.scan(txn)))
+    assert {user.name: user.credential_id for user in found} == {"new": 2, "rotated": 2}
+    assert not await mds.server.store.run(lambda txn: txn.count(Space.LOGINS))
 
 
 async def test_damaged_copy_is_passed_over_and_fetched_again(mds, add):

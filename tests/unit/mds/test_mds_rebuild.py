@@ -385,7 +385,7 @@ def test_an_empty_store_learns_everything(store):
     lost = segment_at(info, GIB, first=257)
     result = run(store, known_of(chunks_of(lost, 7, 3), epochs={7: 5, 9: 1}))
     path, found = store.run(tree.volumes)[7]
-    assert (path, found.length, found.epoch, found.owner) == ("/recovered-7", 2 * GIB, 5, "bob")
+    assert (path, found.length, found.epoch, found.owner) == ("/recovered-7", 2 * GIB, 6, "bob")
     assert stored(store, 7, GIB) == lost
     assert store.run(pool.replicas) == 3
     record = store.run(lambda txn: copysets.get(txn, 1, 4))

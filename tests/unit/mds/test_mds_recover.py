@@ -51,6 +51,14 @@ async def listed(mds, wanted, chunk_id=CHUNK[0]):
         assert not await mds.client.report_inventory(page)
 
 
+async def finish_after_fence(mds, beat):
+    """The volume without a description is held, so its epoch is raised and all is listed again."""
+    assert "fencing" in (await mds.client.recover_metadata()).stage
+    raised = report(beat, epoch_revision=(await mds.client.heartbeat(report(beat))).epoch_revision)
+    await listed(mds, (await mds.client.heartbeat(raised)).inventory)
+    return await mds.client.recover_metadata()
+
+
 async def finish_alone(mds, beat, chunk=None, offset=0):
     """The rest of the command, with one chunkserver; it has this chunk of volume 3, or none."""
     leads = [
@@ -86,11 +94,12 @@ async def test_an_empty_server_takes_over_a_cluster_when_told_to(mds, beat):
     assert not (await mds.client.heartbeat(report(beat))).HasField("inventory"), "not yet"
     mds.clock.move(21)
     await listed(mds, (await mds.client.heartbeat(report(beat))).inventory)
-    told = await mds.client.recover_metadata()
+    told = await finish_after_fence(mds, beat)
     assert told.finished
     assert [(v.id, "striping" in v.unknown) for v in told.unknown_volumes] == [(9, True)]
     [volume] = await mds.client.list("/")
-    assert (volume.name, volume.id, volume.size, volume.epoch) == ("recovered-9", 9, 4 * GIB, 6)
+    assert (volume.name, volume.id, volume.size, volume.epoch) == ("recovered-9", 9, 4 * GIB, 7)
+    assert "striping" in volume.held
     response = await mds.client.heartbeat(report(beat))
     assert not any(c.create for c in response.copysets)
     assert response.mds_mark.revision > 70
@@ -125,7 +134,7 @@ async def test_a_chunkserver_of_another_cluster_has_no_say_in_what_there_is(mds,
         copyset.members[0].member_id = 8
     with pytest.raises(ForeignError):
         await mds.client.heartbeat(stray)
-    assert (await mds.client.recover_metadata()).finished
+    assert (await finish_after_fence(mds, beat)).finished
     described = await mds.client.list_copysets()
     assert {m.member_id for c in described for m in c.members} == {4}
 

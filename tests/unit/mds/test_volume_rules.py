@@ -181,6 +181,13 @@ async def volume_in(client, state):
     return path
 
 
+def hold(txn, path):
+    """Only a recovery does this."""
+    info = tree.find(txn, path, None).info
+    info.held.append("changes")
+    tree.put(txn, info)
+
+
 async def status_of(client, request, method=""):
     try:
         await client.call(request, method=method)
@@ -211,6 +218,8 @@ def test_manual_shows_the_table():
 @pytest.mark.parametrize("state", State)
 async def test_each_cell_is_enforced(mds, client, state):
     path, column = await volume_in(client, state), list(State).index(state)
+    if state is State.HELD:
+        await mds.server.store.run(lambda txn: hold(txn, path))
     volume, wrong = await client.info(path), []
     await client.create_volume("spare", GIB)
     found = await mds.server.store.run(lambda t: states.of(t, path, tree.find(t, path, None).info))

@@ -1,0 +1,32 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""What a metadata recovery can fail to determine about a volume, which it then holds.
+
+The MDS and its clients share these texts. See docs/internals/decisions/0074-volume-descriptions.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+UNKNOWN = {
+    "name": "its name",
+    "owner": "its owner",
+    "size": "its size",
+    "striping": "its striping (if it was striped, its data is now at wrong offsets)",
+    "block_size": "its logical block size",
+    "changes": "whether it was renamed, resized, deleted, unexported or left partly rewritten",
+    "snapshots": "its snapshots",
+    "parent": "its parent",
+    "data": "part of its data",
+}
+"""The keys of FileInfo.held, in order."""
+
+
+def describe(unknown: Collection[str]) -> str:
+    """A key of a later release stands for itself."""
+    return "; ".join(UNKNOWN.get(key, key) for key in unknown)
+
+
+def remedy(path: str, unknown: Collection[str]) -> str:
+    """The command comes first, because the IO core shortens an error."""
+    return f"to use it as it is, run: copygate volume accept {path} (unknown: {describe(unknown)})"
