@@ -97,7 +97,7 @@ static void tell_and_free(struct cg_volume *volume) {
 
 static void hurry(struct cg_volume *volume) {
     struct cg_mds_call *call = &volume->lease.call;
-    if (call->active && call->op == CG_MDS_CLOSE) {
+    if (call->active && call->done == on_closed) {
         cg_mds_call_cancel(call);
         on_closed(call, -ECANCELED);
     } else {

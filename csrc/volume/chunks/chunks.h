@@ -111,6 +111,7 @@ struct vol_request {
     uint32_t doubts;   // tries that a chunkserver may have executed, or may still execute
     uint8_t kind;      // enum vol_kind
     bool in_flight;
+    bool as_writer;             // the last try carried the epoch that the handle writes with
     bool lacks;                 // READ: the answer says which blocks the chunk has
     bool moving;                // taken back from its server, to be sent to another one
     bool waiting;               // for a leader

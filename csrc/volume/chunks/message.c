@@ -70,7 +70,7 @@ static uint8_t *put_clone(uint8_t *at, const struct vol_request *request) {
     if (changes && request->transfer->only_missing) {
         at = put(at, curve_chunkserver_ChunkRequest_onlyMissing_tag, 1);
     }
-    if (request->parent != NULL && request->volume->send_epoch) {
+    if (request->parent != NULL && request->volume->snapshots.shown == 0) {
         at = put(at, curve_chunkserver_ChunkRequest_epochFileId_tag, request->volume->file_id);
     }
     return at;
@@ -79,14 +79,10 @@ static uint8_t *put_clone(uint8_t *at, const struct vol_request *request) {
 uint32_t vol_request_encode(const struct vol_request *request, uint8_t *out) {
     const struct cg_volume *volume = request->volume;
     bool changes = vol_kind_changes(request->kind);
-    uint64_t epoch = atomic_load_explicit(&volume->epoch, memory_order_relaxed);
-    bool strict = volume->native && volume->send_epoch;
-    bool sends_epoch = volume->send_epoch && (changes || strict);
-    if (request->transfer->only_missing && !volume->send_epoch) {
-        // Whoever writes the volume is not disturbed, but who deletes it is not either.
-        sends_epoch = strict = true;
-        epoch = volume->ancestry.epoch;
-    }
+    uint64_t epoch = volume->send_epoch ? atomic_load_explicit(&volume->epoch, memory_order_relaxed)
+                                        : volume->writers.epoch;
+    bool strict = volume->native && volume->snapshots.shown == 0;
+    bool sends_epoch = strict || (volume->send_epoch && changes);
     uint8_t *at = out;
     at = put(at, curve_chunkserver_ChunkRequest_opType_tag, operation(request));
     at = put(at, curve_chunkserver_ChunkRequest_logicPoolId_tag, request->copyset->pool);

@@ -39,7 +39,6 @@ void vol_ancestry_learn(struct cg_volume *volume, const struct cg_mds_file *file
     ancestry->clone = file->clone;
     // A clone's chunk may lack the rest of a block.
     volume->can.write_unaligned = volume->can.compare = volume->native && !file->clone;
-    ancestry->epoch = file->epoch;
     if (needed == ancestry->needed) {
         return;
     }

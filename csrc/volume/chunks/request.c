@@ -319,6 +319,7 @@ void vol_request_send(struct vol_request *request) {
         cg_count(&volume->metrics.retries, 1);
     }
     request->sent_to = server;
+    request->as_writer = volume->send_epoch;
     request->doubts++;
     request->in_flight = true;
     request->copyset->outstanding++;
@@ -539,8 +540,8 @@ static void on_success(struct vol_request *request) {
         finish(request, -EIO);
         return;
     }
-    if (request->volume->snapshots.shown != 0 && !vol_lease_holds(request->volume)) {
-        // The snapshot may have been deleted before it was read.
+    if (vol_reads_need_lease(request->volume) && !vol_lease_holds(request->volume)) {
+        // The data may have been replaced before it was read.
         request->paused = wait_on(request, &request->volume->sending.paused);
         return;
     }
@@ -571,9 +572,11 @@ static void on_backward(struct vol_request *request, uint64_t number) {
 
 static void on_old_epoch(struct vol_request *request) {
     struct cg_volume *volume = request->volume;
-    if (request->transfer->only_missing && !volume->send_epoch) {
-        vol_session_refresh_now(volume); // somebody has begun to write the volume: so he may
-        retry_after(request, RETRY_DELAY_NS);
+    if (!request->as_writer) {
+        // The volume has a new writer. Only the MDS knows whether that writer rewrites it in place:
+        // the renewal either brings the new epoch or ends the session.
+        vol_session_refresh_now(volume);
+        retry_after(request, failure_delay(request));
         return;
     }
     vol_fence(volume, -ESTALE, "another client has taken it over");

@@ -195,7 +195,6 @@ struct vol_snapshots {
 struct vol_ancestry {
     bool clone;             // the volume makes no holes: they could be taken for a parent's data
     bool needed;            // it may lack data that a parent has
-    uint64_t epoch;         // the volume's, as the metadata server said last
     struct cg_list origins; // which parent has which block, of chunks; oldest first
     uint32_t origin_count;
     uint32_t asking; // transfers of VOL_ORIGIN; they count as IO of the volume, too
@@ -259,6 +258,7 @@ struct vol_writers {
     uint64_t epoch; // the volume's, as of which they were told
     uint32_t count;
     uint64_t openings[CG_MDS_WRITERS_MAX];
+    atomic_bool rewriter; // see cg_mds_file
 };
 
 // state.c: the shared state.
@@ -362,7 +362,7 @@ struct cg_volume {
     bool native;     // the cluster is Copygate's, not CurveBS
     bool exclusive;  // it is the one that writes
     bool reads_only; // so far: CG_OPEN_ON_WRITE, and nothing was changed
-    bool send_epoch; // requests carry it to be checked
+    bool send_epoch; // it writes with `epoch`; otherwise requests carry `writers.epoch`
 
     int fenced; // 0, or the errno of all IO from now on
     bool closing;
@@ -415,14 +415,19 @@ static inline bool vol_lease_holds(const struct cg_volume *volume) {
     return !volume->lease.granted || cg_boottime_ns() < volume->lease.end_boot_ns;
 }
 
+// Whether the data can change under a reader although the chunkservers accept its epoch: a snapshot
+// can be deleted, and a writer whose epoch the reader knows can begin a rewrite in place.
+static inline bool vol_reads_need_lease(const struct cg_volume *volume) {
+    return volume->snapshots.shown != 0 || (volume->writers.rewriter && !volume->exclusive);
+}
+
 // Whether IO may go on. Data that is in one of our chunkservers needs no lease: they refuse who is
 // not the owner any more, and a chunk's id never comes again. What is *not* there needs it
 // ("unsure" above), CurveBS needs it, and so does who acts by the shared state without writing the
 // volume: others change that without us when our lease has run out. Who writes it they have to take
-// it from first. A snapshot may be deleted then, and its chunks show something else. See
-// docs/internals/decisions/0021-leases.md.
+// it from first. See docs/internals/decisions/0021-leases.md.
 static inline bool vol_may_go_on(const struct cg_volume *volume) {
-    bool needs_lease = !volume->native || volume->snapshots.shown != 0 ||
+    bool needs_lease = !volume->native || vol_reads_need_lease(volume) ||
                        (volume->shared.follows && !volume->exclusive);
     return !volume->shared.unknown && (!needs_lease || vol_lease_holds(volume));
 }

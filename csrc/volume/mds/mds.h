@@ -120,7 +120,8 @@ struct cg_mds_file {
     uint64_t clone_length; // bytes that came from the source; 0: no clone
     bool clone;            // of our own store; `complete`: it has all its data
     bool complete;
-    bool suspect; // FileInfo
+    bool suspect;  // FileInfo
+    bool rewriter; // the writer can begin a rewrite in place with this epoch
     uint32_t writer_count;
     uint64_t writers[CG_MDS_WRITERS_MAX]; // FileInfo
     struct cg_rate_limit limits[CG_LIMIT_KINDS];
@@ -170,6 +171,8 @@ struct cg_mds_call {
     const char *session_id;   // all but OPEN, INFO, PEERS; "": none
     uint64_t offset;          // SEGMENT, DEALLOCATE
     uint64_t epoch;           // SEGMENT, DEALLOCATE, STATE_GET, STATE_SET: sent when not 0; WATCH
+    bool reads;               // WATCH: `read_epoch` is sent
+    uint64_t read_epoch;      // WATCH: see WatchFileRequest
     bool allocate;            // SEGMENT
     bool numbered;            // OPEN, REFRESH, RAISE_EPOCH: see OpenFileRequest
     uint64_t opening;         // RAISE_EPOCH: see IncreaseFileEpochRequest

@@ -186,6 +186,8 @@ static int send_watch(struct cg_mds_call *call, struct cg_channel *channel, uint
     m.has_holding = m.holding = call->holding;
     m.has_epoch = true;
     m.epoch = call->epoch;
+    m.has_readEpoch = call->reads;
+    m.readEpoch = call->read_epoch;
     m.has_counters = cg_mds_describe_io(call->metrics, &m.counters);
     return send_message(call, channel, curve_mds_WatchFileRequest_fields, &m);
 }
@@ -469,6 +471,7 @@ static void copy_file(struct cg_mds_file *out, const curve_mds_FileInfo *m, bool
     out->clone = m->has_clone && m->clone;
     out->complete = m->has_complete && m->complete;
     out->suspect = m->has_suspect && m->suspect;
+    out->rewriter = m->has_rewriterEpoch && m->rewriterEpoch == out->epoch;
     _Static_assert(sizeof(out->writers) == sizeof(m->writers), "nameserver2.options");
     out->writer_count = m->writers_count;
     memcpy(out->writers, m->writers, sizeof(out->writers));

@@ -179,6 +179,7 @@ void vol_writers_learn(struct cg_volume *volume, const struct cg_mds_file *file)
     struct vol_writers *writers = &volume->writers;
     if (file->epoch >= writers->epoch) {
         writers->epoch = file->epoch;
+        writers->rewriter = file->rewriter;
         writers->count = file->writer_count;
         memcpy(writers->openings, file->writers, sizeof(writers->openings));
     }

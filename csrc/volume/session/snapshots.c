@@ -182,6 +182,8 @@ static void ask(struct cg_volume *volume) {
     call->held = snapshots->held;
     call->holding = snapshots->holding;
     call->epoch = volume->exclusive ? volume->epoch : 0;
+    call->reads = !volume->send_epoch;
+    call->read_epoch = volume->writers.epoch;
     call->wait_ms = (uint32_t)(wait_ns / CG_NS_PER_MS);
     snapshots->asked_ns = cg_reactor_now(volume->reactor);
     call->deadline_ns = snapshots->asked_ns + ANSWER_TRIES * wait_ns;

@@ -62,6 +62,7 @@ def _begin(
     states.check(txn, found, operation, states.OWN if name == REPLICATION else ())
     wanted = ns.Rewrite(operation=name, source=request.source[:SOURCE_MAX])
     if not info.partialRollback or info.rewrite != wanted:
+        info.rewrites += 1
         info.partialRollback = True
         info.rewrite.CopyFrom(wanted)
         tree.put(txn, info)

@@ -44,6 +44,7 @@ class Shared:
         context.store.listen(Space.SESSIONS, self._states.sessions_changed)
         context.store.listen(Space.EXPORTS, self._exports.changed)
         context.store.listen(Space.SNAPSHOTS, self.snapshots.changed)
+        context.store.listen(Space.EPOCH_REVISIONS, self.snapshots.epochs_changed)
         context.store.listen(Space.PARENTS, self.snapshots.parents_changed)
         context.store.listen(Space.SESSIONS, self.snapshots.sessions_changed)
 

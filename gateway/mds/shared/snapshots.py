@@ -95,6 +95,13 @@ class Snapshots:
             if volume is not None:
                 wake_all(volume.watches)
 
+    def epochs_changed(self, records: Mapping[bytes, object]) -> None:
+        """Listens to Space.EPOCH_REVISIONS: readers need a new epoch before the MDS can fail."""
+        self._raises += 1
+        for key in records:
+            if volume := self._volumes.get(int.from_bytes(key, "big")):
+                wake_all(volume.watches)
+
     def parents_changed(self, records: Mapping[bytes, object]) -> None:
         """Listens to Space.PARENTS: a clone may be about to let go of its own."""
         for file_id in {int.from_bytes(key[:8], "big") for key in records}:
@@ -138,7 +145,8 @@ class Snapshots:
                 continue  # it may have been raised meanwhile
             if volume.hold != request.held and (volume.offered or request.holding):
                 return ns.WatchFileResponse(statusCode=ns.kOK, hold=volume.offered or None)
-            if not await wait_among(volume.watches, deadline - now_s()):
+            is_behind = request.HasField("readEpoch") and request.readEpoch < info.epoch
+            if is_behind or not await wait_among(volume.watches, deadline - now_s()):
                 return await self._renew(caller, request, began_s)
             if volume.next and volume.next.seqNum > request.seqNum:  # before the store answers
                 return ns.WatchFileResponse(statusCode=ns.kOK, fileInfo=volume.next)
@@ -295,4 +303,7 @@ def _look(
     txn: Transaction, caller: Caller, request: ns.WatchFileRequest
 ) -> tuple[tree.Found, st.SessionRecord]:
     found = tree.find_open_to_io(txn, request.fileName, caller)
-    return found, leases.find(txn, found, request.sessionID)
+    record = leases.find(txn, found, request.sessionID)
+    if openings.is_outdated(found.info, record):  # it must not learn the epoch
+        raise RefusalError(ns.kSessionNotExist, f"a rewrite of {found.path} has ended the session")
+    return found, record

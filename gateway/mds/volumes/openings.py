@@ -8,7 +8,7 @@ from gateway.mds.store import Transaction
 from gateway.mds.volumes import leases, states, tree
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
-from gateway.unfinished import mark_of, rewrite_of
+from gateway.unfinished import mark_of
 from gateway.volume_rules import Operation
 
 
@@ -35,10 +35,16 @@ def check_takeover(
     states.check(txn, found, forced if request.allowsMixed else operation, states.OWN)
 
 
+def is_outdated(info: ns.FileInfo, session: st.SessionRecord) -> bool:
+    """Whether a rewrite has begun since this reader opened the volume. That still counts after the
+    rewrite, because the reader has seen the previous content."""
+    return session.rewrites < info.rewrites and not (session.epoch or session.snapshot)
+
+
 def must_leave(info: ns.FileInfo, session: st.SessionRecord | None) -> bool:
     """Whether the session could read a mix of two states. One with an epoch is either that of the
     rewrite, or the chunkservers refuse it."""
-    if info.held:
+    if info.held or (session is not None and is_outdated(info, session)):
         return True
     return info.partialRollback and not (session and (session.epoch or session.snapshot))
 
@@ -46,17 +52,19 @@ def must_leave(info: ns.FileInfo, session: st.SessionRecord | None) -> bool:
 def evict(
     txn: Transaction, found: tree.Found, request: ns.ReFreshSessionRequest
 ) -> ns.ReFreshSessionResponse | None:
-    """Ends the session of a reader if the volume is being rewritten, and returns the reply that
-    stops its IO. None: the lease may be renewed."""
+    """Returns the reply that stops the IO of a reader because of a rewrite. None: the lease may be
+    renewed."""
     if not request.sessionID:  # this begins a session
         states.check(txn, found, Operation.OPEN_NO_LINKS, states.OWN)
-    if request.allowsMixed or not rewrite_of(found.info):
-        return None
     session = leases.lookup(txn, found.info.id, request.sessionID)
-    if not must_leave(found.info, session):
+    if request.allowsMixed and session is not None:
+        leases.outlast_rewrites(txn, session, found.info)
+    if request.allowsMixed or not must_leave(found.info, session):
         return None
+    if request.HasField("allowsMixed"):
+        # The reply can be lost, so the session lasts until the client closes it.
+        return ns.ReFreshSessionResponse(statusCode=ns.kEpochTooOld, sessionID=request.sessionID)
+    # Clients of earlier releases read without a lease, and stop only for a deleted volume.
     if session is not None:
         leases.end(txn, session)
-    # Clients of earlier releases read without a lease, and stop only for a deleted volume.
-    status = ns.kEpochTooOld if request.HasField("allowsMixed") else ns.kFileNotExists
-    return ns.ReFreshSessionResponse(statusCode=status, sessionID=request.sessionID)
+    return ns.ReFreshSessionResponse(statusCode=ns.kFileNotExists, sessionID=request.sessionID)

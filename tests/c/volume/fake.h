@@ -124,6 +124,7 @@ struct fake {
     bool holding;
     uint64_t said_epoch;
     uint64_t epoch;       // of the file
+    bool rewriter;        // the epoch's owner can begin a rewrite
     uint64_t store_epoch; // what chunkservers were told
     uint32_t replicas;    // IncreaseFileEpoch tells it; 0: it does not
     bool session_gone;    // the next refresh says so

@@ -86,6 +86,8 @@ static void fill_file(struct fake *fake, curve_mds_FileInfo *file) {
     file->stripeCount = fake->stripe_count;
     file->has_epoch = fake->epoch != 0;
     file->epoch = fake->epoch;
+    file->has_rewriterEpoch = fake->rewriter;
+    file->rewriterEpoch = fake->epoch;
     file->has_clone = file->clone = fake->clone;
     file->has_complete = file->complete = fake->complete;
     file->has_throttleParams = fake->write_bytes_per_s != 0;

@@ -541,6 +541,33 @@ static void a_reader_without_lease_takes_no_missing_chunk_for_zeros(void **state
     bench_end(bench);
 }
 
+static int read_patiently(struct bench *bench) {
+    uint8_t data[4096];
+    int result;
+    AWAIT((result = cg_pread(bench->volume, data, sizeof(data), 0)) != -ETIMEDOUT);
+    return result;
+}
+
+static void a_reader_needs_the_metadata_server_after_a_takeover(void **state) {
+    (void)state;
+    struct bench *bench = without_metadata_server(CG_OPEN_READ_ONLY);
+    uint8_t data[4096];
+    pthread_mutex_lock(&bench->fake.lock);
+    bench->fake.store_epoch = ++bench->fake.epoch;
+    bench->fake.rewriter = true;
+    pthread_mutex_unlock(&bench->fake.lock);
+    assert_int_equal(cg_pread(bench->volume, data, sizeof(data), 0), -ETIMEDOUT);
+    fake_down(&bench->fake, 0, false);
+    assert_int_equal(read_patiently(bench), 0);
+    // It has the epoch of a writer that can begin a rewrite, so only the lease protects it.
+    fake_down(&bench->fake, 0, true);
+    usleep(500000);
+    assert_int_equal(cg_pread(bench->volume, data, sizeof(data), 0), -ETIMEDOUT);
+    fake_down(&bench->fake, 0, false);
+    assert_int_equal(read_patiently(bench), 0);
+    bench_end(bench);
+}
+
 static void a_session_that_ended_is_opened_again_if_the_epoch_is_ours(void **state) {
     (void)state;
     struct bench *bench = bench_new(true);
@@ -639,6 +666,7 @@ int main(int argc, char **argv) {
         cmocka_unit_test(io_to_what_is_there_needs_no_metadata_server),
         cmocka_unit_test(what_is_not_there_waits_for_the_lease),
         cmocka_unit_test(a_reader_without_lease_takes_no_missing_chunk_for_zeros),
+        cmocka_unit_test(a_reader_needs_the_metadata_server_after_a_takeover),
         cmocka_unit_test(another_clusters_metadata_server_is_not_listened_to),
         cmocka_unit_test(a_session_that_ended_is_opened_again_if_the_epoch_is_ours),
         cmocka_unit_test(resize_and_sequence_come_with_the_refresh),

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The table of volume states and operations: its cells, the methods that apply it, the manual."""
 
+import asyncio
 import itertools
 
 import pytest
@@ -326,7 +327,27 @@ async def test_rewrite_waits_for_a_reader_of_any_release_to_be_stopped(client, s
     assert (await client.call(mark(path))).readers_ms
     renewal = ns.ReFreshSessionRequest(fileName=path, sessionID=session, **says)
     assert [await status_of(client, renewal) for _ in range(2)] == [status] * 2
+    if says:  # the replies may have been lost
+        assert (await client.call(mark(path))).readers_ms
+        await client.call(ns.CloseFileRequest(fileName=path, sessionID=session))
     assert not (await client.call(mark(path))).readers_ms
+
+
+async def test_reader_is_told_of_a_new_writer_and_whether_it_can_rewrite(client):
+    path = await volume_in(client, None)
+    reader, writer = [(await client.call(opening(path))).protoSession.sessionID for _ in range(2)]
+    watch = ns.WatchFileRequest(fileName=path, sessionID=reader, seqNum=1, readEpoch=0)
+    watching = asyncio.create_task(client.call(watch))
+    await client.call(
+        ns.IncreaseFileEpochRequest(fileName=path, sessionID=writer, allowsMixed=True)
+    )
+    told = (await watching).fileInfo
+    assert told.rewriterEpoch == told.epoch > 0
+    await client.call(mark(path, told.epoch))
+    await client.call(mark(path, told.epoch, incomplete=False))
+    await client.call(ns.CloseFileRequest(fileName=path, sessionID=writer))
+    assert await status_of(client, watch) == ns.kSessionNotExist
+    assert not (await client.call(opening(path))).fileInfo.rewriterEpoch
 
 
 async def test_rewrite_waits_for_a_pending_snapshot(client):
