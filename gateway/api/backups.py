@@ -24,7 +24,12 @@ from gateway.backup.operations.results import (
     backup_info,
 )
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
-from gateway.errors import CopygateError, InvalidArgumentError, OperationCancelledError
+from gateway.errors import (
+    CopygateError,
+    InvalidArgumentError,
+    OperationCancelledError,
+    UnavailableError,
+)
 from gateway.units import format_size, parse_period, parse_size
 from gateway.volume_rules import Operation
 from gateway.volumes import namespace, permission
@@ -48,8 +53,8 @@ class Backups(Restoring):
     """The backups in `target`: a directory or s3://BUCKET/PREFIX.
 
     `key_file` holds the encryption key as 64 hexadecimal digits. S3 credentials come from the
-    AWS_ variables, which `endpoint` and `region` override. Only `create` and the restores contact
-    the cluster. `streams` is the number of objects that are copied concurrently, and progress is
+    AWS_ variables, which `endpoint` and `region` override. Only `create` and the restores need
+    a cluster. `streams` is the number of objects that are copied concurrently, and progress is
     reported in percent.
     """
 
@@ -165,13 +170,17 @@ class Backups(Restoring):
         dry_run: bool = False,
         give_up: int | str = DAY_S,
         give_up_restores: bool = False,
+        offline: bool = False,
     ) -> Pruned:
         """Deletes the backups `ids`, those that are not retained, and unreferenced objects.
 
         `keep="24h,7d"` retains each volume's last backup of each of 24 hours and 7 days, and
         `keep_last` its latest backups. Both also retain the complete sets of each group. `volumes`
         and `cluster` (see `list`) limit which backups are deleted; an empty list selects none.
-        The rules spare the backups of a volume that is partially rewritten, if its cluster answers.
+
+        The rules spare the backups of a volume that is partially rewritten. If the connection has
+        a cluster that cannot be asked for these volumes, its error is raised and nothing is
+        deleted. `offline` applies the rules without asking.
 
         Interrupted backups that are older than `give_up` (seconds, or text such as "12h")
         are discarded. An interrupted restore keeps its backup, unless it is that old too and
@@ -188,7 +197,8 @@ class Backups(Restoring):
         give_up_s = _seconds(give_up)
         return prune(
             self._repository(), ids, policy, give_up_s,
-            restores=give_up_restores, dry_run=dry_run, mixed=self._mixed_volumes,
+            restores=give_up_restores, dry_run=dry_run,
+            mixed=set if offline else self._mixed_volumes,
         )  # fmt: skip
 
     def check(self) -> Pruned:
@@ -198,13 +208,20 @@ class Backups(Restoring):
     def _mixed_volumes(self) -> set[str]:
         """The UUIDs of the volumes that are being rewritten. A target also works without a
         cluster, and then there are none."""
+        session = self._session
         try:
-            entries = namespace.walk(self._session, "/", recursive=True)
+            entries = namespace.walk(session, "/", recursive=True)
             return {volume.uuid.hex() for _, volume in entries if volume.rewrite}
         except OperationCancelledError:
             raise
-        except CopygateError:
-            return set()
+        except CopygateError as error:
+            if isinstance(error, UnavailableError) and not (session.given_mds or session.mds_grpc):
+                return set()  # none is named, and none runs on this machine
+            error.hint = (
+                "nothing was deleted, because only the cluster knows which volumes are partially "
+                "rewritten and need their backups; if it is gone, add --offline"
+            )
+            raise
 
     def _job(
         self, names: Sequence[str], streams: int, rate: int | str, full: bool, monitor: Monitor

@@ -160,6 +160,10 @@ def verify(app: App, *, backups: Backups, name: str | None, deep: bool, streams:
     "--give-up-restores", is_flag=True,
     help="Apply --give-up to interrupted restores too. Their volumes may never be completed.",
 )  # fmt: skip
+@click.option(
+    "--offline", is_flag=True,
+    help="Do not ask the cluster which volumes are partially rewritten and need their backups.",
+)  # fmt: skip
 @pass_app
 def prune(
     app: App, *, backups: Backups, names: tuple[str, ...], volumes: tuple[str, ...], **options: Any
