@@ -226,10 +226,8 @@ class Exports:
         `if_id`, raises NotFoundError if the name has passed to a volume with another ID.
         """
         path = volume_path(volume)
-        if if_id is not None:
-            namespace.check_id(namespace.find(self._session, path), path, if_id)
         serving = self._gateways_by_target()
-        iqn, revision = remove_export(self._session, path, gateway)
+        iqn, revision = remove_export(self._session, path, gateway, if_id)
         if iqn is None:
             # An earlier call may have ended before its gateways confirmed.
             former = former_export(self._session, path, as_before=True)

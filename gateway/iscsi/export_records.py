@@ -14,6 +14,7 @@ from gateway.iscsi import records, rules
 from gateway.iscsi.records import Change, Surroundings
 from gateway.proto import export_pb2 as ex
 from gateway.proto.iscsi_pb2 import ExportRecord
+from gateway.volumes import namespace
 
 # Another client may change a record between reading and writing it.
 CHANGE_TRIES = 5
@@ -126,18 +127,33 @@ def put_change(
     raise AssertionError("the loop returns or raises")
 
 
-def remove_export(session: Session, path: str, gateway: str | None) -> tuple[str | None, int]:
-    """Takes an export back; returns its target's name, None if there was none."""
+def remove_export(
+    session: Session, path: str, gateway: str | None, if_id: int | None = None
+) -> tuple[str | None, int]:
+    """Takes an export back; returns its target's name, None if there was none.
+
+    `if_id` is checked after the record has been read. An exported volume loses its name only with
+    a new revision of that record, so the check still holds if the MDS accepts the change.
+    """
+
+    def check_id() -> None:
+        if if_id is not None:
+            namespace.check_id(namespace.find(session, path), path, if_id)
+
     for attempt in range(CHANGE_TRIES):
         revision, entries = list_exports(session)
         known = records.find((entry.record for entry in entries), path)
         if known is None:
+            check_id()
             for entry in entries:
                 if entry.damaged:  # it may have the volume: says how to mend it
                     _get(session, entry.record.iqn)
             return None, revision
         try:
             full = _get(session, known.iqn)
+            check_id()
+            if records.find([full.record], path) is None:
+                raise BusyError(f"another client is changing the export {known.iqn}")
             left = records.without(full.record, path, gateway)
             if left is None:
                 _delete(session, known.iqn, full.revision)

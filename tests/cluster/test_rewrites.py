@@ -1,19 +1,33 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A volume that a rollback or an import has only partially rewritten, and destructive requests."""
 
+import contextlib
 import io
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import copygate as library
 import pytest
+from gateway.proto.cluster_pb2 import MarkRollbackRequest
+from support.relay import Relay
 from support.tools import copygate
 from support.up import Up
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
+from gateway import core
 from gateway.api.backup_schedule import BackupJob, run_backups
 from gateway.api.backups import Backups
+from gateway.base.loop import wait
 from gateway.base.session import Session
-from gateway.errors import BusyError, FencedError, NotFoundError, OperationCancelledError
+from gateway.daemon import run_folder
+from gateway.errors import (
+    BusyError,
+    FencedError,
+    NotFoundError,
+    OperationCancelledError,
+    UnavailableError,
+)
+from gateway.iscsi import export_records
 from gateway.proto import export_pb2 as ex
 from gateway.proto import iscsi_pb2
 from gateway.proto import nameserver2_pb2 as ns
@@ -106,7 +120,7 @@ def test_accepted_content_can_be_used_but_not_while_it_changes(mds, cluster, nam
     assert not cluster.volumes.accept(name)
 
 
-def test_backups_of_a_mixed_volume_are_kept(cluster, session, name, tmp_path):
+def test_backups_of_a_mixed_volume_are_kept(cluster, session, name, tmp_path, monkeypatch):
     target = str(tmp_path / "target")
     backups = Backups(session, target)
     first, _ = backups.create(f"{name}@old"), backups.create(name)
@@ -115,6 +129,13 @@ def test_backups_of_a_mixed_volume_are_kept(cluster, session, name, tmp_path):
     assert (run.created, run.deleted) == ((), ())
     assert "partially rolled back" in run.failures[0].message
     assert backups.prune(keep_last=1).spared == (first.id,)
+    with Session(f"unix:{tmp_path}/silent") as silent:
+        with pytest.raises(UnavailableError) as refusal:
+            Backups(silent, target).prune(keep_last=1)
+        assert "--offline" in refusal.value.hint
+        assert Backups(silent, target).prune(keep_last=1, offline=True, dry_run=True).deleted
+    monkeypatch.setattr(run_folder, "stores", list)  # a backup host
+    assert Backups(Session(), target).prune(keep_last=1, dry_run=True).deleted == (first.id,)
     cluster.volumes.accept(name)
     assert backups.prune(keep_last=1).deleted == (first.id,)
 
@@ -131,6 +152,51 @@ def test_reader_is_stopped_before_the_first_write(cluster, name):
     with cluster.volumes.open(name) as reader:
         cluster.snapshots.rollback(f"{name}@old")
         wait_until(lambda: fails(reader))
+
+
+@contextlib.contextmanager
+def relayed_reader(mds, name):
+    """Yields a reader that has read the volume, and a function that cuts or restores its MDS."""
+    relay = wait(Relay(mds.removeprefix("unix:")).start())
+
+    async def connect(is_up):
+        relay.mend() if is_up else relay.cut()
+
+    with (
+        core.Client(f"127.0.0.1:{relay.port}") as client,
+        client.open_volume(name, read_only=True, io_timeout=LIMIT_S) as reader,
+    ):
+        try:
+            assert reader.pread(4096, 0) == NEW[:4096]
+            yield reader, lambda is_up: wait(connect(is_up))
+        finally:
+            wait(connect(True))
+    wait(relay.close())
+
+
+def rewrite_first_block(session, name):
+    """Like a rewrite whose readers' leases have expired. It stops after one block."""
+    with session.core() as client, client.open_volume(name, allow_mixed=True) as volume:
+        epoch = volume.info().epoch
+        session.call(
+            MarkRollbackRequest(fileName=f"/{name}", epoch=epoch, source="", incomplete=True)
+        )
+        volume.pwrite(OLD[:4096], 0)
+
+
+def test_reader_without_the_mds_never_gets_rewritten_data(mds, cluster, session, name):
+    with ThreadPoolExecutor() as pool, relayed_reader(mds, name) as (reader, connect):
+        wait_until(lambda: reader.pread(4096, 0) and reader.stats().local_reads)
+        connect(False)
+        assert reader.pread(4096, 0) == NEW[:4096]
+        rewrite_first_block(session, name)
+        retries, read = reader.stats().retries, pool.submit(reader.pread, 4096, 0)
+        wait_until(lambda: read.done() or reader.stats().retries > retries + 1)
+        assert not read.done()
+        cluster.volumes.accept(name)
+        connect(True)
+        with pytest.raises(FencedError):  # it has missed the whole rewrite
+            wait_until(lambda: read.result() and not reader.pread(4096, 0))
 
 
 @pytest.mark.parametrize("has_table", [True, False])
@@ -153,6 +219,22 @@ def test_exported_volume_needs_take_over(
     assert cluster.volumes.get(name) == before
     rewrite(take_over=True)
     assert content(cluster, name) == OLD
+
+
+def test_unexport_spares_a_volume_that_takes_the_name_meanwhile(cluster, session, monkeypatch):
+    def replace_and_list(session):
+        monkeypatch.undo()
+        cluster.volumes.delete("lun", permanent=True)
+        cluster.volumes.create("lun", "1G")
+        session.call(ex.PutExportRequest(record=record, expected_revision=0))
+        return export_records.list_exports(session)
+
+    seen = cluster.volumes.create("lun", "1G")
+    record = iscsi_pb2.ExportRecord(iqn="iqn.2026-01.test:lun", luns=[{"lun": 1, "volume": "/lun"}])
+    monkeypatch.setattr(export_records, "list_exports", replace_and_list)
+    with pytest.raises(NotFoundError, match="no longer"):
+        cluster.exports.delete("lun", if_id=seen.id)
+    assert cluster.exports.delete("lun", if_id=cluster.volumes.get("lun").id).changed
 
 
 def test_request_for_a_replaced_object_changes_nothing(cluster, name):
