@@ -14,7 +14,13 @@ from gateway import cancellation
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.base.results import json_key
 from gateway.base.session import Session
-from gateway.errors import DeadlineError, InvalidArgumentError, NotFoundError, UnavailableError
+from gateway.errors import (
+    BusyError,
+    DeadlineError,
+    InvalidArgumentError,
+    NotFoundError,
+    UnavailableError,
+)
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto.cluster_pb2 import ChangeStatus, CopysetStatus, MemberStatus
 from gateway.units import format_size
@@ -330,6 +336,7 @@ class Copysets:
         self,
         copysets: Iterable[CopysetId],
         *,
+        if_losses: Sequence[Loss] | None = None,
         wait: bool = False,
         progress: ProgressCallback | None = None,
         cancel: threading.Event | None = None,
@@ -338,20 +345,27 @@ class Copysets:
         """Makes the surviving replica the only member of each copyset that has lost its majority.
 
         This can lose acknowledged writes; see losses(). All copysets are checked before the first
-        one is forced.
+        one is forced. Raises BusyError if a loss is not among `if_losses`, which the caller saw.
         """
         monitor = Monitor(progress, cancel, notice)
         found = self.losses(listed(copysets))
+        for loss in found:
+            if if_losses is not None and loss not in if_losses:
+                raise BusyError(f"the loss has changed: {loss}", hint="run the command again")
         monitor.check()
         for loss in found:
-            self._force(parse_id(loss.copyset), look=False)
+            self._force(parse_id(loss.copyset), look=False, if_survivor=loss.survivor)
         if wait:
             names = {loss.copyset for loss in found}
             _follow(monitor, lambda: [c for c in self.list(changing=True) if c.copyset in names])
         return found
 
-    def _force(self, key: tuple[int, int], *, look: bool) -> cl.ForceCopysetResponse:
-        return self._session.run(lambda mds: mds.force_copyset(key, look=look))
+    def _force(
+        self, key: tuple[int, int], *, look: bool, if_survivor: int | None = None
+    ) -> cl.ForceCopysetResponse:
+        return self._session.run(
+            lambda mds: mds.force_copyset(key, look=look, if_survivor=if_survivor)
+        )
 
     @cancellation.operation
     def retire(

@@ -60,6 +60,7 @@ class Pools:
         replicas: int,
         *,
         allow_fewer: bool = False,
+        if_replicas: int | None = None,
         wait: bool = True,
         progress: ProgressCallback | None = None,
         cancel: Event | None = None,
@@ -69,7 +70,8 @@ class Pools:
 
         The cluster completes the change by itself; `cancel` only ends the wait. Call the method
         again to resume waiting. A lower number deletes copies and needs `allow_fewer`. Raises
-        BusyError if the pool lacks the zones or the space.
+        BusyError if the pool lacks the zones or the space, or has another number than
+        `if_replicas`.
         """
         if isinstance(replicas, bool) or replicas not in range(1, REPLICAS_MAX + 1):
             raise InvalidArgumentError(
@@ -79,7 +81,9 @@ class Pools:
             raise InvalidArgumentError("the pool name is empty", hint="see: copygate pool list")
         monitor = Monitor(progress, cancel, notice)
         monitor.check()
-        request = pools_pb2.SetPoolReplicasRequest(pool=pool, replicas=replicas, reduce=allow_fewer)
+        request = pools_pb2.SetPoolReplicasRequest(
+            pool=pool, replicas=replicas, reduce=allow_fewer, if_replicas=if_replicas
+        )
         previous = self._session.call(request).previous_replicas
         warnings = tuple(filter(None, [two_replicas_warning(pool, replicas)]))
         for warning in warnings:

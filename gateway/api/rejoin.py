@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from gateway import cancellation
@@ -58,16 +59,13 @@ def empty(
     """
     path, monitor = Path(folder).resolve(), Monitor(cancel=cancel)
     with _held(path, monitor):
-        disk = directory.disk_of(path)
-        found = _find(session, disk)
-        lives = found is not None and _lives(session, disk, monitor)
-        if found is not None and found.copysets and not lives and not data_is_lost:
-            _check_others(session, path, found.id)
+        assess = partial(_assess, session, path, monitor, data_is_lost=data_is_lost)
+        disk, is_known, lives = shown = assess()
         warning = f"Everything in {path} will be deleted and copied again from the other replicas."
         if lives:
             warning += "\nA copy of this directory is in use, so it will join as a new chunkserver."
-        _confirm(confirm, warning, monitor)
-        replaces = disk if found is not None and not lives else None
+        _confirm(confirm, warning, monitor, is_same=lambda: assess() == shown)
+        replaces = disk if is_known and not lives else None
         directory.empty(path, replaces=replaces)
     return Rejoined(str(path), kept=False, replaces=replaces)
 
@@ -82,19 +80,43 @@ def keep_data(
     """Lets a cluster with one replica continue with outdated data. All later writes are lost."""
     path, monitor = Path(folder).resolve(), Monitor(cancel=cancel)
     with _held(path, monitor):
-        directory.disk_of(path)  # refuses any other directory
+        disk = directory.disk_of(path)  # refuses any other directory
         warning = (
             f"If no other replica exists, the cluster will continue with the data in {path}. "
             "All writes that are newer than this data will be lost."
         )
-        _confirm(confirm, warning, monitor)
+        _confirm(confirm, warning, monitor, is_same=lambda: directory.disk_of(path) == disk)
         Identity(path).keep()
     return Rejoined(str(path), kept=True, replaces=None)
 
 
-def _confirm(confirm: Callable[[str], bool] | None, warning: str, monitor: Monitor) -> None:
+def _assess(
+    session: Session, path: Path, monitor: Monitor, *, data_is_lost: bool
+) -> tuple[str, bool, bool]:
+    """Returns the disk's UUID, whether the cluster knows it, and whether a copy of it is in use."""
+    disk = directory.disk_of(path)
+    found = _find(session, disk)
+    lives = found is not None and _lives(session, disk, monitor)
+    if found is not None and found.copysets and not lives and not data_is_lost:
+        _check_others(session, path, found.id)
+    return disk, found is not None, lives
+
+
+def _confirm(
+    confirm: Callable[[str], bool] | None,
+    warning: str,
+    monitor: Monitor,
+    *,
+    is_same: Callable[[], bool],
+) -> None:
+    """The answer can take long, so `is_same` repeats the checks afterwards."""
     if confirm is not None and not confirm(warning):
         raise OperationCancelledError("the operation was not confirmed")
+    if confirm is not None and not is_same():
+        raise BusyError(
+            "the directory or its chunkserver has changed since the warning",
+            hint="run the command again",
+        )
     monitor.check()
 
 

@@ -33,6 +33,7 @@ from gateway.errors import (
     ExistsError,
     InvalidArgumentError,
     NotFoundError,
+    OperationCancelledError,
     UnavailableError,
 )
 from gateway.proto import security_pb2 as sec
@@ -108,24 +109,31 @@ class Security:
         machine_identity: str | os.PathLike[str] | None = None,
         certificate_lifetime_s: int | None = None,
         replace: bool = False,
+        confirm: Callable[[str], bool] | None = None,
         notice: NoticeCallback | None = None,
     ) -> Initialised:
         """Creates the authority, an administrator and this machine's identity, where missing.
 
         It needs the leading MDS on this machine. The administrator's identity goes to the
-        connection's identity directory. `replace` discards the authority and all users.
+        connection's identity directory. `replace` discards the authority and all users. It
+        first passes a warning to `confirm`, and then replaces only the authority named there.
         """
         name = name or socket.gethostname()
         admin_directory = join.named_directory(self._session) or identity.user_directory()
         machine_directory = Path(machine_identity or identity.SYSTEM_DIRECTORY).absolute()
         _check_init(admin, name, admin_directory, machine_directory)
         endpoint, authority = _local_leader(self._session)
+        request = sec.InitAuthorityRequest(replace=replace)
+        if replace and confirm is not None:
+            shown = certificates.fingerprint(authority).hex() if authority else "unknown"
+            if not confirm(f"The authority (SHA-256 {shown}) and all users will be deleted."):
+                raise OperationCancelledError("the operation was not confirmed")
+            request.if_certificate = authority
         for target in (admin_directory, machine_directory):
             directory.prepare(target)
             present = join.present_identity(target, replace=replace)
             if present is not None and not replace and not join.is_of(present, authority):
                 raise join.occupied(present, is_ours=False)
-        request = sec.InitAuthorityRequest(replace=replace)
         if certificate_lifetime_s is not None:
             request.lifetime_s = join.as_uint32(certificate_lifetime_s)
         with Session(str(endpoint), identity=identity.NONE) as local:

@@ -187,7 +187,10 @@ def force(app: App, copysets: tuple[Copyset, ...], *, every: bool, yes: bool, wa
         app.note(str(loss))
     if losses and not yes:
         app.confirm("Continue without the lost replicas?")
-    Copysets(app).force([loss.copyset for loss in losses], wait=wait, notice=app.note)
+    names = [loss.copyset for loss in losses]
+    losses = Copysets(app).force(
+        names, if_losses=None if yes else losses, wait=wait, notice=app.note
+    )
     text = (
         f"{len(losses)} copysets continue with one replica until new replicas are created\n"
         "see: copygate copyset list"

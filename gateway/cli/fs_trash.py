@@ -98,10 +98,12 @@ def empty(app: App, *, name: str, paths: tuple[str, ...], yes: bool, dry_run: bo
     """Remove files from the trash, and free their space."""
     from gateway.fs import trash as deleted
 
+    shown = None
     if not yes and not dry_run:
-        what = ", ".join(map(printable, paths)) or "all files"
-        app.confirm(f"Remove {what} from the trash of {name}?")
-    found = deleted.empty(app, name, paths or None, dry_run=dry_run)
+        shown = set(deleted.empty(app, name, paths or None, dry_run=True))
+        what = ", ".join(map(printable, paths)) or "everything"
+        app.confirm(f"Remove {what} ({len(shown)} files) from the trash of {name}?")
+    found = deleted.empty(app, name, paths or None, dry_run=dry_run, only=shown)
     size = format_size(sum({one.id: one.size for one in found}.values()))
 
     def show() -> None:

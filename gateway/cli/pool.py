@@ -81,13 +81,14 @@ def set_pool(app: App, *, name: str, replicas: int, wait: bool, yes: bool) -> No
     """
     pools = health.describe_pools(app.status())
     before = next((p.replicas for p in pools if p.name == name), replicas)
-    if replicas < before and not yes:
+    if asks := replicas < before and not yes:
         app.confirm(f"Delete {before - replicas} of the {before} replicas of pool {name}?")
     with progress_bar(app) as bar:
         result = Pools(app).set_replicas(
             name,
             replicas,
-            allow_fewer=yes or replicas < before,
+            allow_fewer=yes or asks,
+            if_replicas=before if asks else None,
             wait=wait,
             progress=bar or _progress_lines(app),
             notice=partial(click.echo, err=True),

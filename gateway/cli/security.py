@@ -58,8 +58,12 @@ def init(
     A new cluster refuses plain connections from then on. A cluster that already has chunkservers
     accepts them until `copygate cluster secure`. See docs/security.md.
     """
-    if replace and not yes:
+
+    def confirm(warning: str) -> bool:
+        app.note(warning)
         app.confirm("Replace the authority? All identities stop working until they join again.")
+        return True
+
     result = Security(app).init(
         admin=admin,
         name=name,
@@ -67,6 +71,7 @@ def init(
         machine_identity=machine_identity,
         certificate_lifetime_s=certificate_lifetime,
         replace=replace,
+        confirm=None if yes else confirm,
         notice=notice,
     )
     app.emit(result, lambda: _show_initialised(result))

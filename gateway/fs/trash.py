@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import os
 import posixpath
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Sequence, Set
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
@@ -76,11 +76,19 @@ def restore(
 
 
 def empty(
-    cluster: Session, name: str, paths: Sequence[str] | None = None, *, dry_run: bool = False
+    cluster: Session,
+    name: str,
+    paths: Sequence[str] | None = None,
+    *,
+    dry_run: bool = False,
+    only: Set[Trashed] | None = None,
 ) -> list[Trashed]:
-    """Deletes the files at or below the paths, or all, for good. Returns them."""
+    """Deletes the files at or below the paths, or all, for good. Returns them.
+
+    `only` is the result of a dry run. Files that have entered the trash since then stay.
+    """
     with open_link(cluster, name) as link:
-        doomed = list(_entries(link, paths))
+        doomed = [e for e in _entries(link, paths) if only is None or _describe(e) in only]
         for first in range(0, 0 if dry_run else len(doomed), EXPIRE_STEP):
             link.call(expire=pb.TrashEntries(entries=doomed[first : first + EXPIRE_STEP]))
         return [_describe(entry) for entry in doomed]

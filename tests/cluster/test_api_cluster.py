@@ -173,6 +173,21 @@ def test_only_replica_is_deleted_only_if_declared_lost_and_confirmed(stack):
     assert not (stack.data / "format").exists()
 
 
+def test_rejoin_keeps_data_that_became_necessary_during_the_prompt(tmp_path):
+    def lose_the_others(_):
+        for server in stack.chunkservers[1:]:
+            server.kill()
+        wait_until(lambda: Copysets(session).list()[0].state in {"no majority", "leaderless"})
+        return True
+
+    stack = Stack(tmp_path, replicas=3, mds_options=("--copysets", "1"))
+    with stack, connect(stack) as session:
+        stack.chunkserver.stop()
+        with pytest.raises(InvalidArgumentError, match="may need"):
+            rejoin.empty(session, stack.data, confirm=lose_the_others)
+        assert (stack.data / "format").exists()
+
+
 def test_recovery_reports_its_stage_and_can_be_cancelled(stack):
     cancel, stages = threading.Event(), []
 

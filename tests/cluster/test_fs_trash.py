@@ -15,6 +15,7 @@ from support.stack import temporary_stack
 from support.tools import run, same
 from support.waiting import LIMIT_S, wait_until
 
+from gateway.fs import trash
 from gateway.library.filesystems import FileSystems
 from gateway.volumes import space
 
@@ -84,6 +85,13 @@ def test_restoring_keeps_hard_links_and_the_trash_counts_in_the_capacity(shares)
     assert (usage.total // 4096, usage.used // MIB) == (10 * MIB // 4096, 9)
     run("fallocate", "--length", "9M", point / "large")
     shares.fs("trash", "empty", "shared", "--yes")
+
+    discard(point, 1, 4096)
+    with session_of(shares.stack) as session:
+        shown = set(trash.empty(session, "shared", dry_run=True))
+        discard(point, 2, 4096)  # during the prompt
+        assert set(trash.empty(session, "shared", only=shown)) == shown
+    assert trashed(shares, "shared") == ["/0", "/1"]
 
 
 def test_the_trash_gives_way_to_volumes_and_other_file_systems(shares):

@@ -10,6 +10,7 @@ import signal
 import socket
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -315,6 +316,10 @@ def test_the_last_replica_of_three_goes_on_when_told_to(
     wait_until(stuck, "the loss of the majority")
     refused = stack.copygate("copyset", "force", "--all", status=2)
     assert "--yes" in refused.stderr
+    with stack.new_session() as session:
+        seen = [replace(loss, lost=(2,)) for loss in Copysets(session).losses()]
+        with pytest.raises(BusyError, match="has changed"):
+            Copysets(session).force([loss.copyset for loss in seen], if_losses=seen)
     [first, second] = stack.copygate_json("copyset", "force", "--all", "--yes")
     assert first["survivor"] == second["survivor"] == 1
     assert first["lost"] == [2, 3]

@@ -66,6 +66,7 @@ def force(
     record = copysets.find(txn, request.logical_pool_id, request.copyset_id)
     name = copysets.name(record)
     if not record.members:
+        _check_survivor(request, name, 0)
         return _create_again(txn, servers, liveness, record, look=request.look)
     spare = _maybe_removed(txn, servers, liveness, record)
     found = survivor(servers, liveness, record, spare=spare)
@@ -77,11 +78,20 @@ def force(
             if present
             else f"no replica of copyset {name} is online: start a chunkserver that has one",
         )
+    _check_survivor(request, name, copysets.chunkserver_of(found.member_id))
     if not request.look:
         begin(txn, record, found, now_us)
     return cl.ForceCopysetResponse(
         survivor=copysets.chunkserver_of(found.member_id), lost=found.lost, missing=found.missing
     )
+
+
+def _check_survivor(request: cl.ForceCopysetRequest, name: str, chunkserver: int) -> None:
+    if request.HasField("if_survivor") and request.if_survivor != chunkserver:
+        raise ClusterRefusalError(
+            "FAILED_PRECONDITION",
+            f"another replica of copyset {name} would survive now; run the command again",
+        )
 
 
 def _create_again(

@@ -42,6 +42,12 @@ def change(
         )
     if wanted == previous:
         return previous
+    if request.HasField("if_replicas") and request.if_replicas != previous:
+        raise ClusterRefusalError(
+            "FAILED_PRECONDITION",
+            f"pool {pool.name_of(record)} now has {previous} replicas, not {request.if_replicas}; "
+            "run the command again",
+        )
     if wanted < previous and not request.reduce:
         raise ClusterRefusalError(
             "INVALID_ARGUMENT",

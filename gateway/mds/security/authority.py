@@ -62,6 +62,14 @@ def initialise(
     ):
         raise invalid(f"the certificate lifetime must be between {LIFETIME_MIN_S} s and 10 years")
     former = lookup_undamaged(txn) if request.replace else lookup(txn)
+    if (
+        former
+        and request.HasField("if_certificate")
+        and request.if_certificate != former.certificate
+    ):
+        raise ClusterRefusalError(
+            "FAILED_PRECONDITION", "the authority has changed meanwhile; run the command again"
+        )
     is_new = former is None or request.replace
     record = _create(txn, now_s) if former is None or request.replace else former
     if former is not None and is_new:

@@ -227,3 +227,10 @@ def test_replacing_the_authority_removes_users_and_tokens(site):
     assert site.init(replace=True).fingerprint != before
     assert [user.name for user in Users(site.local).list()] == ["admin", "node1"]
     assert Security(site.local).list_tokens() == ()
+
+
+def test_only_the_authority_in_the_warning_is_replaced(site):
+    with pytest.raises(BusyError, match="has changed"):
+        site.init(replace=True, confirm=lambda _: site.init(replace=True).created)
+    present = site.init().fingerprint
+    assert site.init(replace=True, confirm=lambda warning: present in warning).created

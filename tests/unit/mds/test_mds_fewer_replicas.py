@@ -2,6 +2,7 @@
 """Removals of voters that are undone, or that meet a chunkserver that is down."""
 
 import pytest
+from gateway.proto.pools_pb2 import SetPoolReplicasRequest
 from support.disk_model import Model
 
 from gateway.errors import BusyError
@@ -28,6 +29,15 @@ async def begin_lowering(model, replicas):
     await model.set_replicas("default", replicas)
     await model.service.scheduler.round()
     assert await model.mds.client.list_copysets(changing=True)
+
+
+async def test_number_is_lowered_only_from_the_one_that_the_caller_saw(mds):
+    await pool_of(mds, 3)
+    request = SetPoolReplicasRequest(pool="default", replicas=1, reduce=True, if_replicas=2)
+    with pytest.raises(BusyError, match="now has 3"):
+        await mds.client.call(request)
+    request.if_replicas = 3
+    assert [(await mds.client.call(request)).previous_replicas for _ in range(2)] == [3, 1]
 
 
 async def test_raising_the_number_cancels_a_removal_also_without_enough_zones(mds):

@@ -64,8 +64,10 @@ async def test_a_survivor_goes_on_alone_and_gets_new_companions(world):
     looked = await client.force_copyset((1, 1), look=True)
     assert (looked.survivor, sorted(looked.lost), looked.missing) == (1, [2, 3], 0)
     assert not (await world.copyset()).HasField("change")
+    with pytest.raises(BusyError, match="another replica"):
+        await client.force_copyset((1, 1), if_survivor=2)
     for key in COPYSETS:
-        await client.force_copyset(key)
+        await client.force_copyset(key, if_survivor=1)
     assert (await client.list_snapshots("/disk"))[0].is_suspect, "writes may be lost"
     await world.beat(3)
     assert await world.members() == {1}
