@@ -173,6 +173,7 @@ def _increase_file_epoch(
     info = found.info
     openings.check_takeover(txn, found, request)
     leases.take_over(txn, info, request)
+    openings.note_takeover(txn, info, request)
     if info.HasField("link"):
         return ns.IncreaseFileEpochResponse(statusCode=ns.kOK, fileInfo=limits.resolved(txn, info))
     pool_id = tree.pool_of(txn, info)

@@ -81,6 +81,7 @@ def _client(call: Call, request: Any) -> tuple[str, int]:
 
 def close_file(txn: Transaction, call: Call, request: ns.CloseFileRequest) -> ns.CloseFileResponse:
     found = tree.find_readable(txn, request.fileName, call.caller(request))
+    openings.note_close(txn, found.info, request.sessionID)
     leases.finish(txn, found, request.sessionID, _client(call, request), call.peer.ip)
     return ns.CloseFileResponse(statusCode=ns.kOK)
 

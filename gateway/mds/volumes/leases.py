@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from gateway.mds.store import Space, Transaction, get_record, parse, put_record, u64
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import epochs, torn
-from gateway.mds.volumes.tree import Found, full_path, is_snapshot, put
+from gateway.mds.volumes.tree import Found, full_path, is_snapshot
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
 from gateway.rpc.endpoint import host_of, written
@@ -345,9 +345,6 @@ def finish(
     record = lookup(txn, found.info.id, session_id or anonymous_id(*client))
     if record is not None:
         end(txn, record)
-        if record.epoch and record.epoch == found.info.rewriterEpoch:
-            found.info.ClearField("rewriterEpoch")
-            put(txn, found.info)
     elif not session_id:
         for record in of_file(txn, found.info.id):
             opened_at = host_of(record.client)
@@ -389,9 +386,6 @@ def take_over(txn: Transaction, info: ns.FileInfo, request: ns.IncreaseFileEpoch
         )
     else:
         epochs.raise_epoch(txn, info, record.number, writers)
-    if request.allowsMixed:
-        info.rewriterEpoch = info.epoch
-        put(txn, info)
     if record is not None:
         record.epoch = info.epoch
         _put(txn, record)

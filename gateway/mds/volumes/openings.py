@@ -35,6 +35,23 @@ def check_takeover(
     states.check(txn, found, forced if request.allowsMixed else operation, states.OWN)
 
 
+def note_takeover(
+    txn: Transaction, info: ns.FileInfo, request: ns.IncreaseFileEpochRequest
+) -> None:
+    """Readers need their leases while the new writer can begin a rewrite."""
+    if request.allowsMixed:
+        info.rewriterEpoch = info.epoch
+        tree.put(txn, info)
+
+
+def note_close(txn: Transaction, info: ns.FileInfo, session_id: str) -> None:
+    """Undoes `note_takeover` when that writer closes the volume."""
+    session = leases.lookup(txn, info.id, session_id) if info.rewriterEpoch else None
+    if session is not None and session.epoch == info.rewriterEpoch:
+        info.ClearField("rewriterEpoch")
+        tree.put(txn, info)
+
+
 def is_outdated(info: ns.FileInfo, session: st.SessionRecord) -> bool:
     """Whether a rewrite has begun since this reader opened the volume. That still counts after the
     rewrite, because the reader has seen the previous content."""
