@@ -23,6 +23,7 @@
 
 #include "base/disk_fault.h"
 #include "base/log.h"
+#include "base/quota.h"
 
 #define FILE_MODE   0640
 #define FOLDER_MODE 0750
@@ -374,6 +375,7 @@ static int disk_space(struct cg_disk *disk, uint64_t *free_bytes, uint64_t *tota
     }
     *free_bytes = (uint64_t)vfs.f_bavail * vfs.f_frsize;
     *total_bytes = (uint64_t)vfs.f_blocks * vfs.f_frsize;
+    cg_quota_apply(real(disk)->folder, CG_QUOTA_BYTES, free_bytes, total_bytes);
     return 0;
 }
 
@@ -384,6 +386,7 @@ static int disk_inodes(struct cg_disk *disk, uint64_t *free_files, uint64_t *tot
     }
     *free_files = vfs.f_favail;
     *total_files = vfs.f_files;
+    cg_quota_apply(real(disk)->folder, CG_QUOTA_FILES, free_files, total_files);
     return 0;
 }
 

@@ -61,7 +61,7 @@ struct cg_disk_ops {
                            uint64_t offset);
     // Asynchronous; op->fd is the handle. See cg_reactor_file.
     void (*submit)(struct cg_disk *disk, struct cg_file_op *op);
-    // Bytes free for ordinary use and in all.
+    // Bytes free for ordinary use and in all. This and `inodes` respect quotas (quota.h).
     int (*space)(struct cg_disk *disk, uint64_t *free_bytes, uint64_t *total_bytes);
     // Files that can still be made, and in all; 0 in all: the file system has no such limit.
     int (*inodes)(struct cg_disk *disk, uint64_t *free_files, uint64_t *total_files);

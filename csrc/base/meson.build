@@ -8,6 +8,7 @@ base_sources = files(
   'log.c',
   'metrics.c',
   'pool.c',
+  'quota.c',
   'reactor.c',
   'reactor_epoll.c',
   'reactor_file.c',
