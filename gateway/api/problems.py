@@ -48,7 +48,7 @@ def _problems(session: Session, status: Status) -> Iterator[Problem]:
 
 def warnings(session: Session, status: Status) -> Iterator[Problem]:
     """Yields the problems that are not faults. Needs the role admin or monitor."""
-    waiting = [restores.describe(restore) for restore in status.waiting_restores]
+    waiting = restores.warnings(status.waiting_restores, status.volume_conditions)
     hints = {"; ".join(parts): parts for parts in (*waiting, *volumes.warnings(status))}
     for warning in status.warnings:
         what, hint = hints.get(warning, (warning, None))

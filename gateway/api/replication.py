@@ -13,7 +13,7 @@ from threading import Event
 
 from gateway import cancellation
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
-from gateway.base.results import NOT_IN_JSON
+from gateway.base.results import NOT_IN_JSON, OMIT_IF_NONE
 from gateway.base.session import Session
 from gateway.errors import (
     AccessError,
@@ -23,7 +23,8 @@ from gateway.errors import (
     NotFoundError,
     UnavailableError,
 )
-from gateway.health.condition import REPLICA
+from gateway.health.condition import CLOCK_SKEW_S, REPLICA, Condition, is_late
+from gateway.health.volumes import conditions
 from gateway.iscsi.export_records import list_exports
 from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 from gateway.security.identity import find
@@ -42,9 +43,6 @@ from gateway.volumes.jobs import JobLog
 from gateway.volumes.names import MARK, volume_path
 from gateway.volumes.namespace import walk
 from gateway.volumes.retention import parse_keep
-
-CLOCK_SKEW_S = 300
-"""How far the source's clock may be ahead before the date of a snapshot counts as wrong."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,10 +86,12 @@ class Replica:
     postdated: bool = False
     """The latest snapshot is dated later than its arrival. One of the sites has a wrong clock, and
     `age_s` counts only from the arrival."""
+    condition: Condition | None = field(default=None, compare=False, metadata=OMIT_IF_NONE)
+    """That of the replica's volume in this cluster. An MDS of an earlier release reports none."""
 
     def is_older_than(self, seconds: int) -> bool:
         """Whether the latest snapshot is older than this, has an unknown age, or is missing."""
-        return self.age_s is None or self.postdated or self.age_s > seconds
+        return self.age_s is None or self.postdated or is_late(self.age_s, seconds)
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,7 +179,12 @@ class Replication:
 
         A named volume of which nothing has arrived is returned without snapshots.
         """
-        found = {replica.volume: replica for replica in _replicas(self._session, FOLDER)}
+        replicas = tuple(_replicas(self._session, FOLDER))
+        known = conditions(self._session, [replica_path(one.volume) for one in replicas])
+        found = {
+            one.volume: dataclasses.replace(one, condition=known.get(replica_path(one.volume)))
+            for one in replicas
+        }
         return tuple(
             found.get(path) or Replica(path, None, None, None, 0, copying=False, suspect=False)
             for path in map(volume_path, volumes or found)

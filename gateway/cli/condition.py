@@ -15,7 +15,9 @@ from gateway.health.condition import Condition
 def condition_rows(condition: Condition) -> Iterator[tuple[str, object]]:
     """The lines of `copygate volume info`."""
     yield "condition", condition.summary
-    yield "redundancy", condition.redundancy
+    is_bound = condition.redundancy == "reduced"
+    note = " in a pool; this volume's data may be unaffected" if is_bound else ""
+    yield "redundancy", condition.redundancy + note
     for job in condition.jobs:
         last = f"{job.last_success.astimezone():%Y-%m-%d %H:%M}" if job.last_success else "never"
         yield job.kind, f"{job.state}, to {job.target}; last success: {last}"

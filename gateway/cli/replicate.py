@@ -143,7 +143,7 @@ def _print_sent(app: App, sent: Replicated, target: str) -> None:
 @click.option(
     "--max-age", type=PERIOD, metavar="PERIOD",
     help="Exit with status 1 if a latest snapshot is older than PERIOD, is dated in the "
-    "future, or is missing, or if there is no replica.",
+    "future, or is missing, if a replica has a fault, or if there is no replica.",
 )  # fmt: skip
 @pass_app
 def replicas(app: App, volumes: tuple[str, ...], max_age: int | None) -> int:
@@ -159,15 +159,17 @@ def replicas(app: App, volumes: tuple[str, ...], max_age: int | None) -> int:
             "none" if r.age_s is None else f"{format_period(max(1, r.age_s))} ago",
             r.states,
             "being copied" if r.copying else "suspect" if r.suspect else "",
+            r.condition.summary if r.condition else "-",
         ]
         for r in found
     ]
-    columns = ["volume", ">latest", ">snapshots", ""]
+    columns = ["volume", ">latest", ">snapshots", "", "condition"]
     app.emit(found, lambda: table(columns, rows, "no replicas"))
     for replica in found:
         if replica.postdated:
             click.echo(f"{replica.last} is dated in the future: check the clocks", err=True)
-    return 1 if max_age and (not found or any(r.is_older_than(max_age) for r in found)) else 0
+    is_usable = found and not any(r.condition and r.condition.level == "fault" for r in found)
+    return 1 if max_age and (not is_usable or any(r.is_older_than(max_age) for r in found)) else 0
 
 
 @click.command()

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import copy
+import os
 import secrets
 import time
 from collections.abc import Callable, Coroutine, Iterable, Sequence
@@ -358,6 +359,7 @@ class MdsClient:
             poolset=pool,
             unfinished=mark(unfinished),
             logicalBlockSize=block_size or None,
+            process=ns.ClientProcess(host=os.uname().nodename, pid=os.getpid()),
         )
         response = await self.call(request)
         return Volume.of(response.fileInfo)

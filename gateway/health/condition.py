@@ -6,6 +6,7 @@ Lists, the status, the metrics and the web page all show the result of `assess`.
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -14,18 +15,21 @@ from typing import Literal
 
 from gateway.health.paths import ACTIVE, STANDBY
 from gateway.proto.conditions_pb2 import JobRecord, LunFacts, VolumeFacts
-from gateway.unfinished import RECOVERY, REPLICATION
+from gateway.unfinished import LAZY_RESTORE, RECOVERY, REPLICATION
 from gateway.units import format_period
+from gateway.volumes.restore_state import part_path
 
 BACKUP, REPLICA = "backup", "replica"
-CLOCK_SKEW_S = 600
+CLOCK_SKEW_S = 300
 """A result that is dated further in the future hides its real age, so it counts as late."""
 PROBLEMS = {
     "interrupted": "interrupted rewrite",
     "held": "held",
+    "restore_interrupted": "interrupted restore",
     "not_served": "not served",
     "path_lost": "path lost",
     "transfer_interrupted": "interrupted transfer",
+    "unfinished": "unfinished and idle",
     "backup_failed": "backup failed",
     "backup_late": "backup late",
     "replica_failed": "replication failed",
@@ -75,10 +79,11 @@ class Condition:
     consistent: bool
     """False while an operation rewrites or fills the volume, or after that was interrupted."""
     redundancy: Redundancy
-    """That of the volume's pool: "none" means one replica, and "external" a Ceph image."""
+    """The lowest among the pools that hold its data, so the volume itself may be better off.
+    "none" means one replica, and "external" a Ceph image."""
     jobs: tuple[ScheduledJob, ...]
     problems: tuple[VolumeProblem, ...]
-    """Without the problems of the pool, which the cluster's status reports once."""
+    """Without the problems of pools, which the cluster's status reports once."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +96,7 @@ class VolumeCondition:
 
 def assess(facts: VolumeFacts) -> Condition:
     """The only place that decides a volume's condition."""
-    problems = [*_of_rewrite(facts)]
+    problems = [*_of_rewrite(facts)] or [*_of_unfinished(facts)]
     for lun in facts.luns:
         problems += of_lun(lun)
     for job in facts.jobs:
@@ -100,11 +105,11 @@ def assess(facts: VolumeFacts) -> Condition:
     words = [*dict.fromkeys(PROBLEMS[problem.code] for problem in problems)]
     if facts.rewrite and facts.has_writer:
         words.append("being rewritten")
-    if facts.unfinished:
+    if facts.unfinished and not facts.is_idle:
         words.append(f"unfinished {facts.unfinished}")
-    if redundancy in ("reduced", "unavailable"):
-        words.append("reduced redundancy" if redundancy == "reduced" else "pool unavailable")
-    is_faulty = redundancy == "unavailable" or any(problem.serious for problem in problems)
+    words += _of_pools(facts)
+    is_blocked = redundancy == "unavailable" or facts.pool.state == "full"
+    is_faulty = is_blocked or any(problem.serious for problem in problems)
     return Condition(
         level="fault" if is_faulty else "warning" if words else "ok",
         summary=", ".join(words) or "ok",
@@ -117,14 +122,53 @@ def assess(facts: VolumeFacts) -> Condition:
 
 
 def _redundancy(facts: VolumeFacts) -> Redundancy:
-    pool = facts.pool
     if not facts.HasField("pool"):
         return "external"
-    if pool.leaderless or not pool.copysets:
+    pools = [facts.pool, *facts.parent_pools]
+    states = {pool.state for pool in pools}
+    lacks_data = facts.lacks_parent or (facts.unfinished == LAZY_RESTORE and facts.is_idle)
+    if lacks_data or not states <= {"healthy", "degraded", "full"}:
         return "unavailable"
-    if pool.degraded or pool.missing_replicas or pool.misplaced:
-        return "reduced"
-    return "full" if pool.replicas > 1 else "none"
+    if facts.backup or any(pool.replicas == 1 for pool in pools):
+        return "none"
+    return "full" if states == {"healthy"} else "reduced"
+
+
+def _of_pools(facts: VolumeFacts) -> Iterator[str]:
+    """The words name the pool, because its fault need not affect every volume in it."""
+    if facts.HasField("pool") and facts.pool.state != "healthy":
+        yield f"pool {facts.pool.state}"
+    for pool in facts.parent_pools:
+        if pool.state != "healthy":
+            yield f"parent's pool {pool.name} {pool.state}"
+    if facts.lacks_parent:
+        yield "parent lost"
+
+
+def _of_unfinished(facts: VolumeFacts) -> Iterator[VolumeProblem]:
+    if not facts.is_idle:
+        return
+    if facts.backup:
+        what, hint = describe_restore(facts.volume, facts.backup)
+    else:
+        what = f"volume {facts.volume} is unfinished, and its {facts.unfinished} is not copying"
+        hint = (
+            f"if the {facts.unfinished} has ended, run it again; to discard the volume, run: "
+            f"copygate volume delete {shlex.quote(facts.volume)}"
+        )
+    # Only a lazily restored volume can be in use, and its reads need the restoring process.
+    is_used = facts.unfinished == LAZY_RESTORE
+    yield VolumeProblem("restore_interrupted" if is_used else "unfinished", what, hint, is_used)
+
+
+def describe_restore(volume: str, backup: str) -> tuple[str, str]:
+    """The description of an interrupted restore, and the way to resume it."""
+    name = re.sub(r"\.part-[0-9a-f]{8}$", "", volume)
+    arguments = name if part_path(name) == volume else f"{volume} --lazy"
+    return (
+        f"volume {volume} is waiting for an interrupted restore",
+        f"run: copygate backup restore TARGET {backup} {arguments}",
+    )
 
 
 def _of_rewrite(facts: VolumeFacts) -> Iterator[VolumeProblem]:

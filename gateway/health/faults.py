@@ -103,7 +103,7 @@ def silent(servers: Iterable[Chunkserver]) -> Iterator[Problem]:
             yield Problem(
                 f"chunkserver {server.id} ({server.address or 'unknown'}, {server.data}) "
                 f"is {server.state}",
-                hint or "start the chunkserver; it catches up automatically",
+                hint or "start the chunkserver; if it runs, its log says what it waits for",
             )
 
 

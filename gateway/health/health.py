@@ -131,7 +131,6 @@ def describe(
     counts = report.copysets
     file_services = tuple(map(_file_service, report.file_services))
     interrupted = restores.waiting(report)
-    resume = ("; ".join(restores.describe(restore)) for restore in interrupted)
     conditions = volumes.with_problems(report.conditions)
     found = Status(
         healthy=False,
@@ -141,7 +140,7 @@ def describe(
             *_disk_warnings(servers),
             *descriptions.warnings(report.descriptions),
             *_missed(report.missed_schedules),
-            *resume,
+            *map("; ".join, restores.warnings(interrupted, conditions)),
             *_file_service_warnings(file_services),
         ),
         not_fit=report.not_fit or None,

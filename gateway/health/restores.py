@@ -1,34 +1,35 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Finds the restores that were interrupted."""
+"""Finds the restores that were interrupted, also before the MDS has noticed that."""
 
-import re
 import socket
+from collections.abc import Iterator, Sequence
 
+from gateway.health.condition import VolumeCondition, describe_restore
 from gateway.health.status import WaitingRestore
 from gateway.proto import cluster_pb2 as cl
 from gateway.rpc.endpoint import Endpoint
-from gateway.volumes.restore_state import SOURCE, part_path
+from gateway.volumes.restore_state import SOURCE
 
 _PROBE_S = 0.5
 
 
 def waiting(report: cl.ClusterStatusResponse) -> tuple[WaitingRestore, ...]:
     """The incomplete restores that no process is working on."""
+    idle = {facts.volume for facts in report.conditions.volumes if facts.is_idle}
     return tuple(
         WaitingRestore(one.volume, one.source.removeprefix(SOURCE))
         for one in report.restores
-        if not _is_running(one, report)
+        if one.volume in idle or not _is_running(one, report)
     )
 
 
-def describe(restore: WaitingRestore) -> tuple[str, str]:
-    """A warning about the restore, and the way to resume it."""
-    name = re.sub(r"\.part-[0-9a-f]{8}$", "", restore.volume)
-    arguments = name if part_path(name) == restore.volume else f"{restore.volume} --lazy"
-    return (
-        f"volume {restore.volume} is waiting for an interrupted restore",
-        f"run: copygate backup restore TARGET {restore.backup} {arguments}",
-    )
+def warnings(
+    restores: Sequence[WaitingRestore], conditions: Sequence[VolumeCondition]
+) -> Iterator[tuple[str, str]]:
+    """Yields the restores that no condition reports, with their hints."""
+    reported = {problem.what for one in conditions for problem in one.condition.problems}
+    described = (describe_restore(one.volume, one.backup) for one in restores)
+    return (parts for parts in described if parts[0] not in reported)
 
 
 def _is_running(restore: cl.RestoreStatus, report: cl.ClusterStatusResponse) -> bool:

@@ -7,12 +7,12 @@ import contextlib
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import islice
 from typing import Any
 
 from google.protobuf.message import DecodeError, Message
 
-from gateway.health import condition, paths
+from gateway.errors import StorageError
+from gateway.health import condition, health, paths
 from gateway.mds import status
 from gateway.mds.copysets import pool
 from gateway.mds.doors.answers import answer
@@ -21,21 +21,21 @@ from gateway.mds.doors.shared import Shared
 from gateway.mds.store import Space, Transaction, get_record, parse, u64
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.store.seal import DamagedRecordError
-from gateway.mds.volumes import exported, jobs, leases, tree
+from gateway.mds.volumes import exported, jobs, leases, parents, sources, tree
 from gateway.mds.volumes.files import PAGE_MAX
 from gateway.mds.volumes.watchlist import Watchlist
+from gateway.proto import cluster_pb2 as cl
 from gateway.proto import conditions_pb2 as co
 from gateway.proto import iscsi_pb2
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
 from gateway.proto.pools_pb2 import PoolReport
 from gateway.rpc.service import Handler, Peer, Reply
-from gateway.unfinished import operation_of, rewrite_of, rewrite_remedy
+from gateway.unfinished import CLONE, RECOVERY, operation_of, rewrite_of, rewrite_remedy
+from gateway.volumes.restore_state import SOURCE
 
 JOBS_LISTED = 10
 """A status lists this many volumes because of their jobs, and counts the others."""
-JOBS_SEARCHED = 2000
-"""Volumes with a late or failed job among which a status looks for those of a scoped user."""
 LOAD_S = 3.0
 """How long a status continues to read all volumes, after a start of the server."""
 
@@ -56,11 +56,13 @@ class Conditions:
             "ForgetJobs": partial(self._serve, "ForgetJobs", self._forget, co.ForgetJobsResponse),
         }
 
-    async def report(self, pools: Iterable[PoolReport], scope: Sequence[str]) -> co.ConditionReport:
+    async def report(
+        self, cluster: cl.ClusterStatusResponse, scope: Sequence[str]
+    ) -> co.ConditionReport:
         """The volumes that may have a problem: all, or those at or below a path of `scope`."""
         is_complete = await self._watchlist.load(LOAD_S)
         prefixes = tuple(path.rstrip("/") + "/" for path in scope)
-        gather = partial(self._report, targets=self._targets(), pools=pools, prefixes=prefixes)
+        gather = partial(self._report, targets=self._targets(), cluster=cluster, prefixes=prefixes)
         report = await self._context.store.run(gather)
         report.incomplete = not is_complete
         return report
@@ -69,33 +71,29 @@ class Conditions:
         self,
         txn: Transaction,
         targets: paths.Targets,
-        pools: Iterable[PoolReport],
+        cluster: cl.ClusterStatusResponse,
         prefixes: tuple[str, ...],
     ) -> co.ConditionReport:
-        watchlist, gatherer = self._watchlist, _Gatherer(txn, self._context.clock(), pools)
-        watchlist.refresh(gatherer.now_s)
+        watchlist, gatherer = self._watchlist, _Gatherer(txn, self._context.clock(), cluster)
         luns = _luns(
             txn, (value for _, value in txn.scan(Space.EXPORTS, skip_damaged=True)), targets
         )
         listed = {i for i, some in luns.items() if any(any(condition.of_lun(one)) for one in some)}
         listed.update(watchlist.marked.values())
-        behind = list(islice(watchlist.job_problems, JOBS_SEARCHED if prefixes else JOBS_LISTED))
-        volumes = tree.by_id(txn, listed.union(behind))
-        for file_id in set(behind) - volumes.keys():
-            watchlist.drop(file_id)
-        watchlist.refresh(gatherer.now_s)
-        # An export can outlive its volume in metadata of the first release, or after damage.
-        gone = [lun for file_id in listed - volumes.keys() for lun in luns.get(file_id, ())]
+        behind = watchlist.behind(txn, gatherer.now_s, None if prefixes else JOBS_LISTED)
         unlisted = watchlist.job_counts.copy()
         if prefixes:
-            volumes = {i: one for i, one in volumes.items() if f"{one[0]}/".startswith(prefixes)}
-            behind, gone = [i for i in behind if i in volumes], []
-            codes = (watchlist.job_problems.get(i, ()) for i in volumes)
-            unlisted = Counter(code for some in codes for code in some)
+            behind = {i: path for i, path in behind.items() if f"{path}/".startswith(prefixes)}
+            unlisted = Counter(code for i in behind for code in watchlist.job_problems[i])
+        listed.update(list(behind)[:JOBS_LISTED])
+        volumes = tree.by_id(txn, listed)
+        # An export can outlive its volume in metadata of the first release, or after damage.
+        gone = [] if prefixes else [lun for i in listed - volumes.keys() for lun in luns.get(i, ())]
         report = co.ConditionReport()
-        for file_id in listed.union(behind[:JOBS_LISTED]) & volumes.keys():
-            report.volumes.append(gatherer.facts(*volumes[file_id], luns.get(file_id, ())))
-            unlisted.subtract(watchlist.job_problems.get(file_id, ()))
+        for file_id, (path, info) in volumes.items():
+            if not prefixes or f"{path}/".startswith(prefixes):
+                report.volumes.append(gatherer.facts(path, info, luns.get(file_id, ())))
+                unlisted.subtract(watchlist.job_problems.get(file_id, ()))
         for lun in gone:
             report.volumes.add(volume=lun.volume, now_s=gatherer.now_s, luns=[lun])
         report.unlisted.update(+unlisted)
@@ -120,10 +118,10 @@ class Conditions:
                 found[path] = tree.find_open_to_reads(txn, path, caller).info
                 iqns.update(exported.targets(txn, found[path].id))
         luns = _luns(txn, _exports(txn, iqns), targets)
-        pools = status.status(
+        cluster = status.status(
             txn, context.liveness, context.now_ms(), context.table, context.used_pools
-        ).pools
-        gatherer = _Gatherer(txn, context.clock(), pools)
+        )
+        gatherer = _Gatherer(txn, context.clock(), cluster)
         facts = (gatherer.facts(path, info, luns.get(info.id, ())) for path, info in found.items())
         return co.GetConditionsResponse(statusCode=ns.kOK, volumes=facts)
 
@@ -153,30 +151,73 @@ class Conditions:
 class _Gatherer:
     """Reads the facts of volumes in one transaction."""
 
-    def __init__(self, txn: Transaction, clock: leases.Clock, pools: Iterable[PoolReport]) -> None:
+    def __init__(
+        self, txn: Transaction, clock: leases.Clock, cluster: cl.ClusterStatusResponse
+    ) -> None:
         self.now_s = clock.date_us // 1_000_000
         self._txn, self._clock = txn, clock
-        self._pools = {report.name: report for report in pools}
+        self._pools = {
+            one.name: PoolReport(name=one.name, replicas=one.replicas, state=one.state)
+            for one in health.describe_pools(cluster)
+        }
+        self._parent_pools: dict[int, PoolReport | None] = {}
 
     def facts(self, path: str, info: ns.FileInfo, luns: Iterable[co.LunFacts]) -> co.VolumeFacts:
         facts = co.VolumeFacts(volume=path, now_s=self.now_s, unfinished=operation_of(info))
+        source = None
         if not info.HasField("link"):
-            report = self._pools.get(info.poolset) or self._pools.get(pool.DEFAULT)
-            facts.pool.CopyFrom(report or PoolReport(name=info.poolset))
+            facts.pool.CopyFrom(self._pool(info))
+            try:
+                source = self._add_parents(facts, info)
+            except StorageError:  # a record of its lineage is missing or damaged
+                facts.lacks_parent = True
+        if operation := rewrite_of(info):  # a recovery also holds the snapshots of a volume
+            volume = path.rpartition("@")[0] if tree.is_snapshot(info) else path
+            facts.rewrite, facts.remedy = operation, rewrite_remedy(volume, info)
         if tree.is_snapshot(info):
             facts.luns.extend(lun for lun in luns if lun.volume == path)
             return facts
         facts.luns.extend(luns)
         facts.jobs.extend(jobs.of_file(self._txn, info.id))
-        if operation := rewrite_of(info):
-            facts.rewrite, facts.has_writer = operation, self._has_writer(info)
-            facts.remedy = rewrite_remedy(path, info)
+        if facts.rewrite not in ("", RECOVERY):
+            facts.has_writer = any(0 < s.epoch == info.epoch for s in self._sessions(info))
+        if facts.unfinished not in ("", CLONE):  # CurveBS's tools fill a clone without a session
+            facts.is_idle = not any(_may_fill(s, source) for s in self._sessions(info))
         return facts
 
-    def _has_writer(self, info: ns.FileInfo) -> bool:
+    def _pool(self, info: ns.FileInfo) -> PoolReport:
+        found = self._pools.get(info.poolset) or self._pools.get(pool.DEFAULT)
+        return found or PoolReport(name=info.poolset, state="unavailable")
+
+    def _add_parents(self, facts: co.VolumeFacts, info: ns.FileInfo) -> st.SourceRecord | None:
+        """Adds where a clone reads the data that it lacks. Returns the backup, if that is one."""
+        for file_id, _ in parents.lineage(self._txn, info):
+            if (source := sources.get(self._txn, file_id)) is not None:
+                facts.backup = source.name.removeprefix(SOURCE)
+                return source
+            if file_id not in self._parent_pools:
+                parent = tree.by_id(self._txn, [file_id]).get(file_id)
+                self._parent_pools[file_id] = self._pool(parent[1]) if parent else None
+            if (found := self._parent_pools[file_id]) is None:
+                facts.lacks_parent = True
+            elif found not in (facts.pool, *facts.parent_pools):
+                facts.parent_pools.append(found)
+        return None
+
+    def _sessions(self, info: ns.FileInfo) -> Iterator[st.SessionRecord]:
+        """Those that have a lease."""
         found = self._txn.scan(Space.SESSIONS, u64(info.id), skip_damaged=True)
         sessions = (parse(st.SessionRecord, value) for _, value in found)
-        return any(0 < s.epoch == info.epoch and leases.is_live(s, self._clock) for s in sessions)
+        return (session for session in sessions if leases.is_live(session, self._clock))
+
+
+def _may_fill(session: st.SessionRecord, source: st.SourceRecord | None) -> bool:
+    """A lazily restored volume has other clients too. Its restoring process only reads."""
+    if source is None:
+        return True
+    if not source.process.pid:  # an earlier release does not name it
+        return not leases.may_write(session)
+    return (session.process.host, session.process.pid) == (source.process.host, source.process.pid)
 
 
 def _exports(txn: Transaction, iqns: Iterable[str]) -> Iterator[bytes]:

@@ -129,8 +129,9 @@ def _health(status: Status) -> list[Metric]:
     problems = GaugeMetricFamily(
         "copygate_mds_volume_problems", "Volumes that have each problem.", labels=["problem"]
     )
-    for code, number in status.volume_problems.items():
-        problems.add_metric([code], number)
+    if not (status.not_fit or status.volumes_unchecked):  # a 0 would claim more than is known
+        for code, number in status.volume_problems.items():
+            problems.add_metric([code], number)
     found.append(problems)
     for name, text, value_of in _POOL_METRICS:
         metric = GaugeMetricFamily(f"copygate_mds_pool_{name}", text, labels=["pool"])

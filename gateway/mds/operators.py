@@ -86,7 +86,7 @@ class Operators:
     ) -> None:
         """Completes a status. Gateways cannot report to a server that is not fit."""
         if not response.not_fit:
-            response.conditions.CopyFrom(await self._conditions.report(response.pools, scope))
+            response.conditions.CopyFrom(await self._conditions.report(response, scope))
 
     def _activity(self) -> cl.ClusterStatusResponse:
         context = self._context

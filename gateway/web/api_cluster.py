@@ -19,7 +19,7 @@ from gateway.errors import NotFoundError
 from gateway.fs.registry import DIRECTORY
 from gateway.fs.report import FileSystemInfo
 from gateway.health.activity import Activity
-from gateway.health.condition import BACKUP, is_late
+from gateway.health.condition import BACKUP, Condition, ScheduledJob, is_late
 from gateway.health.status import Chunkserver, Pool, Status
 from gateway.library.filesystems import FileSystems
 from gateway.web.jobs import Job
@@ -39,6 +39,7 @@ class LastBackup:
     backup: BackupInfo | None = None
     error: str | None = None
     """Why the volume's scheduled backup has failed."""
+    condition: Condition | None = None
 
 
 @route(router, "GET /login")
@@ -99,20 +100,17 @@ def list_last_backups(user: User, selection: Selected) -> Page[LastBackup]:
         latest, now = user.site.latest_backups(), datetime.now(UTC)
 
     def describe(volume: VolumeInfo) -> LastBackup:
-        jobs = (
-            [job for job in volume.condition.jobs if job.kind == BACKUP] if volume.condition else []
-        )
+        jobs = _backup_jobs(volume)
         error = next((job.error for job in jobs if job.error), None)
         if (backup := latest.get(volume.uuid or "")) is None:
-            return LastBackup(volume.path, "none", error=error)
+            return LastBackup(volume.path, "none", error=error, condition=volume.condition)
         # The target can have lost a backup that the job has recorded.
         is_old = is_late(
             (now - backup.created).total_seconds(), user.site.settings.backup_max_age_s
         )
         is_old |= any(job.state == "late" for job in jobs)
-        return LastBackup(
-            volume.path, "late" if is_old else "current", backup.created, backup, error
-        )
+        state: Literal["current", "late"] = "late" if is_old else "current"
+        return LastBackup(volume.path, state, backup.created, backup, error, volume.condition)
 
     rows: list[LastBackup] = []
     for offset in itertools.count(0, PAGE_MAX):
@@ -120,13 +118,18 @@ def list_last_backups(user: User, selection: Selected) -> Page[LastBackup]:
         rows += (
             describe(volume)
             for volume in volumes
-            if not (
+            if _backup_jobs(volume)
+            or not (
                 volume.link or volume.unfinished or is_file_system_data(volume.path, volume.size)
             )
         )
         if offset + PAGE_MAX >= total:
             break
     return selection.page(rows)
+
+
+def _backup_jobs(volume: VolumeInfo) -> list[ScheduledJob]:
+    return [job for job in volume.condition.jobs if job.kind == BACKUP] if volume.condition else []
 
 
 @route(router, "GET /users")

@@ -161,19 +161,22 @@ groups:
           summary: "No iSCSI gateway serves the exports of {{ $value }} volumes"
           action: "Run `copygate status` to see the volumes and their gateways."
       - alert: CopygateVolumeInconsistent
-        expr: max(copygate_mds_volume_problems{problem=~"interrupted|held"}) > 0
+        expr: max(copygate_mds_volume_problems{problem=~"interrupted|restore_interrupted|held"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} volumes cannot be used, because their rollback or import was interrupted, or a recovery holds them"
+          summary: "{{ $value }} volumes cannot be used, because a rollback, import or lazy restore was interrupted, or a recovery holds them"
           action: "Run `copygate status` to see how to resume it, or how to accept the content."
       - alert: CopygateVolumeAtRisk
-        expr: max by (problem) (copygate_mds_volume_problems{problem!~"not_served|interrupted|held"}) > 0
+        # Every problem that has no alert of its own.
+        expr: >
+          max by (problem) (copygate_mds_volume_problems{
+          problem!~"not_served|interrupted|restore_interrupted|held|backup_late|backup_failed"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} volumes have the warning {{ $labels.problem }}"
-          action: "Run `copygate status` to see the lost iSCSI paths, and the late or failed backups and replicas."
+          action: "Run `copygate status` to see the volumes and the remedies."
       - alert: CopygateVolumeFailures
         expr: increase(copygate_volume_failures_total[5m]) > 0
         labels: {severity: critical}
@@ -190,7 +193,8 @@ groups:
           summary: "The p99 latency of IO to {{ $labels.volume }} is {{ $value }} s"
           action: Look for a slow disk or an overloaded chunkserver.
       - alert: CopygateTargetNotServed
-        expr: copygate_iscsi_target_serving == 0
+        # Only while no MDS reports conditions, which cover every LUN and path.
+        expr: copygate_iscsi_target_serving == 0 unless on () copygate_mds_volume_problems
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -231,30 +235,34 @@ groups:
           summary: "The mount of {{ $labels.filesystem }} at {{ $labels.instance }} has no lease; its requests wait or fail"
           action: "Run `copygate status`. If the service leads, check the network and mount the file system again."
 
-  # From the file that `copygate backup run` writes for the node exporter. See docs/monitoring.md.
+  # From the volumes' conditions, and from the file that `copygate backup run` writes for the node exporter. The file
+  # adds what the MDS cannot know, and never silences an alert. See docs/monitoring.md.
   - name: copygate-backups
     rules:
       - record: copygate:backup_age_seconds
         expr: time() - copygate_backup_last_timestamp_seconds
       - alert: CopygateBackupLate
         # A volume without a backup has the timestamp 0. A date in the future hides the real age.
-        # For jobs that cannot record their results, as with CurveBS. It yields to CopygateVolumeAtRisk.
         expr: >
           (copygate:backup_age_seconds > ignoring (volume) group_left copygate_backup_max_age_seconds
-          or copygate:backup_age_seconds < -600)
-          unless on () copygate_mds_volume_problems{problem="backup_late"} > 0
+          or copygate:backup_age_seconds < -300)
+          or on () max(copygate_mds_volume_problems{problem="backup_late"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.volume }} has no current backup in {{ $labels.target }}"
-          action: Check `journalctl -u copygate-backup`, `systemctl list-timers copygate-backup.timer` and the clock.
+          summary: >-
+            {{ if $labels.volume }}{{ $labels.volume }} has no current backup in {{ $labels.target }}
+            {{- else }}{{ $value }} volumes have a late backup{{ end }}
+          action: Check `copygate status`, `journalctl -u copygate-backup`, `systemctl list-timers copygate-backup.timer` and the clock.
       - alert: CopygateBackupFailed
-        expr: copygate_backup_run_failed > 0
+        expr: copygate_backup_run_failed > 0 or on () max(copygate_mds_volume_problems{problem="backup_failed"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "The latest backup run to {{ $labels.target }} failed at {{ $labels.instance }}"
-          action: See `journalctl -u copygate-backup` for the cause, then run `systemctl start copygate-backup`.
+          summary: >-
+            {{ if $labels.target }}The latest backup run to {{ $labels.target }} failed at {{ $labels.instance }}
+            {{- else }}The latest backup of {{ $value }} volumes failed{{ end }}
+          action: See `copygate status` and `journalctl -u copygate-backup` for the cause, then run `systemctl start copygate-backup`.
       - alert: CopygateBackupNotReporting
         expr: up{job="copygate-backup"} unless on (job, instance) copygate_backup_run_timestamp_seconds
         for: 15m

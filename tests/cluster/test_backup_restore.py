@@ -56,14 +56,16 @@ def test_restore_resumes_from_its_backup_after_prune(session, tmp_path, lazy):
     first = backups.create(old)
 
     def stop(_):
-        assert health.status(session).waiting_restores == ()
+        running = health.status(session)
+        assert (running.waiting_restores, running.volume_conditions) == ((), ())
         cancel.set()
 
     with pytest.raises(OperationCancelledError):
         backups.restore(old, new, lazy=lazy[0], streams=1, cancel=cancel, progress=stop)
     status = health.status(session)
     assert [waiting.backup for waiting in status.waiting_restores] == [first.id]
-    assert f"{first.id} /{new}" in status.warnings[-1]
+    assert f"{first.id} /{new}" in (status.next if lazy[0] else status.warnings)[-1]
+    assert status.healthy != lazy[0]
     assert any(first.id in (one.hint or "") for one in problems.check(session).problems)
     write(session, old, CONTENT[::-1])
     second = backups.create(old)

@@ -66,6 +66,7 @@ class Chunkserver:
 
     def __init__(self, number: int, groups: dict[Key, Group], zone: str = "") -> None:
         self.number = number
+        self.pool: str | None = None
         self.uuid = str(uuid.UUID(int=number))
         self.zone = zone or f"zone{number}"
         self.port = 8200 + number
@@ -81,7 +82,7 @@ class Chunkserver:
         response = await client.register_chunkserver(
             cl.RegisterChunkserverRequest(
                 uuid=self.uuid, ip="127.0.0.1", port=self.port, zone=self.zone,
-                data_directory=f"/data/{self.number}", capacity_bytes=1 << 40,
+                data_directory=f"/data/{self.number}", capacity_bytes=1 << 40, pool=self.pool,
             )
         )  # fmt: skip
         self.id = response.chunkserver_id
@@ -92,7 +93,7 @@ class Chunkserver:
         request = cl.HeartbeatRequest(
             chunkserver_id=self.id, uuid=self.uuid, capacity_bytes=1 << 40, used_bytes=5,
             assignment_revision=self.revision, copysets=[*self._reports()], snapshots=True,
-            **changes,
+            **{"clones": True} | changes,
         )  # fmt: skip
         response = await client.heartbeat(request)
         # What has to go first: the copyset may have been assigned again, to another member.
@@ -155,9 +156,10 @@ class World:
         self.groups = {}
         self.servers = []
 
-    async def add(self, number, zone=""):
+    async def add(self, number, zone="", pool=None):
         """Registers another one."""
         server = Chunkserver(number, self.groups, zone)
+        server.pool = pool
         await server.register(self.mds.client)
         self.servers.append(server)
         return server

@@ -16,6 +16,7 @@ from gateway.errors import CopygateError
 from gateway.iscsi.export_records import put_change
 from gateway.iscsi.host import default_gateway
 from gateway.iscsi.records import Change
+from gateway.volumes.jobs import JobLog
 from gateway.web.api_volumes import NewLimits
 from gateway.web.jobs import PER_USER_MAX
 
@@ -269,6 +270,15 @@ def test_backup_follows_the_volume_and_not_its_name(api, web, secured, cluster):
     assert (new["volume"], new["state"]) == ("/saved", "none")
     assert (old["backup"]["id"], old["state"]) == (made.id, "current")
     assert web.api(secured.user("bea", read=["saved"]))("GET /backups")["items"] == [new]
+
+
+def test_backup_view_shows_every_job_that_the_condition_has(api, secured, cluster):
+    secured.session.run(lambda mds: mds.create_volume("half", 4 << 20, unfinished="import"))
+    JobLog(secured.session, "backup", "/b", 60, pytest.fail).fail(["/half"], OSError("no space"))
+    (row,) = api("GET /backups?search=half")["items"]
+    assert (row["error"], row["condition"]["level"]) == ("no space", "warning")
+    assert "backup failed" in api.get("/backups?search=half").text
+    cluster.volumes.delete("half")
 
 
 def test_file_systems_are_narrowed_to_the_scope(api, web, secured, cluster):

@@ -6,6 +6,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from gateway.errors import InvalidArgumentError, NotFoundError
+from gateway.health.condition import is_late
 from gateway.volumes.names import volume_path
 
 if TYPE_CHECKING:
@@ -13,9 +14,6 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from gateway.backup.repository import Backup, Repository
-
-CLOCK_SKEW_S = 300
-"""A backup that is dated further ahead says nothing about its age."""
 
 
 def find(repository: Repository, name: str) -> Backup:
@@ -67,7 +65,7 @@ def overdue(backups: Sequence[Backup], max_age_s: int, now: datetime) -> list[Ba
     return [
         backup
         for backup in last.values()
-        if not -CLOCK_SKEW_S <= (now - backup.created).total_seconds() <= max_age_s
+        if is_late((now - backup.created).total_seconds(), max_age_s)
     ]
 
 

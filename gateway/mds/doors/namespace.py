@@ -330,6 +330,7 @@ def _restore_file(
     source = st.SourceRecord(
         name=request.source, length=request.fileLength, ip=request.ip, port=request.port
     )
+    source.process.host, source.process.pid = request.process.host[:255], request.process.pid
     caller, now_us = call.caller(request), call.clock.date_us
     info = clones.restore(
         txn, caller, request.fileName, source, now_us,

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Tracks in memory which volumes are being rewritten or have a late or failed job, so that a status
-does not read every volume."""
+"""Tracks in memory which volumes are unfinished, are being rewritten or have a late or failed job,
+so that a status does not read every volume."""
 
 from __future__ import annotations
 
@@ -10,13 +10,14 @@ import time
 from collections import Counter
 from collections.abc import Mapping
 from functools import partial
+from itertools import islice
 
 from gateway.health.condition import job_changes_s, job_code
 from gateway.mds.store import Listener, Space, Store, Transaction, parse, u64
 from gateway.mds.volumes import tree
 from gateway.proto import conditions_pb2 as co
 from gateway.proto import nameserver2_pb2 as ns
-from gateway.unfinished import rewrite_of
+from gateway.unfinished import operation_of, rewrite_of
 
 STEP = 2000
 """Records that one transaction reads. Other requests are served between the steps."""
@@ -27,9 +28,9 @@ class Watchlist:
 
     def __init__(self, store: Store) -> None:
         self.marked: dict[bytes, int] = {}
-        """The IDs of the volumes that are being rewritten, by their keys in FILES."""
+        """The IDs of the unfinished volumes and those being rewritten, by their keys in FILES."""
         self.job_problems: dict[int, set[str]] = {}
-        """The codes of each volume that has some, as of the last `refresh`."""
+        """The codes of each volume that has some, as of the last `behind`."""
         self.job_counts: Counter[str] = Counter()
         self._store = store
         self._listeners: dict[Space, Listener] = {Space.FILES: self._files, Space.JOBS: self._jobs}
@@ -39,6 +40,7 @@ class Watchlist:
         self._in_bin: dict[bytes, int] = {}
         self._deleted: set[int] = set()
         self._records: dict[int, bytes] = {}
+        self._paths: dict[int, str] = {}
         self._changed: set[int] = set()
         self._changes_s: dict[int, float] = {}
         self._next_change_s = math.inf
@@ -77,11 +79,14 @@ class Watchlist:
                 moved.add(file_id)
         for key, value in changes.items():
             info = parse(ns.FileInfo, value or b"")
+            self._paths.pop(info.id, None)
+            if value is not None and info.fileType == ns.INODE_DIRECTORY:
+                self._paths.clear()
             if info.parentId == tree.RECYCLE_BIN_ID:
                 self._in_bin[key] = info.id
                 self._deleted.add(info.id)
                 moved.add(info.id)
-            elif rewrite_of(info):
+            elif rewrite_of(info) or operation_of(info):
                 self.marked[key] = info.id
         self._changed.update(file_id for file_id in moved if file_id in self._records)
 
@@ -91,14 +96,22 @@ class Watchlist:
             self._changed.add(file_id)
             if value is None:
                 self._records.pop(file_id, None)
+                self._paths.pop(file_id, None)
             else:
                 self._records[file_id] = value
 
-    def drop(self, file_id: int) -> None:
-        """Disregards the jobs of a volume that is gone: an earlier release leaves their record."""
-        self._jobs({u64(file_id): None})
+    def behind(self, txn: Transaction, now_s: int, limit: int | None) -> dict[int, str]:
+        """The paths of the volumes with a late or failed job. Each is read only once."""
+        self._refresh(now_s)
+        file_ids = list(islice(self.job_problems, limit))
+        unknown = [i for i in file_ids if i not in self._paths]
+        self._paths.update((i, path) for i, (path, _) in tree.by_id(txn, unknown).items())
+        # An earlier release leaves the record of a volume that is gone.
+        self._jobs({u64(i): None for i in unknown if i not in self._paths})
+        self._refresh(now_s)
+        return {i: self._paths[i] for i in file_ids if i in self._paths}
 
-    def refresh(self, now_s: int) -> None:
+    def _refresh(self, now_s: int) -> None:
         """Assesses the jobs whose records have changed, or whose time has come."""
         if now_s < self._refreshed_s:  # the clock was set back
             self._changed.update(self._records)

@@ -2,6 +2,7 @@
 """The condition of a volume, as lists, the status and the metrics show it."""
 
 import asyncio
+import os
 import random
 from collections import Counter
 
@@ -10,17 +11,18 @@ import pytest_asyncio
 from gateway.proto.export_pb2 import GatewayReport
 from prometheus_client.parser import text_string_to_metric_families
 from support.gated import Gated
+from support.tools import copygate
 
 from gateway.api import problems
 from gateway.api.exports import Exports
 from gateway.api.volumes import Volumes
 from gateway.base.session import Session
 from gateway.errors import AccessError, InvalidArgumentError, NotFoundError, StorageError
-from gateway.health import health, paths, reachability
+from gateway.health import health, paths, reachability, restores
 from gateway.health.condition import PROBLEMS
 from gateway.mds import conditions
 from gateway.mds.store import Space, put_record, u64
-from gateway.mds.volumes import jobs, provisioned, watchlist
+from gateway.mds.volumes import jobs, parents, provisioned, tree, watchlist
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import conditions_pb2 as co
 from gateway.proto import iscsi_pb2
@@ -180,6 +182,8 @@ async def test_status_is_not_healthy_before_all_volumes_are_read(cluster, mds, m
     statuses = [await call(mds, health.status) for _ in range(5)]
     assert all(status.ready for status in statuses)
     assert (statuses[0].healthy, statuses[-1].healthy) == (False, True)
+    await mds.restart()
+    assert "copygate_mds_volume_problems{" not in await mds.server._describe()
 
 
 async def test_repeated_status_does_not_read_the_volumes_again(mds, monkeypatch):
@@ -207,6 +211,164 @@ async def test_redundancy_is_that_of_the_pool(cluster, mds):
         await cluster.beat(without=silent)
         status, found = await look(mds)
         assert (status.ready, found["/v"].redundancy) == (False, expected)
+
+
+async def add_pool(cluster, mds, name, numbers):
+    pools = [cl.Topology.Pool(name=name, replicas=len(numbers))]
+    await mds.client.apply_topology(cl.Topology(pools=pools))
+    for number in numbers:
+        await cluster.add(number, pool=name)
+    await cluster.beat(3)
+
+
+async def clone(mds, parent, name, pool):
+    await mds.client.create_snapshot(f"{parent}@s")
+    return await mds.client.clone(f"{parent}@s", name, pool=pool)
+
+
+async def test_clone_is_no_better_than_any_ancestor_until_it_is_flattened(cluster, mds):
+    await add_pool(cluster, mds, "fast", [4, 5, 6])
+    await clone(mds, "v", "child", "fast")
+    last = await clone(mds, "child", "last", "fast")
+    for silent, redundancy, words in (
+        ([], "full", "ok"),
+        ([3], "reduced", "parent's pool default degraded"),
+        ([2, 3], "unavailable", "parent's pool default unavailable"),
+    ):
+        mds.clock.move(3)
+        await cluster.beat(without=silent)
+        found = (await look(mds))[1]["/last"]
+        assert (found.redundancy, found.summary) == (redundancy, words)
+    assert found.level == "fault"
+    await mds.client.detach_clone("last", last.id)
+    assert (await look(mds))[1]["/last"].redundancy == "full"
+
+
+async def test_clone_of_a_single_replica_or_of_a_lost_parent_is_not_redundant(cluster, mds):
+    await add_pool(cluster, mds, "single", [4])
+    await mds.client.create_volume("base", GIB, pool="single")
+    child = await clone(mds, "base", "child", "default")
+    assert (await look(mds))[1]["/child"].redundancy == "none"
+    await mds.server.store.run(lambda txn: parents.unlink(txn, (child.id, 0)))
+    found = (await look(mds))[1]["/child"]
+    assert (found.level, found.redundancy) == ("fault", "unavailable")
+
+
+async def test_moving_volume_has_all_its_data_in_the_old_pool(cluster, mds):
+    await add_pool(cluster, mds, "fast", [4, 5, 6])
+    copy = (await mds.client.move_step("BeginMove", "v", pool="fast")).copy_path
+    mds.clock.move(3)
+    await cluster.beat(without=[3, 5, 6])
+    found = (await look(mds))[1]
+    assert (found["/v"].redundancy, found[copy].redundancy) == ("reduced", "unavailable")
+
+
+async def test_volume_is_not_ok_while_its_pool_has_bad_blocks_or_is_full(cluster, mds):
+    scrub = cl.ScrubReport(**{f.name: 0 for f in cl.ScrubReport.DESCRIPTOR.fields[:12]})
+    scrub.bad_blocks = 1
+    await cluster.servers[0].beat(mds.client, scrub=scrub)
+    found = (await look(mds))[1]["/v"]
+    assert (found.summary, found.redundancy) == ("pool degraded", "reduced")
+    full = cl.SpaceReport(shortage=cl.SpaceReport.SPACE, nearly_full=True, room_bytes=0)
+    full.free_inodes = full.total_inodes = 0
+    for server in cluster.servers:
+        await server.beat(mds.client, space=full)
+    found = (await look(mds))[1]["/v"]
+    assert (found.summary, found.level) == ("pool full", "fault")
+
+
+async def open_as(mds, pid):
+    process = ns.ClientProcess(host=os.uname().nodename, pid=pid)
+    request = ns.OpenFileRequest(fileName="/v", clones=True, process=process)
+    assert (await mds.call(request, ns.OpenFileResponse)).statusCode == ns.kOK
+
+
+async def test_lazy_restore_is_a_fault_without_its_process(cluster, mds, monkeypatch):
+    monkeypatch.setattr(restores, "_is_running", lambda *_: True)  # as on another machine
+    await mds.client.delete("v")
+    await mds.client.restore_volume("v", GIB, "backup 17", "127.0.0.1", 1)
+    await open_as(mds, os.getpid())
+    assert await summary(mds) == "unfinished lazy restore"
+    assert (await look(mds))[1]["/v"].redundancy == "none"
+    await wait(mds, cluster, 60)
+    await open_as(mds, os.getpid() + 1)  # another reader
+    assert await summary(mds) == "interrupted restore"
+    status, found = await look(mds)
+    assert found["/v"].redundancy == "unavailable"
+    assert "/v" not in str(status.warnings)
+    assert [one.backup for one in status.waiting_restores] == ["17"]
+    assert "17 /v --lazy" in status.next[0]
+
+
+@pytest.mark.parametrize("operation", ["import", "replication", "restore"])
+async def test_unfinished_volume_is_a_warning_without_its_process(cluster, mds, operation):
+    await mds.client.delete("v")
+    if operation == "restore":
+        await mds.client.restore_volume("v", GIB, "backup 1", "127.0.0.1", 1, unfinished=operation)
+    else:
+        await mds.client.create_volume("v", GIB, unfinished=operation)
+    await open_as(mds, os.getpid())
+    assert not any((await look(mds))[0].volume_problems.values())
+    await wait(mds, cluster, 60)
+    assert await summary(mds) == "unfinished and idle"
+    status, _ = await look(mds)
+    assert (status.healthy, sum("/v" in text for text in status.warnings)) == (True, 1)
+
+
+async def test_snapshot_of_a_held_volume_is_a_fault_too(cluster, mds):
+    def hold(txn):
+        info = tree.find(txn, "/v", None).info
+        info.held.append("size")
+        tree.put(txn, info)
+
+    await mds.client.create_snapshot("v@s")
+    await mds.server.store.run(hold)
+    found = (await call(mds, lambda s: Volumes(s).conditions("v@s")))["/v@s"]
+    assert (found.level, found.summary) == ("fault", "held")
+    assert "volume accept /v " in found.problems[0].hint
+
+
+async def test_fresh_replica_in_an_unavailable_pool_fails_max_age(cluster, mds):
+    async def check(status):
+        where = ("--mds", mds.server.address, "--mds-grpc", mds.server.grpc_address)
+        words = (*where, "--owner", "alice", "replicas", "--max-age", "520w")
+        return (await asyncio.to_thread(copygate, *words, status=status)).stdout
+
+    await mds.client.create_folder("replicas")
+    await mds.client.create_volume("replicas/v", GIB)
+    await mds.client.create_snapshot("replicas/v@replica-0123abcd-20260101T000000Z-abcdef")
+    await check(0)
+    mds.clock.move(3)
+    await cluster.beat(without=[2, 3])
+    assert "pool unavailable" in await check(1)
+
+
+async def test_scoped_status_finds_its_volume_among_many_late_ones(cluster, mds):
+    await mds.client.create_volume("own", GIB)
+    await mds.client.create_folder("dir")
+    late = co.JobRecords(jobs=[co.JobRecord(kind="backup", target="/b", max_age_s=1, since_s=1)])
+
+    def add_late_volumes(txn):
+        info = tree.find(txn, "/v", None).info
+        for info.id in range(1000, 3100):
+            info.fileName = f"other{info.id}"
+            tree.put(txn, info)
+            put_record(txn, Space.JOBS, u64(info.id), late)
+
+    async def found(scope):
+        report = await mds.client.call(cl.ClusterStatusRequest(conditions=True, scope=[scope]))
+        return [facts.volume for facts in report.conditions.volumes], report.conditions.unlisted
+
+    await mds.server.store.run(add_late_volumes)
+    assert await found("/own") == ([], {})
+    await record(mds, "own", error="full")
+    assert await found("/own") == (["/own"], {})
+    await mds.client.rename("own", "dir/new")
+    assert (await found("/own"), await found("/dir")) == (([], {}), (["/dir/new"], {}))
+    assert (await found("/"))[1] == {
+        "backup_late": 2100 - conditions.JOBS_LISTED,
+        "backup_failed": 1,
+    }
 
 
 async def test_job_is_late_or_failed_until_it_succeeds_or_is_forgotten(cluster, mds):

@@ -30,6 +30,8 @@ FILES = 'copygate_fs_request_duration_seconds_bucket{instance="a:6791",operation
 LIVE = 'copygate_fs_bytes{filesystem="a",kind="live"}'
 
 PROBLEM = 'copygate_mds_volume_problems{{problem="{}"}}'
+SERVING = 'copygate_iscsi_target_serving{target="iqn.a"}'
+NO_CONDITIONS = {PROBLEM.format(code): "_x61" for code in PROBLEMS}
 
 WELL = {
     "copygate_mds_file_service_available": "1x60",
@@ -80,7 +82,7 @@ WELL = {
     f'{IO}le="1"}}': "0+100x60",
     f'{IO}le="5"}}': "0+100x60",
     f'{IO}le="+Inf"}}': "0+100x60",
-    'copygate_iscsi_target_serving{target="iqn.a"}': "1x60",
+    SERVING: "1x60",
 }
 """Samples a minute apart, as promtool writes them."""
 
@@ -117,7 +119,7 @@ CASES = {
     "CopygateForeignTraffic": {REFUSED: "7x55 9x5"},
     "CopygateVolumeFailures": {'copygate_volume_failures_total{volume="/a"}': "3x57 4x3"},
     "CopygateVolumeSlow": {f'{IO}le="1"}}': "0+100x30 3000+50x30"},
-    "CopygateTargetNotServed": {'copygate_iscsi_target_serving{target="iqn.a"}': "1x30 0x30"},
+    "CopygateTargetNotServed": {SERVING: "1x30 0x30"} | NO_CONDITIONS,
 }  # fmt: skip
 
 
@@ -170,9 +172,23 @@ def test_backup_is_late_although_no_run_failed(changed: dict[str, str], tmp_path
     alerts(WELL | changed, ["CopygateBackupLate"], tmp_path)
 
 
-def test_late_backup_that_the_mds_reports_fires_one_alert(tmp_path: Path) -> None:
+@pytest.mark.parametrize("code", PROBLEMS)
+def test_each_problem_of_a_volume_fires_one_alert(code: str, tmp_path: Path) -> None:
+    name = {
+        "not_served": "CopygateVolumeNotServed",
+        "interrupted": "CopygateVolumeInconsistent",
+        "restore_interrupted": "CopygateVolumeInconsistent",
+        "held": "CopygateVolumeInconsistent",
+        "backup_late": "CopygateBackupLate",
+        "backup_failed": "CopygateBackupFailed",
+    }.get(code, "CopygateVolumeAtRisk")
+    alerts(WELL | {PROBLEM.format(code): "0x30 1x30"}, [name], tmp_path)
+
+
+def test_problem_with_two_sources_fires_one_alert(tmp_path: Path) -> None:
     late = CASES["CopygateBackupLate"] | {PROBLEM.format("backup_late"): "0x30 1x30"}
-    alerts(WELL | late, ["CopygateVolumeAtRisk"], tmp_path)
+    lost = CASES["CopygateVolumeNotServed"] | {SERVING: "1x30 0x30"}
+    alerts(WELL | late | lost, ["CopygateBackupLate", "CopygateVolumeNotServed"], tmp_path)
 
 
 def test_no_alert_without_scheduled_backups(tmp_path: Path) -> None:
