@@ -405,9 +405,11 @@ def _handler(context: Context, name: str) -> Handler:
     response_type = getattr(ns, descriptor.output_type.name)
 
     async def handle(request: Message, _: bytes, peer: Peer) -> Reply:
+        # Clients with several addresses send it before other calls, also before `mds recover`.
+        is_probe = isinstance(request, ns.GetFileInfoRequest) and request.fileName == "/"
         needs_fit = (
             name not in ALWAYS_ANSWERED
-            or context.age.is_behind
+            or (context.age.is_behind and not is_probe)
             or (isinstance(request, ns.ListDirRequest) and request.withSnapshots)
         )
         if needs_fit:

@@ -9,6 +9,7 @@ import pytest
 from support.waiting import LIMIT_S
 
 from gateway.base.session import Session
+from gateway.client.mds import MdsClient
 from gateway.errors import NotFitError
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import nameserver2_pb2 as ns
@@ -78,6 +79,18 @@ async def test_a_restored_backup_serves_nobody_and_the_right_one_does_again(back
     assert (await heartbeat(mds, beat, heard)).revision >= heard.revision
     await mds.client.create_volume("new", GIB)
     assert not (await mds.client.status()).not_fit
+
+
+async def test_recovery_begins_for_a_client_with_several_addresses(backed_up, beat):
+    """Such a client first asks for the root directory, to find a server that answers."""
+    mds = backed_up
+    await mds.client.raise_epoch("disk")
+    heard = await heartbeat(mds, beat)
+    await mds.restart(store=mds.backup)
+    with pytest.raises(NotFitError):
+        await heartbeat(mds, beat, heard)
+    async with MdsClient(f"{mds.server.grpc_address},unix:{mds.backup}.none") as client:
+        assert not (await client.recover_metadata()).finished
 
 
 async def test_old_recycle_bin_does_not_make_a_purge_report_a_missing_volume(backed_up, beat):
