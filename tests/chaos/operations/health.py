@@ -8,6 +8,7 @@ import itertools
 
 import copygate
 
+from chaos.operations import volume_work
 from chaos.operations.admin import Busy
 from chaos.operations.content import ProblemError
 from chaos.operations.model import RefusedError
@@ -132,6 +133,11 @@ class Health:
         for entry in admin.do("site.volumes.list", recursive=True):
             if entry.type == "volume" and entry.unfinished == "lazy restore":
                 expected[entry.path[1:]] = {"restore_interrupted"}
+
+        for entry in volume_work.listing(admin):
+            volume = admin.model.volumes.get(entry.path[1:])
+            if entry.unfinished == "lazy restore" and not volume.ready:  # it was abandoned
+                expected[volume.name] = {"restore_interrupted"}
 
         def disagreement():
             found = admin.do("site.volumes.conditions", *expected)
