@@ -10,6 +10,7 @@ object stores and encryption are large.
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -30,6 +31,7 @@ from gateway.errors import (
     OperationCancelledError,
     UnavailableError,
 )
+from gateway.rpc.endpoint import parse_endpoint
 from gateway.units import format_size, parse_period, parse_size
 from gateway.volume_rules import Operation
 from gateway.volumes import namespace, permission
@@ -41,6 +43,7 @@ if TYPE_CHECKING:
     from threading import Event
 
     from gateway.backup.operations.create import Job
+    from gateway.base.session import Session
 
 __all__ = ["DAY_S", "RATE_MIN", "STREAMS", "STREAMS_MAX", "Backups"]
 
@@ -215,8 +218,8 @@ class Backups(Restoring):
         except OperationCancelledError:
             raise
         except CopygateError as error:
-            if isinstance(error, UnavailableError) and not (session.given_mds or session.mds_grpc):
-                return set()  # none is named, and none runs on this machine
+            if isinstance(error, UnavailableError) and not _has_cluster(session):
+                return set()
             error.hint = (
                 "nothing was deleted, because only the cluster knows which volumes are partially "
                 "rewritten and need their backups; if it is gone, add --offline"
@@ -242,6 +245,13 @@ class Backups(Restoring):
         if repository.is_new:  # the directory may be where a file system should be mounted
             monitor.notify(f"{self._url} contains no backups: initialized as a new target")
         return Job(self._session, repository, streams, limit, full, monitor)
+
+
+def _has_cluster(session: Session) -> bool:
+    """Whether it names or has found an MDS. A Unix socket that does not exist is none."""
+    named = ",".join(filter(None, (session.given_mds, session.mds_grpc)))
+    endpoints = (parse_endpoint(text.strip()) for text in named.split(",") if text)
+    return any(not endpoint.is_unix or Path(endpoint.path).exists() for endpoint in endpoints)
 
 
 def _seconds(period: int | str) -> int:

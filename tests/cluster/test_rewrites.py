@@ -129,6 +129,7 @@ def test_backups_of_a_mixed_volume_are_kept(cluster, session, name, tmp_path, mo
     assert (run.created, run.deleted) == ((), ())
     assert "partially rolled back" in run.failures[0].message
     assert backups.prune(keep_last=1).spared == (first.id,)
+    (tmp_path / "silent").touch()  # a killed MDS leaves its socket behind
     with Session(f"unix:{tmp_path}/silent") as silent:
         with pytest.raises(UnavailableError) as refusal:
             Backups(silent, target).prune(keep_last=1)
