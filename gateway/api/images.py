@@ -31,7 +31,7 @@ from gateway.images.streams import Stream, spool
 from gateway.unfinished import IMPORT
 from gateway.units import format_size
 from gateway.volume_rules import Operation
-from gateway.volumes import namespace, permission, rewriting, space
+from gateway.volumes import namespace, permission, rewriting, space, usage
 from gateway.volumes.names import MARK, volume_path
 from gateway.volumes.space import DEFAULT_POOL
 from gateway.volumes.writing import open_for_writing, refuse_in_use, refuse_read_only
@@ -351,9 +351,13 @@ class _Import:
         if existing is not None and existing.link is not None:
             return
         pool = (existing.pool if existing else self.pool) or DEFAULT_POOL
-        reusable = existing.allocated if existing else 0
-        free, needed = space.free_bytes(self.session, pool), disk.data_bytes() - reusable
-        if free is None or needed <= free:
+        free = space.free_bytes(self.session, pool)
+        if free is None or disk.data_bytes() <= free:
+            return
+        # A disk without free space first refills its reserve from what the erasure frees.
+        reusable = usage.unshared(self.session, self.path) if existing and free else 0
+        needed = disk.data_bytes() - reusable
+        if needed <= free:
             return
         # A preallocated image can be mostly zeros, which take no space.
         left = free + reusable

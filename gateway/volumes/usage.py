@@ -6,8 +6,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import CopygateError, UnavailableError
 from gateway.volumes import namespace
+from gateway.volumes.snapshots import of_volume
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -76,6 +78,22 @@ def held_alone(session: Session, volume: str, snapshots: Sequence[Snapshot]) -> 
             opened, older = following, snapshot.number
         opened.close()
     return found
+
+
+def unshared(session: Session, path: str) -> int:
+    """The bytes of one replica that erasing the volume frees: no snapshot or parent holds them."""
+    newest = max((snapshot.number for snapshot in of_volume(session, path)), default=0)
+    with (
+        session.core(errors_only=True) as client,
+        client.open_volume(
+            path, read_only=True, io_timeout=float(STORE_TIMEOUT), allow_mixed=True
+        ) as volume,
+    ):
+        size = volume.info().size
+        own = _data(volume, size)
+        if newest:
+            own = list(_common(own, volume.changes(newest, size, 0)))
+    return sum(length for _, length in own)
 
 
 def _data(volume: Volume, size: int) -> Ranges:

@@ -244,6 +244,39 @@ def test_disk_smaller_than_the_default_log_works(
     close(handle)
 
 
+def test_import_overwrites_only_what_it_has_room_to_replace(small_disk, tmp_path):
+    size = 60 * BLOCK
+    image, first = tmp_path / "image.raw", os.urandom(size)
+    image.write_bytes(first)
+    with Up(small_disk / "up") as up:
+        where = ("--mds", up.ready["mds"], "--mds-grpc", up.ready["mds_grpc"])
+        overwrite = (*where, "import", image, "v", "--overwrite")
+
+        def room():
+            return up.status()["chunkservers"][0]["space"]["room"]
+
+        def assert_refused():
+            assert "not enough free space" in copygate(*overwrite, status=9).stderr
+            copygate(*where, "export", "v", tmp_path / "out.raw", "--overwrite")
+            assert same((tmp_path / "out.raw").read_bytes(), first)
+
+        copygate(*where, "import", image, "v")
+        image.write_bytes(os.urandom(size))
+        copygate(*where, "snapshot", "create", "v@s")
+        with (small_disk / "filler").open("wb") as filler:
+            free = os.statvfs(small_disk)
+            os.posix_fallocate(filler.fileno(), 0, free.f_bavail * free.f_frsize - 40 * BLOCK)
+        wait_until(lambda: 0 < room() < size, "the MDS knows that a second copy does not fit")
+        assert_refused()
+        copygate(*where, "snapshot", "delete", "v@s")
+        (hog := Hog(small_disk)).take_all()
+        wait_until(lambda: room() == 0, "the MDS knows that the disk is full")
+        assert_refused()
+        hog.give_back()
+        wait_until(lambda: room() > 0, "the MDS knows that there is space")
+        copygate(*overwrite)
+
+
 def test_a_rollback_for_which_there_is_no_room_changes_nothing_or_says_what_it_did(
     small_disk: Path,
 ) -> None:
