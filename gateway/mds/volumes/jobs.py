@@ -55,7 +55,7 @@ def record(txn: Transaction, found: Found, request: co.RecordJobRequest, now_s: 
                 f"{found.path} has reached the limit of {JOBS_MAX} scheduled jobs; see: "
                 "copygate volume forget-jobs --help",
             )
-        txn.require_space()
+        txn.require_space(urgent=True)  # the job may be failing because the disk is full
         jobs.append(job := co.JobRecord(kind=kind, target=target, since_s=now_s))
     job.max_age_s = request.max_age_s or job.max_age_s
     if request.HasField("error"):
