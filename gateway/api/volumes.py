@@ -444,7 +444,8 @@ class Volumes:
             raise BusyError(
                 "the name is already in use",
                 context={"volume": path},
-                hint="rename the existing volume first",
+                hint="if `copygate volume list --deleted` shows a volume with this name, rename "
+                "the existing one first",
             )
         try:
             session.run(lambda mds: mds.recover(path, volume_id=volume_id or 0))

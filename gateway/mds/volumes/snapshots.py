@@ -460,6 +460,8 @@ def begin_deletion(
         record.ClearField("group")
         record.changed_us, record.run = clock.now_us, clock.run
         _put(txn, info, record)
+        if info.rewrite.source.endswith(rules.SNAPSHOT_MARK + record.name):
+            info.rewrite.ClearField("source")  # errors must not advise a rollback to it
     raise_number(txn, info)
 
 

@@ -298,6 +298,17 @@ async def test_mark_of_an_earlier_release_counts_and_survives_a_restart(mds):
     assert not (await mds.client.info("copy")).rewrite
 
 
+async def test_refusal_names_no_deleted_snapshot(client):
+    path = await volume_in(client, None)
+    source = (await client.create_snapshot(f"{path}@good")).path
+    await client.call(mark(path, source=source))
+    with pytest.raises(BusyError, match=f"rollback {source};"):
+        await client.call(opening(path))
+    await client.call(ns.DeleteSnapShotRequest(fileName=source))
+    with pytest.raises(BusyError, match=f"rollback {path}@SNAPSHOT;"):
+        await client.call(opening(path))
+
+
 async def test_schedule_skips_a_marked_volume_and_resumes(mds, client):
     path = await volume_in(client, State.REWRITING)
     await client.schedule_snapshots(path, ns.SnapshotSchedule(**SCHEDULE))
