@@ -15,7 +15,7 @@ from gateway.errors import NoSpaceError, StorageError
 from gateway.mds.store import Space
 from gateway.mds.store.disk_space import StoreSpace
 from gateway.mds.store.sqlite import SqliteStore
-from gateway.proto.conditions_pb2 import RecordJobRequest
+from gateway.proto import conditions_pb2 as co
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root may mount a file system")
 
@@ -166,7 +166,7 @@ async def test_volumes_are_used_and_deleted_but_not_made_on_a_full_disk(mds, mon
         await mds.client.create_volume("other", 1 << 30)
     await mds.client.raise_epoch("disk")
     failed = {"kind": "backup", "target": "/b", "max_age_s": 60, "error": "the disk is full"}
-    await mds.client.call(RecordJobRequest(fileName="disk", **failed))
+    await mds.client.call(co.RecordJobRequest(fileName="disk", **failed))
     assert "0 bytes free" in (await mds.client.status()).metadata_full
     await mds.client.delete("disk")
 
