@@ -271,8 +271,7 @@ def test_backup_follows_the_volume_and_not_its_name(api, web, secured, cluster):
     assert (old["backup"]["id"], old["state"]) == (made.id, "current")
     assert web.api(secured.user("bea", read=["saved"]))("GET /backups")["items"] == [new]
 
-
-def test_backup_view_shows_every_job_that_the_condition_has(api, secured, cluster):
+    # An unfinished volume is listed only because it has a job.
     secured.session.run(lambda mds: mds.create_volume("half", 4 << 20, unfinished="import"))
     JobLog(secured.session, "backup", "/b", 60, pytest.fail).fail(["/half"], OSError("no space"))
     (row,) = api("GET /backups?search=half")["items"]
