@@ -130,9 +130,6 @@ class Health:
                         window.check_read(admin.do("read", volume), volume.name)
                 except RefusedError:
                     expected[volume.name] = {"interrupted"}
-        for entry in admin.do("site.volumes.list", recursive=True):
-            if entry.type == "volume" and entry.unfinished == "lazy restore":
-                expected[entry.path[1:]] = {"restore_interrupted"}
 
         for entry in volume_work.listing(admin):
             volume = admin.model.volumes.get(entry.path[1:])
