@@ -275,10 +275,7 @@ def purge(admin):
     with _from_bin(admin, None) as volume, _destroying(admin, volume):
         if (number := _id_in_bin(admin, volume)) is None:
             raise ProblemError(f"{volume.name} is missing in the recycle bin")
-        admin.do(
-            "site.volumes.delete", volume.name, permanent=True, volume_id=number,
-            busy=Busy.FINAL, done=copygate.NotFoundError,
-        )  # fmt: skip
+        admin.do("purge", "site", volume.name, number, busy=Busy.FINAL, done=copygate.NotFoundError)
 
 
 def resume(admin):

@@ -101,7 +101,15 @@ class Tools:
         except copygate.BusyError as error:
             if not (number := re.search(r"--permanent --id (\d+)$", error.hint or "")):
                 raise
-            volumes.delete(path, permanent=True, volume_id=int(number[1]))
+            self.purge(site, path, int(number[1]))
+
+    def purge(self, site, path, number):
+        """An earlier attempt may have begun it."""
+        try:
+            getattr(self, site).volumes.delete(path, permanent=True, volume_id=number)
+        except copygate.BusyError as error:
+            if error.context.get("code") != "kFileUnderDeleting":
+                raise
 
     def snapshot_group(self, first, second, label):
         self.site.snapshots.create_group(f"{first}@{label}", second)
