@@ -6,7 +6,8 @@ import datetime
 import json
 import signal
 import sys
-from concurrent.futures import ThreadPoolExecutor
+import time
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 from support.ceph import MON_CAPS, OSD_CAPS, USER
@@ -79,6 +80,23 @@ def test_frozen_writer_is_refused_by_ceph(stack, ceph, client, writer, on_write)
     assert writer.wait() == 0
     [days] = _blocklist_days(ceph)
     assert days > 1000
+
+
+def test_reader_without_a_lease_waits_because_a_rewrite_may_have_begun(stack, ceph, client):
+    stack.restart_mds(lease_s=4)
+    with client.open_volume("disk") as volume:
+        volume.pwrite(b"old", 0)
+    with (
+        client.open_volume("disk", read_only=True, io_timeout=LIMIT_S) as reader,
+        ThreadPoolExecutor() as pool,
+    ):
+        with hanging(stack.mds):
+            with hanging(*ceph.osds):
+                in_flight = pool.submit(reader.pread, 3, 0)
+                time.sleep(4.5)
+            late = pool.submit(reader.pread, 3, 0)
+            assert not wait([in_flight, late], timeout=1).done
+        assert in_flight.result() == late.result() == b"old"
 
 
 def _break_lock_for_an_hour(stack):

@@ -121,7 +121,7 @@ struct cg_mds_file {
     bool clone;            // of our own store; `complete`: it has all its data
     bool complete;
     bool suspect;  // FileInfo
-    bool rewriter; // the writer can begin a rewrite in place with this epoch
+    bool rewriter; // a rewrite in place can begin with this epoch, or Ceph checks no epoch
     uint32_t writer_count;
     uint64_t writers[CG_MDS_WRITERS_MAX]; // FileInfo
     struct cg_rate_limit limits[CG_LIMIT_KINDS];

@@ -471,7 +471,8 @@ static void copy_file(struct cg_mds_file *out, const curve_mds_FileInfo *m, bool
     out->clone = m->has_clone && m->clone;
     out->complete = m->has_complete && m->complete;
     out->suspect = m->has_suspect && m->suspect;
-    out->rewriter = m->has_rewriterEpoch && m->rewriterEpoch == out->epoch;
+    out->rewriter = (m->has_rewriterEpoch && m->rewriterEpoch == out->epoch) ||
+                    (m->has_link && !m->link.has_snapshotId);
     _Static_assert(sizeof(out->writers) == sizeof(m->writers), "nameserver2.options");
     out->writer_count = m->writers_count;
     memcpy(out->writers, m->writers, sizeof(out->writers));

@@ -120,6 +120,15 @@ static int request_copy_out(const struct rbd_request *request, ssize_t length) {
     return 0;
 }
 
+// A rewrite may have begun before Ceph read the data. The read is repeated with the next lease.
+static void request_repeat(struct cg_volume *volume, struct rbd_request *request) {
+    struct vol_transfer *transfer = request->transfer;
+    transfer->cursor = MIN(transfer->cursor, request->offset - transfer->offset);
+    request_recycle(volume, request);
+    transfer->pending--;
+    vol_transfer_advance(transfer);
+}
+
 void vol_rbd_reap_requests(struct vol_rbd *rbd) {
     void *completion;
     // One at a time: any completion may close the volume, and the rest then belongs to the worker.
@@ -131,6 +140,10 @@ void vol_rbd_reap_requests(struct vol_rbd *rbd) {
         if (value < 0) {
             result = request_errno(rbd, request, (int)value);
         } else if (request->transfer != NULL && request->transfer->kind == VOL_READ) {
+            if (vol_reads_need_lease(rbd->volume) && !vol_lease_holds(rbd->volume)) {
+                request_repeat(rbd->volume, request);
+                continue;
+            }
             result = request_copy_out(request, value);
         }
         request_finish(rbd, request, result);
