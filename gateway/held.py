@@ -15,6 +15,7 @@ UNKNOWN = {
     "striping": "its striping (if it was striped, its data is now at wrong offsets)",
     "block_size": "its logical block size",
     "changes": "whether it was renamed, resized, deleted, unexported or left partly rewritten",
+    "identity": "whose data it has (another volume had the same ID, and may have written to it)",
     "snapshots": "its snapshots",
     "parent": "its parent",
     "data": "part of its data",

@@ -30,7 +30,8 @@ class UnknownVolume:
     """Its path. Empty if too little is known to add the volume."""
     unknown: tuple[str, ...]
     """Some of: `name`, `owner`, `size`, `striping`, `block_size`, `parent`, `data`, `snapshots`
-    (which were deleted), and `changes` (whether it was renamed, resized, deleted or rewritten)."""
+    (which were deleted), `changes` (whether it was renamed, resized, deleted or rewritten), and
+    `identity` (whether it has the data of another volume with the same ID)."""
     held: bool = False
     """It cannot be used until `Volumes.accept` is called."""
 

@@ -8,7 +8,8 @@ one that would give out a chunk's id that is in use. Its lists are wrong then: s
 not know would read as zeros. It answers nobody, and changes nothing, until it is brought up to date
 (recover.py).
 
-After a start nobody is answered before enough chunkservers have reported.
+After a start nobody is answered before enough chunkservers have reported. A restored backup needs
+so many that no acknowledged change can be known only to the others.
 """
 
 from __future__ import annotations
@@ -19,9 +20,11 @@ from dataclasses import dataclass, field
 from gateway.mds.copysets import copysets, identity
 from gateway.mds.copysets.liveness import CopysetKey, place_of
 from gateway.mds.rebuild.absent import Absent, unlisted
+from gateway.mds.rebuild.coverage import could_hide_change
+from gateway.mds.rebuild.result import some
 from gateway.mds.store import Space, Transaction, get_record, get_u64, put_record, u32
 from gateway.mds.store.history import History
-from gateway.mds.store.origin import BEHIND
+from gateway.mds.store.origin import BACKUP, BEHIND
 from gateway.mds.store.refusal import NotFitError
 from gateway.mds.volumes.layout import number_of
 from gateway.proto import cluster_pb2 as cl
@@ -44,6 +47,8 @@ class Age:
     unfit_since_ms: int = 0
     newest: cl.MdsMark = field(default_factory=cl.MdsMark)
     """The highest mark that a chunkserver has heard."""
+    lost: cl.MdsMark = field(default_factory=cl.MdsMark)
+    """The highest of those that the store did not have."""
     strangers: dict[str, str] = field(default_factory=dict)
     """Disks of other clusters that ask for their metadata server here, and which clusters."""
     confirmed: bool = False
@@ -52,6 +57,10 @@ class Age:
     """The copysets without which the last recovery went on."""
     _expected: frozenset[str] = frozenset()
     _heard: set[str] = field(default_factory=set)
+    _witnesses: dict[int, str | None] = field(default_factory=dict)
+    """Of a restored backup that is not proven yet: the zones of the chunkservers with replicas."""
+    _silent: frozenset[int] = frozenset()
+    """Those of them that have not reported."""
 
     def begin(self, txn: Transaction, *, is_current: bool = False) -> None:
         """The server starts on the store; ``is_current``: it followed the one that led before."""
@@ -62,8 +71,33 @@ class Age:
         self.unlisted = unlisted(txn)
         disks = txn.scan(Space.CHUNKSERVER_UUIDS, skip_damaged=True)
         self._expected = frozenset(disk.decode() for disk, _ in disks)
-        self._confirm(is_current or not self._expected)
+        if any(txn.scan(Space.CLUSTER, BACKUP, skip_damaged=True)):
+            places = (copysets.place(key) for key, _ in txn.scan(Space.COPYSETS, skip_damaged=True))
+            self._witnesses = self.absent.zones(txn, (), places)
+            self._silent = frozenset(self._witnesses)
+            self._note_witness(txn, 0)
+        self._confirm((is_current or not self._expected) and not self._awaits_witnesses)
         self.unfit_since_ms = self.started_ms
+
+    @property
+    def is_unproven(self) -> bool:
+        """Whether the store is a restored backup, and silent chunkservers may know more."""
+        return bool(self._witnesses)
+
+    @property
+    def _awaits_witnesses(self) -> bool:
+        return self.is_unproven and not self.is_behind
+
+    def _note_witness(self, txn: Transaction, chunkserver_id: int) -> None:
+        self._silent -= {chunkserver_id}
+        if not could_hide_change(self._silent, self._witnesses):
+            self._witnesses = {}
+            txn.delete(Space.CLUSTER, BACKUP)
+
+    @property
+    def has_heard_more(self) -> bool:
+        """Whether a chunkserver has reported a mark that the store never had."""
+        return self.lost.revision > 0 and not self.history.has(self.lost)
 
     def _confirm(self, confirmed: bool) -> None:
         self.confirmed = confirmed
@@ -84,21 +118,31 @@ class Age:
         self.absent.hear(request)
         if request.mds_mark.revision > self.newest.revision:
             self.newest = request.mds_mark
+        if request.mds_mark.revision > self.lost.revision and not self.history.has(
+            request.mds_mark
+        ):
+            self.lost = request.mds_mark
         if self.behind is None or self.is_sound:
             found = self._compare(txn, request) or self._find_unlisted(txn, request)
             if found is not None:
                 self._stop(found, now_ms)
+        if self.is_unproven and request.uuid in self._expected:
+            self._note_witness(txn, request.chunkserver_id)
         if self.confirmed:
             return
         # Those that the store does not know count as one.
         self._heard.add(request.uuid if request.uuid in self._expected else "")
-        if 2 * len(self._heard & self._expected) >= len(self._expected):
+        if (
+            2 * len(self._heard & self._expected) >= len(self._expected)
+            and not self._awaits_witnesses
+        ):
             self._confirm(True)
         self.settle(now_ms)
 
     def settle(self, now_ms: int) -> None:
         """Some time after the start the word of those who have reported is enough."""
-        if self._heard and now_ms - self.started_ms >= self.patience_ms:
+        is_late = now_ms - self.started_ms >= self.patience_ms
+        if self._heard and is_late and not self._awaits_witnesses:
             self._confirm(True)
 
     def _compare(
@@ -178,12 +222,15 @@ class Age:
         """It is up to date, above all revisions that chunkservers may have heard of; ``resume``
         follows when that is durable."""
         txn.delete(Space.CLUSTER, BEHIND)
+        txn.delete(Space.CLUSTER, BACKUP)
         self.history.raise_to(revision)
 
     def resume(self, *, confirmed: bool) -> None:
         """Everybody is served again; if it is not ``confirmed`` that the store is up to date, as
         soon as chunkservers have."""
         self.behind = None
+        if confirmed:
+            self._witnesses = {}
         self._confirm(confirmed)
 
     @property
@@ -195,6 +242,13 @@ class Age:
         """Why it may not."""
         if self.behind is not None:
             return tell(self.behind)
+        if self.is_unproven:
+            silent = some(sorted(self._silent))
+            return (
+                "the metadata was restored, and the metadata server is waiting for chunkservers to "
+                f"confirm that it is up to date: start the chunkservers {silent}, or run: "
+                "copygate mds recover"
+            )
         return "the metadata server is waiting for chunkservers to confirm that it is up to date"
 
     def tell_strangers(self) -> str:

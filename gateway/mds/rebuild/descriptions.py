@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from gateway.mds.copysets import pool
@@ -16,7 +16,7 @@ from gateway.proto import store_pb2 as st
 PAGE_RECORDS = 1000
 PAGE_BYTES = 512 << 10
 RESTORED = b"descriptions-restored"
-"""In Space.CLUSTER: the nonce of the last copy that was restored."""
+"""In Space.CLUSTER: the nonce of the last copy that was restored or given up."""
 PATIENCE_MS = 10_000
 """A chunkserver that has sent no page for so long is asked again."""
 
@@ -150,12 +150,18 @@ class Fetch:
         if request.HasField("descriptions"):
             self._offers[request.chunkserver_id] = request.descriptions
 
-    def newest(self, reporting: Collection[int]) -> cl.MdsMark | None:
+    def offers(self, reporting: Collection[int]) -> list[cl.MdsMark]:
+        """The copies of these chunkservers."""
+        return [mark for number, mark in self._offers.items() if number in reporting]
+
+    def newest(
+        self, reporting: Collection[int], is_wanted: Callable[[cl.MdsMark], bool]
+    ) -> cl.MdsMark | None:
         """Among the copies of these chunkservers, and the one that was received."""
-        marks = [mark for number, mark in self._offers.items() if number in reporting]
+        marks = self.offers(reporting)
         if self.copy is not None and self.copy.complete:
             marks.insert(0, self.copy.mark)
-        return max(marks, key=lambda mark: mark.revision, default=None)
+        return max(filter(is_wanted, marks), key=lambda mark: mark.revision, default=None)
 
     def has(self, mark: cl.MdsMark) -> bool:
         return self.copy is not None and self.copy.complete and self.copy.mark == mark
@@ -176,14 +182,23 @@ class Fetch:
         return True
 
 
+def is_settled(txn: Transaction, copy: Copy) -> bool:
+    """Whether an earlier pass has restored the copy, or has given it up."""
+    return txn.get(Space.CLUSTER, RESTORED) == u64(copy.mark.nonce)
+
+
+def settle(txn: Transaction, copy: Copy) -> None:
+    txn.put(Space.CLUSTER, RESTORED, u64(copy.mark.nonce))
+
+
 def restore(txn: Transaction, copy: Copy) -> bool:
-    """Replaces the described records by the copy's. Returns False if an earlier pass has done that.
+    """Replaces the described records by the copy's. Returns False if the copy is settled.
 
     The caller has removed the damaged records.
     """
-    if txn.get(Space.CLUSTER, RESTORED) == u64(copy.mark.nonce):
+    if is_settled(txn, copy):
         return False
-    txn.put(Space.CLUSTER, RESTORED, u64(copy.mark.nonce))
+    settle(txn, copy)
     default = get_record(txn, Space.POOLS, u32(pool.POOL_ID), st.PoolRecord)
     if default is not None and txn.count(Space.COPYSETS):
         pool.set_replicas(txn, default, default.replicas)  # --replicas may still name this number

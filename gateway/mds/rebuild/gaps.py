@@ -19,6 +19,8 @@ def name_volumes(txn: Transaction, known: Knowledge, result: Result) -> None:
             continue
         if known.outdated and not known.described:
             result.name(file_id, path, "changes")
+        if known.fork and file_id in known.fork.lost:
+            result.name(file_id, path, "identity")
         if info.held or file_id in result.volumes:
             result.name(file_id, path, *info.held)
             _hold(txn, info, result)
@@ -29,7 +31,17 @@ def name_volumes(txn: Transaction, known: Knowledge, result: Result) -> None:
             for _, copyset_id in layout.unpack(segment)
         ):
             result.name(file_id, path, "data")
-    if known.outdated and not known.described:
+    if known.fork:
+        result.unknown.append(
+            "which changes are missing: an MDS has served with outdated metadata, so there are two "
+            "histories, and the recovery keeps the one that more chunkservers have"
+        )
+        result.unknown += (
+            f"what became of {path} (ID {file_id}): only the other history has it, so it is lost"
+            for file_id, path in sorted(known.fork.lost.items())
+            if not known.is_purged(file_id)
+        )
+    elif known.outdated and not known.described:
         result.unknown.append(
             "the latest changes to volumes, iSCSI exports and users: no chunkserver is known to "
             "have current descriptions, so check the exports, the users and each volume named here"

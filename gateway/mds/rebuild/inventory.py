@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 
 from gateway.mds.copysets.liveness import CopysetKey, Leader
 from gateway.mds.rebuild.descriptions import Copy
+from gateway.mds.rebuild.fork import Fork
 from gateway.mds.volumes.epochs import PARENT_BIT, PURGED, parent_of
 from gateway.proto import cluster_pb2 as cl
 
@@ -162,6 +163,8 @@ class Knowledge:
     """The copy, or else the store, is known to have every acknowledged change to a volume."""
     ids_in_use: frozenset[int] = frozenset()
     """As `in_use`, from the clients that send an ID."""
+    fork: Fork | None = None
+    """The copy and the store each have changes that the other lacks."""
 
     def is_purged(self, file_id: int) -> bool:
         at = bisect.bisect_right(self.purged, file_id, key=lambda volumes: volumes[0])

@@ -132,8 +132,11 @@ def _restore(
     if known.outdated:  # any of them may have been revoked; a backup has none for that reason
         for key, _ in list(txn.scan(Space.LOGINS)):
             txn.delete(Space.LOGINS, key)
-    if known.copy is not None:
-        before = tree.volumes(txn)
+    if known.copy is not None and known.fork is not None and known.fork.keeps_store:
+        descriptions.settle(txn, known.copy)
+    elif known.copy is not None:
+        lost = known.fork.lost if known.fork else {}
+        before = {i: one for i, one in tree.volumes(txn).items() if i not in lost}
         if descriptions.restore(txn, known.copy):
             result.compare(before, tree.volumes(txn))
 

@@ -16,10 +16,11 @@ import logging
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 
 from gateway.mds.copysets import chunkservers, copysets, identity
 from gateway.mds.copysets.liveness import CopysetKey, Liveness, place_of
-from gateway.mds.rebuild import absent, coverage, descriptions, pools, rebuild
+from gateway.mds.rebuild import absent, coverage, descriptions, fork, pools, rebuild
 from gateway.mds.rebuild.age import STRANGERS_MAX, Age
 from gateway.mds.rebuild.inventory import Inventory, Knowledge
 from gateway.mds.rebuild.result import Result, some
@@ -89,7 +90,8 @@ class Recovery:
     @property
     def admits(self) -> bool:
         """Whether chunkservers are to be let in for the sake of this."""
-        return self._inventory is not None and self.age.behind is not None
+        needs_them = self.age.behind is not None or self.age.is_unproven
+        return self._inventory is not None and needs_them
 
     def note_in_use(self, path: str, session_id: str, file_id: int = 0) -> None:
         """A client has the volume open."""
@@ -157,12 +159,21 @@ class Recovery:
                 response.inventory.run, response.inventory.descriptions = self._inventory.run, True
 
     def _wanted_copy(self) -> cl.MdsMark | None:
-        """The newest descriptions, if they are newer than the store or can repair it."""
-        mark = self._fetch.newest(self.liveness.reporting(self.now_ms()))
-        history = self.store.history
-        if mark is None or not history.has(mark):
-            return mark
-        return mark if self.store.damage and changes.same_descriptions(mark, history.last) else None
+        """The newest descriptions with a change that the store lacks, or any that can repair it."""
+        reporting, last = self.liveness.reporting(self.now_ms()), self.store.history.last
+        mark = self._fetch.newest(reporting, self._has_more)
+        if mark is None and self.store.damage:
+            return self._fetch.newest(reporting, partial(changes.same_descriptions, last))
+        return mark
+
+    def _has_more(self, mark: cl.MdsMark) -> bool:
+        """Whether the descriptions at this mark have a change that the store never had."""
+        return not self.store.history.has(changes.logged(mark))
+
+    def _find_fork(self, txn: Transaction, copy: descriptions.Copy) -> fork.Fork | None:
+        offers = self._fetch.offers(self.liveness.reporting(self.now_ms()))
+        votes = sum(1 if self._has_more(mark) else -1 for mark in offers)
+        return fork.find(txn, copy, self.store.history.last, votes)
 
     def take_descriptions(self, page: cl.DescriptionsPage) -> cl.InventoryPageResponse:
         """A page of a chunkserver's copy."""
@@ -234,15 +245,17 @@ class Recovery:
             stage = f"waiting for the volume descriptions from one of the chunkservers {holders}"
             return cl.RecoverResponse(stage=stage, finished=False)
         copy = self._fetch.copy if mark else None
-        lacking = await self.store.run(lambda txn: self._may_know_more(txn, copy))
+        forked = await self.store.run(partial(self._find_fork, copy=copy)) if copy else None
+        described = not forked and self._is_described(copy)
+        lacking = await self.store.run(partial(self._may_know_more, described=described))
         if lacking and not request.incomplete:
             stage = (
                 f"waiting for the chunkservers {some(lacking)}, which may have newer volume "
                 "descriptions; start them, or use --incomplete, which holds all volumes"
             )
             return cl.RecoverResponse(stage=stage, finished=False)
-        described = not lacking and self._is_described(copy)
-        result = await self._rebuild(request, wanted, copy, described=described)
+        described = described and not lacking
+        result = await self._rebuild(request, wanted, copy, forked, described=described)
         result.unknown += [f"the chunks of copyset {pool}-{copyset}" for pool, copyset in missing]
         result.continues(self._before)
         if result.fenced and not request.look:
@@ -260,28 +273,30 @@ class Recovery:
 
     @property
     def _is_outdated(self) -> bool:
-        newest = self.age.newest
-        return self.age.is_outdated or (newest.revision > 0 and not self.store.history.has(newest))
+        """Whether the store is outdated, or is a backup that may be."""
+        age = self.age
+        return age.is_outdated or age.is_unproven or age.has_heard_more
 
     def _is_described(self, copy: descriptions.Copy | None) -> bool:
         """Whether the copy, or else the store, has each change that a chunkserver has heard of."""
-        newest = self.age.newest
-        if not self._is_outdated:
+        if not (self.age.is_outdated or self.age.has_heard_more):
             return True
+        newest = self.age.lost if self.age.has_heard_more else self.age.newest
         if copy is None:
-            logged = cl.MdsMark(revision=newest.described, nonce=newest.described_nonce)
-            return newest.described > 0 and self.store.history.has(logged)
+            return newest.described > 0 and not self._has_more(newest)
         return changes.same_descriptions(copy.mark, newest) or copy.mark.revision > newest.revision
 
-    def _may_know_more(self, txn: Transaction, copy: descriptions.Copy | None) -> list[int]:
+    def _may_know_more(self, txn: Transaction, *, described: bool) -> list[int]:
         """The chunkservers that do not report, unless the others prove to have every change."""
-        if not self._is_outdated or not self.age.newest.HasField("described"):
+        if not self._is_outdated:
             return []
+        if not self.age.is_unproven and not self.age.newest.HasField("described"):
+            return []  # the lost MDS was of a version without descriptions
         members = set(map(copysets.chunkserver_of, self._members()))
         leaderless = self._copysets(txn) - self.liveness.leaders(self.now_ms()).keys()
         zones = self.age.absent.zones(txn, members, leaderless)
         silent = sorted(zones.keys() - self.liveness.reporting(self.now_ms()))
-        is_proven = self._is_described(copy) and not coverage.could_hide_change(silent, zones)
+        is_proven = described and not coverage.could_hide_change(silent, zones)
         return [] if is_proven else silent
 
     async def _left_out(self) -> list[str]:
@@ -392,6 +407,7 @@ class Recovery:
         request: cl.RecoverRequest,
         wanted: frozenset[CopysetKey],
         copy: descriptions.Copy | None,
+        forked: fork.Fork | None,
         *,
         described: bool,
     ) -> Result:
@@ -415,6 +431,7 @@ class Recovery:
             outdated=self._is_outdated,
             copy=copy,
             described=described,
+            fork=forked,
         )
         results: list[Result] = []
 

@@ -15,7 +15,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from gateway.errors import CopygateError, ExistsError, InvalidArgumentError, StorageError
-from gateway.mds.store import Space, seal
+from gateway.mds.store import Space, origin, seal
 from gateway.mds.store.file import APPLICATION_ID, SCHEMA, sync_folder
 from gateway.mds.store.view import position
 
@@ -148,6 +148,13 @@ def check(path: Path) -> int:
         return int(schema)
 
 
+def _mark_as_backup(db: sqlite3.Connection) -> None:
+    is_sealed = db.execute("PRAGMA user_version").fetchone()[0] >= seal.SCHEMA
+    value = seal.seal(Space.CLUSTER, origin.BACKUP, b"") if is_sealed else b""
+    row = (int(Space.CLUSTER), origin.BACKUP, value)
+    db.execute("INSERT OR REPLACE INTO kv (space, key, value) VALUES (?, ?, ?)", row)
+
+
 def copy(source: Path, target: Path, *, verify: bool = True) -> None:
     """Copies a store that may be in use. The target is complete and durable, or absent."""
     temporary = target.with_name(f"{target.name}.tmp-{os.getpid()}")
@@ -159,6 +166,7 @@ def copy(source: Path, target: Path, *, verify: bool = True) -> None:
                 new.execute("PRAGMA journal_mode = DELETE")
                 if verify:  # restoring it must not revive a login that was revoked since
                     new.execute("DELETE FROM kv WHERE space = ?", (int(Space.LOGINS),))
+                    _mark_as_backup(new)
                     new.commit()
             if verify:
                 check(temporary)

@@ -63,6 +63,11 @@ def append(txn: Transaction, last: cl.MdsMark, mark: cl.MdsMark, names: list[byt
     mark.described, mark.described_nonce = mark.revision, mark.nonce
 
 
+def logged(mark: cl.MdsMark) -> cl.MdsMark:
+    """The mark of the last commit up to `mark` that changed a described record."""
+    return cl.MdsMark(revision=mark.described, nonce=mark.described_nonce)
+
+
 def same_descriptions(one: cl.MdsMark, other: cl.MdsMark) -> bool:
     """Whether the described records are known to be equal at both marks."""
     position = (one.described, one.described_nonce)

@@ -141,7 +141,7 @@ async def add(mds, beat, tmp_path, monkeypatch):
 @pytest.fixture
 async def trio(mds, beat, tmp_path, add):
     """Three zones, and the first chunkserver leads every copyset."""
-    await mds.remake(replicas=3)
+    await mds.remake(replicas=3, heartbeat_interval_s=0.1)
     made = [Holder(mds, beat, number, tmp_path / f"zone-{number}") for number in (1, 2, 3)]
     for holder in made:
         holder.leads, holder.members = range(1, 9) if holder.number == 1 else (), [1, 2, 3]
@@ -482,6 +482,56 @@ async def test_recovery_waits_for_one_chunkserver_if_the_others_know_of_a_change
     await third.start()
     assert not (await recover(mds, *trio)).unknown
     await mds.client.info("new")
+
+
+async def test_restored_backup_does_not_trust_one_chunkserver_of_three(mds, trio):
+    saved = back_up(mds)
+    await restore(mds, saved, trio[2])
+    for _ in range(2):
+        mds.clock.move(60)
+        with pytest.raises(NotFitError, match="chunkservers 1, 2,"):
+            await trio[2].report()
+        await mds.restart()
+    for holder in (trio[2], trio[1]):
+        with contextlib.suppress(NotFitError):
+            await holder.report()
+    await mds.client.create_volume("v", GIB)
+    await mds.restart()  # it is no longer a backup
+    mds.clock.move(60)
+    await trio[2].report()
+
+
+@pytest.mark.parametrize("changes", [0, 12])
+@pytest.mark.parametrize("majority", ["store", "copy"])
+async def test_diverged_histories_are_named_and_held(mds, trio, monkeypatch, majority, changes):
+    """A copy of the store that is not a backup serves with the chunkservers that were down."""
+    before, after = (trio[:2], trio[2:]) if majority == "copy" else (trio[2:], trio[:2])
+    for holder in after:
+        await holder.stop()
+    saved = mds.config.store.with_name("snapshot.db")
+    backup.copy(mds.config.store, saved, verify=False)
+    first = [await mds.client.create_volume(name, GIB) for name in ("first", "2", "3")]
+    for holder in before:
+        await holder.stop()
+    await restore(mds, saved, *after)
+    mds.clock.move(60)
+    for holder in after:
+        await holder.catch_up()
+    assert (await mds.client.create_volume("second", GIB)).id == first[0].id
+    for size in range(changes):
+        await mds.client.resize("second", (2 + size) * GIB)
+    for holder in before:
+        await holder.start()
+        with contextlib.suppress(NotFitError):
+            await holder.report()
+    monkeypatch.setattr(holders, "WAIT_S", 0.05)  # the refused chunkservers still have a place
+    result = await recover(mds, *trio)
+    kept, lost = ("first", "second") if majority == "copy" else ("second", "first")
+    volumes = {volume.name: volume.held for volume in await mds.client.list("/")}
+    assert volumes.pop(kept) == ("changes", "identity")
+    assert volumes == dict.fromkeys("23" if majority == "copy" else "", ("changes",))
+    assert any(f"/{lost} " in line and "lost" in line for line in result.unknown)
+    assert not any("rename" in line or "purged" in line for line in result.done)
 
 
 async def test_change_waits_for_both_remaining_zones(mds, trio):
