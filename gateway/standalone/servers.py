@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 import socket
 import time
@@ -35,7 +36,10 @@ from gateway.standalone.volumes import ensure_volumes, serve_iscsi
 if TYPE_CHECKING:
     from gateway.mds.server import MdsServer
 
+log = logging.getLogger("gateway.up")
+
 FORM_TIMEOUT_S = 300.0  # logs are replayed meanwhile
+RECOVERY_POLL_S = 0.2
 
 
 async def start(session: Session, plan: Plan, stack: contextlib.AsyncExitStack) -> Ready:
@@ -115,6 +119,17 @@ async def start(session: Session, plan: Plan, stack: contextlib.AsyncExitStack) 
     return replace(ready, iscsi=iscsi, nbdkit_pid=nbdkit_pid, seconds=seconds)
 
 
+async def _await_recovery(mds: MdsServer) -> None:
+    """An outdated MDS describes no volume, but must keep running for `copygate mds recover`."""
+    assert mds.term is not None  # noqa: S101 - without etcd, it leads from its start
+    age, is_told = mds.term.service.context.age, False
+    while age.behind is not None or age.is_unproven:
+        if not is_told:
+            log.warning("still starting: %s", age.why())
+            is_told = True
+        await asyncio.sleep(RECOVERY_POLL_S)
+
+
 async def _start_disks(
     plan: Plan, sockets: RunFolder, mds: MdsServer, stack: contextlib.AsyncExitStack
 ) -> list[Disk]:
@@ -122,8 +137,11 @@ async def _start_disks(
         return []
     count = await _own_chunkservers(plan, mds)
     if count == 1:
-        return await _start_disk(plan, sockets, mds, stack)
-    return await _start_chunkservers(plan, sockets, mds, stack, count)
+        disks = await _start_disk(plan, sockets, mds, stack)
+    else:
+        disks = await _start_chunkservers(plan, sockets, mds, stack, count)
+    await _await_recovery(mds)
+    return disks
 
 
 async def _own_chunkservers(plan: Plan, mds: MdsServer) -> int:
