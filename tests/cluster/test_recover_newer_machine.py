@@ -94,7 +94,8 @@ def test_machine_that_is_down_is_awaited_and_recovered_when_it_returns(stack):
     assert any("chunkserver 2" in line for line in result.unknown)
     cluster = Connection(stack.session)
     assert not cluster.status().healthy
-    newer.launch()  # the recovery has restored its user
+    admit(stack)
+    newer.launch()
     wait_until(lambda: "mds recover" in (cluster.status().not_fit or ""), "the MDS to notice")
     recover_metadata(stack.session)
     assert_complete(stack)

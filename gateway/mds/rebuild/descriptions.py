@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from gateway.mds.copysets import pool
+from gateway.mds.rebuild import rights
 from gateway.mds.security import unconfirmed
 from gateway.mds.store import Space, Transaction, changes, get_record, history, parse, u32, u64
 from gateway.mds.store.seal import seal, unseal
@@ -202,16 +203,18 @@ def restore(txn: Transaction, copy: Copy) -> bool:
     default = get_record(txn, Space.POOLS, u32(pool.POOL_ID), st.PoolRecord)
     if default is not None and txn.count(Space.COPYSETS):
         pool.set_replicas(txn, default, default.replicas)  # --replicas may still name this number
-    stored = dict(_scan(txn, b""))
-    kept = unconfirmed.changed(txn)
-    if not txn.count(Space.COPYSETS):  # an empty store does not have the authority of these users
-        kept.update(name for name in (*stored, *copy.records) if name[0] in unconfirmed.SPACES)
-    for name in stored.keys() - copy.records.keys() - kept:
+    if txn.count(Space.COPYSETS):  # the users of an empty store are not those of the copy
+        rights.narrow(txn, copy.records)
+    stored = {name: value for name, value in _scan(txn, b"") if is_restored(name)}
+    for name in stored.keys() - copy.records.keys():
         txn.delete(Space(name[0]), name[1:])
     for name, value in copy.records.items():
-        if name in kept:
-            continue
-        is_known = name[0] in changes.DESCRIBED and changes.is_described(Space(name[0]), name[1:])
-        if is_known and stored.get(name) != value:  # a later version may describe more
+        if is_restored(name) and stored.get(name) != value:
             txn.put(Space(name[0]), name[1:], value)
     return True
+
+
+def is_restored(name: bytes) -> bool:
+    """Whether a recovery takes this record from the copy. A later version may describe more."""
+    is_known = name[0] in changes.DESCRIBED and changes.is_described(Space(name[0]), name[1:])
+    return is_known and name[0] not in unconfirmed.SPACES

@@ -37,7 +37,7 @@ from gateway.mds.store import (
     u32,
     u64,
 )
-from gateway.mds.store.changes import is_described
+from gateway.mds.store.changes import name_of
 from gateway.mds.store.seal import describe
 from gateway.mds.volumes import (
     epochs,
@@ -125,7 +125,7 @@ def _restore(
     for space, key in damaged:
         txn.delete(space, key)
         what = f"the damaged record of {describe(space, key)}"
-        if known.copy is not None and is_described(space, key):
+        if known.copy is not None and descriptions.is_restored(name_of(space, key)):
             result.done.append(f"restore {what}")
         else:
             result.unknown.append(f"the contents of {what} (recovery removes it)")

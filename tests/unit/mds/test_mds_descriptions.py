@@ -572,27 +572,39 @@ async def test_status_warns_of_descriptions_that_stay_behind(mds, trio, beat):
     assert re.fullmatch("chunkserver 2, 3 will .* upgraded", await warnings_after(45))
 
 
-async def test_revocations_survive_and_so_do_changes_after_the_restore(mds, add, tmp_path):
-    def put(txn, names, credential_id):
-        for name in names.split():
-            users.put(txn, sec.UserRecord(name=name, credential_id=credential_id))
+async def test_revocations_survive_but_a_copy_grants_nothing(mds, add, tmp_path):
+    async def put(name, credential_id=1, scope=None, **fields):
+        entries = [sec.ScopeEntry(path=path, write=write) for path, write in (scope or {}).items()]
+        user = sec.UserRecord(name=name, credential_id=credential_id, scope=entries, **fields)
+        await mds.server.store.run(lambda txn: users.put(txn, user))
 
-    async def delete(name):
+    async def call(method, request):
         async with SecurityClient(mds.server.grpc_address, None) as client:
-            await client.call("DeleteUser", sec.DeleteUserRequest(name=name), sec.UserResponse)
+            await client.call(method, request, sec.UserResponse)
 
     await mds.restart(grpc_listen=(f"unix:{tmp_path}/grpc",))
     holder = await add()
-    await mds.server.store.run(lambda txn: put(txn, "deleted rotated late", 1))
+    for name in ("deleted", "rotated", "disabled", "enabled"):
+        await put(name, disabled=name == "enabled")
+    await put("changed", scope={"/a": True, "/b": False, "/c": True}, roles=["client"])
+    await put("late", disabled=True)
     saved = back_up(mds)
-    await mds.server.store.run(lambda txn: put(txn, "rotated new", 2))
-    await delete("deleted")
+    for name in ("rotated", "new"):
+        await put(name, 2)
+    for name in ("disabled", "enabled"):
+        await put(name, disabled=name == "disabled")
+    await put("changed", scope={"/a/x": False, "/b": True, "/d": True}, roles=["admin", "client"])
+    await call("DeleteUser", sec.DeleteUserRequest(name="deleted"))
     await restore(mds, saved, holder)
-    await delete("late")
+    await call("ChangeUser", sec.ChangeUserRequest(name="late", disabled=False))
     await mds.server.store.run(lambda txn: txn.put(Space.LOGINS, bytes(32), b""))
     await recover(mds, holder)
-    found = await mds.server.store.run(lambda txn: list(users.scan(txn)))
-    assert {user.name: user.credential_id for user in found} == {"new": 2, "rotated": 2}
+    changed, *others = await mds.server.store.run(lambda txn: list(users.scan(txn)))
+    assert {user.name: users.is_active(user) for user in others} == {
+        "disabled": False, "enabled": False, "late": True, "rotated": False,
+    }  # fmt: skip
+    assert [(one.path, one.write) for one in changed.scope] == [("/a/x", False), ("/b", False)]
+    assert (changed.roles, users.is_active(changed)) == (["client"], True)
     assert not await mds.server.store.run(lambda txn: txn.count(Space.LOGINS))
 
 
