@@ -29,8 +29,6 @@ _LISTINGS = {
     "site.limits.get",
 }
 """An outdated MDS answers them from its old data until it has noticed its age (decision 17)."""
-_OF_USERS = ("site.users.", "read_as")
-"""It applies these to the users of the backup, so they wait for the end of the recovery."""
 _PAUSES_S = (0, 0.3, 0.3, 0.3, 0.5, 0.5)
 """Before the first attempts of a call. The later ones follow after a second."""
 _ABANDONED = 0.5
@@ -100,14 +98,11 @@ class Admin:
         def attempt():
             nonlocal doubt, last, eager
             time.sleep(next(pauses, 1))
-            if call.startswith(_OF_USERS) and self.site.outdated:
-                return False
             stop = self._interruption(eager) if long else _UNINTERRUPTED
             pause = self.random.choice((0, 0, 0.05, 0.3)) if long else None
             began, eager = now(), False
             result, error = self._call(call, _named(args), kwargs, pause, stop)
             if _is_from_old_data(call, error) and self.site.outdated.since(began):
-                doubt = True
                 return False
             if error is None:
                 results.append(result)
@@ -199,7 +194,7 @@ class Admin:
 def _is_from_old_data(call, error):
     """An undeletion looks at a listing to see whether the name is free."""
     is_name_taken = call == "site.volumes.recover" and error and error[0] is copygate.BusyError
-    return is_name_taken or call in _LISTINGS or call.startswith(_OF_USERS)
+    return is_name_taken or call in _LISTINGS
 
 
 def _was_disturbed(kind, about, began):

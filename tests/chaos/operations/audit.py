@@ -135,7 +135,6 @@ def _remains(admin):
         "sessions": status.sessions,
         "restores": status.waiting_restores,
         "recycle bin": admin.do("site.volumes.list_deleted"),
-        "users": [u.name for u in admin.do("site.users.list") if u.name.startswith("user")],
         "exports": admin.do("site.exports.list").exports,
         "chunks": [str(path) for disk in disks for path in disk.data.glob("chunks/*/chunk_*")],
         "at the second site": admin.do("second.status").allocated,

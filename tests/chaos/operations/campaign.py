@@ -92,11 +92,11 @@ class Campaign:
                 snapshot_work.snapshot(operator)
                 snapshot_work.clone(operator)
         with self._clients() as clients:
-            with self._work():
+            with self._work(WORK):
                 time.sleep(operator.random.uniform(0, 4))
                 backup, clones = recovery.back_up(operator) if recovers else (None, ())
                 self._disturb(health)
-            with self._work():
+            with self._work(WORK):
                 recovery.destroy_one(operator, clones)
                 if clients:
                     clients.add_more()
@@ -104,8 +104,10 @@ class Campaign:
             if recovers and seed % 4 == 0:
                 recovery.lose_and_recover(operator, backup)
                 audit.compare_data(operator)
-            with self._work():
-                if recovers and seed % 4 != 0:
+            # The recovery would undo the changes to a user in the middle of that operation.
+            under_load = recovers and seed % 4 != 0
+            with self._work({k: v for k, v in WORK.items() if not (under_load and k == "users")}):
+                if under_load:
                     time.sleep(operator.random.uniform(0, 2))
                     recovery.lose_and_recover(operator, backup)
                 self._disturb(health)
@@ -132,12 +134,12 @@ class Campaign:
                 clients.end()
         self._client.counts[CLIENTS] += 1
 
-    def _work(self):
+    def _work(self, table):
         """The administrators run a third of their steps during the body."""
 
         def work(admin):
             for _ in range(max(1, self._steps // 3)):
-                self._step(admin, WORK)
+                self._step(admin, table)
 
         return self._threads([partial(work, admin) for admin in self._admins])
 

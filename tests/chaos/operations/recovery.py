@@ -4,6 +4,8 @@
 import contextlib
 import shutil
 
+import copygate
+
 from chaos.metadata import FIRST
 from chaos.operations import volume_work
 from chaos.operations.content import ProblemError
@@ -27,12 +29,15 @@ def destroy_one(admin, volumes):
 
 
 def lose_and_recover(admin, backup):
-    """All chunkservers run, so nothing about volumes or users may be lost."""
+    """All chunkservers run, so nothing about volumes may be lost. Users are those of the backup."""
     with admin.site.outdated:
         _restore(admin.site, backup)
-        _recover(admin)
+        result = _recover(admin)
     if admin.random.random() < 0.25:
         _recover(admin)
+    for user in result.users:
+        if user.name.startswith("user"):
+            admin.do("site.users.delete", user.name, done=copygate.NotFoundError)
     admin.counts["recovery"] += 1
 
 
@@ -57,3 +62,4 @@ def _recover(admin):
     admin.site.note(f"recovered: {result.done}; unknown: {result.unknown}")
     if result.unknown_volumes:
         raise ProblemError(f"the recovery does not know {result.unknown_volumes}")
+    return result
