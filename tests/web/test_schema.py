@@ -26,6 +26,8 @@ def test_generated_requests_cause_no_server_error(web, secured, cluster, tmp_pat
         cluster.backups(secured.folder / "backups").create("disk")
         cluster.clones.create(cluster.snapshots.create("disk").path, "keeps-it")
     (tmp_path / "config.toml").write_text(config)
+    # The first request builds the description, and schemathesis would wait only 10 s for it.
+    assert web.api().get("/api/v1/openapi.json").ok
     done = run(
         *("env", "-C", tmp_path, "no_proxy=*", Path(sys.executable).with_name("schemathesis")),
         *("--config-file", "config.toml", "run", f"{web.url}/api/v1/openapi.json"),
