@@ -143,7 +143,7 @@ def _print_sent(app: App, sent: Replicated, target: str) -> None:
 @click.option(
     "--max-age", type=PERIOD, metavar="PERIOD",
     help="Exit with status 1 if a latest snapshot is older than PERIOD, is dated in the "
-    "future, or is missing, if a replica has a fault, or if there is no replica.",
+    "future, is suspect or is missing, if a replica has a fault, or if there is no replica.",
 )  # fmt: skip
 @pass_app
 def replicas(app: App, volumes: tuple[str, ...], max_age: int | None) -> int:
@@ -168,7 +168,9 @@ def replicas(app: App, volumes: tuple[str, ...], max_age: int | None) -> int:
     for replica in found:
         if replica.postdated:
             click.echo(f"{replica.last} is dated in the future: check the clocks", err=True)
-    is_usable = found and not any(r.condition and r.condition.level == "fault" for r in found)
+    is_usable = found and not any(
+        r.suspect or (r.condition and r.condition.level == "fault") for r in found
+    )
     return 1 if max_age and (not is_usable or any(r.is_older_than(max_age) for r in found)) else 0
 
 

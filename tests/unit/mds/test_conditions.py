@@ -22,7 +22,7 @@ from gateway.health import health, paths, reachability, restores
 from gateway.health.condition import PROBLEMS
 from gateway.mds import conditions
 from gateway.mds.store import Space, put_record, u64
-from gateway.mds.volumes import jobs, parents, provisioned, tree, watchlist
+from gateway.mds.volumes import jobs, parents, provisioned, snapshots, tree, watchlist
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import conditions_pb2 as co
 from gateway.proto import iscsi_pb2
@@ -328,7 +328,7 @@ async def test_snapshot_of_a_held_volume_is_a_fault_too(cluster, mds):
     assert "volume accept /v " in found.problems[0].hint
 
 
-async def test_fresh_replica_in_an_unavailable_pool_fails_max_age(cluster, mds):
+async def test_fresh_replica_that_is_unavailable_or_suspect_fails_max_age(cluster, mds):
     async def check(status):
         where = ("--mds", mds.server.address, "--mds-grpc", mds.server.grpc_address)
         words = (*where, "--owner", "alice", "replicas", "--max-age", "520w")
@@ -341,6 +341,10 @@ async def test_fresh_replica_in_an_unavailable_pool_fails_max_age(cluster, mds):
     mds.clock.move(3)
     await cluster.beat(without=[2, 3])
     assert "pool unavailable" in await check(1)
+    await cluster.beat()
+    await check(0)
+    await mds.server.store.run(snapshots.suspect_all)
+    assert "suspect" in await check(1)
 
 
 async def test_scoped_status_finds_its_volume_among_many_late_ones(cluster, mds):
