@@ -6,9 +6,15 @@ from __future__ import annotations
 from gateway.held import UNKNOWN
 from gateway.mds.rebuild.inventory import Knowledge
 from gateway.mds.rebuild.result import Result, some
-from gateway.mds.store import Transaction
+from gateway.mds.store import Space, Transaction, get_u64
 from gateway.mds.volumes import epochs, layout, segments, snapshots, tree
 from gateway.proto import nameserver2_pb2 as ns
+
+
+def has_later_chunk(txn: Transaction, known: Knowledge) -> bool:
+    """Whether a chunk was allocated after the descriptions, which may then lack any change."""
+    following = get_u64(txn, Space.COUNTERS, b"chunk_id")
+    return any(layout.number_of(chunk.id) >= following for chunk in known.inventory.chunks())
 
 
 def name_volumes(txn: Transaction, known: Knowledge, result: Result) -> None:

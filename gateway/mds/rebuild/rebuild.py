@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from gateway.mds.copysets import changes, copysets, pool
@@ -69,6 +69,8 @@ def rebuild(
     _restore(txn, known, damaged, result)
     exports.drop_orphans(txn)
     next_id = get_u64(txn, Space.COUNTERS, b"file_id") if known.copy is not None else 0
+    if known.copy is not None and gaps.has_later_chunk(txn, known):
+        known = replace(known, described=False)
     _copysets(txn, known, result, now_us)
     _counters(txn, known)
     _revisions(txn)

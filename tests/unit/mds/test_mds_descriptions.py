@@ -34,13 +34,13 @@ GIB = 1 << 30
 
 
 class Holder:
-    """A chunkserver without chunks."""
+    """A chunkserver that only lists its chunks."""
 
     def __init__(self, mds, beat, number, folder):
         self.mds, self.beat, self.number, self.folder = mds, beat, number, folder
         self.heard = None
         self.leads, self.members = range(8 * number - 7, 8 * number + 1), [number]
-        self.epoch_revision, self.epochs = 0, {}
+        self.epoch_revision, self.epochs, self.chunks = 0, {}, {}
         self.task = self.client = None
         folder.mkdir()
 
@@ -95,6 +95,7 @@ class Holder:
                 copyset_id=wanted.copyset_id,
                 start=0,
                 next=0,
+                chunks=self.chunks.get(wanted.copyset_id),
                 epochs=[cl.FileEpoch(file_id=i, epoch=e) for i, e in self.epochs.items()],
             )
             await self.mds.client.report_inventory(page)
@@ -444,6 +445,23 @@ async def test_only_the_volume_with_a_newer_epoch_is_held(mds, add):
     await recover(mds, holder)
     found = [(v.name, v.held, v.epoch) for v in await mds.client.list("/")]
     assert found == [("idle", (), 0), ("taken", ("changes",), 6)]
+
+
+@pytest.mark.parametrize("is_described", [True, False])
+async def test_chunk_that_is_newer_than_the_descriptions_holds_every_volume(mds, add, is_described):
+    holder = await add()
+    saved = back_up(mds)
+    written = await mds.client.create_volume("written", GIB)
+    await mds.client.create_volume("idle", GIB)
+    if not is_described:
+        await holder.stop()
+    request = ns.GetOrAllocateSegmentRequest(fileName="/written", offset=0, allocateIfNotExist=True)
+    first = (await mds.client.call(request)).pageFileSegment.chunks[0]
+    chunk = {"chunk_id": first.chunkID, "file_id": written.id, "volume_offset": 0}
+    holder.chunks[first.copysetID] = [chunk]
+    await restore(mds, saved, holder)
+    await recover(mds, holder)
+    assert [bool(v.held) for v in await mds.client.list("/")] == [not is_described] * 2
 
 
 @pytest.mark.parametrize("ending", ["one returns", "given up"])
