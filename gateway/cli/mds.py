@@ -238,8 +238,8 @@ def restore(ctx: click.Context, app: App, *, file: Path, set_aside: bool) -> Non
     If the cluster has changed since the backup, the MDS reports this when it starts. It then serves
     no requests until you run `copygate mds recover`.
 
-    The command lists the users and tokens of the backup. They are valid again, even if they were
-    revoked after the backup.
+    The command lists the users and tokens of the backup. Those that were revoked after the backup
+    are valid again until the recovery ends.
     """
     from gateway.api import restored_access  # noqa: PLC0415 - imports protobuf
 

@@ -8,6 +8,7 @@ server is stopped, and raise BusyError otherwise.
 from __future__ import annotations
 
 import asyncio
+import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING
 from gateway.daemon.folder import exclusive, make_folder
 from gateway.errors import ConfigError, ExistsError, NotFoundError, OutdatedError
 from gateway.mds.store import backup
+from gateway.mds.store.file import SCHEMA
 
 if TYPE_CHECKING:
     from gateway.rpc.etcd import EtcdConfig
@@ -120,6 +122,15 @@ def restore(file: Path, folder: Path, *, set_aside: bool = False) -> Restored:
 
 def restore_to_etcd(file: Path, etcd: EtcdConfig, prefix: str, *, replace: bool = False) -> int:
     """Restores a backup into etcd and returns the number of records."""
+    if backup.check(file) != SCHEMA:
+        return _to_etcd(file, etcd, prefix)  # raises the error for this file
+    with tempfile.TemporaryDirectory(prefix="copygate-restore-") as folder:
+        marked = Path(folder, file.name)
+        backup.copy(file, marked)  # earlier releases did not mark their backups as such
+        return _to_etcd(marked, etcd, prefix, replace=replace)
+
+
+def _to_etcd(file: Path, etcd: EtcdConfig, prefix: str, *, replace: bool = False) -> int:
     from gateway.mds.store import migration  # noqa: PLC0415 - imports gRPC
 
     return asyncio.run(migration.to_etcd(file, etcd, prefix, replace=replace))
@@ -132,7 +143,7 @@ def move_to_etcd(folder: Path, etcd: EtcdConfig, prefix: str) -> Migrated:
     with exclusive(folder, FOLDER):
         if not own.exists():
             raise NotFoundError("the metadata store does not exist", context={"file": own})
-        count = restore_to_etcd(own, etcd, prefix)
+        count = _to_etcd(own, etcd, prefix)
         return Migrated(count, backup.rename(own))
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from gateway.errors import BusyError, ConfigError, CopygateError, ExistsError, NotFoundError
 from gateway.mds.election import EtcdElection
-from gateway.mds.store import backup, migration
+from gateway.mds.store import Space, backup, directory, migration, origin
 from gateway.mds.store.leadership import Leadership
 from gateway.rpc.etcd import EtcdConfig
 
@@ -42,6 +42,14 @@ async def names(mds):
 
 
 EVERYTHING = {f"v{n}" for n in range(1, 150)}
+
+
+async def test_unmarked_file_is_restored_into_etcd_as_a_backup(moved, tmp_path):
+    await asyncio.to_thread(directory.restore_to_etcd, moved.source, moved.etcd, moved.prefix)
+    await migration.to_file(moved.etcd, moved.prefix, tmp_path / "new")
+    with backup.opened(tmp_path / "new") as db:
+        place = (int(Space.CLUSTER), origin.BACKUP)
+        assert db.execute("SELECT 1 FROM kv WHERE space = ? AND key = ?", place).fetchone()
 
 
 async def test_there_and_back(moved, tmp_path):
