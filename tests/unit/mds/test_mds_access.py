@@ -131,13 +131,15 @@ async def test_client_is_refused_every_path_outside_its_scope(client):
             assert any(text in refusal for text in BY_THE_GATE), (name, port, field)
 
 
-async def test_callers_without_a_valid_identity_may_call_only_the_join_methods(gated):
+async def test_callers_without_a_valid_identity_may_call_only_the_join_methods(gated, monkeypatch):
+    # The MDS would close these connections after seconds, or when newer ones displace them.
+    monkeypatch.setattr("gateway.rpc.acceptor.DEADLINE_S", 3600)
+    monkeypatch.setattr("gateway.rpc.acceptor.GUESTS_MAX", 10_000)
     disabled = gated.caller(await gated.user("dave", "admin", "chunkserver"))
     for port in PORTS:  # its connections are open when it is disabled
         assert not await disabled.refusal("ListDir", port, fileName="/")
     await gated.change("dave", disabled=True)
     unlisted = gated.authority.identity(gated.directory / "unlisted", "dave", ["admin"])
-    # The MDS closes a connection that it has not admitted within seconds, so each call gets one.
     callers = [
         (lambda: disabled, "dave has been disabled"),
         (lambda: gated.caller(unlisted), "dave has been disabled"),
