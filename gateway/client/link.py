@@ -39,6 +39,8 @@ _OPTIONS = (
     ("grpc.keepalive_time_ms", 20_000),
     ("grpc.keepalive_timeout_ms", 10_000),
 )
+_HTTP2_GREETING = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\x04\0\0\0\0\0"
+"""The connection preface, with an empty SETTINGS frame."""
 _NOT_YET_VALID, _EXPIRED, _OTHER_PURPOSE, _OTHER_NAME = 9, 10, 26, 62
 """OpenSSL's X509_V_ERR codes."""
 
@@ -167,11 +169,25 @@ async def _probe(endpoint: Endpoint, identity: Identity) -> _Probe:
         if isinstance(error, ssl.SSLError) and (established or "ALERT" in (error.reason or "")):
             return _rejected(error, identity)
         if not established:
-            return _Probe(None) if writer is None or isinstance(error, TimeoutError) else _PLAIN
+            is_cut = writer is not None and not isinstance(error, TimeoutError)
+            return _PLAIN if is_cut and await _answers_in_plain(endpoint) else _Probe(None)
     finally:
         if writer is not None:
             writer.transport.abort()
     return _expired(identity) or _Probe(True)
+
+
+async def _answers_in_plain(endpoint: Endpoint) -> bool:
+    """A server that exits also ends a handshake, but does not answer afterwards."""
+    with contextlib.suppress(OSError):
+        async with asyncio.timeout(PROBE_TIMEOUT_S):
+            reader, writer = await asyncio.open_connection(endpoint.host, endpoint.port)
+            try:
+                writer.write(_HTTP2_GREETING)
+                return bool(await reader.read(1))
+            finally:
+                writer.transport.abort()
+    return False
 
 
 _PLAIN = _Probe(

@@ -12,6 +12,7 @@ from support.gated import Gated
 from support.waiting import LIMIT_S, eventually
 
 from gateway.base.session import Session
+from gateway.client.link import Link
 from gateway.daemon.audit import AuditLog
 from gateway.errors import ConfigError, InvalidArgumentError, UnavailableError
 from gateway.health import health
@@ -223,3 +224,12 @@ def test_unusable_named_identity_is_an_error_for_tcp(tmp_path):
     session = Session(mds_grpc="127.0.0.1:1", identity=str(tmp_path))
     with pytest.raises(ConfigError, match="cannot use the identity"):
         session.call(cl.ClusterStatusRequest())
+
+
+async def test_server_that_exits_during_the_handshake_is_not_taken_for_a_plain_one(gated):
+    await initialise(gated)
+    identity = await gated.user("erin", "admin")
+    exiting = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
+    async with exiting:
+        port = exiting.sockets[0].getsockname()[1]
+        assert await Link(f"127.0.0.1:{port}", identity).diagnose() is None
