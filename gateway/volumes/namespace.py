@@ -132,10 +132,11 @@ def destroy(
     if not found.is_folder:
         hint = "omit --permanent, or use --owner root"
         session.capabilities.require(Capability.SYSTEM_DIRECTORIES, "delete permanently", hint)
-        permission.check(session, name, Operation.PURGE)  # or it would stay in the recycle bin
+        permission.check(session, name, Operation.PURGE)  # an earlier release would not refuse
     volume_id = if_id or found.id
-    session.call(delete_request(name, if_id=volume_id, with_snapshots=with_snapshots))
-    if not found.is_folder:
+    request = delete_request(name, if_id=volume_id, with_snapshots=with_snapshots)
+    request.permanent = True
+    if not session.call(request).permanent and not found.is_folder:  # an earlier release
         purge(session, volume_path(name), volume_id)
 
 

@@ -73,8 +73,9 @@ def _delete_file(
         file_id=request.fileId,
         force=request.forceDelete,
         with_snapshots=request.withSnapshots,
+        permanent=request.permanent,
     )
-    return ns.DeleteFileResponse(statusCode=ns.kOK)
+    return ns.DeleteFileResponse(statusCode=ns.kOK, permanent=request.permanent or None)
 
 
 def _recover_file(

@@ -47,10 +47,11 @@ def delete_path(
     file_id: int = 0,
     force: bool = False,
     with_snapshots: bool = False,
+    permanent: bool = False,
 ) -> bool:
     """Deletes an empty folder, moves a volume to the recycle bin, or (``force``, only there) begins
     to purge it. Returns whether a purge is due. Refuses (kFileUnderSnapShot) to move one that has
-    snapshots, unless ``with_snapshots``."""
+    snapshots, unless ``with_snapshots``. ``permanent`` moves the volume and begins its purge."""
     found = tree.find(txn, path, caller, file_id)
     tree.refuse_system(found, "deleted")
     if found.info.fileType == ns.INODE_DIRECTORY:
@@ -72,8 +73,12 @@ def delete_path(
                 ns.kFileUnderSnapShot,
                 f"{found.path} has snapshots; use --with-snapshots to delete them with the volume",
             )
+        if permanent:
+            states.check(txn, found, Operation.PURGE)
         delete(txn, found, clock)
-        return False
+        if permanent:
+            begin_purge(txn, found.info)
+        return permanent
     if not in_bin:
         raise RefusalError(
             ns.kNotSupported,

@@ -166,7 +166,7 @@ def rename(admin, volume=None):
 
 
 def move(admin):
-    model, volume = admin.model, any_volume(admin)
+    model, volume, began = admin.model, any_volume(admin), now()
     pool = admin.random.choice(sorted(POOLS.keys() - volume.pools) or list(POOLS))
 
     def run(admin, **attempt):
@@ -187,7 +187,9 @@ def move(admin):
     def finish(admin):
         with model.claim("move", volume):
             if volume.ready or volume.in_bin:
-                admin.random.choice((run, cancel))(admin)
+                # The manual says to cancel a move that was interrupted before a recovery.
+                is_recovered = admin.site.outdated.since(began)
+                admin.random.choice((cancel,) if is_recovered else (run, cancel))(admin)
 
     with model.claim("move", volume):
         if volume.stalled:
@@ -215,7 +217,8 @@ def delete(admin, volume=None, *, permanent=None):
             raise IdleError
         volume.doomed = True
         if permanent:
-            _destroy(admin, volume)
+            with _destroying(admin, volume):
+                delete_path(admin, volume.name, busy=Busy.FINAL)
         else:
             admin.do(
                 "site.volumes.delete", volume.name, with_snapshots=True,
@@ -223,19 +226,6 @@ def delete(admin, volume=None, *, permanent=None):
             )  # fmt: skip
         volume.in_bin, volume.ready = not permanent, False
     return volume
-
-
-def _destroy(admin, volume):
-    """It takes two requests. A snapshot that is protected between them keeps it in the bin."""
-    began = now()
-    try:
-        with _destroying(admin, volume):
-            delete_path(admin, volume.name, busy=Busy.FINAL)
-    except RefusedError as refusal:
-        late = all(s.protected > began for s in admin.model.snapshots_of(volume))
-        if late and "protect" in str(refusal) and _id_in_bin(admin, volume):
-            volume.in_bin, volume.ready = True, False
-        raise
 
 
 def _id_in_bin(admin, volume):

@@ -81,6 +81,7 @@ GUARDED = [
     ("SetBlockSize", Op.SET_BLOCK_SIZE, on(cl.SetBlockSizeRequest, block_size=4096)),
     ("SetVolumeLimits", Op.CONFIGURE, on(limits_pb2.SetVolumeLimitsRequest, change={})),
     ("DeleteFile", Op.DELETE, on(ns.DeleteFileRequest, withSnapshots=True)),
+    ("DeleteFile", Op.PURGE, on(ns.DeleteFileRequest, withSnapshots=True, permanent=True)),
     ("CreateSnapShot", Op.SNAPSHOT, on(ns.CreateSnapShotRequest)),
     (
         "CreateSnapShot", Op.SNAPSHOT,
@@ -394,6 +395,13 @@ async def test_protected_snapshot_keeps_its_volume_in_the_recycle_bin(mds, clien
     await client.protect_snapshot(f"{path}@replica-1", protected=False)
     await client.delete(path, with_snapshots=True)
     assert await expires()
+
+
+async def test_permanent_deletion_leaves_nothing_to_recover(client):
+    path = await volume_in(client, None)
+    assert (await client.call(ns.DeleteFileRequest(fileName=path, permanent=True))).permanent
+    with pytest.raises(CopygateError):
+        await client.recover(path)
 
 
 async def test_snapshot_is_deleted_only_with_its_own_uuid(client):
