@@ -281,7 +281,7 @@ def test_gateway_that_has_not_confirmed_is_named(page, up):
     page.goto(f"{up.ready['web']}/connect/unsure?via=linux")
     unconfirmed = {"unconfirmed": [{"gateway": "gate2", "running": True}]}
     page.route(
-        "**/exports/unsure", lambda route: route.fulfill(json=route.fetch().json() | unconfirmed)
+        "**/exports/unsure*", lambda route: route.fulfill(json=route.fetch().json() | unconfirmed)
     )
     _type_into(page, "unexport", "unsure")
     expect(page.locator("#done")).to_contain_text("Gateway gate2 has not confirmed")
