@@ -442,9 +442,10 @@ def test_who_would_hold_it_up_for_ever_is_left_behind(server: Upgraded) -> None:
 
 def test_many_clients_are_passed_on(server: Upgraded) -> None:
     """More than one message has room for."""
-    raws = [Raw(server.gateway.socket) for _ in range(500)]
-    for raw in raws:
-        raw.go("disk")
+    raws = []
+    for _ in range(500):
+        raws.append(Raw(server.gateway.socket))
+        raws[-1].go("disk")  # at once: the server limits the time of a handshake
     server.upgrade()
     descriptors = Path(f"/proc/{server.pid}/fd")
     assert len(list(descriptors.iterdir())) < 600  # none is open twice
