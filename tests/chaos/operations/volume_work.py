@@ -173,9 +173,13 @@ def move(admin):
         try:
             admin.do(
                 "site.volumes.move", volume, pool, rate=any_rate(admin) or None,
-                busy=Busy.FINAL, long=True, **attempt,
+                busy=Busy.FINAL, final=copygate.InvalidArgumentError, long=True, **attempt,
             )  # fmt: skip
         except RefusedError as refusal:
+            # The manual says to cancel a move that a recovery has interrupted.
+            may_fail = admin.site.outdated.since(began) and "--cancel" in str(refusal)
+            if str(refusal).startswith("InvalidArgumentError") and not may_fail:
+                raise ProblemError(f"the move of {volume.name} failed: {refusal}") from refusal
             if refusal.doubt:
                 volume.pools.add(pool)
             raise
@@ -187,9 +191,7 @@ def move(admin):
     def finish(admin):
         with model.claim("move", volume):
             if volume.ready or volume.in_bin:
-                # The manual says to cancel a move that was interrupted before a recovery.
-                is_recovered = admin.site.outdated.since(began)
-                admin.random.choice((cancel,) if is_recovered else (run, cancel))(admin)
+                admin.random.choice((run, cancel))(admin)
 
     with model.claim("move", volume):
         if volume.stalled:
