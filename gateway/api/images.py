@@ -217,11 +217,11 @@ class _Import:
                     volume_io.write_disk(content, volume, self.threads, self.monitor)
             else:
                 self._check_fits(content.size, existing)
-                self._check_space(content, existing)
+                awaited = self._check_space(content, existing)
                 if content.compressed:
                     for _ in volume_io.read_chunks(content, self.threads, self.monitor, "verify"):
                         pass
-                self._overwrite(client, content, existing)
+                self._overwrite(client, content, existing, awaited)
             return content.size, content.data_bytes()
 
     def _from_stream(
@@ -247,8 +247,7 @@ class _Import:
             if existing is not None:
                 with _open(client, part, read_only=True) as staged:
                     disk = volume_io.as_disk(staged, self.monitor)
-                    self._check_space(disk, existing)
-                    self._overwrite(client, disk, existing)
+                    self._overwrite(client, disk, existing, self._check_space(disk, existing))
             elif (size := self._volume_size(result[0], None)) != result[0]:
                 self.monitor.notify(f"the volume is rounded up to {format_size(size)} for CurveBS")
         return result
@@ -293,7 +292,9 @@ class _Import:
             except CopygateError as error:
                 self.monitor.notify(f"cannot delete the temporary volume {part}: {error}")
 
-    def _overwrite(self, client: core.Client, disk: Disk, existing: Volume) -> None:
+    def _overwrite(
+        self, client: core.Client, disk: Disk, existing: Volume, awaited: int = 0
+    ) -> None:
         # Reading the image may have taken long.
         session = self.session
         self._check_same(namespace.get(session, self.path).id, existing)
@@ -308,6 +309,7 @@ class _Import:
             ):
                 try:
                     volume_io.erase(volume, self.monitor)
+                    self._await_space(existing, awaited)
                     volume_io.write_disk(disk, volume, self.threads, self.monitor)
                 except BaseException:
                     self.monitor.notify(
@@ -347,18 +349,27 @@ class _Import:
                 hint=f"run `{command}`",
             )
 
-    def _check_space(self, disk: Disk, existing: Volume | None) -> None:
+    def _await_space(self, existing: Volume, awaited: int) -> None:
+        """Chunkservers free the space some time after they have acknowledged the erasure."""
+        deadline = time.monotonic() + float(STORE_TIMEOUT)
+        while awaited and time.monotonic() < deadline:
+            if (space.free_bytes(self.session, existing.pool) or 0) >= awaited:
+                return
+            self.monitor.sleep(rewriting.POLL_S)
+
+    def _check_space(self, disk: Disk, existing: Volume | None) -> int:
+        """Returns the free space that the import needs after the erasure; 0 if it has that now."""
         if existing is not None and existing.link is not None:
-            return
+            return 0
         pool = (existing.pool if existing else self.pool) or DEFAULT_POOL
         free = space.free_bytes(self.session, pool)
         if free is None or disk.data_bytes() <= free:
-            return
+            return 0
         # A disk without free space first refills its reserve from what the erasure frees.
         reusable = usage.unshared(self.session, self.path) if existing and free else 0
         needed = disk.data_bytes() - reusable
         if needed <= free:
-            return
+            return disk.data_bytes()
         # A preallocated image can be mostly zeros, which take no space.
         left = free + reusable
         chunks = volume_io.read_chunks(disk, self.threads, self.monitor, "measure")
@@ -371,6 +382,7 @@ class _Import:
                         f"{format_size(free)} free in pool {pool}",
                         hint="add a disk, or delete volumes",
                     )
+        return free + reusable - left
 
 
 def _open(client: core.Client, path: str, *, read_only: bool = False) -> core.Volume:
