@@ -13,7 +13,7 @@ from support.csi import session_of
 from support.fs import SERVING, Shares, metric, needs_fuse, raises_errno
 from support.process import free_port, says
 from support.secured import SecuredStack
-from support.tools import copygate, same
+from support.tools import copygate, run, same
 from support.waiting import LIMIT_S, wait_until
 
 from gateway.base import loop
@@ -175,6 +175,36 @@ def test_mounts_wait_through_a_failover(shares, etcd):
     for point in (here, there):
         assert sorted(path.read_text() for path in point.iterdir()) == ["1", "2", "3"]
     assert metric(ports[0], "copygate_fs_files") == 4
+    shares.assert_clean("shared")
+
+
+def test_service_that_was_cloned_with_its_etcd_needs_a_takeover(shares, etcd, tmp_path):
+    options = ("--etcd", ",".join(etcd.endpoints), "--etcd-prefix", f"fs-{os.urandom(4).hex()}")
+    folder = shares.stack.folder
+    original = shares.service(*options, name="original").start()
+    shares.fs("create", "shared", "--data", tmp_path / "objects")
+    original.stop()
+    for name in ("clone", "standby"):
+        run("cp", "-a", folder / "original", folder / name)
+    recorded = (folder / "standby/home").read_bytes()
+
+    clone = shares.service(*options, name="clone").start()
+    for _ in range(2):
+        refusal = shares.fs("delete", "shared", "--yes", "--force", status=7)
+        assert "copied or moved" in refusal["error"]["message"]
+        clone.stop()
+        clone.start()
+    shares.service(*options, name="standby").start()
+    shares.fs("take-over", "shared", "--yes")
+    point = shares.mount("shared")
+
+    def has_recorded():
+        (point / "file").write_text("the leader writes")
+        return (folder / "standby/home").read_bytes() != recorded
+
+    wait_until(has_recorded, "the standby's new home", interval=0.5)
+    clone.stop()
+    (point / "after").write_text("the takeover holds for all services")
     shares.assert_clean("shared")
 
 

@@ -69,9 +69,22 @@ def begin(
             Tree(txn, system).save_system()
 
 
+def displace(txn: Transaction, systems: Iterable[pb.FileSystem]) -> None:
+    """For an etcd that may be a clone. `begin` then finds it in another home, until a takeover."""
+    for system in systems:
+        if system.ownership.home.etcd:
+            system.ownership.home.etcd = "elsewhere"
+            Tree(txn, system).save_system()
+
+
+def latest_home(txn: Transaction) -> pb.Home:
+    """That of the latest term."""
+    return pb.Home.FromString(txn.get(Space.COUNTERS, _HOME) or b"")
+
+
 def first(txn: Transaction) -> pb.Ownership:
     """That of a new file system."""
-    return pb.Ownership(home=pb.Home.FromString(txn.get(Space.COUNTERS, _HOME) or b""))
+    return pb.Ownership(home=latest_home(txn))
 
 
 def claim(tree: Tree, request: pb.Claim, *, revision: int) -> pb.Response:

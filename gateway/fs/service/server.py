@@ -39,6 +39,7 @@ from gateway.fs.service.dumps import Dumps
 from gateway.fs.service.etcd_meter import Meter
 from gateway.fs.service.etcd_quota import EtcdQuota
 from gateway.fs.service.requests import Requests
+from gateway.fs.service.residence import Residence
 from gateway.fs.service.sessions import Sessions
 from gateway.fs.service.tree import PendingError
 from gateway.fs.witness import CHANGES, RefusedError, Witness
@@ -107,10 +108,12 @@ class Server:
         self._duration = metrics.request_duration(self.page.registry)
         self.election: Election = Alone(self._path)
         self._quota: EtcdQuota | None = None
+        self.residence: Residence | None = None
         if settings.etcd is not None:
             config = MdsConfig(store=self._path, etcd_prefix=settings.etcd_prefix)
             self.election = EtcdElection(config, settings.etcd, lambda: self.addresses[-1])
             self._quota = EtcdQuota(Meter(self.election, settings.etcd_quota))
+            self.residence = Residence(settings.data, self.election, settings.etcd_prefix)
 
     async def handle(self, request: Any, _attachment: bytes, peer: Peer) -> Reply:
         """The handler of FileService.Call."""
@@ -189,7 +192,9 @@ class Server:
             await store.close()
 
     async def _witness(self, store: SqliteStore) -> Witness:
-        terms = await store.run(partial(_settle, revision=store.history.last.revision))
+        terms = await store.run(partial(_settle, store.history.last.revision, self.residence))
+        if self.residence is not None:
+            await self.residence.record()
         ours = pb.Registration(
             service=await store.run(store_identity.cluster_uuid),
             addresses=self.addresses,
@@ -224,7 +229,12 @@ class Server:
                 await sessions.end(number)
 
         accept = end_sessions if self._settings.accept_old_copy else None
-        await witness.begin(await self._home(), replace=self._settings.replace, accept=accept)
+        here = (
+            await self.residence.home()
+            if self.residence
+            else home.of_directory(self._settings.data)
+        )
+        await witness.begin(here, replace=self._settings.replace, accept=accept)
         self._settings = replace(self._settings, replace=False, accept_old_copy=False)
         store.quota = quota = self._quota
         requests = Requests(store, sessions, dumps, self._access, witness.announce)
@@ -236,13 +246,6 @@ class Server:
             await _together(witness.run(), *collector.tasks(), *([quota.run()] if quota else []))
         finally:
             sessions.close()
-
-    async def _home(self) -> pb.Home:
-        if isinstance(self.election, EtcdElection):
-            return pb.Home(
-                etcd=f"{await self.election.cluster_id():x} {self._settings.etcd_prefix}"
-            )
-        return home.of_directory(self._settings.data)
 
     async def count(self, report: FileServiceReport) -> None:
         """Puts the numbers of file systems and mounts into a report, and their health."""
@@ -302,6 +305,8 @@ async def running(cluster: Session, settings: Settings) -> AsyncIterator[Server]
             "reporting to the MDS": server.reporter.run(server.count),
             "the file metadata service": server.serve(store),
         }
+        if server.residence is not None:
+            work["watching the leader"] = server.residence.follow(server.addresses[-1])
         if settings.identity is not None:
             work["renewal"] = renewal.keep_renewed(settings.identity, cluster.grpc_address)
         for name, coroutine in work.items():
@@ -309,13 +314,15 @@ async def running(cluster: Session, settings: Settings) -> AsyncIterator[Server]
         yield server
 
 
-def _settle(txn: Transaction, revision: int) -> Terms:
+def _settle(revision: int, residence: Residence | None, txn: Transaction) -> Terms:
     if staging.is_foreign(txn):
         raise ConfigError(
             "this store belongs to the cluster's metadata server", hint="use another --etcd-prefix"
         )
     store_identity.settle(txn)
     Terms(txn).end(txn, revision)
+    if residence is not None:
+        residence.lead(txn)
     return Terms(txn)
 
 
