@@ -26,6 +26,8 @@ BUNDLE = 64 << 20
 ADDRESS_MAX = 1 << 50
 FILE_MAX = 1 << 50
 NAME_MAX = 255
+OVERTAKEN = "its program has ended, and another mount has changed the file since"
+"""Why data that no descriptor holds is dropped."""
 
 MOVES_MAX = 40
 MOVE_BYTES = 16 << 20

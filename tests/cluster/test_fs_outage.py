@@ -168,6 +168,23 @@ def test_waiting_programs_can_be_killed_and_their_data_arrives(s3, pair):
         wait_until(lambda number=number: has(pair[1] / str(number), b"data"), "the data")
 
 
+def test_data_of_a_killed_program_does_not_overwrite_a_later_write(shares, s3, pair):
+    source = "import os, sys; f = os.open(sys.argv[1], 66); os.write(f, b'old'); print(); "
+    bundle = next_objects(s3, pair[0] / "other")[0].rpartition("/")[0]
+    with outage(s3, name=bundle) as puts:
+        for name in ("unread", "read"):
+            hits = puts.hits
+            with program(source + "os.close(f)", pair[0] / name) as child:
+                wait_until(lambda hits=hits: puts.hits > hits, "the upload")
+                child.kill()
+                child.wait()
+            (pair[1] / name).write_bytes(b"newer")
+        assert has(pair[0] / "read", b"newer")
+    wait_for_metric(shares, pair[0], "unwritten_bytes", lambda size: not size)
+    assert has(pair[1] / "unread", b"newer")
+    assert has(pair[0] / "unread", b"newer")
+
+
 def test_truncating_and_deleting_need_no_upload(shares, s3, pair):
     with opened(pair[0] / "file", NEW) as file, outage(s3):
         os.write(file, b"dropped")
@@ -240,7 +257,7 @@ def test_rename_keeps_the_target_if_the_data_cannot_be_stored(shares, pair):
     assert has(pair[1] / "current", NOISE[:MIB])
 
 
-@pytest.mark.parametrize("ending", ["stored", "refused"])
+@pytest.mark.parametrize("ending", ["stored", "refused", "overtaken"])
 def test_unmount_waits_for_the_store_and_reports_loss(shares, s3, pair, monkeypatch, ending):
     point = shares.mount("shared", "--cache-dir", "/proc/no-such-directory")
     daemon, log = shares.mounts[point], point.with_suffix(".log")
@@ -256,10 +273,13 @@ def test_unmount_waits_for_the_store_and_reports_loss(shares, s3, pair, monkeypa
             mountpoints.unmount(point)
         if ending == "refused":
             shares.fs("set", "shared", "--capacity", "1M")
+        if ending == "overtaken":
+            os.truncate(pair[1] / "file", 2)
     status = daemon.wait()
     shares.fs("set", "shared", "--capacity", "1T")
-    if ending == "refused":
+    if ending != "stored":
         assert status != 0
+        assert b"d" not in (pair[1] / "file").read_bytes()
         with pytest.raises(StorageError):
             mountpoints.unmount(point)
     else:

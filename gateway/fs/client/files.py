@@ -162,6 +162,8 @@ class Files:
             if file.writer.held and file.inode.state == pb.Inode.UNLINKED:
                 file.writer.discard()
             file.writer.seal_all()
+            if file.writer.is_interrupted or self.shared.storage.remote.problem is not None:
+                file.writer.abandon()
             if not file.writer.held:
                 del self.open[file.number]
                 if file.maps.inode.version:  # a reply in flight may be older than the last commit

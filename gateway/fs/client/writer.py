@@ -109,6 +109,10 @@ class Writer:
         self.has_long_append = False
         """Its data includes a write that can be divided elsewhere than between chunks."""
         self._lacks_turn = False
+        self.is_interrupted = False
+        """A program has ended without waiting for the data."""
+        self._abandoned = self._abandoned_version = 0
+        """The serial of the last abandoned write, and the only data version that it may follow."""
         self.has_shrunk = False
         """The kernel may take the file for longer than it is, and read zeros beyond its end."""
         self.held = 0
@@ -195,6 +199,26 @@ class Writer:
         self._lacks_turn = True
         return True
 
+    def abandon(self) -> None:
+        """Nobody waits for the data, so a later write elsewhere cannot know that it is on its way.
+        It is therefore committed only while no other mount has changed the file."""
+        self.seal_all()
+        if not self._has_abandoned:
+            self._abandoned_version = self._maps.inode.data_version
+        self._abandoned = self._serial
+
+    @property
+    def _has_abandoned(self) -> bool:
+        """Appends overwrite nothing."""
+        is_first = bool(self._sealed) and self._sealed[0].serial <= self._abandoned
+        return is_first and not self.is_appending
+
+    def drop_if_overtaken(self) -> None:
+        """Abandoned data that the service would refuse must not hide the newer data."""
+        is_newer = self._maps.inode.data_version > self._abandoned_version
+        if is_newer and self._has_abandoned and not self._changing.locked():
+            self.fail(OSError(errno.EIO, layout.OVERTAKEN))
+
     def discard(self) -> None:
         """Drops the data of a file that nobody can read any longer."""
         if not self._changing.locked():
@@ -247,7 +271,7 @@ class Writer:
         self.held += change
         self._shared.held += change
         if not self.held:
-            self.end, self.has_long_append = 0, False
+            self.end, self.has_long_append, self.is_interrupted = 0, False, False
             self.outcomes.clear()
 
     def _use(self, change: int) -> None:
@@ -315,6 +339,7 @@ class Writer:
             mtime_ns=self.mtime_ns,
             append=self.is_appending,
             attributes=self._deferred(),
+            before_version=self._abandoned_version + 1 if self._has_abandoned else 0,
         )
         end = first.start
         for sealed in islice(self._sealed, COMMIT_MAX):
@@ -326,6 +351,7 @@ class Writer:
             end = sealed.end
         response = await self._shared.session.change(pb.Request(commit=request))
         self._maps.learn(response.inodes[0], response.chunks)
+        self._abandoned_version = response.inodes[0].data_version
         self._shared.pages.follow(response.inodes[0])
         self.attributes.clear()
         for _ in request.chunks if self._is_first(first) else ():

@@ -149,7 +149,11 @@ class Writes:
         """Each copy of a descriptor is closed, and the first may be that of a child process that
         ignores the result. The error therefore stays."""
         if handle in handle.file.writer.outcomes:
-            await handle.file.writer.flush()
+            try:
+                await handle.file.writer.flush()
+            except asyncio.CancelledError:
+                handle.file.writer.is_interrupted = bool(handle.file.writer.held)
+                raise
         if handle.error is not None:
             raise OSError(handle.error.errno, handle.error.strerror)
         if handle.access != os.O_RDONLY and self._shared.session.is_lost:
