@@ -67,11 +67,15 @@ def _of_directory(depth: int, entries: Entries) -> tuple[Entries, Entries]:
     """Returns the entries that are certain, and those that each subdirectory must decide on."""
     latest = _identity(entries[-1], depth)
     entries = [entry for entry in entries if _identity(entry, depth) == latest]
-    is_removed, sweeps = latest is not None, _sweeps(depth, entries)
+    is_removed, groups = latest is not None, _by_listing(depth, entries)
+    sweeps = [group for group in groups if _is_sweep(depth, group)]
     if sweeps and not (is_removed and entries[-1].named_ns > _time(sweeps[-1][-1])):
-        swept = sweeps.pop()
-        while sweeps and _is_continued(depth, sweeps[-1], swept):
-            swept = sorted([*sweeps.pop(), *swept], key=_time)
+        swept = sweeps[-1]
+        for earlier in reversed(groups[: groups.index(swept)]):
+            if _is_continued(depth, earlier, swept):
+                swept = sorted([*earlier, *swept], key=_time)
+            elif _is_sweep(depth, earlier):
+                break
         began_ns, members = _time(swept[0]), set(map(id, swept))
         meanwhile = [
             e for e in entries if e.named_ns < began_ns < _time(e) and id(e) not in members
@@ -94,20 +98,22 @@ def _listing(entry: pb.TrashEntry, depth: int) -> pb.Listed:
     return entry.listed[index] if index < len(entry.listed) else _UNLISTED
 
 
-def _sweeps(depth: int, entries: Entries) -> list[Entries]:
-    """In the order of their ends. Deleting one of several names after an `ls` is no sweep."""
+def _by_listing(depth: int, entries: Entries) -> list[Entries]:
+    """In the order of their ends."""
     by_listing = defaultdict(list)
     for entry in entries:
         if began_ns := _listing(entry, depth).began_ns:
             by_listing[began_ns].append(entry)
-    found = (
-        sweep
-        for sweep in by_listing.values()
-        if _is_walk(depth, sweep)
-        or _listing(sweep[0], depth).is_single
-        or len({entry.path.split(b"/")[depth] for entry in sweep}) > 1
+    return sorted(by_listing.values(), key=lambda group: _time(group[-1]))
+
+
+def _is_sweep(depth: int, group: Entries) -> bool:
+    """Deleting one of several names after an `ls` is none."""
+    return (
+        _is_walk(depth, group)
+        or _listing(group[0], depth).is_single
+        or len({entry.path.split(b"/")[depth] for entry in group}) > 1
     )
-    return sorted(found, key=lambda sweep: _time(sweep[-1]))
 
 
 def _is_walk(depth: int, sweep: Entries) -> bool:
@@ -117,8 +123,12 @@ def _is_walk(depth: int, sweep: Entries) -> bool:
 def _is_continued(depth: int, first: Entries, second: Entries) -> bool:
     """Whether a recursive deletion was interrupted and repeated. Then nothing was written between
     the two, and the first has skipped nothing, unlike `find -name '*.tmp' -delete`."""
-    if not _is_walk(depth, first) or max(e.changed_ns for e in second) > _time(first[-1]):
+    if max(e.changed_ns for e in second) > _time(first[-1]):
         return False
+    if not _is_walk(depth, first):  # only the subdirectory in which `rm -r DIR/*` ended can tell
+        top = b"/".join([*first[-1].path.split(b"/")[: depth + 1], b""])
+        first, second = ([e for e in some if e.path.startswith(top)] for some in (first, second))
+        return bool(first and second) and _is_continued(depth + 1, first, second)
     before, after = _children(depth, first), _children(depth, second)
     return all(_are_in_order(before[key], after[key]) for key in before.keys() & after.keys())
 

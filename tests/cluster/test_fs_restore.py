@@ -107,6 +107,18 @@ def test_interrupted_deletion_is_undone(shares, top, repeated):
     assert files(top) == FILES
 
 
+@pytest.mark.parametrize("before", ["", "a"])
+def test_interrupted_and_repeated_deletion_by_a_pattern_is_undone(shares, top, before):
+    assert before in [*os.listdir(top), ""]  # noqa: PTH208 - the shell's listing
+    if before:
+        (top / before).unlink()
+    with opened(top / "sub", os.O_RDONLY) as descriptor:
+        os.unlink(next(iter([*os.scandir(descriptor)])).name, dir_fd=descriptor)
+    shell(top, "rm -r $d/*")
+    assert restore(shares, top).left_out == 1
+    assert files(top) == FILES
+
+
 def test_cleanup_is_not_taken_for_an_interrupted_deletion(shares, top):
     shell(top, "touch $d/x.tmp $d/sub/x.tmp; find $d -name '*.tmp' -delete; rm -r $d")
     restore(shares, top)
