@@ -49,6 +49,8 @@ class Problem:
 class _Threaded:
     """A volume with the methods of `Objects`. The IO core does the waiting."""
 
+    doubts_writes = False
+
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self._run = Threads().run
@@ -120,7 +122,10 @@ class Remote:
     async def _probe(self, kind: Kind) -> None:
         while True:
             await asyncio.sleep(PROBE_S)
-            if kind is Kind.PROBE or (kind in self._problems and not self._failing[kind]):
+            is_doubted = kind in self._problems or (
+                kind is Kind.WRITE and self._place.doubts_writes
+            )
+            if kind is Kind.PROBE or (is_doubted and not self._failing[kind]):
                 with contextlib.suppress(OSError, DamagedError):
                     await self.run(kind, partial(self._place.probe, kind))
 

@@ -41,7 +41,7 @@ _T = TypeVar("_T")
 
 LISTED_BUNDLES_MAX = 8
 CONFIRMED_S = 1.0
-"""For so long after the marker was seen, and until a request fails, it is not looked for again."""
+"""For so long after the marker was seen, and until a request fails, a change can begin."""
 READS = 3
 """So many equal replies make it certain that an object is missing or has other content."""
 COMMAND_BYTES_PER_S, COMMAND_REPLY_S = 32 << 10, 15.0
@@ -102,6 +102,11 @@ class Objects:
             self.store: Store = Bucket(system) if is_s3 else Directory(system)
         self.ownership = Ownership(cluster, system, self.store, self._confirm) if cluster else None
 
+    @property
+    def doubts_writes(self) -> bool:
+        """Whether the only write of an idle mount, that of its claim, has failed."""
+        return self.ownership is not None and self.ownership.has_failed
+
     def become_asynchronous(self) -> bool:
         """For a mount. Returns whether a cancellation now ends an attempt."""
         if isinstance(self.store, Bucket):
@@ -133,6 +138,7 @@ class Objects:
             await self._confirm()
             await self.admit(address)
             if await self.store.create(name, data):
+                await self._confirm(again=True)  # the store may have been replaced since
                 return
             # An earlier attempt, whose reply was lost, may have written it.
             content = bytes(data)
@@ -220,10 +226,10 @@ class Objects:
                 raise PassingError(f"the data store gives changing replies for the object {name}")
         return data, False
 
-    async def _confirm(self) -> None:
+    async def _confirm(self, *, again: bool = False) -> None:
         """An empty store at the same address would accept writes, and they would be lost."""
         asked_s = time.monotonic()
-        if self._confirmed_s <= max(self._doubted_s, asked_s - CONFIRMED_S):
+        if again or self._confirmed_s <= max(self._doubted_s, asked_s - CONFIRMED_S):
             if await self.store.size(MARKER) != len(self._marker):
                 await self._read_marker()
             self._confirmed_s = asked_s

@@ -54,6 +54,8 @@ class Ownership:
         self._checking = asyncio.Lock()
         self._checked_s = self._renewed_s = self._used_s = -math.inf
         self._bundle = -1
+        self.has_failed = False
+        """The last renewal of `keep` has neither succeeded nor been refused."""
 
     async def close(self) -> None:
         await self._link.close()
@@ -65,8 +67,10 @@ class Ownership:
             return
         async with self._checking:
             if not self._is_covered(address, asked_s):
-                await (self.renew() if self._renewed_s == -math.inf else self._check())
-                self._bundle = max(self._bundle, (address or 0) // BUNDLE)
+                # A clone from before this claim could give out the same bundle.
+                bundle = max(self._bundle, (address or 0) // BUNDLE)
+                await (self.renew() if bundle > self._bundle else self._check())
+                self._bundle = bundle
 
     def _is_covered(self, address: int | None, asked_s: float) -> bool:
         if address is None:
@@ -87,8 +91,10 @@ class Ownership:
         while True:
             await asyncio.sleep(BUSY_S)
             if self._used_s > self._renewed_s or _now_s() > self._renewed_s + IDLE_S:
-                with contextlib.suppress(CopygateError, TimeoutError):
+                try:
                     await asyncio.wait_for(self.renew(), ATTEMPT_S)
+                except (CopygateError, TimeoutError) as error:
+                    self.has_failed = not isinstance(error, FencedError)
 
     async def finish(self) -> None:
         """After a mount's last change, which a copy from before it must not undo."""
@@ -103,9 +109,9 @@ class Ownership:
             with contextlib.suppress(NoSpaceError):  # deleting must work in a full store
                 await self._store.create(_name(claim), b"")
             await self._check()
-            self._renewed_s = began_s
+            self._renewed_s, self.has_failed = began_s, False
         else:
-            self._checked_s = began_s
+            self._checked_s, self.has_failed = began_s, False
 
     async def take_over(self, end: int) -> None:
         """Call `renew` next, which fences the former owner. It has written up to address `end`."""

@@ -17,9 +17,10 @@ from gateway.backup.target import Target
 from gateway.errors import AccessError, ConfigError, StorageError
 from gateway.fs.client import remote as remotes
 from gateway.fs.client.remote import Remote
-from gateway.fs.data import objects, retries
+from gateway.fs.data import objects, ownership, retries
 from gateway.fs.data.backend import DamagedError, PassingError, TakenError
 from gateway.fs.data.objects import ObjectBackend
+from gateway.fs.data.ownership import Ownership
 from gateway.fs.data.retries import Kind
 from gateway.fs.layout import BUNDLE, CHUNK
 from gateway.proto import fs_pb2 as pb
@@ -137,6 +138,42 @@ async def test_store_that_returns_empty_after_a_failure_is_not_written(s3, remot
     assert list(s3.objects()) == [FIRST]
     s3.put(MARKER, b"shared")
     await writing
+
+
+async def test_write_to_a_store_that_was_just_replaced_is_repeated(s3, remote, monkeypatch):
+    monkeypatch.setattr(objects, "CONFIRMED_S", 3600)
+    await remote.write(4096, DATA)
+    s3.delete(MARKER)
+    writing = asyncio.ensure_future(remote.write(0, DATA))
+    await eventually(lambda: remote.problem or writing.done())
+    s3.delete(FIRST)
+    s3.put(MARKER, b"shared")
+    await writing
+    assert s3.get(FIRST) == DATA
+
+
+async def test_idle_mount_reports_that_only_writes_are_denied(s3, monkeypatch):
+    asked = []
+
+    async def ask(_, request):
+        asked.append(request.renew)
+        return os.urandom(32)
+
+    monkeypatch.setattr(Ownership, "_ask", ask)
+    monkeypatch.setattr(ownership, "BUSY_S", 0.01)
+    backend = ObjectBackend(s3.system, cluster=object())
+    remote = Remote(backend)
+    for address, renewals in ((0, 1), (4096, 1), (BUNDLE, 2)):  # each bundle needs a claim
+        await remote.write(address, DATA)
+        assert sum(asked) == renewals
+
+    denial = s3.inject("error", on="PUT", code="AccessDenied", times=None)
+    watching = asyncio.gather(remote.watch(), backend.objects.ownership.keep())
+    await eventually(lambda: remote.problem and "AccessDenied" in remote.problem.cause)
+    denial.remove()
+    await eventually(lambda: not remote.problem)
+    watching.cancel()
+    await asyncio.wait([watching])
 
 
 async def test_404_that_is_not_from_s3_is_not_a_missing_object(s3, remote, monkeypatch):
