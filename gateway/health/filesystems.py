@@ -40,9 +40,13 @@ class WriteQueue:
     age_s: int
     """Of the oldest data."""
     full: bool
+    stalled: bool = False
+    """There is no writable mount to upload it, or to report that the store refuses it."""
 
     @property
     def state(self) -> str:
+        if self.stalled:
+            return "stalled"
         return "full" if self.full else "old" if self.age_s >= QUEUE_OLD_S else "ok"
 
 
@@ -87,7 +91,8 @@ def health_of(told: pb.FileSystemHealth) -> FileSystemHealth:
             for one in told.problems
         ),
         queues=tuple(
-            WriteQueue(one.mount or None, one.bytes, one.age_s, one.full) for one in told.queues
+            WriteQueue(one.mount or None, one.bytes, one.age_s, one.full, one.stalled)
+            for one in told.queues
         ),
         stuck_slices=told.stuck_slices,
         unchecked_mounts=told.unchecked_mounts,

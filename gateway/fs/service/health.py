@@ -23,11 +23,17 @@ REPORT_BYTES = 256 << 10
 def add(descriptions: Iterable[pb.Description], mounts: Iterable[Mount]) -> None:
     """Fills in the health of file systems. Their worst problems and queues come first."""
     by_name = {one.file_system.name: _of_cluster(one) for one in descriptions}
+    writable = set()
     for mount in mounts:
         if mount.file_system in by_name:
             _add_mount(by_name[mount.file_system], mount)
+            if not mount.record.read_only:
+                writable.add(mount.file_system)
     for name, health in by_name.items():
         health.name = name
+        for queue in health.queues:
+            if queue.bytes and name not in writable:
+                queue.stalled = True
         health.problems.sort(key=lambda one: (bool(one.mount), -one.duration_s))
         health.queues.sort(key=lambda one: (bool(one.mount), not one.full, -one.age_s))
 

@@ -82,6 +82,18 @@ async def test_failing_mount_is_a_fault_but_the_cluster_stays_ready(service):
     assert (status.healthy, status.warnings, status.file_systems) == (True, (), ())
 
 
+async def test_stage_without_a_writable_mount_is_stalled(service):
+    def warnings():
+        found = [pb.Description(file_system={"name": "a"}, totals={"staged": 1})]
+        gathered.add(found, service.sessions.mounts.values())
+        return status_of(health=gathered.summary(found)).warnings
+
+    await service.mount(1, {}, read_only=True)
+    assert "is stalled" in warnings()[0]
+    await service.mount(2, {})
+    assert not warnings()
+
+
 async def test_metrics_of_the_alerts_have_series(service):
     await service.mount(1, {**DENIED, "queue": {"bytes": 1}})
     page = metrics.describe(await service.descriptions(), EtcdSpace(quota=1))
