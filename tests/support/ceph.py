@@ -49,6 +49,8 @@ mon_data_avail_warn = 0
 mon_osd_reporter_subtree_level = osd
 auth_allow_insecure_global_id_reclaim = false
 paxos_propose_interval = 0.1
+mon_allow_pool_delete = true
+mon_debug_no_require_bluestore_for_ec_overwrites = true
 
 [osd]
 osd_data = {folder}/osd-$id
@@ -63,6 +65,11 @@ bluestore_cache_autotune = false
 bluestore_cache_size = 134217728
 bluestore_fsck_on_mkfs = false
 """
+
+# Chooses an OSD for each of the three shards separately, so that one OSD is enough.
+_ERASURE_RULE = "rule shards {{\nid 99\ntype erasure\nmin_size 3\nmax_size 3\n{}}}\n".format(
+    3 * "step take default\nstep choose indep 1 type osd\nstep emit\n"
+)
 
 
 def _keyring_entry(name, **capabilities):
@@ -83,7 +90,7 @@ class Ceph:
         self.env = {**CLEAN_ENV, "CEPH_CONF": str(self.conf), "CEPH_ARGS": ""}
         self._durable = durable
         self._port = free_port()
-        self._image_numbers = itertools.count(1)
+        self._numbers = itertools.count(1)
         self.mon = self._daemon("mon", "a", lambda _log: tcp_accepts(self._port, address))
         self.osds = [
             self._daemon("osd", str(number), lambda log: says(log, "booting -> active"))
@@ -108,10 +115,44 @@ class Ceph:
 
     def create_image(self, size, *options):
         """Creates an image in POOL and returns its new name. A size without a unit is in bytes."""
-        name = f"image{next(self._image_numbers)}"
+        name = f"image{next(self._numbers)}"
         size = f"{size}B" if str(size).isdigit() else size.removesuffix("iB")
         self.rbd("create", "--size", size, *options, name)
         return name
+
+    def create_pool(self, name=None, *, erasure=False):
+        """Creates a pool and returns its name. An `erasure` pool is for `rbd --data-pool`."""
+        name = name or f"pool{next(self._numbers)}"
+        if erasure:
+            self._allow_erasure_coding()
+            self.ceph("osd", "pool", "create", name, 1, 1, "erasure", "shards", "shards")
+            self.ceph("osd", "pool", "set", name, "allow_ec_overwrites", "true")
+        else:
+            self.ceph("osd", "pool", "create", name, 1)
+        self.rbd("pool", "init", name)
+        return name
+
+    def _allow_erasure_coding(self):
+        binary, text = self.folder / "crush", self.folder / "crush.txt"
+        if text.exists():
+            return
+        self.ceph("osd", "getcrushmap", "-o", binary)
+        text.write_text(self._run("crushtool", "-d", binary) + _ERASURE_RULE)
+        self._run("crushtool", "-c", text, "-o", binary)
+        self.ceph("osd", "setcrushmap", "-i", binary)
+        self.ceph("osd", "erasure-code-profile", "set", "shards", "k=2", "m=1")
+
+    def create_user(self, osd=OSD_CAPS, mon=MON_CAPS):
+        """Adds a user to the keyring and returns its new name, for `--ceph-user`."""
+        name = f"user{next(self._numbers)}"
+        entry = self.ceph("auth", "get-or-create", f"client.{name}", "osd", osd, "mon", mon)
+        with (self.folder / "keyring").open("a") as keyring:
+            keyring.write(entry)
+        return name
+
+    def set_capabilities(self, user, osd=OSD_CAPS, mon=MON_CAPS):
+        """Replaces them. Existing connections keep the former ones."""
+        self.ceph("auth", "caps", f"client.{user}", "osd", osd, "mon", mon)
 
     def _configure(self):
         self.folder.mkdir(parents=True, exist_ok=True)
