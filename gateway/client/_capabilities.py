@@ -22,6 +22,7 @@ class Capability(Flag):
     SNAPSHOTS = auto()  # named snapshots, and clones of them
     ANY_SIZE = auto()
     SAFE_RENAME = auto()  # a rename does not replace its destination
+    SAFE_RECOVERY = auto()  # a recovery by ID also checks the path
     SYSTEM_DIRECTORIES = auto()  # this owner may list / and use the recycle bin
 
     def require(self, needed: Capability, what: str, hint: str = ROOT_HINT) -> None:

@@ -322,11 +322,24 @@ class MdsClient:
 
     async def recover(self, path: str, *, volume_id: int = 0) -> None:
         """Brings a deleted volume back to ``path``, where it was; with several, the one deleted
-        last, or the one with ``volume_id``."""
+        last (on CurveBS, created last), or the one with ``volume_id``."""
         request = ns.RecoverFileRequest(fileName=path)
         if volume_id:
             request.fileId = volume_id
+            if not await self._supports(Capability.SAFE_RECOVERY):
+                await self._check_deleted(_absolute(path), volume_id)
         await self.call(request)
+
+    async def _check_deleted(self, path: str, volume_id: int) -> None:
+        """CurveBS would put any deleted volume with this ID at the path."""
+        if not await self._supports(Capability.SYSTEM_DIRECTORIES):
+            raise AccessError(
+                "CurveBS allows only the owner root to see which volume an ID belongs to",
+                hint="omit --id to recover the newest volume of that name, or use --owner root",
+            )
+        deleted = (await self.call(_requests.list_request(f"/{RECYCLE_BIN}", ""))).fileInfo
+        if not any((one.originalFullPathName, one.id) == (path, volume_id) for one in deleted):
+            raise NotFoundError(f"no volume with ID {volume_id} was deleted at {path}")
 
     # Clones
 

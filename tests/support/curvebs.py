@@ -174,9 +174,12 @@ class CurveBS:
     def RenameFile(self, request, reply):
         old, new = request.oldFileName, request.newFileName
         need(old != new, ns.kFileExists)
+        need(request.oldFileID in (0, self._file(old).id), ns.kFileIdNotMatch)
+        need(self.files[old].fileType == ns.INODE_PAGEFILE, ns.kNotSupported)
         self._check_idle(old)
         if new in self.files:
             need(request.newFileID in (0, self.files[new].id), ns.kFileIdNotMatch)
+            need(self.files[new].fileType == ns.INODE_PAGEFILE, ns.kFileExists)
             self._recycle(new)
         self._move(old, new)
 
@@ -194,9 +197,16 @@ class CurveBS:
     def RecoverFile(self, request, reply):
         path = request.fileName
         found = [(i.ctime, p) for p, i in self.files.items() if i.originalFullPathName == path]
-        need(found, ns.kFileNotExists)
+        by_id = [
+            p for p, i in self.files.items() if i.id == request.fileId and i.originalFullPathName
+        ]
+        need(by_id or found, ns.kFileNotExists)
+        chosen = by_id[0] if by_id else max(found)[1]  # an ID counts whatever its former path
+        need(request.owner in ("root", self.files[chosen].owner), ns.kOwnerAuthFail)
+        self._file(parent(path))
         need(path not in self.files, ns.kFileExists)
-        self._move(max(found)[1], path)
+        need(request.fileId in (0, self.files[chosen].id), ns.kFileIdNotMatch)
+        self._move(chosen, path)
         self.files[path].ClearField("originalFullPathName")
 
     def FindFileMountPoint(self, request, reply):

@@ -16,7 +16,7 @@ from gateway.api.snapshots import Snapshots
 from gateway.api.volumes import Volumes
 from gateway.base.loop import wait
 from gateway.base.session import Session
-from gateway.errors import AccessError, BusyError, ExistsError, InvalidArgumentError
+from gateway.errors import AccessError, BusyError, ExistsError, InvalidArgumentError, NotFoundError
 from gateway.proto import nameserver2_pb2 as ns
 
 
@@ -79,6 +79,22 @@ def test_rename_keeps_an_existing_destination(session):
     with pytest.raises(ExistsError):
         Volumes(session).rename("a", "b")
     assert Volumes(session).get("b") == other
+
+
+def test_recovery_by_id_brings_back_no_other_volume(curve, session):
+    ids = [Volumes(session).get("a").id]
+    Volumes(session).delete("a")
+    for name in ("a", "b"):
+        ids.append(Volumes(session).create(name, "10G").id)
+        Volumes(session).delete(name)
+    with pytest.raises(AccessError, match="only the owner root"):
+        Volumes(session).recover("a", volume_id=ids[2])
+    with Session(curve.address, owner="root", password=PASSWORD, identity="none") as root:
+        for wrong in (ids[2], 999):
+            with pytest.raises(NotFoundError, match=f"no volume with ID {wrong}"):
+                Volumes(root).recover("a", volume_id=wrong)
+        assert Volumes(root).recover("a", volume_id=ids[0]).id == ids[0]
+    assert Volumes(session).recover("b").id == ids[2]
 
 
 def test_leftover_snapshot_can_be_deleted(curve, session):
