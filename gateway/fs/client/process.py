@@ -188,11 +188,11 @@ async def _finish(mount: Mount, path: Path) -> None:
     if not shared.held:
         return
     dropped = shared.dropped
-    for file in mount.files.open.values():
-        file.writer.abandon()
     with mountpoints.storing(path):
         flushing, wait_s = asyncio.ensure_future(mount.files.flush_all()), 1.0
         while not (await asyncio.wait([flushing], timeout=wait_s))[0]:
+            for file in mount.files.open.values():
+                file.writer.abandon()
             log.warning("waiting to store %d bytes; killing this process loses them", shared.held)
             wait_s = REMIND_S
         if lost := shared.dropped - dropped:
