@@ -50,6 +50,7 @@ volume_sources = files(
   'rbd/library.c',
   'rbd/lock.c',
   'rbd/request.c',
+  'rbd/status.c',
   'rbd/worker.c',
   'session/access.c',
   'session/create.c',

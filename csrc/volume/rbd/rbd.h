@@ -98,6 +98,16 @@ void vol_rbd_reap_requests(struct vol_rbd *rbd);
 // Waits for the requests that were given up. On the worker, after `closing` is set.
 void vol_rbd_drain(struct vol_rbd *rbd);
 
+// Ends a request that Ceph has answered.
+void vol_rbd_finish(struct vol_rbd *rbd, struct rbd_request *request, int result);
+
+// ---- status.c
+
+#define RBD_STATUS_PIECE (256U << 20)
+
+// Starts a request for block status. 0 or -errno.
+int vol_rbd_status(struct vol_rbd *rbd, struct rbd_request *request);
+
 // ---- fence.c
 
 void vol_rbd_fence(struct vol_takeover *takeover);

@@ -10,10 +10,7 @@
 #include "base/log.h"
 #include "volume/rbd/rbd.h"
 
-#define ZERO_PIECE   (32U << 20) // the largest object, so that whole ones are deleted
-#define STATUS_PIECE (256U << 20)
-// Block status asks for every object. After this time, the rest of the range counts as data.
-#define STATUS_NS (5 * CG_NS_PER_S)
+#define ZERO_PIECE (32U << 20) // the largest object, so that whole ones are deleted
 
 // ---- Ending
 
@@ -34,7 +31,7 @@ static void request_recycle(struct cg_volume *volume, struct rbd_request *reques
     cg_list_push_front(&volume->sending.free, &request->node);
 }
 
-static void request_finish(struct vol_rbd *rbd, struct rbd_request *request, int result) {
+void vol_rbd_finish(struct vol_rbd *rbd, struct rbd_request *request, int result) {
     struct cg_volume *volume = rbd->volume;
     struct vol_transfer *transfer = request->transfer;
     request_recycle(volume, request);
@@ -146,7 +143,7 @@ void vol_rbd_reap_requests(struct vol_rbd *rbd) {
             }
             result = request_copy_out(request, value);
         }
-        request_finish(rbd, request, result);
+        vol_rbd_finish(rbd, request, result);
     }
 }
 
@@ -192,71 +189,13 @@ static int request_send(struct vol_rbd *rbd, struct rbd_request *request) {
                                          transfer->no_hole ? RBD_ZERO_THICK : 0, 0);
 }
 
-// ---- Block status
-
-// Extents of parents and of striped images overlap, and come in any order.
-static int status_on_extent(uint64_t offset, size_t length, int exists, void *context) {
-    struct rbd_request *request = context;
-    uint64_t end = MIN(offset + length, request->offset + request->length);
-    uint64_t first = request->offset / VOL_BLOCK;
-    for (uint64_t block = MAX(offset / VOL_BLOCK, first); exists && block * VOL_BLOCK < end;
-         block++) {
-        request->buffer[block - first] = 1;
-    }
-    return 0;
-}
-
-// Whole-object mode would be faster, but it takes the lock. Gateways also use block status to learn
-// that they are not fenced.
-static int status_run(struct vol_rbd *rbd, struct rbd_job *job) {
-    struct rbd_request *request = CG_CONTAINER_OF(job, struct rbd_request, job);
-    uint64_t size;
-    int result =
-        vol_ceph.rbd_diff_iterate2(rbd->image.handle, NULL, request->offset, request->length, true,
-                                   false, status_on_extent, request);
-    return result < 0 ? vol_rbd_failed(&rbd->image, result, "block status")
-                      : vol_rbd_verify(&rbd->image, &size);
-}
-
-static void status_done(struct vol_rbd *rbd, struct rbd_job *job) {
-    struct rbd_request *request = CG_CONTAINER_OF(job, struct rbd_request, job);
-    struct vol_transfer *transfer = request->transfer;
-    if (transfer != NULL && job->result == 0) {
-        struct vol_io *io = CG_CONTAINER_OF(transfer, struct vol_io, transfer);
-        const uint8_t *flag = request->buffer;
-        bool room = true;
-        for (uint64_t at = request->offset, end = at + request->length; room && at < end; flag++) {
-            uint64_t run = MIN(VOL_BLOCK - at % VOL_BLOCK, end - at);
-            room = vol_status_add(io, run, *flag ? VOL_EXTENT_DATA : VOL_EXTENT_HOLE);
-            at += run;
-        }
-        bool late = cg_reactor_now(rbd->volume->reactor) - io->began_ns >= STATUS_NS;
-        if (room && late && transfer->cursor < transfer->length) {
-            vol_status_add(io, transfer->length - transfer->cursor, VOL_EXTENT_DATA);
-        }
-        if (!room || late) {
-            transfer->cursor = transfer->length;
-        }
-    }
-    request_finish(rbd, request, job->result);
-}
-
-static int status_send(struct vol_rbd *rbd, struct rbd_request *request) {
-    request->buffer = calloc(request->length / VOL_BLOCK + 2, 1);
-    if (request->buffer == NULL) {
-        return -ENOMEM;
-    }
-    vol_rbd_run(rbd, &request->job, status_run, status_done);
-    return 0;
-}
-
 // ---- Submitting
 
 static uint32_t piece_length(const struct vol_transfer *transfer) {
     uint64_t left = transfer->length - transfer->cursor;
     uint32_t unit = transfer->volume->max_request;
     if (transfer->kind == VOL_BLOCK_STATUS) {
-        unit = STATUS_PIECE;
+        unit = RBD_STATUS_PIECE;
     } else if (transfer->kind != VOL_READ && transfer->kind != VOL_WRITE && !transfer->no_hole) {
         unit = ZERO_PIECE;
     }
@@ -293,7 +232,7 @@ bool vol_rbd_submit(struct vol_transfer *transfer) {
     cg_list_remove(&request->node);
     transfer->error = cg_timer_arm(volume->reactor, &request->timer, transfer->deadline_ns);
     if (transfer->error == 0) {
-        transfer->error = status ? status_send(rbd, request) : request_send(rbd, request);
+        transfer->error = status ? vol_rbd_status(rbd, request) : request_send(rbd, request);
     }
     if (transfer->error != 0) {
         request_recycle(volume, request);
