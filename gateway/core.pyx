@@ -293,7 +293,7 @@ _KINDS = {
     _errno.EIO: (
         errors.StorageError,
         "the cluster reported an IO error",
-        "check the chunkserver's log",
+        "check this program's log, and `copygate status` or, for a linked volume, `ceph status`",
     ),
     _errno.ECANCELED: (errors.OperationCancelledError, "the request was interrupted", ""),
     _errno.ESHUTDOWN: (errors.CopygateError, "the volume is being closed", ""),
@@ -318,6 +318,21 @@ def error_from_errno(int number, context=None, str message="", str hint=""):
     details = dict(context or {})
     details["errno"] = _errno.errorcode.get(number, str(number))
     return kind(message or text, context=details, hint=hint or mend)
+
+
+cdef extern from "volume/rbd/inspect.h":
+    int vol_rbd_inspect(const char *link, size_t size, char *error, size_t error_size) nogil
+
+
+def _inspect_link(bytes link):
+    """Calls vol_rbd_inspect, which cannot be interrupted. Returns a positive errno and the reason."""
+    cdef char text[512]
+    cdef const char *data = link
+    cdef size_t size = len(link)
+    cdef int result
+    with nogil:
+        result = vol_rbd_inspect(data, size, text, sizeof(text))
+    return -result, text.decode("utf-8", "replace")
 
 
 cdef uint64_t milliseconds(seconds, str name) except? 0:
@@ -502,7 +517,10 @@ cdef class Client:
             raise
         if result < 0:
             message = text.decode("utf-8", "replace") if text[0] else ""
-            raise error_from_errno(result, {"volume": path, "mds": self.mds}, message)
+            error = error_from_errno(result, {"volume": path, "mds": self.mds}, message)
+            if ": rbd:" in message:  # Ceph is the cause, and the message has the cure
+                error.hint = ""
+            raise error
         return volume
 
     def volume_names(self):

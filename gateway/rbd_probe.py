@@ -18,6 +18,8 @@ from typing import Any, NoReturn
 CONNECT_TIMEOUT_S = 15
 TIMEOUT_S = 60
 """Longer than Ceph takes to replace a silent OSD. SIGALRM then ends the process."""
+MARK = b"found: "
+"""Begins each line of the result. Earlier lines remain useful if librbd fails or aborts."""
 _BUFFER_BYTES = 1 << 16
 
 
@@ -25,9 +27,13 @@ class _Watcher(ctypes.Structure):
     _fields_ = (("address", c_char_p), ("id", c_int64), ("cookie", c_uint64))
 
 
+def _report(**result: object) -> None:
+    os.write(1, b"\n" + MARK + json.dumps(result).encode() + b"\n")
+
+
 def _finish(**result: object) -> NoReturn:
     """A read-only opening leaves nothing in the cluster, so nothing has to be closed."""
-    os.write(1, b"\n" + json.dumps(result).encode())
+    _report(**result)
     os._exit(0)
 
 
@@ -70,6 +76,16 @@ def _clients(lib: ctypes.CDLL, image: c_void_p) -> list[str]:
     return sorted(address.decode() for address in found)
 
 
+def _image_id(lib: ctypes.CDLL, context: c_void_p, name: bytes) -> str:
+    """Unlike opening the image, this needs no access to its parents."""
+    buffer = ctypes.create_string_buffer(_BUFFER_BYTES)
+    call = (b"rbd_id." + name, b"rbd", b"get_id", None, c_size_t(0), buffer, c_size_t(len(buffer)))
+    result = lib.rados_exec(context, *call)
+    if result == -errno.ENOENT and lib.rados_stat(context, name + b".rbd", None, None) == 0:
+        _finish(failed="format", errno=errno.ENOTSUP)
+    return buffer.raw[4 : _check("image", result)].decode()
+
+
 def _describe(user: bytes, pool: bytes, namespace: bytes, name: bytes, snapshot: bytes) -> None:
     try:
         lib = ctypes.CDLL("librbd.so.1")  # also resolves the functions of librados
@@ -78,19 +94,22 @@ def _describe(user: bytes, pool: bytes, namespace: bytes, name: bytes, snapshot:
     cluster, context, image = _connect(lib, user), c_void_p(), c_void_p()
     _check("pool", lib.rados_ioctx_create(cluster, pool, byref(context)))
     lib.rados_ioctx_set_namespace(context, namespace)
-    _check("image", lib.rbd_open_read_only(context, name, byref(image), None))
-    size, snapshot_id = c_uint64(), c_uint64()
-    if snapshot:
-        _check("snapshot", lib.rbd_snap_get_id(image, snapshot, byref(snapshot_id)))
-        _check("snapshot", lib.rbd_snap_set_by_id(image, snapshot_id))
-    _check("image", lib.rbd_get_size(image, byref(size)))
     lib.rados_ioctx_get_id.restype = c_int64
     ids = {
         "fsid": _text(lib.rados_cluster_fsid, cluster),
         "poolId": lib.rados_ioctx_get_id(context),
-        "imageId": _text(lib.rbd_get_id, image),
-        "snapshotId": snapshot_id.value if snapshot else None,
+        "imageId": _image_id(lib, context, name),
     }
+    _report(ids=ids)
+    _check(
+        "open", lib.rbd_open_by_id_read_only(context, ids["imageId"].encode(), byref(image), None)
+    )
+    size, snapshot_id = c_uint64(), c_uint64()
+    if snapshot:
+        _check("snapshot", lib.rbd_snap_get_id(image, snapshot, byref(snapshot_id)))
+        _check("snapshot", lib.rbd_snap_set_by_id(image, snapshot_id))
+        ids["snapshotId"] = snapshot_id.value
+    _check("image", lib.rbd_get_size(image, byref(size)))
     _finish(ids=ids, size=size.value, clients=[] if snapshot else _clients(lib, image))
 
 

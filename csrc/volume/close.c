@@ -25,12 +25,7 @@ static void on_closed(struct cg_mds_call *call, int result) {
     volume->end.closed(volume);
 }
 
-static void close_session(struct cg_volume *volume) {
-    struct cg_mds_call *call = &volume->lease.call;
-    if (volume->passed_on) {
-        on_closed(call, 0);
-        return;
-    }
+void vol_close_session(struct cg_volume *volume, struct cg_mds_call *call) {
     call->mds = &volume->client->mds;
     call->op = CG_MDS_CLOSE;
     call->path = volume->path;
@@ -39,8 +34,17 @@ static void close_session(struct cg_volume *volume) {
     call->metrics = &volume->metrics;
     call->deadline_ns =
         cg_reactor_now(volume->reactor) + (volume->end.hurried ? HURRIED_NS : CLOSE_TIMEOUT_NS);
-    call->done = on_closed;
     cg_mds_call_start(call);
+}
+
+static void close_session(struct cg_volume *volume) {
+    struct cg_mds_call *call = &volume->lease.call;
+    if (volume->passed_on) {
+        on_closed(call, 0);
+        return;
+    }
+    call->done = on_closed;
+    vol_close_session(volume, call);
 }
 
 // No IO is left.

@@ -78,19 +78,24 @@ static void cancel_blocking(struct cg_volume *volume) {
     vol_opening_cancel(volume->opening);
 }
 
-// The session of a failed opening would count as a user of the volume until its lease expires.
-static void discard(const struct vol_opening *opening) {
+// The session of a failed opening would count as a user of the volume until its lease expires. One
+// that was to be inherited stays with the program that has it.
+static bool has_own_session(const struct vol_opening *opening) {
     struct cg_volume *volume = opening->volume;
-    int result = opening->result;
-    if (volume->lease.session[0] == '\0' && result == -ECANCELED) {
+    if (volume->lease.session[0] == '\0' && opening->result == -ECANCELED) {
         // The request may have arrived.
         memcpy(volume->lease.session, opening->proposed_id, sizeof(opening->proposed_id));
     }
-    if (volume->lease.session[0] == '\0') {
+    return volume->lease.session[0] != '\0' && (opening->session == NULL || opening->session_lost);
+}
+
+static void discard(const struct vol_opening *opening) {
+    struct cg_volume *volume = opening->volume;
+    if (!has_own_session(opening)) {
         vol_free(volume);
         return;
     }
-    volume->end.hurried = result == -ECANCELED || result == -ETIMEDOUT;
+    volume->end.hurried = opening->result == -ECANCELED || opening->result == -ETIMEDOUT;
     vol_close_and_wait(volume);
 }
 
@@ -266,21 +271,41 @@ struct started_open {
     struct vol_opening opening;
     struct cg_volume_session session; // to go on with
     struct cg_volume_seen seen;
-    cg_open_done *done;
+    struct cg_mds_call closing; // the session, after a failure
+    cg_open_done *done;         // NULL: it has failed, and `closing` is active
     void *user;
     char error[ERROR_LENGTH];
 };
 
+static void started_discarded(struct cg_mds_call *call, int result) {
+    (void)result;
+    struct started_open *open = CG_CONTAINER_OF(call, struct started_open, closing);
+    cg_list_remove(&open->node);
+    cg_mds_call_free(call);
+    vol_free(open->opening.volume);
+    free(open);
+}
+
+// The caller does not wait for the session to be closed.
 static void started_ended(struct vol_opening *opening) {
     struct started_open *open = CG_CONTAINER_OF(opening, struct started_open, opening);
     struct cg_volume *volume = opening->volume;
-    cg_list_remove(&open->node);
-    if (opening->result != 0) {
-        vol_free(volume);
-        volume = NULL;
+    cg_open_done *done = open->done;
+    void *user = open->user;
+    int result = opening->result;
+    char error[ERROR_LENGTH];
+    memcpy(error, open->error, sizeof(error));
+    if (result == 0) {
+        cg_list_remove(&open->node);
+        free(open);
+    } else if (has_own_session(opening)) {
+        open->done = NULL;
+        open->closing.done = started_discarded;
+        vol_close_session(volume, &open->closing);
+    } else {
+        started_discarded(&open->closing, 0);
     }
-    open->done(open->user, opening->result, volume, open->error);
-    free(open);
+    done(user, result, result == 0 ? volume : NULL, error);
 }
 
 static int start_open(struct cg_client *client, const struct cg_volume_options *given,
@@ -348,7 +373,7 @@ int cg_volume_open_again_start(struct cg_client *client, const struct cg_volume_
 static struct started_open *find_started(struct cg_client *client, const void *user) {
     CG_LIST_FOREACH (node, &client->openings) {
         struct started_open *open = CG_CONTAINER_OF(node, struct started_open, node);
-        if (open->user == user) {
+        if (open->done != NULL && open->user == user) {
             return open;
         }
     }
@@ -364,7 +389,13 @@ CG_API void cg_volume_open_cancel(struct cg_client *client, const void *user) {
 
 void vol_openings_cancel(struct cg_client *client) {
     while (!cg_list_empty(&client->openings)) {
-        vol_opening_cancel(
-            &CG_CONTAINER_OF(client->openings.next, struct started_open, node)->opening);
+        struct started_open *open =
+            CG_CONTAINER_OF(client->openings.next, struct started_open, node);
+        if (open->done != NULL) {
+            vol_opening_cancel(&open->opening);
+        } else {
+            cg_mds_call_cancel(&open->closing);
+            started_discarded(&open->closing, -ECANCELED);
+        }
     }
 }

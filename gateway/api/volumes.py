@@ -52,12 +52,21 @@ class DirectoryInfo:
     created: datetime
 
 
+class _Default(str):
+    """Tells an omitted argument from one that has the default value."""
+
+    __slots__ = ()
+
+
+_DEFAULT_CEPH_USER = _Default("admin")
+
+
 @dataclass(frozen=True)
 class LinkInfo:
     """The Ceph RBD image of a linked volume. The link follows the IDs if the image is renamed."""
 
     image: str
-    """rbd:POOL[/NAMESPACE]/IMAGE[@SNAPSHOT], with the names at the time of linking."""
+    """rbd:POOL[/NAMESPACE]/IMAGE[@SNAPSHOT], as it was named when the volume was last open."""
     ceph_user: str
     fsid: str
     pool_id: int
@@ -174,14 +183,20 @@ class Volumes:
         return _directory_info(namespace.create_directory(self._session, name), volume_path(name))
 
     @cancellation.operation
-    def link(self, name: str, image: str, *, ceph_user: str = "admin") -> VolumeInfo:
+    def link(
+        self, name: str, image: str, *, ceph_user: str = _DEFAULT_CEPH_USER, replace: bool = False
+    ) -> VolumeInfo:
         """Creates a volume that serves the Ceph image "rbd:POOL[/NAMESPACE]/IMAGE[@SNAPSHOT]".
 
         Repeating the call is harmless. Raises ExistsError if the name is taken or the image has
         another link, and BusyError if another Ceph client uses the image.
+
+        With `replace`, a linked volume that is not open gets this image and keeps everything else,
+        also its Ceph user unless `ceph_user` is given. `replace` is not needed if the volume's
+        image was removed or has migrated, and the new one has the same name.
         """
-        path = volume_path(name)
-        return volume_info(links.link(self._session, path, image, ceph_user), path)
+        path, user = volume_path(name), None if ceph_user is _DEFAULT_CEPH_USER else ceph_user
+        return volume_info(links.link(self._session, path, image, user, replace=replace), path)
 
     @cancellation.operation
     def unlink(
@@ -209,7 +224,7 @@ class Volumes:
         found = namespace.get(self._session, name)
         clients = tuple(namespace.clients(self._session, name))
         used = self.used(name)[volume_path(name)]
-        if found.link is not None:  # opening it has reported the image's present size
+        if found.link is not None:  # opening it has reported the image's present name and size
             found = namespace.get(self._session, name)
         (info,) = self._with_conditions([volume_info(found, volume_path(name))])
         return VolumeDetails(**vars(info), used=used, clients=clients, limits=limits_of(found))

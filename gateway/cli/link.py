@@ -15,10 +15,15 @@ from gateway.units import format_size
 @click.argument("image")
 @click.option(
     "--ceph-user", metavar="ID", default="admin", show_default=True,
-    help="Ceph user with which this command and the gateways open the image.",
+    help="Ceph user with which this command and the gateways open the image. A volume that is "
+    "linked again keeps its user by default.",
+)  # fmt: skip
+@click.option(
+    "--replace", is_flag=True,
+    help="Give the existing linked volume NAME the content of IMAGE.",
 )  # fmt: skip
 @pass_app
-def link(app: App, name: str, image: str, ceph_user: str) -> None:
+def link(app: App, name: str, image: str, ceph_user: str, replace: bool) -> None:
     """Serve a Ceph RBD image as a volume.
 
     IMAGE is rbd:POOL[/NAMESPACE]/IMAGE[@SNAPSHOT]. No data is copied. The image must have the
@@ -26,8 +31,14 @@ def link(app: App, name: str, image: str, ceph_user: str) -> None:
 
     This machine and every gateway need librbd, the user's keyring, and /etc/ceph/ceph.conf or
     CEPH_CONF. Use `rbd` to resize, snapshot or clone the image.
+
+    Repeat the command to point a volume that is not open at a migrated or replaced image. It keeps
+    its UUID, serial number, exports, limits and reservations. This requires --replace, unless the
+    old image is gone and the new one has the same name.
     """
-    made = Volumes(app).link(name, image, ceph_user=ceph_user)
+    source = click.get_current_context().get_parameter_source("ceph_user")
+    user = {} if source is click.core.ParameterSource.DEFAULT else {"ceph_user": ceph_user}
+    made = Volumes(app).link(name, image, replace=replace, **user)
     app.emit(made, lambda: click.echo(f"{made.path} linked to {image} ({format_size(made.size)})"))
 
 

@@ -166,6 +166,11 @@ def list_volumes(
     )
     found = listed[:most]
     written = volumes.used(*(e.path for e in found if e.type != "folder")) if used else {}
+    if used and any(e.type != "folder" and e.link for e in found):
+        # Opening a linked volume has reported its image's present name and size.
+        again = volumes.list(folder, recursive=recursive, after=after, limit=most)
+        present = {e.path: e for e in again}
+        found = [present.get(e.path, e) for e in found]
 
     def human() -> None:
         columns = ["volume", ">size", ">address space", *([">used"] if used else [])]

@@ -97,6 +97,8 @@ struct cg_mds_state {
 struct cg_mds_link_update {
     uint64_t file_id;
     uint64_t length;
+    const char *name;
+    uint64_t generation; // sent with `name`
     const char *released;
     const char *writer;
     char recorded[CG_MDS_ADDRESS_MAX]; // the answer
@@ -127,6 +129,8 @@ struct cg_mds_file {
     struct cg_rate_limit limits[CG_LIMIT_KINDS];
     bool limits_resolved; // they include the pool's defaults
     bool linked;          // to a Ceph image
+    uint64_t link_generation;
+    uint32_t link_name_crc;
     bool present;
     bool has_uuid;
     uint8_t uuid[16];

@@ -23,6 +23,11 @@ int cg_mds_send_link(struct cg_mds_call *call, struct cg_channel *channel, uint6
         .has_epoch = update->writer != NULL,
         .epoch = call->epoch,
     };
+    if (update->name != NULL) {
+        m.name = cg_mds_text_field(update->name);
+        m.has_generation = true;
+        m.generation = update->generation;
+    }
     if (update->released != NULL) {
         m.released = cg_mds_text_field(update->released);
     }

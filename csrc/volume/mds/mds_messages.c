@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/crc32c.h"
 #include "gateway/proto/nameserver2.pb.h"
 #include "gateway/proto/topology.pb.h"
 #include "volume/mds/mds.h"
@@ -478,6 +479,8 @@ static void copy_file(struct cg_mds_file *out, const curve_mds_FileInfo *m, bool
     memcpy(out->writers, m->writers, sizeof(out->writers));
     out->has_uuid = has_uuid;
     out->linked = m->has_link;
+    out->link_generation = m->link.generation;
+    out->link_name_crc = m->has_link ? cg_crc32c(0, m->link.name, strlen(m->link.name)) : 0;
     copy_limits(out, m);
 }
 

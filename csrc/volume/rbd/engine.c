@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// Opens and closes a linked volume, and follows its image's size and lock.
+// Opens and closes a linked volume, and follows its image's name, size and lock.
 #include <stdio.h>
 #include <string.h>
 #include <sys/epoll.h>
 
+#include "base/crc32c.h"
 #include "base/log.h"
 #include "volume/rbd/rbd.h"
 #include "volume/session/opening.h"
@@ -31,19 +32,60 @@ static uint64_t engine_now(const struct vol_rbd *rbd) {
 
 static void engine_verify(struct cg_timer *timer);
 
+static uint32_t engine_name_crc(const struct vol_rbd *rbd) {
+    return cg_crc32c(0, rbd->name, strlen(rbd->name));
+}
+
 static void engine_on_reported(struct cg_mds_call *call, int result) {
+    struct vol_rbd *rbd = CG_CONTAINER_OF(call, struct vol_rbd, report);
     if (result == 0) {
-        CG_CONTAINER_OF(call, struct vol_rbd, report)->recorded_size = call->update.length;
+        rbd->recorded_size = call->update.length;
+        rbd->recorded_name_crc = engine_name_crc(rbd);
+    }
+    if (rbd->attaching) {
+        struct vol_opening *opening = rbd->volume->opening;
+        rbd->attaching = false;
+        if (result != 0 || call->status != curve_mds_StatusCode_kOK) {
+            result =
+                vol_mds_failure(rbd->volume, call, result, opening->error, opening->error_size);
+        }
+        opening->attached(opening, result);
+    }
+}
+
+static void engine_report(struct vol_rbd *rbd) {
+    struct cg_volume *volume = rbd->volume;
+    if (rbd->report.active) {
+        return;
+    }
+    memcpy(rbd->name, rbd->image.name, sizeof(rbd->name));
+    if (rbd->recorded_size != volume->size || rbd->recorded_name_crc != engine_name_crc(rbd)) {
+        uint64_t deadline_ns =
+            volume->opening != NULL ? volume->opening->deadline_ns : engine_now(rbd) + REPORT_NS;
+        rbd->report.update = (struct cg_mds_link_update){
+            .length = volume->size,
+            .name = rbd->name,
+            .generation = rbd->image.link.generation,
+        };
+        vol_rbd_update(rbd, &rbd->report, deadline_ns, engine_on_reported);
     }
 }
 
 static void engine_learn(struct cg_volume *volume, const struct cg_mds_file *file) {
-    volume->rbd->recorded_size = file->length;
+    struct vol_rbd *rbd = volume->rbd;
+    if (file->link_generation != rbd->image.link.generation) {
+        vol_fence(volume, -ESTALE, "the volume was linked to another image");
+    }
+    rbd->recorded_size = file->length;
+    rbd->recorded_name_crc = file->link_name_crc;
 }
 
 static int engine_run_verify(struct vol_rbd *rbd, struct rbd_job *job) {
     (void)job;
-    return vol_rbd_verify(&rbd->image, &rbd->size);
+    // Other errors leave the name as it was, which is no reason to hold IO back.
+    int result = vol_rbd_recheck(&rbd->image);
+    return result == -ENOENT || result == -ESTALE ? result
+                                                  : vol_rbd_verify(&rbd->image, &rbd->size);
 }
 
 static void engine_on_verified(struct vol_rbd *rbd, struct rbd_job *job) {
@@ -59,10 +101,7 @@ static void engine_on_verified(struct vol_rbd *rbd, struct rbd_job *job) {
     } else {
         cg_log(CG_LOG_WARNING, "%s: %s", volume->path, job->error);
     }
-    if (rbd->recorded_size != volume->size && !rbd->report.active) {
-        rbd->report.update = (struct cg_mds_link_update){.length = volume->size};
-        vol_rbd_update(rbd, &rbd->report, engine_now(rbd) + REPORT_NS, engine_on_reported);
-    }
+    engine_report(rbd);
     bool slow = cg_boottime_ns() - rbd->asked_boot_ns >= VERIFY_NS;
     if (slow || engine_arm(rbd, engine_now(rbd) + VERIFY_NS, engine_verify) != 0) {
         engine_verify(&rbd->timer);
@@ -110,8 +149,12 @@ static void engine_refuse(struct vol_opening *opening, const char *image, int re
 }
 
 static int engine_run_connect(struct vol_rbd *rbd, struct rbd_job *job) {
+    (void)job;
     int result = vol_rbd_connect(&rbd->image);
-    return result != 0 ? result : engine_run_verify(rbd, job);
+    if (result == RBD_REMOVED || result == RBD_TRASHED) {
+        return -EIO; // the volume still exists
+    }
+    return result != 0 ? result : vol_rbd_verify(&rbd->image, &rbd->size);
 }
 
 static void engine_on_connected(struct vol_rbd *rbd, struct rbd_job *job) {
@@ -124,7 +167,11 @@ static void engine_on_connected(struct vol_rbd *rbd, struct rbd_job *job) {
     rbd->connected = true;
     rbd->volume->size = rbd->size;
     engine_on_verified(rbd, job);
-    opening->attached(opening, 0);
+    // No request is served while the listings show another name.
+    rbd->attaching = rbd->report.active;
+    if (!rbd->attaching) {
+        opening->attached(opening, 0);
+    }
 }
 
 static void engine_on_open_deadline(struct cg_timer *timer) {
@@ -152,7 +199,7 @@ static void engine_open(struct vol_opening *opening, const struct cg_mds_call *r
         engine_refuse(opening, reply->link->name, result, strerror(-result));
         return;
     }
-    rbd->recorded_size = volume->size;
+    engine_learn(volume, &reply->file);
     rbd->asked_boot_ns = cg_boottime_ns();
     vol_rbd_run(rbd, &rbd->verifying, engine_run_connect, engine_on_connected);
 }

@@ -121,19 +121,16 @@ static void image_on_update(void *context) {
     eventfd_write(image->event_fd, 1);
 }
 
+// Readers watch the image too, to learn of a new size. That needs the right to write.
 static int image_open(struct rbd_image *image) {
     const curve_mds_RbdLink *link = &image->link;
+    bool watches = !link->has_snapshotId ||
+                   vol_rbd_try_pool(image->cluster, image->layers, link->poolId, true) != -EPERM;
     int result = vol_ceph.rados_ioctx_create2(image->cluster, link->poolId, &image->pool);
     if (result == 0) {
-        struct rbd_trash_entry trashed;
         vol_ceph.rados_ioctx_set_namespace(image->pool, link->poolNamespace);
-        if (vol_ceph.rbd_trash_get(image->pool, link->imageId, &trashed) == 0) {
-            vol_ceph.rbd_trash_get_cleanup(&trashed);
-            return vol_rbd_refuse(image, -EIO,
-                                  "the image is in Ceph's trash; use `rbd trash restore`");
-        }
-        // Also for readers: a read-only handle would not learn of a new size.
-        result = vol_ceph.rbd_open_by_id(image->pool, link->imageId, &image->handle, NULL);
+        result = (watches ? vol_ceph.rbd_open_by_id : vol_ceph.rbd_open_by_id_read_only)(
+            image->pool, link->imageId, &image->handle, NULL);
     }
     if (result == 0 && link->has_snapshotId) {
         result = vol_ceph.rbd_snap_set_by_id(image->handle, link->snapshotId);
@@ -142,12 +139,10 @@ static int image_open(struct rbd_image *image) {
         result =
             vol_ceph.rbd_set_image_notification(image->handle, image->event_fd, RBD_NOTIFY_EVENTFD);
     }
-    if (result == 0) {
+    if (result == 0 && watches) {
         result = vol_ceph.rbd_update_watch(image->handle, &image->watch, image_on_update, image);
         image->watching = result == 0;
-    }
-    if (result == -ENOENT) {
-        return vol_rbd_refuse(image, -EIO, "it was removed from Ceph; unlink the volume");
+        image->followed = 2;
     }
     return result == 0 ? 0 : vol_rbd_failed(image, result, "cannot open the image");
 }
@@ -166,6 +161,11 @@ static int image_check_features(struct rbd_image *image) {
     if ((features & RBD_FEATURE_JOURNALING) != 0) {
         return vol_rbd_refuse(image, -ENOTSUP,
                               "journaling is not supported; remove it with `rbd feature disable`");
+    }
+    if ((features & RBD_FEATURE_NON_PRIMARY) != 0) {
+        return vol_rbd_refuse(image, -ENOTSUP,
+                              "the image is a mirror that is not primary; use `rbd mirror image "
+                              "promote`, or link a snapshot");
     }
     if ((features & RBD_FEATURE_DIRTY_CACHE) != 0) {
         return vol_rbd_refuse(
@@ -205,6 +205,7 @@ static int image_check_settings(struct rbd_image *image) {
 
 int vol_rbd_connect(struct rbd_image *image) {
     int result = image_join_cluster(image);
+    result = result != 0 ? result : vol_rbd_check(image);
     result = result != 0 ? result : image_open(image);
     if (!image->link.has_snapshotId) {
         result = result != 0 ? result : image_check_features(image);
@@ -227,5 +228,6 @@ int vol_rbd_disconnect(struct rbd_image *image) {
     if (image->cluster != NULL) {
         vol_ceph.rados_shutdown(image->cluster);
     }
+    free(image->layers);
     return result;
 }

@@ -6,30 +6,41 @@
 #ifndef CG_VOLUME_RBD_IMAGE_H
 #define CG_VOLUME_RBD_IMAGE_H
 
+#include <errno.h>
 #include <stdatomic.h>
 #include <stdbool.h>
 
 #include "gateway/proto/nameserver2.pb.h"
 #include "volume/mds/mds.h"
+#include "volume/rbd/header.h"
 #include "volume/rbd/library.h"
 
 #define RBD_ERROR_SIZE 320U
 
+// Results of opening. No client can write to such an image without taking its lock again.
+#define RBD_REMOVED (-ENXIO)
+#define RBD_TRASHED (-EIDRM)
+
 struct rbd_image {
     curve_mds_RbdLink link;
-    int event_fd;        // signalled by completions and by `changed`
-    atomic_bool changed; // the header has changed since the last vol_rbd_verify began
+    int event_fd;         // signalled by completions and by `changed`
+    atomic_bool changed;  // the header has changed since the last vol_rbd_verify began
+    atomic_uint followed; // librbd learns of it before one of the first so many layers is removed
 
     // Constant while the image is open.
     void *cluster;
     void *pool;
     void *handle;
     char address[CG_MDS_ADDRESS_MAX]; // of this connection
+    struct rbd_layer *layers;         // the image or snapshot, then its ancestors
+    uint32_t layer_count;
+    bool watching; // false: a snapshot whose Ceph user may only read
 
     // The worker's.
     uint64_t watch;
-    bool watching;
     bool locked;
+    char name[RBD_NAME_SIZE];   // POOL[/NAMESPACE]/IMAGE[@SNAPSHOT] at the last check
+    uint64_t confirmed_boot_ns; // see vol_rbd_confirm
     char error[RBD_ERROR_SIZE];
 };
 
@@ -45,6 +56,25 @@ int vol_rbd_failed(struct rbd_image *image, int result, const char *what);
 // Sets `error` and returns `result`.
 int vol_rbd_refuse(struct rbd_image *image, int result, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
+
+// ---- check.c
+
+// Sets `layers` and `name`, if the image is not migrating and the user can reach all its data.
+int vol_rbd_check(struct rbd_image *image);
+
+// Updates `name` of an open image. -ENOENT or -ESTALE: the image must not be used any longer.
+int vol_rbd_recheck(struct rbd_image *image);
+
+// librbd watches no parent, and no image of a user who may only read. When such a snapshot is
+// removed, it reads zeros, and copies them into a clone on a write. Requests are therefore
+// confirmed: a read after it has ended, and a change before it is sent. Any thread.
+static inline bool vol_rbd_must_confirm(const struct rbd_image *image) {
+    return image->followed < image->layer_count;
+}
+
+// Whether those snapshots have lasted beyond a time. -ENOENT or -ESTALE as above. One query serves
+// all requests that were waiting when it began.
+int vol_rbd_confirm(struct rbd_image *image, uint64_t since_boot_ns);
 
 // ---- blocklist.c
 

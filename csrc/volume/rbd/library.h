@@ -12,6 +12,8 @@
 
 #define RBD_FEATURE_EXCLUSIVE_LOCK (1U << 2)
 #define RBD_FEATURE_JOURNALING     (1U << 6)
+#define RBD_FEATURE_MIGRATING      (1U << 9)
+#define RBD_FEATURE_NON_PRIMARY    (1U << 10)
 #define RBD_FEATURE_DIRTY_CACHE    (1U << 11)
 #define RBD_LOCK_EXCLUSIVE         0
 #define RBD_NOTIFY_EVENTFD         2
@@ -21,13 +23,6 @@ struct rbd_option {
     char *name;
     char *value;
     int source; // 0: the client's configuration; otherwise the pool or the image
-};
-
-struct rbd_trash_entry {
-    char *id;
-    char *name;
-    int source;
-    time_t times[2];
 };
 
 #define CEPH_FUNCTIONS(F)                                                                          \
@@ -42,15 +37,20 @@ struct rbd_trash_entry {
     F(int, rados_ioctx_create2, void *, int64_t, void **)                                          \
     F(void, rados_ioctx_set_namespace, void *, const char *)                                       \
     F(void, rados_ioctx_destroy, void *)                                                           \
+    F(int, rados_pool_reverse_lookup, void *, int64_t, char *, size_t)                             \
+    F(int, rados_exec, void *, const char *, const char *, const char *, const char *, size_t,     \
+      char *, size_t)                                                                              \
+    F(int, rados_stat, void *, const char *, uint64_t *, time_t *)                                 \
+    F(int, rados_remove, void *, const char *)                                                     \
+    F(void, rados_set_pool_full_try, void *)                                                       \
     F(int, rados_blocklist_add, void *, char *, uint32_t)                                          \
     F(int, rados_mon_command, void *, const char **, size_t, const char *, size_t, char **,        \
       size_t *, char **, size_t *)                                                                 \
     F(void, rados_buffer_free, char *)                                                             \
     F(int, rados_wait_for_latest_osdmap, void *)                                                   \
     F(int, rbd_open_by_id, void *, const char *, void **, const char *)                            \
+    F(int, rbd_open_by_id_read_only, void *, const char *, void **, const char *)                  \
     F(int, rbd_close, void *)                                                                      \
-    F(int, rbd_trash_get, void *, const char *, struct rbd_trash_entry *)                          \
-    F(void, rbd_trash_get_cleanup, struct rbd_trash_entry *)                                       \
     F(int, rbd_snap_set_by_id, void *, uint64_t)                                                   \
     F(int, rbd_get_size, void *, uint64_t *)                                                       \
     F(int, rbd_get_features, void *, uint64_t *)                                                   \

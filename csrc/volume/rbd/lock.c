@@ -6,6 +6,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "volume/rbd/image.h"
 
 // Commands such as `rbd snap create` hold the lock briefly.
@@ -88,6 +89,9 @@ int vol_rbd_verify(struct rbd_image *image, uint64_t *size) {
     }
     if (result != 0) {
         return vol_rbd_failed(image, result, "cannot read the image's size");
+    }
+    if ((result = vol_rbd_confirm(image, cg_boottime_ns())) != 0) {
+        return result;
     }
     char owner[CG_MDS_ADDRESS_MAX];
     if (image->locked && (result = lock_get_owner(image, owner)) == 0 &&

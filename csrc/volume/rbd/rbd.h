@@ -31,9 +31,10 @@ struct rbd_request {
     struct cg_range range; // held by a change that was given up
     uint64_t offset;
     uint32_t length;
-    void *completion;   // librbd's
-    uint8_t *buffer;    // READ: the data; BLOCK_STATUS: a flag for each block
-    struct rbd_job job; // BLOCK_STATUS
+    void *completion;       // librbd's
+    uint8_t *buffer;        // READ: the data; BLOCK_STATUS: a flag for each block
+    struct rbd_job job;     // BLOCK_STATUS, or a confirmation
+    uint64_t since_boot_ns; // see vol_rbd_confirm
 };
 
 struct vol_rbd {
@@ -56,8 +57,11 @@ struct vol_rbd {
     uint64_t trusted_until_boot_ns; // a writer's IO waits from then on
     bool outdated;                  // the header has changed: all IO waits for the verification
 
-    struct cg_mds_call report; // of the size; finally, of the released address
+    struct cg_mds_call report; // of the size and name; finally, of the released address
     uint64_t recorded_size;    // by the metadata server
+    uint32_t recorded_name_crc;
+    char name[RBD_NAME_SIZE]; // the image's present one; constant while `report` is active
+    bool attaching;           // the opening waits for `report`
 
     struct vol_takeover *takeover; // NULL: none is in progress
     struct cg_timer takeover_timer;

@@ -126,6 +126,33 @@ static void request_repeat(struct cg_volume *volume, struct rbd_request *request
     vol_transfer_advance(transfer);
 }
 
+static int request_send(struct vol_rbd *rbd, struct rbd_request *request);
+
+static int request_run_confirm(struct vol_rbd *rbd, struct rbd_job *job) {
+    struct rbd_request *request = CG_CONTAINER_OF(job, struct rbd_request, job);
+    return vol_rbd_confirm(&rbd->image, request->since_boot_ns);
+}
+
+static void request_on_confirmed(struct vol_rbd *rbd, struct rbd_job *job) {
+    struct rbd_request *request = CG_CONTAINER_OF(job, struct rbd_request, job);
+    int result = job->result;
+    if (result == -ENOENT || result == -ESTALE) {
+        vol_fence(rbd->volume, result, job->error);
+    }
+    if (result == 0 && request->transfer != NULL && request->completion == NULL) {
+        result = rbd->volume->fenced != 0 ? rbd->volume->fenced : request_send(rbd, request);
+        if (result == 0) {
+            return;
+        }
+    }
+    vol_rbd_finish(rbd, request, result);
+}
+
+static void request_confirm(struct vol_rbd *rbd, struct rbd_request *request) {
+    request->since_boot_ns = cg_boottime_ns();
+    vol_rbd_run(rbd, &request->job, request_run_confirm, request_on_confirmed);
+}
+
 void vol_rbd_reap_requests(struct vol_rbd *rbd) {
     void *completion;
     // One at a time: any completion may close the volume, and the rest then belongs to the worker.
@@ -142,6 +169,10 @@ void vol_rbd_reap_requests(struct vol_rbd *rbd) {
                 continue;
             }
             result = request_copy_out(request, value);
+            if (result == 0 && vol_rbd_must_confirm(&rbd->image)) {
+                request_confirm(rbd, request);
+                continue;
+            }
         }
         vol_rbd_finish(rbd, request, result);
     }
@@ -156,8 +187,8 @@ static int request_write(void *image, const struct rbd_request *request) {
     if (iov == NULL) {
         return -ENOMEM;
     }
-    int count =
-        vol_iov_slice(transfer->iov, transfer->iovcnt, transfer->cursor, request->length, iov);
+    int count = vol_iov_slice(transfer->iov, transfer->iovcnt, request->offset - transfer->offset,
+                              request->length, iov);
     int result = vol_ceph.rbd_aio_writev(image, iov, count, request->offset, request->completion);
     if (iov != &one) {
         free(iov);
@@ -231,7 +262,10 @@ bool vol_rbd_submit(struct vol_transfer *transfer) {
     request->timer.fire = request_on_deadline;
     cg_list_remove(&request->node);
     transfer->error = cg_timer_arm(volume->reactor, &request->timer, transfer->deadline_ns);
-    if (transfer->error == 0) {
+    if (transfer->error == 0 && vol_kind_changes(transfer->kind) &&
+        vol_rbd_must_confirm(&rbd->image)) {
+        request_confirm(rbd, request);
+    } else if (transfer->error == 0) {
         transfer->error = status ? vol_rbd_status(rbd, request) : request_send(rbd, request);
     }
     if (transfer->error != 0) {

@@ -350,7 +350,7 @@ def _detach_clone(
 def _create_link(
     txn: Transaction, call: Call, request: ns.CreateLinkRequest
 ) -> ns.CreateLinkResponse:
-    info = links.create(txn, call.caller(request), request, call.clock.date_us)
+    info = links.create(txn, call.caller(request), request, call.clock)
     return ns.CreateLinkResponse(statusCode=ns.kOK, fileInfo=limits.resolved(txn, info))
 
 

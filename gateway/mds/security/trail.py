@@ -25,10 +25,10 @@ _FIELDS = frozenset(
         *("cancel", "forget", "paused", "copy_rate", "spread_leaders", "replicas", "incomplete"),
         *("name", "id", "roles", "scope", "grant", "revoke", "disabled", "hosts", "graceful"),
         *("uses", "allow_plain", "replace", "lifetime_s", "force", "schedule"),
-        *("link", "writer", "released", "kind", "writable"),
+        *("link", "replaces", "writer", "released", "kind", "writable"),
     }
 )
-_MESSAGES = frozenset({"scope", "grant", "schedule", "link"})
+_MESSAGES = frozenset({"scope", "grant", "schedule", "link", "replaces"})
 
 
 def describe(rule: Rule, request: Any) -> dict[str, object]:

@@ -26,7 +26,7 @@ def refuse_unfenced(found: tree.Found) -> None:
 
 
 def forget(txn: Transaction, info: ns.FileInfo) -> None:
-    """The volume has been purged. Its image may already have a new link."""
+    """The volume has been purged, or gets another image. Its image may already have a new link."""
     if info.HasField("link") and get_u64(txn, Space.LINKS, key(info.link)) == info.id:
         txn.delete(Space.LINKS, key(info.link))
 

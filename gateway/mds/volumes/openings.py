@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from gateway import volume_rules
 from gateway.mds.store import Transaction
+from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import leases, states, tree
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
@@ -33,6 +34,10 @@ def check_takeover(
     operation = Operation.OPEN if request.sessionID else Operation.OPEN_NO_LINKS
     forced = Operation.FORCE_REWRITE
     states.check(txn, found, forced if request.allowsMixed else operation, states.OWN)
+    if found.info.link.generation:
+        session = leases.find(txn, found, request.sessionID)
+        if has_former_image(found.info, session):
+            raise RefusalError(ns.kEpochTooOld, f"{found.path} is linked to another image now")
 
 
 def note_takeover(
@@ -52,9 +57,16 @@ def note_close(txn: Transaction, info: ns.FileInfo, session_id: str) -> None:
         tree.put(txn, info)
 
 
+def has_former_image(info: ns.FileInfo, session: st.SessionRecord | None) -> bool:
+    """Whether the volume was linked to another Ceph image after this session began."""
+    return session is not None and session.rewrites < info.link.generation
+
+
 def is_outdated(info: ns.FileInfo, session: st.SessionRecord) -> bool:
     """Whether a rewrite has begun since this reader opened the volume. That still counts after the
     rewrite, because the reader has seen the previous content."""
+    if has_former_image(info, session):
+        return True
     return session.rewrites < info.rewrites and not (session.epoch or session.snapshot)
 
 
@@ -74,9 +86,10 @@ def evict(
     if not request.sessionID:  # this begins a session
         states.check(txn, found, Operation.OPEN_NO_LINKS, states.OWN)
     session = leases.lookup(txn, found.info.id, request.sessionID)
-    if request.allowsMixed and session is not None:
+    allows_mixed = request.allowsMixed and not has_former_image(found.info, session)
+    if allows_mixed and session is not None:
         leases.outlast_rewrites(txn, session, found.info)
-    if request.allowsMixed or not must_leave(found.info, session):
+    if allows_mixed or not must_leave(found.info, session):
         return None
     if request.HasField("allowsMixed"):
         # The reply can be lost, so the session lasts until the client closes it.

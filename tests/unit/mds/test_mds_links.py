@@ -133,6 +133,54 @@ async def test_image_has_one_link_until_that_is_purged(mds):
         await link(mds, field, **{field: value})
 
 
+async def test_name_follows_the_image_and_stays_printable(mds, update):
+    for name, shown in {
+        b"p/new": "p/new",
+        b"p/\n\xff": "p/?\ufffd",
+        b"\xc3\xa9" * 300: "é" * 255,
+    }.items():
+        await update(name=name)
+        assert (await mds.client.info("v")).link.name == shown
+
+
+async def replace(mds, seen, **changes):
+    request = ns.CreateLinkRequest(
+        fileName="v", link=IMAGE | changes, length=2 * GIB, fileId=seen.id, replaces=seen.link
+    )
+    return (await mds.client.call(request)).fileInfo
+
+
+@pytest.mark.parametrize("mixed", [False, True])
+async def test_client_of_a_replaced_image_never_returns(mds, update, *, mixed):
+    first = await mds.client.info("v")
+    await update(writer=FIRST, epoch=await take_over(mds))
+    opened = await mds.client.call(ns.OpenFileRequest(fileName="v", links=True))
+    session = {"fileName": "v", "sessionID": opened.protoSession.sessionID, "allowsMixed": mixed}
+    seen = await mds.client.info("v")
+    with pytest.raises(BusyError, match="open"):
+        await replace(mds, seen, imageId="new")
+    mds.clock.move(3600)
+    with pytest.raises(BusyError, match="changed"):
+        await replace(mds, first, imageId="new")
+    with pytest.raises(InvalidArgumentError, match="snapshot"):
+        await replace(mds, seen, snapshotId=1)
+    made = await replace(mds, seen, imageId="new")
+    assert (made.id, made.length, made.link.writer) == (seen.id, 2 * GIB, FIRST)
+    assert await replace(mds, seen, imageId="new") == made
+    with pytest.raises(BusyError, match="changed"):
+        await replace(mds, seen, imageId="third")
+    for request in (ns.ReFreshSessionRequest(**session), ns.IncreaseFileEpochRequest(**session)):
+        with pytest.raises(FencedError):
+            await mds.client.call(request)
+    for report in ({"name": b"rbd/old", "generation": 0}, {"writer": FIRST, "epoch": seen.epoch}):
+        with pytest.raises(FencedError):
+            await update(**report)
+    assert await take_over(mds) > made.epoch
+    await link(mds, "old")
+    with pytest.raises(ExistsError):
+        await link(mds, "again", imageId="new")
+
+
 async def test_damaged_index_is_rebuilt(mds):
     await link(mds)
     await mds.stop()
