@@ -45,7 +45,7 @@ class WriteQueue:
 
     @property
     def state(self) -> str:
-        if self.stalled:
+        if self.stalled and not self.full:
             return "stalled"
         return "full" if self.full else "old" if self.age_s >= QUEUE_OLD_S else "ok"
 
