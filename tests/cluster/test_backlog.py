@@ -67,7 +67,7 @@ def test_local_readers_get_the_newest_data_though_the_page_cache_has_older(
         client.pwrite(_block(9) * BLOCKS, 1 << 29)  # until the log wants room
         return stack.chunkserver_metric("backlog_blocks") == 0
 
-    wait_until(went_home, "a checkpoint")
+    wait_until(went_home, "a checkpoint", interval=0.01)
     _expect(client, 3)
     libnbd.close(client)
 

@@ -61,7 +61,7 @@ def test_dead_replicas_are_removed_first(tmp_path, before, after, fault, restart
         try:
             balance.configure(session, paused=False)
             if restart_mds:
-                wait_until(lambda: copysets.list(changing=True), "the first removal")
+                wait_until(lambda: copysets.list(changing=True), "the first removal", interval=0.01)
                 up.mds.kill()
                 up.mds.start()
                 up.wait_for_leaders()

@@ -248,9 +248,11 @@ def _kill_move(site, cg, name, has_got_far_enough):
     command = [COPYGATE, *where, "volume", "move", name, "--pool", "safe", "--rate", "4M"]
     with subprocess.Popen(command, env=site.env) as process:
         try:
-            wait_until(lambda: cg.volumes.get(name).moving_to, "the move")
+            wait_until(lambda: cg.volumes.get(name).moving_to, "the move", interval=0.01)
             copy = _copy_of(cg, name)
-            wait_until(lambda: has_got_far_enough(copy), "the moment to kill the move")
+            wait_until(
+                lambda: has_got_far_enough(copy), "the moment to kill the move", interval=0.01
+            )
         finally:
             process.send_signal(signal.SIGKILL)
     return data

@@ -25,6 +25,7 @@ def _patience():
 
 PATIENCE = _patience()
 LIMIT_S = 120 * PATIENCE
+INTERVAL_S = 0.01
 
 
 def _attempts(condition, what, limits):
@@ -37,20 +38,31 @@ def _attempts(condition, what, limits):
     raise TimeoutError(f"waited {limits * LIMIT_S:g} s for {what}")
 
 
-def wait_until(condition, what=None, *, interval=0.01, limits=1):
+def pause_s(waited_s, attempt_s):
+    """A condition that runs a command or asks a server would otherwise keep a core busy."""
+    return max(INTERVAL_S, min(4 * attempt_s, waited_s / 5, 0.5))
+
+
+def wait_until(condition, what=None, *, interval=None, limits=1):
     """Calls `condition` until it returns a true value, and returns that value.
+
+    A slow condition is called less often as the wait goes on. Set `interval` if the condition does
+    the work that it waits for, or holds only briefly.
 
     Raises TimeoutError after LIMIT_S. For work that takes minutes, `limits` multiplies the limit.
     """
+    start = time.monotonic()
     for _ in _attempts(condition, what, limits):
+        before = time.monotonic()
         if result := condition():
             return result
-        time.sleep(interval)
+        now = time.monotonic()
+        time.sleep(pause_s(now - start, now - before) if interval is None else interval)
     raise AssertionError("unreachable")
 
 
-async def eventually(condition, what=None, *, interval=0.01, limits=1):
-    """wait_until() for a running event loop. `condition` may return an awaitable."""
+async def eventually(condition, what=None, *, interval=INTERVAL_S, limits=1):
+    """Like wait_until(), for a running event loop. `condition` may return an awaitable."""
     for _ in _attempts(condition, what, limits):
         result = condition()
         if inspect.isawaitable(result):
