@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Fixtures that start a real store; the report of a failed test shows its processes' logs."""
 
+import ctypes
 import gc
 import os
 import shutil
@@ -21,6 +22,12 @@ from support.tools import CLEAN_ENV
 # Before any test imports grpc, and for the reason that gateway/__init__.py gives.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "false")
 CLEAN_ENV[forked.VARIABLE] = os.environ.setdefault(forked.VARIABLE, "yes")
+
+# Tests copy and compare megabytes. By default, malloc returns each such buffer to the kernel, and
+# the page faults of the next one cost more than the copy. Other processes do not inherit this.
+M_TRIM_THRESHOLD, M_MMAP_MAX = -1, -4
+ctypes.CDLL(None).mallopt(M_MMAP_MAX, 0)
+ctypes.CDLL(None).mallopt(M_TRIM_THRESHOLD, 128 << 20)
 
 pytest_plugins = ["support.tier_plugin"]
 
