@@ -9,12 +9,13 @@ mounted again at any time. Only the operation in flight may then be undone, or a
 
 import contextlib
 import errno
-import hashlib
 import os
 import random
 import select
 import stat
 import sys
+import zlib
+from dataclasses import dataclass
 from itertools import takewhile
 from pathlib import Path
 
@@ -23,6 +24,16 @@ from support.waiting import wait_until
 CHUNK = 4 << 20
 WEIGHTS = {"create": 5, "write": 8, "sync": 3, "append": 3, "read": 6, "truncate": 2, "mkdir": 2}
 WEIGHTS |= {"rename": 3, "link": 1, "unlink": 2, "rmdir": 1, "chmod": 1, "xattr": 1, "list": 1}
+
+
+@dataclass(repr=False)
+class Content:
+    """Is compared byte for byte, and printed in one line."""
+
+    data: bytes
+
+    def __repr__(self):
+        return f"{len(self.data)} bytes with CRC {zlib.crc32(self.data):08x}"
 
 
 def snapshot(root):
@@ -36,7 +47,7 @@ def snapshot(root):
         elif stat.S_ISLNK(about.st_mode):
             content = path.readlink()
         else:
-            content = about.st_nlink, about.st_size, hashlib.sha256(path.read_bytes()).hexdigest()
+            content = about.st_nlink, about.st_size, Content(path.read_bytes())
         found[path.name] = about.st_mode, attributes, content
     return found
 
@@ -66,7 +77,7 @@ class Operation:
             "write": lambda: self._write(old, 0, None),
             "sync": lambda: self._write(old, 0, kept),
             "append": lambda: self._write(old, os.O_APPEND, None),
-            "read": lambda: hashlib.sha256(old.read_bytes()).hexdigest(),
+            "read": lambda: Content(old.read_bytes()),
             "truncate": lambda: os.truncate(old, self.offset),
             "mkdir": new.mkdir,
             "rename": lambda: self._rename(old, new),
