@@ -18,6 +18,7 @@ from support.waiting import PATIENCE
 
 # The prefix of a C test's id, and meson's test setup for it (see tests/c/meson.build).
 C_SETUPS = {"c": None, "c-least": "least"}
+PYTEST = [sys.executable, "-P", "-m", "pytest"]
 # Tests wait more than they compute.
 WORKERS = min(8, 2 * len(os.sched_getaffinity(0)) + 1)
 
@@ -65,9 +66,18 @@ def python_id(case):
     return case.get("name").replace(".", "/") + ".py" if found is None else found.get("value")
 
 
+def compiling_python_tests(selection):
+    """In a new checkout, each worker would rewrite the assertions of all files at the same time.
+
+    The real run reports any error of the collection.
+    """
+    command = [*PYTEST, "--collect-only", "-p", "no:cacheprovider", *selection]
+    return subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+
+
 def run_python(arguments, reports, results):
     report = reports / "python.xml"
-    command = [sys.executable, "-P", "-m", "pytest", f"--junitxml={report}"]
+    command = [*PYTEST, f"--junitxml={report}"]
     command += [f"-n{WORKERS}", "--dist=worksteal"]
     status = subprocess.run([*command, *arguments], check=False).returncode
     results.add_run("pytest", status, report, python_id)
@@ -81,8 +91,10 @@ def run_tiers(options, reports, results):
         for entry in table.unused(known)
         if any(tiers.covers(prefix, entry) for prefix in C_SETUPS)
     ]
-    run_c(options.c, [t for t in known if table.tier_of(t) in options.tier], reports, results)
-    run_python([*(f"--tier={tier}" for tier in options.tier), *options.pytest], reports, results)
+    selection = [f"--tier={tier}" for tier in options.tier]
+    with compiling_python_tests(selection):
+        run_c(options.c, [t for t in known if table.tier_of(t) in options.tier], reports, results)
+    run_python([*selection, *options.pytest], reports, results)
 
 
 def run_failed(options, tests, reports, results):
