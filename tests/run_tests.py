@@ -21,6 +21,8 @@ C_SETUPS = {"c": None, "c-least": "least"}
 PYTEST = [sys.executable, "-P", "-m", "pytest"]
 # Tests wait more than they compute.
 WORKERS = min(8, 2 * len(os.sched_getaffinity(0)) + 1)
+# Most tests with a cluster use under a third of a core. They wait for leases, elections and the disk.
+CLUSTER_WORKERS = min(8, 3 * len(os.sched_getaffinity(0)) + 1)
 
 
 def c_tests(build):
@@ -75,10 +77,10 @@ def compiling_python_tests(selection):
     return subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
 
-def run_python(arguments, reports, results):
+def run_python(arguments, reports, results, workers=WORKERS):
     report = reports / "python.xml"
     command = [*PYTEST, f"--junitxml={report}"]
-    command += [f"-n{WORKERS}", "--dist=worksteal"]
+    command += [f"-n{workers}", "--dist=worksteal"]
     status = subprocess.run([*command, *arguments], check=False).returncode
     results.add_run("pytest", status, report, python_id)
 
@@ -94,7 +96,8 @@ def run_tiers(options, reports, results):
     selection = [f"--tier={tier}" for tier in options.tier]
     with compiling_python_tests(selection):
         run_c(options.c, [t for t in known if table.tier_of(t) in options.tier], reports, results)
-    run_python([*selection, *options.pytest], reports, results)
+    workers = CLUSTER_WORKERS if options.tier == ["integration"] else WORKERS
+    run_python([*selection, *options.pytest], reports, results, workers)
 
 
 def run_failed(options, tests, reports, results):
