@@ -21,7 +21,7 @@ C_SETUPS = {"c": None, "c-least": "least"}
 PYTEST = [sys.executable, "-P", "-m", "pytest"]
 # Tests wait more than they compute.
 WORKERS = min(8, 2 * len(os.sched_getaffinity(0)) + 1)
-# Most tests with a cluster use under a third of a core. They wait for leases, elections and the disk.
+# Most tests with a cluster use under a third of a core. They wait for timers and for the disk.
 CLUSTER_WORKERS = min(8, 3 * len(os.sched_getaffinity(0)) + 1)
 
 
