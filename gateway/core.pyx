@@ -262,7 +262,7 @@ _KINDS = {
     _errno.ENOSPC: (
         errors.NoSpaceError,
         "the chunk store is full: no free space or no free inodes",
-        "delete volumes, trim unused space or add disks",
+        "delete volumes, trim unused space or add disks; for a linked volume, see: ceph df detail",
     ),
     _errno.ESTALE: (
         errors.FencedError,

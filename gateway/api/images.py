@@ -304,6 +304,8 @@ class _Import:
         ) as volume:
             self._check_same(volume.info().volume_id, existing)
             self._check_fits(disk.size, replace(existing, size=volume.info().size))
+            if existing.link is not None:  # a full Ceph pool would allow only the erasure
+                volume.pwrite(volume.pread(512, 0), 0)
             with rewriting.marked(
                 session, self.path, volume, IMPORT, self.monitor, take_over=self.take_over
             ):

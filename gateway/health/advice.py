@@ -7,6 +7,7 @@ import shlex
 from collections.abc import Iterator
 
 from gateway.health import faults
+from gateway.health.condition import CEPH_FULL
 from gateway.health.status import Status
 
 SHOWN = 5
@@ -18,8 +19,9 @@ def severity(status: Status) -> str:
     space is refused); unavailable (some IO waits, or volumes cannot be opened)."""
     if status.healthy:
         return "healthy"
+    is_ceph_full = status.volume_problems.get(CEPH_FULL)
     if status.ready:
-        return "degraded"
+        return "full" if is_ceph_full else "degraded"
     servers = [s for s in status.chunkservers if s.needed]
     lacks_servers = not servers and not status.links_only
     if status.not_fit or status.zones_missing or status.copysets.leaderless or lacks_servers:
@@ -28,7 +30,7 @@ def severity(status: Status) -> str:
         return "unavailable"
     if status.mds_unreachable or faults.cuts_off(servers):
         return "unavailable"
-    full = status.metadata_full or status.copysets.full
+    full = status.metadata_full or status.copysets.full or is_ceph_full
     return "full" if full else "degraded"
 
 
@@ -94,7 +96,7 @@ def steps(status: Status) -> list[str]:
     """What to do, the most urgent first."""
     if status.healthy:
         return []
-    of_volumes = [fault.hint for fault in faults.of_volumes(status) if fault.hint][:SHOWN]
+    of_volumes = [*dict.fromkeys(one.hint for one in faults.of_volumes(status) if one.hint)][:SHOWN]
     hints = dict.fromkeys(fault.hint for fault in faults.of_file_systems(status) if fault.hint)
     single = [*of_volumes, *[hint for hint in hints if hint not in of_volumes][:SHOWN]]
     return single if status.ready else [*_cluster(status), *single]

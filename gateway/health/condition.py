@@ -20,6 +20,7 @@ from gateway.units import format_period
 from gateway.volumes.restore_state import part_path
 
 BACKUP, REPLICA = "backup", "replica"
+CEPH_FULL = "ceph_full"
 CLOCK_SKEW_S = 300
 """A result that is dated further in the future hides its real age, so it counts as late."""
 PROBLEMS = {
@@ -27,6 +28,7 @@ PROBLEMS = {
     "held": "held",
     "restore_interrupted": "interrupted restore",
     "not_served": "not served",
+    CEPH_FULL: "Ceph pool full",
     "path_lost": "path lost",
     "transfer_interrupted": "interrupted transfer",
     "unfinished": "unfinished and idle",
@@ -97,6 +99,10 @@ class VolumeCondition:
 def assess(facts: VolumeFacts) -> Condition:
     """The only place that decides a volume's condition."""
     problems = [*_of_rewrite(facts)] or [*_of_unfinished(facts)]
+    if facts.ceph_full:
+        what = f"volume {facts.volume} cannot be written: its Ceph pool is full"
+        hint = "free space in Ceph, or raise the pool's quota; see: ceph df detail"
+        problems.append(VolumeProblem(CEPH_FULL, what, hint, serious=True))
     for lun in facts.luns:
         problems += of_lun(lun)
     for job in facts.jobs:

@@ -74,12 +74,12 @@ class Conditions:
         cluster: cl.ClusterStatusResponse,
         prefixes: tuple[str, ...],
     ) -> co.ConditionReport:
-        watchlist, gatherer = self._watchlist, _Gatherer(txn, self._context.clock(), cluster)
+        watchlist, gatherer = self._watchlist, _Gatherer(txn, self._context, cluster)
         luns = _luns(
             txn, (value for _, value in txn.scan(Space.EXPORTS, skip_damaged=True)), targets
         )
         listed = {i for i, some in luns.items() if any(any(condition.of_lun(one)) for one in some)}
-        listed.update(watchlist.marked.values())
+        listed.update(watchlist.marked.values(), gatherer.full_links)
         behind = watchlist.behind(txn, gatherer.now_s, None if prefixes else JOBS_LISTED)
         unlisted = watchlist.job_counts.copy()
         if prefixes:
@@ -121,7 +121,7 @@ class Conditions:
         cluster = status.status(
             txn, context.liveness, context.now_ms(), context.table, context.used_pools
         )
-        gatherer = _Gatherer(txn, context.clock(), cluster)
+        gatherer = _Gatherer(txn, context, cluster)
         facts = (gatherer.facts(path, info, luns.get(info.id, ())) for path, info in found.items())
         return co.GetConditionsResponse(statusCode=ns.kOK, volumes=facts)
 
@@ -152,8 +152,10 @@ class _Gatherer:
     """Reads the facts of volumes in one transaction."""
 
     def __init__(
-        self, txn: Transaction, clock: leases.Clock, cluster: cl.ClusterStatusResponse
+        self, txn: Transaction, context: Context, cluster: cl.ClusterStatusResponse
     ) -> None:
+        clock = context.clock()
+        self.full_links = context.full_links.ids()
         self.now_s = clock.date_us // 1_000_000
         self._txn, self._clock = txn, clock
         self._pools = {
@@ -171,6 +173,8 @@ class _Gatherer:
                 source = self._add_parents(facts, info)
             except StorageError:  # a record of its lineage is missing or damaged
                 facts.lacks_parent = True
+        elif info.id in self.full_links:
+            facts.ceph_full = True
         if operation := rewrite_of(info):  # a recovery also holds the snapshots of a volume
             volume = path.rpartition("@")[0] if tree.is_snapshot(info) else path
             facts.rewrite, facts.remedy = operation, rewrite_remedy(volume, info)

@@ -171,7 +171,7 @@ groups:
         # Every problem that has no alert of its own.
         expr: >
           max by (problem) (copygate_mds_volume_problems{
-          problem!~"not_served|interrupted|restore_interrupted|held|backup_late|backup_failed"}) > 0
+          problem!~"not_served|ceph_full|interrupted|restore_interrupted|held|backup_late|backup_failed"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:

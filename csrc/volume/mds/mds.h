@@ -101,6 +101,8 @@ struct cg_mds_link_update {
     uint64_t generation; // sent with `name`
     const char *released;
     const char *writer;
+    bool has_full;
+    bool full;
     char recorded[CG_MDS_ADDRESS_MAX]; // the answer
 };
 

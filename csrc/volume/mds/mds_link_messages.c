@@ -22,6 +22,8 @@ int cg_mds_send_link(struct cg_mds_call *call, struct cg_channel *channel, uint6
         .length = update->length,
         .has_epoch = update->writer != NULL,
         .epoch = call->epoch,
+        .has_full = update->has_full,
+        .full = update->full,
     };
     if (update->name != NULL) {
         m.name = cg_mds_text_field(update->name);

@@ -82,6 +82,7 @@ static void engine_learn(struct cg_volume *volume, const struct cg_mds_file *fil
 
 static int engine_run_verify(struct vol_rbd *rbd, struct rbd_job *job) {
     (void)job;
+    vol_rbd_space_probe(rbd);
     // Other errors leave the name as it was, which is no reason to hold IO back.
     int result = vol_rbd_recheck(&rbd->image);
     return result == -ENOENT || result == -ESTALE ? result
@@ -102,6 +103,7 @@ static void engine_on_verified(struct vol_rbd *rbd, struct rbd_job *job) {
         cg_log(CG_LOG_WARNING, "%s: %s", volume->path, job->error);
     }
     engine_report(rbd);
+    vol_rbd_space_follow(rbd, true);
     bool slow = cg_boottime_ns() - rbd->asked_boot_ns >= VERIFY_NS;
     if (slow || engine_arm(rbd, engine_now(rbd) + VERIFY_NS, engine_verify) != 0) {
         engine_verify(&rbd->timer);
@@ -126,6 +128,9 @@ static void engine_on_event(struct cg_watch *watch, uint32_t events) {
     vol_rbd_reap_jobs(rbd);
     if (rbd->connected) {
         vol_rbd_reap_requests(rbd);
+    }
+    if (rbd->connected && !rbd->closing) {
+        vol_rbd_space_follow(rbd, false);
     }
     if (rbd->connected && !rbd->closing && rbd->image.changed) {
         engine_verify(&rbd->timer);
@@ -154,6 +159,7 @@ static int engine_run_connect(struct vol_rbd *rbd, struct rbd_job *job) {
     if (result == RBD_REMOVED || result == RBD_TRASHED) {
         return -EIO; // the volume still exists
     }
+    result = result != 0 ? result : vol_rbd_space_open(rbd);
     return result != 0 ? result : vol_rbd_verify(&rbd->image, &rbd->size);
 }
 
@@ -210,6 +216,7 @@ static void engine_stop(struct vol_rbd *rbd) {
     cg_timer_disarm(&rbd->timer);
     cg_reactor_unwatch(&rbd->watch);
     cg_mds_call_cancel(&rbd->report);
+    cg_mds_call_cancel(&rbd->space.report);
 }
 
 // If Ceph was too slow, the address stays recorded, and the next writer blocklists it.
@@ -227,6 +234,7 @@ static void engine_on_released(struct cg_mds_call *call, int result) {
 static int engine_run_disconnect(struct vol_rbd *rbd, struct rbd_job *job) {
     (void)job;
     vol_rbd_drain(rbd);
+    vol_rbd_space_close(rbd);
     return vol_rbd_disconnect(&rbd->image);
 }
 

@@ -129,6 +129,7 @@ static int image_open(struct rbd_image *image) {
     int result = vol_ceph.rados_ioctx_create2(image->cluster, link->poolId, &image->pool);
     if (result == 0) {
         vol_ceph.rados_ioctx_set_namespace(image->pool, link->poolNamespace);
+        vol_ceph.rados_set_pool_full_try(image->pool); // see space.c
         result = (watches ? vol_ceph.rbd_open_by_id : vol_ceph.rbd_open_by_id_read_only)(
             image->pool, link->imageId, &image->handle, NULL);
     }

@@ -11,6 +11,7 @@
 #include <time.h>
 
 #define RBD_FEATURE_EXCLUSIVE_LOCK (1U << 2)
+#define RBD_FEATURE_OBJECT_MAP     (1U << 3)
 #define RBD_FEATURE_JOURNALING     (1U << 6)
 #define RBD_FEATURE_MIGRATING      (1U << 9)
 #define RBD_FEATURE_NON_PRIMARY    (1U << 10)
@@ -18,6 +19,18 @@
 #define RBD_LOCK_EXCLUSIVE         0
 #define RBD_NOTIFY_EVENTFD         2
 #define RBD_ZERO_THICK             1
+#define RADOS_FULL_TRY             64
+#define RADOS_FULL_FORCE           128
+
+struct rbd_info {
+    uint64_t size;
+    uint64_t object_size;
+    uint64_t objects;
+    int order;
+    char prefix[24];
+    int64_t parent_pool;
+    char parent_name[96];
+};
 
 struct rbd_option {
     char *name;
@@ -67,6 +80,27 @@ struct rbd_option {
     F(int, rbd_lock_break, void *, int, const char *)                                              \
     F(int, rbd_diff_iterate2, void *, const char *, uint64_t, uint64_t, uint8_t, uint8_t,          \
       int (*)(uint64_t, size_t, int, void *), void *)                                              \
+    F(int, rados_read, void *, const char *, char *, size_t, uint64_t)                             \
+    F(void *, rados_create_write_op, void)                                                         \
+    F(void, rados_release_write_op, void *)                                                        \
+    F(void, rados_write_op_assert_exists, void *)                                                  \
+    F(void, rados_write_op_exec, void *, const char *, const char *, const char *, size_t, int *)  \
+    F(int, rados_write_op_operate, void *, void *, const char *, time_t *, int)                    \
+    F(int, rados_aio_write_op_operate, void *, void *, void *, const char *, time_t *, int)        \
+    F(int, rados_aio_create_completion2, void *, void (*)(void *, void *), void **)                \
+    F(int, rados_aio_is_complete, void *)                                                          \
+    F(int, rados_aio_is_complete_and_cb, void *)                                                   \
+    F(int, rados_aio_get_return_value, void *)                                                     \
+    F(int, rados_aio_cancel, void *, void *)                                                       \
+    F(int, rados_aio_wait_for_complete_and_cb, void *)                                             \
+    F(void, rados_aio_release, void *)                                                             \
+    F(int, rbd_stat, void *, struct rbd_info *, size_t)                                            \
+    F(int, rbd_get_overlap, void *, uint64_t *)                                                    \
+    F(int, rbd_get_stripe_unit, void *, uint64_t *)                                                \
+    F(int, rbd_get_stripe_count, void *, uint64_t *)                                               \
+    F(int, rbd_get_block_name_prefix, void *, char *, size_t)                                      \
+    F(int64_t, rbd_get_data_pool_id, void *)                                                       \
+    F(ssize_t, rbd_read, void *, uint64_t, size_t, char *)                                         \
     F(int, rbd_aio_create_completion, void *, void (*)(void *, void *), void **)                   \
     F(int, rbd_aio_read, void *, uint64_t, size_t, char *, void *)                                 \
     F(int, rbd_aio_writev, void *, const struct iovec *, int, uint64_t, void *)                    \

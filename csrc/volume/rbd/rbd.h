@@ -33,13 +33,32 @@ struct rbd_request {
     uint32_t length;
     void *completion;       // librbd's
     uint8_t *buffer;        // READ: the data; BLOCK_STATUS: a flag for each block
-    struct rbd_job job;     // BLOCK_STATUS, or a confirmation
+    struct rbd_job job;     // BLOCK_STATUS, a confirmation, or a check in a full pool
     uint64_t since_boot_ns; // see vol_rbd_confirm
+    bool thin;              // it zeroes the range without allocating it
+};
+
+struct rbd_space {
+    atomic_bool full;      // the data pool
+    atomic_bool sweep_due; // a copy from the parent may have failed since the last sweep began
+
+    // The reactor's.
+    bool announced; // `full`, as it was last logged and reported
+    struct cg_mds_call report;
+    struct rbd_job sweeping;
+
+    // The worker's.
+    void *pool; // the data pool, without FULL_TRY
+    void *probes[2];
+    unsigned round;
+    uint64_t unswept; // the objects below this one
+    uint8_t *sound;   // a bit for each object that needs no repair
 };
 
 struct vol_rbd {
     atomic_uint references;
     struct rbd_image image;
+    struct rbd_space space;
 
     pthread_mutex_t mutex; // for the two lists
     pthread_cond_t wake;
@@ -111,6 +130,31 @@ void vol_rbd_finish(struct vol_rbd *rbd, struct rbd_request *request, int result
 
 // Starts a request for block status. 0 or -errno.
 int vol_rbd_status(struct vol_rbd *rbd, struct rbd_request *request);
+
+// ---- space.c
+
+// On the worker. Opening and each probe find out whether the data pool is full.
+int vol_rbd_space_open(struct vol_rbd *rbd);
+void vol_rbd_space_probe(struct vol_rbd *rbd);
+void vol_rbd_space_close(struct vol_rbd *rbd);
+
+// Any thread.
+void vol_rbd_set_full(struct vol_rbd *rbd, bool full);
+
+// Logs and reports a change. With `repeat`, also reports that the pool is still full.
+void vol_rbd_space_follow(struct vol_rbd *rbd, bool repeat);
+
+// ---- copyup.c. Only vol_rbd_sweep runs on the reactor.
+
+// -ENOSPC if the trim would leave an object to repair. Otherwise 0, or an error of librbd.
+int vol_rbd_check_trim(struct vol_rbd *rbd, const struct rbd_request *request);
+
+// Completes the copies from the parent that a change had begun when the pool refused it.
+void vol_rbd_repair(struct vol_rbd *rbd, const struct rbd_request *request);
+
+// Does the same for the whole image, if that is due: in the background, or before closing.
+void vol_rbd_sweep(struct vol_rbd *rbd);
+void vol_rbd_sweep_finish(struct vol_rbd *rbd);
 
 // ---- fence.c
 

@@ -11,6 +11,11 @@
 #include "volume/rbd/rbd.h"
 
 #define ZERO_PIECE (32U << 20) // the largest object, so that whole ones are deleted
+#define READ_PIECE (1U << 20)
+
+static bool lacks_space(ssize_t result) {
+    return result == -ENOSPC || result == -EDQUOT;
+}
 
 // ---- Ending
 
@@ -79,6 +84,9 @@ void vol_rbd_drain(struct vol_rbd *rbd) {
     for (uint32_t i = 0; i < rbd->request_count; i++) {
         if (rbd->requests[i].completion != NULL) {
             vol_ceph.rbd_aio_wait_for_complete(rbd->requests[i].completion);
+            if (lacks_space(vol_ceph.rbd_aio_get_return_value(rbd->requests[i].completion))) {
+                vol_rbd_repair(rbd, &rbd->requests[i]);
+            }
         }
         request_release(&rbd->requests[i]);
     }
@@ -90,11 +98,11 @@ static int request_errno(const struct vol_rbd *rbd, const struct rbd_request *re
     if (result == -ESHUTDOWN || result == -EROFS) {
         return -ESTALE;
     }
+    if (result == 0 || lacks_space(result)) {
+        return result == 0 ? 0 : -ENOSPC;
+    }
     cg_log(CG_LOG_ERROR, "%s: %u bytes at offset %" PRIu64 ": Ceph reports: %s", rbd->volume->path,
            request->length, request->offset, strerror(-result));
-    if (result == -ENOSPC || result == -EDQUOT) {
-        return -ENOSPC;
-    }
     return result == -EPERM || result == -EACCES ? -EACCES : -EIO;
 }
 
@@ -126,7 +134,7 @@ static void request_repeat(struct cg_volume *volume, struct rbd_request *request
     vol_transfer_advance(transfer);
 }
 
-static int request_send(struct vol_rbd *rbd, struct rbd_request *request);
+static int request_start(struct vol_rbd *rbd, struct rbd_request *request);
 
 static int request_run_confirm(struct vol_rbd *rbd, struct rbd_job *job) {
     struct rbd_request *request = CG_CONTAINER_OF(job, struct rbd_request, job);
@@ -140,7 +148,7 @@ static void request_on_confirmed(struct vol_rbd *rbd, struct rbd_job *job) {
         vol_fence(rbd->volume, result, job->error);
     }
     if (result == 0 && request->transfer != NULL && request->completion == NULL) {
-        result = rbd->volume->fenced != 0 ? rbd->volume->fenced : request_send(rbd, request);
+        result = rbd->volume->fenced != 0 ? rbd->volume->fenced : request_start(rbd, request);
         if (result == 0) {
             return;
         }
@@ -153,6 +161,31 @@ static void request_confirm(struct vol_rbd *rbd, struct rbd_request *request) {
     vol_rbd_run(rbd, &request->job, request_run_confirm, request_on_confirmed);
 }
 
+static bool request_reads_zeros(struct vol_rbd *rbd, const struct rbd_request *request) {
+    char *data = malloc(READ_PIECE);
+    bool zeros = data != NULL;
+    for (uint32_t at = 0; zeros && at < request->length; at += READ_PIECE) {
+        uint32_t length = MIN(READ_PIECE, request->length - at);
+        zeros =
+            vol_ceph.rbd_read(rbd->image.handle, request->offset + at, length, data) == length &&
+            data[0] == 0 && memcmp(data, data + 1, length - 1) == 0;
+    }
+    free(data);
+    return zeros;
+}
+
+// A trim can be refused although it has nothing to do. For example, librbd zeroes the end of an
+// object by truncating it, which would extend a shorter object.
+static int request_run_refused(struct vol_rbd *rbd, struct rbd_job *job) {
+    struct rbd_request *request = CG_CONTAINER_OF(job, struct rbd_request, job);
+    vol_rbd_repair(rbd, request);
+    return request->thin && request_reads_zeros(rbd, request) ? 0 : -ENOSPC;
+}
+
+static void request_on_refused(struct vol_rbd *rbd, struct rbd_job *job) {
+    vol_rbd_finish(rbd, CG_CONTAINER_OF(job, struct rbd_request, job), job->result);
+}
+
 void vol_rbd_reap_requests(struct vol_rbd *rbd) {
     void *completion;
     // One at a time: any completion may close the volume, and the rest then belongs to the worker.
@@ -161,6 +194,11 @@ void vol_rbd_reap_requests(struct vol_rbd *rbd) {
         assert(request->completion == completion);
         ssize_t value = vol_ceph.rbd_aio_get_return_value(completion);
         int result = 0;
+        if (lacks_space(value)) {
+            vol_rbd_set_full(rbd, true);
+            vol_rbd_run(rbd, &request->job, request_run_refused, request_on_refused);
+            continue;
+        }
         if (value < 0) {
             result = request_errno(rbd, request, (int)value);
         } else if (request->transfer != NULL && request->transfer->kind == VOL_READ) {
@@ -222,12 +260,49 @@ static int request_send(struct vol_rbd *rbd, struct rbd_request *request) {
 
 // ---- Submitting
 
+static bool transfer_is_thin(const struct vol_transfer *transfer) {
+    return (transfer->kind == VOL_WRITE_ZEROES || transfer->kind == VOL_TRIM) && !transfer->no_hole;
+}
+
+static bool must_verify(const struct vol_rbd *rbd) {
+    return rbd->outdated || rbd->image.changed ||
+           (rbd->locked && cg_boottime_ns() >= rbd->trusted_until_boot_ns);
+}
+
+static int request_run_check(struct vol_rbd *rbd, struct rbd_job *job) {
+    return vol_rbd_check_trim(rbd, CG_CONTAINER_OF(job, struct rbd_request, job));
+}
+
+static void request_on_checked(struct vol_rbd *rbd, struct rbd_job *job) {
+    struct rbd_request *request = CG_CONTAINER_OF(job, struct rbd_request, job);
+    int result = request_errno(rbd, request, job->result);
+    if (result == 0 && request->transfer != NULL && must_verify(rbd)) {
+        request_repeat(rbd->volume, request);
+    } else if (result != 0 || request->transfer == NULL ||
+               (result = request_send(rbd, request)) != 0) {
+        vol_rbd_finish(rbd, request, result);
+    }
+}
+
+// A full pool gets only reads and trims.
+static int request_start(struct vol_rbd *rbd, struct rbd_request *request) {
+    request->thin = transfer_is_thin(request->transfer);
+    if (request->transfer->kind == VOL_READ || !rbd->space.full) {
+        return request_send(rbd, request);
+    }
+    if (!request->thin) {
+        return -ENOSPC;
+    }
+    vol_rbd_run(rbd, &request->job, request_run_check, request_on_checked);
+    return 0;
+}
+
 static uint32_t piece_length(const struct vol_transfer *transfer) {
     uint64_t left = transfer->length - transfer->cursor;
     uint32_t unit = transfer->volume->max_request;
     if (transfer->kind == VOL_BLOCK_STATUS) {
         unit = RBD_STATUS_PIECE;
-    } else if (transfer->kind != VOL_READ && transfer->kind != VOL_WRITE && !transfer->no_hole) {
+    } else if (transfer_is_thin(transfer)) {
         unit = ZERO_PIECE;
     }
     return (uint32_t)(left <= unit ? left : unit - (transfer->offset + transfer->cursor) % unit);
@@ -236,8 +311,7 @@ static uint32_t piece_length(const struct vol_transfer *transfer) {
 // False: it waits, or has failed.
 static bool transfer_may_send(struct vol_rbd *rbd, struct vol_transfer *transfer) {
     struct cg_volume *volume = rbd->volume;
-    if (rbd->outdated || rbd->image.changed ||
-        (rbd->locked && cg_boottime_ns() >= rbd->trusted_until_boot_ns)) {
+    if (must_verify(rbd)) {
         vol_transfer_wait(transfer, &volume->sending.unsure, false);
     } else if (transfer->offset + transfer->length > volume->size) {
         transfer->error = -EINVAL; // librbd would shorten it silently
@@ -266,7 +340,7 @@ bool vol_rbd_submit(struct vol_transfer *transfer) {
         vol_rbd_must_confirm(&rbd->image)) {
         request_confirm(rbd, request);
     } else if (transfer->error == 0) {
-        transfer->error = status ? vol_rbd_status(rbd, request) : request_send(rbd, request);
+        transfer->error = status ? vol_rbd_status(rbd, request) : request_start(rbd, request);
     }
     if (transfer->error != 0) {
         request_recycle(volume, request);

@@ -30,6 +30,7 @@ from gateway.mds.store import Space, Store, Transaction
 from gateway.mds.volumes import holes, leases, provisioned, rules
 from gateway.mds.volumes.activity import ActivityLog
 from gateway.mds.volumes.file_services import FileServices
+from gateway.mds.volumes.full_links import FullLinks
 
 T = TypeVar("T")
 
@@ -73,6 +74,7 @@ class Context:
         self.users = Users(store)
         self.expiries = Expiries()
         self.activity = ActivityLog(now_ms() * 1000, now_us())
+        self.full_links = FullLinks(now_ms)
         self.transfers = Transfers()
         self.used_pools = provisioned.UsedPools()
         self.file_services = FileServices(now_ms)

@@ -439,6 +439,8 @@ def _handler(context: Context, name: str) -> Handler:
         status = getattr(reply.message, "statusCode", ns.kOK)
         if not needs_fit and status in (ns.kFileNotExists, ns.kDirNotExist):
             await context.fit()  # callers would take a newer volume for a deleted one
+        if isinstance(request, ns.UpdateLinkRequest) and status == ns.kOK:
+            context.full_links.note(request)
         if name == "DeleteFile":
             context.purge_wanted.set()
         return reply

@@ -188,10 +188,12 @@ def test_each_problem_of_a_volume_fires_one_alert(code: str, tmp_path: Path) -> 
         "interrupted": "CopygateVolumeInconsistent",
         "restore_interrupted": "CopygateVolumeInconsistent",
         "held": "CopygateVolumeInconsistent",
+        "ceph_full": "CopygateNotWritable",
         "backup_late": "CopygateBackupLate",
         "backup_failed": "CopygateBackupFailed",
     }.get(code, "CopygateVolumeAtRisk")
-    alerts(WELL | {PROBLEM.format(code): "0x30 1x30"}, [name], tmp_path)
+    state = CASES[name] if code == "ceph_full" else {}  # it makes the state FULL
+    alerts(WELL | state | {PROBLEM.format(code): "0x30 1x30"}, [name], tmp_path)
 
 
 def test_problem_with_two_sources_fires_one_alert(tmp_path: Path) -> None:
