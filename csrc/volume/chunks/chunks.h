@@ -112,6 +112,7 @@ struct vol_request {
     uint8_t kind;      // enum vol_kind
     bool in_flight;
     bool as_writer;             // the last try carried the epoch that the handle writes with
+    bool inherits;              // when it began, parents had what the chunk lacks
     bool lacks;                 // READ: the answer says which blocks the chunk has
     bool moving;                // taken back from its server, to be sent to another one
     bool waiting;               // for a leader

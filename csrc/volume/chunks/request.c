@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "base/varint.h"
 #include "gateway/proto/chunk.pb.h"
 #include "rpc/chunk_status.h"
 #include "volume/chunks/chunks.h"
@@ -187,8 +188,8 @@ void vol_request_start(struct vol_request *request) {
     struct cg_rpc_call *call = &request->call;
     bool of_snapshot =
         request->kind == VOL_READ && (request->parent != NULL || volume->snapshots.shown != 0);
-    request->lacks =
-        request->kind == VOL_READ && request->parent == NULL && vol_inherits(request->segment);
+    request->inherits = request->parent == NULL && vol_inherits(request->segment);
+    request->lacks = request->kind == VOL_READ && request->inherits;
     call->method = of_snapshot ? &read_snapshot : &methods[request->kind];
     call->send_buffer = NULL;
     if (request->transfer->buffered && request->kind == VOL_WRITE) {
@@ -524,7 +525,8 @@ static void on_missing_chunk(struct vol_request *request) {
         refuse(request, CG_STATUS(CHUNK_NOTEXIST), -EIO);
         return;
     }
-    if (!request->volume->send_epoch && !vol_lease_holds(request->volume)) {
+    if ((!request->volume->send_epoch || vol_reads_need_lease(request->volume)) &&
+        !vol_lease_holds(request->volume)) {
         // Never written, or the volume was deleted: a reader learns that with the lease only.
         request->paused = wait_on(request, &request->volume->sending.paused);
         return;
@@ -533,7 +535,19 @@ static void on_missing_chunk(struct vol_request *request) {
     finish(request, 0);
 }
 
+// A chunkserver describes a missing chunk as one run of absent blocks.
+static bool may_be_missing(const struct vol_request *request) {
+    const uint8_t *end = request->runs + request->runs_length;
+    uint64_t run = 1;
+    return request->kind == VOL_BLOCK_STATUS && request->runs_length > 0 &&
+           cg_varint_get(request->runs, end, &run) == end && (run & 1) == 0;
+}
+
 static void on_success(struct vol_request *request) {
+    if (may_be_missing(request)) {
+        on_missing_chunk(request);
+        return;
+    }
     if (request->kind == VOL_READ && request->call.received_length != request->length) {
         cg_log(CG_LOG_ERROR, "%s: %s sent %u bytes of %u", request->volume->path,
                request->sent_to->address, request->call.received_length, request->length);

@@ -191,7 +191,9 @@ static bool add_run(struct vol_transfer *transfer, const struct vol_request *req
         uint64_t chunk = request->segment_offset / transfer->volume->layout.chunk_size;
         return vol_parents_add_status(io, segment, (uint32_t)chunk, offset, length);
     }
-    return vol_status_add(io, length, set ? VOL_EXTENT_DATA : VOL_EXTENT_HOLE);
+    // Flattening has ended since the request began, and may have filled what the chunk lacked.
+    bool filled = request->inherits && !transfer->changes;
+    return vol_status_add(io, length, set || filled ? VOL_EXTENT_DATA : VOL_EXTENT_HOLE);
 }
 
 // Takes the runs of a BLOCK_STATUS answer: the lowest bit says allocated, the rest is blocks.

@@ -541,6 +541,23 @@ static void a_reader_without_lease_takes_no_missing_chunk_for_zeros(void **state
     bench_end(bench);
 }
 
+// A chunkserver describes a deleted chunk as one without blocks.
+static void a_reader_without_lease_takes_no_empty_chunk_for_a_hole(void **state) {
+    (void)state;
+    struct bench *bench = without_metadata_server(CG_OPEN_READ_ONLY);
+    struct cg_extent extent;
+    assert_int_equal(cg_block_status(bench->volume, 8192, 0, &extent, 1), 1);
+    assert_int_equal(extent.flags, CG_EXTENT_DATA);
+    pthread_mutex_lock(&bench->fake.lock);
+    bench->fake.chunks[bench->fake.segments[0]].allocated[0] = 0;
+    pthread_mutex_unlock(&bench->fake.lock);
+    assert_int_equal(cg_block_status(bench->volume, 8192, 0, &extent, 1), -ETIMEDOUT);
+    fake_down(&bench->fake, 0, false);
+    AWAIT(cg_block_status(bench->volume, 8192, 0, &extent, 1) == 1);
+    assert_int_equal(extent.flags, CG_EXTENT_HOLE | CG_EXTENT_ZERO);
+    bench_end(bench);
+}
+
 static int read_patiently(struct bench *bench) {
     uint8_t data[4096];
     int result;
@@ -666,6 +683,7 @@ int main(int argc, char **argv) {
         cmocka_unit_test(io_to_what_is_there_needs_no_metadata_server),
         cmocka_unit_test(what_is_not_there_waits_for_the_lease),
         cmocka_unit_test(a_reader_without_lease_takes_no_missing_chunk_for_zeros),
+        cmocka_unit_test(a_reader_without_lease_takes_no_empty_chunk_for_a_hole),
         cmocka_unit_test(a_reader_needs_the_metadata_server_after_a_takeover),
         cmocka_unit_test(another_clusters_metadata_server_is_not_listened_to),
         cmocka_unit_test(a_session_that_ended_is_opened_again_if_the_epoch_is_ours),

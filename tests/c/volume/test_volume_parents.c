@@ -150,6 +150,34 @@ static void a_question_that_times_out_is_asked_again_for_who_has_time(void **sta
     bench_end(bench);
 }
 
+// The clone is flattened after its chunk has answered, and the client learns that first.
+static enum fake_verdict flatten_meanwhile(struct fake_seen *seen) {
+    struct fake *fake = seen->fake;
+    if (is(seen, "GetBlockStatus") && fake->complete) {
+        fake->chunks[fake->segments[0]].allocated[0] = 1; // a repeated request sees the copy
+    } else if (is(seen, "GetBlockStatus")) {
+        fake->complete = true;
+        seen->delay_ms = 800;
+    }
+    return FAKE_SERVE;
+}
+
+static void what_was_missing_before_flattening_is_no_hole(void **state) {
+    (void)state;
+    struct bench *bench = clone_new();
+    bench_start(bench, 0, 20000);
+    fake_fill_source(&bench->fake, 0, 9);
+    uint8_t data[4096] = {7};
+    assert_int_equal(cg_pwrite(bench->volume, data, sizeof(data), 4096), 0);
+    struct cg_extent extent;
+    assert_int_equal(cg_block_status(bench->volume, 4096, 0, &extent, 1), 1);
+    assert_int_equal(extent.flags, CG_EXTENT_PARENTS);
+    set_hook(bench, flatten_meanwhile);
+    assert_int_equal(cg_block_status(bench->volume, 4096, 0, &extent, 1), 1);
+    assert_int_equal(extent.flags & (CG_EXTENT_HOLE | CG_EXTENT_ZERO), 0);
+    bench_end(bench);
+}
+
 int main(int argc, char **argv) {
     if (argc > 1) {
         cmocka_set_test_filter(argv[1]);
@@ -159,6 +187,7 @@ int main(int argc, char **argv) {
         cmocka_unit_test(a_parent_that_may_be_gone_is_not_believed),
         cmocka_unit_test(who_writes_a_clone_reads_on_without_a_lease),
         cmocka_unit_test(a_question_that_times_out_is_asked_again_for_who_has_time),
+        cmocka_unit_test(what_was_missing_before_flattening_is_no_hole),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
