@@ -127,6 +127,9 @@ class Server:
         self._mds: _Mds | None = None
         self._address = ""
         self._pool = ThreadPoolExecutor(STREAMS)
+        self.source_id: int | None = None
+        """Of the volume's parent. Clients of an interrupted restore may know the same address, and
+        have to wait for their own source."""
 
     def _methods(self) -> list[Method]:
         handlers = {
@@ -170,6 +173,8 @@ class Server:
         return bool(found.epoch <= request.epoch)
 
     async def _read(self, request: Any, _data: bytes, _peer: Peer) -> Reply:
+        if request.fileId != self.source_id:
+            return _not_here()
         status = chunk_pb2.CHUNK_OP_STATUS_SUCCESS
         offset = request.volumeOffset + request.offset
         loop, data = asyncio.get_running_loop(), b""
@@ -188,6 +193,8 @@ class Server:
         return Reply(chunk_pb2.ChunkResponse(status=status), data)
 
     async def _status(self, request: Any, _data: bytes, _peer: Peer) -> Reply:
+        if request.fileId != self.source_id:
+            return _not_here()
         offset = request.volumeOffset + request.offset
         runs = self._content.runs(offset, request.size)
         status = chunk_pb2.CHUNK_OP_STATUS_SUCCESS
@@ -224,6 +231,10 @@ class Server:
             if not thread.is_alive():
                 loop.close()
             self._pool.shutdown(wait=False, cancel_futures=True)
+
+
+def _not_here() -> Reply:
+    return Reply(chunk_pb2.ChunkResponse(status=chunk_pb2.CHUNK_OP_STATUS_COPYSET_NOTEXIST))
 
 
 async def _refuse(_request: Message, _data: bytes, _peer: Peer) -> Reply:

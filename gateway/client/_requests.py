@@ -53,6 +53,13 @@ async def complete_entry(mds: MdsClient, path: str, info: ns.FileInfo) -> Volume
     return Volume.of(info)
 
 
+async def get_parent_id(mds: MdsClient, path: str) -> int | None:
+    """The ID of the nearest parent that has the volume's first segment, as a backup always does."""
+    request = ns.GetOrAllocateSegmentRequest(fileName=path, offset=0, allocateIfNotExist=False)
+    reply = await mds._call(request, accepted=ns.kSegmentNotAllocated)
+    return int(reply.parents[0].fileId) if reply.parents else None
+
+
 def clients_request(path: str, *, writers: bool) -> ns.FindFileMountPointRequest:
     return ns.FindFileMountPointRequest(fileName=path, writers=writers or None)
 

@@ -712,7 +712,9 @@ class MdsClient:
         """
         return self._call
 
-    async def _call(self, request: Any, *, method: str = "", wait_s: float = 0) -> Any:
+    async def _call(
+        self, request: Any, *, method: str = "", wait_s: float = 0, accepted: int = ns.kOK
+    ) -> Any:
         described = method_of(request, method)
         if self._check is not None:
             self._check(request, described.name)
@@ -723,7 +725,7 @@ class MdsClient:
         self._complete(request)
         response, detail = await self.send(name, request, kind, wait_s)
         status = response.statusCode
-        if status != ns.kOK:
+        if status not in (ns.kOK, accepted):
             error = _BY_STATUS.get(status, InvalidArgumentError)
             label = ns.StatusCode.Name(status) if status in ns.StatusCode.values() else str(status)
             if detail:

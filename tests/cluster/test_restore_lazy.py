@@ -10,6 +10,7 @@ from threading import Event
 from typing import Any
 
 import pytest
+from support.process import free_port
 from support.tools import copygate, copygate_json, same
 from support.up import Up
 from support.waiting import LIMIT_S
@@ -22,7 +23,7 @@ from gateway.base.progress import Monitor
 from gateway.base.session import Session
 from gateway.client.mds import MdsClient
 from gateway.core import Client
-from gateway.errors import CopygateError
+from gateway.errors import CopygateError, DeadlineError
 from gateway.rpc.endpoint import Endpoint
 from gateway.volumes import namespace
 
@@ -116,6 +117,38 @@ def test_it_is_read_and_written_before_it_is_there(
         copygate(*where, "snapshot", "create", "again@late")
         backups = (tmp_path / "backups", "disk")
         copygate(*where, "backup", "restore", *backups, "disk", "--lazy", status=4)
+
+
+def test_an_interrupted_restore_gets_nothing_from_the_next_one_at_its_address(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def killed(*_):
+        raise CopygateError("as if it had been killed")
+
+    listen = f"127.0.0.1:{free_port()}"
+    with (
+        Up(tmp_path / "up") as up,
+        Session(up.ready["mds"], up.ready["mds_grpc"]) as session,
+        Client(up.ready["mds"]) as client,
+    ):
+        empty, backups = (Backups(session, str(tmp_path / name)) for name in ("empty", "backups"))
+        empty.create("disk")
+        with client.open_volume("disk") as volume:
+            volume.pwrite(b"x" * MIB, 0)
+        backups.create("disk")
+        with monkeypatch.context() as patch, pytest.raises(CopygateError, match="killed"):
+            patch.setattr(restore_lazy, "_fill", killed)
+            backups.restore("disk", "first", lazy=True, listen=listen)
+        with (
+            Restore(up, tmp_path / "empty").running(monkeypatch, listen),
+            client.open_volume("first", read_only=True, io_timeout=0.5) as volume,
+        ):
+            for call in (volume.block_status, volume.pread):
+                with pytest.raises(DeadlineError):
+                    call(MIB, 0)
+        backups.restore("disk", "first", lazy=True, listen=listen)
+        with client.open_volume("first") as volume:
+            assert same(volume.pread(MIB, 0), b"x" * MIB)
 
 
 def test_a_restore_that_lacks_only_its_last_step_is_resumed_without_an_address(

@@ -15,6 +15,7 @@ from gateway.backup.serve import Content, Server
 from gateway.base.loop import wait
 from gateway.base.streams import parallel
 from gateway.base.timeouts import STORE_TIMEOUT
+from gateway.client._requests import get_parent_id
 from gateway.client.security import SecurityClient
 from gateway.daemon.run_folder import user_socket
 from gateway.errors import (
@@ -101,7 +102,9 @@ def copy_missing(
 
     with (
         _guarding(session, path, endpoint) as guard,
-        Server(content, path, lambda: _SharedMds(session), guard).serving(endpoint) as bound,
+        (server := Server(content, path, lambda: _SharedMds(session), guard)).serving(
+            endpoint
+        ) as bound,
     ):
         port = UNIX_PORT if bound.is_unix else bound.port
         parent, operation = SOURCE + backup.id, "" if final == path else RESTORE
@@ -111,6 +114,7 @@ def copy_missing(
                 pool=pool, unfinished=operation, block_size=block_size,
             )
         )  # fmt: skip
+        server.source_id = session.run(lambda mds: get_parent_id(mds, path))
         volume = namespace.in_pool(session, made, path, pool)
         if block_size == BLOCK_SIZE_4KN and not volume.block_size:
             monitor.notify(block_size_warning(final))
