@@ -1,9 +1,11 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Linked volumes beside the rbd drivers of qemu-nbd and tgtd, on one Ceph and without a cache."""
+"""Linked volumes beside the rbd drivers of QEMU and tgtd, on one Ceph and without a cache."""
 
 import contextlib
 import json
 import statistics
+import subprocess
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -14,7 +16,7 @@ from support.ceph import POOL, USER, Ceph
 from support.libnbd import close, connect, unix_uri
 from support.process import Daemon, unix_accepts
 from support.stack import Stack
-from support.tools import run
+from support.tools import COPYGATE, run
 from targets import Target
 
 _LOAD = "tests/c/iscsi/bench_iscsi"
@@ -22,6 +24,9 @@ _SIZE = 128 << 20
 _DEPTH = 32
 _WARM_UP_S = 0.5  # of bench_iscsi, which does not count these IOs
 _OURS = "copygate"
+_SPARSE_GIB = 100
+_SPARSE_DATA_GIB = (0, 1, 50, 99)  # 4 MiB are written at each of these offsets
+_EXPORT_RUNS = 5
 
 Load = Callable[[str, int], tuple[float, float]]
 """Runs "read" or "write" for some seconds. Returns IO/s, and the gateway's CPU in us per IO."""
@@ -107,6 +112,33 @@ def _compare(
     ]
 
 
+def _compare_export(ceph: Ceph, stack: Stack) -> Target:
+    """Both commands copy the same image to a raw file. Their start counts."""
+    what = f"Ceph, export of a nearly empty image of {_SPARSE_GIB} GiB"
+    stack.create_volume("sparse", f"{_SPARSE_GIB}G")
+    image = f"rbd:{POOL}/{stack.images['sparse']}:id={USER}:conf={ceph.conf}"
+    writes = (f"--cmd=write {offset}G 4M" for offset in _SPARSE_DATA_GIB)
+    run("qemu-io", "-f", "raw", *writes, image)
+    where = ("--mds", stack.mds_address, "--mds-grpc", f"127.0.0.1:{stack.grpc_port}")
+    commands = {
+        _OURS: [COPYGATE, *where, "export", "sparse"],
+        "qemu-img": ["qemu-img", "convert", "-f", "raw", "-O", "raw", image],
+    }
+    files = {name: stack.folder / f"{name}.raw" for name in commands}
+    runs: dict[str, list[float]] = {name: [] for name in commands}
+    for number in range(_EXPORT_RUNS):
+        for name in sorted(commands, reverse=number % 2 == 1):
+            files[name].unlink(missing_ok=True)
+            began = time.monotonic()
+            argv = [*commands[name], files[name]]
+            subprocess.run(argv, env=stack.env, stdout=subprocess.DEVNULL, check=True)
+            runs[name].append(time.monotonic() - began)
+            say(f"  {what}, run {number + 1}: {name}: {runs[name][-1]:.2f} s")
+    run("qemu-img", "compare", "-f", "raw", "-F", "raw", *files.values())
+    ours, peer = (statistics.median(runs[name]) for name in commands)
+    return Target(what, 2.0, ours / peer, False, "x", f"{ours:.2f} s (qemu-img: {peer:.2f} s)")
+
+
 def measure_ceph(folder: Path, build: Path, rounds: int, seconds: float) -> list[Target]:
     """Each contender has its own, fully written image on one BlueStore OSD."""
     run("ninja", "-C", build, _LOAD, timeout=600)
@@ -115,12 +147,13 @@ def measure_ceph(folder: Path, build: Path, rounds: int, seconds: float) -> list
         ceph = cleanup.enter_context(Ceph(folder / "ceph", durable=True))
         ceph.conf.write_text(f"{ceph.conf.read_text()}\n[client]\nrbd_cache = false\n")
         stack = cleanup.enter_context(Stack(folder / "linked", ceph=ceph))
+        export = _compare_export(ceph, stack)
         protocols = {
             "NBD": _start_nbd(ceph, stack, cleanup),
             "iSCSI": _start_iscsi(ceph, stack, cleanup, build.absolute() / _LOAD),
         }
         # Reads come first, because random writes fragment the images unequally.
-        return [
+        return [export] + [
             target
             for direction in ("read", "write")
             for protocol, loads in protocols.items()

@@ -34,9 +34,8 @@ static int check_removed(struct rbd_image *image) {
         "with the new image, or unlink the volume");
 }
 
-// Explains why a pool with metadata or data of a layer cannot be used.
-static int check_pool_failed(struct rbd_image *image, const struct rbd_layer *layer,
-                             int64_t pool_id, int result) {
+int vol_rbd_pool_failed(struct rbd_image *image, const struct rbd_layer *layer, int64_t pool_id,
+                        int result) {
     const char *whose = layer == image->layers ? "the image" : "a parent of the image";
     char pool[POOL_NAME_SIZE];
     check_name_pool(image, pool_id, pool);
@@ -67,7 +66,7 @@ static int check_migration(struct rbd_image *image, const struct rbd_layer *laye
     bool migrating;
     int result = vol_rbd_read_migration(image->cluster, layer, &migrating);
     if (result != 0) {
-        return check_pool_failed(image, layer, layer->pool_id, result);
+        return vol_rbd_pool_failed(image, layer, layer->pool_id, result);
     }
     bool is_parent = layer != image->layers;
     if (!migrating) {
@@ -93,10 +92,10 @@ static int check_layer(struct rbd_image *image, const struct rbd_layer *layer,
         result = vol_rbd_try_pool(image->cluster, layer, layer->pool_id, true);
     }
     if (result != 0) {
-        return check_pool_failed(image, layer, layer->pool_id, result);
+        return vol_rbd_pool_failed(image, layer, layer->pool_id, result);
     }
     result = vol_rbd_try_pool(image->cluster, layer, data_pool, check_writes(image, layer));
-    return result == 0 ? 0 : check_pool_failed(image, layer, data_pool, result);
+    return result == 0 ? 0 : vol_rbd_pool_failed(image, layer, data_pool, result);
 }
 
 static int check_layers(struct rbd_image *image) {
@@ -130,7 +129,7 @@ static int check_snapshot(struct rbd_image *image, struct rbd_snapshot *snapshot
     const struct rbd_layer *layer = image->layers;
     int result = vol_rbd_read_snapshot(image->cluster, layer, snapshot);
     if (result != 0) {
-        return check_pool_failed(image, layer, layer->pool_id, result);
+        return vol_rbd_pool_failed(image, layer, layer->pool_id, result);
     }
     return snapshot->trashed ? check_removed(image) : 0;
 }
@@ -149,7 +148,7 @@ static int check_name(struct rbd_image *image) {
                                     "or `copygate volume link --replace`");
     }
     if (result != 0) {
-        return check_pool_failed(image, layer, layer->pool_id, result);
+        return vol_rbd_pool_failed(image, layer, layer->pool_id, result);
     }
     if (!check_writes(image, layer) && (result = check_snapshot(image, &snapshot)) != 0) {
         return result;
@@ -175,7 +174,7 @@ static int check_parent_remains(struct rbd_image *image, const struct rbd_layer 
         return vol_rbd_refuse(image, -ESTALE,
                               "a former parent of the image was removed; open the volume again");
     }
-    return result == 0 ? 0 : check_pool_failed(image, layer, layer->pool_id, result);
+    return result == 0 ? 0 : vol_rbd_pool_failed(image, layer, layer->pool_id, result);
 }
 
 int vol_rbd_confirm(struct rbd_image *image, uint64_t since_boot_ns) {
@@ -201,7 +200,7 @@ static int check_parent(struct rbd_image *image) {
     struct rbd_layer parent;
     int result = vol_rbd_read_parent(image->cluster, image->layers, &parent);
     if (result != 0) {
-        return check_pool_failed(image, image->layers, image->layers->pool_id, result);
+        return vol_rbd_pool_failed(image, image->layers, image->layers->pool_id, result);
     }
     if (parent.pool_id < 0) {
         image->followed = image->layer_count;

@@ -10,6 +10,7 @@
 #include "volume/rbd/library.h"
 
 #define OBJECT_NAME_SIZE 96U
+#define STRIPE_COUNT_MAX 1024U
 #define SNAPSHOT_TRASHED 2U
 
 // Numbers are little-endian, a string follows its length, and a structure follows two version bytes
@@ -49,8 +50,7 @@ static int reply_result(const struct reply *reply, int result) {
     return result == 0 && reply->at > reply->length ? -EBADMSG : result;
 }
 
-static int header_enter_pool(void *cluster, const struct rbd_layer *layer, int64_t pool_id,
-                             void **pool) {
+int vol_rbd_enter_pool(void *cluster, const struct rbd_layer *layer, int64_t pool_id, void **pool) {
     int result = vol_ceph.rados_ioctx_create2(cluster, pool_id, pool);
     if (result == 0) {
         vol_ceph.rados_ioctx_set_namespace(*pool, layer->pool_namespace);
@@ -62,7 +62,7 @@ static int header_enter_pool(void *cluster, const struct rbd_layer *layer, int64
 static int header_call(void *cluster, const struct rbd_layer *layer, const char *object,
                        const char *method, const void *input, size_t size, struct reply *reply) {
     void *pool;
-    int result = header_enter_pool(cluster, layer, layer->pool_id, &pool);
+    int result = vol_rbd_enter_pool(cluster, layer, layer->pool_id, &pool);
     if (result == 0) {
         result = vol_ceph.rados_exec(pool, object, "rbd", method, input, size, (char *)reply->bytes,
                                      sizeof(reply->bytes));
@@ -122,11 +122,13 @@ int vol_rbd_read_data_pool(void *cluster, const struct rbd_layer *layer, int64_t
     return reply_result(&reply, result);
 }
 
-int vol_rbd_read_parent(void *cluster, const struct rbd_layer *layer, struct rbd_layer *parent) {
+static int header_read_parent(void *cluster, const struct rbd_layer *layer,
+                              struct rbd_layer *parent, uint64_t *overlap) {
     struct reply reply;
     int result = header_ask(cluster, layer, "parent_overlap_get", &reply);
     parent->pool_id = -1;
-    if (reply_number(&reply, 1) != 0 && reply_number(&reply, 8) != 0) {
+    *overlap = reply_number(&reply, 1) != 0 ? reply_number(&reply, 8) : 0;
+    if (*overlap != 0) {
         result = header_ask(cluster, layer, "parent_get", &reply);
         reply_structure(&reply);
         parent->pool_id = (int64_t)reply_number(&reply, 8);
@@ -137,11 +139,76 @@ int vol_rbd_read_parent(void *cluster, const struct rbd_layer *layer, struct rbd
     return reply_result(&reply, result);
 }
 
+int vol_rbd_read_parent(void *cluster, const struct rbd_layer *layer, struct rbd_layer *parent) {
+    uint64_t overlap;
+    return header_read_parent(cluster, layer, parent, &overlap);
+}
+
+static int header_ask_number(void *cluster, const struct rbd_layer *layer, const char *method,
+                             uint64_t *value) {
+    struct reply reply;
+    int result = header_ask(cluster, layer, method, &reply);
+    *value = reply_number(&reply, 8);
+    return reply_result(&reply, result);
+}
+
+static int header_read_objects(void *cluster, const struct rbd_layer *layer, bool striped,
+                               struct rbd_layout *out) {
+    struct reply reply;
+    int result = header_ask(cluster, layer, "get_size", &reply);
+    out->object_size = UINT64_C(1) << (reply_number(&reply, 1) % 32);
+    out->size = reply_number(&reply, 8);
+    out->stripe_unit = out->object_size;
+    out->stripe_count = 1;
+    if ((result = reply_result(&reply, result)) == 0 && striped) {
+        result = header_ask(cluster, layer, "get_stripe_unit_count", &reply);
+        out->stripe_unit = reply_number(&reply, 8);
+        out->stripe_count = reply_number(&reply, 8);
+    }
+    if ((result = reply_result(&reply, result)) == 0) {
+        result = header_ask(cluster, layer, "get_object_prefix", &reply);
+        reply_string(&reply, out->prefix, sizeof(out->prefix));
+    }
+    return reply_result(&reply, result);
+}
+
+int vol_rbd_read_layout(void *cluster, const struct rbd_layer *layer, struct rbd_layout *out) {
+    uint64_t features, flags;
+    struct rbd_snapshot snapshot = {.trashed = false};
+    int result = header_ask_number(cluster, layer, "get_features", &features);
+    result = result != 0 ? result : header_ask_number(cluster, layer, "get_flags", &flags);
+    result = result != 0
+                 ? result
+                 : header_read_objects(cluster, layer, (features & RBD_FEATURE_STRIPING) != 0, out);
+    result = result != 0 ? result : vol_rbd_read_data_pool(cluster, layer, &out->data_pool);
+    result = result != 0 ? result : header_read_parent(cluster, layer, &out->parent, &out->overlap);
+    if (result == 0 && layer->snapshot_id != RBD_NO_SNAPSHOT) {
+        result = vol_rbd_read_snapshot(cluster, layer, &snapshot);
+    }
+    if (result != 0 || (snapshot.trashed && snapshot.clones == 0)) {
+        return result != 0 ? result : -ENOENT;
+    }
+    uint64_t elsewhere =
+        RBD_FEATURE_MIGRATING | RBD_FEATURE_DIRTY_CACHE | ~(uint64_t)RBD_FEATURES_KNOWN;
+    out->plain = (features & elsewhere) == 0 && out->stripe_unit > 0 &&
+                 out->object_size % out->stripe_unit == 0 && out->stripe_count > 0 &&
+                 out->stripe_count <= STRIPE_COUNT_MAX &&
+                 strlen(out->prefix) < sizeof(out->prefix) - 1;
+    out->has_valid_map =
+        (features & RBD_FEATURE_OBJECT_MAP) != 0 && (flags & RBD_FLAG_INVALID_MAP) == 0;
+    return 0;
+}
+
+bool vol_rbd_pool_exists(void *cluster, int64_t pool_id) {
+    int64_t base;
+    return vol_ceph.rados_pool_get_base_tier(cluster, pool_id, &base) == 0;
+}
+
 // An OSD checks the capabilities before it looks for the object, which no image has.
 int vol_rbd_try_pool(void *cluster, const struct rbd_layer *layer, int64_t pool_id, bool write) {
     static const char absent[] = "rbd_data.copygate-access-check";
     void *pool;
-    int result = header_enter_pool(cluster, layer, pool_id, &pool);
+    int result = vol_rbd_enter_pool(cluster, layer, pool_id, &pool);
     if (result != 0) {
         return result;
     }

@@ -20,6 +20,20 @@ struct rbd_layer {
     uint64_t snapshot_id;
 };
 
+// Where a layer has its data.
+struct rbd_layout {
+    bool plain;         // only in its objects and its parent, as described here
+    bool has_valid_map; // an object map, according to the header
+    uint64_t size;      // in bytes, like the next three
+    uint64_t object_size;
+    uint64_t stripe_unit;
+    uint64_t overlap; // with the parent
+    uint64_t stripe_count;
+    int64_t data_pool;
+    char prefix[96]; // of the objects' names
+    struct rbd_layer parent;
+};
+
 struct rbd_snapshot {
     char name[RBD_NAME_SIZE];
     bool trashed; // it was removed, and lasts only as long as it has clones
@@ -35,6 +49,16 @@ int vol_rbd_read_data_pool(void *cluster, const struct rbd_layer *layer, int64_t
 
 // The parent's pool_id is negative if the layer inherits no data.
 int vol_rbd_read_parent(void *cluster, const struct rbd_layer *layer, struct rbd_layer *parent);
+
+// It takes several queries, between which the header may change. -ENOENT also for a snapshot whose
+// removal has begun.
+int vol_rbd_read_layout(void *cluster, const struct rbd_layer *layer, struct rbd_layout *out);
+
+// Opens the layer's namespace in a pool. Close it with rados_ioctx_destroy.
+int vol_rbd_enter_pool(void *cluster, const struct rbd_layer *layer, int64_t pool_id, void **pool);
+
+// For a deleted pool, librados reports every object as missing.
+bool vol_rbd_pool_exists(void *cluster, int64_t pool_id);
 
 // Whether the user may read, or also write, the layer's namespace in a pool. Changes nothing.
 // -ENOENT if the pool does not exist.

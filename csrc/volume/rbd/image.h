@@ -65,6 +65,10 @@ int vol_rbd_check(struct rbd_image *image);
 // Updates `name` of an open image. -ENOENT or -ESTALE: the image must not be used any longer.
 int vol_rbd_recheck(struct rbd_image *image);
 
+// Explains why a pool with metadata or data of a layer cannot be used.
+int vol_rbd_pool_failed(struct rbd_image *image, const struct rbd_layer *layer, int64_t pool_id,
+                        int result);
+
 // librbd watches no parent, and no image of a user who may only read. When such a snapshot is
 // removed, it reads zeros, and copies them into a clone on a write. Requests are therefore
 // confirmed: a read after it has ended, and a change before it is sent. Any thread.

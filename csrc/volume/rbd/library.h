@@ -10,12 +10,15 @@
 #include <sys/uio.h>
 #include <time.h>
 
+#define RBD_FEATURE_STRIPING       (1U << 1)
 #define RBD_FEATURE_EXCLUSIVE_LOCK (1U << 2)
 #define RBD_FEATURE_OBJECT_MAP     (1U << 3)
 #define RBD_FEATURE_JOURNALING     (1U << 6)
 #define RBD_FEATURE_MIGRATING      (1U << 9)
 #define RBD_FEATURE_NON_PRIMARY    (1U << 10)
 #define RBD_FEATURE_DIRTY_CACHE    (1U << 11)
+#define RBD_FEATURES_KNOWN         ((1U << 12) - 1)
+#define RBD_FLAG_INVALID_MAP       1U
 #define RBD_LOCK_EXCLUSIVE         0
 #define RBD_NOTIFY_EVENTFD         2
 #define RBD_ZERO_THICK             1
@@ -56,6 +59,20 @@ struct rbd_option {
     F(int, rados_stat, void *, const char *, uint64_t *, time_t *)                                 \
     F(int, rados_remove, void *, const char *)                                                     \
     F(void, rados_set_pool_full_try, void *)                                                       \
+    F(int, rados_pool_get_base_tier, void *, int64_t, int64_t *)                                   \
+    F(void, rados_ioctx_snap_set_read, void *, uint64_t)                                           \
+    F(void *, rados_create_read_op, void)                                                          \
+    F(void, rados_release_read_op, void *)                                                         \
+    F(void, rados_read_op_stat, void *, uint64_t *, time_t *, int *)                               \
+    F(void, rados_read_op_exec, void *, const char *, const char *, const char *, size_t, char **, \
+      size_t *, int *)                                                                             \
+    F(int, rados_aio_create_completion2, void *, void (*)(void *, void *), void **)                \
+    F(int, rados_aio_read_op_operate, void *, void *, void *, const char *, int)                   \
+    F(int, rados_aio_cancel, void *, void *)                                                       \
+    F(int, rados_aio_wait_for_complete_and_cb, void *)                                             \
+    F(int, rados_aio_get_return_value, void *)                                                     \
+    F(uint64_t, rados_aio_get_version, void *)                                                     \
+    F(void, rados_aio_release, void *)                                                             \
     F(int, rados_blocklist_add, void *, char *, uint32_t)                                          \
     F(int, rados_mon_command, void *, const char **, size_t, const char *, size_t, char **,        \
       size_t *, char **, size_t *)                                                                 \
@@ -78,8 +95,6 @@ struct rbd_option {
     F(void, rbd_lock_get_owners_cleanup, char **, size_t)                                          \
     F(int, rbd_lock_release, void *)                                                               \
     F(int, rbd_lock_break, void *, int, const char *)                                              \
-    F(int, rbd_diff_iterate2, void *, const char *, uint64_t, uint64_t, uint8_t, uint8_t,          \
-      int (*)(uint64_t, size_t, int, void *), void *)                                              \
     F(int, rados_read, void *, const char *, char *, size_t, uint64_t)                             \
     F(void *, rados_create_write_op, void)                                                         \
     F(void, rados_release_write_op, void *)                                                        \
@@ -87,13 +102,8 @@ struct rbd_option {
     F(void, rados_write_op_exec, void *, const char *, const char *, const char *, size_t, int *)  \
     F(int, rados_write_op_operate, void *, void *, const char *, time_t *, int)                    \
     F(int, rados_aio_write_op_operate, void *, void *, void *, const char *, time_t *, int)        \
-    F(int, rados_aio_create_completion2, void *, void (*)(void *, void *), void **)                \
     F(int, rados_aio_is_complete, void *)                                                          \
     F(int, rados_aio_is_complete_and_cb, void *)                                                   \
-    F(int, rados_aio_get_return_value, void *)                                                     \
-    F(int, rados_aio_cancel, void *, void *)                                                       \
-    F(int, rados_aio_wait_for_complete_and_cb, void *)                                             \
-    F(void, rados_aio_release, void *)                                                             \
     F(int, rbd_stat, void *, struct rbd_info *, size_t)                                            \
     F(int, rbd_get_overlap, void *, uint64_t *)                                                    \
     F(int, rbd_get_stripe_unit, void *, uint64_t *)                                                \

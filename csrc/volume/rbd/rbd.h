@@ -11,7 +11,7 @@
 #include <pthread.h>
 
 #include "volume/io/io.h"
-#include "volume/rbd/image.h"
+#include "volume/rbd/holes.h"
 
 extern const struct vol_engine vol_rbd_engine;
 
@@ -32,7 +32,7 @@ struct rbd_request {
     uint64_t offset;
     uint32_t length;
     void *completion;       // librbd's
-    uint8_t *buffer;        // READ: the data; BLOCK_STATUS: a flag for each block
+    uint8_t *buffer;        // READ: the data; BLOCK_STATUS: struct rbd_runs
     struct rbd_job job;     // BLOCK_STATUS, a confirmation, or a check in a full pool
     uint64_t since_boot_ns; // see vol_rbd_confirm
     bool thin;              // it zeroes the range without allocating it
@@ -59,6 +59,7 @@ struct vol_rbd {
     atomic_uint references;
     struct rbd_image image;
     struct rbd_space space;
+    struct rbd_chain chain; // the worker's
 
     pthread_mutex_t mutex; // for the two lists
     pthread_cond_t wake;
@@ -125,8 +126,6 @@ void vol_rbd_drain(struct vol_rbd *rbd);
 void vol_rbd_finish(struct vol_rbd *rbd, struct rbd_request *request, int result);
 
 // ---- status.c
-
-#define RBD_STATUS_PIECE (256U << 20)
 
 // Starts a request for block status. 0 or -errno.
 int vol_rbd_status(struct vol_rbd *rbd, struct rbd_request *request);

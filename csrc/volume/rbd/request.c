@@ -300,9 +300,7 @@ static int request_start(struct vol_rbd *rbd, struct rbd_request *request) {
 static uint32_t piece_length(const struct vol_transfer *transfer) {
     uint64_t left = transfer->length - transfer->cursor;
     uint32_t unit = transfer->volume->max_request;
-    if (transfer->kind == VOL_BLOCK_STATUS) {
-        unit = RBD_STATUS_PIECE;
-    } else if (transfer_is_thin(transfer)) {
+    if (transfer_is_thin(transfer)) {
         unit = ZERO_PIECE;
     }
     return (uint32_t)(left <= unit ? left : unit - (transfer->offset + transfer->cursor) % unit);
