@@ -132,6 +132,8 @@ class VolumeDetails(VolumeInfo):
     """The clients that have the volume open."""
     limits: tuple[Limit, ...] = field(default=(), kw_only=True)
     """The IO limits that apply."""
+    link_error: str | None = field(default=None, kw_only=True, metadata=OMIT_IF_NONE)
+    """Why this machine cannot read the Ceph image of a linked volume."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -223,11 +225,18 @@ class Volumes:
         """Like `get`, but also returns the volume's clients and queries the chunkservers."""
         found = namespace.get(self._session, name)
         clients = tuple(namespace.clients(self._session, name))
-        used = self.used(name)[volume_path(name)]
+        reasons: dict[str, str] = {}
+        used = used_bytes(self._session, [volume_path(name)], reasons)[volume_path(name)]
         if found.link is not None:  # opening it has reported the image's present name and size
             found = namespace.get(self._session, name)
         (info,) = self._with_conditions([volume_info(found, volume_path(name))])
-        return VolumeDetails(**vars(info), used=used, clients=clients, limits=limits_of(found))
+        return VolumeDetails(
+            **vars(info),
+            used=used,
+            clients=clients,
+            limits=limits_of(found),
+            link_error=reasons.get(info.path) if info.link else None,
+        )
 
     def list(
         self,

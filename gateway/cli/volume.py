@@ -207,6 +207,7 @@ def info(app: App, name: str) -> None:
             ("ceph cluster", ceph.fsid),
             ("ceph user", ceph.ceph_user),
             ("ceph writer", ceph.writer or "none"),
+            *([("cannot read", found.link_error)] if found.link_error else []),
         ]
     else:
         placement = [

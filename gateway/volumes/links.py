@@ -85,7 +85,7 @@ def _replace(
     request.fileId = volume.id
     if request.replaces.writer and not is_abandoned:
         request.replaces.ClearField("writer")  # the MDS refuses the request while there is one
-        if not namespace.clients(session, path):
+        if not (request.usedBy or namespace.clients(session, path)):
             _fence(session, path, volume, force=False)
     while True:
         try:

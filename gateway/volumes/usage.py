@@ -24,12 +24,15 @@ Ranges = list[tuple[int, int]]
 """Offsets and lengths, in order."""
 
 
-def used_bytes(session: Session, paths: list[str]) -> dict[str, int | None]:
+def used_bytes(
+    session: Session, paths: list[str], reasons: dict[str, str] | None = None
+) -> dict[str, int | None]:
     """Path -> the bytes that are written and not trimmed, one replica of them, as the chunkservers
-    tell; None where they do not answer. Blocks."""
+    tell; None where they do not answer. `reasons` gets the errors of those volumes. Blocks."""
     found: dict[str, int | None] = dict.fromkeys(paths)
     if not paths:
         return found
+    reasons = {} if reasons is None else reasons
     silent: set[bool] = set()  # whether the volumes that timed out are linked
     with session.core(errors_only=True) as client:
         for path in paths:
@@ -38,12 +41,13 @@ def used_bytes(session: Session, paths: list[str]) -> dict[str, int | None]:
                     continue  # it would take as long
                 try:
                     found[path] = _used(client, path)
-                except UnavailableError:
+                except UnavailableError as error:
+                    reasons[path] = error.message
                     silent.add(_is_linked(session, path))
             except UnavailableError:
                 break  # the MDS does not respond
-            except CopygateError:
-                continue  # it was deleted meanwhile, or some of it cannot be read
+            except CopygateError as error:  # it was deleted meanwhile, or cannot be read
+                reasons[path] = error.message
     return found
 
 
