@@ -22,7 +22,9 @@
 #define MAP_HEADER  18U    // bytes; two bits for each object follow, highest bits first
 #define MAP_WINDOW  16384U // objects
 #define SWEEP_STATS 64U    // in one job
-#define NAME_SIZE   128U
+// While the pool is full, a flatten can fail at any time, and must not be repeated before a sweep.
+#define SWEEP_PAUSE_NS (200 * CG_NS_PER_MS)
+#define NAME_SIZE      128U
 
 // Stripe units go round `width` objects. One such set of objects covers a `period` of the image.
 struct layout {
@@ -183,16 +185,28 @@ static int sweep_run(struct vol_rbd *rbd, struct rbd_job *job) {
     return space->unswept > 0;
 }
 
+static void sweep_on_timer(struct cg_timer *timer) {
+    struct vol_rbd *rbd = CG_CONTAINER_OF(timer, struct vol_rbd, space.sweep_timer);
+    atomic_store(&rbd->space.sweep_due, true);
+    vol_rbd_sweep(rbd);
+}
+
 static void sweep_done(struct vol_rbd *rbd, struct rbd_job *job) {
+    struct cg_reactor *reactor = rbd->volume->reactor;
     if (job->result < 0) {
         cg_log(CG_LOG_WARNING, "%s: %s", rbd->volume->path, job->error);
     } else if (job->result > 0) {
         vol_rbd_run(rbd, job, sweep_run, sweep_done);
+    } else if (rbd->space.full) {
+        rbd->space.sweep_timer.fire = sweep_on_timer;
+        (void)cg_timer_arm(reactor, &rbd->space.sweep_timer,
+                           cg_reactor_now(reactor) + SWEEP_PAUSE_NS);
     }
 }
 
 void vol_rbd_sweep(struct vol_rbd *rbd) {
-    if (rbd->locked && rbd->space.sweep_due && !rbd->space.sweeping.busy) {
+    if (rbd->locked && rbd->volume->fenced == 0 && rbd->space.sweep_due &&
+        !rbd->space.sweeping.busy) {
         vol_rbd_run(rbd, &rbd->space.sweeping, sweep_run, sweep_done);
     }
 }

@@ -217,6 +217,7 @@ static void engine_stop(struct vol_rbd *rbd) {
     cg_reactor_unwatch(&rbd->watch);
     cg_mds_call_cancel(&rbd->report);
     cg_mds_call_cancel(&rbd->space.report);
+    cg_timer_disarm(&rbd->space.sweep_timer);
 }
 
 // If Ceph was too slow, the address stays recorded, and the next writer blocklists it.

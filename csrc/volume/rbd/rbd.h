@@ -46,6 +46,7 @@ struct rbd_space {
     bool announced; // `full`, as it was last logged and reported
     struct cg_mds_call report;
     struct rbd_job sweeping;
+    struct cg_timer sweep_timer;
 
     // The worker's.
     void *pool; // the data pool, without FULL_TRY

@@ -119,7 +119,8 @@ void vol_rbd_space_follow(struct vol_rbd *rbd, bool repeat) {
     bool changed = full != space->announced;
     if (changed) {
         space->announced = full;
-        cg_log(full ? CG_LOG_ERROR : CG_LOG_INFO, "%s: %s", rbd->volume->path,
+        bool may_write = (rbd->volume->flags & CG_OPEN_READ_ONLY) == 0;
+        cg_log(full && may_write ? CG_LOG_WARNING : CG_LOG_INFO, "%s: %s", rbd->volume->path,
                full ? "the Ceph pool is full, so writes fail; see `ceph df detail`"
                     : "the Ceph pool has space again");
         cg_mds_call_cancel(&space->report);
