@@ -108,7 +108,8 @@ static int object_copy_up(struct vol_rbd *rbd, const struct layout *layout, uint
     while (length > 0 && data[length - 1] == 0) {
         length--;
     }
-    if (result >= 0 && length > 0) {
+    if (result >= 0 && (result = vol_rbd_confirm(&rbd->image, cg_boottime_ns())) == 0 &&
+        length > 0) {
         result = force ? object_force(rbd, name, data, length) : -ENOSPC;
     }
     free(data);

@@ -171,7 +171,7 @@ static bool request_reads_zeros(struct vol_rbd *rbd, const struct rbd_request *r
             data[0] == 0 && memcmp(data, data + 1, length - 1) == 0;
     }
     free(data);
-    return zeros;
+    return zeros && vol_rbd_confirm(&rbd->image, cg_boottime_ns()) == 0;
 }
 
 // A trim can be refused although it has nothing to do. For example, librbd zeroes the end of an
