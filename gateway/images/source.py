@@ -189,6 +189,7 @@ class _Opener:
             # QEMU also refuses a file that a running virtual machine has locked.
             used = file.data_ranges() if file.size > qemu.LONG_GAP else None
             extents = [e for e in qemu.extents(file.path, RAW, used) if e["data"] and not e["zero"]]
+            file.read(1, file.size - 1)  # if it has shrunk, the map lacks its end
             ends = ((e["start"], min(e["start"] + e["length"], size)) for e in extents)
             ranges = [(start, end - start) for start, end in ends if start < end]
             return Disk(size, lambda: ranges, file.read)

@@ -18,7 +18,7 @@ from support.images import MIB, convert, make_disk, pipe_through, write
 from support.tools import run, same
 
 from gateway.base.progress import Monitor
-from gateway.images import formats
+from gateway.images import formats, qemu
 from gateway.images.disk import BLOCK, CHUNK, Disk, data_runs
 from gateway.images.errors import ImageError
 from gateway.images.source import open_source
@@ -129,6 +129,18 @@ def test_qcow2_that_fails_the_check_is_refused(tmp_path):
     content[table + 8 : table + 16] = content[table : table + 8]
     with pytest.raises(ImageError, match="qemu-img check"):
         read(write(tmp_path / "twice", content))
+
+
+def test_raw_file_that_shrinks_before_it_is_mapped_is_refused(tmp_path, monkeypatch):
+    path, extents = write(tmp_path / "a.raw", b"x" * 2 * MIB), qemu.extents
+
+    def shrink_first(*arguments):
+        os.truncate(path, MIB)
+        return extents(*arguments)
+
+    monkeypatch.setattr(qemu, "extents", shrink_first)
+    with pytest.raises(ImageError, match="shrank"):
+        read(path)
 
 
 def test_vhdx_blocks_beyond_the_first_sector_bitmap_are_found(tmp_path):
