@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, TypeAlias
 
 from gateway import cancellation
-from gateway.backup.operations import volume_pools
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.base.results import OMIT_IF_NONE
 from gateway.base.session import Session
@@ -26,7 +25,6 @@ from gateway.images import block_size, formats, target
 from gateway.images import volume as volume_io
 from gateway.images.disk import Disk, data_runs
 from gateway.images.errors import naming
-from gateway.images.source import check_source, open_source
 from gateway.images.streams import Stream, spool
 from gateway.unfinished import IMPORT
 from gateway.units import format_size
@@ -105,6 +103,8 @@ class Images:
 
         Raises InvalidArgumentError if the image is damaged, incomplete or of an unsupported format.
         """
+        from gateway.images.source import check_source, open_source  # noqa: PLC0415 - slow import
+
         monitor = Monitor(progress, cancel, notice)
         wanted = formats.parse(format, formats.READABLE) if format else None
         file, name = _file_and_name(image)
@@ -179,6 +179,8 @@ class _Import:
 
     def check_volume(self, *, overwrite: bool, if_id: int | None) -> Volume | None:
         """Returns the volume if it exists and may be overwritten."""
+        from gateway.backup.operations import volume_pools  # noqa: PLC0415 - slow import
+
         if MARK in self.path:
             raise InvalidArgumentError(
                 f"cannot import into a snapshot: a volume name must not contain {MARK}",

@@ -6,7 +6,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import Future
-from itertools import chain, dropwhile, takewhile
+from itertools import chain, dropwhile, islice, takewhile
 from typing import TYPE_CHECKING
 
 from gateway.base.progress import Monitor
@@ -17,6 +17,8 @@ if TYPE_CHECKING:
     from gateway.core import Volume
 
 _GIB = 1 << 30
+_RANGES_KEPT = 20_000
+"""A copy needs the ranges several times. With this many, it asks the volume each time."""
 _BATCH_CHUNKS = 32
 """A stream's volume grows once for this many chunks of data. Two batches are in memory."""
 
@@ -30,7 +32,8 @@ def as_disk(volume: Volume, monitor: Monitor) -> Disk:
             monitor.check()
             yield extent.offset, extent.length
 
-    return Disk(size, ranges, volume.pread)
+    first = list(islice(ranges(), _RANGES_KEPT))
+    return Disk(size, ranges if len(first) == _RANGES_KEPT else lambda: first, volume.pread)
 
 
 def read_chunks(
