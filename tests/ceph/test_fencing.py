@@ -139,7 +139,7 @@ def test_clean_close_and_readers_leave_no_lock_or_blocklist_entry(stack, ceph, c
     assert not _blocklist_days(ceph)
 
 
-def test_lock_of_an_unknown_client_is_never_broken(stack, ceph, client):
+def test_lock_of_a_dead_foreign_client_is_never_broken(stack, ceph, client):
     argv = ["rbd", "bench", "--io-type=write", "--io-threads=1", "--io-total=1T"]
     other = Daemon(
         "rbd",
@@ -149,10 +149,9 @@ def test_lock_of_an_unknown_client_is_never_broken(stack, ceph, client):
         env=ceph.env,
     ).start()
     locks = _locks(stack)
-    for _ in ("alive", "dead"):
-        with pytest.raises(errors.BusyError, match=locks[0]["address"]):
-            client.open_volume("disk")
-        other.kill()
+    other.kill()
+    with pytest.raises(errors.BusyError, match=locks[0]["address"]):
+        client.open_volume("disk")
     assert _locks(stack) == locks
     assert not _blocklist_days(ceph)
 

@@ -240,6 +240,7 @@ static int engine_run_disconnect(struct vol_rbd *rbd, struct rbd_job *job) {
 }
 
 static void engine_on_disconnected(struct vol_rbd *rbd, struct rbd_job *job) {
+    rbd->volume->passed_on = false;
     if (rbd->claimed && job->result == 0) {
         rbd->report.update = (struct cg_mds_link_update){.released = rbd->image.address};
         vol_rbd_update(rbd, &rbd->report, engine_now(rbd) + REPORT_NS, engine_on_released);
@@ -260,6 +261,9 @@ static void engine_close(struct cg_volume *volume, void (*done)(struct cg_volume
     rbd->closed = done;
     if (!rbd->closing) {
         rbd->closing = true;
+        // Our writes can land until Ceph has answered. If it does not, the session stays like that
+        // of a crashed writer, so that a change of the shared state needs a takeover.
+        volume->passed_on = rbd->locked && volume->shared.follows;
         vol_rbd_run(rbd, &rbd->disconnecting, engine_run_disconnect, engine_on_disconnected);
     }
     uint64_t deadline_ns = engine_now(rbd) + (volume->end.hurried ? HURRIED_NS : CLOSE_NS);

@@ -27,7 +27,10 @@ static const struct setting {
     {"rados_osd_op_timeout", "0", false}, // librbd would report the end of a write that lands later
     {"rados_mon_op_timeout", "30", false},
     {"client_mount_timeout", "30", false},
-    {"rbd_blocklist_on_break_lock", "false", false}, // vol_rbd_evict does it, for longer
+    // librbd breaks the lock of any owner without a watch, unless it fails to blocklist it first.
+    // It does fail with an expiry time, which it sends in a form that the monitors reject.
+    {"rbd_blocklist_on_break_lock", "true", false},
+    {"rbd_blocklist_expire_seconds", "157680000", false},
     {"rbd_io_scheduler", "none", false},
 };
 #define SETTINGS (sizeof(settings) / sizeof(settings[0]))
@@ -126,6 +129,7 @@ static int image_open(struct rbd_image *image) {
     const curve_mds_RbdLink *link = &image->link;
     bool watches = !link->has_snapshotId ||
                    vol_rbd_try_pool(image->cluster, image->layers, link->poolId, true) != -EPERM;
+    snprintf(image->header, sizeof(image->header), "rbd_header.%s", link->imageId);
     int result = vol_ceph.rados_ioctx_create2(image->cluster, link->poolId, &image->pool);
     if (result == 0) {
         vol_ceph.rados_ioctx_set_namespace(image->pool, link->poolNamespace);

@@ -34,13 +34,16 @@ struct rbd_image {
     char address[CG_MDS_ADDRESS_MAX]; // of this connection
     struct rbd_layer *layers;         // the image or snapshot, then its ancestors
     uint32_t layer_count;
-    bool watching; // false: a snapshot whose Ceph user may only read
+    bool watching;   // false: a snapshot whose Ceph user may only read
+    char header[80]; // the name of the object that has the lock
 
     // The worker's.
     uint64_t watch;
     bool locked;
     char name[RBD_NAME_SIZE];   // POOL[/NAMESPACE]/IMAGE[@SNAPSHOT] at the last check
     uint64_t confirmed_boot_ns; // see vol_rbd_confirm
+    char clients[2048];         // as vol_rbd_note_clients has recorded them
+    uint64_t next_note_ns;
     char error[RBD_ERROR_SIZE];
 };
 
@@ -82,15 +85,36 @@ int vol_rbd_confirm(struct rbd_image *image, uint64_t since_boot_ns);
 
 // ---- blocklist.c
 
-// Ensures that Ceph refuses the client for at least a year. -EACCES if a shorter entry remains.
+// Ensures that Ceph refuses the client for at least a year. -EACCES if a shorter entry remains;
+// -EBUSY while another gateway may remove the entry.
 int vol_rbd_blocklist(struct rbd_image *image, char *address);
+
+// ---- handover.c
+
+// Records the image's other clients, as far as possible. A gateway must have the lock.
+void vol_rbd_note_clients(struct rbd_image *image);
+
+// Gets the lock from `owner`, but only until another client asks for it. -EBUSY: the owner is
+// writing; -EAGAIN: it keeps the lock for another reason.
+int vol_rbd_ask_for_lock(struct rbd_image *image, const char *owner);
+
+// ---- locker.c
+
+struct rbd_locker {
+    char client[32];
+    char cookie[64];
+    char address[CG_MDS_ADDRESS_MAX]; // "": the lock is free
+};
+
+// Reads a lock of the header object. Returns the result of librados; -ERANGE if no gateway has it.
+int vol_rbd_get_locker(struct rbd_image *image, const char *name, struct rbd_locker *locker);
 
 // ---- lock.c
 
 // Blocklists a former writer, and breaks the lock if that writer has it.
 int vol_rbd_evict(struct rbd_image *image, char *address);
 
-// Takes the lock, and keeps it when other clients ask for it. -EBUSY if another client has it.
+// Takes the lock, and keeps it when other clients ask for it. -EBUSY if another client keeps it.
 int vol_rbd_lock(struct rbd_image *image);
 int vol_rbd_unlock(struct rbd_image *image);
 

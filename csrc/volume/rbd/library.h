@@ -41,6 +41,18 @@ struct rbd_option {
     int source; // 0: the client's configuration; otherwise the pool or the image
 };
 
+struct rbd_watcher {
+    char *address;
+    int64_t id;
+    uint64_t cookie;
+};
+
+struct rbd_snap_info {
+    uint64_t id;
+    uint64_t size;
+    const char *name;
+};
+
 #define CEPH_FUNCTIONS(F)                                                                          \
     F(int, rados_create, void **, const char *)                                                    \
     F(int, rados_conf_read_file, void *, const char *)                                             \
@@ -94,7 +106,21 @@ struct rbd_option {
     F(int, rbd_lock_get_owners, void *, int *, char **, size_t *)                                  \
     F(void, rbd_lock_get_owners_cleanup, char **, size_t)                                          \
     F(int, rbd_lock_release, void *)                                                               \
-    F(int, rbd_lock_break, void *, int, const char *)                                              \
+    F(int, rbd_is_exclusive_lock_owner, void *, int *)                                             \
+    F(int, rbd_flush, void *)                                                                      \
+    F(int, rbd_snap_list, void *, struct rbd_snap_info *, int *)                                   \
+    F(int, rbd_watchers_list, void *, struct rbd_watcher *, size_t *)                              \
+    F(void, rbd_watchers_list_cleanup, struct rbd_watcher *, size_t)                               \
+    F(int, rados_getxattr, void *, const char *, const char *, char *, size_t)                     \
+    F(int, rados_setxattr, void *, const char *, const char *, const char *, size_t)               \
+    F(int, rados_notify2, void *, const char *, const char *, int, uint64_t, char **, size_t *)    \
+    F(int, rados_lock_exclusive, void *, const char *, const char *, const char *, const char *,   \
+      void *, uint8_t)                                                                             \
+    F(int, rados_unlock, void *, const char *, const char *, const char *)                         \
+    F(int, rados_break_lock, void *, const char *, const char *, const char *, const char *)       \
+    F(ssize_t, rados_list_lockers, void *, const char *, const char *, int *, char *, size_t *,    \
+      char *, size_t *, char *, size_t *, char *, size_t *)                                        \
+    F(int, rados_ioctx_get_pool_name, void *, char *, unsigned)                                    \
     F(int, rados_read, void *, const char *, char *, size_t, uint64_t)                             \
     F(void *, rados_create_write_op, void)                                                         \
     F(void, rados_release_write_op, void *)                                                        \

@@ -9,9 +9,12 @@
 #include "base/clock.h"
 #include "volume/rbd/image.h"
 
+#define LOCK_NAME "rbd_lock"
 // Commands such as `rbd snap create` hold the lock briefly.
-#define LOCK_TRIES    30U
+#define LOCK_WAIT_NS  (3 * CG_NS_PER_S)
 #define LOCK_PAUSE_US 100000U
+// If we crash, an `rbd` command that we were serving breaks our lock after 30 s.
+#define NOTE_NS (2 * CG_NS_PER_S)
 
 // "" if the lock is free, or if exclusive-lock is disabled (EINVAL).
 static int lock_get_owner(struct rbd_image *image, char owner[CG_MDS_ADDRESS_MAX]) {
@@ -31,33 +34,45 @@ static int lock_get_owner(struct rbd_image *image, char owner[CG_MDS_ADDRESS_MAX
     return 0;
 }
 
+static bool lock_is_foreign(const struct rbd_image *image, const char *owner) {
+    return owner[0] != '\0' && strcmp(owner, image->address) != 0;
+}
+
 int vol_rbd_evict(struct rbd_image *image, char *address) {
     int result = vol_rbd_blocklist(image, address);
     if (result != 0) {
         return result;
     }
-    // librbd breaks only this owner's lock. EBUSY: another client has it; ENOENT: none has.
-    result = vol_ceph.rbd_lock_break(image->handle, RBD_LOCK_EXCLUSIVE, address);
-    if (result != 0 && result != -EBUSY && result != -ENOENT) {
+    struct rbd_locker locker;
+    result = vol_rbd_get_locker(image, LOCK_NAME, &locker);
+    if (result == 0 && strcmp(locker.address, address) == 0) {
+        vol_rbd_note_clients(image);
+        result = vol_ceph.rados_break_lock(image->pool, image->header, LOCK_NAME, locker.client,
+                                           locker.cookie);
+    }
+    if (result != 0 && result != -ERANGE && result != -ENOENT) {
         return vol_rbd_failed(image, result, "cannot break the previous writer's lock");
     }
     return 0;
 }
 
-// rbd_lock_acquire would take the lock from a cooperative client, and break that of a silent one.
-static int lock_await_free(struct rbd_image *image) {
+// -EAGAIN if another client has the lock, but may release it soon.
+static int lock_try(struct rbd_image *image) {
     char owner[CG_MDS_ADDRESS_MAX];
-    for (unsigned i = 0; i < LOCK_TRIES; i++) {
-        int result = lock_get_owner(image, owner);
-        if (result != 0 || owner[0] == '\0' || strcmp(owner, image->address) == 0) {
-            return result;
-        }
-        usleep(LOCK_PAUSE_US);
+    int result = lock_get_owner(image, owner);
+    if (result == 0 && lock_is_foreign(image, owner)) {
+        result = vol_rbd_ask_for_lock(image, owner);
     }
-    return vol_rbd_refuse(image, -EBUSY,
-                          "the image is locked by the Ceph client %s, which is not a gateway of "
-                          "this cluster; stop it, or use `rbd lock rm` if it is dead",
-                          owner);
+    if (result != 0) {
+        return result;
+    }
+    result = vol_ceph.rbd_lock_acquire(image->handle, RBD_LOCK_EXCLUSIVE);
+    image->locked = result == 0;
+    if (result != 0 && lock_get_owner(image, owner) == 0 && lock_is_foreign(image, owner)) {
+        return vol_rbd_refuse(image, -EAGAIN, "the Ceph client %s has locked the image first",
+                              owner);
+    }
+    return result == 0 ? 0 : vol_rbd_failed(image, result, "cannot lock the image");
 }
 
 int vol_rbd_lock(struct rbd_image *image) {
@@ -67,16 +82,16 @@ int vol_rbd_lock(struct rbd_image *image) {
     if (result != 0) {
         return vol_rbd_failed(image, result, "cannot get Ceph's OSD map");
     }
-    if ((result = lock_await_free(image)) != 0) {
-        return result;
+    uint64_t deadline_ns = cg_now_ns() + LOCK_WAIT_NS;
+    while ((result = lock_try(image)) == -EAGAIN && cg_now_ns() < deadline_ns) {
+        usleep(LOCK_PAUSE_US);
     }
-    result = vol_ceph.rbd_lock_acquire(image->handle, RBD_LOCK_EXCLUSIVE);
-    image->locked = result == 0;
-    return result == 0 ? 0 : vol_rbd_failed(image, result, "cannot lock the image");
+    return result == -EAGAIN ? -EBUSY : result;
 }
 
 int vol_rbd_unlock(struct rbd_image *image) {
     char owner[CG_MDS_ADDRESS_MAX];
+    vol_rbd_note_clients(image);
     vol_ceph.rbd_lock_release(image->handle); // its result does not show all failures
     int result = lock_get_owner(image, owner);
     return result == 0 && strcmp(owner, image->address) == 0 ? -EBUSY : result;
@@ -98,6 +113,10 @@ int vol_rbd_verify(struct rbd_image *image, uint64_t *size) {
         strcmp(owner, image->address) != 0) {
         return vol_rbd_refuse(image, -ESTALE,
                               "the image's lock was broken, or exclusive-lock was disabled");
+    }
+    if (image->locked && result == 0 && cg_now_ns() >= image->next_note_ns) {
+        image->next_note_ns = cg_now_ns() + NOTE_NS;
+        vol_rbd_note_clients(image);
     }
     return result;
 }

@@ -141,9 +141,20 @@ static void end_late(struct lun_state *state) {
     }
 }
 
+// Closing a volume ends its commands, but their writes may still land. The MDS knows whether they
+// can, so the change is made again with the next volume.
+static void requeue(struct lun_state *state) {
+    state->making->kept = true;
+    cg_list_push_front(&state->changes, &state->making->node);
+    state->making = NULL;
+    state->made = false;
+}
+
 void lun_state_change_advance(struct lun_state *state) {
     end_late(state);
     for (;;) {
+        if (state->made && state->lun->volume == NULL && !state->making->forbids_nothing)
+            requeue(state);
         if (state->making != NULL) {
             if (!state->made)
                 return;

@@ -1,0 +1,66 @@
+// SPDX-License-Identifier: BSD-3-Clause
+//
+// Preloaded, this stops a volume's worker before one step of a takeover: the calls to Ceph that
+// follow are as late as those of a frozen gateway. PAUSE_AT names the step. The worker prints
+// "paused", and continues when the file PAUSE_UNTIL exists.
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <stdbool.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#define NEXT(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
+
+static bool removed; // a blocklist entry
+
+static void step(const char *name) {
+    if (strcmp(name, getenv("PAUSE_AT")) == 0) {
+        dprintf(STDOUT_FILENO, "paused\n");
+        while (access(getenv("PAUSE_UNTIL"), F_OK) != 0) {
+            usleep(10000);
+        }
+    }
+}
+
+// This library is linked with librbd, so its handle also finds all other functions.
+void *dlopen(const char *name, int flags) {
+    Dl_info self;
+    if (name != NULL && strcmp(name, "librbd.so.1") == 0 && dladdr(&removed, &self) != 0) {
+        name = self.dli_fname;
+    }
+    return NEXT(dlopen)(name, flags);
+}
+
+int rados_mon_command(void *cluster, const char **command, size_t count, const char *input,
+                      size_t length, char **output, size_t *size, char **text, size_t *text_size) {
+    if (strstr(command[0], "\"rm\"") != NULL) {
+        step("remove");
+        removed = true;
+    }
+    return NEXT(rados_mon_command)(cluster, command, count, input, length, output, size, text,
+                                   text_size);
+}
+
+int rados_blocklist_add(void *cluster, char *address, uint32_t seconds) {
+    step(removed ? "add again" : "add");
+    return NEXT(rados_blocklist_add)(cluster, address, seconds);
+}
+
+int rados_lock_exclusive(void *pool, const char *object, const char *name, const char *cookie,
+                         const char *description, void *duration, uint8_t flags) {
+    step("announce");
+    return NEXT(rados_lock_exclusive)(pool, object, name, cookie, description, duration, flags);
+}
+
+int rbd_is_exclusive_lock_owner(void *image, int *is_owner) {
+    step("keep");
+    return NEXT(rbd_is_exclusive_lock_owner)(image, is_owner);
+}
+
+int rbd_lock_acquire(void *image, int mode) {
+    step("acquire");
+    return NEXT(rbd_lock_acquire)(image, mode);
+}
