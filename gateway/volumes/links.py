@@ -43,7 +43,8 @@ def link(session: Session, path: str, image: str, user: str | None, *, replace: 
         return Volume.of(session.call(request).fileInfo)
     if _identity(old) != _identity(request.link):
         state, _ = rbd.inspect(old)
-        _check_replacement(path, old, request.link, replace=replace, is_gone=state == rbd.REMOVED)
+        request.removed = state == rbd.REMOVED
+        _check_replacement(path, old, request.link, replace=replace, is_gone=request.removed)
         is_abandoned = state in (rbd.REMOVED, rbd.TRASHED)
     elif replace and old.user != request.link.user:
         is_abandoned = True  # the image stays, and its next writer fences the last one
