@@ -23,7 +23,7 @@ from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.client._capabilities import Capability
 from gateway.client._requests import delete_request, purge_request
 from gateway.errors import BusyError, InvalidArgumentError, NotFoundError
-from gateway.health.condition import Condition
+from gateway.health.condition import Condition, with_link_error
 from gateway.health.volumes import conditions
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto.web_pb2 import FindVolumesRequest
@@ -230,12 +230,11 @@ class Volumes:
         if found.link is not None:  # opening it has reported the image's present name and size
             found = namespace.get(self._session, name)
         (info,) = self._with_conditions([volume_info(found, volume_path(name))])
+        link_error = reasons.get(info.path) if info.link else None
+        if link_error and info.condition is not None:
+            info = replace(info, condition=with_link_error(info.condition))
         return VolumeDetails(
-            **vars(info),
-            used=used,
-            clients=clients,
-            limits=limits_of(found),
-            link_error=reasons.get(info.path) if info.link else None,
+            **vars(info), used=used, clients=clients, limits=limits_of(found), link_error=link_error
         )
 
     def list(

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Literal
 
@@ -124,6 +124,16 @@ def assess(facts: VolumeFacts) -> Condition:
         redundancy=redundancy,
         jobs=tuple(_job(job, facts.now_s) for job in facts.jobs),
         problems=tuple(problems),
+    )
+
+
+def with_link_error(condition: Condition) -> Condition:
+    """For a linked volume that the caller cannot read. Only its machine may be at fault."""
+    words = "not readable from this machine"
+    return replace(
+        condition,
+        level="fault" if condition.level == "fault" else "warning",
+        summary=words if condition.level == "ok" else f"{condition.summary}, {words}",
     )
 
 

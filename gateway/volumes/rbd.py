@@ -8,6 +8,7 @@ import errno
 import json
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -128,7 +129,9 @@ def _error(step: str, number: int, image: str, user: str) -> CopygateError:
         hint = "convert it with `rbd migration`"
         return InvalidArgumentError(f"{image} has the obsolete image format 1", hint=hint)
     if number == errno.ENOENT and step in _LISTINGS:
-        hint = f"see: {_LISTINGS[step]}"
+        name = image.removeprefix("rbd:").partition("@")[0]
+        place = {"pool": [], "image": [name.rpartition("/")[0]], "snapshot": [name]}[step]
+        hint = f"see: {_LISTINGS[step]} {shlex.join(place)}".rstrip()
         return NotFoundError(f"Ceph has no such {step}", context={"image": image}, hint=hint)
     if number in (errno.EPERM, errno.EACCES, errno.ENOENT):
         return _access_error(step, image, user, context)

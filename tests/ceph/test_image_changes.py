@@ -302,3 +302,4 @@ def test_failed_open_of_a_server_leaves_no_session(stack, ceph, volumes, make):
     details = volumes.details("v")
     assert not details.clients
     assert "removed" in details.link_error
+    assert details.condition.level == "warning"
