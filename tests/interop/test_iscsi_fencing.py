@@ -274,3 +274,21 @@ def test_preemption_waits_for_a_sent_write_and_drops_those_behind_it(make, timeo
         FENCES["preempt-and-abort"](b)
     assert a.wait([sent, behind])
     assert _good(b, scsi.read16(lba, 16), in_length=8192) == NEW + OLD
+
+
+def test_preemption_needs_a_takeover_after_a_gateway_has_stopped_with_a_sent_write(make):
+    cluster = make("1")
+    standby = cluster.standby()
+    with hanging(cluster.targets.storage):
+        assert cluster.a.run(scsi.write16(0, 8), NEW).status == scsi.BUSY
+        cluster.target.stop()
+        start = cluster.second.log.stat().st_size
+        fence = standby.submit(*_reserve_out(scsi.PREEMPT_AND_ABORT, KEY_B, KEY_A))
+
+        def takes_over():
+            return b"LUN 1 is opening" in cluster.second.log.read_bytes()[start:]
+
+        wait_until(lambda: standby.wait([fence], 0.1) or takes_over(), "a takeover")
+        assert fence.answer is None
+    if _statuses(standby, [fence]) != {scsi.GOOD}:
+        FENCES["preempt-and-abort"](standby)
