@@ -322,6 +322,7 @@ def error_from_errno(int number, context=None, str message="", str hint=""):
 
 cdef extern from "volume/rbd/inspect.h":
     int vol_rbd_inspect(const char *link, size_t size, char *error, size_t error_size) nogil
+    const char *vol_rbd_fence_reason(const cg_volume *volume)
 
 
 def _inspect_link(bytes link):
@@ -599,6 +600,12 @@ cdef class Volume:
         if length is not None:
             context["offset"] = offset
             context["length"] = length
+        cdef const char *reason = NULL
+        if -result in (_errno.ESTALE, _errno.ENOENT) and self._volume != NULL and not self._closing:
+            reason = vol_rbd_fence_reason(self._volume)
+        if reason != NULL:
+            hint = "remove the cause, then open the volume again"
+            return error_from_errno(result, context, reason.decode(errors="replace"), hint)
         return error_from_errno(result, context)
 
     def take_over(self):

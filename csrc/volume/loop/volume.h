@@ -365,6 +365,8 @@ struct cg_volume {
     bool send_epoch; // it writes with `epoch`; otherwise requests carry `writers.epoch`
 
     int fenced; // 0, or the errno of all IO from now on
+    char fence_reason[512];
+    atomic_bool fence_explained; // other threads may read fence_reason
     bool closing;
     bool interrupted; // all IO fails until none is left (interrupt.h)
     bool abandoned;   // closing does not wait for IO

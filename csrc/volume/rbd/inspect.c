@@ -8,7 +8,7 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
-#include "volume/rbd/image.h"
+#include "volume/rbd/rbd.h"
 
 // Ceph's threads inherit the mask, and so leave signals to the host program.
 static int inspect_image(struct rbd_image *image) {
@@ -35,4 +35,9 @@ int vol_rbd_inspect(const void *link, size_t size, char *error, size_t error_siz
     }
     snprintf(error, error_size, "%s", image.error);
     return result;
+}
+
+const char *vol_rbd_fence_reason(const struct cg_volume *volume) {
+    bool known = volume->engine == &vol_rbd_engine && volume->fence_explained;
+    return known ? volume->fence_reason : NULL;
 }

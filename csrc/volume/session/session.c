@@ -67,6 +67,8 @@ void vol_fence(struct cg_volume *volume, int error, const char *why) {
         return;
     }
     volume->fenced = error;
+    snprintf(volume->fence_reason, sizeof(volume->fence_reason), "%s", why);
+    atomic_store(&volume->fence_explained, true);
     vol_event(volume, CG_EVENT_FENCED);
     cg_log(CG_LOG_ERROR, "%s: %s; all further IO fails", volume->path, why);
     vol_state_stop(volume, error);
