@@ -194,6 +194,17 @@ int vol_rbd_confirm(struct rbd_image *image, uint64_t since_boot_ns) {
     return result == RBD_REMOVED ? -ENOENT : result;
 }
 
+// If librbd cannot open a new parent, it drops the old one, and aborts at the next read.
+static int check_new_parent(struct rbd_image *image, const struct rbd_layer *parent) {
+    int64_t data_pool;
+    int result = vol_rbd_read_data_pool(image->cluster, parent, &data_pool);
+    if (result != 0) {
+        vol_rbd_pool_failed(image, parent, parent->pool_id, result);
+        return -ESTALE;
+    }
+    return 0;
+}
+
 // A flattened image needs no parent. A new parent is the destination of a migration, which librbd
 // continues to read from the source.
 static int check_parent(struct rbd_image *image) {
@@ -207,7 +218,7 @@ static int check_parent(struct rbd_image *image) {
     } else {
         image->followed = strcmp(parent.image_id, image->layers[1].image_id) == 0 ? 2 : 1;
     }
-    return 0;
+    return parent.pool_id >= 0 && image->followed == 1 ? check_new_parent(image, &parent) : 0;
 }
 
 int vol_rbd_recheck(struct rbd_image *image) {

@@ -127,8 +127,11 @@ static void image_on_update(void *context) {
 // Readers watch the image too, to learn of a new size. That needs the right to write.
 static int image_open(struct rbd_image *image) {
     const curve_mds_RbdLink *link = &image->link;
+    // If librbd learns that a snapshot was flattened, it drops the parent but keeps the old object
+    // map, and reads zeros.
     bool watches = !link->has_snapshotId ||
-                   vol_rbd_try_pool(image->cluster, image->layers, link->poolId, true) != -EPERM;
+                   (image->layer_count == 1 &&
+                    vol_rbd_try_pool(image->cluster, image->layers, link->poolId, true) != -EPERM);
     snprintf(image->header, sizeof(image->header), "rbd_header.%s", link->imageId);
     int result = vol_ceph.rados_ioctx_create2(image->cluster, link->poolId, &image->pool);
     if (result == 0) {
@@ -165,7 +168,8 @@ static int image_check_features(struct rbd_image *image) {
     // With these, every reader takes the lock.
     if ((features & RBD_FEATURE_JOURNALING) != 0) {
         return vol_rbd_refuse(image, -ENOTSUP,
-                              "journaling is not supported; remove it with `rbd feature disable`");
+                              "journaling is not supported; remove it with `rbd feature disable`, "
+                              "or with `rbd mirror image disable` if mirroring uses it");
     }
     if ((features & RBD_FEATURE_NON_PRIMARY) != 0) {
         return vol_rbd_refuse(image, -ENOTSUP,

@@ -34,7 +34,7 @@ struct rbd_image {
     char address[CG_MDS_ADDRESS_MAX]; // of this connection
     struct rbd_layer *layers;         // the image or snapshot, then its ancestors
     uint32_t layer_count;
-    bool watching;   // false: a snapshot whose Ceph user may only read
+    bool watching;   // false: a snapshot that has a parent, or whose Ceph user may only read
     char header[80]; // the name of the object that has the lock
 
     // The worker's.

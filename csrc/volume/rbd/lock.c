@@ -103,7 +103,9 @@ int vol_rbd_verify(struct rbd_image *image, uint64_t *size) {
         return vol_rbd_refuse(image, -ENOENT, "it was removed from Ceph");
     }
     if (result != 0) {
-        return vol_rbd_failed(image, result, "cannot read the image's size");
+        // librbd does not repeat a failed refresh, and continues with a half-updated image.
+        vol_rbd_failed(image, result, "cannot read the image's changed header");
+        return -ESTALE;
     }
     if ((result = vol_rbd_confirm(image, cg_boottime_ns())) != 0) {
         return result;
