@@ -14,20 +14,21 @@ from types import ModuleType
 _FOLDER = Path("/usr/lib/python3/dist-packages")
 
 
-def _load(name: str) -> ModuleType:
+def load_system_module(name: str) -> ModuleType:
+    """Imports a module of one of Debian's python3 packages."""
     if name in sys.modules:
         return sys.modules[name]
     spec = importlib.machinery.PathFinder.find_spec(name, [str(_FOLDER)])
     if spec is None or spec.loader is None:
-        raise ImportError(f"{name} not found in {_FOLDER}: install Debian's python3-libnbd")
+        raise ImportError(f"{name} not found in {_FOLDER}: install its python3 package")
     module = importlib.util.module_from_spec(spec)
     sys.modules[name] = module
     spec.loader.exec_module(module)
     return module
 
 
-_load("libnbdmod")
-nbd = _load("nbd")
+load_system_module("libnbdmod")
+nbd = load_system_module("nbd")
 
 
 def unix_uri(socket: Path | str, export: str = "") -> str:
