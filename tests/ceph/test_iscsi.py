@@ -255,6 +255,27 @@ def test_linked_snapshot_is_exported_read_only(targets, serve, ceph):
         assert session.run(scsi.write16(0, 8), NEW).key == scsi.DATA_PROTECT
 
 
+def test_lun_of_a_removed_snapshot_is_a_fault_until_it_is_linked_again(targets, serve, ceph):
+    service, snapshot = serve(), f"{POOL}/{targets.stack.images['disk']}@gone"
+    link = "volume", "link", "gone", f"rbd:{snapshot}", "--ceph-user", USER
+    ceph.rbd("snap", "create", snapshot)
+    targets.stack.copygate(*link)
+
+    def is_served():
+        status = json.loads(targets.stack.copygate("status", "--json").stdout)
+        return not status["volume_problems"]["not_served"]
+
+    with _login(service.export("gone"), "gone") as session:
+        _read(session)
+        wait_until(is_served, "a healthy LUN")
+        ceph.rbd("snap", "rm", snapshot)
+        wait_until(lambda: not is_served(), "the fault")
+        ceph.rbd("snap", "create", snapshot)
+        targets.stack.copygate(*link)
+        read = scsi.read16(0, 8)
+        wait_until(lambda: session.run(read, in_length=4096).status == scsi.GOOD, "a read")
+
+
 def test_linked_image_is_exported_with_the_block_size_of_its_gpt(targets, serve, ceph, tmp_path):
     ceph.rbd("import", str(partitioned(tmp_path / "disk.raw", 4096)), f"{POOL}/native")
     targets.stack.copygate("volume", "link", "native", f"rbd:{POOL}/native", "--ceph-user", USER)

@@ -31,7 +31,7 @@ static int check_removed(struct rbd_image *image) {
     return vol_rbd_refuse(
         image, RBD_REMOVED,
         "it was removed from Ceph, or has migrated; repeat `copygate volume link` "
-        "with the new image, or unlink the volume");
+        "with the new image (and --replace if its name differs), or unlink the volume");
 }
 
 int vol_rbd_pool_failed(struct rbd_image *image, const struct rbd_layer *layer, int64_t pool_id,

@@ -75,6 +75,7 @@ static void on_followed(struct cg_state_call *call) {
     case -ENOTSUP:
         keep_locally(state);
         break;
+    case -ENOENT: // its data is gone; the next opening reports why
     case -ESTALE:
         lun_state_lost(state);
         break;
