@@ -60,6 +60,7 @@ volume_sources = files(
   'rbd/request.c',
   'rbd/space.c',
   'rbd/status.c',
+  'rbd/sweep.c',
   'rbd/worker.c',
   'session/access.c',
   'session/create.c',

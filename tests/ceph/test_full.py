@@ -3,9 +3,11 @@
 """A full pool refuses writes, and serves everything else."""
 
 import contextlib
+import itertools
 import json
 import random
 import shutil
+import signal
 
 import pytest
 from interop.conftest import targets
@@ -255,3 +257,23 @@ class TestOneFullPool:
                 wait_until(lambda: not _accepts(volume, NEW, 0), "ENOSPC")
                 volume.trim(256 * MIB, 0)
                 wait_until(lambda: _accepts(volume, NEW, 0), "free space")
+
+
+class TestWithoutMonitors:
+    @pytest.fixture
+    def ceph(self, tmp_path):
+        with Ceph(tmp_path / "ceph") as cluster:
+            yield cluster
+
+    def test_osd_that_is_about_to_overflow_gets_no_writes(self, stack, ceph, client):
+        ceph.ceph("config", "set", "osd", "osd_failsafe_full_ratio", 0.002)
+        _set_full(ceph, POOL, False, 0.002)  # 16 MiB
+        _link(stack, "disk", f"{POOL}/{ceph.create_image('64M')}")
+        with client.open_volume("/disk") as volume:
+            ceph.mon.send_signal(signal.SIGSTOP)
+            try:
+                offsets = itertools.cycle(range(0, 64 * MIB, 4 * MIB))
+                wait_until(lambda: not _accepts(volume, OLD * 1024, next(offsets)), "ENOSPC")
+                assert volume.pread(4096, 0) == OLD
+            finally:
+                ceph.mon.send_signal(signal.SIGCONT)

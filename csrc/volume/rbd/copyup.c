@@ -1,49 +1,36 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// Keeps a full pool from damaging a clone.
+// Keeps a copy from the parent that fails halfway from damaging a clone.
 //
-// librbd marks an object in the object map before it copies the parent's data to it. If the pool
-// then refuses the copy, the mark remains, and `rbd flatten` before Ceph 18.2.5 skips the object
-// and loses that data. A mark cannot be removed, so these functions force the copy. That takes at
-// most one object for each request that was in flight when the pool became full.
+// librbd marks an object in the object map before it copies the parent's data to it. If Ceph then
+// refuses the copy, or the writer dies, the mark remains, and `rbd flatten` of Ceph 16.2.15 (not of
+// 18.2.7) skips the object and loses that data. A mark cannot be removed, so these functions force
+// the copy. That takes at most one object for each request that was in flight.
 //
-// librbd also runs `rbd flatten` for other clients, and does not tell us when that fails. A sweep
-// of the whole map finds those objects.
+// sweep.c decides when the whole map is searched for such objects.
 #include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/eventfd.h>
 #include <sys/param.h>
 
-#include "base/log.h"
+#include "volume/rbd/objects.h"
 #include "volume/rbd/rbd.h"
 
 #define MAP_HEADER  18U    // bytes; two bits for each object follow, highest bits first
 #define MAP_WINDOW  16384U // objects
 #define SWEEP_STATS 64U    // in one job
-// While the pool is full, a flatten can fail at any time, and must not be repeated before a sweep.
-#define SWEEP_PAUSE_NS (200 * CG_NS_PER_MS)
-#define NAME_SIZE      128U
+#define NAME_SIZE   128U
 
-// Stripe units go round `width` objects. One such set of objects covers a `period` of the image.
-struct layout {
-    uint64_t object_size;
-    uint64_t unit;
-    uint64_t width;
-    uint64_t period;
-    uint64_t overlap; // with the parent
-    uint64_t objects; // that can inherit data; 0 if the image is no clone or has no object map
-    char prefix[NAME_SIZE - 20];
-};
-
-static int layout_read(void *image, struct layout *layout) {
+int vol_rbd_read_clone(void *image, struct rbd_clone *layout) {
     struct rbd_info info;
     uint64_t features;
-    layout->objects = 0;
+    layout->objects = layout->mapped = 0;
     int result = vol_ceph.rbd_get_overlap(image, &layout->overlap);
     result = result != 0 ? result : vol_ceph.rbd_get_features(image, &features);
-    if (result != 0 || layout->overlap == 0 || (features & RBD_FEATURE_OBJECT_MAP) == 0) {
+    if (result != 0 || layout->overlap == 0) {
         return result;
     }
     if ((result = vol_ceph.rbd_stat(image, &info, sizeof(info))) != 0 ||
@@ -57,15 +44,16 @@ static int layout_read(void *image, struct layout *layout) {
     layout->period = info.object_size * layout->width;
     layout->objects = layout->overlap / layout->period * layout->width +
                       MIN(layout->width, howmany(layout->overlap % layout->period, layout->unit));
+    layout->mapped = (features & RBD_FEATURE_OBJECT_MAP) != 0 ? layout->objects : 0;
     return 0;
 }
 
 // Reads the layout, and the objects [*first, *end) that may hold inherited data of the request.
-static int layout_locate(void *image, const struct rbd_request *request, struct layout *layout,
+static int layout_locate(void *image, const struct rbd_request *request, struct rbd_clone *layout,
                          uint64_t *first, uint64_t *end) {
-    int result = layout_read(image, layout);
+    int result = vol_rbd_read_clone(image, layout);
     *first = *end = 0;
-    if (layout->objects > 0) {
+    if (layout->mapped > 0) {
         *first = request->offset / layout->period * layout->width;
         *end = MIN(layout->objects,
                    howmany(request->offset + request->length, layout->period) * layout->width);
@@ -73,7 +61,66 @@ static int layout_locate(void *image, const struct rbd_request *request, struct 
     return result;
 }
 
+// Reads the window of the object map that has an object.
+static int map_read(struct vol_rbd *rbd, uint64_t number, uint8_t map[MAP_WINDOW / 4]) {
+    char name[NAME_SIZE];
+    snprintf(name, sizeof(name), "rbd_object_map.%s", rbd->image.link.imageId);
+    memset(map, 0, MAP_WINDOW / 4);
+    int result = vol_ceph.rados_read(rbd->image.pool, name, (char *)map, MAP_WINDOW / 4,
+                                     MAP_HEADER + (number - number % MAP_WINDOW) / 4);
+    return MIN(result, 0);
+}
+
+// States 1 and 3. State 2 means that the object is being removed.
+static bool map_is_marked(const uint8_t *map, uint64_t number) {
+    return (map[number % MAP_WINDOW / 4] >> (6 - number % 4 * 2) & 1) != 0;
+}
+
 // ---- One object
+
+// On a thread of librbd, which does not report a comparison to rbd_poll_io_events.
+static void copy_on_end(void *completion, void *context) {
+    (void)completion;
+    struct rbd_request *request = context;
+    struct vol_rbd *rbd = request->rbd;
+    request->copy_ended = true;
+    rbd->space.copy_ended = true;
+    eventfd_write(rbd->image.event_fd, 1);
+}
+
+void *vol_rbd_poll_copies(struct vol_rbd *rbd) {
+    uint32_t count = atomic_exchange(&rbd->space.copy_ended, false) ? rbd->request_count : 0;
+    for (struct rbd_request *request = rbd->requests; request < rbd->requests + count; request++) {
+        if (request->copy_ended) {
+            request->copy_ended = false;
+            rbd->space.copy_ended = true;
+            return request->completion;
+        }
+    }
+    return NULL;
+}
+
+// If a clone has snapshots, librbd sends the copy and the write as two operations. Should Ceph
+// refuse only the first, the second would create the object without the parent's data. But a
+// comparison waits for its copy, and this one changes nothing. A trim creates no object.
+int vol_rbd_copy_up(struct vol_rbd *rbd, struct rbd_request *request) {
+    const struct rbd_clone *layout = &rbd->space.layout;
+    uint64_t end = layout->objects > 0 ? request->offset + request->length : 0;
+    for (uint64_t at = request->offset; at < end; at += layout->unit - at % layout->unit) {
+        request->object = at / layout->period * layout->width + at / layout->unit % layout->width;
+        if (request->object < layout->objects && !isset(rbd->space.copied, request->object)) {
+            request->copying = true;
+            request->rbd = rbd;
+            if (vol_ceph.rbd_aio_create_completion(request, copy_on_end, &request->completion) !=
+                0) {
+                return -ENOMEM;
+            }
+            return vol_ceph.rbd_aio_compare_and_write(rbd->image.handle, at, 1, "\xa5", "\xa5",
+                                                      request->completion, NULL, 0);
+        }
+    }
+    return 0;
+}
 
 static int object_force(struct vol_rbd *rbd, const char *name, const char *data, size_t length) {
     void *operation = vol_ceph.rados_create_write_op();
@@ -85,14 +132,28 @@ static int object_force(struct vol_rbd *rbd, const char *name, const char *data,
     return result;
 }
 
+// vol_rbd_confirm for any thread.
+static int object_confirm(const struct rbd_image *image) {
+    struct rbd_image own = {.link = image->link,
+                            .followed = atomic_load(&image->followed),
+                            .cluster = image->cluster,
+                            .layers = image->layers,
+                            .layer_count = image->layer_count};
+    return vol_rbd_confirm(&own, cg_boottime_ns());
+}
+
 // Copies the parent's data to a missing object. Without `force`, -ENOSPC if there is any.
-static int object_copy_up(struct vol_rbd *rbd, const struct layout *layout, uint64_t number,
+static int object_copy_up(struct vol_rbd *rbd, const struct rbd_clone *layout, uint64_t number,
                           bool force) {
     char name[NAME_SIZE];
     uint64_t size;
     snprintf(name, sizeof(name), "%s.%016" PRIx64, layout->prefix, number);
     int result = vol_ceph.rados_stat(rbd->space.pool, name, &size, NULL);
     if (result != -ENOENT) {
+        return result;
+    }
+    uint8_t map[MAP_WINDOW / 4]; // `rbd resize` may have removed the object just now
+    if (force && ((result = map_read(rbd, number, map)) != 0 || !map_is_marked(map, number))) {
         return result;
     }
     char *data = malloc(layout->object_size);
@@ -108,8 +169,7 @@ static int object_copy_up(struct vol_rbd *rbd, const struct layout *layout, uint
     while (length > 0 && data[length - 1] == 0) {
         length--;
     }
-    if (result >= 0 && (result = vol_rbd_confirm(&rbd->image, cg_boottime_ns())) == 0 &&
-        length > 0) {
+    if (result >= 0 && (result = object_confirm(&rbd->image)) == 0 && length > 0) {
         result = force ? object_force(rbd, name, data, length) : -ENOSPC;
     }
     free(data);
@@ -117,7 +177,7 @@ static int object_copy_up(struct vol_rbd *rbd, const struct layout *layout, uint
 }
 
 int vol_rbd_check_trim(struct vol_rbd *rbd, const struct rbd_request *request) {
-    struct layout layout;
+    struct rbd_clone layout;
     uint64_t number, end;
     int result = layout_locate(rbd->image.handle, request, &layout, &number, &end);
     for (; result == 0 && number < end; number++) {
@@ -128,94 +188,59 @@ int vol_rbd_check_trim(struct vol_rbd *rbd, const struct rbd_request *request) {
 
 // ---- Marked objects
 
-// Repairs objects from *end down to `first`, and lowers *end. It may stop early.
-static int map_repair(struct vol_rbd *rbd, const struct layout *layout, uint64_t first,
-                      uint64_t *end) {
+int vol_rbd_repair_some(struct vol_rbd *rbd, const struct rbd_clone *layout, uint64_t first,
+                        uint64_t *end) {
     struct rbd_space *space = &rbd->space;
     // The overlap never grows, and objects within it are never removed.
     if (space->sound == NULL && (space->sound = calloc(layout->objects / 8 + 1, 1)) == NULL) {
         return -ENOMEM;
     }
-    char name[NAME_SIZE], map[MAP_WINDOW / 4] = {0};
-    uint64_t base = (*end - 1) / MAP_WINDOW * MAP_WINDOW;
-    snprintf(name, sizeof(name), "rbd_object_map.%s", rbd->image.link.imageId);
-    int result =
-        vol_ceph.rados_read(rbd->image.pool, name, map, sizeof(map), MAP_HEADER + base / 4);
-    for (unsigned stats = 0; result >= 0 && stats<SWEEP_STATS && * end> MAX(first, base);) {
-        uint64_t number = --*end;
-        bool marked = ((uint8_t)map[(number - base) / 4] >> (6 - number % 4 * 2) & 3) != 0;
-        if (marked && !isset(space->sound, number)) {
-            stats++;
-            if ((result = object_copy_up(rbd, layout, number, true)) == 0) {
-                setbit(space->sound, number);
-            }
+    uint8_t map[MAP_WINDOW / 4];
+    struct rbd_object objects[SWEEP_STATS];
+    uint64_t numbers[SWEEP_STATS], base = (*end - 1) / MAP_WINDOW * MAP_WINDOW, next = *end;
+    size_t count = 0;
+    int result = map_read(rbd, base, map);
+    while (result == 0 && count < SWEEP_STATS && next > MAX(first, base)) {
+        next--;
+        if (map_is_marked(map, next) && !isset(space->sound, next)) {
+            snprintf(objects[count].name, sizeof(objects[count].name), "%s.%016" PRIx64,
+                     layout->prefix, next);
+            numbers[count++] = next;
         }
     }
-    return MIN(result, 0);
+    result = result != 0 ? result : vol_rbd_stat_objects(space->pool, objects, count);
+    for (size_t i = 0; result == 0 && i < count; i++) {
+        if (objects[i].result == -ENOENT) {
+            result = object_copy_up(rbd, layout, numbers[i], true);
+        }
+        if (result == 0) {
+            setbit(space->sound, numbers[i]);
+        }
+    }
+    *end = result == 0 ? next : *end;
+    return result;
 }
 
 void vol_rbd_repair(struct vol_rbd *rbd, const struct rbd_request *request) {
-    struct layout layout;
+    struct rbd_clone layout;
     uint64_t first, end;
     int result = layout_locate(rbd->image.handle, request, &layout, &first, &end);
     while (result == 0 && end > first) {
-        result = map_repair(rbd, &layout, first, &end);
-    }
-    if (result != 0) {
-        atomic_store(&rbd->space.sweep_due, true);
+        result = vol_rbd_repair_some(rbd, &layout, first, &end);
     }
 }
 
-// Downwards, because a flatten fails above the objects that it has copied. 1: there is more to do.
-static int sweep_run(struct vol_rbd *rbd, struct rbd_job *job) {
-    (void)job;
-    struct rbd_space *space = &rbd->space;
-    if (space->unswept == 0 && atomic_exchange(&space->sweep_due, false)) {
-        space->unswept = UINT64_MAX;
+int vol_rbd_repair_all(struct vol_rbd *rbd, bool (*wanted)(const struct vol_rbd *rbd)) {
+    struct rbd_clone layout;
+    uint8_t map[MAP_WINDOW / 4];
+    int result = vol_rbd_read_clone(rbd->image.handle, &layout);
+    for (uint64_t end = layout.mapped; result == 0 && end > 0; end--) {
+        if (end == layout.mapped || end % MAP_WINDOW == 0) {
+            result = map_read(rbd, end - 1, map);
+        }
+        if (result == 0 && map_is_marked(map, end - 1)) {
+            result = wanted(rbd) ? object_copy_up(rbd, &layout, end - 1, true) : -ECANCELED;
+        }
     }
-    struct layout layout;
-    int result = layout_read(rbd->image.handle, &layout);
-    space->unswept = MIN(space->unswept, layout.objects);
-    if (space->unswept > 0) {
-        result = map_repair(rbd, &layout, 0, &space->unswept);
-    }
-    if (result != 0) {
-        atomic_store(&space->sweep_due, true);
-        return vol_rbd_failed(&rbd->image, result, "cannot complete the copies from the parent");
-    }
-    return space->unswept > 0;
-}
-
-static void sweep_on_timer(struct cg_timer *timer) {
-    struct vol_rbd *rbd = CG_CONTAINER_OF(timer, struct vol_rbd, space.sweep_timer);
-    atomic_store(&rbd->space.sweep_due, true);
-    vol_rbd_sweep(rbd);
-}
-
-static void sweep_done(struct vol_rbd *rbd, struct rbd_job *job) {
-    struct cg_reactor *reactor = rbd->volume->reactor;
-    if (job->result < 0) {
-        cg_log(CG_LOG_WARNING, "%s: %s", rbd->volume->path, job->error);
-    } else if (job->result > 0) {
-        vol_rbd_run(rbd, job, sweep_run, sweep_done);
-    } else if (rbd->space.full) {
-        rbd->space.sweep_timer.fire = sweep_on_timer;
-        (void)cg_timer_arm(reactor, &rbd->space.sweep_timer,
-                           cg_reactor_now(reactor) + SWEEP_PAUSE_NS);
-    }
-}
-
-void vol_rbd_sweep(struct vol_rbd *rbd) {
-    if (rbd->locked && rbd->volume->fenced == 0 && rbd->space.sweep_due &&
-        !rbd->space.sweeping.busy) {
-        vol_rbd_run(rbd, &rbd->space.sweeping, sweep_run, sweep_done);
-    }
-}
-
-void vol_rbd_sweep_finish(struct vol_rbd *rbd) {
-    struct rbd_space *space = &rbd->space;
-    while (rbd->image.locked && (space->unswept > 0 || space->sweep_due) &&
-           sweep_run(rbd, NULL) >= 0) {
-    }
-    free(space->sound);
+    return result;
 }

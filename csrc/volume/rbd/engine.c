@@ -83,6 +83,7 @@ static void engine_learn(struct cg_volume *volume, const struct cg_mds_file *fil
 static int engine_run_verify(struct vol_rbd *rbd, struct rbd_job *job) {
     (void)job;
     vol_rbd_space_probe(rbd);
+    vol_rbd_sweep_rewatch(rbd);
     // Other errors leave the name as it was, which is no reason to hold IO back.
     int result = vol_rbd_recheck(&rbd->image);
     return result == -ENOENT || result == -ESTALE ? result
@@ -217,7 +218,6 @@ static void engine_stop(struct vol_rbd *rbd) {
     cg_reactor_unwatch(&rbd->watch);
     cg_mds_call_cancel(&rbd->report);
     cg_mds_call_cancel(&rbd->space.report);
-    cg_timer_disarm(&rbd->space.sweep_timer);
 }
 
 // If Ceph was too slow, the address stays recorded, and the next writer blocklists it.
@@ -235,8 +235,9 @@ static void engine_on_released(struct cg_mds_call *call, int result) {
 static int engine_run_disconnect(struct vol_rbd *rbd, struct rbd_job *job) {
     (void)job;
     vol_rbd_drain(rbd);
-    vol_rbd_space_close(rbd);
-    return vol_rbd_disconnect(&rbd->image);
+    int swept = vol_rbd_space_close(rbd); // if not, the next writer evicts us, and sweeps
+    int result = vol_rbd_disconnect(&rbd->image);
+    return result != 0 ? result : swept;
 }
 
 static void engine_on_disconnected(struct vol_rbd *rbd, struct rbd_job *job) {

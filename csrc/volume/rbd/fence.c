@@ -42,12 +42,13 @@ static void fence_on_retracted(struct cg_mds_call *call, int result) {
 
 static int fence_evict(struct vol_rbd *rbd, struct rbd_job *job) {
     (void)job;
+    rbd->space.sweeps_asked++;
     return vol_rbd_evict(&rbd->image, rbd->former);
 }
 
 static int fence_lock(struct vol_rbd *rbd, struct rbd_job *job) {
     (void)job;
-    return vol_rbd_lock(&rbd->image);
+    return vol_rbd_lock_for_writing(rbd);
 }
 
 // The job may be from an earlier attempt that has timed out.

@@ -31,6 +31,7 @@ static const struct setting {
     // It does fail with an expiry time, which it sends in a form that the monitors reject.
     {"rbd_blocklist_on_break_lock", "true", false},
     {"rbd_blocklist_expire_seconds", "157680000", false},
+    {"librados_thread_count", "2", false}, // sweep.c blocks one
     {"rbd_io_scheduler", "none", false},
 };
 #define SETTINGS (sizeof(settings) / sizeof(settings[0]))

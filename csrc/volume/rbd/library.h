@@ -22,6 +22,7 @@
 #define RBD_LOCK_EXCLUSIVE         0
 #define RBD_NOTIFY_EVENTFD         2
 #define RBD_ZERO_THICK             1
+#define RADOS_ORDER_AS_WRITE       4
 #define RADOS_FULL_TRY             64
 #define RADOS_FULL_FORCE           128
 
@@ -114,6 +115,13 @@ struct rbd_snap_info {
     F(int, rados_getxattr, void *, const char *, const char *, char *, size_t)                     \
     F(int, rados_setxattr, void *, const char *, const char *, const char *, size_t)               \
     F(int, rados_notify2, void *, const char *, const char *, int, uint64_t, char **, size_t *)    \
+    F(int, rados_notify_ack, void *, const char *, uint64_t, uint64_t, const char *, int)          \
+    F(int, rados_watch2, void *, const char *, uint64_t *,                                         \
+      void (*)(void *, uint64_t, uint64_t, uint64_t, void *, size_t),                              \
+      void (*)(void *, uint64_t, int), void *)                                                     \
+    F(int, rados_watch_check, void *, uint64_t)                                                    \
+    F(int, rados_unwatch2, void *, uint64_t)                                                       \
+    F(int, rados_watch_flush, void *)                                                              \
     F(int, rados_lock_exclusive, void *, const char *, const char *, const char *, const char *,   \
       void *, uint8_t)                                                                             \
     F(int, rados_unlock, void *, const char *, const char *, const char *)                         \
@@ -141,6 +149,8 @@ struct rbd_snap_info {
     F(int, rbd_aio_read, void *, uint64_t, size_t, char *, void *)                                 \
     F(int, rbd_aio_writev, void *, const struct iovec *, int, uint64_t, void *)                    \
     F(int, rbd_aio_write_zeroes, void *, uint64_t, size_t, void *, int, int)                       \
+    F(int, rbd_aio_compare_and_write, void *, uint64_t, size_t, const char *, const char *,        \
+      void *, uint64_t *, int)                                                                     \
     F(int, rbd_aio_wait_for_complete, void *)                                                      \
     F(ssize_t, rbd_aio_get_return_value, void *)                                                   \
     F(void *, rbd_aio_get_arg, void *)                                                             \

@@ -26,6 +26,7 @@ struct rbd_job {
 
 struct rbd_request {
     struct cg_list node;           // sending.free
+    struct vol_rbd *rbd;           // while `copying`
     struct vol_transfer *transfer; // NULL: unused, or given up
     struct cg_timer timer;
     struct cg_range range; // held by a change that was given up
@@ -36,22 +37,43 @@ struct rbd_request {
     struct rbd_job job;     // BLOCK_STATUS, a confirmation, or a check in a full pool
     uint64_t since_boot_ns; // see vol_rbd_confirm
     bool thin;              // it zeroes the range without allocating it
+    bool copying;           // `completion` is that of vol_rbd_copy_up
+    atomic_bool copy_ended;
+    uint64_t object; // which it copies
+};
+
+// Stripe units go round `width` objects. One such set of objects covers a `period` of the image.
+struct rbd_clone {
+    uint64_t object_size;
+    uint64_t unit;
+    uint64_t width;
+    uint64_t period;
+    uint64_t overlap; // with the parent
+    uint64_t objects; // that can inherit data
+    uint64_t mapped;  // the same, or 0 if the image has no object map
+    char prefix[100];
 };
 
 struct rbd_space {
-    atomic_bool full;      // the data pool
-    atomic_bool sweep_due; // a copy from the parent may have failed since the last sweep began
+    atomic_bool full;         // the data pool
+    atomic_uint sweeps_asked; // raised when a copy from the parent may have failed
+    atomic_uint swept;        // its value when the last complete sweep began
+    atomic_bool unwatching;
+    atomic_bool copy_ended; // of some request
 
     // The reactor's.
     bool announced; // `full`, as it was last logged and reported
     struct cg_mds_call report;
     struct rbd_job sweeping;
-    struct cg_timer sweep_timer;
+    struct rbd_clone layout; // when the image was locked
+    uint8_t *copied;         // a bit for each object that no longer inherits data
 
     // The worker's.
     void *pool; // the data pool, without FULL_TRY
     void *probes[2];
     unsigned round;
+    uint64_t watch; // 0: none
+    unsigned sweeping_for;
     uint64_t unswept; // the objects below this one
     uint8_t *sound;   // a bit for each object that needs no repair
 };
@@ -136,7 +158,7 @@ int vol_rbd_status(struct vol_rbd *rbd, struct rbd_request *request);
 // On the worker. Opening and each probe find out whether the data pool is full.
 int vol_rbd_space_open(struct vol_rbd *rbd);
 void vol_rbd_space_probe(struct vol_rbd *rbd);
-void vol_rbd_space_close(struct vol_rbd *rbd);
+int vol_rbd_space_close(struct vol_rbd *rbd); // fails if a sweep remains due
 
 // Any thread.
 void vol_rbd_set_full(struct vol_rbd *rbd, bool full);
@@ -144,7 +166,15 @@ void vol_rbd_set_full(struct vol_rbd *rbd, bool full);
 // Logs and reports a change. With `repeat`, also reports that the pool is still full.
 void vol_rbd_space_follow(struct vol_rbd *rbd, bool repeat);
 
-// ---- copyup.c. Only vol_rbd_sweep runs on the reactor.
+// ---- copyup.c. Only vol_rbd_copy_up and vol_rbd_poll_copies run on the reactor.
+
+int vol_rbd_read_clone(void *image, struct rbd_clone *layout);
+
+// If a write would need a copy from the parent, sets `copying` and starts only that. 0 or -errno.
+int vol_rbd_copy_up(struct vol_rbd *rbd, struct rbd_request *request);
+
+// The completion of such a copy that has ended, or NULL.
+void *vol_rbd_poll_copies(struct vol_rbd *rbd);
 
 // -ENOSPC if the trim would leave an object to repair. Otherwise 0, or an error of librbd.
 int vol_rbd_check_trim(struct vol_rbd *rbd, const struct rbd_request *request);
@@ -152,9 +182,24 @@ int vol_rbd_check_trim(struct vol_rbd *rbd, const struct rbd_request *request);
 // Completes the copies from the parent that a change had begun when the pool refused it.
 void vol_rbd_repair(struct vol_rbd *rbd, const struct rbd_request *request);
 
-// Does the same for the whole image, if that is due: in the background, or before closing.
+// Does the same for the objects from *end down to `first`, and lowers *end. It may stop early.
+int vol_rbd_repair_some(struct vol_rbd *rbd, const struct rbd_clone *layout, uint64_t first,
+                        uint64_t *end);
+
+// Does it for all objects, while `wanted`. Slower, but for any thread, and it needs no callback.
+int vol_rbd_repair_all(struct vol_rbd *rbd, bool (*wanted)(const struct vol_rbd *rbd));
+
+// ---- sweep.c. Only vol_rbd_sweep runs on the reactor.
+
+// vol_rbd_lock, with what a clone needs before and after it.
+int vol_rbd_lock_for_writing(struct vol_rbd *rbd);
+
+// Renews the watch if Ceph has dropped it.
+void vol_rbd_sweep_rewatch(struct vol_rbd *rbd);
+
+// Sweeps if that is due: in the background, or before closing.
 void vol_rbd_sweep(struct vol_rbd *rbd);
-void vol_rbd_sweep_finish(struct vol_rbd *rbd);
+int vol_rbd_sweep_finish(struct vol_rbd *rbd);
 
 // ---- fence.c
 

@@ -17,6 +17,18 @@ static bool lacks_space(ssize_t result) {
     return result == -ENOSPC || result == -EDQUOT;
 }
 
+// Any failed change may have left a copy from the parent incomplete.
+static ssize_t request_outcome(struct vol_rbd *rbd, const struct rbd_request *request) {
+    ssize_t value = vol_ceph.rbd_aio_get_return_value(request->completion);
+    if (request->copying && value == -EILSEQ) {
+        return 0;
+    }
+    if (value < 0 && request->buffer == NULL) {
+        rbd->space.sweeps_asked++;
+    }
+    return value;
+}
+
 // ---- Ending
 
 static void request_release(struct rbd_request *request) {
@@ -26,6 +38,7 @@ static void request_release(struct rbd_request *request) {
     }
     free(request->buffer);
     request->buffer = NULL;
+    request->copying = false;
 }
 
 static void request_recycle(struct cg_volume *volume, struct rbd_request *request) {
@@ -84,9 +97,7 @@ void vol_rbd_drain(struct vol_rbd *rbd) {
     for (uint32_t i = 0; i < rbd->request_count; i++) {
         if (rbd->requests[i].completion != NULL) {
             vol_ceph.rbd_aio_wait_for_complete(rbd->requests[i].completion);
-            if (lacks_space(vol_ceph.rbd_aio_get_return_value(rbd->requests[i].completion))) {
-                vol_rbd_repair(rbd, &rbd->requests[i]);
-            }
+            request_outcome(rbd, &rbd->requests[i]);
         }
         request_release(&rbd->requests[i]);
     }
@@ -135,6 +146,7 @@ static void request_repeat(struct cg_volume *volume, struct rbd_request *request
 }
 
 static int request_start(struct vol_rbd *rbd, struct rbd_request *request);
+static void request_continue(struct vol_rbd *rbd, struct rbd_request *request, int result);
 
 static int request_run_confirm(struct vol_rbd *rbd, struct rbd_job *job) {
     struct rbd_request *request = CG_CONTAINER_OF(job, struct rbd_request, job);
@@ -189,10 +201,11 @@ static void request_on_refused(struct vol_rbd *rbd, struct rbd_job *job) {
 void vol_rbd_reap_requests(struct vol_rbd *rbd) {
     void *completion;
     // One at a time: any completion may close the volume, and the rest then belongs to the worker.
-    while (!rbd->closing && vol_ceph.rbd_poll_io_events(rbd->image.handle, &completion, 1) == 1) {
+    while (!rbd->closing && ((completion = vol_rbd_poll_copies(rbd)) != NULL ||
+                             vol_ceph.rbd_poll_io_events(rbd->image.handle, &completion, 1) == 1)) {
         struct rbd_request *request = vol_ceph.rbd_aio_get_arg(completion);
         assert(request->completion == completion);
-        ssize_t value = vol_ceph.rbd_aio_get_return_value(completion);
+        ssize_t value = request_outcome(rbd, request);
         int result = 0;
         if (lacks_space(value)) {
             vol_rbd_set_full(rbd, true);
@@ -201,6 +214,12 @@ void vol_rbd_reap_requests(struct vol_rbd *rbd) {
         }
         if (value < 0) {
             result = request_errno(rbd, request, (int)value);
+            vol_rbd_sweep(rbd);
+        } else if (request->copying) {
+            setbit(rbd->space.copied, request->object);
+            request_release(request);
+            request_continue(rbd, request, rbd->volume->fenced);
+            continue;
         } else if (request->transfer != NULL && request->transfer->kind == VOL_READ) {
             if (vol_reads_need_lease(rbd->volume) && !vol_lease_holds(rbd->volume)) {
                 request_repeat(rbd->volume, request);
@@ -237,6 +256,10 @@ static int request_write(void *image, const struct rbd_request *request) {
 static int request_send(struct vol_rbd *rbd, struct rbd_request *request) {
     const struct vol_transfer *transfer = request->transfer;
     void *image = rbd->image.handle;
+    int result = transfer->kind == VOL_READ || request->thin ? 0 : vol_rbd_copy_up(rbd, request);
+    if (request->copying) {
+        return result;
+    }
     if (vol_ceph.rbd_aio_create_completion(request, NULL, &request->completion) != 0) {
         return -ENOMEM;
     }
@@ -273,15 +296,19 @@ static int request_run_check(struct vol_rbd *rbd, struct rbd_job *job) {
     return vol_rbd_check_trim(rbd, CG_CONTAINER_OF(job, struct rbd_request, job));
 }
 
-static void request_on_checked(struct vol_rbd *rbd, struct rbd_job *job) {
-    struct rbd_request *request = CG_CONTAINER_OF(job, struct rbd_request, job);
-    int result = request_errno(rbd, request, job->result);
+// Sends a change after a step that had to precede it.
+static void request_continue(struct vol_rbd *rbd, struct rbd_request *request, int result) {
     if (result == 0 && request->transfer != NULL && must_verify(rbd)) {
         request_repeat(rbd->volume, request);
     } else if (result != 0 || request->transfer == NULL ||
                (result = request_send(rbd, request)) != 0) {
         vol_rbd_finish(rbd, request, result);
     }
+}
+
+static void request_on_checked(struct vol_rbd *rbd, struct rbd_job *job) {
+    struct rbd_request *request = CG_CONTAINER_OF(job, struct rbd_request, job);
+    request_continue(rbd, request, request_errno(rbd, request, job->result));
 }
 
 // A full pool gets only reads and trims.

@@ -8,7 +8,8 @@
 //
 // librados has no call that reads a pool's flags. The probe sends two empty changes to an object
 // that does not exist, and only the second has FULL_TRY. Replies come in order, unless librados
-// holds the first change back, which it does for as long as the pool is full.
+// holds the first change back, which it does for as long as the pool is full. An OSD whose disk is
+// about to overflow drops the first change, even if the monitors have not marked the pool.
 #include <errno.h>
 #include <stdio.h>
 #include <sys/eventfd.h>
@@ -24,11 +25,7 @@
 // ---- The probe
 
 void vol_rbd_set_full(struct vol_rbd *rbd, bool full) {
-    bool was_full = atomic_exchange(&rbd->space.full, full);
-    if (full || was_full) {
-        atomic_store(&rbd->space.sweep_due, true);
-    }
-    if (full != was_full) {
+    if (atomic_exchange(&rbd->space.full, full) != full) {
         eventfd_write(rbd->image.event_fd, 1);
     }
 }
@@ -46,7 +43,7 @@ static bool space_send(struct vol_rbd *rbd, const char *object, void **completio
     vol_ceph.rados_write_op_assert_exists(operation);
     vol_ceph.rados_aio_create_completion2(rbd, space_on_reply, completion);
     int result = vol_ceph.rados_aio_write_op_operate(operation, rbd->space.pool, *completion,
-                                                     object, NULL, flags);
+                                                     object, NULL, flags | RADOS_ORDER_AS_WRITE);
     vol_ceph.rados_release_write_op(operation);
     if (result != 0) {
         vol_ceph.rados_aio_release(*completion);
@@ -68,9 +65,13 @@ static void space_cancel(struct rbd_space *space) {
 
 void vol_rbd_space_probe(struct vol_rbd *rbd) {
     struct rbd_space *space = &rbd->space;
-    char object[96]; // another one each time, in case its placement group is down
-    snprintf(object, sizeof(object), "copygate_probe.%s.%u", rbd->image.link.imageId,
-             space->round++);
+    // Stay with an OSD that may be the only full one, but not if it does not answer.
+    if (!space->full || space->probes[1] == NULL ||
+        !vol_ceph.rados_aio_is_complete(space->probes[1])) {
+        space->round++;
+    }
+    char object[96];
+    snprintf(object, sizeof(object), "copygate_probe.%s.%u", rbd->image.link.imageId, space->round);
     space_cancel(space);
     if (space->pool != NULL && space_send(rbd, object, &space->probes[0], 0)) {
         space_send(rbd, object, &space->probes[1], RADOS_FULL_TRY);
@@ -98,12 +99,14 @@ int vol_rbd_space_open(struct vol_rbd *rbd) {
     return 0;
 }
 
-void vol_rbd_space_close(struct vol_rbd *rbd) {
+int vol_rbd_space_close(struct vol_rbd *rbd) {
+    int result = 0;
     if (rbd->space.pool != NULL) {
         space_cancel(&rbd->space);
-        vol_rbd_sweep_finish(rbd);
+        result = vol_rbd_sweep_finish(rbd);
         vol_ceph.rados_ioctx_destroy(rbd->space.pool);
     }
+    return result;
 }
 
 // ---- Following it

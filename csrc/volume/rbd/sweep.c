@@ -1,0 +1,148 @@
+// SPDX-License-Identifier: BSD-3-Clause
+//
+// Searches a clone's whole object map for incomplete copies from the parent (copyup.c): after a
+// former writer was evicted, after a change has failed, and after `rbd flatten` has failed.
+//
+// librbd runs a flatten for another client without telling us, and none may start while a sweep is
+// due. So a writer has a second watch on the header. It sees librbd announce the lock or a failed
+// operation, and sweeps before it returns. librados delivers no other notification until then.
+#include <errno.h>
+#include <stdlib.h>
+#include <sys/param.h>
+#include <unistd.h>
+
+#include "base/bytes.h"
+#include "base/log.h"
+#include "volume/rbd/rbd.h"
+
+// A notification has two versions, a length and its type. This type ends with a result.
+#define NOTIFY_TYPE_AT  6U
+#define NOTIFY_COMPLETE 5U
+#define RETRY_US        200000U
+
+static bool sweep_is_due(const struct vol_rbd *rbd) {
+    return rbd->space.swept != rbd->space.sweeps_asked;
+}
+
+// ---- On a thread of librados
+
+static bool sweep_is_wanted(const struct vol_rbd *rbd) {
+    return sweep_is_due(rbd) && !rbd->space.unwatching;
+}
+
+// It cannot wait for the worker, whose callbacks librados may have queued behind this one.
+static void sweep_on_notify(void *context, uint64_t id, uint64_t watch, uint64_t sender, void *data,
+                            size_t size) {
+    (void)sender;
+    struct vol_rbd *rbd = context;
+    const uint8_t *bytes = data;
+    if (size >= NOTIFY_TYPE_AT + 8 && cg_get_u32(bytes + NOTIFY_TYPE_AT) == NOTIFY_COMPLETE &&
+        cg_get_u32(bytes + size - 4) != 0) {
+        rbd->space.sweeps_asked++;
+    }
+    vol_ceph.rados_notify_ack(rbd->image.pool, rbd->image.header, id, watch, NULL, 0);
+    for (int result = 0;
+         result != -ESHUTDOWN && result != -ESTALE && result != -ENOENT && sweep_is_wanted(rbd);) {
+        unsigned asked = rbd->space.sweeps_asked;
+        if ((result = vol_rbd_repair_all(rbd, sweep_is_wanted)) == 0) {
+            rbd->space.swept = asked;
+        } else if (result != -ECANCELED) {
+            usleep(RETRY_US);
+        }
+    }
+}
+
+// ---- On the worker
+
+static int sweep_watch(struct vol_rbd *rbd) {
+    struct rbd_image *image = &rbd->image;
+    uint64_t watch;
+    int result =
+        vol_ceph.rados_watch2(image->pool, image->header, &watch, sweep_on_notify, NULL, rbd);
+    if (result == 0) {
+        if (rbd->space.watch != 0) {
+            vol_ceph.rados_unwatch2(image->pool, rbd->space.watch);
+        }
+        rbd->space.watch = watch;
+    }
+    return result;
+}
+
+void vol_rbd_sweep_rewatch(struct vol_rbd *rbd) {
+    if (rbd->space.watch != 0 &&
+        vol_ceph.rados_watch_check(rbd->image.pool, rbd->space.watch) < 0) {
+        sweep_watch(rbd);
+        rbd->space.sweeps_asked++;
+    }
+}
+
+int vol_rbd_lock_for_writing(struct vol_rbd *rbd) {
+    struct rbd_space *space = &rbd->space;
+    int result = rbd->image.layer_count > 1 && space->watch == 0 ? sweep_watch(rbd) : 0;
+    if (result != 0) {
+        return vol_rbd_failed(&rbd->image, result, "cannot watch the image");
+    }
+    if ((result = vol_rbd_lock(&rbd->image)) != 0) {
+        return result;
+    }
+    result = vol_rbd_read_clone(rbd->image.handle, &space->layout);
+    if (result == 0 && (space->copied = calloc(space->layout.objects / 8 + 1, 1)) == NULL) {
+        result = -ENOMEM;
+    }
+    return result == 0 ? 0 : vol_rbd_failed(&rbd->image, result, "cannot read the image's layout");
+}
+
+// Downwards, because a flatten fails above the objects that it has copied.
+static int sweep_run(struct vol_rbd *rbd, struct rbd_job *job) {
+    (void)job;
+    struct rbd_space *space = &rbd->space;
+    if (space->unswept == 0) {
+        space->sweeping_for = space->sweeps_asked;
+        space->unswept = UINT64_MAX;
+    }
+    struct rbd_clone layout;
+    int result = vol_rbd_read_clone(rbd->image.handle, &layout);
+    if (result == 0 && (space->unswept = MIN(space->unswept, layout.mapped)) > 0) {
+        result = vol_rbd_repair_some(rbd, &layout, 0, &space->unswept);
+    }
+    if (result != 0) {
+        return vol_rbd_failed(&rbd->image, result, "cannot complete the copies from the parent");
+    }
+    if (space->unswept == 0) {
+        space->swept = space->sweeping_for;
+    }
+    return 0;
+}
+
+int vol_rbd_sweep_finish(struct vol_rbd *rbd) {
+    struct rbd_space *space = &rbd->space;
+    if (space->watch != 0) {
+        space->unwatching = true;
+        vol_ceph.rados_unwatch2(rbd->image.pool, space->watch);
+        vol_ceph.rados_watch_flush(rbd->image.cluster);
+        space->sweeps_asked += space->full; // a flatten may have failed just now
+    }
+    int result = 0;
+    while (result == 0 && rbd->image.locked && sweep_is_due(rbd)) {
+        result = sweep_run(rbd, NULL);
+    }
+    free(space->sound);
+    free(space->copied);
+    return result;
+}
+
+// ---- On the reactor
+
+static void sweep_done(struct vol_rbd *rbd, struct rbd_job *job) {
+    if (job->result != 0) {
+        cg_log(CG_LOG_WARNING, "%s: %s", rbd->volume->path, job->error);
+    } else {
+        vol_rbd_sweep(rbd);
+    }
+}
+
+void vol_rbd_sweep(struct vol_rbd *rbd) {
+    if (rbd->locked && rbd->volume->fenced == 0 && sweep_is_due(rbd) && !rbd->space.sweeping.busy) {
+        vol_rbd_run(rbd, &rbd->space.sweeping, sweep_run, sweep_done);
+    }
+}

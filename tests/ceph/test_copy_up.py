@@ -1,0 +1,126 @@
+# SPDX-License-Identifier: BSD-3-Clause
+# ruff: noqa: F401, F811
+"""A clone keeps its inherited data when a copy from the parent fails."""
+
+import contextlib
+import errno
+import random
+
+import pytest
+from ceph.test_full import MIB, NEW, _exported, _link, client
+from support.ceph import POOL
+from support.tools import run, same
+from support.waiting import wait_until
+
+from gateway import errors
+
+OBJECT = 8 * MIB
+DATA = random.Random(1).randbytes(2 * OBJECT)
+STRIPED = ("--stripe-unit", "64K", "--stripe-count", "2")
+NO_MAP = ("--image-feature", "layering,exclusive-lock,deep-flatten")
+CHANGES = {
+    "write": lambda volume, at: volume.pwrite(NEW, at),
+    "zero": lambda volume, at: volume.write_zeroes(len(NEW), at, no_hole=True),
+    "trim": lambda volume, at: volume.trim(len(NEW), at),
+    "trim all": lambda volume, at: volume.trim(len(DATA), 0),
+}
+
+
+@pytest.fixture(scope="module")
+def parent(ceph, tmp_path_factory):
+    path = tmp_path_factory.mktemp("parent") / "data"
+    path.write_bytes(DATA)
+    ceph.rbd("import", "--object-size", "8M", path, f"{POOL}/large-objects")
+    ceph.rbd("snap", "create", f"{POOL}/large-objects@base")
+    return f"{POOL}/large-objects@base"
+
+
+def _linked_clone(stack, ceph, parent, *options):
+    image = f"{POOL}/clone{random.SystemRandom().getrandbits(40)}"
+    ceph.rbd("clone", "--rbd-default-clone-format=2", *options, parent, image)
+    _link(stack, "disk", image)
+    return image
+
+
+def _limit_writes(ceph, mebibytes):
+    ceph.ceph("config", "set", "osd", "osd_max_write_size", mebibytes)
+    (ceph.folder / "large").write_bytes(DATA[:OBJECT])
+    put = ("rados", "-p", POOL, "-b", OBJECT, "put", "large", ceph.folder / "large")
+
+    def refused():
+        return run(*put, env=ceph.env, status=None).returncode != 0
+
+    wait_until(lambda: refused() == (mebibytes * MIB < OBJECT), "the OSD's setting")
+
+
+@contextlib.contextmanager
+def copies_refused(ceph):
+    """The OSD accepts only small writes, like a pool that gets space between two operations."""
+    try:
+        _limit_writes(ceph, 4)
+        yield
+    finally:
+        _limit_writes(ceph, 90)
+
+
+@pytest.mark.parametrize("options", [(), STRIPED, NO_MAP], ids=["plain", "striped", "no-map"])
+def test_change_does_not_land_without_its_copy(stack, ceph, client, parent, tmp_path, *, options):
+    image = _linked_clone(stack, ceph, parent, *options)
+    model = bytearray(DATA)
+    across = (64 << 10 if options == STRIPED else OBJECT) - 512
+    with client.open_volume("/disk") as volume:
+        ceph.rbd("snap", "create", f"{image}@before")
+        with copies_refused(ceph):
+            for name, change in reversed(CHANGES.items()):
+                with pytest.raises(errors.CopygateError):
+                    change(volume, across)
+                assert same(volume.pread(len(DATA), 0), DATA), name
+        volume.pwrite(NEW, across)
+        model[across : across + len(NEW)] = NEW
+    ceph.rbd("flatten", image)
+    assert same(_exported(ceph, image, tmp_path), bytes(model))
+    assert same(_exported(ceph, f"{image}@before", tmp_path), DATA)
+
+
+@pytest.mark.parametrize("closes", [False, True], ids=["fenced", "closed"])
+def test_next_writer_completes_the_copies(stack, ceph, client, parent, tmp_path, *, closes):
+    image = _linked_clone(stack, ceph, parent)
+    with copies_refused(ceph):
+        former = client.open_volume("/disk")
+        with pytest.raises(errors.CopygateError):
+            former.pwrite(NEW, OBJECT)
+        if closes:
+            former.close()
+        else:
+            _, address = ceph.rbd("lock", "ls", image).rsplit(maxsplit=1)
+            ceph.ceph("osd", "blocklist", "add", address)
+    with client.open_volume("/disk"):
+        ceph.rbd("flatten", image)
+    with contextlib.suppress(errors.CopygateError):
+        former.close()
+    assert same(_exported(ceph, image, tmp_path), DATA)
+
+
+def test_flatten_that_has_failed_can_be_repeated_at_once(stack, ceph, client, parent, tmp_path):
+    image = _linked_clone(stack, ceph, parent)
+    with client.open_volume("/disk"):
+        with copies_refused(ceph):
+            ceph.rbd("flatten", image, status=errno.EMSGSIZE)
+        ceph.rbd("flatten", image)
+    assert same(_exported(ceph, image, tmp_path), DATA)
+
+
+def test_first_writes_to_an_erasure_coded_clone(stack, ceph, client, parent, tmp_path):
+    pool = ceph.create_pool(erasure=True)
+    image = f"{POOL}/erasure-coded-clone"
+    ceph.rbd("clone", "--rbd-default-clone-format=2", "--data-pool", pool, parent, image)
+    ceph.rbd("snap", "create", f"{image}@before")
+    _link(stack, "disk", image, ceph.create_user(osd="profile rbd"))
+    model = bytearray(DATA)
+    with client.open_volume("/disk") as volume:
+        # The gateway's comparison with this byte matches in one object, and not in the other.
+        for offset in DATA.index(b"\xa5"), DATA.index(b"\x01", OBJECT):
+            volume.pwrite(NEW, offset)
+            model[offset : offset + len(NEW)] = NEW
+    assert same(_exported(ceph, image, tmp_path), bytes(model))
+    assert same(_exported(ceph, f"{image}@before", tmp_path), DATA)
