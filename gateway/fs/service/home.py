@@ -42,17 +42,13 @@ def is_same(one: pb.Home, other: pb.Home) -> bool:
     """What only one of them knows does not count: that can change with the kernel or a sandbox."""
     if one.etcd or other.etcd:
         return one.etcd == other.etcd
-    if not is_same_machine(one, other):
+    if one.machine and other.machine and one.machine != other.machine:
+        return False
+    if one.cards and other.cards and set(one.cards).isdisjoint(other.cards):
         return False
     if one.born_ns and other.born_ns:  # some file systems do not keep inode numbers
         return one.born_ns == other.born_ns
     return one.inode == other.inode
-
-
-def is_same_machine(one: pb.Home, other: pb.Home) -> bool:
-    if one.machine and other.machine and one.machine != other.machine:
-        return False
-    return not (one.cards and other.cards and set(one.cards).isdisjoint(other.cards))
 
 
 def _cards() -> Iterator[str]:
