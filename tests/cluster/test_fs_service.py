@@ -207,6 +207,12 @@ def test_service_that_was_cloned_with_its_etcd_needs_a_takeover(shares, etcd, tm
     (point / "after").write_text("the takeover holds for all services")
     shares.assert_clean("shared")
 
+    shares.mounts[point].stop()
+    for service in shares.services:
+        service.kill()  # the leader's key stays for its lease, as in a clone
+    shares.service(*options, name="empty").start()
+    shares.fs("delete", "shared", "--yes", "--force", status=7)
+
 
 def test_a_mount_needs_an_identity_with_access(tmp_path):
     with SecuredStack(tmp_path) as stack, Shares(stack) as shares:

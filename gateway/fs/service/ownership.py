@@ -77,14 +77,9 @@ def displace(txn: Transaction, systems: Iterable[pb.FileSystem]) -> None:
             Tree(txn, system).save_system()
 
 
-def latest_home(txn: Transaction) -> pb.Home:
-    """That of the latest term."""
-    return pb.Home.FromString(txn.get(Space.COUNTERS, _HOME) or b"")
-
-
 def first(txn: Transaction) -> pb.Ownership:
     """That of a new file system."""
-    return pb.Ownership(home=latest_home(txn))
+    return pb.Ownership(home=pb.Home.FromString(txn.get(Space.COUNTERS, _HOME) or b""))
 
 
 def claim(tree: Tree, request: pb.Claim, *, revision: int) -> pb.Response:

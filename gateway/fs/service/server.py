@@ -311,6 +311,8 @@ async def running(cluster: Session, settings: Settings) -> AsyncIterator[Server]
             work["renewal"] = renewal.keep_renewed(settings.identity, cluster.grpc_address)
         for name, coroutine in work.items():
             stack.push_async_callback(background.stop, background.start(coroutine, name))
+        if server.residence is not None:
+            await server.residence.settle()
         yield server
 
 
