@@ -23,6 +23,7 @@ from support.waiting import wait_until
 from gateway.api.backups import Backups
 from gateway.api.volumes import Volumes
 from gateway.attach import ublk_server
+from gateway.client._requests import get_parent_id
 from gateway.core import Client
 from gateway.errors import AccessError
 from gateway.proto import chunk_pb2
@@ -124,7 +125,7 @@ def test_replication_needs_an_identity_of_the_destination(
         assert read(second, second.admin, f"{sent['replica']}@{sent['state']}") == DATA
 
 
-def read_source(port: int, identity: Path | None) -> bytes | None:
+def read_source(port: int, source: int, identity: Path | None) -> bytes | None:
     """Asks the server of a lazy restore directly. None: it refuses."""
     context = identity and tls.client_context(Identity(identity))
     if context:
@@ -132,6 +133,7 @@ def read_source(port: int, identity: Path | None) -> bytes | None:
     request = chunk_pb2.ChunkRequest(
         opType=chunk_pb2.CHUNK_OP_READ_SNAP, logicPoolId=0, copysetId=0, chunkId=0, size=4096
     )
+    request.fileId = source
 
     async def call() -> bytes:
         async with BaiduClient(Endpoint(host="127.0.0.1", port=port), tls=context) as client:
@@ -155,11 +157,12 @@ def test_lazy_restore_serves_only_users_who_may_read_the_volume(
     port = free_port()
 
     def while_data_is_missing() -> None:
+        source = secured.session.run(lambda mds: get_parent_id(mds, "/again"))
         assert read(secured, reader, "again") == DATA
-        assert read_source(port, reader) == DATA[:4096]
-        assert [read_source(port, other) for other in others] == [None] * len(others)
+        assert read_source(port, source, reader) == DATA[:4096]
+        assert [read_source(port, source, other) for other in others] == [None] * len(others)
         secured.users.disable("reader")
-        wait_until(lambda: read_source(port, reader) is None, "a refusal", interval=0.2)
+        wait_until(lambda: read_source(port, source, reader) is None, "a refusal", interval=0.2)
 
     options = {"lazy": True, "listen": f"127.0.0.1:{port}"}
     with copygate.connect(unix_socket(secured, secured.mds), identity="none") as local:
