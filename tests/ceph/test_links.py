@@ -146,7 +146,8 @@ def test_link_without_a_monitor_ends_by_timeout_or_interrupt(stack):
     stack.env = stack.env | {"CEPH_ARGS": f"--mon-host v2:127.0.0.1:{free_port()}"}
     arguments = ("volume", "link", "v", "rbd:rbd/disk")
     assert "timed out" in stack.copygate(*arguments, status=8).stderr
-    with subprocess.Popen([COPYGATE, "--mds", stack.mds_address, *arguments], env=stack.env) as cli:
+    where = ("--mds", stack.mds_address, "--mds-grpc", f"127.0.0.1:{stack.grpc_ports[0]}")
+    with subprocess.Popen([COPYGATE, *where, *arguments], env=stack.env) as cli:
         [probe] = wait_until(lambda: set(processes_of(cli.pid)) - {cli.pid}, "the lookup")
         time.sleep(0.5)  # interrupt the wait, not the start of the child
         cli.send_signal(signal.SIGINT)
