@@ -80,9 +80,10 @@ def unix_accepts(path: Path) -> bool:
 
 def runs(pid: int) -> bool:
     """Whether a process is there. One that has ended may wait to be reaped, where the first process
-    is no init."""
+    is no init. Its main thread can be a zombie while other threads still hold its files."""
     try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+        return fields[0] != "Z" or int(fields[17]) > 1  # num_threads
     except (FileNotFoundError, ProcessLookupError):
         return False
 
