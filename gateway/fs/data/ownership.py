@@ -32,6 +32,8 @@ BUSY_S, IDLE_S = 2.0, 60.0
 that was made before a renewal is refused after it."""
 BRIEF_S, ATTEMPT_S = 3.0, 10.0
 SERVICE_S = 4.0
+RECONNECT_S = 1.0
+"""The connection may be one to a former leader."""
 TIDY_S = 1.0
 _CLAIM = re.compile(rf"{CLAIMS}/([0-9a-f]{{64}})")
 
@@ -128,7 +130,9 @@ class Ownership:
         names = (_CLAIM.fullmatch(name) for name, _ in await self._store.list(CLAIMS))
         request.found.extend(sorted(bytes.fromhex(one[1]) for one in names if one)[-FOUND_MAX:])
         try:
-            reply = await self._link.call(pb.Request(claim=request), patience_s=0, try_s=SERVICE_S)
+            reply = await self._link.call(
+                pb.Request(claim=request), patience_s=RECONNECT_S, try_s=SERVICE_S
+            )
         except OSError as error:
             if error.errno == errno.ENOSYS and not request.found and not request.take_over:
                 return b""  # only earlier releases have served this file system
