@@ -26,8 +26,6 @@ BUNDLE = 64 << 20
 ADDRESS_MAX = 1 << 50
 FILE_MAX = 1 << 50
 NAME_MAX = 255
-OVERTAKEN = "its program has ended, and another mount has changed the file since"
-"""Why data that no descriptor holds is dropped."""
 
 MOVES_MAX = 40
 MOVE_BYTES = 16 << 20
@@ -150,10 +148,14 @@ def erase(chunk: pb.Chunk, holes: Sequence[Span]) -> list[Span]:
     return _drop_empty(chunk)
 
 
-def overlay(chunk: pb.Chunk, new: pb.Slice) -> list[Span]:
-    """Adds a slice that hides what it overlaps. Returns as `erase`."""
-    dropped = erase(chunk, covered([new]))
+def overlay(chunk: pb.Chunk, new: pb.Slice, kept: Sequence[Span] = ()) -> list[Span]:
+    """Adds a slice that hides what it overlaps. It loses its pieces at the positions `kept`.
+    Returns as `erase`."""
+    dropped = erase(chunk, [span for whole in covered([new]) for span in outside(whole, kept)])
     chunk.slices.append(new)
+    if kept:
+        _hide(chunk.slices[-1], kept)
+        dropped += _drop_empty(chunk)
     return dropped
 
 
@@ -161,8 +163,11 @@ def substitute(chunk: pb.Chunk, new: pb.Slice, addresses: Iterable[int]) -> list
     """Replaces slices by their compacted copy, which stays below all others: those may be newer.
     Returns as `erase`."""
     replaced = set(addresses)
+    new.version, new.is_merged = 0, len(replaced) > 1
     for part in chunk.slices:
         if part.address in replaced:
+            new.version = max(new.version, part.version)
+            new.is_merged |= part.is_merged
             del part.pieces[:]
     others = covered(chunk.slices)
     chunk.slices.append(new)

@@ -168,21 +168,33 @@ def test_waiting_programs_can_be_killed_and_their_data_arrives(s3, pair):
         wait_until(lambda number=number: has(pair[1] / str(number), b"data"), "the data")
 
 
-def test_data_of_a_killed_program_does_not_overwrite_a_later_write(shares, s3, pair):
-    source = "import os, sys; f = os.open(sys.argv[1], 66); os.write(f, b'old'); print(); "
+def test_data_of_a_killed_program_stays_below_later_changes(shares, s3, pair):
+    def overwrite(path, offset):
+        with opened(path, os.O_WRONLY) as file:
+            os.pwrite(file, b"NEW", offset)
+
+    cases = {
+        "replaced": (lambda path: path.write_bytes(b"NEW"), b"NEW"),
+        "overlapped": (lambda path: overwrite(path, 2), b"olNEWata"),
+        "elsewhere": (lambda path: overwrite(path, 9), b"old data\0NEW"),
+        "truncated": (lambda path: os.truncate(path, 3), b"old"),
+    }
+    source = "import os, sys; f = os.open(sys.argv[1], 66); os.write(f, b'old data'); print(); "
     bundle = next_objects(s3, pair[0] / "other")[0].rpartition("/")[0]
-    with outage(s3, name=bundle) as puts:
-        for name in ("unread", "read"):
-            hits = puts.hits
-            with program(source + "os.close(f)", pair[0] / name) as child:
-                wait_until(lambda hits=hits: puts.hits > hits, "the upload")
-                child.kill()
-                child.wait()
-            (pair[1] / name).write_bytes(b"newer")
-        assert has(pair[0] / "read", b"newer")
-    wait_for_metric(shares, pair[0], "unwritten_bytes", lambda size: not size)
-    assert has(pair[1] / "unread", b"newer")
-    assert has(pair[0] / "unread", b"newer")
+    names = {f"{case}-{is_read}": (case, is_read) for case in cases for is_read in (False, True)}
+    for some in (list(names)[:4], list(names)[4:]):
+        with outage(s3, name=bundle) as puts:
+            for name in some:
+                hits, (case, is_read) = puts.hits, names[name]
+                with program(source + "os.close(f)", pair[0] / name) as child:
+                    wait_until(lambda hits=hits, puts=puts: puts.hits > hits, "the upload")
+                    child.kill()
+                    child.wait()
+                cases[case][0](pair[1] / name)
+                assert not is_read or (pair[0] / name).read_bytes() == cases[case][1]
+        wait_for_metric(shares, pair[0], "unwritten_bytes", lambda size: not size)
+    for name, (case, _) in names.items():
+        assert [(one / name).read_bytes() for one in pair] == [cases[case][1]] * 2
 
 
 def test_truncating_and_deleting_need_no_upload(shares, s3, pair):
@@ -261,6 +273,7 @@ def test_rename_keeps_the_target_if_the_data_cannot_be_stored(shares, pair):
 def test_unmount_waits_for_the_store_and_reports_loss(shares, s3, pair, monkeypatch, ending):
     point = shares.mount("shared", "--cache-dir", "/proc/no-such-directory")
     daemon, log = shares.mounts[point], point.with_suffix(".log")
+    (pair[1] / "ballast").write_bytes(NOISE[:MIB])
     monkeypatch.setattr(mountpoints, "EXIT_TIMEOUT_S", 0)
     monkeypatch.setenv("COPYGATE_RUN_FOLDER", shares.stack.env["COPYGATE_RUN_FOLDER"])
     with opened(point / pair[0].name / "file", NEW) as file, outage(s3):
@@ -277,14 +290,14 @@ def test_unmount_waits_for_the_store_and_reports_loss(shares, s3, pair, monkeypa
             os.truncate(pair[1] / "file", 2)
     status = daemon.wait()
     shares.fs("set", "shared", "--capacity", "1T")
-    if ending != "stored":
+    if ending == "refused":
         assert status != 0
         assert b"d" not in (pair[1] / "file").read_bytes()
         with pytest.raises(StorageError):
             mountpoints.unmount(point)
     else:
         assert status == 0
-        assert has(pair[1] / "file", b"data")
+        assert has(pair[1] / "file", b"data" if ending == "stored" else b"da")
     assert not mountpoints.unmount(point).changed
 
 

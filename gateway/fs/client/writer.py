@@ -14,11 +14,12 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 
-from gateway.fs import layout
+from gateway.fs import late, layout
 from gateway.fs.client.buffer import Buffer
 from gateway.fs.client.chunks import ChunkMaps
 from gateway.fs.client.compaction import Compactor
 from gateway.fs.client.pages import Pages
+from gateway.fs.client.sealed import Sealed
 from gateway.fs.client.session import MountSession
 from gateway.fs.client.storage import Storage
 from gateway.fs.client.uploads import FILE_MAX, Upload, Uploads
@@ -31,6 +32,7 @@ log = logging.getLogger("gateway.fs")
 COMMIT_MAX = 16
 MOVE_MAX = 4 * CHUNK
 """So many appended bytes are moved to the end of the file at a time."""
+OVERTAKEN = "its program has ended, and another mount has made many changes near it since"
 
 
 @dataclass
@@ -60,30 +62,6 @@ class Outcome:
     """A write has reported the error."""
 
 
-@dataclass(eq=False)
-class _Sealed:
-    serial: int
-    index: int
-    held: int
-    upload: Upload
-
-    @property
-    def start(self) -> int:
-        return self.index * CHUNK + self.upload.pieces[0]
-
-    @property
-    def end(self) -> int:
-        return self.index * CHUNK + self.upload.pieces[-3] + self.upload.pieces[-2]
-
-    async def read(self, start: int, end: int) -> list[tuple[int, Bytes]]:
-        chunk = pb.Chunk(slices=[pb.Slice(pieces=self.upload.pieces)])
-        if not (pieces := [piece for _, piece in layout.locate(chunk, start, end)]):
-            return []
-        low = pieces[0][2]
-        data = await self.upload.read(low, pieces[-1][2] + pieces[-1][1])
-        return [(position, data[at - low : at - low + length]) for position, length, at in pieces]
-
-
 class Writer:
     """It waits for the store. After an error that cannot pass, it drops all its data, which could
     otherwise overwrite newer data later."""
@@ -92,7 +70,7 @@ class Writer:
         self._shared = shared
         self._maps = maps
         self._open: dict[int, Buffer] = {}
-        self._sealed: deque[_Sealed] = deque()
+        self._sealed: deque[Sealed] = deque()
         self._serial = 0
         self._committing: asyncio.Task[None] | None = None
         self._progress = asyncio.Event()
@@ -111,8 +89,6 @@ class Writer:
         self._lacks_turn = False
         self.is_interrupted = False
         """A program has ended without waiting for the data."""
-        self._abandoned = self._abandoned_version = 0
-        """The serial of the last abandoned write, and the only data version that it may follow."""
         self.has_shrunk = False
         """The kernel may take the file for longer than it is, and read zeros beyond its end."""
         self.held = 0
@@ -150,7 +126,7 @@ class Writer:
             latest = list(self._open[index].read(start, end)) if index in self._open else []
             for sealed in [one for one in self._sealed if one.index == index]:
                 try:
-                    found += await sealed.read(start, end)
+                    found += await sealed.read(start, end, self._maps)
                 except (OSError, DamagedError) as error:
                     if sealed in self._sealed:
                         raise OSError(errno.EIO, str(error)) from error
@@ -200,24 +176,23 @@ class Writer:
         return True
 
     def abandon(self) -> None:
-        """Nobody waits for the data, so a later write elsewhere cannot know that it is on its way.
-        It is therefore committed only while no other mount has changed the file."""
+        """Nobody waits for the data, which makes it late data. Appends overwrite nothing."""
         self.seal_all()
-        if not self._has_abandoned:
-            self._abandoned_version = self._maps.inode.data_version
-        self._abandoned = self._serial
+        for sealed in () if self.is_appending else self._sealed:
+            if sealed.after is None:
+                sealed.after = self._maps.inode.data_version
 
-    @property
-    def _has_abandoned(self) -> bool:
-        """Appends overwrite nothing."""
-        is_first = bool(self._sealed) and self._sealed[0].serial <= self._abandoned
-        return is_first and not self.is_appending
-
-    def drop_if_overtaken(self) -> None:
-        """Abandoned data that the service would refuse must not hide the newer data."""
-        is_newer = self._maps.inode.data_version > self._abandoned_version
-        if is_newer and self._has_abandoned and not self._changing.locked():
-            self.fail(OSError(errno.EIO, layout.OVERTAKEN))
+    def follow_truncations(self) -> None:
+        """Late data must not extend the file beyond what later truncations leave of it."""
+        if not self._sealed or self._sealed[0].after is None:
+            return
+        ends = [index * CHUNK + buffer.spans()[-1][1] for index, buffer in self._open.items()]
+        for one in self._sealed:
+            limit = one.end if one.after is None else late.limit(self._maps.inode, one.after)
+            ends.append(min(one.end, limit))
+        if max(self._maps.inode.size, *ends) < self.end:
+            self.end = max(ends)
+            self._spoil()
 
     def discard(self) -> None:
         """Drops the data of a file that nobody can read any longer."""
@@ -226,11 +201,14 @@ class Writer:
 
     def fail(self, error: OSError) -> None:
         """Drops the data, and reports that to those who depend on it."""
+        self._report(error, self.held)
+        self._drop()
+
+    def _report(self, error: OSError, lost: int) -> None:
         log.error("dropping unwritten data of inode %d: %s", self._maps.inode.id, error.strerror)
         for outcome in self.outcomes:
             outcome.error, outcome.has_failed_write = error, False
-        self._shared.dropped += self.held
-        self._drop()
+        self._shared.dropped += lost
 
     async def _truncate(self, request: pb.SetAttributes, serial: int) -> pb.Inode:
         async with self._changing:
@@ -286,7 +264,7 @@ class Writer:
         places = self._places, shared.uploads.places_for(buffer.length)
         pieces, on_freed = layout.pack(buffer.spans()), partial(self._use, -buffer.memory)
         upload = Upload(shared.storage, places, buffer.content(), pieces, on_freed)
-        self._sealed.append(_Sealed(self._serial, index, buffer.memory, upload))
+        self._sealed.append(Sealed(self._serial, index, buffer.memory, upload))
         if self._committing is None:
             self._committing = asyncio.create_task(self._commit_all())
 
@@ -327,7 +305,7 @@ class Writer:
         for chunk in response.chunks:
             await self._compactor.follow(response.inodes[0], chunk)
 
-    def _is_first(self, sealed: _Sealed) -> bool:
+    def _is_first(self, sealed: Sealed) -> bool:
         return bool(self._sealed) and self._sealed[0] is sealed
 
     async def _commit(self) -> pb.Response:
@@ -339,25 +317,41 @@ class Writer:
             mtime_ns=self.mtime_ns,
             append=self.is_appending,
             attributes=self._deferred(),
-            before_version=self._abandoned_version + 1 if self._has_abandoned else 0,
+            before_version=0 if first.after is None else first.after + 1,
         )
         end = first.start
         for sealed in islice(self._sealed, COMMIT_MAX):
             # The service checks only where the first append begins.
             is_in_place = not self.is_appending or sealed.start == end
+            is_in_place &= sealed.after == first.after
             if not is_in_place or not isinstance(part := sealed.upload.result, pb.Slice):
                 break
             request.chunks.add(index=sealed.index, slices=[part])
             end = sealed.end
         response = await self._shared.session.change(pb.Request(commit=request))
         self._maps.learn(response.inodes[0], response.chunks)
-        self._abandoned_version = response.inodes[0].data_version
+        self._follow_late(request, response)
         self._shared.pages.follow(response.inodes[0])
         self.attributes.clear()
         for _ in request.chunks if self._is_first(first) else ():
             self._retire(is_committed=True)
         self._wake()
         return response
+
+    def _follow_late(self, request: pb.Commit, response: pb.Response) -> None:
+        """Precedes the retirement of the committed slices."""
+        inode, after = response.inodes[0], request.before_version - 1
+        if request.before_version:
+            self.follow_truncations()
+            chunks = {chunk.index: chunk for chunk in response.chunks}
+            parts = ((chunks[given.index], given.slices[0]) for given in request.chunks)
+            if lost := sum(late.doubted(inode, chunk, part, after) for chunk, part in parts):
+                self._report(OSError(errno.EIO, OVERTAKEN), lost)
+            return
+        for sealed in self._sealed:  # data that has become late meanwhile follows this commit
+            if sealed.after is None:
+                break
+            sealed.after = max(sealed.after, inode.data_version)
 
     def _deferred(self) -> pb.SetAttributes | None:
         if not self.attributes:
@@ -370,7 +364,7 @@ class Writer:
     async def _move_to_end(self) -> None:
         """The file's size has changed under the appends: it was truncated, or the turn was lost.
         They may not all fit into memory, so later ones move when their own commit is refused."""
-        moved: list[_Sealed] = []
+        moved: list[Sealed] = []
         contents: list[Bytes] = []
         self.seal_all()
         for sealed in list(self._sealed):
@@ -390,7 +384,7 @@ class Writer:
             if moved and self._is_first(moved[0]):
                 self._replace(moved, contents)
 
-    def _replace(self, moved: list[_Sealed], contents: list[Bytes]) -> None:
+    def _replace(self, moved: list[Sealed], contents: list[Bytes]) -> None:
         self.seal_all()
         kept = self._serial, set(self.outcomes), self.has_long_append
         for _ in moved:

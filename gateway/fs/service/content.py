@@ -7,7 +7,7 @@ import errno
 import stat
 from functools import partial
 
-from gateway.fs import layout
+from gateway.fs import late, layout
 from gateway.fs.layout import CHUNK
 from gateway.fs.service import chunks, expiry, reservations
 from gateway.fs.service.tree import Tree, postponement, refusal
@@ -65,12 +65,23 @@ def commit(tree: Tree, request: pb.Commit) -> pb.Response:
         raise refusal(errno.EINVAL)
     tree.require_space()
     reservations.consume(tree, [_new_slice(tree, given) for given in request.chunks])
+    is_overtaken = 0 < request.before_version <= inode.data_version
+    inode.data_version += 1
+    version = request.before_version - 1 if request.before_version else inode.data_version
+
+    def add(chunk: pb.Chunk, new: pb.Slice) -> list[layout.Span]:
+        new.version, new.is_merged = version, False
+        end = chunk.index * CHUNK + layout.end_of(new)
+        inode.size = max(inode.size, min(end, late.limit(inode, version)))
+        return layout.overlay(
+            chunk, new, late.changed(inode, chunk, version) if is_overtaken else ()
+        )
+
     for given in request.chunks:
         index, new = given.index, given.slices[0]
-        changed[index] = chunks.edit(tree, inode, index, partial(layout.overlay, new=new), new)
-        inode.size = max(inode.size, index * CHUNK + layout.end_of(new))
-    inode.mtime_ns, inode.ctime_ns = request.mtime_ns, max(inode.ctime_ns, request.mtime_ns)
-    inode.data_version += 1
+        changed[index] = chunks.edit(tree, inode, index, partial(add, new=new), new)
+    inode.mtime_ns = max(inode.mtime_ns, request.mtime_ns) if is_overtaken else request.mtime_ns
+    inode.ctime_ns = max(inode.ctime_ns, request.mtime_ns)
     tree.save(inode)
     if tree.system.capacity and inode.used > used_before:
         _keep_capacity(tree, inode)
@@ -108,11 +119,23 @@ def punch(tree: Tree, request: pb.Punch) -> pb.Response:
     inode.data_version += 1
     if following is not None and following * CHUNK < inode.size:
         end = min(end, following * CHUNK)
+    late.note_erasure(inode, start, min(end, layout.FILE_MAX - 1))
     return pb.Response(inodes=[tree.save(inode)], offset=end)
 
 
 def truncate(tree: Tree, inode: pb.Inode, size: int) -> None:
     """Sets the size. The caller saves the inode."""
+    _resize(tree, inode, size)
+    late.note_erasure(inode, size)
+
+
+def grow(tree: Tree, inode: pb.Inode, size: int) -> None:
+    """As `truncate`, but a larger file stays as it is."""
+    if size > _file(tree, inode.id).size:
+        _resize(tree, inode, size)
+
+
+def _resize(tree: Tree, inode: pb.Inode, size: int) -> None:
     _file(tree, inode.id)
     if size > layout.FILE_MAX:
         raise refusal(errno.EFBIG)
@@ -128,12 +151,6 @@ def truncate(tree: Tree, inode: pb.Inode, size: int) -> None:
             chunks.cut(tree, inode, index)
     if len(inode.cuts) > CUTS_MAX:
         raise postponement("earlier truncations of the file are unfinished")
-
-
-def grow(tree: Tree, inode: pb.Inode, size: int) -> None:
-    """As `truncate`, but a larger file stays as it is."""
-    if size > _file(tree, inode.id).size:
-        truncate(tree, inode, size)
 
 
 def _keep_capacity(tree: Tree, grown: pb.Inode) -> None:

@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from gateway.fs.layout import CHUNK, OVERTAKEN
+from gateway.fs.layout import CHUNK
 from gateway.fs.service import content, namespace
 from gateway.fs.service.sessions import Sessions
 from gateway.fs.service.tree import Tree, refusal
@@ -31,8 +31,6 @@ def commit(tree: Tree, request: pb.Commit) -> pb.Response:
         start = first.index * CHUNK + sum(first.slices[0].pieces[:1])
         if start != tree.inode(request.inode).size:
             raise refusal(errno.EAGAIN, "the file ends elsewhere")
-    if 0 < request.before_version <= tree.inode(request.inode).data_version:
-        raise refusal(errno.EIO, OVERTAKEN)
     response = content.commit(tree, request)
     if request.attributes.fields:
         request.attributes.inode = request.inode
