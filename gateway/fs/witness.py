@@ -109,7 +109,10 @@ class Witness:
         if not is_free and (refusal := await self._refusal(known)) is not None:
             if accept is None or not self._terms.number:
                 raise refusal
-            log.warning("accepting an old copy of the metadata; run `copygate fs check --deep`")
+            log.warning(
+                "accepting an old copy of the metadata; run `copygate fs check --deep`, and before "
+                "that `copygate fs take-over` for data in S3 or a directory that is only yours"
+            )
             await accept()
             superseding = known.term
         packed = b"" if is_foreign else stored.ceilings or b""
@@ -118,10 +121,7 @@ class Witness:
         def transaction(txn: Transaction) -> Terms:
             _skip(txn, ceilings, Numbers() if superseding is None else MARGIN)
             Terms(txn).begin(txn, superseding=superseding)
-            is_continued = superseding is not None and not is_foreign
-            ownership.begin(
-                txn, systems.everything(txn), home, known.mark if is_continued else None
-            )
+            ownership.begin(txn, systems.everything(txn), home)
             return Terms(txn)
 
         self._terms, self._stored = await self._store.run(transaction), stored

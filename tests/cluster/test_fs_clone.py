@@ -24,7 +24,7 @@ def put_back(folder, name):
         run("cp", "-a", f"{folder / name / part}/.", folder / part)
 
 
-def test_clone_is_refused_and_an_accepted_copy_is_not(stack, tmp_path):
+def test_clone_and_accepted_copy_are_refused_until_a_takeover(stack, tmp_path):
     with Shares(stack) as shares:
         service, folder = shares.service().start(), stack.folder
         daemons = service, stack.chunkserver, stack.mds
@@ -61,6 +61,8 @@ def test_clone_is_refused_and_an_accepted_copy_is_not(stack, tmp_path):
             daemon.stop()
 
         shares.service("--accept-old-copy", name="original/fs-0").start()
+        assert "take-over" in shares.fs("mount", "shared", point, status=7)["error"]["message"]
+        shares.fs("take-over", "shared", "--yes")
         shares.mounts[point].start()
         (point / "more").write_text("more")
         assert shares.fs("check", "shared", "--deep")["ok"]

@@ -13,14 +13,14 @@ from pathlib import Path
 from gateway.proto import fs_pb2 as pb
 
 MACHINE_ID, SYSTEMD = Path("/etc/machine-id"), Path("/run/systemd/system")
-INTERFACES = Path("/sys/class/net")
+INTERFACES, DISKS = Path("/sys/class/net"), Path("/sys/dev/block")
 _AT_FDCWD, _STATX_BTIME = -100, 0x800
 _STATX = struct.Struct("=I76xqI164x")
 """stx_mask and stx_btime; see statx(2)."""
 
 
 def of_directory(path: Path) -> pb.Home:
-    home = pb.Home(inode=path.stat().st_ino, born_ns=_born_ns(path))
+    home = pb.Home(inode=path.stat().st_ino, born_ns=_born_ns(path), disk=_disk(path))
     # The machine ID may change in a container, or if it is mounted for one boot.
     with contextlib.suppress(OSError):
         if (
@@ -44,6 +44,9 @@ def is_same(one: pb.Home, other: pb.Home) -> bool:
         return one.etcd == other.etcd
     if one.machine and other.machine and one.machine != other.machine:
         return False
+    kinds = (home.disk.partition("=")[0] for home in (one, other))
+    if len({*kinds}) == 1 and one.disk != other.disk:
+        return False
     if one.cards and other.cards and set(one.cards).isdisjoint(other.cards):
         return False
     if one.born_ns and other.born_ns:  # some file systems do not keep inode numbers
@@ -58,6 +61,18 @@ def _cards() -> Iterator[str]:
             is_permanent = (interface / "addr_assign_type").read_text().strip() == "0"
             if is_permanent and (interface / "device").exists():
                 yield (interface / "address").read_text().strip()
+
+
+def _disk(path: Path) -> str:
+    """KIND=VALUE, or "". A cloned disk has another one, which a container can see too."""
+    number = path.stat().st_dev
+    folder = (DISKS / f"{os.major(number)}:{os.minor(number)}").resolve()
+    whole = folder.parent if (folder / "partition").exists() else folder
+    for kind in ("dm/uuid", "wwid", "device/wwid", "serial"):
+        with contextlib.suppress(OSError):
+            if value := (whole / kind).read_text("ascii", "replace").strip():
+                return f"{kind}={value}"
+    return ""
 
 
 def _born_ns(path: Path) -> int:

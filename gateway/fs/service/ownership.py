@@ -24,7 +24,7 @@ LEAD = 1 << 20
 """A takeover passes over so many claims, and ADDRESS_LEAD bytes, which the former owner may use."""
 ADDRESS_LEAD = 1 << 40
 _HOME = b"home"
-_NUMBER, _TERM, _STAMP = slice(8), slice(8, 16), slice(8, 24)
+_NUMBER, _TERM = slice(8), slice(8, 16)
 
 
 def refusal_of(system: pb.FileSystem) -> str:
@@ -49,17 +49,12 @@ def admit(system: pb.FileSystem) -> None:
         raise refusal(errno.EROFS, f"{reason}; {hint_for(system)}")
 
 
-def begin(
-    txn: Transaction, systems: Iterable[pb.FileSystem], home: pb.Home, accepted: bytes | None
-) -> None:
-    """At the start of a term. An accepted old copy continues the store that had reached the mark
-    `accepted`, and inherits the claims that were issued until then."""
+def begin(txn: Transaction, systems: Iterable[pb.FileSystem], home: pb.Home) -> None:
+    """At the start of a term."""
     txn.put(Space.COUNTERS, _HOME, home.SerializeToString())
     for system in (one for one in systems if one.data):
         state, before = system.ownership, system.ownership.SerializeToString()
-        if accepted is not None:
-            state.accepted, state.is_copy, state.is_contested = accepted[:16], False, False
-        elif state.HasField("home"):
+        if state.HasField("home"):
             state.is_copy = not homes.is_same(state.home, home)
         else:  # of an earlier release, which can only have created it in an existing home
             state.is_copy = homes.is_younger(home, system.created_s)
@@ -69,10 +64,11 @@ def begin(
             Tree(txn, system).save_system()
 
 
-def displace(txn: Transaction, systems: Iterable[pb.FileSystem]) -> None:
-    """For an etcd that may be a clone. `begin` then finds it in another home, until a takeover."""
-    for system in systems:
-        if system.ownership.home.etcd:
+def displace(txn: Transaction, systems: Iterable[pb.FileSystem], service: pb.Home) -> None:
+    """For an etcd that may be a clone. `begin` then finds it in another home, until a takeover.
+    A file system of an earlier release trusts a service whose own home is older than it."""
+    for system in (one for one in systems if one.data):
+        if system.ownership.HasField("home") or homes.is_younger(service, system.created_s):
             system.ownership.home.etcd = "elsewhere"
             Tree(txn, system).save_system()
 
@@ -92,9 +88,7 @@ def claim(tree: Tree, request: pb.Claim, *, revision: int) -> pb.Response:
     if request.take_over:
         _take_over(tree, request, stamp)
     later = [one for one in request.found if one[_NUMBER] > state.confirmed[_NUMBER]]
-    state.is_contested = any(
-        one not in state.issued and one[_STAMP] > state.accepted for one in later
-    )
+    state.is_contested = any(one not in state.issued for one in later)
     response = pb.Response(message=refusal_of(tree.system))
     if response.message:  # if two copies have claimed at once, both withdraw and try again
         ours = (one for one in later if one in state.issued and one[_TERM] == stamp[:8])
@@ -113,8 +107,6 @@ def claim(tree: Tree, request: pb.Claim, *, revision: int) -> pb.Response:
 
 def _confirm(state: pb.Ownership, seen: bytes) -> None:
     """A rival that writes its claim from now on finds this one, so earlier numbers are settled."""
-    if seen in state.issued and seen[_STAMP] > state.accepted:
-        state.accepted = b""
     state.confirmed = seen
     state.issued[:] = [one for one in state.issued if one[_NUMBER] > seen[_NUMBER]]
 

@@ -51,7 +51,7 @@ class Residence:
     def lead(self, txn: Transaction) -> None:
         """In the first transaction of a leader. Call `record` when that is committed."""
         if not self._is_at_home:
-            ownership.displace(txn, systems.everything(txn))
+            ownership.displace(txn, systems.everything(txn), self._here)
 
     async def follow(self, address: str) -> None:
         """Records the home once another service leads, which has then decided on etcd. The key of a

@@ -3,17 +3,19 @@
 
 import errno
 import itertools
+import os
 import shutil
+import tempfile
+from pathlib import Path
 
 import pytest
 from support.fs import raises_errno
 from support.fs_records import run_checks
 
 from gateway.fs import layout
-from gateway.fs.marks import Terms, current_term
+from gateway.fs.marks import Terms
 from gateway.fs.service import home, ownership, systems
 from gateway.fs.service.tree import Tree
-from gateway.mds.store import u64
 from gateway.mds.store.sqlite import SqliteStore
 from gateway.proto import fs_pb2 as pb
 
@@ -34,9 +36,9 @@ class Cluster:
         self.txn, self.place, self.system, self.revision = txn, place, pb.FileSystem(), 0
         self.system.CopyFrom(system or pb.FileSystem(name="a", data="/data", created_s=5))
 
-    def start(self, where=HOME, accepted=None):
+    def start(self, where=HOME):
         Terms(self.txn).begin(self.txn)
-        ownership.begin(self.txn, [self.system], where, accepted)
+        ownership.begin(self.txn, [self.system], where)
         return self
 
     def copy(self):
@@ -128,16 +130,12 @@ async def test_takeover_fences_the_owner_and_skips_its_addresses(store):
     await run_checks(store, checks)
 
 
-@pytest.mark.parametrize("goes_on", [False, True])
-async def test_accepted_copy_inherits_only_the_claims_that_its_mds_has_seen(store, goes_on):
+async def test_earlier_release_on_etcd_trusts_only_an_older_service(store):
     def checks(txn):
-        original = Cluster(txn, set()).start()
-        copy = original.copy()
-        assert original.claim()
-        mark = u64(current_term(txn)) + u64(original.revision) + bytes(16)
-        assert not goes_on or original.claim()
-        assert copy.start(ELSEWHERE, mark).claim() != goes_on
-        assert original.claim() == goes_on
+        for born_s, is_trusted in ((5, True), (6, False)):
+            cluster = Cluster(txn, set())
+            ownership.displace(txn, [cluster.system], pb.Home(born_ns=born_s * 10**9))
+            assert cluster.start(pb.Home(etcd="1 /copygate")).claim() == is_trusted
 
     await run_checks(store, checks)
 
@@ -194,3 +192,23 @@ def test_cloned_machine_with_the_same_id_differs_in_its_network_cards(tmp_path, 
     assert home.is_same(original, with_cards("b", "c"))
     assert home.is_same(original, with_cards())
     assert not home.is_same(original, with_cards("c", "d"))
+
+
+@pytest.mark.parametrize("kind", ["serial", "wwid", "device/wwid", "dm/uuid"])
+def test_cloned_disk_differs_in_its_identifier(tmp_path, monkeypatch, kind):
+    number = tmp_path.stat().st_dev
+
+    def on_disk(name, kind=kind, partition="1"):
+        monkeypatch.setattr(home, "DISKS", Path(tempfile.mkdtemp(dir=tmp_path)))
+        disk = home.DISKS / "disk"
+        for file, content in ((disk / kind, name), (disk / "part/partition", partition)):
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_text(content + "\n")
+        link = home.DISKS / f"{os.major(number)}:{os.minor(number)}"
+        link.symlink_to("disk/part" if partition else "disk")
+        return home.of_directory(tmp_path)
+
+    assert home.is_same(on_disk("a"), on_disk("a", partition=""))
+    assert not home.is_same(on_disk("a"), on_disk("b"))
+    assert home.is_same(on_disk("a"), on_disk(""))
+    assert home.is_same(on_disk("a"), on_disk("b", "serial" if kind == "wwid" else "wwid"))
