@@ -72,10 +72,6 @@ static void begin(struct cg_task *task) {
     volume->closing = true;
     vol_state_stop(volume, -ESHUTDOWN);
     if (volume->abandoned) {
-        // A request that was sent can still take effect. The session stays like that of a crashed
-        // writer, so that a change of the shared state needs a takeover.
-        volume->passed_on = volume->shared.follows && volume->exclusive && volume->fenced == 0 &&
-                            volume->end.ios > 0;
         end_io(volume);
     }
     cg_volume_lift_limits(volume);

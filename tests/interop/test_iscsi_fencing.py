@@ -8,9 +8,12 @@ import pytest
 from support import raw_iscsi as raw
 from support import scsi
 from support.iscsi_targets import Targets
+from support.process import says
 from support.raw_iscsi import RawSession
 from support.stack import hanging
 from support.waiting import wait_until
+
+from gateway import core, errors
 
 NEVER = "3600"
 KEY_A, KEY_B = 0xA, 0xB
@@ -276,12 +279,23 @@ def test_preemption_waits_for_a_sent_write_and_drops_those_behind_it(make, timeo
     assert _good(b, scsi.read16(lba, 16), in_length=8192) == NEW + OLD
 
 
-def test_preemption_needs_a_takeover_after_a_gateway_has_stopped_with_a_sent_write(make):
+def _stop(cluster):
+    cluster.target.stop()
+
+
+def _fail_to_take_over(cluster):
+    with core.Client(cluster.stack.mds_address) as client, pytest.raises(errors.CopygateError):
+        client.open_volume("disk", open_timeout=3)
+    wait_until(lambda: says(cluster.target.log, "LUN 1 is standby"), "the end of the writer")
+
+
+@pytest.mark.parametrize("end", [_stop, _fail_to_take_over], ids=["stopped", "fenced"])
+def test_preemption_needs_a_takeover_after_a_gateway_has_closed_with_a_sent_write(make, end):
     cluster = make("1")
     standby = cluster.standby()
     with hanging(cluster.targets.storage):
         assert cluster.a.run(scsi.write16(0, 8), NEW).status == scsi.BUSY
-        cluster.target.stop()
+        end(cluster)
         start = cluster.second.log.stat().st_size
         fence = standby.submit(*_reserve_out(scsi.PREEMPT_AND_ABORT, KEY_B, KEY_A))
 

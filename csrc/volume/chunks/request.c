@@ -122,6 +122,14 @@ int vol_request_slice(struct vol_request *request, uint64_t skip, uint32_t lengt
     }
 }
 
+// A writer's change that a chunkserver may still execute. Only a reply or a new epoch settles it,
+// so it is retried even when the shared state is unknown: whoever fences its initiator waits for
+// it.
+static bool must_settle(const struct vol_request *request) {
+    return request->doubts > 0 && vol_kind_changes(request->kind) && request->volume->native &&
+           request->volume->exclusive;
+}
+
 static void finish(struct vol_request *request, int result) {
     struct cg_volume *volume = request->volume;
     struct vol_transfer *transfer = request->transfer;
@@ -144,6 +152,11 @@ static void finish(struct vol_request *request, int result) {
         vol_snapshots_ended(volume, request->sn);
         if (result != 0 && segment->parents != NULL) {
             segment->parents->unsure = true; // it may take effect yet
+        }
+        // If it is given up, the session stays like that of a crashed writer, so that a change of
+        // the shared state needs a takeover. The takeover that has fenced us may never finish.
+        if (result != 0 && (result == -ETIMEDOUT || result == vol_io_error(volume))) {
+            volume->passed_on |= volume->shared.follows && must_settle(request);
         }
     }
     if (result == 0 && (request->kind == VOL_TRIM || transfer->trims)) {
@@ -259,14 +272,6 @@ static bool is_over(struct vol_request *request) {
     request->hole = true;
     finish(request, 0);
     return true;
-}
-
-// A writer's change that a chunkserver may still execute. Only a reply or a new epoch settles it,
-// so it is retried even when the shared state is unknown: whoever fences its initiator waits for
-// it.
-static bool must_settle(const struct vol_request *request) {
-    return request->doubts > 0 && vol_kind_changes(request->kind) && request->volume->native &&
-           request->volume->exclusive;
 }
 
 void vol_request_send(struct vol_request *request) {
@@ -593,6 +598,7 @@ static void on_old_epoch(struct vol_request *request) {
         retry_after(request, failure_delay(request));
         return;
     }
+    request->doubts = 0; // the copyset refuses earlier tries too
     vol_fence(volume, -ESTALE, "another client has taken it over");
     finish(request, volume->fenced);
 }

@@ -416,6 +416,41 @@ static void a_sent_write_is_settled_and_new_io_waits_until_the_state_is_known(vo
     end(bench);
 }
 
+enum write_fate { ANSWERED, UNANSWERED, REFUSED };
+
+// The metadata server would otherwise complete a change of the state without a takeover.
+static void a_writer_keeps_its_session_only_if_a_write_may_still_land(void **state) {
+    (void)state;
+    for (unsigned combination = 0; combination < 3 * 2 * 2; combination++) {
+        enum write_fate fate = combination % 3;
+        bool fenced = combination / 3 % 2 != 0, waits = combination / 6 != 0;
+        if (fate == UNANSWERED && waits && !fenced) {
+            continue; // the write would be repeated
+        }
+        struct bench *bench = start(400000);
+        struct waiting waiting = {0};
+        static struct one_io io;
+        submit(bench, &waiting, CG_STATE_FOLLOW, 0);
+        set_hook(bench, fate == UNANSWERED ? drop_gets_and_writes : drop_gets);
+        pthread_mutex_lock(&bench->fake.lock);
+        bench->fake.store_epoch += fate == REFUSED;
+        pthread_mutex_unlock(&bench->fake.lock);
+        submit_io(bench, &io, CG_OP_WRITE);
+        TURN_UNTIL(bench,
+                   fate == UNANSWERED ? fake_count(&bench->fake, "WriteChunk") > 0 : io.calls > 0);
+        pthread_mutex_lock(&bench->fake.lock);
+        bench->fake.epoch += fenced; // by a takeover that reaches no chunkserver
+        pthread_mutex_unlock(&bench->fake.lock);
+        TURN_UNTIL(bench, (!fenced || waiting.calls > 0) && (!waits || io.calls > 0));
+        int closed = 0;
+        assert_int_equal(cg_volume_abandon(bench->volume, on_closed, &closed), 0);
+        TURN_UNTIL(bench, closed > 0);
+        assert_int_equal(fake_count(&bench->fake, "CloseFile"), fate != UNANSWERED);
+        open_in_loop(bench);
+        end(bench);
+    }
+}
+
 struct seen_first {
     struct waiting waiting;
     const struct one_io *io;
@@ -505,6 +540,7 @@ int main(int argc, char **argv) {
         cmocka_unit_test(early_answers_do_not_make_a_busy_loop),
         cmocka_unit_test(closing_and_fencing_end_the_following),
         cmocka_unit_test(a_sent_write_is_settled_and_new_io_waits_until_the_state_is_known),
+        cmocka_unit_test(a_writer_keeps_its_session_only_if_a_write_may_still_land),
         cmocka_unit_test(a_missed_change_is_told_before_io_goes_on),
         cmocka_unit_test(who_does_not_follow_is_not_stopped_by_a_new_session),
         cmocka_unit_test(a_call_that_meets_an_ended_session_opens_again),
