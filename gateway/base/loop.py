@@ -15,7 +15,6 @@ from concurrent.futures import Future
 from typing import Any, TypeVar
 
 from gateway import cancellation, forking
-from gateway.errors import CopygateError
 
 _T = TypeVar("_T")
 
@@ -26,14 +25,14 @@ _loops: list[asyncio.AbstractEventLoop] = []
 def _submit(call: Coroutine[Any, Any, _T]) -> Future[_T]:
     try:
         forking.check_grpc()
-    except CopygateError:
+        with _lock:
+            if not _loops:
+                loop = asyncio.new_event_loop()
+                threading.Thread(target=loop.run_forever, name="copygate", daemon=True).start()
+                _loops.append(loop)
+    except BaseException:  # also Ctrl-C, after which Python would warn about the coroutine
         call.close()
         raise
-    with _lock:
-        if not _loops:
-            loop = asyncio.new_event_loop()
-            threading.Thread(target=loop.run_forever, name="copygate", daemon=True).start()
-            _loops.append(loop)
     return asyncio.run_coroutine_threadsafe(call, _loops[0])
 
 
