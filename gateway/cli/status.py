@@ -108,7 +108,10 @@ def _show_summary(found: Status) -> None:
 
 def _storage(found: Status) -> list[tuple[str, str]]:
     if found.links_only:
-        return [("volumes", f"{found.volumes} linked; for the health of Ceph, see: ceph status")]
+        return [
+            ("volumes", f"{found.volumes} linked; for the health of Ceph, see: ceph status"),
+            ("images", "not checked while idle; see: copygate volume info"),
+        ]
     space = format_size(found.allocated)
     return [
         ("volumes", f"{found.volumes}, with {space} of address space (not disk usage)"),

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Literal
 
-from gateway.health.paths import ACTIVE, STANDBY
+from gateway.health.paths import ACTIVE, REPORTS, STANDBY
 from gateway.proto.conditions_pb2 import JobRecord, LunFacts, VolumeFacts
 from gateway.unfinished import LAZY_RESTORE, RECOVERY, REPLICATION
 from gateway.units import format_period
@@ -116,10 +116,13 @@ def assess(facts: VolumeFacts) -> Condition:
     words += _of_pools(facts)
     is_blocked = redundancy == "unavailable" or facts.pool.state == "full"
     is_faulty = is_blocked or any(problem.serious for problem in problems)
+    served = all(map(_is_served, facts.luns)) if facts.luns else None
+    # Only the gateway of a served LUN would report that an image is gone.
+    is_known = redundancy != "external" or served
     return Condition(
         level="fault" if is_faulty else "warning" if words else "ok",
-        summary=", ".join(words) or "ok",
-        served=all(map(_is_served, facts.luns)) if facts.luns else None,
+        summary=", ".join(words) or ("ok" if is_known else "image not monitored"),
+        served=served,
         consistent=not (facts.rewrite or facts.unfinished),
         redundancy=redundancy,
         jobs=tuple(_job(job, facts.now_s) for job in facts.jobs),
@@ -221,13 +224,17 @@ def of_lun(lun: LunFacts) -> Iterator[VolumeProblem]:
     waiting = [
         f"gateway {path.gateway} is on standby" for path in lun.paths if path.state == STANDBY
     ]
-    remedy = f"close other writers or run `copygate iscsi take {name}`"
+    if waiting:
+        remedy = f"close other writers or run `copygate iscsi take {name}`"
+    elif any(path.problem.startswith(REPORTS) for path in lun.paths):
+        remedy = "correct the reported error"
+    else:
+        remedy = "start or check its gateways"
     yield VolumeProblem(
         "not_served",
         f"the iSCSI export of {lun.volume} is not served: "
         + ("; ".join(lost + waiting) or "it has no gateway"),
-        f"{remedy if waiting else 'start or check its gateways'}, or remove the export with "
-        f"`copygate iscsi unexport {name}`",
+        f"{remedy}, or remove the export with `copygate iscsi unexport {name}`",
         serious=True,
     )
 

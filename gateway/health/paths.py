@@ -12,6 +12,8 @@ from gateway.proto.iscsi_pb2 import ExportLun, ExportRecord, GatewayPortals
 SILENCE_S = 15
 """A running gateway reports every 5 s."""
 ACTIVE, STANDBY, DOWN = "active", "standby", "down"
+REPORTS = "reports: "
+"""Precedes the error of a gateway that is running."""
 
 Targets = Mapping[str, Mapping[str, GatewayReport.Target]]
 """The targets of each running gateway, by gateway and IQN."""
@@ -51,7 +53,7 @@ def _path(iqn: str, number: int, entry: GatewayPortals, targets: Targets) -> Lun
     is_detailed = target.HasField("open_portals")
     assumed = ACTIVE if target.serving and not target.luns else DOWN
     state = next((lun.state for lun in target.luns if lun.lun == number), assumed)
-    reason = f"reports: {target.reason}" if target.reason else "has not set up the LUN"
+    reason = REPORTS + target.reason if target.reason else "has not set up the LUN"
     listens = target.open_portals if is_detailed else target.serving
     if state not in (ACTIVE, STANDBY) or not listens:
         return path(DOWN, reason)

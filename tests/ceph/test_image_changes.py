@@ -299,6 +299,7 @@ def test_failed_open_of_a_server_leaves_no_session(stack, ceph, volumes, make):
     ceph.rbd("rm", image)
     with pytest.raises(libnbd.nbd.Error):
         libnbd.connect(gateway.uri)
+    assert volumes.list()[0].condition.summary == "image not monitored"
     details = volumes.details("v")
     assert not details.clients
     assert "removed" in details.link_error

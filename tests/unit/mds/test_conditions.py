@@ -134,6 +134,17 @@ async def test_report_of_the_only_gateway_decides(cluster, mds, state, target, e
     assert await summary(mds) == expected
 
 
+async def test_hint_does_not_blame_a_gateway_that_reports_an_error(cluster, mds):
+    async def hint():
+        status, _ = await look(mds)
+        return status.next[0]
+
+    await export(mds, "g1")
+    assert "gateways" in await hint()
+    await report(mds, "g1", "unavailable", serving=False, reason="a capability is missing")
+    assert "reported error" in await hint()
+
+
 async def test_killed_gateway_is_not_active_beside_its_successor(cluster, mds):
     await export(mds, "g1", "g2")
     await report(mds, "g1", "active")
