@@ -149,6 +149,44 @@ def test_object_map_is_used_only_while_it_is_sound(stack, ceph, client, tmp_path
         check()
 
 
+@pytest.mark.parametrize("cloned", [False, True], ids=["plain", "clone"])
+def test_interrupted_rollback_gives_no_false_hole(
+    stack, ceph, client, *, other_pool, tmp_path, cloned
+):
+    options = (*SMALL, "--data-pool", other_pool)
+    image = f"{POOL}/{ceph.create_image(SIZE, *options)}"
+    if cloned:
+        _write(ceph, image, (8 * MIB, MIB))
+        image = _clone(ceph, image, *options)
+    ceph.rbd("snap", "create", f"{image}@before")
+    trim = f"--cmd=discard {8 * MIB} 64K"  # leaves empty objects in a clone
+    run("qemu-io", "-f", "raw", trim, f"rbd:{image}:conf={ceph.conf}", env=ceph.env)
+    _write(ceph, image, (MIB, 4 * KIB))
+    # This user's rollback replaces the object map, and fails at the first object.
+    user = ceph.create_user(f"{OSD_CAPS}, profile rbd-read-only pool={other_pool}")
+    ceph.rbd("snap", "rollback", "--id", user, f"{image}@before", status=1)
+    assert json.loads(ceph.rbd("info", "--format=json", image))["flags"] == []
+    ceph.rbd("snap", "rm", f"{image}@before")
+    content = _content(ceph, image, tmp_path)
+    assert content[MIB] == 7
+
+    def check(volume):
+        served = volume.pread(SIZE, 0)
+        for offset, length in ((0, SIZE), (MIB, MIB), (8 * MIB, MIB)):
+            _data(volume, served, offset, length)
+        return served
+
+    stack.copygate("volume", "link", "disk", f"rbd:{image}", "--ceph-user", "admin")
+    with client.open_volume("disk", read_only=True) as reader:
+        assert same(check(reader), content)
+    with client.open_volume("disk") as writer:  # librbd follows the map while it has the lock
+        check(writer)
+    ceph.rbd("snap", "create", f"{image}@after")
+    stack.copygate("volume", "link", "after", f"rbd:{image}@after", "--ceph-user", "admin")
+    with client.open_volume("after") as snapshot:
+        assert same(check(snapshot), _content(ceph, f"{image}@after", tmp_path))
+
+
 def test_large_image_needs_no_query_for_its_empty_objects(stack, ceph, client, other_pool):
     image, offset = ceph.create_image("1T", "--data-pool", other_pool), 600 << 30
     _write(ceph, f"{POOL}/{image}", (offset, 100))

@@ -172,6 +172,14 @@ static int header_read_objects(void *cluster, const struct rbd_layer *layer, boo
     return reply_result(&reply, result);
 }
 
+// The newest snapshot's ID stays in the header after its removal. The list of snapshots follows it.
+static int header_read_history(void *cluster, const struct rbd_layer *layer, bool *had_snapshot) {
+    uint64_t newest;
+    int result = header_ask_number(cluster, layer, "get_snapcontext", &newest);
+    *had_snapshot = result == -ERANGE || newest != 0;
+    return result == -ERANGE ? 0 : result;
+}
+
 int vol_rbd_read_layout(void *cluster, const struct rbd_layer *layer, struct rbd_layout *out) {
     uint64_t features, flags;
     struct rbd_snapshot snapshot = {.trashed = false};
@@ -182,6 +190,7 @@ int vol_rbd_read_layout(void *cluster, const struct rbd_layer *layer, struct rbd
                  : header_read_objects(cluster, layer, (features & RBD_FEATURE_STRIPING) != 0, out);
     result = result != 0 ? result : vol_rbd_read_data_pool(cluster, layer, &out->data_pool);
     result = result != 0 ? result : header_read_parent(cluster, layer, &out->parent, &out->overlap);
+    result = result != 0 ? result : header_read_history(cluster, layer, &out->had_snapshot);
     if (result == 0 && layer->snapshot_id != RBD_NO_SNAPSHOT) {
         result = vol_rbd_read_snapshot(cluster, layer, &snapshot);
     }

@@ -24,6 +24,7 @@ struct rbd_layer {
 struct rbd_layout {
     bool plain;         // only in its objects and its parent, as described here
     bool has_valid_map; // an object map, according to the header
+    bool had_snapshot;  // at any time, so a rollback may have left its map stale
     uint64_t size;      // in bytes, like the next three
     uint64_t object_size;
     uint64_t stripe_unit;

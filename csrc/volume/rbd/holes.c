@@ -2,6 +2,10 @@
 //
 // A byte is a hole if it lies beyond the end of its object. If the object does not exist, the
 // parent decides within the overlap. Everything else is data, including all that is not understood.
+//
+// An interrupted rollback leaves objects that the object map lacks, and does not mark the map as
+// invalid. librbd ignores such objects in a snapshot, and while it has the lock. Otherwise it reads
+// them. A hole must be one in both cases.
 #include "volume/rbd/holes.h"
 
 #include <assert.h>
@@ -32,7 +36,8 @@ struct level {
     void *data;
     uint64_t set_size; // in bytes
     uint64_t end_set;  // the first one that the search does not need
-    char *map;         // NULL: every object is queried
+    char *map;         // NULL: it has every object
+    bool follows_map;  // no read uses an object that the map lacks
     uint64_t empty_until_set;
     uint64_t first; // the number of objects[0]
     uint64_t count;
@@ -111,9 +116,13 @@ static int chain_confirm(struct search *search) {
 
 // ---- Objects
 
-static bool level_may_have(const struct level *level, uint64_t object) {
+static bool level_map_has(const struct level *level, uint64_t object) {
     return level->map == NULL ||
            ((uint8_t)level->map[MAP_STATES_AT + object / 4] >> (6 - 2 * (object % 4)) & 3U) != 0;
+}
+
+static bool level_may_have(const struct level *level, uint64_t object) {
+    return !level->follows_map || level_map_has(level, object);
 }
 
 static uint64_t layout_count_objects(const struct rbd_layout *layout) {
@@ -198,6 +207,9 @@ static int level_describe(struct level *level, uint64_t offset, struct rbd_run *
     if (object->result == -ENOENT) {
         return 1;
     }
+    if (!level_map_has(level, number)) {
+        return 0;
+    }
     run->data = within < object->size;
     run->length = run->data ? MIN(run->length, object->size - within) : run->length;
     return 0;
@@ -224,8 +236,11 @@ static int search_open_level(struct search *search, uint32_t depth) {
     }
     vol_ceph.rados_ioctx_snap_set_read(level->data, layer->snapshot_id);
     uint64_t queries = (MIN(search->end, layout->size) - search->offset) / layout->object_size;
-    if (layout->has_valid_map &&
-        queries > BATCH + layout_count_objects(layout) / MAP_ENTRIES_PER_QUERY) {
+    level->follows_map = layer->snapshot_id != RBD_NO_SNAPSHOT || !layout->had_snapshot;
+    bool saves_time = level->follows_map &&
+                      queries > BATCH + layout_count_objects(layout) / MAP_ENTRIES_PER_QUERY;
+    bool may_expose_parent = layout->had_snapshot && search->offset < layout->overlap;
+    if (layout->has_valid_map && (saves_time || may_expose_parent)) {
         result = vol_rbd_enter_pool(search->image->cluster, layer, layer->pool_id, &level->headers);
         result = result != 0 ? result : level_load_map(level);
     }
