@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// Preloaded, this stops a volume's worker before one step of a takeover: the calls to Ceph that
+// Preloaded, this stops a volume's worker before one step of its work: the calls to Ceph that
 // follow are as late as those of a frozen gateway. PAUSE_AT names the step. The worker prints
 // "paused", and continues when the file PAUSE_UNTIL exists.
 #define _GNU_SOURCE
@@ -17,7 +17,7 @@
 static bool removed; // a blocklist entry
 
 static void step(const char *name) {
-    if (strcmp(name, getenv("PAUSE_AT")) == 0) {
+    if (strcmp(name, getenv("PAUSE_AT")) == 0 && access(getenv("PAUSE_UNTIL"), F_OK) != 0) {
         dprintf(STDOUT_FILENO, "paused\n");
         while (access(getenv("PAUSE_UNTIL"), F_OK) != 0) {
             usleep(10000);
@@ -63,4 +63,14 @@ int rbd_is_exclusive_lock_owner(void *image, int *is_owner) {
 int rbd_lock_acquire(void *image, int mode) {
     step("acquire");
     return NEXT(rbd_lock_acquire)(image, mode);
+}
+
+int rbd_get_size(void *image, uint64_t *size) {
+    step("verify");
+    return NEXT(rbd_get_size)(image, size);
+}
+
+int rados_pool_get_base_tier(void *cluster, int64_t pool, int64_t *base) {
+    step("status");
+    return NEXT(rados_pool_get_base_tier)(cluster, pool, base);
 }

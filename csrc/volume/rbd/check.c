@@ -194,13 +194,22 @@ int vol_rbd_confirm(struct rbd_image *image, uint64_t since_boot_ns) {
     return result == RBD_REMOVED ? -ENOENT : result;
 }
 
-// If librbd cannot open a new parent, it drops the old one, and aborts at the next read.
+// If librbd cannot open a new parent, it drops the old one. It then aborts at the next read, and a
+// write or an `rbd flatten` that it runs as the lock's owner takes the parent's data for zeros.
+static int check_lose_parent(struct rbd_image *image) {
+    image->broken = -ESTALE;
+    if (image->locked) {
+        vol_ceph.rbd_lock_release(image->handle);
+    }
+    return -ESTALE;
+}
+
 static int check_new_parent(struct rbd_image *image, const struct rbd_layer *parent) {
     int64_t data_pool;
     int result = vol_rbd_read_data_pool(image->cluster, parent, &data_pool);
     if (result != 0) {
         vol_rbd_pool_failed(image, parent, parent->pool_id, result);
-        return -ESTALE;
+        return check_lose_parent(image);
     }
     return 0;
 }
@@ -213,16 +222,61 @@ static int check_parent(struct rbd_image *image) {
     if (result != 0) {
         return vol_rbd_pool_failed(image, image->layers, image->layers->pool_id, result);
     }
-    if (parent.pool_id < 0) {
+    if (parent.pool_id < 0 || image->layer_count == 1) {
         image->followed = image->layer_count;
-    } else {
-        image->followed = strcmp(parent.image_id, image->layers[1].image_id) == 0 ? 2 : 1;
+        return 0;
     }
-    return parent.pool_id >= 0 && image->followed == 1 ? check_new_parent(image, &parent) : 0;
+    image->followed = strcmp(parent.image_id, image->layers[1].image_id) == 0 ? 2 : 1;
+    return image->followed == 1 ? check_new_parent(image, &parent) : 0;
 }
 
 int vol_rbd_recheck(struct rbd_image *image) {
     int result = image->watching && image->layer_count > 1 ? check_parent(image) : 0;
     result = result != 0 ? result : check_name(image);
     return result == RBD_REMOVED || result == RBD_TRASHED ? -ENOENT : result;
+}
+
+static int check_size(struct rbd_image *image, uint64_t *size) {
+    int result = vol_ceph.rbd_get_size(image->handle, size);
+    if (result == -ENOENT || (result == 0 && *size == 0 && image->link.has_snapshotId)) {
+        return check_removed(image);
+    }
+    return result == 0 ? 0
+                       : vol_rbd_failed(image, result, "cannot read the image's changed header");
+}
+
+static int check_parent_is_open(struct rbd_image *image) {
+    struct rbd_linked_image parent;
+    struct rbd_snap_spec snapshot;
+    uint64_t overlap = 0;
+    int result = vol_ceph.rbd_get_parent(image->handle, &parent, &snapshot);
+    if (result == 0) {
+        vol_ceph.rbd_linked_image_spec_cleanup(&parent);
+        vol_ceph.rbd_snap_spec_cleanup(&snapshot);
+    }
+    if (result == -ENOENT &&
+        (vol_ceph.rbd_get_overlap(image->handle, &overlap) != 0 || overlap > 0)) {
+        vol_rbd_refuse(image, -ESTALE,
+                       "librbd could not open the image's new parent; open the volume again");
+        return check_lose_parent(image);
+    }
+    return 0;
+}
+
+// librbd does not repeat a failed refresh, and continues with a half-updated image. It reports the
+// failure only to the call that has caused the refresh, which may be one of its own. So the header
+// must be readable after each change, and librbd must still have the parent.
+int vol_rbd_refresh(struct rbd_image *image, uint64_t *size) {
+    if (image->broken != 0) {
+        return image->broken;
+    }
+    unsigned changes = image->changes;
+    bool changed = changes != image->refreshed;
+    image->refreshed = changes;
+    int result = changed ? check_parent(image) : 0;
+    result = result != 0 ? result : check_size(image, size);
+    if (result == 0 && changed && image->layer_count > 1) {
+        result = check_parent_is_open(image);
+    }
+    return image->broken = result == 0 ? 0 : result == RBD_REMOVED ? -ENOENT : -ESTALE;
 }

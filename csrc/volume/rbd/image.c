@@ -121,6 +121,7 @@ static int image_join_cluster(struct rbd_image *image) {
 // On a thread of librbd.
 static void image_on_update(void *context) {
     struct rbd_image *image = context;
+    image->changes++;
     atomic_store(&image->changed, true);
     eventfd_write(image->event_fd, 1);
 }

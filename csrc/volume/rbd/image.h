@@ -25,6 +25,8 @@ struct rbd_image {
     curve_mds_RbdLink link;
     int event_fd;         // signalled by completions and by `changed`
     atomic_bool changed;  // the header has changed since the last vol_rbd_verify began
+    atomic_uint changes;  // counts such changes
+    atomic_int broken;    // not 0: the result of a failed vol_rbd_refresh
     atomic_uint followed; // librbd learns of it before one of the first so many layers is removed
 
     // Constant while the image is open.
@@ -40,6 +42,7 @@ struct rbd_image {
     // The worker's.
     uint64_t watch;
     bool locked;
+    unsigned refreshed;         // `changes` when the last vol_rbd_refresh began
     char name[RBD_NAME_SIZE];   // POOL[/NAMESPACE]/IMAGE[@SNAPSHOT] at the last check
     uint64_t confirmed_boot_ns; // see vol_rbd_confirm
     char clients[2048];         // as vol_rbd_note_clients has recorded them
@@ -67,6 +70,10 @@ int vol_rbd_check(struct rbd_image *image);
 
 // Updates `name` of an open image. -ENOENT or -ESTALE: the image must not be used any longer.
 int vol_rbd_recheck(struct rbd_image *image);
+
+// Lets librbd read a changed header, which its other calls would do without any check, and gets the
+// size. -ENOENT or -ESTALE: librbd must get no more IO, and every later call fails too.
+int vol_rbd_refresh(struct rbd_image *image, uint64_t *size);
 
 // Explains why a pool with metadata or data of a layer cannot be used.
 int vol_rbd_pool_failed(struct rbd_image *image, const struct rbd_layer *layer, int64_t pool_id,

@@ -5,6 +5,7 @@
 #ifndef CG_VOLUME_RBD_LIBRARY_H
 #define CG_VOLUME_RBD_LIBRARY_H
 
+#include <stdbool.h>
 #include <stdint.h>
 #include <sys/types.h>
 #include <sys/uio.h>
@@ -54,6 +55,18 @@ struct rbd_snap_info {
     const char *name;
 };
 
+struct rbd_linked_image {
+    int64_t pool_id;
+    char *names[4];
+    bool trashed;
+};
+
+struct rbd_snap_spec {
+    uint64_t id;
+    int kind;
+    char *name;
+};
+
 #define CEPH_FUNCTIONS(F)                                                                          \
     F(int, rados_create, void **, const char *)                                                    \
     F(int, rados_conf_read_file, void *, const char *)                                             \
@@ -96,6 +109,9 @@ struct rbd_snap_info {
     F(int, rbd_close, void *)                                                                      \
     F(int, rbd_snap_set_by_id, void *, uint64_t)                                                   \
     F(int, rbd_get_size, void *, uint64_t *)                                                       \
+    F(int, rbd_get_parent, void *, struct rbd_linked_image *, struct rbd_snap_spec *)              \
+    F(void, rbd_linked_image_spec_cleanup, struct rbd_linked_image *)                              \
+    F(void, rbd_snap_spec_cleanup, struct rbd_snap_spec *)                                         \
     F(int, rbd_get_features, void *, uint64_t *)                                                   \
     F(int, rbd_config_image_list, void *, struct rbd_option *, int *)                              \
     F(void, rbd_config_image_list_cleanup, struct rbd_option *, int)                               \

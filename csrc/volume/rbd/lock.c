@@ -98,16 +98,8 @@ int vol_rbd_unlock(struct rbd_image *image) {
 }
 
 int vol_rbd_verify(struct rbd_image *image, uint64_t *size) {
-    int result = vol_ceph.rbd_get_size(image->handle, size);
-    if (result == -ENOENT || (result == 0 && *size == 0 && image->link.has_snapshotId)) {
-        return vol_rbd_refuse(image, -ENOENT, "it was removed from Ceph");
-    }
-    if (result != 0) {
-        // librbd does not repeat a failed refresh, and continues with a half-updated image.
-        vol_rbd_failed(image, result, "cannot read the image's changed header");
-        return -ESTALE;
-    }
-    if ((result = vol_rbd_confirm(image, cg_boottime_ns())) != 0) {
+    int result = vol_rbd_refresh(image, size);
+    if (result != 0 || (result = vol_rbd_confirm(image, cg_boottime_ns())) != 0) {
         return result;
     }
     char owner[CG_MDS_ADDRESS_MAX];

@@ -39,7 +39,9 @@ static void status_done(struct vol_rbd *rbd, struct rbd_job *job) {
     struct rbd_request *request = CG_CONTAINER_OF(job, struct rbd_request, job);
     struct cg_volume *volume = rbd->volume;
     int result = job->result == -ETIMEDOUT ? 0 : job->result;
-    if (result != 0) {
+    if (result == -ESTALE || result == -ENOENT) {
+        vol_fence(volume, result, job->error);
+    } else if (result != 0) {
         cg_log(CG_LOG_ERROR, "%s: block status: %s", volume->path, job->error);
     } else if (job->result == 0 && request->transfer != NULL &&
                (!vol_reads_need_lease(volume) || vol_lease_holds(volume))) {

@@ -27,7 +27,7 @@ static bool sweep_is_due(const struct vol_rbd *rbd) {
 // ---- On a thread of librados
 
 static bool sweep_is_wanted(const struct vol_rbd *rbd) {
-    return sweep_is_due(rbd) && !rbd->space.unwatching;
+    return sweep_is_due(rbd) && !rbd->space.unwatching && rbd->image.broken == 0;
 }
 
 // It cannot wait for the worker, whose callbacks librados may have queued behind this one.
@@ -124,7 +124,9 @@ int vol_rbd_sweep_finish(struct vol_rbd *rbd) {
     }
     int result = 0;
     while (result == 0 && rbd->image.locked && sweep_is_due(rbd)) {
-        result = sweep_run(rbd, NULL);
+        uint64_t size;
+        result = vol_rbd_refresh(&rbd->image, &size);
+        result = result != 0 ? result : sweep_run(rbd, NULL);
     }
     free(space->sound);
     free(space->copied);

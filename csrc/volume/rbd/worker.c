@@ -19,6 +19,13 @@ void vol_rbd_unref(struct vol_rbd *rbd) {
     }
 }
 
+static int worker_run(struct vol_rbd *rbd, struct rbd_job *job) {
+    uint64_t size;
+    bool follows = rbd->image.watching && job != &rbd->disconnecting;
+    int result = follows ? vol_rbd_refresh(&rbd->image, &size) : 0;
+    return result != 0 ? result : job->run(rbd, job);
+}
+
 static void *worker_main(void *context) {
     struct vol_rbd *rbd = context;
     pthread_setname_np(pthread_self(), "cg-rbd");
@@ -30,7 +37,7 @@ static void *worker_main(void *context) {
         }
         pthread_mutex_unlock(&rbd->mutex);
         job = CG_CONTAINER_OF(node, struct rbd_job, node);
-        job->result = job->run(rbd, job);
+        job->result = worker_run(rbd, job);
         memcpy(job->error, rbd->image.error, sizeof(job->error));
         pthread_mutex_lock(&rbd->mutex);
         cg_list_push_back(&rbd->finished, node);
