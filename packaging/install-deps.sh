@@ -19,7 +19,7 @@ declare -A packages=(
             groff-base zstd xz-utils bzip2 fdisk"
     [integration]="xfsprogs btrfs-progs nftables etcd-server etcd-client openssl prometheus postgresql
                    python3-swift systemd git rsync nbd-client ceph-common ceph-base ceph-mon ceph-osd chromium curl
-                   sg3-utils"
+                   sg3-utils ceph-mgr"
     [fuzz]="clang libclang-rt-dev libcmocka-dev"
     [vm]="qemu-system-x86 qemu-block-extra linux-image-amd64 busybox-static file nbd-client iproute2 kmod
           e2fsprogs mmdebstrap ovmf mtools
@@ -37,7 +37,7 @@ declare -A packages=(
 declare -A service_of=([tgt]=tgt [etcd-server]=etcd [prometheus]=prometheus [postgresql]=postgresql
                        [moosefs-master]=moosefs-master [moosefs-chunkserver]=moosefs-chunkserver
                        [ceph-common]=rbdmap [ceph-base]=ceph-crash
-                       [ceph-mon]=ceph-mon.target [ceph-osd]=ceph-osd.target)
+                       [ceph-mon]=ceph-mon.target [ceph-osd]=ceph-osd.target [ceph-mgr]=ceph-mgr.target)
 
 usage() {
     sed -n '/^#   packaging/,/^# vm/s/^# \{0,1\}//p' "$0"

@@ -3,6 +3,7 @@
 """A full pool refuses writes, and serves everything else."""
 
 import contextlib
+import errno
 import itertools
 import json
 import random
@@ -16,6 +17,7 @@ from support import scsi
 from support.ceph import POOL, USER, Ceph
 from support.iscsi_service import Iscsi
 from support.libnbd import close, connect, nbd
+from support.process import Daemon
 from support.raw_iscsi import RawSession
 from support.tools import run, same
 from support.waiting import wait_until
@@ -180,6 +182,51 @@ def test_nbd_server_restarts_while_full_and_resumes(stack, ceph, gateway):
     wait_until(written, "a write")
     assert handle.pread(4096, 4 * MIB) == bytes(4096)
     close(handle)
+
+
+@pytest.fixture
+def manager(ceph, tmp_path):
+    """The monitors enforce a quota only if a manager reports the usage. It gets no modules."""
+    folder = tmp_path / "manager"
+    folder.mkdir()
+    key = ceph.ceph("auth", "get-or-create", "mgr.x", "mon", "allow *", "osd", "allow *")
+    (folder / "keyring").write_text(key)
+    argv = ["ceph-mgr", "-d", "-i", "x", f"--keyring={folder}/keyring", f"--mgr-data={folder}"]
+    argv.append(f"--mgr-module-path={folder}")
+    daemon = Daemon("mgr.x", argv, tmp_path / "mgr.log", lambda: True, env=ceph.env)
+    daemon.start()
+    yield
+    daemon.kill()
+
+
+@pytest.mark.usefixtures("manager")
+@pytest.mark.parametrize(
+    "quota", [("max_bytes", MIB // 2), ("max_objects", 2)], ids=["bytes", "objects"]
+)
+def test_pool_at_its_quota_refuses_only_its_own_writes(stack, ceph, client, tmp_path, quota):
+    pool = ceph.create_pool()
+    image, model = _clone(ceph, tmp_path, "--data-pool", pool)
+    _link(stack, "disk", image, ceph.create_user(osd="profile rbd"))
+    _link(stack, "other", f"{POOL}/{ceph.create_image(SIZE)}")
+    with client.open_volume("/disk") as volume, client.open_volume("/other") as other:
+        for offset in 0, 6 * OBJECT:
+            volume.pwrite(NEW, offset)
+            model[offset : offset + len(NEW)] = NEW
+        ceph.rbd("snap", "create", f"{image}@before")
+        before = bytes(model)
+        ceph.ceph("osd", "pool", "set-quota", pool, *quota)
+        wait_until(lambda: not _accepts(volume, NEW, 0), "ENOSPC", interval=0.3)
+        wait_until(lambda: _status(stack)["state"] == "full", "the status")
+        other.pwrite(NEW, 0)
+        ceph.rbd("flatten", image, status=errno.EDQUOT)
+        volume.trim(OBJECT, 6 * OBJECT)
+        model[6 * OBJECT : 7 * OBJECT] = bytes(OBJECT)
+        assert same(volume.pread(SIZE, 0), bytes(model))
+        ceph.ceph("osd", "pool", "set-quota", pool, quota[0], 0)
+        wait_until(lambda: _accepts(volume, NEW, 0), "a write", interval=0.3)
+        ceph.rbd("flatten", image)
+    assert same(_exported(ceph, image, tmp_path), bytes(model))
+    assert same(_exported(ceph, f"{image}@before", tmp_path), before)
 
 
 @pytest.fixture(scope="module")
