@@ -46,6 +46,7 @@ volume_sources = files(
   'rbd/blocklist.c',
   'rbd/check.c',
   'rbd/copyup.c',
+  'rbd/empty.c',
   'rbd/engine.c',
   'rbd/fence.c',
   'rbd/handover.c',

@@ -2,6 +2,7 @@
 # ruff: noqa: F401, F811
 """A clone keeps its inherited data when a copy from the parent fails."""
 
+import concurrent.futures
 import contextlib
 import errno
 import random
@@ -106,6 +107,117 @@ def test_flatten_that_has_failed_can_be_repeated_at_once(stack, ceph, client, pa
     with client.open_volume("/disk"):
         with copies_refused(ceph):
             ceph.rbd("flatten", image, status=errno.EMSGSIZE)
+        ceph.rbd("flatten", image)
+    assert same(_exported(ceph, image, tmp_path), DATA)
+
+
+@pytest.mark.parametrize(
+    ("options", "first"),
+    [
+        pytest.param(options, first, id=f"{name}-{first}")
+        for name, options in {"plain": (), "striped": STRIPED, "no-map": NO_MAP}.items()
+        for first in ("read", "write", "trim", "nothing", "failover")
+        if (name, first) != ("no-map", "failover")  # only an object map tells the next writer
+    ],
+)
+def test_flatten_leaves_no_empty_object(stack, ceph, client, parent, tmp_path, *, options, first):
+    """Ceph refuses each copy, and accepts the empty write that librbd sends after it."""
+    image = _linked_clone(stack, ceph, parent, *options)
+    ceph.rbd("snap", "create", f"{image}@before")
+    model = bytearray(DATA)
+    with contextlib.ExitStack() as opened:
+        volume = opened.enter_context(client.open_volume("/disk"))
+        with copies_refused(ceph):
+            ceph.rbd("flatten", image, status=errno.EMSGSIZE)
+            if first in CHANGES:
+                for _ in range(2):
+                    with pytest.raises(errors.CopygateError):
+                        CHANGES[first](volume, 0)
+            if first == "failover":
+                volume = opened.enter_context(client.open_volume("/disk"))
+            if first != "nothing":
+                assert same(volume.pread(len(DATA), 0), DATA)
+        if first != "nothing":
+            volume.pwrite(NEW, 512)
+            model[512 : 512 + len(NEW)] = NEW
+        ceph.rbd("flatten", image)
+    assert same(_exported(ceph, image, tmp_path), bytes(model))
+    assert same(_exported(ceph, f"{image}@before", tmp_path), DATA)
+
+
+# As mirroring does, this hides the parent's first object without copying it into the snapshot.
+HIDE = """
+import rados, rbd, sys
+with rados.Rados(conffile="") as cluster, cluster.open_ioctx(sys.argv[1]) as pool:
+    with rbd.Image(pool, sys.argv[2]) as image:
+        name = f"{image.block_name_prefix()}.{0:016x}"
+        pool.set_self_managed_snap_write([one["id"] for one in image.list_snaps()])
+    pool.write_full(name, b"")
+"""
+
+
+@pytest.mark.parametrize("emptied", ["before", "after", "foreign"])
+@pytest.mark.parametrize("options", [(), NO_MAP], ids=["plain", "no-map"])
+def test_zeroed_object_stays_empty(stack, ceph, client, parent, tmp_path, *, options, emptied):
+    image = _linked_clone(stack, ceph, parent, *options)
+    if emptied != "before":
+        ceph.rbd("snap", "create", f"{image}@one")
+    if emptied == "foreign":
+        run("/usr/bin/python3", "-c", HIDE, *image.split("/"), env=ceph.env)
+        if options != NO_MAP:
+            ceph.rbd("object-map", "rebuild", image)
+    expected = bytes(OBJECT) + DATA[OBJECT:]
+    with client.open_volume("/disk") as volume:
+        if emptied != "foreign":
+            volume.trim(OBJECT, 0)
+        ceph.rbd("snap", "create", f"{image}@two")
+        with copies_refused(ceph):
+            ceph.rbd("flatten", image, status=errno.EMSGSIZE)
+            assert same(volume.pread(len(DATA), 0), expected)
+        ceph.rbd("flatten", image)
+    for name in image, f"{image}@two":
+        assert same(_exported(ceph, name, tmp_path), expected)
+
+
+@pytest.mark.parametrize("options", [(), STRIPED, NO_MAP], ids=["plain", "striped", "no-map"])
+def test_io_during_a_flatten_matches_a_model(stack, ceph, client, tmp_path, *, options):
+    data = DATA[:OBJECT] + bytes(OBJECT) + DATA[OBJECT:]
+    (tmp_path / "data").write_bytes(data)
+    base = f"{POOL}/sparse{random.SystemRandom().getrandbits(40)}"
+    ceph.rbd("import", "--object-size", "64K", tmp_path / "data", base)
+    ceph.rbd("snap", "create", f"{base}@base")
+    image = _linked_clone(stack, ceph, f"{base}@base", *options)
+    ceph.rbd("snap", "create", f"{image}@before")
+    model, rng, unit = bytearray(data), random.Random(2), 32 << 10
+    with client.open_volume("/disk") as volume, concurrent.futures.ThreadPoolExecutor() as pool:
+        flatten = pool.submit(ceph.rbd, "flatten", image)
+        while not flatten.done():
+            at, length = rng.randrange(len(data) // unit - 4) * unit, rng.randint(1, 4) * unit
+            assert same(volume.pread(length, at), bytes(model[at : at + length]))
+            if rng.random() < 0.5:
+                model[at : at + length] = new = rng.randbytes(length)
+                volume.pwrite(new, at)
+            else:
+                model[at : at + length] = bytes(length)
+                volume.trim(length, at)
+        flatten.result()
+    assert same(_exported(ceph, image, tmp_path), bytes(model))
+    assert same(_exported(ceph, f"{image}@before", tmp_path), data)
+
+
+def test_writer_that_has_lost_an_ancestor_runs_no_flatten(stack, ceph, client, parent, tmp_path):
+    first, second = f"{POOL}/ancestor", f"{POOL}/ancestor-clone"
+    ceph.rbd("copy", parent, first)
+    ceph.rbd("snap", "create", f"{first}@base")
+    ceph.rbd("clone", "--rbd-default-clone-format=2", f"{first}@base", second)
+    ceph.rbd("snap", "create", f"{second}@base")
+    image = _linked_clone(stack, ceph, f"{second}@base")
+    with client.open_volume("/disk") as volume:
+        ceph.rbd("flatten", second)
+        ceph.rbd("snap", "rm", f"{first}@base")
+        ceph.rbd("rm", first)
+        with pytest.raises(errors.FencedError):
+            volume.pread(512, 0)
         ceph.rbd("flatten", image)
     assert same(_exported(ceph, image, tmp_path), DATA)
 

@@ -190,6 +190,9 @@ int vol_rbd_confirm(struct rbd_image *image, uint64_t since_boot_ns) {
     }
     if (result == 0) {
         image->confirmed_boot_ns = began_boot_ns;
+    } else if (result == -ESTALE && image->locked) {
+        // As the owner, librbd would run `rbd flatten` with the parents that it knows.
+        vol_ceph.rbd_lock_release(image->handle);
     }
     return result == RBD_REMOVED ? -ENOENT : result;
 }

@@ -7,7 +7,8 @@
 // 18.2.7) skips the object and loses that data. A mark cannot be removed, so these functions force
 // the copy. That takes at most one object for each request that was in flight.
 //
-// sweep.c decides when the whole map is searched for such objects.
+// They do the same after empty.c has removed an object. sweep.c decides when the whole image is
+// searched.
 #include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>
@@ -22,12 +23,13 @@
 #define MAP_HEADER  18U    // bytes; two bits for each object follow, highest bits first
 #define MAP_WINDOW  16384U // objects
 #define SWEEP_STATS 64U    // in one job
-#define NAME_SIZE   128U
+#define NAME_SIZE   RBD_OBJECT_NAME_SIZE
 
-int vol_rbd_read_clone(void *image, struct rbd_clone *layout) {
+int vol_rbd_read_clone(struct vol_rbd *rbd, struct rbd_clone *layout) {
+    void *image = rbd->image.handle;
     struct rbd_info info;
     uint64_t features;
-    layout->objects = layout->mapped = 0;
+    *layout = (struct rbd_clone){.objects = 0};
     int result = vol_ceph.rbd_get_overlap(image, &layout->overlap);
     result = result != 0 ? result : vol_ceph.rbd_get_features(image, &features);
     if (result != 0 || layout->overlap == 0) {
@@ -44,16 +46,29 @@ int vol_rbd_read_clone(void *image, struct rbd_clone *layout) {
     layout->period = info.object_size * layout->width;
     layout->objects = layout->overlap / layout->period * layout->width +
                       MIN(layout->width, howmany(layout->overlap % layout->period, layout->unit));
-    layout->mapped = (features & RBD_FEATURE_OBJECT_MAP) != 0 ? layout->objects : 0;
+    struct rbd_snap_info end;
+    int room = 1; // only for the end of the list
+    layout->has_snapshots = vol_ceph.rbd_snap_list(image, &end, &room) != 0;
+    layout->has_map = (features & RBD_FEATURE_OBJECT_MAP) != 0;
+    if (layout->has_map) {
+        layout->exposed = layout->objects;
+    } else if (layout->has_snapshots && rbd->space.flatten_failed) {
+        layout->exposed = MIN(layout->objects, rbd->space.counted);
+    }
     return 0;
 }
 
+void vol_rbd_name_object(const struct rbd_clone *layout, uint64_t number, char *name) {
+    snprintf(name, NAME_SIZE, "%s.%016" PRIx64, layout->prefix, number);
+}
+
 // Reads the layout, and the objects [*first, *end) that may hold inherited data of the request.
-static int layout_locate(void *image, const struct rbd_request *request, struct rbd_clone *layout,
-                         uint64_t *first, uint64_t *end) {
-    int result = vol_rbd_read_clone(image, layout);
+static int layout_locate(struct vol_rbd *rbd, const struct rbd_request *request,
+                         struct rbd_clone *layout, uint64_t *first, uint64_t *end) {
+    bool flattening = rbd->space.flattening; // first, because `flatten_failed` takes its place
+    int result = vol_rbd_read_clone(rbd, layout);
     *first = *end = 0;
-    if (layout->mapped > 0) {
+    if ((flattening ? layout->objects : layout->exposed) > 0) {
         *first = request->offset / layout->period * layout->width;
         *end = MIN(layout->objects,
                    howmany(request->offset + request->length, layout->period) * layout->width);
@@ -61,10 +76,14 @@ static int layout_locate(void *image, const struct rbd_request *request, struct 
     return result;
 }
 
-// Reads the window of the object map that has an object.
-static int map_read(struct vol_rbd *rbd, uint64_t number, uint8_t map[MAP_WINDOW / 4]) {
+// Reads the window of an object map that has an object.
+static int map_read(struct vol_rbd *rbd, uint64_t snapshot_id, uint64_t number,
+                    uint8_t map[MAP_WINDOW / 4]) {
     char name[NAME_SIZE];
-    snprintf(name, sizeof(name), "rbd_object_map.%s", rbd->image.link.imageId);
+    int length = snprintf(name, sizeof(name), "rbd_object_map.%s", rbd->image.link.imageId);
+    if (snapshot_id != RBD_NO_SNAPSHOT) {
+        snprintf(name + length, sizeof(name) - (size_t)length, ".%016" PRIx64, snapshot_id);
+    }
     memset(map, 0, MAP_WINDOW / 4);
     int result = vol_ceph.rados_read(rbd->image.pool, name, (char *)map, MAP_WINDOW / 4,
                                      MAP_HEADER + (number - number % MAP_WINDOW) / 4);
@@ -74,6 +93,19 @@ static int map_read(struct vol_rbd *rbd, uint64_t number, uint8_t map[MAP_WINDOW
 // States 1 and 3. State 2 means that the object is being removed.
 static bool map_is_marked(const uint8_t *map, uint64_t number) {
     return (map[number % MAP_WINDOW / 4] >> (6 - number % 4 * 2) & 1) != 0;
+}
+
+int vol_rbd_is_marked(struct vol_rbd *rbd, uint64_t snapshot_id, uint64_t number) {
+    uint8_t map[MAP_WINDOW / 4];
+    int result = map_read(rbd, snapshot_id, number, map);
+    return result != 0 ? result : map_is_marked(map, number);
+}
+
+// Without an object map, any object may exist.
+static int map_read_suspects(struct vol_rbd *rbd, const struct rbd_clone *layout, uint64_t number,
+                             uint8_t map[MAP_WINDOW / 4]) {
+    memset(map, 0xff, MAP_WINDOW / 4);
+    return layout->has_map ? map_read(rbd, RBD_NO_SNAPSHOT, number, map) : 0;
 }
 
 // ---- One object
@@ -102,10 +134,12 @@ void *vol_rbd_poll_copies(struct vol_rbd *rbd) {
 
 // If a clone has snapshots, librbd sends the copy and the write as two operations. Should Ceph
 // refuse only the first, the second would create the object without the parent's data. But a
-// comparison waits for its copy, and this one changes nothing. A trim creates no object.
+// comparison waits for its copy, and this one changes nothing. A trim creates no object, but
+// during a flatten, vol_rbd_undo_damage holds only for objects that exist.
 int vol_rbd_copy_up(struct vol_rbd *rbd, struct rbd_request *request) {
     const struct rbd_clone *layout = &rbd->space.layout;
-    uint64_t end = layout->objects > 0 ? request->offset + request->length : 0;
+    bool needed = !request->thin || (rbd->space.flattening && !rbd->space.full);
+    uint64_t end = needed && layout->objects > 0 ? request->offset + request->length : 0;
     for (uint64_t at = request->offset; at < end; at += layout->unit - at % layout->unit) {
         request->object = at / layout->period * layout->width + at / layout->unit % layout->width;
         if (request->object < layout->objects && !isset(rbd->space.copied, request->object)) {
@@ -147,13 +181,14 @@ static int object_copy_up(struct vol_rbd *rbd, const struct rbd_clone *layout, u
                           bool force) {
     char name[NAME_SIZE];
     uint64_t size;
-    snprintf(name, sizeof(name), "%s.%016" PRIx64, layout->prefix, number);
+    vol_rbd_name_object(layout, number, name);
     int result = vol_ceph.rados_stat(rbd->space.pool, name, &size, NULL);
     if (result != -ENOENT) {
         return result;
     }
-    uint8_t map[MAP_WINDOW / 4]; // `rbd resize` may have removed the object just now
-    if (force && ((result = map_read(rbd, number, map)) != 0 || !map_is_marked(map, number))) {
+    // `rbd resize` may have removed the object just now.
+    if (force && layout->has_map &&
+        (result = vol_rbd_is_marked(rbd, RBD_NO_SNAPSHOT, number)) != 1) {
         return result;
     }
     char *data = malloc(layout->object_size);
@@ -176,10 +211,29 @@ static int object_copy_up(struct vol_rbd *rbd, const struct rbd_clone *layout, u
     return MIN(result, 0);
 }
 
+// For an object that the object map has, if there is one.
+static int object_repair(struct vol_rbd *rbd, const struct rbd_clone *layout, uint64_t number) {
+    int result = layout->has_snapshots ? vol_rbd_remove_empty(rbd, layout, number) : 1;
+    return result == 1 && layout->has_map ? object_copy_up(rbd, layout, number, true)
+                                          : MIN(result, 0);
+}
+
+int vol_rbd_undo_damage(struct vol_rbd *rbd, const struct rbd_request *request) {
+    struct rbd_clone layout;
+    uint64_t number, end;
+    int result = layout_locate(rbd, request, &layout, &number, &end);
+    for (; result >= 0 && layout.has_snapshots && number < end; number++) {
+        if ((result = vol_rbd_remove_empty(rbd, &layout, number)) == 1 && request->buffer == NULL) {
+            result = object_copy_up(rbd, &layout, number, true);
+        }
+    }
+    return MIN(result, 0);
+}
+
 int vol_rbd_check_trim(struct vol_rbd *rbd, const struct rbd_request *request) {
     struct rbd_clone layout;
     uint64_t number, end;
-    int result = layout_locate(rbd->image.handle, request, &layout, &number, &end);
+    int result = layout_locate(rbd, request, &layout, &number, &end);
     for (; result == 0 && number < end; number++) {
         result = object_copy_up(rbd, &layout, number, false);
     }
@@ -191,7 +245,7 @@ int vol_rbd_check_trim(struct vol_rbd *rbd, const struct rbd_request *request) {
 int vol_rbd_repair_some(struct vol_rbd *rbd, const struct rbd_clone *layout, uint64_t first,
                         uint64_t *end) {
     struct rbd_space *space = &rbd->space;
-    // The overlap never grows, and objects within it are never removed.
+    // The overlap never grows, and sound objects within it are never removed.
     if (space->sound == NULL && (space->sound = calloc(layout->objects / 8 + 1, 1)) == NULL) {
         return -ENOMEM;
     }
@@ -199,21 +253,21 @@ int vol_rbd_repair_some(struct vol_rbd *rbd, const struct rbd_clone *layout, uin
     struct rbd_object objects[SWEEP_STATS];
     uint64_t numbers[SWEEP_STATS], base = (*end - 1) / MAP_WINDOW * MAP_WINDOW, next = *end;
     size_t count = 0;
-    int result = map_read(rbd, base, map);
+    int result = map_read_suspects(rbd, layout, base, map);
     while (result == 0 && count < SWEEP_STATS && next > MAX(first, base)) {
         next--;
         if (map_is_marked(map, next) && !isset(space->sound, next)) {
-            snprintf(objects[count].name, sizeof(objects[count].name), "%s.%016" PRIx64,
-                     layout->prefix, next);
+            vol_rbd_name_object(layout, next, objects[count].name);
             numbers[count++] = next;
         }
     }
     result = result != 0 ? result : vol_rbd_stat_objects(space->pool, objects, count);
     for (size_t i = 0; result == 0 && i < count; i++) {
-        if (objects[i].result == -ENOENT) {
-            result = object_copy_up(rbd, layout, numbers[i], true);
+        bool has_data = objects[i].result == 0 && objects[i].size > 0;
+        if (!has_data && (objects[i].result == 0 || layout->has_map)) {
+            result = object_repair(rbd, layout, numbers[i]);
         }
-        if (result == 0) {
+        if (result == 0 && (has_data || !layout->has_snapshots)) { // a flatten may still damage it
             setbit(space->sound, numbers[i]);
         }
     }
@@ -224,7 +278,7 @@ int vol_rbd_repair_some(struct vol_rbd *rbd, const struct rbd_clone *layout, uin
 void vol_rbd_repair(struct vol_rbd *rbd, const struct rbd_request *request) {
     struct rbd_clone layout;
     uint64_t first, end;
-    int result = layout_locate(rbd->image.handle, request, &layout, &first, &end);
+    int result = layout_locate(rbd, request, &layout, &first, &end);
     while (result == 0 && end > first) {
         result = vol_rbd_repair_some(rbd, &layout, first, &end);
     }
@@ -233,13 +287,13 @@ void vol_rbd_repair(struct vol_rbd *rbd, const struct rbd_request *request) {
 int vol_rbd_repair_all(struct vol_rbd *rbd, bool (*wanted)(const struct vol_rbd *rbd)) {
     struct rbd_clone layout;
     uint8_t map[MAP_WINDOW / 4];
-    int result = vol_rbd_read_clone(rbd->image.handle, &layout);
-    for (uint64_t end = layout.mapped; result == 0 && end > 0; end--) {
-        if (end == layout.mapped || end % MAP_WINDOW == 0) {
-            result = map_read(rbd, end - 1, map);
+    int result = vol_rbd_read_clone(rbd, &layout);
+    for (uint64_t end = layout.exposed; result == 0 && end > 0; end--) {
+        if (end == layout.exposed || end % MAP_WINDOW == 0) {
+            result = map_read_suspects(rbd, &layout, end - 1, map);
         }
         if (result == 0 && map_is_marked(map, end - 1)) {
-            result = wanted(rbd) ? object_copy_up(rbd, &layout, end - 1, true) : -ECANCELED;
+            result = wanted(rbd) ? object_repair(rbd, &layout, end - 1) : -ECANCELED;
         }
     }
     return result;

@@ -126,6 +126,7 @@ struct rbd_snap_spec {
     F(int, rbd_is_exclusive_lock_owner, void *, int *)                                             \
     F(int, rbd_flush, void *)                                                                      \
     F(int, rbd_snap_list, void *, struct rbd_snap_info *, int *)                                   \
+    F(void, rbd_snap_list_end, struct rbd_snap_info *)                                             \
     F(int, rbd_watchers_list, void *, struct rbd_watcher *, size_t *)                              \
     F(void, rbd_watchers_list_cleanup, struct rbd_watcher *, size_t)                               \
     F(int, rados_getxattr, void *, const char *, const char *, char *, size_t)                     \
@@ -149,6 +150,9 @@ struct rbd_snap_spec {
     F(void *, rados_create_write_op, void)                                                         \
     F(void, rados_release_write_op, void *)                                                        \
     F(void, rados_write_op_assert_exists, void *)                                                  \
+    F(void, rados_write_op_assert_version, void *, uint64_t)                                       \
+    F(void, rados_write_op_remove, void *)                                                         \
+    F(uint64_t, rados_get_last_version, void *)                                                    \
     F(void, rados_write_op_exec, void *, const char *, const char *, const char *, size_t, int *)  \
     F(int, rados_write_op_operate, void *, void *, const char *, time_t *, int)                    \
     F(int, rados_aio_write_op_operate, void *, void *, void *, const char *, time_t *, int)        \

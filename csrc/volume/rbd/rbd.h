@@ -39,7 +39,9 @@ struct rbd_request {
     bool thin;              // it zeroes the range without allocating it
     bool copying;           // `completion` is that of vol_rbd_copy_up
     atomic_bool copy_ended;
-    uint64_t object; // which it copies
+    uint64_t object;   // which it copies
+    bool undone;       // by vol_rbd_undo_damage, since its last copy
+    unsigned removals; // that had ended when it was sent
 };
 
 // Stripe units go round `width` objects. One such set of objects covers a `period` of the image.
@@ -50,16 +52,34 @@ struct rbd_clone {
     uint64_t period;
     uint64_t overlap; // with the parent
     uint64_t objects; // that can inherit data
-    uint64_t mapped;  // the same, or 0 if the image has no object map
+    uint64_t exposed; // those of them in which a failed copy may have left something to repair
+    bool has_map;
+    bool has_snapshots;
     char prefix[100];
+};
+
+#define RBD_REMOVAL_SLOTS 256U
+
+// Of damaged objects (empty.c). The periods of a clone go round the slots.
+struct rbd_removals {
+    atomic_uint begun;
+    atomic_uint ended;
 };
 
 struct rbd_space {
     atomic_bool full;         // the data pool
+    atomic_bool was_full;     // at some time
     atomic_uint sweeps_asked; // raised when a copy from the parent may have failed
     atomic_uint swept;        // its value when the last complete sweep began
     atomic_bool unwatching;
-    atomic_bool copy_ended; // of some request
+    atomic_bool copy_ended;     // of some request
+    atomic_bool flattening;     // librbd is doing so for another client
+    atomic_bool flatten_failed; // at some time
+    _Atomic uint64_t counted;   // `empty` is valid for so many objects
+    uint8_t *empty;             // a bit for each object that was empty when the image was locked
+    struct rbd_removals removals[RBD_REMOVAL_SLOTS];
+
+    uint8_t flatten_id[24]; // librados's thread has it
 
     // The reactor's.
     bool announced; // `full`, as it was last logged and reported
@@ -168,9 +188,13 @@ void vol_rbd_space_follow(struct vol_rbd *rbd, bool repeat);
 
 // ---- copyup.c. Only vol_rbd_copy_up and vol_rbd_poll_copies run on the reactor.
 
-int vol_rbd_read_clone(void *image, struct rbd_clone *layout);
+int vol_rbd_read_clone(struct vol_rbd *rbd, struct rbd_clone *layout);
+void vol_rbd_name_object(const struct rbd_clone *layout, uint64_t number, char *name);
 
-// If a write would need a copy from the parent, sets `copying` and starts only that. 0 or -errno.
+// Whether the object map of the image or of a snapshot has the object. 1, 0 or -errno.
+int vol_rbd_is_marked(struct vol_rbd *rbd, uint64_t snapshot_id, uint64_t number);
+
+// If a change would need a copy from the parent, sets `copying` and starts only that. 0 or -errno.
 int vol_rbd_copy_up(struct vol_rbd *rbd, struct rbd_request *request);
 
 // The completion of such a copy that has ended, or NULL.
@@ -178,6 +202,9 @@ void *vol_rbd_poll_copies(struct vol_rbd *rbd);
 
 // -ENOSPC if the trim would leave an object to repair. Otherwise 0, or an error of librbd.
 int vol_rbd_check_trim(struct vol_rbd *rbd, const struct rbd_request *request);
+
+// Removes the damaged objects (empty.c) of a request. A change also gets its copies completed.
+int vol_rbd_undo_damage(struct vol_rbd *rbd, const struct rbd_request *request);
 
 // Completes the copies from the parent that a change had begun when the pool refused it.
 void vol_rbd_repair(struct vol_rbd *rbd, const struct rbd_request *request);
@@ -189,7 +216,23 @@ int vol_rbd_repair_some(struct vol_rbd *rbd, const struct rbd_clone *layout, uin
 // Does it for all objects, while `wanted`. Slower, but for any thread, and it needs no callback.
 int vol_rbd_repair_all(struct vol_rbd *rbd, bool (*wanted)(const struct vol_rbd *rbd));
 
+// ---- empty.c
+
+// Sets `counted` and `empty`, as far as possible. On the worker, after the image was locked.
+void vol_rbd_count_empty(struct vol_rbd *rbd);
+
+// Removes the object if a flatten has damaged it. 1 if it is missing now, 0 or -errno. It blocks.
+int vol_rbd_remove_empty(struct vol_rbd *rbd, const struct rbd_clone *layout, uint64_t number);
+
+// The removals that have begun, or ended, in or near the request's objects. On the reactor.
+unsigned vol_rbd_count_removals(const struct vol_rbd *rbd, const struct rbd_request *request,
+                                bool ended);
+
 // ---- sweep.c. Only vol_rbd_sweep runs on the reactor.
+
+// Whether requests need vol_rbd_undo_damage: a read after it has ended, and a change before it is
+// sent. Any thread, once the image is locked.
+bool vol_rbd_may_be_damaged(const struct vol_rbd *rbd);
 
 // vol_rbd_lock, with what a clone needs before and after it.
 int vol_rbd_lock_for_writing(struct vol_rbd *rbd);

@@ -39,6 +39,7 @@ static void request_release(struct rbd_request *request) {
     free(request->buffer);
     request->buffer = NULL;
     request->copying = false;
+    request->undone = false;
 }
 
 static void request_recycle(struct cg_volume *volume, struct rbd_request *request) {
@@ -148,9 +149,22 @@ static void request_repeat(struct cg_volume *volume, struct rbd_request *request
 static int request_start(struct vol_rbd *rbd, struct rbd_request *request);
 static void request_continue(struct vol_rbd *rbd, struct rbd_request *request, int result);
 
+// Whether it may have met a damaged object that is gone now.
+static bool request_is_overtaken(const struct vol_rbd *rbd, const struct rbd_request *request) {
+    return request->removals != vol_rbd_count_removals(rbd, request, false);
+}
+
+static bool must_undo(const struct vol_rbd *rbd) {
+    return rbd->locked && vol_rbd_may_be_damaged(rbd);
+}
+
 static int request_run_confirm(struct vol_rbd *rbd, struct rbd_job *job) {
     struct rbd_request *request = CG_CONTAINER_OF(job, struct rbd_request, job);
-    return vol_rbd_confirm(&rbd->image, request->since_boot_ns);
+    int result = request->buffer != NULL && vol_rbd_may_be_damaged(rbd)
+                     ? vol_rbd_undo_damage(rbd, request)
+                     : 0;
+    return result != 0 ? vol_rbd_failed(&rbd->image, result, "cannot check the clone's objects")
+                       : vol_rbd_confirm(&rbd->image, request->since_boot_ns);
 }
 
 static void request_on_confirmed(struct vol_rbd *rbd, struct rbd_job *job) {
@@ -164,6 +178,9 @@ static void request_on_confirmed(struct vol_rbd *rbd, struct rbd_job *job) {
         if (result == 0) {
             return;
         }
+    } else if (result == 0 && request->transfer != NULL && request_is_overtaken(rbd, request)) {
+        request_repeat(rbd->volume, request);
+        return;
     }
     vol_rbd_finish(rbd, request, result);
 }
@@ -216,7 +233,9 @@ void vol_rbd_reap_requests(struct vol_rbd *rbd) {
             result = request_errno(rbd, request, (int)value);
             vol_rbd_sweep(rbd);
         } else if (request->copying) {
-            setbit(rbd->space.copied, request->object);
+            if (!request_is_overtaken(rbd, request)) {
+                setbit(rbd->space.copied, request->object);
+            }
             request_release(request);
             request_continue(rbd, request, rbd->volume->fenced);
             continue;
@@ -226,7 +245,8 @@ void vol_rbd_reap_requests(struct vol_rbd *rbd) {
                 continue;
             }
             result = request_copy_out(request, value);
-            if (result == 0 && vol_rbd_must_confirm(&rbd->image)) {
+            if (result == 0 && (vol_rbd_must_confirm(&rbd->image) || must_undo(rbd) ||
+                                request_is_overtaken(rbd, request))) {
                 request_confirm(rbd, request);
                 continue;
             }
@@ -253,12 +273,31 @@ static int request_write(void *image, const struct rbd_request *request) {
     return result;
 }
 
+static int request_run_undo(struct vol_rbd *rbd, struct rbd_job *job) {
+    return vol_rbd_undo_damage(rbd, CG_CONTAINER_OF(job, struct rbd_request, job));
+}
+
+static void request_on_undone(struct vol_rbd *rbd, struct rbd_job *job) {
+    struct rbd_request *request = CG_CONTAINER_OF(job, struct rbd_request, job);
+    if (job->result != 0) { // an object may have been removed, and not copied
+        memset(rbd->space.copied, 0, rbd->space.layout.objects / 8 + 1);
+    }
+    request->undone = true;
+    int result = request_errno(rbd, request, job->result);
+    request_continue(rbd, request, result != 0 ? result : rbd->volume->fenced);
+}
+
 static int request_send(struct vol_rbd *rbd, struct rbd_request *request) {
     const struct vol_transfer *transfer = request->transfer;
     void *image = rbd->image.handle;
-    int result = transfer->kind == VOL_READ || request->thin ? 0 : vol_rbd_copy_up(rbd, request);
+    request->removals = vol_rbd_count_removals(rbd, request, true);
+    int result = transfer->kind == VOL_READ ? 0 : vol_rbd_copy_up(rbd, request);
     if (request->copying) {
         return result;
+    }
+    if (transfer->kind != VOL_READ && !request->undone && must_undo(rbd)) {
+        vol_rbd_run(rbd, &request->job, request_run_undo, request_on_undone);
+        return 0;
     }
     if (vol_ceph.rbd_aio_create_completion(request, NULL, &request->completion) != 0) {
         return -ENOMEM;
