@@ -146,6 +146,7 @@ static void request_repeat(struct cg_volume *volume, struct rbd_request *request
     vol_transfer_advance(transfer);
 }
 
+static bool must_verify(const struct vol_rbd *rbd);
 static int request_start(struct vol_rbd *rbd, struct rbd_request *request);
 static void request_continue(struct vol_rbd *rbd, struct rbd_request *request, int result);
 
@@ -173,13 +174,13 @@ static void request_on_confirmed(struct vol_rbd *rbd, struct rbd_job *job) {
     if (result == -ENOENT || result == -ESTALE) {
         vol_fence(rbd->volume, result, job->error);
     }
-    if (result == 0 && request->transfer != NULL && request->completion == NULL) {
-        result = rbd->volume->fenced != 0 ? rbd->volume->fenced : request_start(rbd, request);
-        if (result == 0) {
-            return;
-        }
-    } else if (result == 0 && request->transfer != NULL && request_is_overtaken(rbd, request)) {
+    bool wanted = result == 0 && request->transfer != NULL, sent = request->completion != NULL;
+    if (wanted && !sent && rbd->volume->fenced != 0) {
+        result = rbd->volume->fenced;
+    } else if (wanted && (sent ? request_is_overtaken(rbd, request) : must_verify(rbd))) {
         request_repeat(rbd->volume, request);
+        return;
+    } else if (wanted && !sent && (result = request_start(rbd, request)) == 0) {
         return;
     }
     vol_rbd_finish(rbd, request, result);
