@@ -29,7 +29,6 @@ ISCSI = "copygate, iSCSI"
 ISCSI_TWO = "copygate, two targets"
 NULL = "tgtd null LUN"
 RDWR = "tgtd rdwr, as it comes"
-RDWR_SYNC = "tgtd rdwr, durable"
 
 _LOAD = "tests/c/iscsi/bench_iscsi"
 _SPAN_BYTES = 1 << 30
@@ -47,7 +46,36 @@ _UNITS = {"k": 10, "m": 20, "g": 30}
 
 
 def _bytes(size: str) -> int:
-    return int(size[:-1]) << _UNITS[size[-1]]
+    return int(size) if size.isdigit() else int(size[:-1]) << _UNITS[size[-1]]
+
+
+def build_initiator(build: Path) -> Path:
+    """The load generator, in a build folder of meson."""
+    run("ninja", "-C", build, _LOAD, timeout=600)
+    return build.absolute() / _LOAD
+
+
+def _command(program: Path, urls: Sequence[str], job: Job, seconds: int | None) -> list[str]:
+    """`seconds` None: the span once, in order."""
+    order = "random" if job.rw.startswith("rand") else "sequential"
+    words = ["write" if "write" in job.rw else "read", order, str(_bytes(job.block))]
+    words += [str(job.depth), str(_bytes(job.span))]
+    return [str(program), *words, "once" if seconds is None else str(seconds), *urls]
+
+
+def run_load(program: Path, urls: Sequence[str], job: Job, pids: Mapping[str, int]) -> Result:
+    """One timed run of the load generator, with a session to each URL."""
+    seconds = max(1, round(job.seconds or 0))
+    meter = CpuMeter(pids)
+    done = json.loads(run(*_command(program, urls, job, seconds), timeout=seconds + 120).stdout)
+    # The half second before it counts is in the meter, too.
+    ios = int(done["ios"] * (1 + 0.5 / seconds))
+    cpu = meter.per_io(ios)
+    machine = cpu.pop("machine")
+    latency = {k: done[f"{k.replace('.', '_')}_ns"] / 1000 for k in ("p50", "p99", "p99.9")}
+    written = ios * _bytes(job.block) if "write" in job.rw else 0
+    rates = done["iops"], done["bytes_per_second"]
+    return Result(*rates, latency, cpu, machine, meter.disturbance(), written)
 
 
 def _module() -> Path:
@@ -127,14 +155,13 @@ class IscsiLoads:
 
     def __init__(self, folder: Path, build: Path, *, rounds: int, seconds: float) -> None:
         self._folder = folder
-        self._load = build / _LOAD
+        self._load = build_initiator(build)
         self._rounds = rounds
         self._seconds = max(1, round(seconds))
         self._stack = Stack(folder / "iscsi-store")
         self._targets: dict[str, list[Target]] = {}
 
     def __enter__(self) -> "IscsiLoads":
-        run("ninja", "-C", self._load.parents[3], _LOAD, timeout=600)
         self._stack.start()
         try:
             self._start()
@@ -154,12 +181,11 @@ class IscsiLoads:
         self._targets[ISCSI], self._targets[ISCSI_TWO] = ours[:1], ours
         null = ["--bstype", "null", "-b", str(_SPAN_BYTES)]
         self._targets[NULL] = [self._target("null", null, tuned=True)]
-        for name, more in ((RDWR, []), (RDWR_SYNC, ["--bsoflags", "sync"])):
-            backing = Path(tempfile.mkstemp(prefix="rdwr-", dir=self._folder)[1])
-            with backing.open("r+b") as file:
-                file.truncate(_SPAN_BYTES)
-            lun = ["--bstype", "rdwr", "-b", str(backing), *more]
-            self._targets[name] = [self._target(f"rdwr{len(more)}", lun, tuned=False)]
+        backing = Path(tempfile.mkstemp(prefix="rdwr-", dir=self._folder)[1])
+        with backing.open("r+b") as file:
+            file.truncate(_SPAN_BYTES)
+        lun = ["--bstype", "rdwr", "-b", str(backing)]
+        self._targets[RDWR] = [self._target("rdwr", lun, tuned=False)]
 
     def _volume(self, name: str) -> list[str]:
         options = f"mds={self._stack.mds_address}"
@@ -195,27 +221,13 @@ class IscsiLoads:
             pids["chunkserver"] = self._stack.chunkserver.pid
         return pids
 
-    def _command(self, name: str, job: Job, seconds: int | None) -> list[str]:
-        """`seconds` None: the span once, in order."""
-        order = "random" if job.rw.startswith("rand") else "sequential"
-        words = ["write" if "write" in job.rw else "read", order, str(_bytes(job.block))]
-        words += [str(job.depth), str(_bytes(job.span))]
-        words.append("once" if seconds is None else str(seconds))
-        return [str(self._load), *words, *(target.url for target in self._targets[name])]
+    def _urls(self, name: str) -> list[str]:
+        return [target.url for target in self._targets[name]]
 
     def _one(self, name: str, job: Job) -> Result:
         if name == OURS_C:
             return fio_nbd(self._uri, job, self._pids(name), self._folder)
-        meter = CpuMeter(self._pids(name))
-        command = self._command(name, job, self._seconds)
-        done = json.loads(run(*command, timeout=self._seconds + 120).stdout)
-        # The half second before it counts is in the meter, too.
-        cpu = meter.per_io(int(done["ios"] * (1 + 0.5 / self._seconds)))
-        machine = cpu.pop("machine")
-        latency = {k: done[f"{k.replace('.', '_')}_ns"] / 1000 for k in ("p50", "p99", "p99.9")}
-        return Result(
-            done["iops"], done["bytes_per_second"], latency, cpu, machine, meter.disturbance()
-        )
+        return run_load(self._load, self._urls(name), job, self._pids(name))
 
     def _compare(self, what: str, job: Job, names: list[str]) -> dict[str, Any]:
         results: dict[str, list[Result]] = {name: [] for name in names}
@@ -232,7 +244,9 @@ class IscsiLoads:
         counted: dict[str, float] = {}
         for process, pid in self._pids(name).items():
             load = subprocess.Popen(
-                self._command(name, job, 2), stdout=subprocess.PIPE, cwd=self._folder
+                _command(self._load, self._urls(name), job, 2),
+                stdout=subprocess.PIPE,
+                cwd=self._folder,
             )
             time.sleep(1.0)
             count = count_system_calls(pid, 1.0)
@@ -244,15 +258,15 @@ class IscsiLoads:
     def measure(self) -> dict[str, Any]:
         """All comparisons. Every contender's data is written first, so that none reads holes."""
         fill = Job("write", "1m", 4, "1g", io_size="1g")
-        for name in (ISCSI_TWO, RDWR, RDWR_SYNC):
+        for name in (ISCSI_TWO, RDWR):
             say(f"  filling: {name}")
-            run(*self._command(name, fill, None), timeout=600)
+            run(*_command(self._load, self._urls(name), fill, None), timeout=600)
         say(f"  filling: {OURS_C}")
         self._one(OURS_C, fill)
         found: dict[str, Any] = {}
         for rw, names in (
             ("randread", [ISCSI, NULL, ISCSI_TWO, RDWR]),
-            ("randwrite", [ISCSI, OURS_C, ISCSI_TWO, NULL, RDWR, RDWR_SYNC]),
+            ("randwrite", [ISCSI, OURS_C, ISCSI_TWO, NULL]),
         ):
             job = Job(rw, "4k", 32, "1g", seconds=self._seconds)
             key = f"iscsi-{rw}-32"
@@ -261,8 +275,4 @@ class IscsiLoads:
             found[key]["system calls"] = {
                 name: self._system_calls(name, job) for name in (ISCSI, NULL)
             }
-        for block in ("64k", "1m"):
-            job = Job("randwrite", block, 8, "1g", seconds=self._seconds)
-            names = [ISCSI, RDWR, RDWR_SYNC]
-            found[f"iscsi-write-{block}"] = self._compare(f"iSCSI {block} write", job, names)
         return found

@@ -6,8 +6,8 @@ import time
 from pathlib import Path
 
 from iscsi import Target as Tgtd
-from iscsi_direct import Load, rate
 from loads import say
+from qemu_img import Load, rate
 from support.stack import Stack
 from support.tools import run
 from targets import Target
@@ -46,7 +46,7 @@ def measure_iscsi_copy(folder: Path, rounds: int) -> list[Target]:
         try:
             urls = (tgtd.url, tgtd.add_lun(2, luns[1]))
             for url in urls:
-                rate(url, Load(True, _MIB, 8, _SIZE_MIB, 0), folder)
+                rate(url, Load(True, _MIB, 8, _SIZE_MIB), folder)
             return [_compare(urls, depth, rounds, folder) for depth in _DEPTHS]
         finally:
             tgtd.kill()

@@ -7,8 +7,8 @@ import statistics
 from pathlib import Path
 
 from iscsi import Target as Tgtd
-from iscsi_direct import LOADS, Load, rate
 from loads import say
+from qemu_img import LOADS, Load, rate
 from support.iscsi_service import PREFIX, Iscsi, reaches
 from support.process import free_port
 from support.stack import Stack
@@ -49,7 +49,7 @@ def measure_iscsi_portal(folder: Path, rounds: int) -> list[Target]:
         running.callback(peer.kill)
         urls = f"iscsi://{portal}/{PREFIX}:disk0/1", peer.url
         for url in urls * 2:  # overwrites make the log grow to its full size
-            rate(url, Load(True, 1 << 20, 8, _SPAN_MIB, 0), folder)
+            rate(url, Load(True, 1 << 20, 8, _SPAN_MIB), folder)
         for title, load in LOADS.items():
             rates: dict[str, list[float]] = {url: [] for url in urls}
             for turn in range(rounds):

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from loads import say
+from measure import command_for
 from support.stack import Stack
-from support.tools import COPYGATE
 from targets import Target
 
 _ACCURACY_S = 10.0
@@ -25,7 +25,7 @@ _LIMITS = {
 
 def _load(stack: Stack, volume: str, io: tuple[str, str], depth: int, seconds: float) -> list[str]:
     rw, block = io
-    argv = [str(COPYGATE), "--mds", stack.mds_address, "bench", volume, "--rw", rw, "--bs", block]
+    argv = [*command_for(stack), "bench", volume, "--rw", rw, "--bs", block]
     argv += ["--iodepth", str(depth), "--runtime", str(seconds), "--size", "128M", "--json"]
     return argv + (["--destroy-data"] if "write" in rw else [])
 

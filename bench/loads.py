@@ -102,9 +102,8 @@ class Loads:
         if name == DISK:
             return fio_disk(self._raw, job, self._folder)
         if name == CORE:
-            mds = ["--mds", self._stack.mds_address]
             seconds = job.seconds or 1.0
-            return core_bench(mds, "core", job, self._pids[CORE], seconds)
+            return core_bench(self._stack, "core", job, self._pids[CORE], seconds)
         return fio_nbd(self._uris[name], job, self._pids[name], self._folder)
 
     def _compare(

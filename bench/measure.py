@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from support.stack import Stack
 from support.tools import COPYGATE, fio_raw, run, which
 
 _TICK = os.sysconf("SC_CLK_TCK")
@@ -81,7 +82,7 @@ class Result:
     machine_us: float
     # Cores that programs which have nothing to do with it took meanwhile: what spoils figures.
     disturbance: float = 0.0
-    ios: int = 0  # known only for a single run of fio
+    written_bytes: int = 0  # known only for a single run
 
     def as_dict(self) -> dict[str, Any]:
         """For JSON."""
@@ -131,6 +132,8 @@ class Job:
     offset: str = "0"
     align: str | None = None
     same_offsets: bool = True  # in every run of a random load
+    read_percent: int | None = None  # of a mixed load
+    repeat: bool = True  # False: `seconds` is a limit for one pass over the span
 
     def options(self) -> list[str]:
         """The options of fio for it."""
@@ -138,9 +141,11 @@ class Job:
         words += [f"--size={self.span}", "--norandommap=1", "--random_generator=tausworthe64"]
         words += [f"--offset={self.offset}", f"--randrepeat={self.same_offsets:d}"]
         if self.seconds is not None:
-            words += ["--time_based=1", f"--runtime={self.seconds}"]
+            words += [f"--time_based={self.repeat:d}", f"--runtime={self.seconds}"]
         if self.align is not None:
             words.append(f"--blockalign={self.align}")
+        if self.read_percent is not None:
+            words.append(f"--rwmixread={self.read_percent}")
         if self.io_size is not None:
             words.append(f"--io_size={self.io_size}")
         return words
@@ -154,7 +159,7 @@ CACHE_IT = Job("read", "1m", 8, CACHED, io_size="512m")
 
 def _result(job: dict[str, Any], meter: CpuMeter) -> Result:
     cpu = meter.per_io(_total(job))
-    side = job["read"] if job["read"]["total_ios"] else job["write"]
+    side = job["write"] if job["write"]["total_ios"] else job["read"]
     percentiles = side["clat_ns"].get("percentile", {})
     latency = {
         name: percentiles[key] / 1000
@@ -163,8 +168,8 @@ def _result(job: dict[str, Any], meter: CpuMeter) -> Result:
     }
     latency["max"] = side["clat_ns"]["max"] / 1000
     machine = cpu.pop("machine")
-    rates = side["iops"], side["bw_bytes"]
-    return Result(*rates, latency, cpu, machine, meter.disturbance(), side["total_ios"])
+    iops, rate = (job["read"][key] + job["write"][key] for key in ("iops", "bw_bytes"))
+    return Result(iops, rate, latency, cpu, machine, meter.disturbance(), job["write"]["io_bytes"])
 
 
 def _total(job: dict[str, Any]) -> int:
@@ -191,8 +196,14 @@ def fio_disk(path: Path, job: Job, workdir: Path) -> Result:
     return _result(done, meter)
 
 
+def command_for(stack: Stack) -> list[str]:
+    """`copygate` with both addresses of the cluster's metadata servers."""
+    grpc = ",".join(f"127.0.0.1:{port}" for port in stack.grpc_ports)
+    return [COPYGATE, "--mds", stack.mds_address, "--mds-grpc", grpc]
+
+
 def core_bench(
-    mds: Sequence[str], volume: str, job: Job, pids: Mapping[str, int], seconds: float
+    stack: Stack, volume: str, job: Job, pids: Mapping[str, int], seconds: float
 ) -> Result:
     """`copygate bench`: the IO core without NBD."""
     words = ["bench", volume, "--rw", job.rw, "--bs", job.block.upper(), "--iodepth"]
@@ -200,7 +211,7 @@ def core_bench(
     if "write" in job.rw:
         words += ["--destroy-data", "--take-over"]
     meter = CpuMeter(pids)
-    done = json.loads(run(COPYGATE, *mds, *words, timeout=900).stdout)
+    done = json.loads(run(*command_for(stack), *words, timeout=900).stdout)
     # The command's start and its warm-up are in the meter, so its own figure is the client's.
     cpu = meter.per_io(max(int(done["ios"]), 1))
     machine = cpu.pop("machine")

@@ -11,10 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from loads import say
-from measure import process_cpu_seconds
+from measure import command_for, process_cpu_seconds
 from support.etcd import Etcd
 from support.stack import Stack
-from support.tools import COPYGATE
 from support.waiting import wait_until
 
 _VOLUME = "8G"
@@ -46,7 +45,7 @@ def _write(stack: Stack, seconds: float, action: Callable[[], object]) -> dict[s
 
     Raises if a write fails.
     """
-    words = [COPYGATE, "--mds", stack.mds_address, "bench", "bench", "--rw", "randwrite"]
+    words = [*command_for(stack), "bench", "bench", "--rw", "randwrite"]
     words += ["--iodepth", "32", "--runtime", str(seconds), "--size", _SPAN, "--json"]
     load = subprocess.Popen([*words, "--destroy-data"], stdout=subprocess.PIPE, text=True)
     try:

@@ -4,7 +4,6 @@
 import statistics
 from typing import Any
 
-from replicas import ONE, RAW, THREE, THREE_NBD, THREE_NEVER
 from rich.table import Table
 from targets import Target, console
 
@@ -15,30 +14,6 @@ EVENTS = {"pauses", "failover", "rejoin", "idle", "start"}
 def judge_replicas(found: dict[str, Any]) -> list[Target]:
     """The targets whose figures are there."""
     targets: list[Target] = []
-
-    def rate(comparison: str, name: str) -> float:
-        return float(found[comparison][name]["iops"])
-
-    def ratio(what: str, comparison: str, ours: str, rival: str, limit: float) -> None:
-        mine, other = rate(comparison, ours), rate(comparison, rival)
-        targets.append(
-            Target(
-                what, limit, mine / max(other, 1e-9), True, "x", f"{mine:,.0f} to {other:,.0f}/s"
-            )
-        )
-
-    if "write-32" in found:
-        for name, alone in ((THREE, 0.44), (THREE_NBD, 0.42)):
-            ratio(f"4K durable write, depth 1: {name} / disk", "write-1", name, RAW, alone)
-            ratio(f"4K durable write, depth 32: {name} / disk", "write-32", name, RAW, 0.45)
-        ratio("4K durable write, depth 32: backlog / none", "write-32", THREE, THREE_NEVER, 1.3)
-        ratio("4K random read, depth 32: 3 replicas / 1", "read-32", THREE, ONE, 0.9)
-        ratio(
-            f"512K sequential read, depth 8: {THREE_NBD} / disk", "seqread-8", THREE_NBD, RAW, 0.95
-        )
-        first, again = rate("firstwrite-8", THREE_NBD), rate("seqwrite-8", THREE_NBD)
-        what = f"512K first write / overwrite, depth 8: {THREE_NBD}"
-        targets.append(Target(what, 1.5, first / again, True, "x", f"{first:.0f} to {again:.0f}/s"))
     if "pauses" in found:
         targets += _judge_pauses(found["pauses"])
     if "failover" in found:

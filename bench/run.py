@@ -2,27 +2,27 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Measures every target in one run and prints the ratios.
 
-Contenders of one comparison run in turns (a, b, c, a, b, c, ...), at least three times each; the
-medians count. Figures of one machine mean little, the ratios carry over. The store lies on the disk
-of --folder, and so does the file that fio writes directly.
+Each contender of a comparison runs three times, and the medians count. Figures of one machine mean
+little, the ratios carry over. The store lies on the disk of --folder, and so do the peers' files.
 
-    python bench/run.py            # more than an hour
-    python bench/run.py --quick    # shorter runs
+    python bench/run.py                 # about two hours
+    python bench/run.py --only block    # the loads that bench/tables.py needs
+    python bench/run.py --quick         # shorter runs
 """
 
 import argparse
 import json
 import os
-import platform
 import shutil
 import sys
 import tempfile
-import time
 from pathlib import Path
 from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 
+import block_loads
+from block import BlockBench
 from csi import measure_csi
 from daily import measure_up
 from filesystem import measure_filesystem, measure_names
@@ -30,37 +30,26 @@ from fs_objects import measure_objects
 from images import judge_images, measure_images
 from iscsi import IscsiLoads
 from iscsi_copy import measure_iscsi_copy
-from iscsi_direct import measure_iscsi_direct
 from iscsi_portal import measure_iscsi_portal
 from limits import judge_limits, measure_limits
 from linked import measure_ceph
 from loads import Loads
+from machine import describe_machine
 from measure import split_nanoseconds
-from nbd_loads import LARGE_GIB, NbdLoads
 from pauses import measure_failover, measure_idle, measure_pauses, measure_rejoin, measure_start
 from replica_report import EVENTS, judge_replicas, print_replicas
-from replicas import ReplicaLoads
 from snapshots import SnapshotLoads, judge_snapshots
 from status import measure_status
 from steady import measure_steady
-from support.tools import COPYGATE
 from targets import Target, judge, print_details, print_targets
 from tls import judge_tls, measure_tls
 from web_pages import measure_web
 from windows import judge_windows, measure_windows
-from writes import WRITE_PARTS, measure_writes
 
-_PARTS = ("nbd", "large", "random", "sequential", "iscsi", "up", "split", "snapshots", "replicas")
-_PARTS += ("windows", "images", "limits", "iscsi-direct", "steady", "csi", "ceph", "web")
+_PARTS = (*block_loads.PARTS, "random", "sequential", "up", "split", "windows", "images", "limits")
+_PARTS += ("csi", "ceph", "web", "status", "steady", "iscsi-copy", "iscsi-portal")
 _PARTS += ("fs", "fs-large", "fs-names", "fs-s3")
-_PARTS += ("iscsi-copy", "iscsi-portal", "status", "writes", *WRITE_PARTS)
-_PARTS += (
-    "replica-loads",
-    "replica-pauses",
-    "replica-failover",
-    "replica-idle",
-    "replica-tls",
-)  # parts of replicas
+_PARTS += ("replica-pauses", "replica-failover", "replica-idle", "replica-tls")  # parts of replicas
 
 
 def sustained_bytes(quick: bool) -> int:
@@ -76,42 +65,10 @@ def sustained_bytes(quick: bool) -> int:
     return min(max(6 << 30, limit * 3 // 2), 24 << 30)
 
 
-def machine() -> dict[str, Any]:
-    """What the figures were measured on."""
-    cpu = next(
-        (
-            line.partition(":")[2].strip()
-            for line in Path("/proc/cpuinfo").read_text().splitlines()
-            if line.startswith("model name")
-        ),
-        platform.machine(),
-    )
-    return {
-        "copygate": COPYGATE,
-        "cores": os.cpu_count(),
-        "cpu": cpu,
-        "kernel": platform.release(),
-        "load_before": os.getloadavg()[0],
-        "date": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
-    }
-
-
 def make_folder(base: Path) -> Path:
     """An empty one below `base`, for everything that is measured."""
     base.mkdir(parents=True, exist_ok=True)
     return Path(tempfile.mkdtemp(prefix="bench-", dir=base))
-
-
-def measure_nbd(folder: Path, only: set[str], rounds: int, seconds: float) -> dict[str, Any]:
-    """`copygate up` beside other NBD servers: with a small volume, and with a large one."""
-    found: dict[str, Any] = {}
-    if not only or "nbd" in only:
-        with NbdLoads(folder, rounds=rounds, seconds=seconds) as loads:
-            found |= loads.measure()
-    if not only or "large" in only:
-        with NbdLoads(folder, rounds=rounds, seconds=seconds, gib=LARGE_GIB) as loads:
-            found |= loads.measure_scattered()
-    return found
 
 
 def measure_replicas(
@@ -120,9 +77,6 @@ def measure_replicas(
     """Three replicas: the part `replicas` as a whole, or some of it."""
     every = not only or "replicas" in only
     found: dict[str, Any] = {}
-    if every or "replica-loads" in only:
-        with ReplicaLoads(folder, rounds=rounds, seconds=seconds) as loads:
-            found |= loads.measure()
     if every or "replica-tls" in only:
         found |= measure_tls(folder, rounds, seconds)
     if every or "replica-pauses" in only:
@@ -151,8 +105,6 @@ def measure_ratios(
         found += measure_objects(folder, rounds)
     if not only or "iscsi-copy" in only:
         found += measure_iscsi_copy(folder, rounds)
-    if not only or "iscsi-direct" in only:
-        found += measure_iscsi_direct(folder, rounds)
     if not only or "iscsi-portal" in only:
         found += measure_iscsi_portal(folder, rounds)
     if not only or "web" in only:
@@ -190,12 +142,33 @@ def print_report(details: dict[str, Any], targets: list[Target]) -> None:
         print(f"Other programs took up to {taken:.2f} of {os.cpu_count()} cores meanwhile.")
 
 
+def save(path: Path, report: dict[str, Any]) -> None:
+    """Replaces the JSON report."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(json.dumps(report, indent=2) + "\n")
+
+
+def measure_block(
+    folder: Path, only: set[str], arguments: argparse.Namespace, report: dict[str, Any]
+) -> list[Target]:
+    """Saves the report after each load, so that a later failure loses none of them."""
+
+    def record(results: block_loads.Results) -> None:
+        report["block"] = results
+        report["targets"] = [target.as_dict() for target in block_loads.judge_block(results)]
+        save(arguments.output, report)
+
+    if keys := block_loads.select(only):
+        BlockBench(folder, arguments.build, keys, save=record, **report["settings"]).measure()
+    return block_loads.judge_block(report["block"])
+
+
 def options() -> argparse.Namespace:
     """The command line."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--quick", action="store_true", help="shorter runs")
     parser.add_argument("--rounds", type=int, default=3, help="turns of each contender (3)")
-    parser.add_argument("--seconds", type=float, default=None, help="of one run (5 to 15; quick 2)")
+    parser.add_argument("--seconds", type=float, default=None, help="of one run (2 to 60)")
     parser.add_argument("--folder", type=Path, default=None, help="on the disk to measure")
     parser.add_argument("--output", type=Path, default=Path("build/bench.json"), help="JSON report")
     parser.add_argument("--only", default="", help=f"of {','.join(_PARTS)}")
@@ -215,12 +188,14 @@ def main() -> int:
     sustained = arguments.seconds or (2.0 if arguments.quick else 15.0)
     only = set(filter(None, arguments.only.split(",")))
     folder = make_folder(arguments.folder or Path.cwd() / "build")
-    about = machine()
+    about = describe_machine(folder)
     print(f"{about['cores']} cores, {about['cpu']}, Linux {about['kernel']}; store in {folder}")
-    print(f"Measuring {COPYGATE}")
+    print(f"Measuring {about['copygate']}")
     details: dict[str, Any] = {}
+    settings = {name: getattr(arguments, name) for name in ("rounds", "seconds", "quick")}
+    report = {"machine": about, "settings": settings, "block": {}, "details": details}
     try:
-        details |= measure_nbd(folder, only, arguments.rounds, sustained)
+        targets = measure_block(folder, only, arguments, report)
         if not only or only & {"random", "sequential"}:
             with Loads(folder, rounds=arguments.rounds, seconds=seconds) as loads:
                 if not only or "random" in only:
@@ -245,10 +220,7 @@ def main() -> int:
                 details["snapshots"] = snapshots.measure()
         if replicas := measure_replicas(folder, only, arguments.rounds, sustained, arguments.quick):
             details["replicas"] = replicas
-        targets = measure_ratios(folder, arguments.build, only, arguments.rounds, sustained)
-        targets += measure_writes(
-            folder, only, arguments.rounds, arguments.seconds, arguments.quick
-        )
+        targets += measure_ratios(folder, arguments.build, only, arguments.rounds, sustained)
         targets += judge(details) + judge_replicas(replicas) + judge_tls(replicas)
         targets += judge_snapshots(details.get("snapshots", {}))
         targets += judge_windows(details.get("windows", {}))
@@ -256,9 +228,7 @@ def main() -> int:
     finally:
         shutil.rmtree(folder, ignore_errors=True)
     print_report(details, targets)
-    arguments.output.parent.mkdir(parents=True, exist_ok=True)
-    report = {"machine": about, "targets": [t.as_dict() for t in targets], "details": details}
-    arguments.output.write_text(json.dumps(report, indent=2) + "\n")
+    save(arguments.output, report | {"targets": [target.as_dict() for target in targets]})
     print(f"JSON: {arguments.output}")
     return 1 if arguments.strict and not all(target.met for target in targets) else 0
 

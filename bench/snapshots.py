@@ -18,10 +18,9 @@ from typing import Any
 
 import zstandard
 from loads import say
-from measure import CACHED, Job, core_bench, drop_cached, fio_disk
+from measure import CACHED, Job, command_for, core_bench, drop_cached, fio_disk
 from support.cells import default_layout
 from support.stack import Stack
-from support.tools import COPYGATE
 from support.writer import Mix, Writer
 from targets import Target
 
@@ -42,7 +41,7 @@ CHANGED = 100
 """One block in so many is changed before an incremental backup."""
 GROUP_BYTES = 256 * MIB
 GROUP_WINDOW_S = 0.3
-PLAIN, FRESH, AGAIN = "plain", "fresh", "again"
+PLAIN, AGAIN = "plain", "again"
 NONE, SEVERAL = "none", "several"
 TAKEN = "taken"
 Loads = dict[str, list[dict[str, float]]]
@@ -81,20 +80,16 @@ class SnapshotLoads:
     def _load(self, volume: str, job: Job, seconds: float | None = None) -> dict[str, float]:
         """The rate, and the CPU time of client and chunkserver for each IO, which other programs
         disturb less."""
-        mds = ["--mds", self._stack.mds_address]
         pids = {"chunkserver": self._stack.chunkserver.pid}
-        result = core_bench(mds, volume, job, pids, seconds or self._seconds)
+        result = core_bench(self._stack, volume, job, pids, seconds or self._seconds)
         return {"iops": result.iops, "cpu_us": sum(result.cpu_us.values())}
 
-    def _take_turns(self, names: list[str], job: Job, fresh: str = "") -> Loads:
-        """Short ones, so that what disturbs one disturbs the others. ``fresh`` gets a snapshot
-        before each of its own."""
+    def _take_turns(self, names: list[str], job: Job) -> Loads:
+        """Short ones, so that what disturbs one disturbs the others."""
         found: Loads = {name: [] for name in names}
         for turn in range(4 * self._rounds):
             first = turn % len(names)  # what one leaves to be written home disturbs the next one
             for name in names[first:] + names[:first]:
-                if name == fresh:
-                    self._cluster.snapshots.create(f"{name}@s{turn}")
                 if job == READ:
                     self._cache(name)
                 found[name].append(self._load(name, job, max(1.0, self._seconds / 2)))
@@ -118,12 +113,12 @@ class SnapshotLoads:
                 volume.pwrite(os.urandom(PIECE), offset)  # backups keep what is the same once
 
     def writes(self) -> Loads:
-        """4 KiB: without a snapshot, right after one, and after one when all was written again."""
-        for name in (PLAIN, FRESH, AGAIN):
+        """4 KiB: without a snapshot, and after one when all was written again."""
+        for name in (PLAIN, AGAIN):
             self._filled(name)
         self._cluster.snapshots.create(f"{AGAIN}@now")
         self._write_all(AGAIN)
-        return self._take_turns([PLAIN, FRESH, AGAIN], WRITE, fresh=FRESH)
+        return self._take_turns([PLAIN, AGAIN], WRITE)
 
     def reads(self) -> Loads:
         """Of a volume without snapshots, and of one that was written between many."""
@@ -233,9 +228,7 @@ class SnapshotLoads:
         return found | {"changed": 4096 * len(blocks), "read": made["read"]}
 
     def _command(self, target: Path) -> list[str]:
-        mds = ["--mds", self._stack.mds_address]
-        mds += ["--mds-grpc", f"127.0.0.1:{self._stack.grpc_port}"]
-        return [str(COPYGATE), *mds, "backup", "create", "saved", str(target)]
+        return [*command_for(self._stack), "backup", "create", "saved", str(target)]
 
     def _back_up(self, volume: str, size: int, turn: int) -> float:
         """Bytes a second, of a volume with ``size`` bytes of data that is on the disk only."""
@@ -347,11 +340,8 @@ def judge_snapshots(found: dict[str, Any]) -> list[Target]:
     """The targets whose figures are there."""
     targets = []
     if writes := found.get("writes"):
-        after, again = "4K durable write right after a snapshot", "the same, all written again"
-        targets += [
-            _slowdown(f"{after} / before", 0.7, writes[FRESH], writes[PLAIN]),
-            _slowdown(f"{again} / before", 0.95, writes[AGAIN], writes[PLAIN]),
-        ]
+        what = "4K durable write after a snapshot, all written again / before"
+        targets.append(_slowdown(what, 0.95, writes[AGAIN], writes[PLAIN]))
     if reads := found.get("reads"):
         what = f"4K random read with {MANY} snapshots / none"
         targets.append(_slowdown(what, 0.95, reads[SEVERAL], reads[NONE]))

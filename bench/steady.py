@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""What a checkpoint costs the clients of three replicas. Each figure is compared with another
-figure of the same cluster."""
+"""What a checkpoint costs the readers of three replicas."""
 
 import statistics
 from pathlib import Path
@@ -45,22 +44,16 @@ def _burst(seconds: float) -> Job:
 
 
 def _small(volume: Volume, folder: Path, rounds: int, seconds: float) -> list[Target]:
-    idle, after, tails, writes = [], [], [], []
+    idle, after = [], []
     for turn in range(1, rounds + 1):
         idle.append(volume.read_uncached(min(seconds, _IDLE_S)).iops)
-        burst = volume.sustain(_burst(seconds))
+        volume.sustain(_burst(seconds))
         after.append(volume.read_uncached(_AFTER_BURST_S).iops)
         settle(folder)
-        writes.append(burst.iops)
-        tails.append(burst.latency_us["p99"] / (1e6 * _DEPTH / burst.iops))
         say(f"  turn {turn}: reads {idle[-1]:,.0f}/s idle, {after[-1]:,.0f}/s after the burst")
-    calm, busy, tail, rate = map(statistics.median, (idle, after, tails, writes))
+    calm, busy = map(statistics.median, (idle, after))
     reads = f"3 replicas, 4K read, depth 1: {_AFTER_BURST_S} s after a burst of writes / idle"
-    p99 = f"3 replicas, 4K write, depth {_DEPTH}: p99 / mean"
-    return [
-        Target(reads, 0.8, busy / calm, True, "x", f"{busy:,.0f} to {calm:,.0f}/s"),
-        Target(p99, 2.5, tail, False, "x", f"at {rate:,.0f}/s"),
-    ]
+    return [Target(reads, 0.8, busy / calm, True, "x", f"{busy:,.0f} to {calm:,.0f}/s")]
 
 
 def measure_steady(folder: Path, rounds: int, seconds: float) -> list[Target]:

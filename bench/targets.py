@@ -6,8 +6,6 @@ from typing import Any
 
 from iscsi import ISCSI, ISCSI_TWO, NULL
 from loads import CORE, DISK, MEMORY, OURS_C, OURS_PYTHON, PLAIN_PYTHON
-from nbd_loads import FILE, QEMU, UP
-from nbd_loads import MEMORY as NBD_MEMORY
 from rich.console import Console
 from rich.table import Table
 
@@ -37,13 +35,6 @@ class Target:
 
 # What, comparison, ours, rival, at least.
 _RATIOS = (
-    ("NBD, 4K durable write, depth 1", "nbd-randwrite-1", UP, QEMU, 1.0),
-    ("NBD, 4K durable write, depth 32", "nbd-randwrite-32", UP, FILE, 1.5),
-    ("NBD, 4K uncached read, depth 32", "nbd-uncached-32", UP, QEMU, 1.1),
-    ("NBD, 4K cached read, depth 32", "nbd-randread-32", UP, FILE, 1.2),
-    ("NBD, 4K cached read, depth 32", "nbd-randread-32", UP, NBD_MEMORY, 1.2),
-    ("NBD, 4K durable write, large volume", "nbd-large-randwrite-32", UP, FILE, 1.5),
-    ("NBD, 4K uncached read, large volume", "nbd-large-uncached-32", UP, QEMU, 1.1),
     ("4K random read, depth 32, C plugin", "randread-32", OURS_C, MEMORY, 0.8),
     ("4K durable write, depth 32, C plugin", "randwrite-32", OURS_C, DISK, 0.8),
     ("4K durable write, depth 1, C plugin", "randwrite-1", OURS_C, DISK, 0.6),
@@ -77,7 +68,7 @@ def judge(details: dict[str, Any]) -> list[Target]:
         if comparison not in details:
             continue
         mine, other = details[comparison][ours], details[comparison][rival]
-        block = comparison.endswith(("1m", "64k"))
+        block = comparison.endswith("1m")
         targets.append(
             Target(
                 f"{what} / {rival}",

@@ -8,12 +8,11 @@ from pathlib import Path
 from typing import Any
 
 from loads import say
-from replicas import medians
+from measure import command_for
 from support.secured import SecuredStack
 from support.stack import Stack
-from support.tools import COPYGATE
 from targets import Target
-from window import Window, bench_report, settle, watch
+from window import Window, bench_report, medians, settle, watch
 
 PLAIN = "3 replicas, plain TCP"
 TLS = "3 replicas, TLS"
@@ -56,7 +55,7 @@ def measure_tls(folder: Path, rounds: int, seconds: float) -> dict[str, Any]:
     identities = {PLAIN: "none", TLS: str(secured.admin)}
 
     def run(name: str, rw: str, block: str, depth: int, duration: float) -> Window:
-        argv = ["env", "COPYGATE_LOCAL_READS=off", COPYGATE, "--mds", stacks[name].mds_address]
+        argv = ["env", "COPYGATE_LOCAL_READS=off", *command_for(stacks[name])]
         argv += ["--identity", identities[name], "bench", "bench", "--rw", rw, "--bs", block]
         argv += ["--iodepth", str(depth), "--runtime", str(duration), "--size", _SPAN, "--json"]
         argv += ["--destroy-data"] if "write" in rw else []

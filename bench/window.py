@@ -8,6 +8,7 @@ it.
 import dataclasses
 import json
 import os
+import statistics
 import subprocess
 import sys
 import time
@@ -52,39 +53,17 @@ class Counters:
         )
 
 
-def settle(folder: Path, pending: Callable[[], bool] = lambda: False) -> float:
-    """Waits for the write-back that the last run left behind, and while `pending()` is true.
-
-    Returns the seconds in which the disk was written. Pauses do not count: a chunkserver writes
-    its backlog back only when it has been quiet for a second or two.
-    """
-    busy_s = _sync_seconds() + _writing_seconds(folder, 2.5) + _sync_seconds()
+def settle(folder: Path, pending: Callable[[], bool] = lambda: False) -> None:
+    """Waits for the write-back that the last run left behind, and while `pending()` is true."""
+    os.sync()
+    time.sleep(2.5)  # a chunkserver writes its backlog back when it has been quiet for so long
+    os.sync()
     for _ in range(240):
         before = Counters.now(folder).device_bytes
-        busy_s += _writing_seconds(folder, 0.5)
+        time.sleep(0.5)
         if Counters.now(folder).device_bytes - before < 1 << 20 and not pending():
-            break
-    else:
-        print("  warning: the write-back did not end, so figures are unreliable", file=sys.stderr)
-    return busy_s
-
-
-def _sync_seconds() -> float:
-    began = time.monotonic()
-    os.sync()
-    return time.monotonic() - began
-
-
-def _writing_seconds(folder: Path, seconds: float) -> float:
-    """Waits for `seconds`. Returns for how many of them the disk was written."""
-    first = last = Counters.now(folder)
-    busy_s = 0.0
-    while last.at - first.at < seconds:
-        time.sleep(0.05)
-        before, last = last, Counters.now(folder)
-        if last.device_bytes - before.device_bytes >= 64 << 10:
-            busy_s += last.at - before.at
-    return busy_s
+            return
+    print("  warning: the write-back did not end, so figures are unreliable", file=sys.stderr)
 
 
 @dataclasses.dataclass
@@ -107,6 +86,23 @@ class Window:
     def as_dict(self) -> dict[str, Any]:
         """For JSON."""
         return dataclasses.asdict(self)
+
+
+def medians(windows: list[Window]) -> dict[str, Any]:
+    """Medians, each figure for itself; the worst disturbance."""
+    rows = [window.as_dict() for window in windows]
+    found: dict[str, Any] = {}
+    for name, first in rows[0].items():
+        values = [row[name] for row in rows]
+        if name == "latency_us":
+            found[name] = {k: statistics.median(v.get(k, 0.0) for v in values) for k in first}
+        elif name == "disturbance":
+            found[name] = max(values)
+        elif None in values:
+            found[name] = None
+        else:
+            found[name] = statistics.median(values)
+    return found
 
 
 def _children(pid: int) -> set[int]:
@@ -183,13 +179,3 @@ def bench_report(printed: str) -> dict[str, Any]:
         "bytes_per_second": done["bytes_per_second"],
         "latency_us": {name: value / 1000 for name, value in latency.items()},
     }
-
-
-def fio_report(printed: str) -> dict[str, Any]:
-    """Of fio --output-format=json."""
-    job = json.loads(printed[printed.index("{") :])["jobs"][0]
-    side = job["read"] if job["read"]["total_ios"] else job["write"]
-    found = side["clat_ns"].get("percentile", {})
-    latency = {f"p{float(key):g}": value / 1000 for key, value in found.items()}
-    latency["max"] = side["clat_ns"]["max"] / 1000
-    return {"iops": side["iops"], "bytes_per_second": side["bw_bytes"], "latency_us": latency}

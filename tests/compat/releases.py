@@ -60,21 +60,25 @@ class HistoryMissingError(Exception):
     """The checkout does not contain a released commit."""
 
 
-def build_release(commit: str) -> Build:
-    """Returns the build of `commit`, from the cache if possible. Safe to call concurrently."""
-    directory = CACHE / commit
+def build_release(commit: str, *, optimized: bool = False) -> Build:
+    """Returns the build of `commit`, from the cache if possible. Safe to call concurrently.
+
+    Benchmarks need an `optimized` build, which has the compiler options of `make build`.
+    """
+    cache = CACHE.with_name("optimized-releases") if optimized else CACHE
+    directory = cache / commit
     build = Build(directory / "source", directory / "venv")
     stamp = directory / "built-for"
     environment = f"{sys.version}\n{CURRENT.site_packages}\n{directory}\n"
-    CACHE.mkdir(parents=True, exist_ok=True)
-    with (CACHE / f"{commit}.lock").open("w") as lock:
+    cache.mkdir(parents=True, exist_ok=True)
+    with (cache / f"{commit}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not stamp.exists() or stamp.read_text() != environment:
             _require_commit(commit)
             shutil.rmtree(directory, ignore_errors=True)
             _export_source(commit, build)
             _create_environment(build)
-            _install(build)
+            _install(build, "" if optimized else "-O0 -g0")
             stamp.write_text(environment)
     return build
 
@@ -115,11 +119,11 @@ def _create_environment(build: Build) -> None:
     (generator / "protoc.py").write_text(_GRPC_TOOLS_PROTOC)
 
 
-def _install(build: Build) -> None:
+def _install(build: Build, optimization: str) -> None:
     # Optimization changes neither interfaces nor formats, and takes most of the compile time. An
     # old release cannot be corrected for the warnings of a new compiler.
     # pip before 23.1 passes only the last of several setup-args to meson.
-    flags = f"{os.environ.get('CFLAGS', '')} -O0 -g0"
+    flags = f"{os.environ.get('CFLAGS', '')} {optimization}"
     run(
         *(build.python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"),
         *("--no-index", "--no-build-isolation", "--no-deps", "--ignore-installed"),

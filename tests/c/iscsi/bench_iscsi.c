@@ -147,7 +147,8 @@ static void log_in(struct session *session, const char *text) {
 }
 
 static void begin(struct session *session, unsigned index, unsigned depth) {
-    session->random = 0x9E3779B97F4A7C15U + index;
+    // Consecutive runs must not repeat their offsets.
+    session->random = 0x9E3779B97F4A7C15U * (cg_now_ns() + index);
     session->inflight = once && depth > blocks ? (unsigned)blocks : depth;
     for (unsigned i = 0; i < session->inflight; i++) {
         struct command *command = &session->commands[i];

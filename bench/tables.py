@@ -1,0 +1,177 @@
+#!/usr/bin/env python3
+# SPDX-License-Identifier: BSD-3-Clause
+"""Writes the block storage tables of docs/performance.md and README.md from a benchmark's report.
+
+    make bench BENCH_ARGS="--only block"
+    .venv/bin/python bench/tables.py build/bench.json
+
+A page has each table between the lines `<!-- bench: NAME -->` and `<!-- end -->`.
+"""
+
+import argparse
+import json
+import re
+import sys
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Any
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
+
+from block_loads import LOADS, OURS, PEER_S, TABLES, Results, contenders, fastest, median
+
+ROOT = Path(__file__).resolve().parents[1]
+README_LOADS = (
+    *("nbd-write-4k-32", "nbd-write-4k-1", "nbd-write-64k", "nbd-overwrite", "nbd-read-4k"),
+    *("iscsi-write-64k", "iscsi-read-4k", "three-write-4k-32", "three-overwrite", "aged-read"),
+)
+_LEAST_ROUNDS = 3
+_MAY_DIFFER = {"copygate", "date", "load_before"}
+
+
+class RefusalError(Exception):
+    """The reports or the pages are not fit for publication."""
+
+
+def _check(report: dict[str, Any], first: dict[str, Any]) -> None:
+    settings, machine = report["settings"], report["machine"]
+    if settings["quick"] or settings["seconds"] or settings["rounds"] < _LEAST_ROUNDS:
+        raise RefusalError(f"measured with --quick, --seconds or fewer than {_LEAST_ROUNDS} rounds")
+    if not machine["commit"] or machine["commit"].endswith("-dirty"):
+        raise RefusalError("the build is not that of a commit; commit your changes and run again")
+    for key, runs in report["block"].items():
+        if LOADS[key].writes and "disk_factor" not in runs[OURS][0]:
+            raise RefusalError("the disk has no counters; choose another --folder")
+    for part in ("machine", "settings"):
+        for name, value in report[part].items():
+            if name not in _MAY_DIFFER and value != first[part][name]:
+                raise RefusalError(f"mixed reports: {name} is {value}, and was {first[part][name]}")
+
+
+def read_reports(paths: Sequence[Path]) -> dict[str, Any]:
+    """The first report. The later ones only add the loads that it lacks."""
+    first: dict[str, Any] = {}
+    for path in paths:
+        try:
+            report = json.loads(path.read_text())
+            first = first or report
+            _check(report, first)
+            first["block"] = report["block"] | first["block"]
+        except (OSError, RefusalError) as error:
+            raise RefusalError(f"{path}: {error}") from None
+        except (ValueError, KeyError, TypeError):
+            raise RefusalError(f"{path}: not a report of this version of bench/run.py") from None
+    if missing := [key for key in LOADS if key not in first["block"]]:
+        raise RefusalError(f"not measured: {', '.join(missing)}; --only block measures all loads")
+    return first
+
+
+def _number(value: float) -> str:
+    """With three significant digits."""
+    rounded = float(f"{value:.3g}")
+    return f"{rounded:,.0f}" if rounded >= 100 else f"{rounded:.{1 if rounded >= 10 else 2}f}"
+
+
+def _table(head: Sequence[str], alignment: str, rows: Iterable[Sequence[str]]) -> str:
+    first, *others = (f"| {' | '.join(row)} |" for row in (head, *rows))
+    rule = "".join({"l": "|---", "r": "|--:"}[letter] for letter in alignment) + "|"
+    return "\n".join((first, rule, *others))
+
+
+def _comparison(results: Results, key: str) -> list[str]:
+    runs, peer = contenders(results, key), fastest(results, key)
+    ours, other = median(runs[OURS]), median(runs[peer])
+    return [_number(ours), peer, _number(other), f"{ours / other:.2f}"]
+
+
+def _row(results: Results, key: str) -> list[str]:
+    runs = contenders(results, key)
+    ours = runs[OURS]
+    compared = (ours, runs[fastest(results, key)])
+    spread = max(abs(run["iops"] / median(side) - 1) for side in compared for run in side)
+    return [
+        LOADS[key].title,
+        *_comparison(results, key),
+        f"{spread * 100:.0f} %",
+        f"{_number(median(ours, 'p99_ms'))} ms",
+        f"{median(ours, 'disk_factor'):.2f}" if LOADS[key].writes else "",
+    ]
+
+
+def _method(report: dict[str, Any]) -> str:
+    machine = report["machine"]
+    kind = "A virtual machine" if machine["virtual"] else "A machine"
+    hardware = f"{machine['cores']} cores ({machine['cpu']}), {machine['memory_gib']} GiB of memory"
+    software = ", ".join((machine["system"], f"Linux {machine['kernel']}", *machine["programs"]))
+    reads, writes = (
+        [load.seconds for load in LOADS.values() if load.writes == kind] for kind in (False, True)
+    )
+    runs = f"The median of {report['settings']['rounds']} counts. Reads take {min(reads)} to "
+    runs += f"{max(reads)} s, Copygate's writes {min(writes)} to {max(writes)} s, and a peer's "
+    runs += f"writes {PEER_S} s."
+    sides = (side for load in report["block"].values() for side in load.values())
+    taken = max(median(side, "disturbance") for side in sides)
+    rows = (
+        ("Build", f"Commit {machine['commit']}, measured on {machine['date'][:10]}"),
+        ("Hardware", f"{kind} with {hardware} and one disk with {machine['file_system']}"),
+        ("Software", software),
+        ("Runs", runs),
+        ("Other programs", f"They took at most {taken:.2f} cores in a median run."),
+    )
+    return _table(("", "This measurement"), "ll", rows)
+
+
+def _memory(results: Results) -> str:
+    keys = {"8 GiB": "three-write-4k-32", "256 GiB": "three-large"}
+    rows = [
+        (size, f"{_number(median(results[key][OURS], 'memory_mib'))} MiB")
+        for size, key in keys.items()
+    ]
+    return _table(("4 KiB random writes over", "A chunkserver's peak resident memory"), "lr", rows)
+
+
+def render(report: dict[str, Any]) -> dict[str, dict[str, str]]:
+    """The tables of each page, by name."""
+    results = report["block"]
+    head = ("Load", OURS, "Compared with", "Its rate", "Ratio")
+    manual = {"method": _method(report), "memory": _memory(results)}
+    for name in TABLES:
+        rows = [_row(results, key) for key, load in LOADS.items() if load.table == name]
+        manual[name] = _table((*head, "Spread", "p99", "Disk bytes"), "lrlrrrrr", rows)
+    summary = [
+        (f"{TABLES[LOADS[key].table]}: {LOADS[key].title}", *_comparison(results, key))
+        for key in README_LOADS
+    ]
+    return {"docs/performance.md": manual, "README.md": {"summary": _table(head, "lrlrr", summary)}}
+
+
+def _filled(page: Path, tables: dict[str, str]) -> str:
+    text = page.read_text()
+    for name, table in tables.items():
+        start, end = f"<!-- bench: {name} -->\n", "<!-- end -->"
+        # A missing end must not swallow the text up to the end of the next table.
+        places = list(re.finditer(f"{start}((?:\\|.*\n|\n)*){end}", text))
+        if len(places) != 1:
+            raise RefusalError(f"{page} needs one table between {start.strip()} and {end}")
+        text = f"{text[: places[0].start(1)]}\n{table}\n\n{text[places[0].end(1) :]}"
+    return text
+
+
+def main() -> None:
+    """Changes no page unless all can be written."""
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("report", nargs="+", type=Path, help="further ones complete the first")
+    parser.add_argument("--root", type=Path, default=ROOT, help="the checkout with the pages")
+    arguments = parser.parse_args()
+    try:
+        pages = render(read_reports(arguments.report))
+        texts = {name: _filled(arguments.root / name, tables) for name, tables in pages.items()}
+        for name, text in texts.items():
+            (arguments.root / name).write_text(text)
+            print(f"wrote {arguments.root / name}")
+    except (OSError, RefusalError) as error:
+        sys.exit(f"tables.py: {error}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,146 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""How the benchmarks judge their results, and the tables that bench/tables.py writes from them."""
+
+import importlib
+import json
+import sys
+from unittest import mock
+
+import pytest
+from support.tools import ROOT
+
+TABLES = ("method", "memory", "nbd", "iscsi", "replicas", "aged", "changing")
+
+
+@pytest.fixture(scope="module")
+def bench():
+    """The modules of bench/ have common names, so they do not stay imported."""
+    with mock.patch.object(sys, "path", [str(ROOT / "bench"), *sys.path]):
+        modules = [importlib.import_module(name) for name in ("block_loads", "tables")]
+    for file in (ROOT / "bench").glob("*.py"):
+        if getattr(sys.modules.get(file.stem), "__file__", None) == str(file):
+            del sys.modules[file.stem]
+    return modules
+
+
+@pytest.fixture
+def loads(bench):
+    return bench[0]
+
+
+def runs(*rates, **figures):
+    usual = {"p99_ms": 2, "longest_ms": 9, "tail_factor": 2, "disk_factor": 1.1, "memory_mib": 100}
+    return [{"iops": rate, "disturbance": 0, **usual, **figures} for rate in rates]
+
+
+@pytest.fixture
+def report(loads):
+    """Copygate has twice the rate of every other contender."""
+    block = {
+        key: {loads.OURS: runs(2000, 2000, 2000)}
+        | {name: runs(1000, 1000, 1000) for name in load.against if not load.base}
+        for key, load in loads.LOADS.items()
+    }
+    machine = {"commit": "0123abcd", "date": "2026-12-31T14:00:00Z", "cores": 2, "cpu": "Xeon"}
+    machine |= {"memory_gib": 24, "virtual": True, "file_system": "ext4", "system": "Debian"}
+    machine |= {"kernel": "6.1", "programs": ["fio 3.33"]}
+    settings = {"rounds": 3, "seconds": None, "quick": False}
+    return {"machine": machine, "settings": settings, "block": block}
+
+
+@pytest.fixture
+def publish(bench, tmp_path, monkeypatch):
+    """Runs tables.py on pages in `tmp_path`, and returns the manual's page and the README."""
+    pages = {tmp_path / "docs/performance.md": TABLES, tmp_path / "README.md": ("summary",)}
+    (tmp_path / "docs").mkdir()
+    for page, names in pages.items():
+        page.write_text(
+            "".join(f"Text.\n<!-- bench: {n} -->\n| old |\n<!-- end -->\n" for n in names)
+        )
+
+    def run(*reports):
+        files = [tmp_path / f"{number}.json" for number in range(len(reports))]
+        for file, content in zip(files, reports, strict=True):
+            file.write_text(json.dumps(content))
+        monkeypatch.setattr(sys, "argv", ["tables.py", "--root", str(tmp_path), *map(str, files)])
+        bench[1].main()
+        return [page.read_text() for page in pages]
+
+    return run
+
+
+def test_row_has_the_median_against_the_faster_peer_also_when_copygate_loses(
+    loads, report, publish
+):
+    report["block"]["nbd-write-64k"] = {
+        loads.OURS: runs(3000, 1234, 1200),
+        loads.QEMU: runs(1000, 1000, 9000),
+        loads.NBDKIT: runs(2468, 2468, 2468),
+    }
+    manual, readme = publish(report)
+    row = f"64 KiB random write, depth 8 | 1,230 | {loads.NBDKIT} | 2,470 | 0.50 |"
+    assert f"| {row} 143 % | 2.00 ms | 1.10 |\n" in manual
+    assert f"| NBD: {row}\n" in readme
+    assert "three replicas" in readme
+    assert manual.count("0123abcd") == 1
+    assert manual.count("Text.") == len(TABLES)
+    assert "old" not in manual + readme
+    assert publish(report) == [manual, readme]
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "word"),
+    [
+        ("quick", True, "--quick"),
+        ("seconds", 3, "--seconds"),
+        ("rounds", 1, "rounds"),
+        ("commit", "0123abcd-dirty", "commit"),
+        ("commit", "", "commit"),
+    ],
+)
+def test_short_runs_and_unknown_builds_are_refused(report, publish, name, value, word):
+    report["machine" if name == "commit" else "settings"][name] = value
+    with pytest.raises(SystemExit, match=word):
+        publish(report)
+
+
+def test_only_the_same_build_and_machine_can_complete_a_report(report, publish):
+    whole = publish(report)
+    rest = report | {"block": {"aged-read": report["block"].pop("aged-read")}}
+    with pytest.raises(SystemExit, match="aged-read"):
+        publish(report)
+    for name in ("commit", "cpu"):
+        with pytest.raises(SystemExit, match="mixed"):
+            publish(report, rest | {"machine": rest["machine"] | {name: "other"}})
+    assert publish(report, rest) == whole
+
+
+def test_no_page_changes_if_one_lacks_its_place(report, publish, tmp_path):
+    (tmp_path / "README.md").write_text("<!-- bench: summary -->\nText.\n<!-- end -->\n")
+    before = (tmp_path / "docs/performance.md").read_text()
+    with pytest.raises(SystemExit, match="summary"):
+        publish(report)
+    assert (tmp_path / "docs/performance.md").read_text() == before
+
+
+def test_targets_judge_rate_bytes_and_memory_against_the_release(loads):
+    def judged(ours, **others):
+        results = {"three-write-4k-32": {loads.OURS: ours, loads.DISK: runs(1), **others}}
+        return [(round(t.value, 2), t.met) for t in loads.judge_block(results)[:3]]
+
+    release = {loads.RELEASE: runs(1000)}
+    assert judged(runs(1400), **release) == [(1.4, True), (1.1, True), (1.0, True)]
+    worse = runs(1200, disk_factor=2.8, memory_mib=120)
+    assert judged(worse, **release) == [(1.2, False), (2.8, False), (1.2, False)]
+    assert [met for _, met in judged(runs(1400))] == [False, True, False]
+
+
+def test_load_is_selected_and_judged_with_its_base(loads):
+    assert loads.select({"changing-load"}) == {"after-writes", "after-mixed", "three-overwrite"}
+    results = {"three-overwrite": {loads.OURS: runs(200), loads.DISK: runs(900)}}
+    first, *_ = loads.judge_block(results | {"after-mixed": {loads.OURS: runs(50)}})
+    assert (first.value, first.limit, first.met) == (0.25, 0.7, False)
+
+
+def test_every_load_has_a_target_or_is_reported(loads):
+    assert {goal.load for goal in loads.GOALS} == set(loads.LOADS)
