@@ -74,3 +74,9 @@ int rados_pool_get_base_tier(void *cluster, int64_t pool, int64_t *base) {
     step("status");
     return NEXT(rados_pool_get_base_tier)(cluster, pool, base);
 }
+
+// On the reactor, not on the worker.
+int rbd_aio_read(void *image, uint64_t offset, size_t length, char *data, void *completion) {
+    step("read");
+    return NEXT(rbd_aio_read)(image, offset, length, data, completion);
+}

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 # ruff: noqa: F401, F811
-"""librbd crashes on a read of a clone after it has failed to open a migrated parent."""
+"""librbd crashes or reads zeros after it has failed to open the migrated parent of a clone."""
 
 import os
 
@@ -17,7 +17,7 @@ from gateway import errors
 
 
 class Served:
-    """An NBD server for a clone. Its worker stops at `step` between `pause` and `resume`."""
+    """An NBD server for a clone. It stops at `step` between `pause` and `resume`."""
 
     def __init__(self, stack, library, step, capabilities):
         ceph = self.ceph = stack.ceph
@@ -62,14 +62,9 @@ class Served:
         assert says(self.daemon.log, reason)
 
 
-def test_refresh_that_fails_inside_librbd_stops_the_volume(stack, ceph, pause_library, start):
-    # The new parent's header can be read, but that is not enough to open it.
-    served = Served(
-        stack, pause_library, "verify", ", allow rx pool={new} object_prefix rbd_header."
-    )
-    ceph.rbd("snap", "create", f"{served.image}@only")
-    ceph.rbd("snap", "limit", "set", "--limit", "1", served.image)
-    served.pause()
+def _lose_parent(served, start):
+    """Makes librbd itself refresh the image, and fail to open the new parent."""
+    ceph = served.ceph
     served.wait_for("paused")
     served.migrate()
     # A request to the lock's owner makes every librbd refresh. This one changes nothing.
@@ -81,6 +76,34 @@ def test_refresh_that_fails_inside_librbd_stops_the_volume(stack, ceph, pause_li
         in run("rbd", "snap", "create", f"{served.image}@s", env=ceph.env, status=None).stderr
     )
     served.resume()
+
+
+def _served_at_its_snapshot_limit(stack, library, step):
+    # The new parent's header can be read, but that is not enough to open it.
+    served = Served(stack, library, step, ", allow rx pool={new} object_prefix rbd_header.")
+    stack.ceph.rbd("snap", "create", f"{served.image}@only")
+    stack.ceph.rbd("snap", "limit", "set", "--limit", "1", served.image)
+    return served
+
+
+def test_refresh_that_fails_inside_librbd_stops_the_volume(stack, pause_library, start):
+    served = _served_at_its_snapshot_limit(stack, pause_library, "verify")
+    served.pause()
+    _lose_parent(served, start)
+    served.assert_stopped("new parent")
+
+
+def test_read_in_flight_fails_when_librbd_loses_the_parent(stack, ceph, pause_library, start):
+    if ceph.rbd("--version").startswith("ceph version 16."):
+        pytest.skip("librbd 16 aborts on this read")
+    stack.restart_mds(lease_s=600)  # the read would be repeated after the lease
+    served = _served_at_its_snapshot_limit(stack, pause_library, "read")
+    served.pause()
+    read = served.handle.aio_pread(libnbd.nbd.Buffer(KIB), 0)
+    _lose_parent(served, start)
+    with pytest.raises(libnbd.nbd.Error):
+        while not served.handle.aio_command_completed(read):
+            served.handle.poll(-1)
     served.assert_stopped("new parent")
 
 

@@ -197,8 +197,8 @@ int vol_rbd_confirm(struct rbd_image *image, uint64_t since_boot_ns) {
     return result == RBD_REMOVED ? -ENOENT : result;
 }
 
-// If librbd cannot open a new parent, it drops the old one. It then aborts at the next read, and a
-// write or an `rbd flatten` that it runs as the lock's owner takes the parent's data for zeros.
+// If librbd cannot open a new parent, it drops the old one. A read then aborts (Ceph 16) or returns
+// zeros (Ceph 18). A write, or an `rbd flatten` that it runs as the lock's owner, loses the data.
 static int check_lose_parent(struct rbd_image *image) {
     image->broken = -ESTALE;
     if (image->locked) {
@@ -248,17 +248,19 @@ static int check_size(struct rbd_image *image, uint64_t *size) {
                        : vol_rbd_failed(image, result, "cannot read the image's changed header");
 }
 
+// Only the header tells a lost parent from a flattened image: without its parent, librbd 18 reports
+// no overlap. The header is read last, because a flatten can end at any time.
 static int check_parent_is_open(struct rbd_image *image) {
-    struct rbd_linked_image parent;
+    struct rbd_linked_image opened;
     struct rbd_snap_spec snapshot;
-    uint64_t overlap = 0;
-    int result = vol_ceph.rbd_get_parent(image->handle, &parent, &snapshot);
+    int result = vol_ceph.rbd_get_parent(image->handle, &opened, &snapshot);
     if (result == 0) {
-        vol_ceph.rbd_linked_image_spec_cleanup(&parent);
+        vol_ceph.rbd_linked_image_spec_cleanup(&opened);
         vol_ceph.rbd_snap_spec_cleanup(&snapshot);
     }
+    struct rbd_layer parent;
     if (result == -ENOENT &&
-        (vol_ceph.rbd_get_overlap(image->handle, &overlap) != 0 || overlap > 0)) {
+        (vol_rbd_read_parent(image->cluster, image->layers, &parent) != 0 || parent.pool_id >= 0)) {
         vol_rbd_refuse(image, -ESTALE,
                        "librbd could not open the image's new parent; open the volume again");
         return check_lose_parent(image);

@@ -159,6 +159,11 @@ static bool must_undo(const struct vol_rbd *rbd) {
     return rbd->locked && vol_rbd_may_be_damaged(rbd);
 }
 
+// If librbd 18 loses the parent during a read, it returns zeros. Each job checks for that first.
+static bool may_lack_parent(const struct vol_rbd *rbd) {
+    return rbd->image.layer_count > 1 && (rbd->outdated || rbd->image.changed);
+}
+
 static int request_run_confirm(struct vol_rbd *rbd, struct rbd_job *job) {
     struct rbd_request *request = CG_CONTAINER_OF(job, struct rbd_request, job);
     int result = request->buffer != NULL && vol_rbd_may_be_damaged(rbd)
@@ -247,7 +252,7 @@ void vol_rbd_reap_requests(struct vol_rbd *rbd) {
             }
             result = request_copy_out(request, value);
             if (result == 0 && (vol_rbd_must_confirm(&rbd->image) || must_undo(rbd) ||
-                                request_is_overtaken(rbd, request))) {
+                                may_lack_parent(rbd) || request_is_overtaken(rbd, request))) {
                 request_confirm(rbd, request);
                 continue;
             }
