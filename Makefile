@@ -233,7 +233,8 @@ fuzz: $(BUILD)/fuzz/build.ninja ## Fuzz the parsers for FUZZ_SECONDS (60) each
 	packaging/fuzz.sh $(BUILD)/fuzz $(FUZZ_SECONDS)
 
 sim: $(BUILD)/c/build.ninja ## Simulate Raft clusters, SIM_ARGS (--seeds 10000); then check that injected defects are found
-	meson compile -C $(BUILD)/c tests/sim/simulate test_store_trio test_store_power test_store_no_space
+	meson compile -C $(BUILD)/c tests/sim/simulate test_store_trio test_store_power test_store_no_space \
+		test_store_repack
 	$(BUILD)/c/tests/sim/simulate $(SIM_ARGS)
 	$(BUILD)/c/tests/sim/simulate --wild-clocks $(SIM_ARGS)
 	$(BUILD)/c/tests/sim/simulate --log $(SIM_ARGS)
@@ -244,6 +245,7 @@ sim: $(BUILD)/c/build.ninja ## Simulate Raft clusters, SIM_ARGS (--seeds 10000);
 	$(BUILD)/c/tests/c/chunkserver/test_store_no_space 1 3
 	$(BUILD)/c/tests/c/chunkserver/test_store_trio 1 $(STORE_SEEDS)
 	$(BUILD)/c/tests/c/chunkserver/test_store_trio --defects
+	$(BUILD)/c/tests/c/chunkserver/test_store_repack --defects
 
 crash: $(VENV)/.built $(VENV)/.deps-test ## kill -9 at random moments under load, ROUNDS (200) times
 	$(BIN)/python tests/cluster/crash_campaign.py --rounds $(ROUNDS)

@@ -190,6 +190,7 @@ struct cg_chunkserver_stats {
     struct cg_log_set_stats log;
     struct cg_backlog_stats backlog;
     struct cg_shadow_stats shadows;
+    uint64_t repacked_bytes;
     uint64_t chunk_cache_bytes, chunk_evictions;
     uint32_t dirty_chunks;
     struct cg_recovery_stats copy;

@@ -262,6 +262,7 @@ void cg_collect_stats(struct cg_chunkserver *server, struct cg_chunkserver_stats
         .log = store.log,
         .backlog = store.backlog,
         .shadows = store.shadows,
+        .repacked_bytes = store.repacked_bytes,
         .chunk_cache_bytes = store.chunk_cache_bytes,
         .chunk_evictions = store.chunk_evictions,
         .dirty_chunks = store.dirty_chunks,

@@ -49,6 +49,7 @@ store_lib = static_library('copygate-store',
     'chunks/direct.c', 'chunks/format.c', 'chunks/load.c', 'chunks/local_share.c', 'chunks/new_file.c',
     'chunks/reserve.c', 'chunks/salvage.c', 'chunks/space.c', 'chunks/unborn.c', 'chunks/versions.c',
     'chunks/versions_table.c', 'chunks/shadow.c', 'chunks/shadow_pool.c', 'chunks/shadow_swap.c',
+    'chunks/file_write.c', 'chunks/repack.c', 'chunks/repack_plan.c',
     'checkpoint/behind.c', 'checkpoint/checkpoint.c', 'checkpoint/due.c', 'checkpoint/file.c',
     'checkpoint/flush.c', 'checkpoint/home.c',
     'ops/admission.c', 'ops/apply.c', 'ops/apply_free.c', 'ops/apply_notes.c',
@@ -101,4 +102,4 @@ chunkserver_dep = declare_dependency(
 defect_sources = files(
   'log/append.c', 'log/bypassed.c', 'chunks/backlog.c', 'chunks/block_read.c', 'checkpoint/flush.c',
   'ops/apply.c', 'ops/apply_notes.c', 'ops/bypass.c', 'log/entry_fetch.c', 'chunks/shadow_pool.c',
-  'chunks/shadow_swap.c')
+  'chunks/shadow_swap.c', 'chunks/repack.c', 'chunks/load.c')

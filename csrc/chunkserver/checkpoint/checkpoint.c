@@ -19,6 +19,7 @@
 #include "base/bytes.h"
 #include "base/log.h"
 #include "chunkserver/checkpoint/state.h"
+#include "chunkserver/chunks/repack.h"
 #include "chunkserver/chunks/shadow.h"
 #include "chunkserver/chunks/space.h"
 #include "chunkserver/copyset/bookkeeping.h"
@@ -331,6 +332,7 @@ static void save_done(struct cg_file_op *op) {
     store->checkpoint->saved_lsn = checkpoint->lsn;
     checkpoint->count++;
     end(store);
+    cg_repack_tend(store);
 }
 
 static void save(struct cg_store *store) {
@@ -360,11 +362,11 @@ static bool all_applied(struct cg_store *store) {
     return true;
 }
 
-// NULL: none is left, or all wait for their swap.
+// NULL: none is left, or all wait for their swap or a step of repacking.
 static struct cg_chunk *next_chunk(struct cg_checkpoint *checkpoint) {
     CG_LIST_FOREACH (node, &checkpoint->chunks) {
         struct cg_chunk *chunk = CG_CONTAINER_OF(node, struct cg_chunk, dirty);
-        if (!cg_shadow_delays_flush(chunk, checkpoint->hurried)) {
+        if (!chunk->repacking && !cg_shadow_delays_flush(chunk, checkpoint->hurried)) {
             return chunk;
         }
     }

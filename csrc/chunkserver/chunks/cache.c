@@ -218,6 +218,7 @@ void cg_chunk_mark_clean(struct cg_chunk *chunk) {
 }
 
 void cg_chunk_mark_dirty(struct cg_chunk *chunk) {
+    chunk->packed = false;
     if (!cg_list_linked(&chunk->dirty)) {
         cg_list_push_back(&chunk->copyset->store->cache->dirty, &chunk->dirty);
         chunk->copyset->store->cache->dirty_count++;
@@ -344,6 +345,7 @@ uint64_t cg_chunks_evicted(const struct cg_store *store) {
 void cg_chunk_adopt(struct cg_chunk *chunk, const struct cg_chunk_header *header,
                     const uint8_t *slot) {
     chunk->exists = true;
+    chunk->packed = false;
     slot_assign(chunk, chunk->id);
     if (slot != NULL) {
         cg_chunk_slot_blocks(slot, chunk->slot->allocated, chunk->slot->crc);

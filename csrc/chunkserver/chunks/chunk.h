@@ -50,6 +50,8 @@ struct cg_chunk {
     bool recovering; // loaded for an entry that may have been applied before the start
     bool doubtful;   // BROKEN: a deletion in the log may have taken it, see load.c
     bool flushing;   // a checkpoint is writing its metadata
+    bool repacking;  // a step of repack.h has locked it, and counts as `flushing`
+    bool packed;     // there is nothing to repack, or a step has failed
     bool named;      // its file's name is known to be durable
     bool inherited;  // its file was found, and has not been written since: cg_chunk_open_to_write
     uint32_t refs;   // users: while there are any, the chunk stays

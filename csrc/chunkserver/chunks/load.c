@@ -12,6 +12,7 @@
 
 #include "base/crc32c.h"
 #include "chunkserver/chunks/state.h"
+#include "chunkserver/log/defect.h"
 
 void cg_chunk_wake(struct cg_chunk *chunk) {
     struct cg_store *store = chunk->copyset->store;
@@ -33,9 +34,25 @@ void cg_chunk_loaded(struct cg_chunk *chunk, cg_status status) {
     cg_chunk_wake(chunk);
 }
 
+static int handle_of(const struct cg_chunk *chunk) {
+    return chunk->load_file != NULL ? chunk->load_file->handle : chunk->file->handle;
+}
+
+// A process that was killed while it repacked may not have synced the slot. The cells that this
+// slot calls unused are then still in use on the medium. Blocking, and only needed after a crash.
+static bool confirm_slot(struct cg_chunk *chunk) {
+    struct cg_store *store = chunk->copyset->store;
+    int result = store->disk->ops->sync(store->disk, handle_of(chunk));
+    if (result != 0) {
+        (void)cg_store_fault(store, CG_CALL_SYNC, result, "syncing a chunk");
+    }
+    chunk->unsure = result != 0;
+    return result == 0;
+}
+
 static int restore_length(struct cg_chunk *chunk) {
     struct cg_store *store = chunk->copyset->store;
-    int handle = chunk->load_file != NULL ? chunk->load_file->handle : chunk->file->handle;
+    int handle = handle_of(chunk);
     int result;
     do {
         result = cg_chunk_file_extend(store, handle);
@@ -121,6 +138,10 @@ static cg_status adopt_metadata(struct cg_chunk *chunk, const uint8_t *data, int
     // What a checkpoint wrote that was cut short is in the log still, and an entry of it comes by
     // here.
     chunk->unsure = result == 0 && (durable == 0 ? chunk->recovering : header.sequence > durable);
+    if (chunk->unsure && header.table_length != 0 && !CG_DEFECT(MOVE_NOT_CONFIRMED) &&
+        !confirm_slot(chunk)) {
+        return CG_STATUS(DISK_FAIL);
+    }
     cg_chunk_adopt(chunk, &header, slot);
     return CG_STATUS(SUCCESS);
 }

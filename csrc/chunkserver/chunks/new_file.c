@@ -8,7 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/crc32c.h"
+#include "chunkserver/chunks/file_write.h"
 
 #define PREFIX "copy_"
 
@@ -55,65 +55,23 @@ int cg_new_file_begin(struct cg_new_file *file, const char *folder, uint64_t chu
     return ops->truncate(file->disk, file->handle, CG_CHUNK_DATA_OFFSET + (uint64_t)chunk_size);
 }
 
-static int write_all(struct cg_new_file *file, const uint8_t *data, uint64_t length,
-                     uint64_t offset) {
-    uint64_t done = 0;
-    while (done < length) {
-        int64_t written = file->disk->ops->write(file->disk, file->handle, data + done,
-                                                 length - done, offset + done);
-        if (written == -EINTR) {
-            continue;
-        }
-        if (written <= 0) {
-            return written < 0 ? (int)written : -EIO;
-        }
-        done += (uint64_t)written;
-    }
-    return 0;
-}
-
 int cg_new_file_write(struct cg_new_file *file, uint8_t region, uint32_t first, uint32_t count,
                       const uint8_t *data) {
-    return write_all(file, data, (uint64_t)count * CG_BLOCK_SIZE,
-                     cg_region_offset(file->chunk_size, region, first));
-}
-
-// The file was opened past the page cache: whole blocks.
-static int write_versions(struct cg_new_file *file, const struct cg_versions *versions,
-                          struct cg_chunk_header *header) {
-    header->table_length = (uint32_t)cg_versions_size(versions);
-    if (header->table_length == 0 || cg_versions_are_places(versions)) {
-        header->table_place = CG_TABLE_IN_SLOT;
-        return 0;
-    }
-    size_t length = (header->table_length + CG_BLOCK_SIZE - 1) / CG_BLOCK_SIZE * CG_BLOCK_SIZE;
-    uint8_t *table = aligned_alloc(CG_BLOCK_SIZE, length);
-    if (table == NULL) {
-        return -ENOMEM;
-    }
-    memset(table + length - CG_BLOCK_SIZE, 0, CG_BLOCK_SIZE);
-    cg_versions_encode(versions, header->sequence, table);
-    header->table_crc = cg_crc32c(0, table, header->table_length);
-    int result =
-        write_all(file, table, length, cg_table_offset(file->chunk_size, header->table_place));
-    free(table);
-    return result;
+    return cg_file_write(file->disk, file->handle, data, (uint64_t)count * CG_BLOCK_SIZE,
+                         cg_region_offset(file->chunk_size, region, first));
 }
 
 int cg_new_file_finish(struct cg_new_file *file, const struct cg_chunk_header *header,
                        const uint8_t *allocated, const uint32_t *crcs,
                        const struct cg_versions *versions) {
     const struct cg_disk_ops *ops = file->disk->ops;
-    struct cg_chunk_header with_versions = *header;
-    int result = versions != NULL ? write_versions(file, versions, &with_versions) : 0;
-    if (result != 0) {
-        return result;
+    struct cg_file_metadata metadata = {*header, allocated, crcs, versions, file->slot};
+    int result = versions != NULL
+                     ? cg_file_write_table(file->disk, file->handle, versions, &metadata.header)
+                     : 0;
+    if (result == 0) {
+        result = cg_file_write_slot(file->disk, file->handle, 0, &metadata);
     }
-    cg_chunk_slot_encode(&with_versions, allocated, crcs, file->slot);
-    if (with_versions.table_length != 0 && with_versions.table_place == CG_TABLE_IN_SLOT) {
-        cg_chunk_slot_put_table(file->slot, versions, with_versions.sequence);
-    }
-    result = write_all(file, file->slot, CG_CHUNK_SLOT_SIZE, 0);
     if (result == 0) {
         result = ops->sync(file->disk, file->handle);
     }

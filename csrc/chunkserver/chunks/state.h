@@ -27,6 +27,15 @@ struct cg_backlog {
     uint64_t probed_ns;          // when the last one began
 };
 
+struct cg_repack {
+    bool running;
+    bool stopped;
+    uint32_t cursor; // in the cache's chunks
+    uint64_t tail;   // of the log at the last search
+    uint64_t rests_until_ns;
+    uint64_t bytes;
+};
+
 struct cg_chunk_cache {
     struct cg_chunk *chunks;
     uint32_t used; // of `chunks`, taken at least once
@@ -47,6 +56,7 @@ struct cg_chunk_cache {
     struct cg_list admitted; // struct cg_cached_write
     struct cg_deferred admitted_work;
     struct cg_backlog backlog;
+    struct cg_repack repack;
     uint64_t highest; // id that was ever met
     atomic_bool had_snapshots;
 };

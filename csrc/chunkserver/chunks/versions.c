@@ -62,8 +62,7 @@ static void give_back(struct cg_versions *versions, uint32_t index) {
     versions->used--;
 }
 
-// The lowest region in which the block has no version; CG_REGIONS_MAX: there is none.
-static uint32_t free_region(const struct cg_versions *versions, uint32_t block) {
+uint32_t cg_versions_free_region(const struct cg_versions *versions, uint32_t block) {
     uint64_t used[4] = {0};
     const struct cg_version *version = newest_of(versions, block);
     if (version == NULL) {
@@ -119,7 +118,7 @@ struct cg_version_target cg_versions_target(const struct cg_versions *versions, 
     if (sn <= first || !is_needed(first, snapshot)) {
         return (struct cg_version_target){CG_VERSION_PRESENT, region};
     }
-    uint32_t next = free_region(versions, block);
+    uint32_t next = cg_versions_free_region(versions, block);
     return next < CG_REGIONS_MAX ? (struct cg_version_target){CG_VERSION_NEXT, (uint8_t)next}
                                  : (struct cg_version_target){CG_VERSION_FULL, 0};
 }

@@ -145,7 +145,9 @@ void cg_versions_encode(const struct cg_versions *versions, uint64_t sequence, u
 size_t cg_versions_peek(const uint8_t *in, uint64_t *sequence);
 // Replaces what there was. As cg_versions_add.
 int cg_versions_decode(struct cg_versions *versions, const uint8_t *in, size_t length);
-// The same for `count` blocks from `first` on.
+// Replaces `to` by what saving and loading `from` would give. They may be the same. 0 or -ENOMEM.
+int cg_versions_copy(struct cg_versions *to, const struct cg_versions *from);
+// As cg_versions_size and cg_versions_encode, for `count` blocks from `first` on.
 size_t cg_versions_part_size(const struct cg_versions *versions, uint32_t first, uint32_t count);
 void cg_versions_encode_part(const struct cg_versions *versions, uint32_t first, uint32_t count,
                              uint8_t *out);

@@ -22,6 +22,8 @@ static inline struct cg_version *newest_of(const struct cg_versions *versions, u
 int cg_versions_make_room(struct cg_versions *versions, uint32_t records);
 // A new record, for which there is room; returns its index + 1.
 uint32_t cg_versions_take(struct cg_versions *versions, const struct cg_version *version);
+// The lowest region in which the block has no version; CG_REGIONS_MAX: there is none.
+uint32_t cg_versions_free_region(const struct cg_versions *versions, uint32_t block);
 // Whether any block has versions that are told apart by their numbers.
 bool cg_versions_have_numbers(const struct cg_versions *versions);
 

@@ -3,6 +3,7 @@
 // A chunk's versions on the disk, and on their way to other replicas.
 #include <assert.h>
 #include <errno.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/bytes.h"
@@ -199,4 +200,16 @@ int cg_versions_decode(struct cg_versions *versions, const uint8_t *in, size_t l
     }
     return cg_versions_add(versions, 0, CG_BLOCKMAP_BLOCKS, in + CG_VERSIONS_HEAD_SIZE,
                            length - CG_VERSIONS_HEAD_SIZE);
+}
+
+int cg_versions_copy(struct cg_versions *to, const struct cg_versions *from) {
+    size_t length = cg_versions_size(from);
+    uint8_t *table = malloc(length + 1);
+    if (table == NULL) {
+        return -ENOMEM;
+    }
+    cg_versions_encode(from, 0, table);
+    int result = cg_versions_decode(to, table, length);
+    free(table);
+    return result;
 }

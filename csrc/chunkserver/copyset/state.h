@@ -60,7 +60,7 @@ struct cg_store {
     uint32_t unreadable;                // blocks, see CG_BAD_READS_MAX
     struct cg_deferred fault_work;      // store/: what waits fails
     struct cg_deferred checkpoint_work; // checkpoint/: one begins
-    struct cg_deferred shadow_work;     // checkpoint/: a chunk no longer waits for its swap
+    struct cg_deferred shadow_work;     // checkpoint/: a swap or a step of repacking has ended
     struct cg_list woken;               // ops/: chunks that requests wait for, see cg_chunk_wake
     struct cg_deferred woken_work;
     struct cg_list blocked; // ops/: copysets whose log waits until an operation or a chunk is free

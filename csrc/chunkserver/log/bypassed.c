@@ -87,6 +87,10 @@ bool cg_bypass_knows_chunk(const struct cg_copyset_log *log, uint64_t chunk_id) 
     return log_footprint_has_chunk(&log->bypass.footprint, chunk_id);
 }
 
+void cg_bypass_moved(struct cg_copyset_log *log, uint64_t index) {
+    log->bypass.moved_index = index > log->bypass.moved_index ? index : log->bypass.moved_index;
+}
+
 void log_bypassed_recalled(struct cg_copyset_log *log, uint64_t lsn,
                            const struct cg_wal_record *record) {
     struct log_slot *slot = log_index_at(&log->index, record->index);

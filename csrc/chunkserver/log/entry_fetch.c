@@ -180,6 +180,7 @@ static void read_at_home(struct cg_file_op *op) {
     struct log_slot *slot = slot_for(log, entry->index, entry->term);
     log->fetch_bare = NULL;
     entry->damaged =
+        entry->index <= log->bypass.moved_index ||
         !cg_log_payload_intact(entry->payload, entry->payload_length, entry->block_crcs);
     entry->damaged = entry->damaged && !CG_DEFECT(STALE_PAYLOAD_SENT);
     int status = entry->damaged && entry->index <= log->delivered ? -ESTALE : 0;

@@ -136,6 +136,7 @@ struct log_bypass {
     struct cg_list held;    // struct cg_wal_append, in order
     uint64_t held_ns;       // since when the first one is the first, on the reactor's clock
     struct cg_list holding; // on the disk's list, while there is one
+    uint64_t moved_index;   // see cg_bypass_moved
     bool recalling;         // a payload is being read for it
 };
 

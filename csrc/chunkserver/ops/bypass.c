@@ -184,7 +184,7 @@ static bool begin_write(struct home_write *home) {
     uint32_t count = change->length / CG_BLOCK_SIZE;
     struct cg_version_target target = {.place = CG_VERSION_PRESENT};
     // A disk's last space is for what is committed, and for the log, should all be recalled.
-    if (chunk->state != CG_CHUNK_READY ||
+    if (chunk->state != CG_CHUNK_READY || (chunk->repacking && !CG_DEFECT(BYPASS_INTO_MOVE)) ||
         !cg_space_has_room(store, store->options.wal_bytes, !chunk->exists) ||
         (chunk->exists && cg_versions_run(&chunk->versions, first, count, change->sn,
                                           change->snapshot, &target) < count)) {

@@ -10,6 +10,7 @@
 #include "base/clock.h"
 #include "base/limit.h"
 #include "base/log.h"
+#include "chunkserver/chunks/repack.h"
 #include "chunkserver/chunks/space.h"
 #include "chunkserver/store/state.h"
 
@@ -47,6 +48,7 @@ static void tick(struct cg_timer *timer) {
     cg_backlog_tick(store);
     cg_shadows_tick(store);
     cg_checkpoint_tick(store);
+    cg_repack_tend(store);
     for (uint32_t i = 0; i < store->copyset_count; i++) {
         cg_chunks_remove_unborn(store->copysets[i]);
     }
@@ -237,6 +239,7 @@ void cg_store_stop_waiting(struct cg_store *store) {
 void cg_store_stop(struct cg_store *store) {
     cg_store_stop_waiting(store);
     cg_shadows_stop(store);
+    cg_repack_stop(store);
     for (uint32_t i = 0; i < store->copyset_count; i++) {
         if (store->copysets[i]->log != NULL) {
             cg_copyset_log_stop(store->copysets[i]->log);
@@ -304,6 +307,7 @@ void cg_store_stats(const struct cg_store *store, struct cg_store_stats *out) {
     cg_wal_stats(store->wal, &out->wal);
     cg_log_set_stats(store->log_set, &out->log);
     out->backlog = cg_backlog_stats(store);
+    out->repacked_bytes = cg_repack_bytes(store);
     out->shadows = cg_shadow_stats(store);
     out->chunk_cache_bytes = cg_chunks_cached(store) * CG_CACHED_CHUNK_BYTES;
     out->chunk_evictions = cg_chunks_evicted(store);

@@ -97,6 +97,7 @@ struct cg_store_stats {
     struct cg_log_set_stats log;
     struct cg_backlog_stats backlog;
     struct cg_shadow_stats shadows;
+    uint64_t repacked_bytes;
     uint64_t chunk_cache_bytes, chunk_evictions;
     uint64_t wal_used, wal_capacity;
     uint64_t log_position; // cg_wal_durable

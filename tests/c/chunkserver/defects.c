@@ -8,8 +8,6 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "chunkserver/log/defect.h"
-
 #define SEEDS_MAX 1000U
 
 enum cg_store_defect cg_store_defect;
@@ -34,6 +32,12 @@ static const char *const descriptions[CG_DEFECTS_END] = {
     [CG_DEFECT_REUSED_BEFORE_SWAP] = "the old chunk file is reused before the swap is durable",
     [CG_DEFECT_SWAP_OVER_PAYLOAD] = "a swap copies over a payload that is not applied",
     [CG_DEFECT_STALE_PAYLOAD_SENT] = "a lagging follower gets the content of a reused place",
+    [CG_DEFECT_MOVED_BEFORE_SYNC] = "the metadata refers to a copy that is not durable",
+    [CG_DEFECT_MOVE_NOT_SAVED] = "a snapshot's block is overwritten before its move is saved",
+    [CG_DEFECT_MOVE_NOT_CONFIRMED] = "a start trusts a move that is not durable",
+    [CG_DEFECT_MOVED_UNDER_ENTRIES] = "a chunk is repacked while the log refers to it",
+    [CG_DEFECT_BYPASS_INTO_MOVE] = "a payload goes to a cell that repacking uses",
+    [CG_DEFECT_MOVED_PAYLOAD_SENT] = "a lagging follower gets a version that was moved there",
 };
 
 static bool passes(void (*run_seed)(uint64_t seed), uint64_t seed, enum cg_store_defect defect) {
@@ -52,9 +56,10 @@ static bool passes(void (*run_seed)(uint64_t seed), uint64_t seed, enum cg_store
     return status == 0;
 }
 
-bool defects_are_found(void (*run_seed)(uint64_t seed)) {
+bool defects_are_found(void (*run_seed)(uint64_t seed), enum cg_store_defect first,
+                       enum cg_store_defect end) {
     bool all = true;
-    for (enum cg_store_defect defect = CG_DEFECT_NONE + 1; defect < CG_DEFECTS_END; defect++) {
+    for (enum cg_store_defect defect = first; defect < end; defect++) {
         uint64_t seed = 1;
         while (seed <= SEEDS_MAX && passes(run_seed, seed, defect)) {
             seed++;

@@ -7,8 +7,14 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-// Whether there is a seed for each defect of log/defect.h that passes without it, and aborts with
-// it. Prints a line for each.
-bool defects_are_found(void (*run_seed)(uint64_t seed));
+#include "chunkserver/log/defect.h"
+
+// test_store_repack looks for those from this one on, and test_store_trio for the others.
+#define DEFECTS_OF_REPACKING CG_DEFECT_MOVED_BEFORE_SYNC
+
+// Whether there is a seed for each defect from `first` to before `end` that passes without it, and
+// aborts with it. Prints a line for each.
+bool defects_are_found(void (*run_seed)(uint64_t seed), enum cg_store_defect first,
+                       enum cg_store_defect end);
 
 #endif

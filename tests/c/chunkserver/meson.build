@@ -87,6 +87,13 @@ test('store-shadow', executable('test_store_shadow', 'test_store_shadow.c', 'sim
   'dropped_stores.c', 'simreactor.c', simdisk_sources,
   dependencies: [store_dep, cmocka_dep]), timeout: 60)
 
+test_store_repack = executable('test_store_repack', 'test_store_repack.c', 'simstore.c',
+  'dropped_stores.c', 'simreactor.c', simdisk_sources, 'defects.c', defect_sources,
+  c_args: '-DCG_STORE_DEFECTS',
+  dependencies: [store_dep, cmocka_dep])
+test('store-repack', test_store_repack, timeout: 300)
+test('store-repack-defects', test_store_repack, args: ['--defects'], timeout: 300)
+
 test('store-backlog', executable('test_store_backlog', 'test_store_backlog.c', 'simstore.c',
   'dropped_stores.c', 'simreactor.c', simdisk_sources,
   dependencies: [store_dep, cmocka_dep]), timeout: 60)

@@ -659,8 +659,10 @@ static void damage_of_a_snapshot_is_found_and_repaired(uint64_t seed) {
     model_check_equal(model);
     model_until(model, nothing_dirty, "checkpoints do not end");
     unsigned at = (unsigned)model_pick(model, 3);
-    uint64_t offset = cg_region_offset(CHUNK_SIZE, 0, 3);
-    require(model, offset_of(model, at, 1, 3) != offset, "the snapshot's block was overwritten");
+    while (offset_of(model, at, 1, 3) != cg_region_offset(CHUNK_SIZE, 0, 3)) {
+        model_run(model, 100); // until it is repacked
+    }
+    uint64_t offset = cg_region_offset(CHUNK_SIZE, 2, 3);
     spoil(model, at, 1, offset + 5);
     if (model_pick(model, 2) == 0) {
         for (unsigned i = 0; i < 3; i++) {

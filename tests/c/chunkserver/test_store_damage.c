@@ -12,6 +12,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
+#include "chunkserver/chunks/repack.h"
 #include "simstore.h"
 
 #define CASE(name) cmocka_unit_test_setup_teardown(name, simstore_setup, simstore_teardown)
@@ -289,8 +290,11 @@ static void write_with_snapshots(struct simstore *s, uint64_t chunk) {
 static void damaged_metadata_shows_no_snapshot_as_it_never_was(void **state) {
     struct simstore *s = *state;
     unsigned wrong_tables = 0;
-    for (uint64_t i = 0; i < 48; i++) {
+    for (uint64_t i = 0; i < 48 + 16; i++) {
         uint64_t chunk = 2 + 2 * i;
+        if (i < 48) {
+            cg_repack_stop(s->store); // which leaves two equal tables
+        }
         write_with_snapshots(s, chunk);
         simstore_run(s, 50);
         simdisk_kill(s->sim);

@@ -25,7 +25,7 @@ struct counts {
     uint64_t acknowledged, refused, reads, uncertain, checkpoints, deaths;
     uint64_t scrubs, scrubbed, scrub_skipped;
     uint64_t spoiled, unreadable;
-    uint64_t bypassed_bytes, swaps;
+    uint64_t bypassed_bytes, swaps, repacked_bytes;
 };
 
 static struct counts *counts; // shared with the children
@@ -128,6 +128,7 @@ static void end_life(struct storemodel *model, bool failures) {
     cg_store_stats(model->store, &stats);
     counts->checkpoints += stats.checkpoints;
     counts->bypassed_bytes += stats.log.bypassed_bytes;
+    counts->repacked_bytes += stats.repacked_bytes;
     counts->swaps += stats.shadows.swaps;
     check_scrub(model, &stats.scrub);
     if (stats.disk_error != 0 && !failures) {
@@ -331,9 +332,10 @@ int main(int argc, char **argv) {
            " reads checked, %" PRIu64 " checkpoints, %" PRIu64 " blocks scrubbed, %" PRIu64
            " passed over, %" PRIu64 " chunks spoiled, %" PRIu64
            " of their blocks unreadable, %" PRIu64 " KiB bypassed the log, %" PRIu64
-           " files swapped\n",
+           " files swapped, %" PRIu64 " KiB repacked\n",
            seeds, counts->deaths, counts->acknowledged, counts->refused, counts->uncertain,
            counts->reads, counts->checkpoints, counts->scrubbed, counts->scrub_skipped,
-           counts->spoiled, counts->unreadable, counts->bypassed_bytes >> 10, counts->swaps);
+           counts->spoiled, counts->unreadable, counts->bypassed_bytes >> 10, counts->swaps,
+           counts->repacked_bytes >> 10);
     return 0;
 }

@@ -188,8 +188,17 @@ static void mend_all(struct trio *trio) {
     }
 }
 
+static void a_lagging_follower_gets_no_payload_that_was_moved(void);
+
 static void run_seed(uint64_t seed) {
     bool streams = seed % 7 >= 5;
+    if (CG_DEFECT(MOVED_PAYLOAD_SENT)) {
+        a_lagging_follower_gets_no_payload_that_was_moved(); // random data has other checksums
+        return;
+    }
+    if (CG_DEFECT(BYPASS_INTO_MOVE) && seed % 7 < 3) {
+        return; // these seeds hardly bypass the log
+    }
     if (CG_DEFECT(SWAP_OVER_PAYLOAD) && !streams) {
         return; // the search is long, and other seeds hardly swap
     }
@@ -265,6 +274,7 @@ static void run_seed(uint64_t seed) {
     counts->leaders += trio->counts.leaders;
     counts->checkpoints += trio->counts.checkpoints;
     counts->copies += trio->counts.copies;
+    counts->repacked_bytes += trio->counts.repacked_bytes;
     counts->swaps += trio->counts.swaps;
     counts->bypassed_bytes += trio->counts.bypassed_bytes;
     counts->recalled_bytes += trio->counts.recalled_bytes;
@@ -402,6 +412,45 @@ static void a_full_log_elects_a_leader(void) {
     finish(trio);
 }
 
+static void write_and_wait(struct trio *trio, uint8_t fill) {
+    uint64_t before = trio->counts.acknowledged;
+    trio_write_ambiguous(trio, fill);
+    while (trio->counts.acknowledged == before) {
+        trio_step(trio);
+    }
+}
+
+// The first write bypasses the log, and its cell then gets the second one, with the same checksum.
+static void a_lagging_follower_gets_no_payload_that_was_moved(void) {
+    struct trio *trio = malloc(sizeof(*trio));
+    struct cg_store_options options = {
+        .wal_bytes = 8U << 20,
+        .wal_segment_bytes = 2U << 20,
+        .bypass_bytes = CG_BLOCK_SIZE,
+        .log_cache_bytes = 1,
+        .checkpoint_interval_ns = 1,
+    };
+    trio_init(trio, 1, &options);
+    trio->with_snapshots = true;
+    restart_due(trio, true);
+    trio_settle(trio);
+    unsigned leader = trio_leader(trio, 0)->at, lagging = (leader + 1) % TRIO_NODES;
+    trio_kill(trio, lagging);
+    write_and_wait(trio, 1);
+    for (uint64_t until = trio->now_ns + 3 * CG_NS_PER_S; trio->now_ns < until;) {
+        trio_step(trio);
+    }
+    trio_take_snapshot(trio);
+    write_and_wait(trio, 2);
+    struct cg_store_stats stats = {0};
+    while (stats.repacked_bytes < 2 * CG_BLOCK_SIZE) {
+        trio_step(trio);
+        cg_store_stats(trio->node[leader].store, &stats);
+    }
+    trio_start(trio, lagging);
+    finish(trio);
+}
+
 static void print_line(void *context, enum cg_log_level level, const char *line) {
     (void)context;
     fprintf(stderr, "  %d: %s\n", (int)level, line);
@@ -413,6 +462,7 @@ static bool run_batch(uint64_t from, uint64_t to) {
         if (from == 1) {
             checkpoints_come_with_what_is_logged();
             a_full_log_elects_a_leader();
+            a_lagging_follower_gets_no_payload_that_was_moved();
             a_stuck_entry_holds_up_its_copyset_alone(false);
             a_stuck_entry_holds_up_its_copyset_alone(true);
             // The power fails between a copied state's file and its record in the log, which had
@@ -439,7 +489,7 @@ int main(int argc, char **argv) {
         abort();
     }
     if (argc > 1 && strcmp(argv[1], "--defects") == 0) {
-        return defects_are_found(run_seed) ? 0 : 1;
+        return defects_are_found(run_seed, CG_DEFECT_NONE + 1, DEFECTS_OF_REPACKING) ? 0 : 1;
     }
     for (uint64_t seed = first; seed < first + seeds; seed += BATCH) {
         uint64_t end = seed + BATCH < first + seeds ? seed + BATCH : first + seeds;
@@ -451,10 +501,11 @@ int main(int argc, char **argv) {
            " mutations acknowledged, %" PRIu64 " refused, %" PRIu64 " sent, %" PRIu64
            " redirected; %" PRIu64 " reads checked, %" PRIu64 " checkpoints, %" PRIu64
            " states copied; %" PRIu64 " KiB bypassed the log, %" PRIu64 " recalled; %" PRIu64
-           " blocks stayed in it, %" PRIu64 " were read there; %" PRIu64 " files swapped\n",
+           " blocks stayed in it, %" PRIu64 " were read there; %" PRIu64 " files swapped, %" PRIu64
+           " KiB repacked\n",
            seeds, counts->deaths, counts->leaders, counts->acknowledged, counts->refused,
            counts->retried, counts->redirected, counts->reads, counts->checkpoints, counts->copies,
            counts->bypassed_bytes >> 10, counts->recalled_bytes >> 10, counts->backlog_blocks,
-           counts->backlog_reads, counts->swaps);
+           counts->backlog_reads, counts->swaps, counts->repacked_bytes >> 10);
     return 0;
 }

@@ -280,7 +280,7 @@ static struct trio_op *free_place(struct trio *trio) {
 
 // ---- Snapshots
 
-static void take(struct trio *trio) {
+void trio_take_snapshot(struct trio *trio) {
     struct trio_snapshot *snapshot = malloc(sizeof(*snapshot));
     snapshot->sn = trio->sn++;
     for (uint32_t copyset = 0; copyset < TRIO_COPYSETS; copyset++) {
@@ -301,7 +301,7 @@ static bool snapshot_taken(struct trio *trio) {
         }
     }
     if (trio->snapshot_wanted && trio->snapshot_count < TRIO_SNAPSHOTS && trio_pick(trio, 3) > 0) {
-        take(trio);
+        trio_take_snapshot(trio);
     } else if (trio->snapshot_wanted && trio->snapshot_count > 0) {
         uint32_t victim = (uint32_t)trio_pick(trio, trio->snapshot_count);
         free(trio->snapshots[victim]);
@@ -400,6 +400,27 @@ void trio_mutate(struct trio *trio) {
     fresh.used = true;
     *op = fresh;
     chunk_of(trio, op)->version++;
+    trio_send_mutations(trio);
+}
+
+void trio_write_ambiguous(struct trio *trio, uint8_t fill) {
+    struct trio_op *op = free_place(trio);
+    *op = (struct trio_op){
+        .used = true,
+        .serial = ++trio->serial,
+        .data = malloc(CG_BLOCK_SIZE),
+        .mutation = {.kind = CG_MUTATE_WRITE,
+                     .chunk_id = 1,
+                     .file_id = TRIO_VOLUME,
+                     .size = CG_BLOCK_SIZE,
+                     .has_client = true,
+                     .client_id = CLIENT,
+                     .sequence = ++trio->sequence,
+                     .sn = trio->sn,
+                     .snapshot = newest_snapshot(trio)},
+    };
+    memset(op->data, fill, CG_BLOCK_SIZE);
+    cg_put_u32(op->data + CG_BLOCK_SIZE - 4, cg_crc32c(0, op->data, CG_BLOCK_SIZE - 4));
     trio_send_mutations(trio);
 }
 

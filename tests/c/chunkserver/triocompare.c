@@ -67,7 +67,7 @@ static void compare_state(struct trio *trio, uint32_t at, uint32_t copyset) {
     cg_dedup_encode(&a->dedup, first);
     cg_dedup_encode(&b->dedup, second);
     // Clients, the one client's number, floor and how many it has; the rest has no order.
-    if (memcmp(first, second, 4 + 24) != 0) {
+    if (memcmp(first, second, size < 4 + 24 ? size : 4 + 24) != 0) {
         trio_fail(trio, "windows that differ");
     }
     if (cg_copyset_epoch(a, TRIO_VOLUME) != cg_copyset_epoch(b, TRIO_VOLUME) ||

@@ -112,6 +112,7 @@ static void forget(struct trio *trio, unsigned at) {
     trio->counts.recalled_bytes += stats.log.recalled_bytes;
     trio->counts.backlog_blocks += stats.backlog.added_blocks;
     trio->counts.backlog_reads += stats.backlog.read_blocks;
+    trio->counts.repacked_bytes += stats.repacked_bytes;
     trio->counts.swaps += stats.shadows.swaps;
     trio->counts.deaths++;
     node->up = false;

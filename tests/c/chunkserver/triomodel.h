@@ -102,7 +102,8 @@ struct trio {
     struct trio_copy *copy[TRIO_NODES][TRIO_COPYSETS]; // to a node
     struct trio_counts {
         uint64_t acknowledged, refused, redirected, retried, reads, deaths, leaders, checkpoints,
-            copies, bypassed_bytes, recalled_bytes, backlog_blocks, backlog_reads, swaps;
+            copies, bypassed_bytes, recalled_bytes, backlog_blocks, backlog_reads, swaps,
+            repacked_bytes;
     } counts;
 };
 
@@ -127,9 +128,13 @@ void trio_mutate(struct trio *trio);
 void trio_read(struct trio *trio);
 void trio_read_at(struct trio *trio, unsigned at, uint32_t copyset);
 void trio_repeat(struct trio *trio);
+// Writes the first block of the first chunk. Its checksum is the same for every `fill`.
+void trio_write_ambiguous(struct trio *trio, uint8_t fill);
 
 // Takes a snapshot or deletes one, if no mutation is without an answer.
 void trio_snapshot(struct trio *trio);
+// Takes one now.
+void trio_take_snapshot(struct trio *trio);
 
 // The node that leads the copyset, or NULL.
 struct trio_node *trio_leader(struct trio *trio, uint32_t copyset);
