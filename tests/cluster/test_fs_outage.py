@@ -197,6 +197,22 @@ def test_data_of_a_killed_program_stays_below_later_changes(shares, s3, pair):
         assert [(one / name).read_bytes() for one in pair] == [cases[case][1]] * 2
 
 
+def test_late_data_follows_a_change_that_its_mount_had_not_seen(shares, s3, pair):
+    point = shares.mount("shared", "--cache-seconds=60")
+    daemon, log = shares.mounts[point], point.with_suffix(".log")
+    with opened(point / pair[0].name / "file", NEW) as file:
+        os.write(file, b"first")
+        os.fsync(file)
+        (pair[1] / "file").write_bytes(b"other")
+        with outage(s3) as puts:
+            os.pwrite(file, b"third", 0)
+            wait_until(lambda: puts.hits > 1, "the second attempt")
+            daemon.send_signal(signal.SIGTERM)
+            wait_until(lambda: says(log, "waiting to store"), "the warning")
+    assert daemon.wait() == 0
+    assert has(pair[1] / "file", b"third")
+
+
 def test_truncating_and_deleting_need_no_upload(shares, s3, pair):
     with opened(pair[0] / "file", NEW) as file, outage(s3):
         os.write(file, b"dropped")

@@ -30,6 +30,7 @@ from gateway.proto import fs_pb2 as pb
 log = logging.getLogger("gateway.fs")
 
 COMMIT_MAX = 16
+SLOW_S = 0.25
 MOVE_MAX = 4 * CHUNK
 """So many appended bytes are moved to the end of the file at a time."""
 OVERTAKEN = "its program has ended, and another mount has made many changes near it since"
@@ -71,7 +72,7 @@ class Writer:
         self._maps = maps
         self._open: dict[int, Buffer] = {}
         self._sealed: deque[Sealed] = deque()
-        self._serial = 0
+        self._serial = self._learned = 0
         self._committing: asyncio.Task[None] | None = None
         self._progress = asyncio.Event()
         self._changing = asyncio.Lock()
@@ -289,8 +290,9 @@ class Writer:
 
     async def _commit_next(self) -> None:
         first = self._sealed[0]
-        if not first.upload.task.done():
-            await asyncio.wait([first.upload.task])
+        while not first.upload.task.done():
+            if not (await asyncio.wait([first.upload.task], timeout=SLOW_S))[0]:
+                await self._learn_version()
         while self._lacks_turn and self.is_appending and self._is_first(first):
             self._lacks_turn = False
             await self._maps.take_turn()
@@ -304,6 +306,15 @@ class Writer:
             return
         for chunk in response.chunks:
             await self._compactor.follow(response.inodes[0], chunk)
+
+    async def _learn_version(self) -> None:
+        """Data that waits may become late. It must then follow the changes that preceded it."""
+        if self._learned != self._serial and not self.is_appending:
+            self._learned, wanted = self._serial, pb.OfInode(inode=self._maps.inode.id)
+            with contextlib.suppress(OSError):
+                self._maps.learn(
+                    (await self._shared.session.call(pb.Request(get=wanted))).inodes[0]
+                )
 
     def _is_first(self, sealed: Sealed) -> bool:
         return bool(self._sealed) and self._sealed[0] is sealed
