@@ -138,11 +138,14 @@ static cg_status adopt_metadata(struct cg_chunk *chunk, const uint8_t *data, int
     // What a checkpoint wrote that was cut short is in the log still, and an entry of it comes by
     // here.
     chunk->unsure = result == 0 && (durable == 0 ? chunk->recovering : header.sequence > durable);
-    if (chunk->unsure && header.table_length != 0 && !CG_DEFECT(MOVE_NOT_CONFIRMED) &&
-        !confirm_slot(chunk)) {
+    bool may_be_repacked = chunk->unsure && header.table_length != 0;
+    if (may_be_repacked && !CG_DEFECT(MOVE_NOT_CONFIRMED) && !confirm_slot(chunk)) {
         return CG_STATUS(DISK_FAIL);
     }
     cg_chunk_adopt(chunk, &header, slot);
+    if (may_be_repacked && !chunk->copyset->paused) {
+        cg_chunk_mark_dirty(chunk); // the other slot may still refer to the vacated cells
+    }
     return CG_STATUS(SUCCESS);
 }
 

@@ -319,7 +319,8 @@ static bool is_at_rest(struct cg_chunk *chunk) {
     return !cg_list_linked(&chunk->dirty) && !chunk->flushing && chunk->shadow == NULL &&
            chunk->direct_writes == 0 && chunk->cached_writes == 0 && !copyset->paused &&
            !copyset->gone && copyset->copied_index == 0 && cg_copyset_recovered(copyset) &&
-           !cg_blockmap_any(chunk->busy, 0, CG_BLOCKMAP_BLOCKS) &&
+           cg_list_empty(&chunk->waiting) && !cg_blockmap_any(chunk->busy, 0, CG_BLOCKMAP_BLOCKS) &&
+           cg_bypass_may_move(copyset->log) &&
            (!cg_bypass_knows_chunk(copyset->log, chunk->id) || CG_DEFECT(MOVED_UNDER_ENTRIES));
 }
 

@@ -50,6 +50,8 @@ void cg_bypass_written(struct cg_log_entry *entry, uint64_t offset);
 // The places of payloads up to this entry are about to be reused for other versions of their
 // blocks. Checksums may not show that, so a member that lacks such an entry has to copy the state.
 void cg_bypass_moved(struct cg_copyset_log *log, uint64_t index);
+// False while a member copies the state: it needs the entries that follow.
+bool cg_bypass_may_move(const struct cg_copyset_log *log);
 
 // Whether an entry since the last checkpoint may be about the chunk, be it void by now.
 bool cg_bypass_knows_chunk(const struct cg_copyset_log *log, uint64_t chunk_id);

@@ -91,6 +91,10 @@ void cg_bypass_moved(struct cg_copyset_log *log, uint64_t index) {
     log->bypass.moved_index = index > log->bypass.moved_index ? index : log->bypass.moved_index;
 }
 
+bool cg_bypass_may_move(const struct cg_copyset_log *log) {
+    return log->pin_count == 0;
+}
+
 void log_bypassed_recalled(struct cg_copyset_log *log, uint64_t lsn,
                            const struct cg_wal_record *record) {
     struct log_slot *slot = log_index_at(&log->index, record->index);

@@ -303,6 +303,10 @@ static void read_piece(struct cg_store *store) {
     if (chunk == NULL) {
         return;
     }
+    if (chunk->repacking) { // its lock would make all blocks count as written
+        cg_scrub_look_in(store, LOCK_POLL_NS);
+        return;
+    }
     uint32_t cells = cg_versions_regions(&chunk->versions) * CG_BLOCKMAP_BLOCKS;
     uint32_t end = target->end < cells ? target->end : cells;
     uint32_t first = next_cell(scrub, chunk, end);

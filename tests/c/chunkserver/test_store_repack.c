@@ -124,6 +124,21 @@ static uint32_t cells_with_data(const struct simstore *s) {
     return count;
 }
 
+// The operations that the disk has not begun wait until `release`.
+static void hold(struct simstore *s, struct cg_list *held) {
+    cg_list_init(held);
+    cg_list_splice_back(held, &s->sim->queue);
+    assert_false(cg_list_empty(held));
+    s->sim->queued = 0;
+}
+
+static void release(struct simstore *s, struct cg_list *held) {
+    CG_LIST_FOREACH (node, held) {
+        s->sim->queued++;
+    }
+    cg_list_splice_back(&s->sim->queue, held);
+}
+
 static void each_redirected_block_is_copied_twice_and_its_space_returns(void **state) {
     struct simstore *s = aged(*state);
     rest(s);
@@ -177,6 +192,26 @@ static void a_chunk_that_was_aged_earlier_is_repacked_when_it_is_read(void **sta
     expect_all(s);
 }
 
+static void a_write_waits_for_one_step_only(void **state) {
+    struct simstore *s = aged(*state);
+    change(s, CG_MUTATE_WRITE, 0, 1, 1);
+    assert_int_equal(4 * CG_BLOCK_SIZE, stats_of(s).repacked_bytes);
+}
+
+static void the_scrub_waits_for_a_step(void **state) {
+    struct simstore *s = *state;
+    s->options.scrub_rate = 1U << 30;
+    lose_power(s, SIMDISK_KEEP_ALL);
+    struct cg_list held;
+    hold(aged(s), &held);
+    assert_int_equal(0, cg_store_scrub(s->store, 1));
+    simstore_run(s, 3 * IDLE);
+    release(s, &held);
+    simstore_run(s, 3 * IDLE);
+    assert_int_equal(0, stats_of(s).scrub.skipped);
+    assert_true(stats_of(s).scrub.checked >= BLOCKS - 1);
+}
+
 static void a_damaged_block_is_not_copied(void **state) {
     struct simstore *s = aged(*state);
     char path[CG_CHUNK_PATH_MAX];
@@ -211,10 +246,8 @@ static void note_byte(void *user, const struct cg_read_result *result) {
 static void a_slow_read_of_a_snapshot_does_not_see_the_next_use_of_its_cell(void **state) {
     struct simstore *s = aged(*state);
     int bytes[32] = {0}; // some are served from the page cache at once
-    struct cg_list held;
-    cg_list_init(&held);
-    cg_list_splice_back(&held, &s->sim->queue); // of the step
-    unsigned queued = s->sim->queued;
+    struct cg_list step, slow;
+    hold(s, &step);
     for (unsigned i = 0; i < 32; i++) {
         cg_store_read(s->store, &(struct cg_query){.copyset = simstore_copyset(s, 1),
                                                    .chunk_id = 1,
@@ -225,17 +258,11 @@ static void a_slow_read_of_a_snapshot_does_not_see_the_next_use_of_its_cell(void
                                                    .user = &bytes[i]});
     }
     simreactor_iterate(s->reactor);
-    struct cg_list slow;
-    cg_list_init(&slow);
-    cg_list_splice_back(&slow, &s->sim->queue);
-    cg_list_splice_back(&s->sim->queue, &held);
-    unsigned delayed = s->sim->queued - queued;
-    assert_int_not_equal(0, delayed);
-    s->sim->queued = queued;
+    hold(s, &slow);
+    release(s, &step);
     simstore_run(s, 3 * IDLE);
     assert_int_equal(0, redirected(s));
-    cg_list_splice_back(&s->sim->queue, &slow);
-    s->sim->queued += delayed;
+    release(s, &slow);
     simstore_run(s, IDLE);
     for (unsigned i = 0; i < 32; i++) {
         assert_int_equal(1, bytes[i]);
@@ -299,6 +326,8 @@ int main(int argc, char **argv) {
         TEST(long_runs_move_when_the_last_snapshot_is_gone),
         TEST(long_runs_of_zeros_are_not_written),
         TEST(a_chunk_that_was_aged_earlier_is_repacked_when_it_is_read),
+        TEST(a_write_waits_for_one_step_only),
+        TEST(the_scrub_waits_for_a_step),
         TEST(a_damaged_block_is_not_copied),
         cmocka_unit_test(a_damaged_slot_loses_nothing_before_the_next_checkpoint),
         TEST(a_slow_read_of_a_snapshot_does_not_see_the_next_use_of_its_cell),
