@@ -29,7 +29,9 @@ _NEEDED_GIB = {"nbd": 26, "iscsi": 26, "replicas": 31, "changing": 31, "aged": 9
 _RAMP_STEP_S = 4
 _NIGHTS = 4
 _CHANGED_EACH_NIGHT = 0.05
-_HEARTBEATS_S = 5  # until a chunkserver knows that a snapshot was deleted
+_REST_S = 45  # repacking begins with the periodic checkpoint
+_REST_MAX_S = 180
+_IDLE_S = 3
 _READERS_S = 60  # after a read, a chunk takes no backlog for this long (chunks/backlog_use.c)
 
 
@@ -102,8 +104,8 @@ class BlockBench:
         self._results[key] = runs
         self.save(self._results)
 
-    def _settle(self, pending: Callable[[], bool] = lambda: False) -> None:
-        settle(self.folder, pending)
+    def _settle(self) -> None:
+        settle(self.folder)
         self._ramped = None
 
     def _filled(self, server: Server) -> Server:
@@ -161,20 +163,25 @@ class BlockBench:
         ours: Server,
         others: Mapping[str, Server],
         earlier: Mapping[str, list[Run]] | None = None,
+        figures: Run | None = None,
     ) -> None:
-        """Measures a load if it is selected. `earlier` has the runs of other contenders."""
+        """Measures a load if it is selected.
+
+        `earlier` has the runs of other contenders, and `figures` are added to Copygate's runs.
+        """
         if key not in self.keys:
             return
         load = LOADS[key]
         servers = {name: others[name] for name in load.against} | {OURS: ours}
-        if not load.writes:
-            self._record(key, self._alternate(key, servers))
-            return
-        if self._ramped == (ours, load.rw, load.kib):
-            servers = {OURS: ours} | servers  # going first saves a ramp
+        if load.writes:
+            if self._ramped == (ours, load.rw, load.kib):
+                servers = {OURS: ours} | servers  # going first saves a ramp
+            else:
+                self._settle()
+            runs = {name: self._sustain(key, name, server) for name, server in servers.items()}
         else:
-            self._settle()
-        runs = {name: self._sustain(key, name, server) for name, server in servers.items()}
+            runs = self._alternate(key, servers)
+        runs[OURS] = [run | (figures or {}) for run in runs[OURS]]
         self._record(key, runs | dict(earlier or {}))
 
     # Clusters.
@@ -252,15 +259,30 @@ class BlockBench:
                 for volume in (fresh, aged):
                     volume.run(day)
                 self._settle()
-            self._settle(up.has_dirty_chunks)
-            for key in ("aged-read", "aged-read-4k"):
-                self._compare(key, aged, {FRESH: fresh})
-            up.snapshot("delete", f"aged@n{_NIGHTS - 1}")
+            rest = self._rest(up)
+            self._compare("aged-read", aged, {FRESH: fresh}, figures=rest)
+            self._compare("aged-read-4k", aged, {FRESH: fresh})
             self._compare("rewritten-read", rewritten, {FRESH: fresh})
-            time.sleep(_HEARTBEATS_S)
-            self._settle(up.has_dirty_chunks)
-            for key in ("aged-read-deleted", "aged-overwrite"):
-                self._compare(key, aged, {FRESH: fresh})
+            up.snapshot("delete", f"aged@n{_NIGHTS - 1}")
+            self._compare("aged-read-deleted", aged, {FRESH: fresh}, figures=self._rest(up))
+            self._compare("aged-overwrite", aged, {FRESH: fresh})
+
+    def _rest(self, up: Up) -> Run:
+        """Waits for the background work. Returns how long and how much the disk wrote meanwhile."""
+        first = last = Counters.now(self.folder)
+        busy_s, until = 0.0, first.at + (_IDLE_S if self.quick else _REST_S)
+        while last.at < min(until, first.at + _REST_MAX_S):
+            time.sleep(0.5)
+            before, last = last, Counters.now(self.folder)
+            is_busy = last.device_bytes - before.device_bytes >= 256 << 10
+            busy_s += last.at - before.at if is_busy else 0
+            if is_busy or up.has_dirty_chunks():
+                until = max(until, last.at + _IDLE_S)
+        if last.at < until:
+            say("  warning: the disk did not become idle, so figures are unreliable")
+        mib = (last.device_bytes - first.device_bytes) / (1 << 20)
+        self._say(f"rest: the disk was busy for {busy_s:.0f} s, and wrote {mib:,.0f} MiB")
+        return {"background_s": busy_s, "background_mib": mib}
 
     def _one_replica(self) -> None:
         size = self._size(_VOLUME_GIB)
@@ -272,8 +294,8 @@ class BlockBench:
             volumes = {t: self._filled(up.nbd(t)) for t in ("nbd", "iscsi") if self._has_table(t)}
             if program:
                 volumes["iscsi"] = up.iscsi("iscsi", program)
-            first = ("nbd-write-64k", "iscsi-write-64k")
-            for key in dict.fromkeys((*first, *LOADS)):
+            # The most telling loads come first, in case the run is cut short.
+            for key in sorted(LOADS, key=lambda k: (LOADS[k].kib != 64, "iscsi-write" in k)):
                 if key in self.keys and LOADS[key].table in volumes:
                     volume = volumes[LOADS[key].table]
                     if key == "nbd-snapshot":

@@ -112,7 +112,7 @@ LOADS = {
     "aged-read-deleted": Load("aged", "read", 1024, 8, 4, (FRESH,), ("aged",), "snapshots deleted"),
     "aged-overwrite": Load("aged", "write", 1024, 8, 8, (FRESH,), ("aged",), "snapshots deleted"),
     "rewritten-read": Load(
-        "aged", "read", 1024, 8, 4, (FRESH,), ("aged", "writes", "overwrite-reads"),
+        "aged", "read", 1024, 8, 3, (FRESH,), ("aged", "writes", "overwrite-reads"),
         "after 64 KiB overwrites",
     ),
     "after-writes": Load(

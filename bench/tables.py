@@ -130,11 +130,21 @@ def _memory(results: Results) -> str:
     return _table(("4 KiB random writes over", "A chunkserver's peak resident memory"), "lr", rows)
 
 
+def _background(results: Results) -> str:
+    keys = {"The last night": "aged-read", "The deletion of the snapshot": "aged-read-deleted"}
+    rows = []
+    for event, key in keys.items():
+        seconds, mib = (median(results[key][OURS], f"background_{u}") for u in ("s", "mib"))
+        rows.append((event, f"{seconds:.0f} s", f"{mib:,.0f} MiB"))
+    return _table(("Background work after", "The disk is busy for", "Written"), "lrr", rows)
+
+
 def render(report: dict[str, Any]) -> dict[str, dict[str, str]]:
     """The tables of each page, by name."""
     results = report["block"]
     head = ("Load", OURS, "Compared with", "Its rate", "Ratio")
     manual = {"method": _method(report), "memory": _memory(results)}
+    manual["background"] = _background(results)
     for name in TABLES:
         rows = [_row(results, key) for key, load in LOADS.items() if load.table == name]
         manual[name] = _table((*head, "Spread", "p99", "Disk bytes"), "lrlrrrrr", rows)

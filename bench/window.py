@@ -53,15 +53,15 @@ class Counters:
         )
 
 
-def settle(folder: Path, pending: Callable[[], bool] = lambda: False) -> None:
-    """Waits for the write-back that the last run left behind, and while `pending()` is true."""
+def settle(folder: Path) -> None:
+    """Waits for the write-back that the last run left behind."""
     os.sync()
     time.sleep(2.5)  # a chunkserver writes its backlog back when it has been quiet for so long
     os.sync()
     for _ in range(240):
         before = Counters.now(folder).device_bytes
         time.sleep(0.5)
-        if Counters.now(folder).device_bytes - before < 1 << 20 and not pending():
+        if Counters.now(folder).device_bytes - before < 1 << 20:
             return
     print("  warning: the write-back did not end, so figures are unreliable", file=sys.stderr)
 

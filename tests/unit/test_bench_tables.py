@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 from support.tools import ROOT
 
-TABLES = ("method", "memory", "nbd", "iscsi", "replicas", "aged", "changing")
+TABLES = ("method", "memory", "background", "nbd", "iscsi", "replicas", "aged", "changing")
 
 
 @pytest.fixture(scope="module")
@@ -30,6 +30,7 @@ def loads(bench):
 
 def runs(*rates, **figures):
     usual = {"p99_ms": 2, "longest_ms": 9, "tail_factor": 2, "disk_factor": 1.1, "memory_mib": 100}
+    usual |= {"background_s": 20, "background_mib": 800}
     return [{"iops": rate, "disturbance": 0, **usual, **figures} for rate in rates]
 
 
