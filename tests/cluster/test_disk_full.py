@@ -248,7 +248,8 @@ def test_import_overwrites_only_what_it_has_room_to_replace(small_disk, tmp_path
     size = 60 * BLOCK
     image, first = tmp_path / "image.raw", os.urandom(size)
     image.write_bytes(first)
-    with Up(small_disk / "up") as up:
+    # A log that has not reached its size would grow into the space that the import needs.
+    with Up(small_disk / "up", "--wal-size", "16M") as up:
         where = ("--mds", up.ready["mds"], "--mds-grpc", up.ready["mds_grpc"])
         overwrite = (*where, "import", image, "v", "--overwrite")
 
