@@ -25,6 +25,8 @@ README_LOADS = (
     *("nbd-write-4k-32", "nbd-write-4k-1", "nbd-write-64k", "nbd-overwrite", "nbd-read-4k"),
     *("iscsi-write-64k", "iscsi-read-4k", "three-write-4k-32", "three-overwrite", "aged-read"),
 )
+# No other table needs their figures.
+_OPTIONAL = ("iscsi-write-4k-32", "iscsi-write-4k-1", "three-write-4k-1")
 _LEAST_ROUNDS = 3
 _MAY_DIFFER = {"copygate", "date", "load_before"}
 
@@ -48,8 +50,11 @@ def _check(report: dict[str, Any], first: dict[str, Any]) -> None:
                 raise RefusalError(f"mixed reports: {name} is {value}, and was {first[part][name]}")
 
 
-def read_reports(paths: Sequence[Path]) -> dict[str, Any]:
-    """The first report. The later ones only add the loads that it lacks."""
+def read_reports(paths: Sequence[Path], without: Sequence[str]) -> dict[str, Any]:
+    """The first report. The later ones only add the loads that it lacks.
+
+    Together they must have all loads but those of `without`.
+    """
     first: dict[str, Any] = {}
     for path in paths:
         try:
@@ -61,7 +66,7 @@ def read_reports(paths: Sequence[Path]) -> dict[str, Any]:
             raise RefusalError(f"{path}: {error}") from None
         except (ValueError, KeyError, TypeError):
             raise RefusalError(f"{path}: not a report of this version of bench/run.py") from None
-    if missing := [key for key in LOADS if key not in first["block"]]:
+    if missing := [key for key in LOADS if key not in {*first["block"], *without}]:
         raise RefusalError(f"not measured: {', '.join(missing)}; --only block measures all loads")
     return first
 
@@ -85,6 +90,8 @@ def _comparison(results: Results, key: str) -> list[str]:
 
 
 def _row(results: Results, key: str) -> list[str]:
+    if key not in results:
+        return [LOADS[key].title, "not measured", *[""] * 6]
     runs = contenders(results, key)
     ours = runs[OURS]
     compared = (ours, runs[fastest(results, key)])
@@ -172,9 +179,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("report", nargs="+", type=Path, help="further ones complete the first")
     parser.add_argument("--root", type=Path, default=ROOT, help="the checkout with the pages")
+    parser.add_argument(
+        "--without", action="append", default=[], choices=_OPTIONAL, help="show it as not measured"
+    )
     arguments = parser.parse_args()
     try:
-        pages = render(read_reports(arguments.report))
+        pages = render(read_reports(arguments.report, arguments.without))
         texts = {name: _filled(arguments.root / name, tables) for name, tables in pages.items()}
         for name, text in texts.items():
             (arguments.root / name).write_text(text)

@@ -59,11 +59,12 @@ def publish(bench, tmp_path, monkeypatch):
             "".join(f"Text.\n<!-- bench: {n} -->\n| old |\n<!-- end -->\n" for n in names)
         )
 
-    def run(*reports):
+    def run(*reports, options=()):
         files = [tmp_path / f"{number}.json" for number in range(len(reports))]
         for file, content in zip(files, reports, strict=True):
             file.write_text(json.dumps(content))
-        monkeypatch.setattr(sys, "argv", ["tables.py", "--root", str(tmp_path), *map(str, files)])
+        words = ["tables.py", *options, "--root", str(tmp_path), *map(str, files)]
+        monkeypatch.setattr(sys, "argv", words)
         bench[1].main()
         return [page.read_text() for page in pages]
 
@@ -114,6 +115,18 @@ def test_only_the_same_build_and_machine_can_complete_a_report(report, publish):
         with pytest.raises(SystemExit, match="mixed"):
             publish(report, rest | {"machine": rest["machine"] | {name: "other"}})
     assert publish(report, rest) == whole
+
+
+def test_load_that_is_left_out_keeps_its_row(report, publish):
+    del report["block"]["three-write-4k-1"]
+    manual, _ = publish(report, options=["--without=three-write-4k-1"])
+    assert manual.count("| 4 KiB random write, depth 1 | not measured |") == 1
+
+
+def test_the_published_pages_have_a_place_for_each_table(report, publish, tmp_path):
+    for name in ("docs/performance.md", "README.md"):
+        (tmp_path / name).write_text((ROOT / name).read_text())
+    assert all("| 2,000 | qemu-nbd | 1,000 | 2.00 |" in page for page in publish(report))
 
 
 def test_no_page_changes_if_one_lacks_its_place(report, publish, tmp_path):
