@@ -95,12 +95,14 @@ static void pruned(void *user, const struct cg_mutation_result *result) {
 }
 
 static void delete_snapshots(struct simstore *s) {
+    static const uint8_t none[1];
     cg_status status = CG_STATUS(OVERLOAD);
     cg_store_mutate(s->store, &(struct cg_mutation){.kind = CG_MUTATE_PRUNE,
                                                     .copyset = simstore_copyset(s, 1),
                                                     .chunk_id = 1,
                                                     .file_id = SIMSTORE_VOLUME,
                                                     .sn = s->sn + 1,
+                                                    .snapshots = none,
                                                     .done = pruned,
                                                     .user = &status});
     simstore_run(s, 100);
