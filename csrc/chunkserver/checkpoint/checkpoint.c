@@ -19,6 +19,7 @@
 #include "base/bytes.h"
 #include "base/log.h"
 #include "chunkserver/checkpoint/state.h"
+#include "chunkserver/chunks/patch.h"
 #include "chunkserver/chunks/repack.h"
 #include "chunkserver/chunks/shadow.h"
 #include "chunkserver/chunks/space.h"
@@ -400,6 +401,7 @@ static void advance(struct cg_store *store) {
             abandon(store, "out of memory");
         } else {
             cg_chunks_take_dirty(store, &checkpoint->chunks);
+            checkpoint->patch_room = cg_patches_room(store);
             cg_backlog_checkpoint(store, checkpoint->lsn, checkpoint->tail);
             checkpoint->schedule = (struct cg_schedule){
                 .steps =

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // A checkpoint's part for one chunk: its backlog goes home and its data is written back, slice by
-// slice, its metadata goes to the slot that is not the newest, then the file is synced.
+// slice, its metadata goes to the slot that is not the newest or to a patch, and the file is
+// synced.
 #include <assert.h>
 #include <errno.h>
 #include <stdlib.h>
@@ -9,6 +10,7 @@
 
 #include "base/crc32c.h"
 #include "chunkserver/checkpoint/state.h"
+#include "chunkserver/chunks/patch.h"
 #include "chunkserver/chunks/space.h"
 #include "chunkserver/log/defect.h"
 
@@ -46,8 +48,10 @@ static void flush_end(struct cg_flush *flush, bool saved) {
     end_step(flush);
     chunk->flushing = false;
     saved = saved || store->disk_error != 0; // then nothing is saved any more
-    if ((!saved && chunk->exists) || chunk->backlog.count > 0) {
+    if (!saved && chunk->exists) {
         cg_chunk_mark_dirty(chunk);
+    } else if (chunk->backlog.count > 0) {
+        cg_chunk_mark_changed(chunk, 0, 0);
     }
     struct cg_backlog_block due;
     if (chunk->generation != flush->generation && cg_backlog_next_due(chunk, 0, &due)) {
@@ -59,6 +63,8 @@ static void flush_end(struct cg_flush *flush, bool saved) {
     flush->chunk = NULL;
     free(flush->table);
     flush->table = NULL;
+    free(flush->patch);
+    flush->patch = NULL;
     cg_chunk_put(chunk);
     flush->done(flush, saved);
 }
@@ -86,6 +92,27 @@ static void free_tables(struct cg_flush *flush) {
     flush->store->disk->ops->submit(flush->store->disk, &flush->op);
 }
 
+// False: memory is short.
+static bool note_saved(struct cg_flush *flush) {
+    struct cg_chunk *chunk = flush->chunk;
+    chunk->unsure = false;
+    chunk->unsynced = 0;
+    memset(chunk->syncing_blocks, 0, sizeof(chunk->syncing_blocks));
+    if (flush->patch != NULL) {
+        cg_chunk_table_patch(&chunk->copyset->table, chunk->id, flush->patch);
+        flush->patch = NULL;
+        return true;
+    }
+    chunk->newest = flush->slot;
+    chunk->table_length = flush->header.table_length;
+    chunk->table_crc = flush->header.table_crc;
+    chunk->table_place = flush->header.table_place;
+    chunk->table_change = flush->table_change;
+    chunk->sequence++;
+    cg_damage_cells_repaired(chunk, CG_BAD_SLOT(flush->slot), 1);
+    return cg_chunk_table_set(&chunk->copyset->table, chunk->id, chunk->sequence) == 0;
+}
+
 static void flush_synced(struct cg_file_op *op) {
     struct cg_flush *flush = CG_CONTAINER_OF(op, struct cg_flush, op);
     struct cg_chunk *chunk = flush->chunk;
@@ -96,17 +123,7 @@ static void flush_synced(struct cg_file_op *op) {
         // The kernel may have dropped the dirty pages: trying again would prove nothing.
         (void)cg_store_fault(flush->store, CG_CALL_SYNC, op->result, "syncing a chunk");
     } else if (chunk->generation == flush->generation) {
-        chunk->newest = flush->slot;
-        chunk->table_length = flush->header.table_length;
-        chunk->table_crc = flush->header.table_crc;
-        chunk->table_place = flush->header.table_place;
-        chunk->table_change = flush->table_change;
-        chunk->sequence++;
-        chunk->unsure = false;
-        chunk->unsynced = 0;
-        memset(chunk->syncing_blocks, 0, sizeof(chunk->syncing_blocks));
-        cg_damage_cells_repaired(chunk, CG_BAD_SLOT(flush->slot), 1);
-        noted = cg_chunk_table_set(&chunk->copyset->table, chunk->id, chunk->sequence) == 0;
+        noted = note_saved(flush);
     }
     if (frees && op->result >= 0 && noted && chunk->generation == flush->generation) {
         free_tables(flush);
@@ -320,8 +337,11 @@ static void flush_write(struct cg_flush *flush) {
     if (!flush->sure) {
         flush->op.opcode = CG_FILE_FDATASYNC;
         flush->op.done = flush_sure;
-    } else if (flush->table == NULL && flush->written == CG_CHUNK_SLOT_SIZE) {
-        flush->op.opcode = CG_DEFECT(RECYCLED_BEFORE_SYNC) ? CG_FILE_SYNC_RANGE : CG_FILE_FDATASYNC;
+    } else if (flush->patch != NULL ||
+               (flush->table == NULL && flush->written == CG_CHUNK_SLOT_SIZE)) {
+        bool lazy =
+            flush->patch != NULL ? CG_DEFECT(PATCHED_BEFORE_SYNC) : CG_DEFECT(RECYCLED_BEFORE_SYNC);
+        flush->op.opcode = lazy ? CG_FILE_SYNC_RANGE : CG_FILE_FDATASYNC;
         flush->op.done = flush_synced;
         if (flush->chunk->generation == flush->generation) {
             begin_sync(flush->chunk);
@@ -378,11 +398,26 @@ static bool take_header(struct cg_flush *flush, const struct cg_chunk *chunk) {
     return true;
 }
 
+static void take_metadata(struct cg_flush *flush, struct cg_chunk *chunk) {
+    flush->patch = cg_patch_make(chunk, &flush->store->checkpoint->patch_room);
+    if (flush->patch == NULL || CG_DEFECT(PATCH_FORGETS)) {
+        memset(chunk->changed_blocks, 0, sizeof(chunk->changed_blocks));
+    }
+    if (flush->patch != NULL) {
+        return;
+    }
+    cg_chunk_slot_encode(&flush->header, chunk->slot->allocated, chunk->slot->crc, flush->data);
+    if (flush->header.table_length != 0 && flush->header.table_place == CG_TABLE_IN_SLOT) {
+        cg_chunk_slot_put_table(flush->data, &chunk->versions, flush->header.sequence);
+    }
+}
+
 static void weigh(struct cg_flush *flush, const struct cg_chunk *chunk) {
     uint32_t count = flush->header.chunk_size / CG_BLOCK_SIZE;
     uint32_t blocks = chunk->backlog.count + cg_blockmap_count(chunk->unsynced_blocks, 0, count);
     flush->sparse = blocks <= slice_of(count);
-    flush->weight = flush->sparse ? blocks + CG_CHUNK_SLOT_SIZE / CG_BLOCK_SIZE : SLICE_MAX;
+    blocks += flush->patch == NULL ? CG_CHUNK_SLOT_SIZE / CG_BLOCK_SIZE : 0;
+    flush->weight = flush->sparse ? blocks : SLICE_MAX;
 }
 
 bool cg_flush_has_room(const struct cg_checkpoint *checkpoint) {
@@ -429,10 +464,7 @@ bool cg_flush_start(struct cg_flush *flush, struct cg_chunk *chunk) {
     flush->reread.fire = reread;
     flush->written = 0;
     flush->write = (struct cg_cached_write){.go_on = flush_admitted};
-    cg_chunk_slot_encode(&flush->header, chunk->slot->allocated, chunk->slot->crc, flush->data);
-    if (flush->header.table_length != 0 && flush->header.table_place == CG_TABLE_IN_SLOT) {
-        cg_chunk_slot_put_table(flush->data, &chunk->versions, flush->header.sequence);
-    }
+    take_metadata(flush, chunk);
     weigh(flush, chunk);
     store->checkpoint->weight += flush->weight;
     store->checkpoint->flushing++;

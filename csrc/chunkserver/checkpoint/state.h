@@ -30,6 +30,7 @@ struct cg_flush {
     uint32_t written;
     uint8_t *data;  // a metadata slot
     uint8_t *table; // of versions, written before it; NULL: what is on the disk is right
+    struct cg_chunk_patch *patch; // saved instead of both, or NULL
     struct cg_chunk_header header;
     uint32_t table_change;
     // The chunk is saved, or dirty again.
@@ -57,6 +58,7 @@ struct cg_checkpoint {
     bool advancing;
     bool abandoned;        // something is short for the moment: nothing will be recycled
     struct cg_list chunks; // to be flushed
+    int64_t patch_room;    // bytes
     unsigned flushing;
     uint32_t weight;  // of these
     unsigned rereads; // of blocks that the log did not give back as they were

@@ -218,6 +218,11 @@ void cg_chunk_mark_clean(struct cg_chunk *chunk) {
 }
 
 void cg_chunk_mark_dirty(struct cg_chunk *chunk) {
+    cg_chunk_mark_changed(chunk, 0, CG_BLOCKMAP_BLOCKS);
+}
+
+void cg_chunk_mark_changed(struct cg_chunk *chunk, uint32_t first, uint32_t count) {
+    cg_blockmap_set(chunk->changed_blocks, first, count);
     chunk->packed = false;
     if (!cg_list_linked(&chunk->dirty)) {
         cg_list_push_back(&chunk->copyset->store->cache->dirty, &chunk->dirty);
@@ -410,6 +415,7 @@ static void reset(struct cg_chunk *chunk, struct cg_copyset *copyset, uint64_t i
     chunk->newest = 1;
     chunk->unsure = false;
     chunk->unsynced = 0;
+    memset(chunk->changed_blocks, 0, sizeof(chunk->changed_blocks));
     memset(chunk->busy, 0, sizeof(chunk->busy));
     memset(chunk->applying, 0, sizeof(chunk->applying));
     memset(chunk->unsynced_blocks, 0, sizeof(chunk->unsynced_blocks));

@@ -87,6 +87,8 @@ struct cg_chunk {
     // runs.
     uint8_t unsynced_blocks[CG_BLOCKMAP_BYTES];
     uint8_t syncing_blocks[CG_BLOCKMAP_BYTES];
+    // Their metadata may differ from the newest slot. All of them, if anything else does.
+    uint8_t changed_blocks[CG_BLOCKMAP_BYTES];
 
     // ---- What of it is in the log alone (backlog.h)
     struct cg_block_index backlog;
@@ -171,6 +173,8 @@ void cg_chunk_replaced(struct cg_chunk *chunk);
 // A dirty chunk has metadata that a checkpoint has to save.
 void cg_chunk_mark_clean(struct cg_chunk *chunk);
 void cg_chunk_mark_dirty(struct cg_chunk *chunk);
+// The same if only these blocks and the applied index have changed, for which a patch may suffice.
+void cg_chunk_mark_changed(struct cg_chunk *chunk, uint32_t first, uint32_t count);
 uint32_t cg_chunks_dirty(const struct cg_store *store);
 // All dirty ones, by `dirty`, into the caller's list; and back. They count as dirty all the while,
 // until cg_chunk_mark_clean.

@@ -11,6 +11,7 @@
 #include <stdlib.h>
 
 #include "base/crc32c.h"
+#include "chunkserver/chunks/patch.h"
 #include "chunkserver/chunks/state.h"
 #include "chunkserver/log/defect.h"
 
@@ -79,6 +80,18 @@ static cg_status adopt_versions(struct cg_chunk *chunk, const struct cg_chunk_he
                                 : CG_STATUS(OVERLOAD);
 }
 
+// The next checkpoint writes a slot, because a crash may have interrupted that.
+static void adopt_patch(struct cg_chunk *chunk, const struct cg_chunk_entry *known) {
+    if (chunk->sequence == known->sequence && !CG_DEFECT(PATCH_IGNORED)) {
+        cg_patch_apply(known->patch, chunk->slot->allocated, chunk->slot->crc);
+        chunk->applied_index = known->patch->applied_index;
+    }
+    cg_blockmap_set(chunk->changed_blocks, 0, CG_BLOCKMAP_BLOCKS);
+    if (!chunk->copyset->paused) {
+        cg_chunk_mark_dirty(chunk);
+    }
+}
+
 static cg_status adopt_metadata(struct cg_chunk *chunk, const uint8_t *data, int64_t length) {
     struct cg_store *store = chunk->copyset->store;
     if (length < 0) {
@@ -142,7 +155,12 @@ static cg_status adopt_metadata(struct cg_chunk *chunk, const uint8_t *data, int
     if (may_be_repacked && !CG_DEFECT(MOVE_NOT_CONFIRMED) && !confirm_slot(chunk)) {
         return CG_STATUS(DISK_FAIL);
     }
+    cg_local_slot_begin(chunk->slot, &chunk->slot_pending);
     cg_chunk_adopt(chunk, &header, slot);
+    if (known != NULL && known->patch != NULL) {
+        adopt_patch(chunk, known);
+    }
+    cg_local_slot_end(chunk->slot, &chunk->slot_pending);
     if (may_be_repacked && !chunk->copyset->paused) {
         cg_chunk_mark_dirty(chunk); // the other slot may still refer to the vacated cells
     }

@@ -400,7 +400,7 @@ void cg_repack_tend(struct cg_store *store) {
     uint64_t now = cg_reactor_now(store->reactor);
     bool has_clients = now < store->read_until_ns || cg_wal_tail(store->wal) != repack->tail;
     repack->tail = cg_wal_tail(store->wal);
-    if (repack->running || repack->stopped || store->disk_error != 0 ||
+    if (repack->running || store->stopped || store->disk_error != 0 ||
         (has_clients && now < repack->rests_until_ns)) {
         return;
     }
@@ -415,12 +415,6 @@ void cg_repack_tend(struct cg_store *store) {
             }
         }
         repack->cursor = (repack->cursor + 1) % cache->used;
-    }
-}
-
-void cg_repack_stop(struct cg_store *store) {
-    if (store->cache != NULL) {
-        store->cache->repack.stopped = true;
     }
 }
 

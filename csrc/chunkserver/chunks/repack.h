@@ -37,8 +37,6 @@ uint32_t cg_repack_plan(const struct cg_chunk *chunk, uint32_t long_blocks,
 
 // Starts a step if one is due. For the store's tick, and the end of a checkpoint.
 void cg_repack_tend(struct cg_store *store);
-// No further step is started.
-void cg_repack_stop(struct cg_store *store);
 // The bytes that were copied since the start.
 uint64_t cg_repack_bytes(const struct cg_store *store);
 

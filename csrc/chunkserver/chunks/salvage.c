@@ -22,6 +22,7 @@
 #include "base/crc32c.h"
 #include "base/log.h"
 #include "chunkserver/chunks/new_file.h"
+#include "chunkserver/chunks/patch.h"
 #include "chunkserver/chunks/state.h"
 
 // What a slot says of the blocks, whether it is sound or not.
@@ -32,8 +33,9 @@ struct witness {
 
 struct salvage {
     struct cg_file_op op;
-    struct cg_chunk *chunk; // a reference
-    uint64_t sequence;      // that the file had at least
+    struct cg_chunk *chunk;       // a reference
+    uint64_t sequence;            // that the file had at least
+    struct cg_chunk_patch *patch; // a copy of that slot's, or NULL
     uint8_t slots[CG_CHUNK_SLOTS_SIZE];
     struct witness slot[2];
     int newest; // slot that is bad and the newer one; -1: not known
@@ -111,6 +113,9 @@ static bool question(struct salvage *salvage) {
     if (salvage->newest >= 0 &&
         memcmp(&salvage->slot[salvage->newest], &nothing, sizeof(nothing)) == 0) {
         salvage->newest = -1; // it is lost as a whole, and says nothing
+    }
+    for (unsigned i = 0; i < 2 && salvage->patch != NULL; i++) {
+        cg_patch_apply(salvage->patch, salvage->slot[i].allocated, salvage->slot[i].crc);
     }
     return !empty;
 }
@@ -336,6 +341,7 @@ static void salvage_done(struct cg_file_op *op) {
         cg_versions_free(&salvage->versions);
     }
     cg_status status = status_of(store, op->result);
+    free(salvage->patch);
     free(salvage);
     cg_chunk_loaded(chunk, status);
     cg_chunk_put(chunk);
@@ -355,6 +361,14 @@ cg_status cg_salvage_start(struct cg_chunk *chunk) {
         return CG_STATUS(OVERLOAD);
     }
     const struct cg_chunk_entry *known = cg_chunk_table_find(&chunk->copyset->table, chunk->id);
+    const struct cg_chunk_patch *patch = known != NULL ? known->patch : NULL;
+    if (patch != NULL) {
+        salvage->patch = cg_chunk_patch_create(patch->applied_index, patch->count, patch->records);
+        if (salvage->patch == NULL) {
+            free(salvage);
+            return CG_STATUS(OVERLOAD);
+        }
+    }
     salvage->chunk = chunk;
     salvage->newest = -1;
     salvage->sound = 1;

@@ -66,8 +66,6 @@ _Static_assert(CG_CHUNK_DATA_OFFSET + (CG_REGIONS_MAX + 2ULL) * CG_CHUNK_SIZE_MA
 int cg_shadows_open(struct cg_store *store);
 // At startup: the log has an entry with its payload at `location`.
 void cg_shadows_restore(struct cg_copyset *copyset, uint64_t index, uint64_t location);
-// No further background work is started.
-void cg_shadows_stop(struct cg_store *store);
 void cg_shadows_destroy(struct cg_store *store);
 
 // Once a second: gives space back that is idle or needed elsewhere.

@@ -137,7 +137,7 @@ static bool may_grow(struct cg_shadows *pool) {
 
 void cg_shadows_tend(struct cg_shadows *pool) {
     struct cg_store *store = pool->store;
-    if (pool->working != NULL || pool->failed || pool->stopped || store->disk_error != 0) {
+    if (pool->working != NULL || pool->failed || store->stopped || store->disk_error != 0) {
         return;
     }
     uint32_t unused = 0;
@@ -264,12 +264,6 @@ void cg_shadows_restore(struct cg_copyset *copyset, uint64_t index, uint64_t loc
         shadow->group = copyset->group;
         shadow->member = copyset->member.self;
         shadow->last_index = index;
-    }
-}
-
-void cg_shadows_stop(struct cg_store *store) {
-    if (store->shadows != NULL) {
-        store->shadows->stopped = true;
     }
 }
 

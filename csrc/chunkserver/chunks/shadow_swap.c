@@ -40,7 +40,7 @@ bool cg_shadow_is_plain(const struct cg_chunk *chunk) {
 // A longer file may hold a version table, or payloads for versions that are not applied yet.
 bool cg_shadow_fits(struct cg_chunk *chunk) {
     struct cg_store *store = chunk->copyset->store;
-    return !store->shadows->stopped && !store->cache->refuses_direct && store->disk_error == 0 &&
+    return !store->stopped && !store->cache->refuses_direct && store->disk_error == 0 &&
            cg_shadow_is_plain(chunk) && cg_chunk_open(chunk, false) == 0 &&
            store->disk->ops->size(store->disk, chunk->file->handle) ==
                (int64_t)cg_shadow_length(store);

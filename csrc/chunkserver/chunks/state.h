@@ -29,7 +29,6 @@ struct cg_backlog {
 
 struct cg_repack {
     bool running;
-    bool stopped;
     uint32_t cursor; // in the cache's chunks
     uint64_t tail;   // of the log at the last search
     uint64_t rests_until_ns;
@@ -79,8 +78,7 @@ struct cg_shadows {
     uint64_t wanted_until_ns;  // free ones are kept ready until then
     struct cg_shadow *working; // being created or deleted by `op`, or NULL
     struct cg_file_op op;
-    bool failed; // `op` is not tried again before the next tick
-    bool stopped;
+    bool failed;          // `op` is not tried again before the next tick
     bool streaming;       // the last shadow ended in a swap
     struct cg_timer poll; // while any is attached
     _Atomic uint32_t swap_count[CG_SWAP_COUNTS];

@@ -11,11 +11,28 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#define CG_PATCH_RECORD_SIZE 6U
+
+// Changes of a chunk's metadata that no slot has yet (chunks/patch.h).
+struct cg_chunk_patch {
+    uint64_t applied_index;
+    uint64_t expires_ns; // not saved
+    uint32_t count;
+    uint8_t records[];
+};
+
+// Copies `records` unless that is NULL. The result is freed with free(). NULL: out of memory.
+struct cg_chunk_patch *cg_chunk_patch_create(uint64_t applied_index, uint32_t count,
+                                             const uint8_t *records);
+// Its bytes on the disk.
+size_t cg_chunk_patch_size(uint32_t count);
+
 struct cg_chunk_entry {
     uint64_t id;
     // The file has a metadata slot with this sequence or a higher one, durably. 0: not known, for
     // the chunk is of a version that did not note it.
     uint64_t sequence;
+    struct cg_chunk_patch *patch; // for the slot with exactly that sequence, or NULL
 };
 
 // Zeros are an empty table.
@@ -23,6 +40,7 @@ struct cg_chunk_table {
     struct cg_chunk_entry *entry;
     uint32_t count;
     uint32_t capacity;
+    size_t patch_bytes;
 };
 
 void cg_chunk_table_clear(struct cg_chunk_table *table);
@@ -33,8 +51,10 @@ const struct cg_chunk_entry *cg_chunk_table_find(const struct cg_chunk_table *ta
 // The position of the first entry whose id is not below `id`.
 uint32_t cg_chunk_table_from(const struct cg_chunk_table *table, uint64_t id);
 
-// 0 or -ENOMEM: then nothing has changed.
+// Drops the chunk's patch. 0 or -ENOMEM: then nothing has changed.
 int cg_chunk_table_set(struct cg_chunk_table *table, uint64_t id, uint64_t sequence);
+// Replaces the patch of a chunk that is listed. The table then owns `patch`.
+void cg_chunk_table_patch(struct cg_chunk_table *table, uint64_t id, struct cg_chunk_patch *patch);
 
 // For a folder's files, in any order and once each; then cg_chunk_table_sort, before anything else.
 int cg_chunk_table_append(struct cg_chunk_table *table, uint64_t id);

@@ -12,7 +12,7 @@
 #include "base/sealed_file.h"
 
 #define FORMAT_MAGIC   UINT64_C(0x544d464f46474743) // "CGGFOFMT"
-#define FORMAT_VERSION 3U
+#define FORMAT_VERSION 4U
 #define FORMAT_SIZE    64U
 
 // "format": a seal (sealed_file.h), 16 bytes uuid, u32 chunk size, u32 block size, 16 bytes uuid of

@@ -21,7 +21,7 @@ struct cg_folder_format {
     uint32_t block_size; // bytes; 4096
     // Which log is in "wal"; zeros: none yet, or the folder is of a version that did not note it.
     uint8_t log_uuid[16];
-    // Of version 1, which programs open that know no payloads beside the log (log/bypass.h).
+    // Still marked with an earlier version, so nothing bypasses the log and no chunk is patched.
     bool outdated;
 };
 

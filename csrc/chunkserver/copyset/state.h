@@ -53,6 +53,7 @@ struct cg_store {
     struct cg_ops *ops;               // ops/
     struct cg_scrub *scrub;           // scrub/
     uint32_t file_ops; // under way, besides those of operations: writebacks, metadata
+    bool stopped;      // no further background work begins
 
     // What was noted, and who looks at it.
     int disk_error; // errno that retired the disk; set at once, so that nothing begins any more

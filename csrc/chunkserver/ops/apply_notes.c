@@ -79,21 +79,30 @@ void cg_step_note_holes(struct cg_op *op, uint32_t first, uint32_t count) {
 
 void cg_step_note(struct cg_op *op) {
     struct cg_chunk *chunk = op->chunk;
+    // A crash may have left a torn slot, which the next one replaces.
+    bool needs_slot = op->index <= chunk->copyset->recovery_end;
     // Operations of different ranges end in any order: the last one counts, as on other replicas.
     if (op->index > chunk->applied_index) {
         chunk->applied_index = op->index;
     }
     if (op->change.sn > chunk->sn) {
         chunk->sn = op->change.sn;
+        needs_slot = true;
     }
     if (op->change.file_id != 0 && chunk->file_id != op->change.file_id) {
         chunk->file_id = op->change.file_id;
         atomic_store_explicit(&chunk->slot->file_id, chunk->file_id, memory_order_relaxed);
+        needs_slot = true;
     }
-    if (op->change.place != 0) {
+    if (op->change.place != 0 && chunk->place != op->change.place) {
         chunk->place = op->change.place;
+        needs_slot = true;
     }
-    cg_chunk_mark_dirty(chunk);
+    if (needs_slot) {
+        cg_chunk_mark_dirty(chunk);
+    } else {
+        cg_chunk_mark_changed(chunk, op->first, op->count);
+    }
 }
 
 struct cg_step_run cg_step_run_at(const struct cg_op *op, uint32_t offset, uint32_t length) {

@@ -217,7 +217,10 @@ static void compared(struct cg_file_op *op) {
     if (stopped(receive)) {
         return;
     }
-    if (receive->own_applied >= 0 &&
+    // The new chunk table has no patches, and without its patch the file is not the same.
+    const struct cg_chunk_entry *own =
+        cg_chunk_table_find(&receive->copyset->table, receive->target);
+    if (receive->own_applied >= 0 && (own == NULL || own->patch == NULL) &&
         cg_chunk_is_same(target_of(receive), (uint64_t)receive->own_applied,
                          cg_copyset_applied(receive->copyset))) {
         chunk_here(receive, receive->own_sequence, true);

@@ -10,6 +10,7 @@
 #include "base/clock.h"
 #include "base/limit.h"
 #include "base/log.h"
+#include "chunkserver/chunks/patch.h"
 #include "chunkserver/chunks/repack.h"
 #include "chunkserver/chunks/space.h"
 #include "chunkserver/store/state.h"
@@ -47,6 +48,7 @@ static void tick(struct cg_timer *timer) {
     cg_ops_tick(store);
     cg_backlog_tick(store);
     cg_shadows_tick(store);
+    cg_patches_tick(store);
     cg_checkpoint_tick(store);
     cg_repack_tend(store);
     for (uint32_t i = 0; i < store->copyset_count; i++) {
@@ -238,8 +240,7 @@ void cg_store_stop_waiting(struct cg_store *store) {
 
 void cg_store_stop(struct cg_store *store) {
     cg_store_stop_waiting(store);
-    cg_shadows_stop(store);
-    cg_repack_stop(store);
+    store->stopped = true;
     for (uint32_t i = 0; i < store->copyset_count; i++) {
         if (store->copysets[i]->log != NULL) {
             cg_copyset_log_stop(store->copysets[i]->log);

@@ -98,6 +98,10 @@ test('store-backlog', executable('test_store_backlog', 'test_store_backlog.c', '
   'dropped_stores.c', 'simreactor.c', simdisk_sources,
   dependencies: [store_dep, cmocka_dep]), timeout: 60)
 
+test('store-patch', executable('test_store_patch', 'test_store_patch.c', 'simstore.c',
+  'dropped_stores.c', 'simreactor.c', simdisk_sources,
+  dependencies: [store_dep, cmocka_dep]), timeout: 60)
+
 test('store-cache', executable('test_store_cache', 'test_store_cache.c', 'simstore.c',
   'dropped_stores.c', 'simreactor.c', simdisk_sources,
   dependencies: [store_dep, cmocka_dep]), timeout: 60)

@@ -192,12 +192,12 @@ static void a_folder_of_the_version_before_is_taken_over_and_closed_to_it(void *
     const uint64_t magic = UINT64_C(0x544d464f46474743);
     uint8_t *data;
     size_t length;
-    assert_int_equal(3, cg_sealed_load(disk, "", "format", magic, 64, &data, &length));
+    assert_int_equal(4, cg_sealed_load(disk, "", "format", magic, 64, &data, &length));
     assert_int_equal(0, cg_sealed_save(disk, "", "format", magic, 1, data, length));
     free(data);
     lose_power(s, SIMDISK_DROP_ALL);
     assert_true(bypasses(s, LONG, 1));
-    assert_int_equal(3, cg_sealed_load(disk, "", "format", magic, 64, &data, &length));
+    assert_int_equal(4, cg_sealed_load(disk, "", "format", magic, 64, &data, &length));
     free(data);
 }
 

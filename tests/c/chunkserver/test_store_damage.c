@@ -293,7 +293,7 @@ static void damaged_metadata_shows_no_snapshot_as_it_never_was(void **state) {
     for (uint64_t i = 0; i < 48 + 16; i++) {
         uint64_t chunk = 2 + 2 * i;
         if (i < 48) {
-            cg_repack_stop(s->store); // which leaves two equal tables
+            s->store->stopped = true; // repacking would leave two equal tables
         }
         write_with_snapshots(s, chunk);
         simstore_run(s, 50);
