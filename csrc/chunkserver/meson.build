@@ -100,6 +100,6 @@ chunkserver_dep = declare_dependency(
 
 # The files that ask log/defect.h: the simulator builds them once more.
 defect_sources = files(
-  'log/append.c', 'log/bypassed.c', 'chunks/backlog.c', 'chunks/block_read.c', 'checkpoint/flush.c',
+  'chunks/shadow.c', 'log/bypassed.c', 'chunks/backlog.c', 'chunks/block_read.c', 'checkpoint/flush.c',
   'ops/apply.c', 'ops/apply_notes.c', 'ops/bypass.c', 'log/entry_fetch.c', 'chunks/shadow_pool.c',
   'chunks/shadow_swap.c', 'chunks/repack.c', 'chunks/load.c')

@@ -176,6 +176,7 @@ void cg_chunk_deleted(struct cg_chunk *chunk) {
     chunk->named = false;
     chunk->exists = false;
     chunk->generation++;
+    chunk->complete = (struct cg_chunk_complete){0};
     chunk->sn = 0;
     chunk->proposed_sn = 0;
     chunk->unsynced = 0;
@@ -366,6 +367,7 @@ void cg_chunk_adopt(struct cg_chunk *chunk, const struct cg_chunk_header *header
     chunk->file_id = header->file_id;
     chunk->place = header->place;
     chunk->applied_index = header->applied_index;
+    chunk->complete = header->complete;
     chunk->table_length = header->table_length;
     chunk->table_crc = header->table_crc;
     chunk->table_place = header->table_place;
@@ -383,6 +385,7 @@ struct cg_chunk_header cg_chunk_next_header(const struct cg_chunk *chunk) {
         .place = chunk->place,
         .sn = chunk->sn,
         .applied_index = chunk->applied_index,
+        .complete = chunk->complete,
         .chunk_size = chunk->copyset->store->format.chunk_size,
     };
 }
@@ -411,6 +414,7 @@ static void reset(struct cg_chunk *chunk, struct cg_copyset *copyset, uint64_t i
     chunk->file_id = 0;
     chunk->place = 0;
     chunk->applied_index = 0;
+    chunk->complete = (struct cg_chunk_complete){0};
     chunk->sequence = 0;
     chunk->newest = 1;
     chunk->unsure = false;

@@ -63,7 +63,8 @@ struct cg_chunk {
     uint64_t file_id; // applied, like `place`
     uint64_t place;
     uint64_t applied_index;
-    uint64_t sequence; // of the newest metadata slot
+    struct cg_chunk_complete complete; // also of a BROKEN chunk, if known
+    uint64_t sequence;                 // of the newest metadata slot
     unsigned newest;
     bool unsure;                 // the newest slot was read, not synced by us: see flush_sure
     struct cg_versions versions; // what snapshots need
@@ -124,6 +125,11 @@ struct cg_chunk {
     struct cg_list naming;           // payloads that bypass the log, and wait until it is `named`
     struct cg_list waiting_payloads; // that may bypass the log once the metadata is loaded
 };
+
+static inline bool cg_chunk_has_entry(const struct cg_chunk *chunk,
+                                      const struct cg_log_entry *entry) {
+    return entry->index <= chunk->complete.index && entry->term <= chunk->complete.term;
+}
 
 // ---- cache.c
 // The memory of a chunk in the cache, without its snapshots' table and its backlog.

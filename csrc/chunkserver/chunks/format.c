@@ -29,6 +29,8 @@ enum {
     AT_TABLE_LENGTH = 80,
     AT_TABLE_CRC = 84,
     AT_TABLE_PLACE = 88,
+    AT_COMPLETE_INDEX = 96,
+    AT_COMPLETE_TERM = 104,
     AT_BITMAP = 512,
     AT_TABLE = 1024,
     AT_CRCS = 4096,
@@ -60,6 +62,8 @@ void cg_chunk_slot_encode(const struct cg_chunk_header *header, const uint8_t *a
     cg_put_u64(out + AT_FILE_ID, header->file_id);
     cg_put_u64(out + AT_SN, header->sn);
     cg_put_u64(out + AT_APPLIED_INDEX, header->applied_index);
+    cg_put_u64(out + AT_COMPLETE_INDEX, header->complete.index);
+    cg_put_u64(out + AT_COMPLETE_TERM, header->complete.term);
     cg_put_u32(out + AT_CHUNK_SIZE, header->chunk_size);
     cg_put_u32(out + AT_BLOCK_SIZE, CG_BLOCK_SIZE);
     cg_put_u64(out + AT_PLACE, header->place);
@@ -105,6 +109,7 @@ enum cg_chunk_slot_state cg_chunk_slot_decode(const uint8_t *in, struct cg_chunk
         .file_id = cg_get_u64(in + AT_FILE_ID),
         .sn = cg_get_u64(in + AT_SN),
         .applied_index = cg_get_u64(in + AT_APPLIED_INDEX),
+        .complete = {cg_get_u64(in + AT_COMPLETE_INDEX), cg_get_u64(in + AT_COMPLETE_TERM)},
         .chunk_size = cg_get_u32(in + AT_CHUNK_SIZE),
         .place = cg_get_u64(in + AT_PLACE),
         .table_length = cg_get_u32(in + AT_TABLE_LENGTH),

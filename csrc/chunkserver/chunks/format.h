@@ -26,6 +26,12 @@ static inline uint64_t cg_place_of_offset(uint64_t volume_offset) {
     return volume_offset + 1;
 }
 
+// A chunk file has every entry up to this position in its copyset's log, so a replay skips them.
+// If the log has lost entries, a later term may use their indexes again.
+struct cg_chunk_complete {
+    uint64_t index, term;
+};
+
 struct cg_chunk_header {
     uint64_t sequence; // of the slot: the higher one is the newer
     uint64_t group;    // pool << 32 | copyset
@@ -34,6 +40,7 @@ struct cg_chunk_header {
     uint64_t place;   // in that volume, see above
     uint64_t sn;      // the volume's sequence number at the last write
     uint64_t applied_index;
+    struct cg_chunk_complete complete;
     uint32_t chunk_size;
     uint32_t table_length; // bytes; 0: there were never snapshots
     uint32_t table_crc;

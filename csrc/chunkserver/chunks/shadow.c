@@ -3,6 +3,7 @@
 // Decides which chunks get a shadow, and when it is swapped or detached.
 #include "base/clock.h"
 #include "chunkserver/chunks/state.h"
+#include "chunkserver/log/defect.h"
 
 #define POLL_NS     (5 * CG_NS_PER_MS)
 #define IDLE_NS     (300 * CG_NS_PER_MS) // without a write: the stream has left the chunk
@@ -103,9 +104,11 @@ struct cg_shadow *cg_shadow_for_write(struct cg_chunk *chunk, uint64_t index, ui
         attach(chunk);
     }
     struct cg_shadow *shadow = chunk->shadow;
-    if (shadow == NULL || shadow->state != CG_SHADOW_USED) {
+    if (shadow == NULL || shadow->state != CG_SHADOW_USED ||
+        (cg_blockmap_any(shadow->taken, first, count) && !CG_DEFECT(SHADOW_OVERWRITTEN))) {
         return NULL;
     }
+    cg_blockmap_set(shadow->taken, first, count);
     shadow->last_index = index > shadow->last_index ? index : shadow->last_index;
     shadow->written += count;
     shadow->active_ns = cg_reactor_now(chunk->copyset->store->reactor);

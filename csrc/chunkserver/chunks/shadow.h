@@ -7,7 +7,8 @@
 //
 // 1. A shadow is written only under a name that is durable and that no earlier record refers to.
 // 2. A swap requires that each payload in the shadow is the current content of its blocks. All
-//    payloads are then in the chunk file, where readers look if a shadow is missing.
+//    payloads are then in the chunk file, where readers look if a shadow is missing. The chunk has
+//    no other backlog, so the new file has every entry so far, and its slots say so.
 // 3. The old chunk file is reused only when the swap is durable.
 // 4. A shadow that is not swapped stays until a checkpoint contains all of its entries.
 //
@@ -37,9 +38,10 @@ struct cg_shadow {
     uint64_t group, member, last_index;
     bool due; // the running checkpoint may contain some of them
 
-    struct cg_chunk *chunk; // NULL: detached, it takes no more payloads
-    uint32_t written;       // blocks, including those in flight
-    uint32_t applied;       // blocks
+    struct cg_chunk *chunk;           // NULL: detached, it takes no more payloads
+    uint8_t taken[CG_BLOCKMAP_BYTES]; // blocks that have a payload; each gets only one
+    uint32_t written;                 // blocks, including those in flight
+    uint32_t applied;                 // blocks
     uint64_t attached_ns, active_ns;
 };
 

@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// Makes a shadow the chunk's file, and the old file a free shadow. The metadata slots are copied
-// unchanged, so the result on disk equals that of writing the payloads into the old file.
+// Makes a shadow the chunk's file, and the old file a free shadow. The new file gets the chunk's
+// current metadata in both slots, so that one damaged slot does not lose its complete index.
 #include <errno.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "chunkserver/chunks/state.h"
 #include "chunkserver/log/defect.h"
@@ -21,7 +22,8 @@ struct swap {
     struct cg_shadow *recycled; // the old file's new name
     uint8_t shadowed[CG_BLOCKMAP_BYTES];
     uint32_t blocks; // of the chunk
-    uint8_t *piece;
+    struct cg_chunk_header header;
+    uint8_t *piece;         // at first the slots
     enum cg_disk_call call; // the kind that op.result comes from
     bool swapped;
     bool reusable;
@@ -40,23 +42,27 @@ bool cg_shadow_is_plain(const struct cg_chunk *chunk) {
 // A longer file may hold a version table, or payloads for versions that are not applied yet.
 bool cg_shadow_fits(struct cg_chunk *chunk) {
     struct cg_store *store = chunk->copyset->store;
-    return !store->stopped && !store->cache->refuses_direct && store->disk_error == 0 &&
-           cg_shadow_is_plain(chunk) && cg_chunk_open(chunk, false) == 0 &&
+    return !store->stopped && !chunk->copyset->gone && !store->cache->refuses_direct &&
+           store->disk_error == 0 && cg_shadow_is_plain(chunk) &&
+           cg_chunk_open(chunk, false) == 0 &&
            store->disk->ops->size(store->disk, chunk->file->handle) ==
                (int64_t)cg_shadow_length(store);
 }
 
 // ---- On a pool thread
 
-// A block that cannot be read stays in the old file, where reads and the scrub diagnose it.
-static bool copy(struct swap *swap, uint64_t offset, uint32_t length) {
+static bool write_piece(struct swap *swap, uint64_t offset, uint32_t length) {
     struct cg_disk *disk = swap->store->disk;
-    if (disk->ops->read(disk, swap->old->handle, swap->piece, length, offset) != length) {
-        return false;
-    }
     swap->call = CG_CALL_WRITE;
     swap->op.result = disk->ops->write(disk, swap->shadow->handle, swap->piece, length, offset);
     return swap->op.result == length;
+}
+
+// A block that cannot be read stays in the old file, where reads and the scrub diagnose it.
+static bool copy(struct swap *swap, uint64_t offset, uint32_t length) {
+    struct cg_disk *disk = swap->store->disk;
+    return disk->ops->read(disk, swap->old->handle, swap->piece, length, offset) == length &&
+           write_piece(swap, offset, length);
 }
 
 static bool sync_file(struct swap *swap, int handle) {
@@ -68,6 +74,7 @@ static bool sync_file(struct swap *swap, int handle) {
 static bool complete(struct swap *swap) {
     // No checkpoint will sync the old file, and so learn that its write-back has failed.
     bool good = swap->shadow->written == swap->blocks || sync_file(swap, swap->old->handle);
+    good = good && write_piece(swap, 0, CG_CHUNK_SLOTS_SIZE);
     for (uint32_t block = 0; good && block < swap->blocks;) {
         uint32_t rest = swap->blocks - block;
         uint32_t run =
@@ -77,8 +84,7 @@ static bool complete(struct swap *swap) {
             copy(swap, CG_CHUNK_DATA_OFFSET + (uint64_t)block * CG_BLOCK_SIZE, run * CG_BLOCK_SIZE);
         block += run;
     }
-    return good && copy(swap, 0, CG_CHUNK_SLOTS_SIZE) &&
-           (CG_DEFECT(SWAPPED_BEFORE_SYNC) || sync_file(swap, swap->shadow->handle));
+    return good && (CG_DEFECT(SWAPPED_BEFORE_SYNC) || sync_file(swap, swap->shadow->handle));
 }
 
 static void exchange(struct cg_file_op *op) {
@@ -108,9 +114,28 @@ static void exchange(struct cg_file_op *op) {
 
 // ---- On the reactor
 
+static void encode_slots(struct swap *swap) {
+    const struct cg_chunk *chunk = swap->chunk;
+    struct cg_chunk_header *header = &swap->header;
+    *header = cg_chunk_next_header(chunk);
+    struct cg_copyset_log_status log;
+    cg_copyset_log_status(chunk->copyset->log, &log);
+    header->complete = (struct cg_chunk_complete){chunk->copyset->delivered_index, log.term};
+    header->table_length = (uint32_t)cg_versions_size(&chunk->versions);
+    header->table_place = CG_TABLE_IN_SLOT;
+    memset(swap->piece, 0, CG_CHUNK_SLOT_STRIDE);
+    cg_chunk_slot_encode(header, chunk->slot->allocated, chunk->slot->crc, swap->piece);
+    if (header->table_length != 0) {
+        cg_chunk_slot_put_table(swap->piece, &chunk->versions, header->sequence);
+    }
+    memcpy(swap->piece + CG_CHUNK_SLOT_STRIDE, swap->piece, CG_CHUNK_SLOT_SIZE);
+}
+
 static void use_new_file(struct swap *swap) {
     struct cg_chunk *chunk = swap->chunk;
     struct cg_shadows *pool = swap->store->shadows;
+    chunk->sequence = swap->header.sequence;
+    chunk->complete = swap->header.complete;
     cg_chunk_close(chunk);
     cg_local_slot_begin(chunk->slot, &chunk->slot_pending);
     atomic_fetch_add(&chunk->slot->file_stamp, 1);
@@ -164,7 +189,8 @@ static bool find_shadowed(struct swap *swap) {
             count++;
         }
     }
-    return count == swap->shadow->written || CG_DEFECT(SWAP_OVER_PAYLOAD);
+    return (count == swap->shadow->written || CG_DEFECT(SWAP_OVER_PAYLOAD)) &&
+           count == swap->chunk->backlog.count;
 }
 
 bool cg_shadow_swap(struct cg_shadow *shadow) {
@@ -188,6 +214,7 @@ bool cg_shadow_swap(struct cg_shadow *shadow) {
         free(swap);
         return false;
     }
+    encode_slots(swap);
     cg_chunk_await_predecessor(chunk);
     swap->old = cg_chunk_file_ref(chunk->file);
     shadow->state = CG_SHADOW_SWAPPING;

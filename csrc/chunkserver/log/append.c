@@ -5,7 +5,6 @@
 // write over is recalled (bypass.h).
 #include <assert.h>
 
-#include "chunkserver/log/defect.h"
 #include "chunkserver/log/state.h"
 
 // What is at home alone may be so much: a start reads it, and all of it may be recalled.
@@ -52,8 +51,8 @@ void log_append_entry(struct cg_copyset_log *log, struct cg_log_entry *entry) {
         return;
     }
     entry->overlaps = log_footprint_add(&log->bypass.footprint, entry->index, &range);
-    if ((!entry->overlaps || CG_DEFECT(BYPASS_OVER_ENTRIES)) &&
-        is_worth_bypassing(log->set, entry, &range)) {
+    if (is_worth_bypassing(log->set, entry, &range) &&
+        !log_footprint_deletes(&log->bypass.footprint, range.chunk_id)) {
         entry->bypassed = log_bypassed_make(log, &entry->append.record, &range);
     }
     if (entry->bypassed != NULL) {
@@ -77,7 +76,7 @@ void cg_bypass_written(struct cg_log_entry *entry, uint64_t offset) {
     log_defer(entry->log);
 }
 
-// Side by side: nothing in front of them touches their blocks.
+// Concurrently: each goes to a place that no other entry uses.
 static void write_home(struct cg_copyset_log *log) {
     struct cg_list *node;
     while ((node = cg_list_pop_front(&log->bypass.unwritten)) != NULL) {

@@ -5,7 +5,9 @@
 // where it is. Each member decides that for itself; the entry is the same for all. Three rules keep
 // it as good as one that is logged whole, committed or not, until a checkpoint contains it:
 //
-// 1. No entry since the last checkpoint touches its blocks: a start would apply that one again.
+// 1. A start applies no earlier entry over it. In a chunk file, no entry since the last checkpoint
+//    may touch its blocks. In a shadow, none may delete the chunk; a swap makes the others
+//    obsolete.
 // 2. The payload is durable before the record is written. The group's later records wait.
 // 3. Before an entry is logged that touches its blocks the payload is recalled: read back and
 //    logged after all.
@@ -20,6 +22,7 @@ struct cg_log_range {
     uint64_t chunk_id;
     uint32_t first; // blocks
     uint32_t count;
+    bool deletes; // the chunk
 };
 
 struct cg_home_read {

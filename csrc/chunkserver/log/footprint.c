@@ -56,6 +56,7 @@ bool log_footprint_add(struct log_footprint *footprint, uint64_t index,
     bool touched = cg_blockmap_any(chunk->blocks, range->first, range->count);
     cg_blockmap_set(chunk->blocks, range->first, range->count);
     chunk->index = index > chunk->index ? index : chunk->index;
+    chunk->deleted = range->deletes && index > chunk->deleted ? index : chunk->deleted;
     return touched || footprint->unnoted != 0;
 }
 
@@ -64,9 +65,18 @@ bool log_footprint_has_chunk(const struct log_footprint *footprint, uint64_t chu
     return footprint->unnoted != 0 || find(footprint, chunk_id, &at);
 }
 
+bool log_footprint_deletes(const struct log_footprint *footprint, uint64_t chunk_id) {
+    uint32_t at;
+    return footprint->unnoted != 0 ||
+           (find(footprint, chunk_id, &at) && footprint->chunk[at].deleted != 0);
+}
+
 void log_footprint_forget(struct log_footprint *footprint, uint64_t index) {
     uint32_t kept = 0;
     for (uint32_t i = 0; i < footprint->count; i++) {
+        if (footprint->chunk[i].deleted <= index) {
+            footprint->chunk[i].deleted = 0;
+        }
         if (footprint->chunk[i].index > index) {
             footprint->chunk[kept++] = footprint->chunk[i];
         } else {

@@ -12,7 +12,8 @@
 
 struct log_touched {
     uint64_t chunk_id;
-    uint64_t index; // the highest of an entry that touched it
+    uint64_t index;   // the highest of an entry that touched it
+    uint64_t deleted; // the highest of an entry that deletes it, or 0
     uint8_t *blocks;
 };
 
@@ -28,6 +29,7 @@ struct log_footprint {
 bool log_footprint_add(struct log_footprint *footprint, uint64_t index,
                        const struct cg_log_range *range);
 bool log_footprint_has_chunk(const struct log_footprint *footprint, uint64_t chunk_id);
+bool log_footprint_deletes(const struct log_footprint *footprint, uint64_t chunk_id);
 // A checkpoint contains the entries up to `index`. UINT64_MAX frees all memory.
 void log_footprint_forget(struct log_footprint *footprint, uint64_t index);
 

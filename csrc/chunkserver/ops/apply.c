@@ -196,6 +196,11 @@ static void apply_next(struct cg_op *op) {
         cg_op_applied(op);
         return;
     }
+    if (cg_chunk_has_entry(op->chunk, op->logged_entry) && !CG_DEFECT(REPLAYED_OVER_SWAP)) {
+        cg_chunk_mark_dirty(op->chunk); // the chunk table may lack it
+        cg_op_applied(op);
+        return;
+    }
     if (cg_backlog_moving(op->chunk, op->first, op->count) && !CG_DEFECT(OVERTAKES_BACKLOG)) {
         cg_list_push_back(&op->chunk->waiting_home, &op->stalled);
         return;

@@ -38,6 +38,7 @@ static bool touches(void *context, const struct cg_wal_record *entry, struct cg_
         return false;
     }
     out->chunk_id = change.chunk_id;
+    out->deletes = change.type == CG_ENTRY_DELETE;
     cg_chunk_op_blocks(&change, chunk_size, &out->first, &out->count);
     return true;
 }
@@ -194,7 +195,9 @@ static bool begin_write(struct home_write *home) {
     bool holes = !chunk->exists || !cg_blockmap_any(chunk->slot->allocated, first, count) ||
                  CG_DEFECT(BYPASS_OVER_DATA);
     if (target.place == CG_VERSION_NEXT || (target.place == CG_VERSION_PRESENT && holes)) {
-        return chunk->shadow == NULL && write_to_chunk(home, offset); // a swap would lose it
+        // A replay of the earlier entry would destroy it, and a swap would lose it.
+        return (!home->entry->overlaps || CG_DEFECT(BYPASS_OVER_ENTRIES)) &&
+               chunk->shadow == NULL && write_to_chunk(home, offset);
     }
     if (target.place == CG_VERSION_PRESENT && target.region == 0) {
         home->shadow = cg_shadow_for_write(chunk, home->entry->index, first, count);

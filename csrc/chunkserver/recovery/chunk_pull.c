@@ -80,6 +80,7 @@ static void finish_call(struct cg_file_op *op) {
         .place = pull->info.place,
         .sn = pull->info.sn,
         .applied_index = pull->info.applied_index,
+        .complete = pull->complete,
         .chunk_size = pull->recovery->store->format.chunk_size,
     };
     op->result =

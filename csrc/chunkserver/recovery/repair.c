@@ -101,6 +101,9 @@ static void repair_whole(struct cg_repair *repair) {
     cg_chunk_hold(repair->held);
     repair->whole = true;
     repair->index = cg_copyset_delivered(repair->copyset);
+    if (repair->index < repair->held->complete.index) {
+        repair->index = repair->held->complete.index; // the log cannot repeat those entries
+    }
     cg_repair_fetch(repair);
 }
 

@@ -172,6 +172,7 @@ static void pull(struct cg_snapshot_receive *receive) {
     pull->urgency = receive->urgency;
     pull->info = *target_of(receive);
     pull->sequence = 1;
+    pull->complete = (struct cg_chunk_complete){0};
     pull->done = pulled;
     pull->user = receive;
     cg_chunk_pull_start(pull);

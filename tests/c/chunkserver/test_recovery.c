@@ -797,6 +797,63 @@ static void bad_metadata_is_repaired(uint64_t seed) {
     model_destroy(model);
 }
 
+// A replay must skip the same entries in the new file as in the damaged one.
+static void a_repaired_chunk_stays_complete(uint64_t seed) {
+    struct replicamodel *model = &shared;
+    model_create(model, seed);
+    settle_with_block(model);
+    unsigned at = follower(model);
+    struct cg_copyset *copyset = model_copyset(&model->member[at]);
+    struct cg_chunk *chunk = cg_chunk_find(copyset, 1);
+    uint64_t index = copyset->delivered_index;
+    chunk->complete = (struct cg_chunk_complete){index, 1};
+    for (unsigned slot = 0; slot < 2; slot++) {
+        cg_chunk_mark_dirty(chunk);
+        model_until(model, nothing_dirty, "checkpoints do not end");
+    }
+    model_run(model, 5000); // repacking ends
+    spoil(model, at, 1, CG_CHUNK_SLOT_STRIDE * (uint64_t)chunk->newest + 600);
+    require(model, cg_chunks_forget(copyset), "chunks are in use");
+    model_write(model, 1, 3);
+    model_drain(model);
+    model_check_equal(model);
+    require(model, model_stats(&model->member[at]).repaired_chunks == 1, "it was not repaired");
+    require(model, cg_chunk_find(copyset, 1)->complete.index == index, "its index is lost");
+    model_destroy(model);
+}
+
+// Entries of different ranges are applied in any order, so a slot can have the index of its patch.
+static void a_patched_chunk_is_copied(uint64_t seed) {
+    struct replicamodel *model = &shared;
+    const unsigned id = CHUNKS - 1;
+    model_create(model, seed);
+    model->options.backlog = CG_BACKLOG_ALWAYS;
+    model->options.checkpoint_interval_ns = 3600 * CG_NS_PER_S;
+    model->with_snapshots = false;
+    model->focus = id;
+    model_found(model);
+    model_write(model, id, 0);
+    model_write(model, id, 1);
+    model_drain(model);
+    model_check_equal(model);
+    unsigned away = follower(model);
+    struct cg_chunk *chunk = cg_chunk_find(model_copyset(&model->member[away]), id);
+    cg_blockmap_clear(chunk->slot->allocated, 0, 1);
+    model_until(model, nothing_dirty, "checkpoints do not end");
+    cg_blockmap_set(chunk->slot->allocated, 0, 1);
+    cg_chunk_mark_changed(chunk, 0, 1);
+    model_until(model, nothing_dirty, "checkpoints do not end");
+    require(model, chunk->copyset->table.patch_bytes > 0, "the chunk has no patch");
+    model_isolate(model, away, true);
+    load_until_recycled(model);
+    model_isolate(model, away, false);
+    completed_at = away;
+    model_until(model, copied, "the state is not copied");
+    model_drain(model);
+    model_check_equal(model);
+    model_destroy(model);
+}
+
 // What the others have is fetched from them, whatever the log has yet to do with it.
 static void what_a_start_finds_spoiled_is_repaired(uint64_t seed) {
     struct replicamodel *model = &shared;
@@ -1023,6 +1080,8 @@ int main(int argc, char **argv) {
          what_the_log_loses_of_the_backlog_is_repaired, 1},
         {"a repair does not wait for copies", a_repair_does_not_wait_for_copies, 4},
         {"bad metadata is repaired", bad_metadata_is_repaired, 2},
+        {"a repaired chunk stays complete", a_repaired_chunk_stays_complete, 4},
+        {"a patched chunk is copied", a_patched_chunk_is_copied, 10},
         {"what a start finds spoiled is repaired", what_a_start_finds_spoiled_is_repaired, 1},
         {"a write into a bad block keeps the rest", a_write_into_a_bad_block_keeps_the_rest, 4},
         {"a bad slot is written anew", a_bad_slot_is_written_anew, 4},

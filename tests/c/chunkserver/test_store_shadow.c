@@ -83,6 +83,72 @@ static void overwrites_are_written_once_in_bounded_space(void **state) {
     }
 }
 
+static void write_small(struct simstore *s, uint32_t block, uint8_t fill) {
+    assert_int_equal(CG_STATUS(SUCCESS),
+                     simstore_mutate_patiently(s, CG_MUTATE_WRITE, 1, block, 1, fill));
+}
+
+static struct simstore *filled_with_backlog(void **state) {
+    ((struct simstore *)*state)->options.backlog = CG_BACKLOG_ALWAYS;
+    return filled(state);
+}
+
+static void a_swap_makes_logged_writes_obsolete_even_with_a_damaged_slot(void **state) {
+    struct simstore *s = filled_with_backlog(state);
+    char path[CG_CHUNK_PATH_MAX];
+    simstore_path(1, path);
+    for (uint8_t slot = 0; slot < 2; slot++) {
+        for (uint32_t block = 0; block < BLOCKS; block += 7) {
+            write_small(s, block, 9);
+        }
+        overwrite(s, 1, 4, 2 + slot);
+        assert_int_equal(SIMSTORE_CHUNK, stats_of(s).shadows.swapped_bytes);
+        write_small(s, BLOCKS - 1, 8);
+        assert_int_equal(0, simdisk_flip(s->sim, path, slot * CG_CHUNK_SLOT_STRIDE + 96, 0));
+        s->options.backlog = slot == 0 ? CG_BACKLOG_ALWAYS : CG_BACKLOG_NEVER;
+        lose_power(s, SIMDISK_DROP_ALL);
+        for (uint32_t block = 0; block < BLOCKS; block++) {
+            simstore_expect(s, 1, block, block < BLOCKS - 1 ? 2 + slot : 8);
+        }
+        make_shadows_ready(s);
+    }
+}
+
+static void a_logged_write_beside_the_stream_survives(void **state) {
+    struct simstore *s = filled_with_backlog(state);
+    write_small(s, BLOCKS - 1, 9);
+    overwrite(s, 1, 3, 2);
+    simstore_run(s, IDLE);
+    lose_power(s, SIMDISK_DROP_ALL);
+    simstore_expect(s, 1, 0, 2);
+    simstore_expect(s, 1, BLOCKS - 1, 9);
+}
+
+static void a_replayed_deletion_destroys_no_payload(void **state) {
+    struct simstore *s = filled(state);
+    for (unsigned i = 0; i < 3; i++) { // the new file's sequence is then below the checkpoint's
+        write_small(s, 0, 1);
+        assert_true(simstore_checkpoint(s));
+    }
+    assert_int_equal(CG_STATUS(SUCCESS), simstore_mutate(s, CG_MUTATE_DELETE, 1, 0, 0, 0));
+    overwrite(s, 1, 4, 2);
+    overwrite(s, 1, 4, 3);
+    lose_power(s, SIMDISK_DROP_ALL);
+    expect(s, 1, 4, 3);
+}
+
+static void an_index_that_a_later_term_reuses_is_applied(void **state) {
+    struct simstore *s = filled(state);
+    overwrite(s, 1, 4, 2);
+    struct cg_chunk *chunk = cg_chunk_find(simstore_copyset(s, 1), 1);
+    assert_int_not_equal(0, chunk->complete.term);
+    chunk->complete.index += 100; // as if the log had lost its end
+    assert_true(simstore_checkpoint(s));
+    lose_power(s, SIMDISK_DROP_ALL);
+    write_small(s, 0, 3);
+    simstore_expect(s, 1, 0, 3);
+}
+
 static void the_smaller_part_is_copied(void **state) {
     struct simstore *s = filled(state);
     overwrite(s, 1, 3, 2);
@@ -212,6 +278,10 @@ static void a_full_disk_gets_the_space_back_and_writes_are_logged(void **state) 
 int main(void) {
     const struct CMUnitTest tests[] = {
         TEST(overwrites_are_written_once_in_bounded_space),
+        TEST(a_swap_makes_logged_writes_obsolete_even_with_a_damaged_slot),
+        TEST(a_logged_write_beside_the_stream_survives),
+        TEST(a_replayed_deletion_destroys_no_payload),
+        TEST(an_index_that_a_later_term_reuses_is_applied),
         TEST(the_smaller_part_is_copied),
         TEST(a_snapshot_keeps_blocks_that_are_in_a_shadow),
         TEST(a_trim_is_not_undone_by_a_swap),

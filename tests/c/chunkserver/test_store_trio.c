@@ -199,7 +199,9 @@ static void run_seed(uint64_t seed) {
     if (CG_DEFECT(BYPASS_INTO_MOVE) && seed % 7 < 3) {
         return; // these seeds hardly bypass the log
     }
-    if (CG_DEFECT(SWAP_OVER_PAYLOAD) && !streams) {
+    if ((CG_DEFECT(SWAP_OVER_PAYLOAD) || CG_DEFECT(REPLAYED_OVER_SWAP) ||
+         CG_DEFECT(SHADOW_OVERWRITTEN)) &&
+        !streams) {
         return; // the search is long, and other seeds hardly swap
     }
     struct trio *trio = malloc(sizeof(*trio));
@@ -243,7 +245,7 @@ static void run_seed(uint64_t seed) {
             }
             break;
         }
-        // Only blocks that a checkpoint contains can be overwritten through a shadow.
+        // Checkpoints release the shadows that were not swapped.
         if (trio->streams && trio->node[turn % TRIO_NODES].up && trio_pick(trio, 2) == 0) {
             cg_store_checkpoint(trio->node[turn % TRIO_NODES].store);
         }
