@@ -161,7 +161,9 @@ def kill_during_migration(cluster: Cluster, moment: str) -> None:
 
 @pytest.mark.parametrize("moment", ["before_rename", "after_rename"])
 @pytest.mark.parametrize(
-    ("release", "old_format"), [("46a71d0", 1), ("f637c743", 2)], indirect=["release"]
+    ("release", "old_format"),
+    [("46a71d0", 1), ("f637c743", 2), ("40912317", 3)],
+    indirect=["release"],
 )
 def test_store_takes_large_overwrites_after_killed_migration(
     release: Build, old_format: int, current_format: int, moment: str, data_folder: Path

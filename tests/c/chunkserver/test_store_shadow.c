@@ -110,6 +110,8 @@ static void a_swap_makes_logged_writes_obsolete_even_with_a_damaged_slot(void **
         for (uint32_t block = 0; block < BLOCKS; block++) {
             simstore_expect(s, 1, block, block < BLOCKS - 1 ? 2 + slot : 8);
         }
+        const struct cg_chunk *chunk = cg_chunk_find(simstore_copyset(s, 1), 1);
+        assert_false(cg_blockmap_any(chunk->unsynced_blocks, 0, BLOCKS - 1)); // not written again
         make_shadows_ready(s);
     }
 }
