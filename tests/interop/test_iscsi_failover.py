@@ -33,6 +33,12 @@ def _register(session, key):
     return _change(session, scsi.REGISTER_AND_IGNORE, 0, key)
 
 
+def _assert_register_must_be_repeated(session, key):
+    cdb = scsi.persistent_out(scsi.REGISTER_AND_IGNORE, 0)
+    answer = session.execute(cdb, scsi.reserve_parameters(0, key))
+    assert (answer.key, answer.code) == (scsi.UNIT_ATTENTION, STATE_CHANGED)
+
+
 def _read_reservation(session):
     return session.run(scsi.persistent_in(scsi.READ_RESERVATION), in_length=8192)
 
@@ -129,7 +135,7 @@ def test_cut_off_standby_refuses_reservation_commands_and_fails_its_path_after_a
         wait_until(lambda: _groups(stale)[2] == scsi.UNAVAILABLE, "the state", interval=0.1)
         assert _take_over(stale, 2).code == TRANSITION
         with contextlib.suppress(ConnectionError):
-            assert _register(stale, 0xA).code == UNAVAILABLE
+            _assert_register_must_be_repeated(stale, 0xA)
         _wait_closed(stale)
         host.rejoin()
         with _login(second.portal(), second.name) as back:
@@ -160,7 +166,8 @@ def test_active_gateway_reports_reservations_while_only_the_mds_is_down(targets,
         assert _change(session, scsi.RESERVE, 0xA, kind=KIND).status == scsi.GOOD
         with hanging(targets.stack.mds):
             wait_until(lambda: _read_reservation(session).status == scsi.GOOD, "the reservation")
-            assert _register(session, 0xB).code == UNAVAILABLE
+            _assert_register_must_be_repeated(session, 0xB)
+            assert _change(session, scsi.RELEASE, 0xA, kind=KIND).code == UNAVAILABLE
             assert session.run(scsi.write16(0, 8), NEW).status == scsi.GOOD
 
 

@@ -9,6 +9,7 @@ import random
 from dataclasses import replace
 
 import pytest
+from support.stack import hanging
 from support.waiting import PATIENCE, eventually
 from support.windows import gateways
 from support.windows.gateways import FAULTS
@@ -116,6 +117,41 @@ async def test_io_resumes_if_the_standby_was_cut_off_when_the_active_gateway_die
             await workload.progress()
         await workload.verify(node.disk)
         assert node.multipath.completed[second.portal]
+
+
+async def _add_refused_path(node, gateway):
+    session = node.add_path(gateway.portal)
+    await eventually(lambda: node.multipath.refused_registrations, "a refused registration")
+    return session
+
+
+@pytest.mark.parametrize("sessions", ["open", "closed"])
+async def test_new_path_is_registered_if_the_standby_returns_within_link_down_time(pair, sessions):
+    standby = pair.both[1]
+    async with pair.node(1, replace(SHORT, link_down_s=NEVER_S)) as node:
+        await node.register()
+        async with standby.fault("cut"):
+            session = await _add_refused_path(node, standby)
+            if sessions == "closed":
+                await eventually(lambda: not session.connected, "the session to close")
+        await node.wait_for_paths()
+
+
+async def test_new_path_to_the_last_gateway_is_registered_after_an_mds_outage(pair, stack):
+    active, standby = pair.both
+    async with pair.node(1, SHORT) as node:
+        await node.register()
+        assert await node.reserve()
+        workload = _workload(node)
+        async with workload.running(), standby.fault("pause"):
+            await workload.progress(10)
+            with hanging(stack.mds):
+                session = await _add_refused_path(node, active)
+                await workload.progress(10)
+            await node.wait_for_paths()
+            await workload.progress(10)
+        await workload.verify(node.disk)
+        assert node.multipath.sessions[0].logins == session.logins == 1
 
 
 @pytest.mark.parametrize(

@@ -42,6 +42,7 @@ tgt_state_sources = files(
   'state/role.c',
   'state/state.c',
   'commands/alua_commands.c',
+  'commands/register_retry.c',
   'commands/reservation_commands.c',
   'commands/state_extension.c')
 

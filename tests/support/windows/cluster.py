@@ -35,6 +35,14 @@ class Node:
         self.disk = Disk(self.multipath, timers)
         self.defences = 0
         self._timers = timers
+        self._name, self._target = name, target
+
+    def add_path(self, portal: str) -> Session:
+        """Starts one more login of the running node."""
+        number = len(self.multipath.sessions)
+        session = Session(portal, self._target, self._name, number, self._timers)
+        self.multipath.add(session)
+        return session
 
     async def wait_for_paths(self) -> None:
         """Waits until MPIO can use every portal."""

@@ -82,6 +82,7 @@ class Multipath:
         self.paths: list[Path] = []
         self.completed: Counter[str] = Counter()
         self.refused_takeovers = 0
+        self.refused_registrations = 0  # of arriving paths
         self._timers = timers
         self._registration: Command | None = None
         self._fallback: Path | None = None
@@ -101,6 +102,11 @@ class Multipath:
             finally:
                 for task in self._running:
                     task.cancel()
+
+    def add(self, session: Session) -> None:
+        """Starts to connect one more session, inside running()."""
+        self.sessions = [*self.sessions, session]
+        self._spawn(self._run(session))
 
     def usable(self) -> list[Path]:
         """While the node has a key, a path that could not register it is not used."""
@@ -257,7 +263,8 @@ class Multipath:
         if self._registration is not None:
             command = replace(self._registration, timeout_s=self._timers.pass_through_s)
             while _is_routine_attention(answer := await path.session.execute(command)):
-                pass
+                self.refused_registrations += 1
+            self.refused_registrations += answer.status != scsi.GOOD
             log.info("%s: registration on arrival: %s", path.session.name, answer)
             path.registered |= answer.status == scsi.GOOD
         async with self._changing_states:

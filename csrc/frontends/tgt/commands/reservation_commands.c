@@ -4,6 +4,13 @@
 #include <stdlib.h>
 #include <string.h>
 #include <strings.h>
+#include <sys/param.h>
+
+#include "base/clock.h"
+#include "frontends/tgt/commands/register_retry.h"
+
+// Windows abandons a new path's REGISTER after 35 s, whatever the disk's timeout. It retries BUSY.
+#define REGISTER_TIMEOUT_MAX_NS (25 * CG_NS_PER_S)
 
 // A command that changes reservations.
 struct reservation_change {
@@ -133,7 +140,7 @@ static void end(struct lun_state_change *base, struct bs_status status) {
         note_end(base->state, change, in_doubt);
     free_change(change);
     if (command != NULL)
-        bs_command_end(command, status);
+        register_retry_end(lun_state_of(command->lun), command, status);
 }
 
 static struct reservation_change *new_change(struct lun_state *state, struct scsi_cmd *cmd) {
@@ -156,7 +163,7 @@ static void submit_confirmed(struct bs_command *command, struct bs_status status
     struct lun_state_change *change = command->argument;
     if (status.status != SAM_GOOD) {
         free_change(of_change(change));
-        bs_command_end(command, status);
+        register_retry_end(lun_state_of(command->lun), command, status);
         return;
     }
     of_change(change)->mds_unreachable = !by_mds;
@@ -171,6 +178,9 @@ static int submit(struct lun_state *state, struct scsi_cmd *cmd,
         return BS_FULL;
     }
     change->change.command->argument = &change->change;
+    if (is_register(change->cdb) && bs_lun_has_peer(state->lun))
+        change->change.command->deadline_ns =
+            MIN(change->change.command->deadline_ns, cg_now_ns() + REGISTER_TIMEOUT_MAX_NS);
     if (lun_state_may_be_stale(state))
         lun_state_confirm(state, change->change.command, submit_confirmed);
     else
@@ -303,7 +313,7 @@ static void refuse_confirmed(struct bs_command *command, struct bs_status status
     if (status.status == SAM_GOOD)
         status.status =
             allows(lun_state_of(command->lun), command->cmd) ? SAM_BUSY : SAM_RESERVATION_CONFLICT;
-    bs_command_end(command, status);
+    register_retry_end(lun_state_of(command->lun), command, status);
 }
 
 int reservation_admit(struct lun_state *state, struct scsi_cmd *cmd) {

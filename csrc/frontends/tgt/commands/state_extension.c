@@ -7,6 +7,7 @@
 #include <sys/param.h>
 
 #include "base/clock.h"
+#include "frontends/tgt/commands/register_retry.h"
 #include "frontends/tgt/commands/reservation_commands.h"
 #include "frontends/tgt/lun/client.h"
 
@@ -86,7 +87,7 @@ static bool needs_state(const struct lun_state *state, const uint8_t *cdb) {
     switch (cdb[0]) {
     case 0x5e: // PERSISTENT RESERVE IN
     case 0x5f: // PERSISTENT RESERVE OUT
-        // Their confirmation waits for the state. Windows does not retry a path's registration.
+        // Their confirmation waits for the state.
         return lun_state_role(state) != ALUA_STANDBY || !lun_state_may_be_stale(state);
     case 0xa4: // SET TARGET PORT GROUPS
         return !groups_known;
@@ -116,11 +117,6 @@ static uint16_t unreachable_code(const struct bs_lun *lun, const uint8_t *cdb) {
     }
 }
 
-static bool is_register(const uint8_t *cdb) {
-    unsigned action = cdb[1] & 0x1f;
-    return cdb[0] == 0x5f && (action == PR_REGISTER || action == PR_REGISTER_AND_IGNORE);
-}
-
 // The only gateway makes IO wait for the cluster, as it does when the volume is open (decision 24).
 static bool must_wait(const struct lun_state *state, struct scsi_cmd *cmd,
                       const struct bs_opcode *op) {
@@ -135,7 +131,7 @@ static int admit(struct bs_lun *lun, struct scsi_cmd *cmd, const struct bs_opcod
         lun->register_ns = cg_now_ns();
     uint16_t refusal = lun->out_of_reach ? unreachable_code(lun, host_cdb(cmd)) : 0;
     if (refusal != 0)
-        return bs_finish(cmd, BS_CHECK(KEY_NOT_READY, refusal));
+        return register_retry_refuse(state, cmd, BS_CHECK(KEY_NOT_READY, refusal));
     if (must_wait(state, cmd, op)) {
         struct bs_command *command = bs_command_begin(lun, cmd);
         if (command == NULL)
@@ -150,7 +146,8 @@ static int admit(struct bs_lun *lun, struct scsi_cmd *cmd, const struct bs_opcod
         status = BS_CHECK(KEY_NOT_READY, lun_state_role(state) == ALUA_TRANSITIONING
                                              ? ASC_TRANSITION
                                              : ASC_BECOMING_READY);
-    return status.status == SAM_GOOD ? reservation_admit(state, cmd) : bs_finish(cmd, status);
+    return status.status == SAM_GOOD ? reservation_admit(state, cmd)
+                                     : register_retry_refuse(state, cmd, status);
 }
 
 static bool failed(struct bs_lun *lun, int error, struct bs_status *status) {
@@ -175,7 +172,9 @@ static bool failed(struct bs_lun *lun, int error, struct bs_status *status) {
 }
 
 static void progress(struct bs_lun *lun) {
-    lun_state_advance(lun_state_of(lun));
+    struct lun_state *state = lun_state_of(lun);
+    lun_state_advance(state);
+    register_retry_advance(state);
 }
 
 #define PR_IN(service)                                                                             \

@@ -12,6 +12,7 @@ int lun_state_create(struct bs_lun *lun, struct lun_state **out) {
     cg_list_init(&state->changes);
     cg_list_init(&state->takers);
     cg_list_init(&state->held);
+    cg_list_init(&state->refused_registers);
     cg_list_init(&state->doubts);
     cg_list_init(&state->postponed);
     cg_list_init(&state->confirm.this_round);

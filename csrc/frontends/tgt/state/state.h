@@ -75,6 +75,7 @@ struct lun_state {
     uint64_t follow_after_ns; // not before, after a failure
 
     struct lun_confirmation confirm;
+    struct cg_list refused_registers; // struct bs_command.node, oldest first (register_retry.h)
 
     struct lun_state_change reset; // tells the active gateway of resets; at most one at a time
     uint64_t resets_covered;       // lun->resets_received when it was submitted

@@ -725,7 +725,22 @@ static bool step_number(unsigned number, bool with_io) {
     return with_io && step_command(&fake_commands[number]);
 }
 
+// Skips the delay of one refused REGISTER, so that the order of events does not depend on time.
+static bool step_refused_register(void) {
+    for (int i = 0; i < GATEWAYS; i++) {
+        if (!running[i] || cg_list_empty(&fake_state(i)->refused_registers))
+            continue;
+        struct cg_list *oldest = fake_state(i)->refused_registers.next;
+        CG_CONTAINER_OF(oldest, struct bs_command, node)->deadline_ns = 0;
+        lun_state_extension.progress(&fake_gateways[i].lun);
+        return true;
+    }
+    return false;
+}
+
 static bool step(bool with_io) {
+    if (step_refused_register())
+        return true;
     unsigned total = 4 * VOLUMES + GATEWAYS + COMMANDS;
     unsigned first = fake_random(total);
     for (unsigned i = 0; i < total; i++) {

@@ -11,6 +11,7 @@
 
 #include <cmocka.h>
 
+#include "base/clock.h"
 #include "fake_gateways.h"
 
 // What the second half of a story begins with: two gateways, the first active.
@@ -170,8 +171,7 @@ static void a_change_that_meets_a_takeover_is_refused(void **unused) {
         assert_non_null(change);
         assert_true(take->done && change->done);
         assert_int_equal(lun_state_role(fake_state(1 - owner)), ALUA_OPTIMIZED);
-        assert_true(change->status == SAM_GOOD || change->code == ASC_STANDBY ||
-                    change->code == ASC_BECOMING_READY);
+        assert_true(change->status == SAM_GOOD || change->code == ASC_ACCESS_STATE_CHANGED);
         refused += change->status != SAM_GOOD;
         fake_forget(take);
         fake_forget(change);
@@ -289,6 +289,32 @@ static void failed_first_open_is_retried_and_the_lun_is_not_ready_meanwhile(void
     fake_retry(2);
     assert_int_equal(fake_state(2)->machine.phase, LUN_ACTIVE);
     assert_int_equal(finish(fake_io(2, 0, true)), SAM_GOOD);
+}
+
+static void register_gets_a_delayed_attention_while_the_lun_is_not_ready(void **unused) {
+    (void)unused;
+    fake_gateways[0].lun.out_of_reach = fake_gateways[1].lun.out_of_reach = true;
+    fake_open_error = -ETIMEDOUT;
+    fake_start(2, true);
+    for (int gateway = 0; gateway < GATEWAYS; gateway++) {
+        struct fake_command *aborted = fake_reserve_out(gateway, 0, PR_REGISTER, 0, 0, 5);
+        struct fake_command *refused = fake_reserve_out(gateway, 1, PR_REGISTER, 0, 0, 6);
+        assert_false(refused->done);
+        fake_abort(aborted);
+        assert_int_equal(finish(aborted), SAM_TASK_ABORTED);
+        assert_int_equal(finish(refused), ASC_ACCESS_STATE_CHANGED);
+    }
+    assert_int_equal(fake_kept()->reservations.registrations_count, 0);
+}
+
+static void register_has_a_short_deadline_despite_a_long_timeout(void **unused) {
+    (void)unused;
+    fake_gateways[1].lun.options.timeout_s = 3600;
+    struct fake_command *registration = fake_reserve_out(1, 0, PR_REGISTER, 0, 0, 5);
+    while (fake_state(1)->making == NULL)
+        assert_true(fake_step());
+    assert_true(fake_state(1)->making->command->deadline_ns <= cg_now_ns() + 25 * CG_NS_PER_S);
+    assert_int_equal(finish(registration), SAM_GOOD);
 }
 
 static void only_gateway_makes_io_wait_for_a_silent_cluster(void **unused) {
@@ -550,6 +576,8 @@ int main(void) {
         CASE(aborted_registration_can_be_repeated_at_every_stage),
         CASE(fenced_gateway_reads_the_state_before_it_reports_or_registers),
         CASE(failed_first_open_is_retried_and_the_lun_is_not_ready_meanwhile),
+        CASE(register_gets_a_delayed_attention_while_the_lun_is_not_ready),
+        CASE(register_has_a_short_deadline_despite_a_long_timeout),
         CASE(only_gateway_makes_io_wait_for_a_silent_cluster),
         CASE(standby_takes_the_volume_only_when_it_is_free),
         CASE(restarted_gateway_leaves_the_volume_to_a_later_writer),
