@@ -65,6 +65,16 @@ int rbd_lock_acquire(void *image, int mode) {
     return NEXT(rbd_lock_acquire)(image, mode);
 }
 
+int rbd_flush(void *image) {
+    step("ask");
+    return NEXT(rbd_flush)(image);
+}
+
+int rados_write_op_operate(void *operation, void *pool, const char *object, void *time, int flags) {
+    step("repair");
+    return NEXT(rados_write_op_operate)(operation, pool, object, time, flags);
+}
+
 int rbd_get_size(void *image, uint64_t *size) {
     step("verify");
     return NEXT(rbd_get_size)(image, size);

@@ -5,11 +5,15 @@
 import concurrent.futures
 import contextlib
 import errno
+import os
 import random
+import sys
 
 import pytest
 from ceph.test_full import MIB, NEW, _exported, _link, client
+from ceph.test_takeover import pause_library, start
 from support.ceph import POOL
+from support.process import says
 from support.tools import run, same
 from support.waiting import wait_until
 
@@ -95,8 +99,8 @@ def test_next_writer_completes_the_copies(stack, ceph, client, parent, tmp_path,
         else:
             _, address = ceph.rbd("lock", "ls", image).rsplit(maxsplit=1)
             ceph.ceph("osd", "blocklist", "add", address)
-    with client.open_volume("/disk"):
-        ceph.rbd("flatten", image)
+    client.open_volume("/disk").close()
+    ceph.rbd("flatten", image)
     with contextlib.suppress(errors.CopygateError):
         former.close()
     assert same(_exported(ceph, image, tmp_path), DATA)
@@ -111,17 +115,10 @@ def test_flatten_that_has_failed_can_be_repeated_at_once(stack, ceph, client, pa
     assert same(_exported(ceph, image, tmp_path), DATA)
 
 
-@pytest.mark.parametrize(
-    ("options", "first"),
-    [
-        pytest.param(options, first, id=f"{name}-{first}")
-        for name, options in {"plain": (), "striped": STRIPED, "no-map": NO_MAP}.items()
-        for first in ("read", "write", "trim", "nothing", "failover")
-        if (name, first) != ("no-map", "failover")  # only an object map tells the next writer
-    ],
-)
+@pytest.mark.parametrize("first", ["read", "write", "trim", "nothing", "failover"])
+@pytest.mark.parametrize("options", [(), STRIPED, NO_MAP], ids=["plain", "striped", "no-map"])
 def test_flatten_leaves_no_empty_object(stack, ceph, client, parent, tmp_path, *, options, first):
-    """Ceph refuses each copy, and accepts the empty write that librbd sends after it."""
+    """Ceph refuses each copy, and would accept the empty write that librbd sends after it."""
     image = _linked_clone(stack, ceph, parent, *options)
     ceph.rbd("snap", "create", f"{image}@before")
     model = bytearray(DATA)
@@ -143,6 +140,40 @@ def test_flatten_leaves_no_empty_object(stack, ceph, client, parent, tmp_path, *
         ceph.rbd("flatten", image)
     assert same(_exported(ceph, image, tmp_path), bytes(model))
     assert same(_exported(ceph, f"{image}@before", tmp_path), DATA)
+
+
+OWNER = """
+import signal, sys
+from gateway import core
+with core.Client(sys.argv[1]) as client, client.open_volume("disk"):
+    print("locked", flush=True)
+    signal.pause()
+"""
+
+
+@pytest.mark.parametrize("options", [(), NO_MAP], ids=["plain", "no-map"])
+def test_crash_after_a_failed_flatten_loses_nothing(
+    stack, ceph, client, parent, tmp_path, *, start, pause_library, options
+):
+    image = _linked_clone(stack, ceph, parent, *options)
+    ceph.rbd("snap", "create", f"{image}@before")
+    gateway = start(
+        "gateway",
+        *(sys.executable, "-P", "-c", OWNER, stack.mds_address),
+        **stack.env,
+        LD_PRELOAD=f"{os.environ.get('LD_PRELOAD', '')} {pause_library}",
+        PAUSE_AT="repair",
+        PAUSE_UNTIL=str(tmp_path / "never"),
+    )
+    wait_until(lambda: says(gateway.log, "\nlocked"), "the gateway")
+    with copies_refused(ceph):
+        ceph.rbd("flatten", image, status=errno.EMSGSIZE)
+        gateway.kill()
+    assert same(_exported(ceph, image, tmp_path), DATA)
+    with client.open_volume("/disk"):
+        ceph.rbd("flatten", image)
+    for name in image, f"{image}@before":
+        assert same(_exported(ceph, name, tmp_path), DATA)
 
 
 # As mirroring does, this hides the parent's first object without copying it into the snapshot.
@@ -216,9 +247,9 @@ def test_writer_that_has_lost_an_ancestor_runs_no_flatten(stack, ceph, client, p
         ceph.rbd("flatten", second)
         ceph.rbd("snap", "rm", f"{first}@base")
         ceph.rbd("rm", first)
+        ceph.rbd("flatten", image)
         with pytest.raises(errors.FencedError):
             volume.pread(512, 0)
-        ceph.rbd("flatten", image)
     assert same(_exported(ceph, image, tmp_path), DATA)
 
 

@@ -218,7 +218,7 @@ def test_pool_at_its_quota_refuses_only_its_own_writes(stack, ceph, client, tmp_
         wait_until(lambda: not _accepts(volume, NEW, 0), "ENOSPC", interval=0.3)
         wait_until(lambda: _status(stack)["state"] == "full", "the status")
         other.pwrite(NEW, 0)
-        ceph.rbd("flatten", image, status=errno.EDQUOT)
+        ceph.rbd("flatten", image, status=errno.ENOSPC)
         volume.trim(OBJECT, 6 * OBJECT)
         model[6 * OBJECT : 7 * OBJECT] = bytes(OBJECT)
         assert same(volume.pread(SIZE, 0), bytes(model))

@@ -78,9 +78,12 @@ def _lose_parent(served, start):
     served.resume()
 
 
-def _served_at_its_snapshot_limit(stack, library, step):
-    # The new parent's header can be read, but that is not enough to open it.
-    served = Served(stack, library, step, ", allow rx pool={new} object_prefix rbd_header.")
+# The new parent's header can be read, but that is not enough to open it.
+HEADER_ONLY = ", allow rx pool={new} object_prefix rbd_header."
+
+
+def _served_at_its_snapshot_limit(stack, library, step, capabilities=HEADER_ONLY):
+    served = Served(stack, library, step, capabilities)
     stack.ceph.rbd("snap", "create", f"{served.image}@only")
     stack.ceph.rbd("snap", "limit", "set", "--limit", "1", served.image)
     return served
@@ -105,6 +108,14 @@ def test_read_in_flight_fails_when_librbd_loses_the_parent(stack, ceph, pause_li
         while not served.handle.aio_command_completed(read):
             served.handle.poll(-1)
     served.assert_stopped("new parent")
+
+
+def test_librbd_keeps_its_parent_if_the_new_pool_is_unreadable(stack, pause_library, start):
+    served = _served_at_its_snapshot_limit(stack, pause_library, "read", "")
+    served.pause()
+    served.handle.aio_pread(libnbd.nbd.Buffer(KIB), 0)
+    _lose_parent(served, start)
+    served.assert_stopped(f"pool={served.new_pool}")
 
 
 def test_block_status_checks_a_new_parent_before_librbd_does(stack, pause_library):

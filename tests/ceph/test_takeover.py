@@ -136,6 +136,11 @@ def _header(stack):
     return f"rbd_header.{info['id']}"
 
 
+def _wait_for_record(stack):
+    argv = ("rados", "-p", POOL, "listxattr", _header(stack))
+    wait_until(lambda: "copygate.clients" in run(*argv, env=stack.ceph.env).stdout, "the record")
+
+
 def _endless_image(ceph):
     """Without an object map, an operation visits each of its 16 million objects."""
     return ceph.create_image("64T", "--image-feature=layering,exclusive-lock")
@@ -148,13 +153,12 @@ def _endless_image(ceph):
 @pytest.mark.parametrize("operation", ["flatten", "sparsify"])
 def test_lock_is_handed_over_during_a_long_operation(stack, ceph, start, operation, served):
     image = _link_clone(stack, ceph, _endless_image(ceph))
-    argv = ["rbd", operation, "--debug-rbd=20", "--log-to-stderr", image]
     with core.Client(stack.mds_address) as client:
         if served:
             ceph.rbd("snap", "create", f"{image}@monday")
             with client.open_volume("disk") as volume:
-                rbd = start("rbd", *argv)
-                wait_until(lambda: says(rbd.log, "request progress"), "the forwarded request")
+                rbd = start("rbd", "rbd", operation, image)
+                _wait_for_record(stack)
                 volume.pwrite(b"one", 0)
         else:
             rbd = start("rbd", "rbd", operation, image)
@@ -173,8 +177,7 @@ def test_operation_that_a_frozen_gateway_was_serving_hands_the_lock_over(stack, 
     wait_until(lambda: says(gateway.log, "\nwriting"), "the gateway")
     [lock] = _locks(stack)
     rbd = start("rbd", "rbd", "flatten", image)
-    attributes = ("rados", "-p", POOL, "listxattr", _header(stack))
-    wait_until(lambda: "copygate.clients" in run(*attributes, env=ceph.env).stdout, "the record")
+    _wait_for_record(stack)
     with hanging(gateway), core.Client(stack.mds_address) as client:
         # Once the watch has expired, `rbd` breaks the lock itself.
         wait_until(lambda: _locks(stack) not in ([], [lock]), "its lock", interval=1, limits=3)
@@ -192,6 +195,52 @@ def test_rollback_is_not_interrupted(stack, ceph, start):
     locks = wait_until(lambda: _locks(stack), "the lock of rbd")
     with core.Client(stack.mds_address) as client, pytest.raises(errors.BusyError, match="roll"):
         client.open_volume("disk")
+    assert rbd.running and _locks(stack) == locks
+
+
+ROLLBACK = """
+import os, rados, rbd, sys, time
+with rados.Rados(conffile="") as cluster, cluster.open_ioctx(sys.argv[1]) as pool:
+    with rbd.Image(pool, sys.argv[2]) as image:
+        print("connected", flush=True)
+        while not os.path.exists(sys.argv[3]):
+            time.sleep(0.01)
+        image.rollback_to_snap("monday")
+"""
+
+
+def test_rollback_that_connected_before_the_release_is_not_interrupted(stack, ceph, start):
+    image = _link_clone(stack, ceph, _endless_image(ceph))
+    ceph.rbd("snap", "create", f"{image}@monday")
+    released = stack.folder / "released"
+    with core.Client(stack.mds_address) as client:
+        with client.open_volume("disk"):
+            rbd = start("rbd", "/usr/bin/python3", "-c", ROLLBACK, POOL, image, str(released))
+            wait_until(lambda: says(rbd.log, "\nconnected"), "the client")
+        released.touch()
+        locks = wait_until(lambda: _locks(stack), "the lock of the rollback")
+        with pytest.raises(errors.BusyError, match="roll"):
+            client.open_volume("disk")
+    assert rbd.running and _locks(stack) == locks
+
+
+@pytest.mark.parametrize("step", ["acquire", "ask"])
+def test_rollback_that_begins_during_a_takeover_is_not_interrupted(
+    stack, ceph, start, paused_takeover, step
+):
+    """The takeover has found the lock free, or with an owner that it may ask."""
+    image = _link_clone(stack, ceph, _endless_image(ceph))
+    if step == "ask":
+        flatten = start("flatten", "rbd", "flatten", image)
+        [lock] = wait_until(lambda: _locks(stack), "the lock of the flatten")
+    finish = paused_takeover(step)
+    if step == "ask":
+        flatten.kill()
+        ceph.rbd("lock", "rm", image, lock["id"], lock["locker"])
+    ceph.rbd("snap", "create", f"{image}@monday")
+    rbd = start("rbd", "rbd", "snap", "rollback", f"{image}@monday")
+    locks = wait_until(lambda: _locks(stack), "the lock of rbd")
+    assert finish().startswith("BusyError")
     assert rbd.running and _locks(stack) == locks
 
 

@@ -217,6 +217,15 @@ static int check_new_parent(struct rbd_image *image, const struct rbd_layer *par
     return 0;
 }
 
+bool vol_rbd_new_parent_is_denied(const struct rbd_image *image) {
+    struct rbd_layer parent;
+    int64_t data_pool;
+    return image->layer_count > 1 &&
+           vol_rbd_read_parent(image->cluster, image->layers, &parent) == 0 &&
+           parent.pool_id >= 0 && strcmp(parent.image_id, image->layers[1].image_id) != 0 &&
+           check_is_denied(vol_rbd_read_data_pool(image->cluster, &parent, &data_pool));
+}
+
 // A flattened image needs no parent. A new parent is the destination of a migration, which librbd
 // continues to read from the source.
 static int check_parent(struct rbd_image *image) {

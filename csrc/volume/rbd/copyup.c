@@ -7,8 +7,7 @@
 // 18.2.7) skips the object and loses that data. A mark cannot be removed, so these functions force
 // the copy. That takes at most one object for each request that was in flight.
 //
-// They do the same after empty.c has removed an object. sweep.c decides when the whole image is
-// searched.
+// sweep.c decides when the whole image is searched.
 #include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>
@@ -46,15 +45,7 @@ int vol_rbd_read_clone(struct vol_rbd *rbd, struct rbd_clone *layout) {
     layout->period = info.object_size * layout->width;
     layout->objects = layout->overlap / layout->period * layout->width +
                       MIN(layout->width, howmany(layout->overlap % layout->period, layout->unit));
-    struct rbd_snap_info end;
-    int room = 1; // only for the end of the list
-    layout->has_snapshots = vol_ceph.rbd_snap_list(image, &end, &room) != 0;
-    layout->has_map = (features & RBD_FEATURE_OBJECT_MAP) != 0;
-    if (layout->has_map) {
-        layout->exposed = layout->objects;
-    } else if (layout->has_snapshots && rbd->space.flatten_failed) {
-        layout->exposed = MIN(layout->objects, rbd->space.counted);
-    }
+    layout->exposed = (features & RBD_FEATURE_OBJECT_MAP) != 0 ? layout->objects : 0;
     return 0;
 }
 
@@ -62,13 +53,16 @@ void vol_rbd_name_object(const struct rbd_clone *layout, uint64_t number, char *
     snprintf(name, NAME_SIZE, "%s.%016" PRIx64, layout->prefix, number);
 }
 
+uint64_t vol_rbd_object_at(const struct rbd_clone *layout, uint64_t offset) {
+    return offset / layout->period * layout->width + offset / layout->unit % layout->width;
+}
+
 // Reads the layout, and the objects [*first, *end) that may hold inherited data of the request.
 static int layout_locate(struct vol_rbd *rbd, const struct rbd_request *request,
                          struct rbd_clone *layout, uint64_t *first, uint64_t *end) {
-    bool flattening = rbd->space.flattening; // first, because `flatten_failed` takes its place
     int result = vol_rbd_read_clone(rbd, layout);
     *first = *end = 0;
-    if ((flattening ? layout->objects : layout->exposed) > 0) {
+    if (layout->exposed > 0) {
         *first = request->offset / layout->period * layout->width;
         *end = MIN(layout->objects,
                    howmany(request->offset + request->length, layout->period) * layout->width);
@@ -76,14 +70,10 @@ static int layout_locate(struct vol_rbd *rbd, const struct rbd_request *request,
     return result;
 }
 
-// Reads the window of an object map that has an object.
-static int map_read(struct vol_rbd *rbd, uint64_t snapshot_id, uint64_t number,
-                    uint8_t map[MAP_WINDOW / 4]) {
+// Reads the window of the object map that has an object.
+static int map_read(struct vol_rbd *rbd, uint64_t number, uint8_t map[MAP_WINDOW / 4]) {
     char name[NAME_SIZE];
-    int length = snprintf(name, sizeof(name), "rbd_object_map.%s", rbd->image.link.imageId);
-    if (snapshot_id != RBD_NO_SNAPSHOT) {
-        snprintf(name + length, sizeof(name) - (size_t)length, ".%016" PRIx64, snapshot_id);
-    }
+    snprintf(name, sizeof(name), "rbd_object_map.%s", rbd->image.link.imageId);
     memset(map, 0, MAP_WINDOW / 4);
     int result = vol_ceph.rados_read(rbd->image.pool, name, (char *)map, MAP_WINDOW / 4,
                                      MAP_HEADER + (number - number % MAP_WINDOW) / 4);
@@ -95,17 +85,11 @@ static bool map_is_marked(const uint8_t *map, uint64_t number) {
     return (map[number % MAP_WINDOW / 4] >> (6 - number % 4 * 2) & 1) != 0;
 }
 
-int vol_rbd_is_marked(struct vol_rbd *rbd, uint64_t snapshot_id, uint64_t number) {
+// 1, 0 or -errno.
+static int map_has(struct vol_rbd *rbd, uint64_t number) {
     uint8_t map[MAP_WINDOW / 4];
-    int result = map_read(rbd, snapshot_id, number, map);
+    int result = map_read(rbd, number, map);
     return result != 0 ? result : map_is_marked(map, number);
-}
-
-// Without an object map, any object may exist.
-static int map_read_suspects(struct vol_rbd *rbd, const struct rbd_clone *layout, uint64_t number,
-                             uint8_t map[MAP_WINDOW / 4]) {
-    memset(map, 0xff, MAP_WINDOW / 4);
-    return layout->has_map ? map_read(rbd, RBD_NO_SNAPSHOT, number, map) : 0;
 }
 
 // ---- One object
@@ -134,14 +118,18 @@ void *vol_rbd_poll_copies(struct vol_rbd *rbd) {
 
 // If a clone has snapshots, librbd sends the copy and the write as two operations. Should Ceph
 // refuse only the first, the second would create the object without the parent's data. But a
-// comparison waits for its copy, and this one changes nothing. A trim creates no object, but
-// during a flatten, vol_rbd_undo_damage holds only for objects that exist.
+// comparison waits for its copy, and this one changes nothing.
+int vol_rbd_start_copy(struct vol_rbd *rbd, uint64_t offset, void *completion) {
+    return vol_ceph.rbd_aio_compare_and_write(rbd->image.handle, offset, 1, "\xa5", "\xa5",
+                                              completion, NULL, 0);
+}
+
+// A trim creates no object.
 int vol_rbd_copy_up(struct vol_rbd *rbd, struct rbd_request *request) {
     const struct rbd_clone *layout = &rbd->space.layout;
-    bool needed = !request->thin || (rbd->space.flattening && !rbd->space.full);
-    uint64_t end = needed && layout->objects > 0 ? request->offset + request->length : 0;
+    uint64_t end = !request->thin && layout->objects > 0 ? request->offset + request->length : 0;
     for (uint64_t at = request->offset; at < end; at += layout->unit - at % layout->unit) {
-        request->object = at / layout->period * layout->width + at / layout->unit % layout->width;
+        request->object = vol_rbd_object_at(layout, at);
         if (request->object < layout->objects && !isset(rbd->space.copied, request->object)) {
             request->copying = true;
             request->rbd = rbd;
@@ -149,8 +137,7 @@ int vol_rbd_copy_up(struct vol_rbd *rbd, struct rbd_request *request) {
                 0) {
                 return -ENOMEM;
             }
-            return vol_ceph.rbd_aio_compare_and_write(rbd->image.handle, at, 1, "\xa5", "\xa5",
-                                                      request->completion, NULL, 0);
+            return vol_rbd_start_copy(rbd, at, request->completion);
         }
     }
     return 0;
@@ -166,16 +153,6 @@ static int object_force(struct vol_rbd *rbd, const char *name, const char *data,
     return result;
 }
 
-// vol_rbd_confirm for any thread.
-static int object_confirm(const struct rbd_image *image) {
-    struct rbd_image own = {.link = image->link,
-                            .followed = atomic_load(&image->followed),
-                            .cluster = image->cluster,
-                            .layers = image->layers,
-                            .layer_count = image->layer_count};
-    return vol_rbd_confirm(&own, cg_boottime_ns());
-}
-
 // Copies the parent's data to a missing object. Without `force`, -ENOSPC if there is any.
 static int object_copy_up(struct vol_rbd *rbd, const struct rbd_clone *layout, uint64_t number,
                           bool force) {
@@ -187,8 +164,7 @@ static int object_copy_up(struct vol_rbd *rbd, const struct rbd_clone *layout, u
         return result;
     }
     // `rbd resize` may have removed the object just now.
-    if (force && layout->has_map &&
-        (result = vol_rbd_is_marked(rbd, RBD_NO_SNAPSHOT, number)) != 1) {
+    if (force && (result = map_has(rbd, number)) != 1) {
         return result;
     }
     char *data = malloc(layout->object_size);
@@ -204,29 +180,11 @@ static int object_copy_up(struct vol_rbd *rbd, const struct rbd_clone *layout, u
     while (length > 0 && data[length - 1] == 0) {
         length--;
     }
-    if (result >= 0 && (result = object_confirm(&rbd->image)) == 0 && length > 0) {
+    if (result >= 0 && (result = vol_rbd_confirm(&rbd->image, cg_boottime_ns())) == 0 &&
+        length > 0) {
         result = force ? object_force(rbd, name, data, length) : -ENOSPC;
     }
     free(data);
-    return MIN(result, 0);
-}
-
-// For an object that the object map has, if there is one.
-static int object_repair(struct vol_rbd *rbd, const struct rbd_clone *layout, uint64_t number) {
-    int result = layout->has_snapshots ? vol_rbd_remove_empty(rbd, layout, number) : 1;
-    return result == 1 && layout->has_map ? object_copy_up(rbd, layout, number, true)
-                                          : MIN(result, 0);
-}
-
-int vol_rbd_undo_damage(struct vol_rbd *rbd, const struct rbd_request *request) {
-    struct rbd_clone layout;
-    uint64_t number, end;
-    int result = layout_locate(rbd, request, &layout, &number, &end);
-    for (; result >= 0 && layout.has_snapshots && number < end; number++) {
-        if ((result = vol_rbd_remove_empty(rbd, &layout, number)) == 1 && request->buffer == NULL) {
-            result = object_copy_up(rbd, &layout, number, true);
-        }
-    }
     return MIN(result, 0);
 }
 
@@ -253,7 +211,7 @@ int vol_rbd_repair_some(struct vol_rbd *rbd, const struct rbd_clone *layout, uin
     struct rbd_object objects[SWEEP_STATS];
     uint64_t numbers[SWEEP_STATS], base = (*end - 1) / MAP_WINDOW * MAP_WINDOW, next = *end;
     size_t count = 0;
-    int result = map_read_suspects(rbd, layout, base, map);
+    int result = map_read(rbd, base, map);
     while (result == 0 && count < SWEEP_STATS && next > MAX(first, base)) {
         next--;
         if (map_is_marked(map, next) && !isset(space->sound, next)) {
@@ -263,11 +221,8 @@ int vol_rbd_repair_some(struct vol_rbd *rbd, const struct rbd_clone *layout, uin
     }
     result = result != 0 ? result : vol_rbd_stat_objects(space->pool, objects, count);
     for (size_t i = 0; result == 0 && i < count; i++) {
-        bool has_data = objects[i].result == 0 && objects[i].size > 0;
-        if (!has_data && (objects[i].result == 0 || layout->has_map)) {
-            result = object_repair(rbd, layout, numbers[i]);
-        }
-        if (result == 0 && (has_data || !layout->has_snapshots)) { // a flatten may still damage it
+        result = objects[i].result == 0 ? 0 : object_copy_up(rbd, layout, numbers[i], true);
+        if (result == 0) {
             setbit(space->sound, numbers[i]);
         }
     }
@@ -282,19 +237,4 @@ void vol_rbd_repair(struct vol_rbd *rbd, const struct rbd_request *request) {
     while (result == 0 && end > first) {
         result = vol_rbd_repair_some(rbd, &layout, first, &end);
     }
-}
-
-int vol_rbd_repair_all(struct vol_rbd *rbd, bool (*wanted)(const struct vol_rbd *rbd)) {
-    struct rbd_clone layout;
-    uint8_t map[MAP_WINDOW / 4];
-    int result = vol_rbd_read_clone(rbd, &layout);
-    for (uint64_t end = layout.exposed; result == 0 && end > 0; end--) {
-        if (end == layout.exposed || end % MAP_WINDOW == 0) {
-            result = map_read_suspects(rbd, &layout, end - 1, map);
-        }
-        if (result == 0 && map_is_marked(map, end - 1)) {
-            result = wanted(rbd) ? object_repair(rbd, &layout, end - 1) : -ECANCELED;
-        }
-    }
-    return result;
 }

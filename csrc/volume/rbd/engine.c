@@ -4,7 +4,9 @@
 #include <stdio.h>
 #include <string.h>
 #include <sys/epoll.h>
+#include <sys/eventfd.h>
 
+#include "base/bytes.h"
 #include "base/crc32c.h"
 #include "base/log.h"
 #include "volume/rbd/rbd.h"
@@ -83,7 +85,6 @@ static void engine_learn(struct cg_volume *volume, const struct cg_mds_file *fil
 static int engine_run_verify(struct vol_rbd *rbd, struct rbd_job *job) {
     (void)job;
     vol_rbd_space_probe(rbd);
-    vol_rbd_sweep_rewatch(rbd);
     // Other errors leave the name as it was, which is no reason to hold IO back.
     int result = vol_rbd_recheck(&rbd->image);
     return result == -ENOENT || result == -ESTALE ? result
@@ -132,6 +133,7 @@ static void engine_on_event(struct cg_watch *watch, uint32_t events) {
     }
     if (rbd->connected && !rbd->closing) {
         vol_rbd_space_follow(rbd, false);
+        vol_rbd_flatten(rbd);
     }
     if (rbd->connected && !rbd->closing && rbd->image.changed) {
         engine_verify(&rbd->timer);
@@ -145,6 +147,26 @@ static int engine_watch(struct vol_rbd *rbd) {
     return cg_reactor_watch(rbd->volume->reactor, &rbd->watch);
 }
 
+// On a thread of librados.
+static bool engine_on_note(struct rbd_image *image, const struct rbd_note *note) {
+    struct vol_rbd *rbd = CG_CONTAINER_OF(image, struct vol_rbd, image);
+    // librbd keeps the old parent for the requests in flight, and the verification stops the
+    // volume.
+    if (note->type == RBD_NOTE_HEADER_UPDATE && vol_rbd_new_parent_is_denied(image)) {
+        image->changes++;
+        image->changed = true;
+        eventfd_write(image->event_fd, 1);
+        vol_rbd_answer(image, note->id, 0);
+        return false;
+    }
+    // Any failed operation may have left a copy from the parent incomplete.
+    if (note->type == RBD_NOTE_COMPLETE && cg_get_u32(note->bytes + note->size - 4) != 0) {
+        rbd->space.sweeps_asked++;
+    }
+    return vol_rbd_handover_receive(image, note) &&
+           (note->type != RBD_NOTE_FLATTEN || vol_rbd_flatten_admit(rbd, note));
+}
+
 // ---- Opening
 
 static void engine_refuse(struct vol_opening *opening, const char *image, int result,
@@ -156,6 +178,10 @@ static void engine_refuse(struct vol_opening *opening, const char *image, int re
 
 static int engine_run_connect(struct vol_rbd *rbd, struct rbd_job *job) {
     (void)job;
+    if (!rbd->image.link.has_snapshotId) {
+        rbd->image.filter.receive = engine_on_note;
+        rbd->image.filter.send = vol_rbd_handover_send;
+    }
     int result = vol_rbd_connect(&rbd->image);
     if (result == RBD_REMOVED || result == RBD_TRASHED) {
         return -EIO; // the volume still exists

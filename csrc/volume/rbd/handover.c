@@ -4,10 +4,11 @@
 // then have the new owner continue their work. The owner does not say what it is doing, and two
 // kinds must keep the lock:
 //
-// - `rbd snap rollback` would stop halfway. It needs a snapshot, and fails at once while a gateway
-//   has the lock. Gateways therefore record the clients that are connected at such times.
+// - `rbd snap rollback` would stop halfway. It needs a snapshot, and is never sent to the lock's
+//   owner. Gateways therefore record the clients that have sent another long operation.
 // - A client that writes. It asks for the lock again, so we offer it back for a moment.
 #include <errno.h>
+#include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>
@@ -17,43 +18,104 @@
 #include "volume/rbd/image.h"
 
 #define CLIENTS_ATTRIBUTE "copygate.clients"
-#define CLIENTS_MAX       64U
+#define CLIENTS_SIZE      2048U
+#define ENTRY_SIZE        112U
 #define OPTIONS_MAX       512
 #define ANSWER_MS         3000U
 #define OFFER_US          1000000U
 
-void vol_rbd_note_clients(struct rbd_image *image) {
-    struct rbd_watcher watchers[CLIENTS_MAX];
-    size_t count = CLIENTS_MAX;
-    if (vol_ceph.rbd_watchers_list(image->handle, watchers, &count) != 0) {
+// A request for the lock names its sender's connection and watch, and ends with a flag.
+#define CLIENT_SIZE 16U
+#define FLAG_AT     (RBD_NOTE_PAYLOAD_AT + CLIENT_SIZE)
+
+static void handover_read(struct rbd_image *image, char clients[CLIENTS_SIZE]) {
+    memset(clients, 0, CLIENTS_SIZE);
+    vol_ceph.rados_getxattr(image->pool, image->header, CLIENTS_ATTRIBUTE, clients,
+                            CLIENTS_SIZE - 1);
+}
+
+// Adds or removes the client that a notification names at an offset. The oldest entries drop out.
+static void handover_record(struct rbd_image *image, const struct rbd_note *note, size_t at,
+                            bool adds) {
+    if (note->size < at + CLIENT_SIZE) {
         return;
     }
-    char clients[sizeof(image->clients)] = " ";
-    for (size_t i = 0, used = 1; i < count && used < sizeof(clients); i++) {
-        if (strcmp(watchers[i].address, image->address) != 0) {
-            used += (size_t)snprintf(clients + used, sizeof(clients) - used, "%s ",
-                                     watchers[i].address);
-        }
+    char clients[ENTRY_SIZE + CLIENTS_SIZE], entry[ENTRY_SIZE];
+    size_t length =
+        (size_t)snprintf(entry, sizeof(entry), "[client.%" PRIu64 " auto %" PRIu64 "]",
+                         cg_get_u64(note->bytes + at), cg_get_u64(note->bytes + at + 8));
+    handover_read(image, clients);
+    char *found = strstr(clients, entry);
+    if (adds == (found != NULL)) {
+        return;
     }
-    vol_ceph.rbd_watchers_list_cleanup(watchers, count);
-    if (clients[1] != '\0' && strcmp(clients, image->clients) != 0 &&
-        vol_ceph.rados_setxattr(image->pool, image->header, CLIENTS_ATTRIBUTE, clients,
-                                strlen(clients)) == 0) {
-        memcpy(image->clients, clients, sizeof(clients));
+    if (adds) {
+        memmove(clients + length, clients, CLIENTS_SIZE);
+        memcpy(clients, entry, length);
+    } else {
+        memmove(found, found + length, strlen(found + length) + 1);
+    }
+    vol_ceph.rados_setxattr(image->pool, image->header, CLIENTS_ATTRIBUTE, clients,
+                            strnlen(clients, CLIENTS_SIZE - 1));
+}
+
+// 0 if the lock's owner may be asked for it. -ENOENT: the lock is free, so a rollback may take it;
+// -EBUSY: the owner may be rolling back. The lock is read last, because it changes fastest.
+static int handover_check_rollback(struct rbd_image *image) {
+    if (!vol_rbd_may_have_snapshots(image->cluster, image->layers)) {
+        return 0;
+    }
+    char clients[CLIENTS_SIZE], entry[ENTRY_SIZE];
+    struct rbd_locker locker;
+    handover_read(image, clients);
+    if (vol_rbd_get_locker(image, RBD_LOCK_NAME, &locker) != 0) {
+        return -EBUSY;
+    }
+    if (locker.address[0] == '\0') {
+        return -ENOENT;
+    }
+    snprintf(entry, sizeof(entry), "[%s %s]", locker.client, locker.cookie);
+    return strstr(clients, entry) != NULL ? 0 : -EBUSY;
+}
+
+// librbd asks whichever client has the lock by now. An unsafe request becomes the announcement that
+// we have released the lock, which an owner ignores. librbd then tries again, unless the flag tells
+// our own watch to refuse as an owner would.
+void vol_rbd_handover_send(struct rbd_image *image, const struct rbd_note *note) {
+    bool asks = note->type == RBD_NOTE_REQUEST_LOCK && note->size > FLAG_AT;
+    int result = asks ? handover_check_rollback(image) : 0;
+    if (result != 0) {
+        cg_put_u32(note->bytes + RBD_NOTE_TYPE_AT, RBD_NOTE_RELEASED_LOCK);
+        note->bytes[FLAG_AT] = result == -EBUSY;
     }
 }
 
-static bool handover_may_stop_rollback(struct rbd_image *image, const char *owner) {
-    struct rbd_snap_info end;
-    int room = 1; // only for the end of the list
-    if (vol_ceph.rbd_snap_list(image->handle, &end, &room) == 0) {
-        return false;
+bool vol_rbd_handover_receive(struct rbd_image *image, const struct rbd_note *note) {
+    switch (note->type) {
+    case RBD_NOTE_FLATTEN:
+    case RBD_NOTE_REBUILD_MAP:
+    case RBD_NOTE_SPARSIFY:
+        handover_record(image, note, RBD_NOTE_PAYLOAD_AT, true);
+        break;
+    case RBD_NOTE_RESIZE: // the size comes first
+        handover_record(image, note, RBD_NOTE_PAYLOAD_AT + 8, true);
+        break;
+    case RBD_NOTE_COMPLETE:
+        if ((int)cg_get_u32(note->bytes + note->size - 4) != -ERESTART) {
+            handover_record(image, note, RBD_NOTE_PAYLOAD_AT, false);
+        }
+        break;
+    case RBD_NOTE_RELEASED_LOCK:
+        if (note->size > FLAG_AT && cg_get_u64(note->bytes + RBD_NOTE_PAYLOAD_AT) ==
+                                        vol_ceph.rados_get_instance_id(image->cluster)) {
+            vol_rbd_answer(image, note->id, note->bytes[FLAG_AT] != 0 ? -EROFS : 0);
+            return false;
+        }
+        break;
+    default:
+        break;
     }
-    char clients[sizeof(image->clients)] = "", entry[CG_MDS_ADDRESS_MAX + 2];
-    snprintf(entry, sizeof(entry), " %s ", owner);
-    vol_ceph.rados_getxattr(image->pool, image->header, CLIENTS_ATTRIBUTE, clients,
-                            sizeof(clients) - 1);
-    return strstr(clients, entry) == NULL;
+    return true;
 }
 
 // Whether the image or its pool overrides a setting that stops librbd from breaking locks.
@@ -101,7 +163,7 @@ int vol_rbd_ask_for_lock(struct rbd_image *image, const char *owner) {
         return handover_refuse(image, -EAGAIN, owner,
                                "does not answer; stop it, or use `rbd lock rm` if it is dead");
     }
-    if (handover_may_stop_rollback(image, owner)) {
+    if (handover_check_rollback(image) == -EBUSY) {
         return handover_refuse(image, -EAGAIN, owner,
                                "may be rolling back to a snapshot; wait for it, or stop it");
     }

@@ -107,6 +107,13 @@ int vol_rbd_read_snapshot(void *cluster, const struct rbd_layer *layer, struct r
     return reply_result(&reply, result);
 }
 
+bool vol_rbd_may_have_snapshots(void *cluster, const struct rbd_layer *layer) {
+    struct reply reply;
+    int result = header_ask(cluster, layer, "get_snapcontext", &reply);
+    reply.at += 8; // the newest ID
+    return reply_number(&reply, 4) != 0 || reply_result(&reply, result) != 0;
+}
+
 int vol_rbd_read_migration(void *cluster, const struct rbd_layer *layer, bool *migrating) {
     struct reply reply;
     int result = header_ask(cluster, layer, "get_features", &reply);

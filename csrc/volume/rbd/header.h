@@ -45,6 +45,7 @@ struct rbd_snapshot {
 int vol_rbd_read_name(void *cluster, const struct rbd_layer *layer, char name[RBD_NAME_SIZE]);
 
 int vol_rbd_read_snapshot(void *cluster, const struct rbd_layer *layer, struct rbd_snapshot *out);
+bool vol_rbd_may_have_snapshots(void *cluster, const struct rbd_layer *layer);
 int vol_rbd_read_migration(void *cluster, const struct rbd_layer *layer, bool *migrating);
 int vol_rbd_read_data_pool(void *cluster, const struct rbd_layer *layer, int64_t *pool_id);
 

@@ -31,7 +31,7 @@ static const struct setting {
     // It does fail with an expiry time, which it sends in a form that the monitors reject.
     {"rbd_blocklist_on_break_lock", "true", false},
     {"rbd_blocklist_expire_seconds", "157680000", false},
-    {"librados_thread_count", "2", false}, // sweep.c blocks one
+    {"librados_thread_count", "2", false}, // the filter of notify.h blocks one
     {"rbd_io_scheduler", "none", false},
 };
 #define SETTINGS (sizeof(settings) / sizeof(settings[0]))
@@ -139,6 +139,7 @@ static int image_open(struct rbd_image *image) {
     if (result == 0) {
         vol_ceph.rados_ioctx_set_namespace(image->pool, link->poolNamespace);
         vol_ceph.rados_set_pool_full_try(image->pool); // see space.c
+        vol_rbd_filter_start(image);
         result = (watches ? vol_ceph.rbd_open_by_id : vol_ceph.rbd_open_by_id_read_only)(
             image->pool, link->imageId, &image->handle, NULL);
     }
@@ -233,6 +234,7 @@ int vol_rbd_disconnect(struct rbd_image *image) {
     if (image->handle != NULL) {
         vol_ceph.rbd_close(image->handle);
     }
+    vol_rbd_filter_stop(image);
     if (image->pool != NULL) {
         vol_ceph.rados_ioctx_destroy(image->pool);
     }

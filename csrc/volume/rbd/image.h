@@ -14,8 +14,10 @@
 #include "volume/mds/mds.h"
 #include "volume/rbd/header.h"
 #include "volume/rbd/library.h"
+#include "volume/rbd/notify.h"
 
 #define RBD_ERROR_SIZE 320U
+#define RBD_LOCK_NAME  "rbd_lock"
 
 // Results of opening. No client can write to such an image without taking its lock again.
 #define RBD_REMOVED (-ENXIO)
@@ -28,6 +30,7 @@ struct rbd_image {
     atomic_uint changes;  // counts such changes
     atomic_int broken;    // not 0: the result of a failed vol_rbd_refresh
     atomic_uint followed; // librbd learns of it before one of the first so many layers is removed
+    struct rbd_filter filter;
 
     // Constant while the image is open.
     void *cluster;
@@ -45,12 +48,11 @@ struct rbd_image {
     unsigned refreshed;         // `changes` when the last vol_rbd_refresh began
     char name[RBD_NAME_SIZE];   // POOL[/NAMESPACE]/IMAGE[@SNAPSHOT] at the last check
     uint64_t confirmed_boot_ns; // see vol_rbd_confirm
-    char clients[2048];         // as vol_rbd_note_clients has recorded them
-    uint64_t next_note_ns;
     char error[RBD_ERROR_SIZE];
 };
 
-// Opens the image if it is safe to use. `link` and `event_fd` are set, and the rest is zero.
+// Opens the image if it is safe to use. `link` and `event_fd` are set, and the filter's callbacks
+// if the image may be locked. The rest is zero.
 int vol_rbd_connect(struct rbd_image *image);
 
 // Closes whatever is open. Fails if the lock may remain, as that of a blocklisted client does.
@@ -75,6 +77,9 @@ int vol_rbd_recheck(struct rbd_image *image);
 // size. -ENOENT or -ESTALE: librbd must get no more IO, and every later call fails too.
 int vol_rbd_refresh(struct rbd_image *image, uint64_t *size);
 
+// Whether the parent has migrated to a pool that the user cannot read. Any thread.
+bool vol_rbd_new_parent_is_denied(const struct rbd_image *image);
+
 // Explains why a pool with metadata or data of a layer cannot be used.
 int vol_rbd_pool_failed(struct rbd_image *image, const struct rbd_layer *layer, int64_t pool_id,
                         int result);
@@ -98,8 +103,9 @@ int vol_rbd_blocklist(struct rbd_image *image, char *address);
 
 // ---- handover.c
 
-// Records the image's other clients, as far as possible. A gateway must have the lock.
-void vol_rbd_note_clients(struct rbd_image *image);
+// The filters (notify.h) that keep requests for the lock from a rollback.
+bool vol_rbd_handover_receive(struct rbd_image *image, const struct rbd_note *note);
+void vol_rbd_handover_send(struct rbd_image *image, const struct rbd_note *note);
 
 // Gets the lock from `owner`, but only until another client asks for it. -EBUSY: the owner is
 // writing; -EAGAIN: it keeps the lock for another reason.

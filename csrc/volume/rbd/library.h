@@ -43,18 +43,6 @@ struct rbd_option {
     int source; // 0: the client's configuration; otherwise the pool or the image
 };
 
-struct rbd_watcher {
-    char *address;
-    int64_t id;
-    uint64_t cookie;
-};
-
-struct rbd_snap_info {
-    uint64_t id;
-    uint64_t size;
-    const char *name;
-};
-
 struct rbd_linked_image {
     int64_t pool_id;
     char *names[4];
@@ -72,6 +60,8 @@ struct rbd_snap_spec {
     F(int, rados_conf_read_file, void *, const char *)                                             \
     F(int, rados_conf_parse_env, void *, const char *)                                             \
     F(int, rados_conf_set, void *, const char *, const char *)                                     \
+    F(void *, rados_cct, void *)                                                                   \
+    F(uint64_t, rados_get_instance_id, void *)                                                     \
     F(int, rados_connect, void *)                                                                  \
     F(void, rados_shutdown, void *)                                                                \
     F(int, rados_cluster_fsid, void *, char *, size_t)                                             \
@@ -125,20 +115,10 @@ struct rbd_snap_spec {
     F(int, rbd_lock_release, void *)                                                               \
     F(int, rbd_is_exclusive_lock_owner, void *, int *)                                             \
     F(int, rbd_flush, void *)                                                                      \
-    F(int, rbd_snap_list, void *, struct rbd_snap_info *, int *)                                   \
-    F(void, rbd_snap_list_end, struct rbd_snap_info *)                                             \
-    F(int, rbd_watchers_list, void *, struct rbd_watcher *, size_t *)                              \
-    F(void, rbd_watchers_list_cleanup, struct rbd_watcher *, size_t)                               \
     F(int, rados_getxattr, void *, const char *, const char *, char *, size_t)                     \
     F(int, rados_setxattr, void *, const char *, const char *, const char *, size_t)               \
     F(int, rados_notify2, void *, const char *, const char *, int, uint64_t, char **, size_t *)    \
     F(int, rados_notify_ack, void *, const char *, uint64_t, uint64_t, const char *, int)          \
-    F(int, rados_watch2, void *, const char *, uint64_t *,                                         \
-      void (*)(void *, uint64_t, uint64_t, uint64_t, void *, size_t),                              \
-      void (*)(void *, uint64_t, int), void *)                                                     \
-    F(int, rados_watch_check, void *, uint64_t)                                                    \
-    F(int, rados_unwatch2, void *, uint64_t)                                                       \
-    F(int, rados_watch_flush, void *)                                                              \
     F(int, rados_lock_exclusive, void *, const char *, const char *, const char *, const char *,   \
       void *, uint8_t)                                                                             \
     F(int, rados_unlock, void *, const char *, const char *, const char *)                         \
@@ -150,9 +130,6 @@ struct rbd_snap_spec {
     F(void *, rados_create_write_op, void)                                                         \
     F(void, rados_release_write_op, void *)                                                        \
     F(void, rados_write_op_assert_exists, void *)                                                  \
-    F(void, rados_write_op_assert_version, void *, uint64_t)                                       \
-    F(void, rados_write_op_remove, void *)                                                         \
-    F(uint64_t, rados_get_last_version, void *)                                                    \
     F(void, rados_write_op_exec, void *, const char *, const char *, const char *, size_t, int *)  \
     F(int, rados_write_op_operate, void *, void *, const char *, time_t *, int)                    \
     F(int, rados_aio_write_op_operate, void *, void *, void *, const char *, time_t *, int)        \
@@ -186,5 +163,12 @@ extern struct ceph_library vol_ceph;
 
 // Fills vol_ceph, once. Returns NULL, or the reason why it cannot. Any thread.
 const char *vol_ceph_load(void);
+
+// Sets a function pointer to a further function of the loaded libraries.
+bool vol_ceph_find(const char *name, void *pointer);
+
+// Makes librbd call `replacement` instead of a function that it imports, for good. The function
+// pointer `former` is set first.
+bool vol_ceph_redirect(const char *name, uintptr_t replacement, void *former);
 
 #endif

@@ -9,12 +9,9 @@
 #include "base/clock.h"
 #include "volume/rbd/image.h"
 
-#define LOCK_NAME "rbd_lock"
 // Commands such as `rbd snap create` hold the lock briefly.
 #define LOCK_WAIT_NS  (3 * CG_NS_PER_S)
 #define LOCK_PAUSE_US 100000U
-// If we crash, an `rbd` command that we were serving breaks our lock after 30 s.
-#define NOTE_NS (2 * CG_NS_PER_S)
 
 // "" if the lock is free, or if exclusive-lock is disabled (EINVAL).
 static int lock_get_owner(struct rbd_image *image, char owner[CG_MDS_ADDRESS_MAX]) {
@@ -44,10 +41,9 @@ int vol_rbd_evict(struct rbd_image *image, char *address) {
         return result;
     }
     struct rbd_locker locker;
-    result = vol_rbd_get_locker(image, LOCK_NAME, &locker);
+    result = vol_rbd_get_locker(image, RBD_LOCK_NAME, &locker);
     if (result == 0 && strcmp(locker.address, address) == 0) {
-        vol_rbd_note_clients(image);
-        result = vol_ceph.rados_break_lock(image->pool, image->header, LOCK_NAME, locker.client,
+        result = vol_ceph.rados_break_lock(image->pool, image->header, RBD_LOCK_NAME, locker.client,
                                            locker.cookie);
     }
     if (result != 0 && result != -ERANGE && result != -ENOENT) {
@@ -76,6 +72,11 @@ static int lock_try(struct rbd_image *image) {
 }
 
 int vol_rbd_lock(struct rbd_image *image) {
+    if (image->filter.watcher == NULL) {
+        return vol_rbd_refuse(image, -ENOTSUP,
+                              "cannot write safely with this build of librbd, because its "
+                              "notifications cannot be filtered; install Debian's package librbd1");
+    }
     // An OSD serves a request only when its map is as new as the client's. It then knows the
     // blocklist entries of all former writers, also those that another gateway has added.
     int result = vol_ceph.rados_wait_for_latest_osdmap(image->cluster);
@@ -91,7 +92,6 @@ int vol_rbd_lock(struct rbd_image *image) {
 
 int vol_rbd_unlock(struct rbd_image *image) {
     char owner[CG_MDS_ADDRESS_MAX];
-    vol_rbd_note_clients(image);
     vol_ceph.rbd_lock_release(image->handle); // its result does not show all failures
     int result = lock_get_owner(image, owner);
     return result == 0 && strcmp(owner, image->address) == 0 ? -EBUSY : result;
@@ -107,10 +107,6 @@ int vol_rbd_verify(struct rbd_image *image, uint64_t *size) {
         strcmp(owner, image->address) != 0) {
         return vol_rbd_refuse(image, -ESTALE,
                               "the image's lock was broken, or exclusive-lock was disabled");
-    }
-    if (image->locked && result == 0 && cg_now_ns() >= image->next_note_ns) {
-        image->next_note_ns = cg_now_ns() + NOTE_NS;
-        vol_rbd_note_clients(image);
     }
     return result;
 }

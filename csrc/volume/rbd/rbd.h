@@ -39,9 +39,7 @@ struct rbd_request {
     bool thin;              // it zeroes the range without allocating it
     bool copying;           // `completion` is that of vol_rbd_copy_up
     atomic_bool copy_ended;
-    uint64_t object;   // which it copies
-    bool undone;       // by vol_rbd_undo_damage, since its last copy
-    unsigned removals; // that had ended when it was sent
+    uint64_t object; // which it copies
 };
 
 // Stripe units go round `width` objects. One such set of objects covers a `period` of the image.
@@ -53,33 +51,14 @@ struct rbd_clone {
     uint64_t overlap; // with the parent
     uint64_t objects; // that can inherit data
     uint64_t exposed; // those of them in which a failed copy may have left something to repair
-    bool has_map;
-    bool has_snapshots;
     char prefix[100];
-};
-
-#define RBD_REMOVAL_SLOTS 256U
-
-// Of damaged objects (empty.c). The periods of a clone go round the slots.
-struct rbd_removals {
-    atomic_uint begun;
-    atomic_uint ended;
 };
 
 struct rbd_space {
     atomic_bool full;         // the data pool
-    atomic_bool was_full;     // at some time
     atomic_uint sweeps_asked; // raised when a copy from the parent may have failed
     atomic_uint swept;        // its value when the last complete sweep began
-    atomic_bool unwatching;
-    atomic_bool copy_ended;     // of some request
-    atomic_bool flattening;     // librbd is doing so for another client
-    atomic_bool flatten_failed; // at some time
-    _Atomic uint64_t counted;   // `empty` is valid for so many objects
-    uint8_t *empty;             // a bit for each object that was empty when the image was locked
-    struct rbd_removals removals[RBD_REMOVAL_SLOTS];
-
-    uint8_t flatten_id[24]; // librados's thread has it
+    atomic_bool copy_ended;   // of some request
 
     // The reactor's.
     bool announced; // `full`, as it was last logged and reported
@@ -92,16 +71,28 @@ struct rbd_space {
     void *pool; // the data pool, without FULL_TRY
     void *probes[2];
     unsigned round;
-    uint64_t watch; // 0: none
     unsigned sweeping_for;
     uint64_t unswept; // the objects below this one
     uint8_t *sound;   // a bit for each object that needs no repair
+};
+
+struct rbd_flatten {
+    _Atomic uint64_t wanted_until_ns;
+    _Atomic uint64_t waiting; // the ID of the last request's notification
+    atomic_int failure;       // for the next request
+    atomic_bool ready;        // nothing is left to copy
+    struct rbd_job copying;
+
+    // The worker's.
+    uint64_t offset; // everything below it is copied
+    struct rbd_runs runs;
 };
 
 struct vol_rbd {
     atomic_uint references;
     struct rbd_image image;
     struct rbd_space space;
+    struct rbd_flatten flatten;
     struct rbd_chain chain; // the worker's
 
     pthread_mutex_t mutex; // for the two lists
@@ -190,9 +181,10 @@ void vol_rbd_space_follow(struct vol_rbd *rbd, bool repeat);
 
 int vol_rbd_read_clone(struct vol_rbd *rbd, struct rbd_clone *layout);
 void vol_rbd_name_object(const struct rbd_clone *layout, uint64_t number, char *name);
+uint64_t vol_rbd_object_at(const struct rbd_clone *layout, uint64_t offset);
 
-// Whether the object map of the image or of a snapshot has the object. 1, 0 or -errno.
-int vol_rbd_is_marked(struct vol_rbd *rbd, uint64_t snapshot_id, uint64_t number);
+// Has librbd copy the object at `offset` from the parent. The completion's -EILSEQ is a success.
+int vol_rbd_start_copy(struct vol_rbd *rbd, uint64_t offset, void *completion);
 
 // If a change would need a copy from the parent, sets `copying` and starts only that. 0 or -errno.
 int vol_rbd_copy_up(struct vol_rbd *rbd, struct rbd_request *request);
@@ -203,9 +195,6 @@ void *vol_rbd_poll_copies(struct vol_rbd *rbd);
 // -ENOSPC if the trim would leave an object to repair. Otherwise 0, or an error of librbd.
 int vol_rbd_check_trim(struct vol_rbd *rbd, const struct rbd_request *request);
 
-// Removes the damaged objects (empty.c) of a request. A change also gets its copies completed.
-int vol_rbd_undo_damage(struct vol_rbd *rbd, const struct rbd_request *request);
-
 // Completes the copies from the parent that a change had begun when the pool refused it.
 void vol_rbd_repair(struct vol_rbd *rbd, const struct rbd_request *request);
 
@@ -213,32 +202,18 @@ void vol_rbd_repair(struct vol_rbd *rbd, const struct rbd_request *request);
 int vol_rbd_repair_some(struct vol_rbd *rbd, const struct rbd_clone *layout, uint64_t first,
                         uint64_t *end);
 
-// Does it for all objects, while `wanted`. Slower, but for any thread, and it needs no callback.
-int vol_rbd_repair_all(struct vol_rbd *rbd, bool (*wanted)(const struct vol_rbd *rbd));
+// ---- flatten.c
 
-// ---- empty.c
+// The filter (notify.h) for a request to flatten the image.
+bool vol_rbd_flatten_admit(struct vol_rbd *rbd, const struct rbd_note *note);
 
-// Sets `counted` and `empty`, as far as possible. On the worker, after the image was locked.
-void vol_rbd_count_empty(struct vol_rbd *rbd);
-
-// Removes the object if a flatten has damaged it. 1 if it is missing now, 0 or -errno. It blocks.
-int vol_rbd_remove_empty(struct vol_rbd *rbd, const struct rbd_clone *layout, uint64_t number);
-
-// The removals that have begun, or ended, in or near the request's objects. On the reactor.
-unsigned vol_rbd_count_removals(const struct vol_rbd *rbd, const struct rbd_request *request,
-                                bool ended);
+// Continues the copies that such a request waits for. On the reactor.
+void vol_rbd_flatten(struct vol_rbd *rbd);
 
 // ---- sweep.c. Only vol_rbd_sweep runs on the reactor.
 
-// Whether requests need vol_rbd_undo_damage: a read after it has ended, and a change before it is
-// sent. Any thread, once the image is locked.
-bool vol_rbd_may_be_damaged(const struct vol_rbd *rbd);
-
-// vol_rbd_lock, with what a clone needs before and after it.
+// vol_rbd_lock, with what a clone needs after it.
 int vol_rbd_lock_for_writing(struct vol_rbd *rbd);
-
-// Renews the watch if Ceph has dropped it.
-void vol_rbd_sweep_rewatch(struct vol_rbd *rbd);
 
 // Sweeps if that is due: in the background, or before closing.
 void vol_rbd_sweep(struct vol_rbd *rbd);

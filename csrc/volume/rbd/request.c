@@ -39,7 +39,6 @@ static void request_release(struct rbd_request *request) {
     free(request->buffer);
     request->buffer = NULL;
     request->copying = false;
-    request->undone = false;
 }
 
 static void request_recycle(struct cg_volume *volume, struct rbd_request *request) {
@@ -150,15 +149,6 @@ static bool must_verify(const struct vol_rbd *rbd);
 static int request_start(struct vol_rbd *rbd, struct rbd_request *request);
 static void request_continue(struct vol_rbd *rbd, struct rbd_request *request, int result);
 
-// Whether it may have met a damaged object that is gone now.
-static bool request_is_overtaken(const struct vol_rbd *rbd, const struct rbd_request *request) {
-    return request->removals != vol_rbd_count_removals(rbd, request, false);
-}
-
-static bool must_undo(const struct vol_rbd *rbd) {
-    return rbd->locked && vol_rbd_may_be_damaged(rbd);
-}
-
 // If librbd 18 loses the parent during a read, it returns zeros. Each job checks for that first.
 static bool may_lack_parent(const struct vol_rbd *rbd) {
     return rbd->image.layer_count > 1 && (rbd->outdated || rbd->image.changed);
@@ -166,11 +156,7 @@ static bool may_lack_parent(const struct vol_rbd *rbd) {
 
 static int request_run_confirm(struct vol_rbd *rbd, struct rbd_job *job) {
     struct rbd_request *request = CG_CONTAINER_OF(job, struct rbd_request, job);
-    int result = request->buffer != NULL && vol_rbd_may_be_damaged(rbd)
-                     ? vol_rbd_undo_damage(rbd, request)
-                     : 0;
-    return result != 0 ? vol_rbd_failed(&rbd->image, result, "cannot check the clone's objects")
-                       : vol_rbd_confirm(&rbd->image, request->since_boot_ns);
+    return vol_rbd_confirm(&rbd->image, request->since_boot_ns);
 }
 
 static void request_on_confirmed(struct vol_rbd *rbd, struct rbd_job *job) {
@@ -182,7 +168,7 @@ static void request_on_confirmed(struct vol_rbd *rbd, struct rbd_job *job) {
     bool wanted = result == 0 && request->transfer != NULL, sent = request->completion != NULL;
     if (wanted && !sent && rbd->volume->fenced != 0) {
         result = rbd->volume->fenced;
-    } else if (wanted && (sent ? request_is_overtaken(rbd, request) : must_verify(rbd))) {
+    } else if (wanted && !sent && must_verify(rbd)) {
         request_repeat(rbd->volume, request);
         return;
     } else if (wanted && !sent && (result = request_start(rbd, request)) == 0) {
@@ -239,9 +225,7 @@ void vol_rbd_reap_requests(struct vol_rbd *rbd) {
             result = request_errno(rbd, request, (int)value);
             vol_rbd_sweep(rbd);
         } else if (request->copying) {
-            if (!request_is_overtaken(rbd, request)) {
-                setbit(rbd->space.copied, request->object);
-            }
+            setbit(rbd->space.copied, request->object);
             request_release(request);
             request_continue(rbd, request, rbd->volume->fenced);
             continue;
@@ -251,8 +235,7 @@ void vol_rbd_reap_requests(struct vol_rbd *rbd) {
                 continue;
             }
             result = request_copy_out(request, value);
-            if (result == 0 && (vol_rbd_must_confirm(&rbd->image) || must_undo(rbd) ||
-                                may_lack_parent(rbd) || request_is_overtaken(rbd, request))) {
+            if (result == 0 && (vol_rbd_must_confirm(&rbd->image) || may_lack_parent(rbd))) {
                 request_confirm(rbd, request);
                 continue;
             }
@@ -279,31 +262,12 @@ static int request_write(void *image, const struct rbd_request *request) {
     return result;
 }
 
-static int request_run_undo(struct vol_rbd *rbd, struct rbd_job *job) {
-    return vol_rbd_undo_damage(rbd, CG_CONTAINER_OF(job, struct rbd_request, job));
-}
-
-static void request_on_undone(struct vol_rbd *rbd, struct rbd_job *job) {
-    struct rbd_request *request = CG_CONTAINER_OF(job, struct rbd_request, job);
-    if (job->result != 0) { // an object may have been removed, and not copied
-        memset(rbd->space.copied, 0, rbd->space.layout.objects / 8 + 1);
-    }
-    request->undone = true;
-    int result = request_errno(rbd, request, job->result);
-    request_continue(rbd, request, result != 0 ? result : rbd->volume->fenced);
-}
-
 static int request_send(struct vol_rbd *rbd, struct rbd_request *request) {
     const struct vol_transfer *transfer = request->transfer;
     void *image = rbd->image.handle;
-    request->removals = vol_rbd_count_removals(rbd, request, true);
     int result = transfer->kind == VOL_READ ? 0 : vol_rbd_copy_up(rbd, request);
     if (request->copying) {
         return result;
-    }
-    if (transfer->kind != VOL_READ && !request->undone && must_undo(rbd)) {
-        vol_rbd_run(rbd, &request->job, request_run_undo, request_on_undone);
-        return 0;
     }
     if (vol_ceph.rbd_aio_create_completion(request, NULL, &request->completion) != 0) {
         return -ENOMEM;

@@ -25,7 +25,6 @@
 // ---- The probe
 
 void vol_rbd_set_full(struct vol_rbd *rbd, bool full) {
-    rbd->space.was_full |= full;
     if (atomic_exchange(&rbd->space.full, full) != full) {
         eventfd_write(rbd->image.event_fd, 1);
     }
