@@ -70,6 +70,12 @@ int rbd_flush(void *image) {
     return NEXT(rbd_flush)(image);
 }
 
+// On a thread of librbd, after the last check of the lock's owner.
+void _ZN8librados7v14_2_05IoCtx18set_assert_versionEm(void *pool, uint64_t version) {
+    step("send");
+    NEXT(_ZN8librados7v14_2_05IoCtx18set_assert_versionEm)(pool, version);
+}
+
 int rados_write_op_operate(void *operation, void *pool, const char *object, void *time, int flags) {
     step("repair");
     return NEXT(rados_write_op_operate)(operation, pool, object, time, flags);

@@ -224,20 +224,20 @@ def test_rollback_that_connected_before_the_release_is_not_interrupted(stack, ce
     assert rbd.running and _locks(stack) == locks
 
 
-@pytest.mark.parametrize("step", ["acquire", "ask"])
+@pytest.mark.parametrize("step", ["acquire", "ask", "send"])
 def test_rollback_that_begins_during_a_takeover_is_not_interrupted(
     stack, ceph, start, paused_takeover, step
 ):
     """The takeover has found the lock free, or with an owner that it may ask."""
     image = _link_clone(stack, ceph, _endless_image(ceph))
-    if step == "ask":
+    if step != "acquire":
         flatten = start("flatten", "rbd", "flatten", image)
         [lock] = wait_until(lambda: _locks(stack), "the lock of the flatten")
     finish = paused_takeover(step)
-    if step == "ask":
+    if step != "acquire":
         flatten.kill()
         ceph.rbd("lock", "rm", image, lock["id"], lock["locker"])
-    ceph.rbd("snap", "create", f"{image}@monday")
+    ceph.rbd("snap", "create", "--skip-quiesce", f"{image}@monday")
     rbd = start("rbd", "rbd", "snap", "rollback", f"{image}@monday")
     locks = wait_until(lambda: _locks(stack), "the lock of rbd")
     assert finish().startswith("BusyError")

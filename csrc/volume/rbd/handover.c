@@ -60,7 +60,7 @@ static void handover_record(struct rbd_image *image, const struct rbd_note *note
 }
 
 // 0 if the lock's owner may be asked for it. -ENOENT: the lock is free, so a rollback may take it;
-// -EBUSY: the owner may be rolling back. The lock is read last, because it changes fastest.
+// -EBUSY: the owner may be rolling back.
 static int handover_check_rollback(struct rbd_image *image) {
     if (!vol_rbd_may_have_snapshots(image->cluster, image->layers)) {
         return 0;
@@ -82,8 +82,7 @@ static int handover_check_rollback(struct rbd_image *image) {
 // we have released the lock, which an owner ignores. librbd then tries again, unless the flag tells
 // our own watch to refuse as an owner would.
 void vol_rbd_handover_send(struct rbd_image *image, const struct rbd_note *note) {
-    bool asks = note->type == RBD_NOTE_REQUEST_LOCK && note->size > FLAG_AT;
-    int result = asks ? handover_check_rollback(image) : 0;
+    int result = note->size > FLAG_AT ? handover_check_rollback(image) : 0;
     if (result != 0) {
         cg_put_u32(note->bytes + RBD_NOTE_TYPE_AT, RBD_NOTE_RELEASED_LOCK);
         note->bytes[FLAG_AT] = result == -EBUSY;

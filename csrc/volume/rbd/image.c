@@ -139,7 +139,9 @@ static int image_open(struct rbd_image *image) {
     if (result == 0) {
         vol_ceph.rados_ioctx_set_namespace(image->pool, link->poolNamespace);
         vol_ceph.rados_set_pool_full_try(image->pool); // see space.c
-        vol_rbd_filter_start(image);
+        result = vol_rbd_filter_start(image);
+    }
+    if (result == 0) {
         result = (watches ? vol_ceph.rbd_open_by_id : vol_ceph.rbd_open_by_id_read_only)(
             image->pool, link->imageId, &image->handle, NULL);
     }

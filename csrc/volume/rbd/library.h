@@ -62,6 +62,7 @@ struct rbd_snap_spec {
     F(int, rados_conf_set, void *, const char *, const char *)                                     \
     F(void *, rados_cct, void *)                                                                   \
     F(uint64_t, rados_get_instance_id, void *)                                                     \
+    F(uint64_t, rados_get_last_version, void *)                                                    \
     F(int, rados_connect, void *)                                                                  \
     F(void, rados_shutdown, void *)                                                                \
     F(int, rados_cluster_fsid, void *, char *, size_t)                                             \

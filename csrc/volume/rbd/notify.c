@@ -36,6 +36,7 @@ struct cxx_watcher {
 
 static struct {
     void *(*context)(void *pool);
+    void (*assert_version)(void *pool, uint64_t version); // in its next operation
     uint8_t *(*bytes)(struct cxx_list *list);
     int (*watch)(void *, const struct cxx_string *, void *, uint64_t *, void *);
     int (*notify)(void *, const struct cxx_string *, void *, struct cxx_list *, uint64_t, void *);
@@ -100,32 +101,51 @@ static int filter_notify(void *pool, const struct cxx_string *object, void *comp
                          struct cxx_list *data, uint64_t timeout_ms, void *replies) {
     struct rbd_image *image = filter_find(pool, object);
     struct rbd_note note = {.id = 0};
-    if (image != NULL && filter_decode(data, &note)) {
-        image->filter.send(image, &note);
+    if (image == NULL || !filter_decode(data, &note) || note.type != RBD_NOTE_REQUEST_LOCK) {
+        return cxx.notify(pool, object, completion, data, timeout_ms, replies);
     }
-    return cxx.notify(pool, object, completion, data, timeout_ms, replies);
+    // An IoCtx consists of the C interface's handle. librbd repeats a request that has failed.
+    struct rbd_filter *filter = &image->filter;
+    pthread_mutex_lock(&filter->sending);
+    int result = vol_ceph.rados_stat(filter->pool, image->header, NULL, NULL);
+    uint64_t version = result == 0 ? vol_ceph.rados_get_last_version(filter->pool) : UINT64_MAX;
+    filter->send(image, &note);
+    cxx.assert_version(&filter->pool, version);
+    result = cxx.notify(&filter->pool, object, completion, data, timeout_ms, replies);
+    pthread_mutex_unlock(&filter->sending);
+    return result;
 }
 
 // The watch is last, so that a `watcher` proves that both calls are redirected.
 static void filter_install(void) {
     if (vol_ceph_find(IOCTX "3cctEv", &cxx.context) &&
+        vol_ceph_find(IOCTX "18set_assert_versionEm", &cxx.assert_version) &&
         vol_ceph_find("_Z" LIST "5c_strEv", &cxx.bytes) &&
         vol_ceph_redirect(AIO_NOTIFY, (uintptr_t)filter_notify, &cxx.notify)) {
         vol_ceph_redirect(AIO_WATCH, (uintptr_t)filter_watch, &cxx.watch);
     }
 }
 
-void vol_rbd_filter_start(struct rbd_image *image) {
+int vol_rbd_filter_start(struct rbd_image *image) {
     static const struct cxx_watcher methods = {.notify = filter_on_notify,
                                                .error = filter_on_error};
     static pthread_once_t once = PTHREAD_ONCE_INIT;
     if (image->filter.receive != NULL) {
+        int result =
+            vol_ceph.rados_ioctx_create2(image->cluster, image->link.poolId, &image->filter.pool);
+        if (result != 0) {
+            return result;
+        }
+        vol_ceph.rados_ioctx_set_namespace(image->filter.pool, image->link.poolNamespace);
+        vol_ceph.rados_set_pool_full_try(image->filter.pool);
+        pthread_mutex_init(&image->filter.sending, NULL);
         pthread_once(&once, filter_install);
         image->filter.methods = &methods;
         pthread_mutex_lock(&filters_mutex);
         cg_list_push_back(&filters, &image->filter.node);
         pthread_mutex_unlock(&filters_mutex);
     }
+    return 0;
 }
 
 void vol_rbd_filter_stop(struct rbd_image *image) {
@@ -133,6 +153,7 @@ void vol_rbd_filter_stop(struct rbd_image *image) {
         pthread_mutex_lock(&filters_mutex);
         cg_list_remove(&image->filter.node);
         pthread_mutex_unlock(&filters_mutex);
+        vol_ceph.rados_ioctx_destroy(image->filter.pool);
     }
 }
 

@@ -4,6 +4,7 @@
 #ifndef CG_VOLUME_RBD_NOTIFY_H
 #define CG_VOLUME_RBD_NOTIFY_H
 
+#include <pthread.h>
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stddef.h>
@@ -40,14 +41,18 @@ struct rbd_filter {
     const void *methods; // first, because librados takes this for a librados::WatchCtx2
     // False hides it from librbd. Its sender then waits up to 5 s for vol_rbd_answer.
     bool (*receive)(struct rbd_image *image, const struct rbd_note *note);
-    void (*send)(struct rbd_image *image, const struct rbd_note *note); // may change the bytes
+    // Gets each request for the lock, and may change its bytes. Ceph delivers the request only if
+    // the image's header, which includes the lock, has not changed since before this call.
+    void (*send)(struct rbd_image *image, const struct rbd_note *note);
+    void *pool; // for these requests alone
+    pthread_mutex_t sending;
     struct cg_list node;
     void *_Atomic watcher; // librbd's; NULL: the filter is not in effect
     _Atomic uint64_t watch;
 };
 
-// Call these before librbd opens the image, and after it has closed it.
-void vol_rbd_filter_start(struct rbd_image *image);
+// Call these before librbd opens the image, and after it has closed it. 0 or -errno.
+int vol_rbd_filter_start(struct rbd_image *image);
 void vol_rbd_filter_stop(struct rbd_image *image);
 
 // Fails a hidden request with a negative errno. With 0, its sender repeats it, unless another
