@@ -170,7 +170,10 @@ def _disks(status: Status) -> Iterator[str]:
     if lost and status.copysets.without_majority:
         yield "only if they are permanently lost: copygate copyset force --all"
     if any(s.scrub and s.scrub.bad_blocks for s in status.chunkservers):
-        yield "overwrite the bad blocks below, or restore their data from a backup"
+        yield (
+            "read the bad blocks below: restore or overwrite those that fail; the others may be "
+            "damaged only in a snapshot"
+        )
 
 
 def _space(status: Status) -> Iterator[str]:
