@@ -76,6 +76,13 @@ void _ZN8librados7v14_2_05IoCtx18set_assert_versionEm(void *pool, uint64_t versi
     NEXT(_ZN8librados7v14_2_05IoCtx18set_assert_versionEm)(pool, version);
 }
 
+int rbd_aio_compare_and_write(void *image, uint64_t offset, size_t length, const char *old,
+                              const char *data, void *completion, uint64_t *mismatch, int flags) {
+    step("copy");
+    return NEXT(rbd_aio_compare_and_write)(image, offset, length, old, data, completion, mismatch,
+                                           flags);
+}
+
 int rados_write_op_operate(void *operation, void *pool, const char *object, void *time, int flags) {
     step("repair");
     return NEXT(rados_write_op_operate)(operation, pool, object, time, flags);

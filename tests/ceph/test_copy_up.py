@@ -151,21 +151,40 @@ with core.Client(sys.argv[1]) as client, client.open_volume("disk"):
 """
 
 
+def _start_owner(stack, start, pause_library, step, until):
+    gateway = start(
+        "gateway",
+        *(sys.executable, "-P", "-c", OWNER, stack.mds_address),
+        **stack.env,
+        LD_PRELOAD=f"{os.environ.get('LD_PRELOAD', '')} {pause_library}",
+        PAUSE_AT=step,
+        PAUSE_UNTIL=str(until),
+    )
+    wait_until(lambda: says(gateway.log, "\nlocked"), "the gateway")
+    return gateway
+
+
+def test_flatten_completes_when_the_image_shrinks(
+    stack, ceph, parent, tmp_path, *, start, pause_library
+):
+    image = _linked_clone(stack, ceph, parent)
+    gateway = _start_owner(stack, start, pause_library, "copy", tmp_path / "shrunk")
+    flatten = start("rbd", "rbd", "flatten", image)
+    wait_until(lambda: says(gateway.log, "\npaused"), "the first copy")
+    ceph.rbd("resize", "--allow-shrink", "--size", f"{OBJECT // 2}B", image)
+    (tmp_path / "shrunk").touch()
+    assert flatten.wait() == 0
+    assert "parent:" not in run("rbd", "info", image, env=ceph.env).stdout
+    assert same(_exported(ceph, image, tmp_path), DATA[: OBJECT // 2])
+
+
 @pytest.mark.parametrize("options", [(), NO_MAP], ids=["plain", "no-map"])
 def test_crash_after_a_failed_flatten_loses_nothing(
     stack, ceph, client, parent, tmp_path, *, start, pause_library, options
 ):
     image = _linked_clone(stack, ceph, parent, *options)
     ceph.rbd("snap", "create", f"{image}@before")
-    gateway = start(
-        "gateway",
-        *(sys.executable, "-P", "-c", OWNER, stack.mds_address),
-        **stack.env,
-        LD_PRELOAD=f"{os.environ.get('LD_PRELOAD', '')} {pause_library}",
-        PAUSE_AT="repair",
-        PAUSE_UNTIL=str(tmp_path / "never"),
-    )
-    wait_until(lambda: says(gateway.log, "\nlocked"), "the gateway")
+    gateway = _start_owner(stack, start, pause_library, "repair", tmp_path / "never")
     with copies_refused(ceph):
         ceph.rbd("flatten", image, status=errno.EMSGSIZE)
         gateway.kill()

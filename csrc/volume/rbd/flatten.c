@@ -131,7 +131,10 @@ static int flatten_step(struct vol_rbd *rbd, const struct rbd_clone *layout) {
     }
     int result = flatten_copy(rbd, layout, offsets, count);
     flatten->offset = result == 0 ? next : flatten->offset;
-    return result;
+    uint64_t size;
+    bool has_shrunk =
+        result == -EINVAL && vol_ceph.rbd_get_size(rbd->image.handle, &size) == 0 && size < next;
+    return has_shrunk ? 0 : result; // the next step gets the new overlap
 }
 
 static int flatten_run(struct vol_rbd *rbd, struct rbd_job *job) {
@@ -140,7 +143,8 @@ static int flatten_run(struct vol_rbd *rbd, struct rbd_job *job) {
     int result = vol_rbd_read_clone(rbd, &layout);
     result = result != 0 ? result : flatten_step(rbd, &layout);
     if (result != 0 && result != -ETIMEDOUT) {
-        rbd->flatten.failure = result;
+        // The sender takes EINVAL for an image that is flat already.
+        rbd->flatten.failure = result == -EINVAL ? -EIO : result;
     } else if (!rbd->flatten.ready) {
         return 0;
     }
