@@ -991,7 +991,8 @@ static void what_is_bad_everywhere_stays_bad(uint64_t seed) {
     model_crash(model, wiped, SIMDISK_DROP_ALL);
     model_write(model, 1, 3);
     model_drain(model);
-    model->locked[1][3] = true; // nobody writes it, nor deletes the chunk
+    model->locked[1][3] = true;    // nobody writes it, nor deletes the chunk
+    model->with_snapshots = false; // a further one would keep the bad block
     model_check_equal(model);
     model_until(model, nothing_dirty, "checkpoints do not end");
     for (unsigned at = 0; at < 3; at++) {
