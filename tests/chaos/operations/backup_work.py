@@ -10,7 +10,7 @@ from chaos.operations.admin import Busy
 from chaos.operations.content import ProblemError
 from chaos.operations.history import check_same, now
 from chaos.operations.model import AbandonedError, Backup, RefusedError
-from chaos.operations.volume_work import any_pool, any_rate, any_volume, build
+from chaos.operations.volume_work import any_pool, any_rate, any_volume, build, write
 
 
 def backup(admin, volume=None):
@@ -100,6 +100,14 @@ def check_retained(admin):
         raise ProblemError("no complete backup of the group is left")
 
 
+def _fence_lost_writers(admin):
+    """A group snapshot refuses a silent writer. Its error says to open the volume elsewhere."""
+    for volume in admin.model.group:
+        if volume.left_open:
+            with contextlib.suppress(RefusedError):
+                write(admin, volume)
+
+
 def scheduled(admin):
     """The nightly run. It is repeated until it fails only for volumes that are being rewritten."""
     model, began, created = admin.model, now(), []
@@ -120,6 +128,8 @@ def scheduled(admin):
         run = admin.do("site.run_backups", job, long=True, abandon=True)
         created.extend(run.created)
         left = [failure for failure in run.failures if not is_excused(failure)]
+        if any("may still be writing" in failure.message for failure in left):
+            _fence_lost_writers(admin)
         if not run.failures:
             saved = {_volume_of(admin, info) for info in run.created}
             wanted = [v for v in windows if not (v.doomed or v.name.startswith("draft"))]

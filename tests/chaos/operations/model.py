@@ -69,6 +69,8 @@ class Volume:
     backed_up: bool = False
     held: bool = False
     """A running client has it open."""
+    left_open: bool = False
+    """A write got no answer and was given up, so its session may remain."""
     renaming: Periods = field(default_factory=Periods)
     exported: Periods = field(default_factory=Periods)
     """A gateway takes the volume over when it starts to serve it."""

@@ -121,6 +121,7 @@ def write(admin, volume=None, blocks=None):
             admin.do("write", volume, blocks, busy=Busy.FINAL)
         except RefusedError as refusal:
             change.refused = not refusal.doubt
+            volume.left_open |= refusal.doubt
             raise
 
 
