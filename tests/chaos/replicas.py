@@ -13,6 +13,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from chaos.patches import patched, read_patches
+
 _MAGIC = b"CGCHUNK1"
 _SLOTS = (0, 32 << 10)
 _DATA = 64 << 10
@@ -147,7 +149,8 @@ def _removed(folder: Path) -> bool:
 
 def _chunks(folder: Path) -> list[Chunk]:
     """A file without metadata is none: a write that was never committed may have made it."""
-    return [chunk for chunk in map(find_chunk, folder.glob("chunk_*")) if chunk is not None]
+    patches = read_patches(folder.parents[1])
+    return [patched(chunk, patches) for chunk in map(find_chunk, folder.glob("chunk_*")) if chunk]
 
 
 def compare(chunkservers: Mapping[str, Path], expected: Mapping[str, set[str]]) -> list[str]:
