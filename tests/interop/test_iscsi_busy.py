@@ -7,7 +7,7 @@ import pytest
 from support import isolation, scsi
 from support.iscsi import Lun, Target
 from support.iscsi_targets import Targets
-from support.libiscsi import ABORT_TASK, TASK_DOES_NOT_EXIST, Session
+from support.libiscsi import ABORT_TASK, TASK_DOES_NOT_EXIST, Answer, Session
 from support.process import free_port
 from support.stack import SHORT_LEASE_S, hanging
 from support.waiting import wait_until
@@ -72,19 +72,24 @@ def test_compare_and_write_that_ended_with_busy_can_be_repeated(targets: Targets
         assert _read(session, 0) == NEW
 
 
-def test_registration_that_ended_with_busy_can_be_repeated(targets: Targets) -> None:
+def test_registration_that_timed_out_can_be_repeated(targets: Targets) -> None:
     """The metadata server gets it, and hangs before it answers."""
     target = _target(targets)
     register = scsi.persistent_out(scsi.REGISTER)
     parameters = scsi.reserve_parameters(0, 0xA)
     with target.session() as session:
+
+        def answered() -> Answer | None:
+            answer = session.execute(register, parameters)
+            return None if answer.key == scsi.UNIT_ATTENTION else answer
+
         with hanging(targets.stack.mds):
-            assert session.execute(register, parameters).status == scsi.BUSY
+            assert answered() is None
         wait_until(lambda: _keys(session) == [0xA], "the registration")
-        _good(session, register, parameters)
+        assert wait_until(answered).status == scsi.GOOD
         assert _keys(session) == [0xA]
         # A new command is no repetition.
-        assert session.repeat_while_busy(register, parameters).status == scsi.RESERVATION_CONFLICT
+        assert wait_until(answered).status == scsi.RESERVATION_CONFLICT
 
 
 def _keys(session: Session) -> list[int]:

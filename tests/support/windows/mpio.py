@@ -35,7 +35,7 @@ _ATTENTIONS_FOR_CLASS_DRIVER = {
 }
 
 _RETRY_COUNT = 3
-_RESERVE_IN, _RESERVE_OUT, _SET_PORT_GROUPS = 0x5E, 0x5F, 0xA4
+_RESERVE_IN, _RESERVE_OUT, _REPORT_PORT_GROUPS, _SET_PORT_GROUPS = 0x5E, 0x5F, 0xA3, 0xA4
 _PORT_GROUP_DESIGNATOR = 5
 _REPORT_LENGTH = 4356
 
@@ -82,6 +82,7 @@ class Multipath:
         self.paths: list[Path] = []
         self.completed: Counter[str] = Counter()
         self.refused_takeovers = 0
+        self.refused_reports = 0  # REPORT TARGET PORT GROUPS that returned NOT READY
         self.refused_registrations = 0  # of arriving paths
         self._timers = timers
         self._registration: Command | None = None
@@ -181,8 +182,9 @@ class Multipath:
         """Sends a command of the module itself, and repeats it after a transient failure."""
         for _ in itertools.repeat(None) if attempts is None else range(attempts):
             answer = await path.session.execute(command)
-            if command.cdb[0] == _SET_PORT_GROUPS and answer.key == scsi.NOT_READY:
-                self.refused_takeovers += 1
+            if answer.key == scsi.NOT_READY:
+                self.refused_takeovers += command.cdb[0] == _SET_PORT_GROUPS
+                self.refused_reports += command.cdb[0] == _REPORT_PORT_GROUPS
             if not _is_transient(answer):
                 break
         return answer
@@ -259,7 +261,9 @@ class Multipath:
                 await self._start_using(path)
 
     async def _start_using(self, path: Path) -> None:
-        """The node's key is registered even if another node has preempted it."""
+        """The node's key is registered even if another node has preempted it. Only a unit
+        attention repeats the registration: BUSY, TASK SET FULL and TASK ABORTED have no sense data.
+        """
         if self._registration is not None:
             command = replace(self._registration, timeout_s=self._timers.pass_through_s)
             while _is_routine_attention(answer := await path.session.execute(command)):

@@ -5,11 +5,11 @@
 
 #include "base/clock.h"
 
-// Windows repeats the command immediately, so the response sets the pace.
 #define DELAY_NS (200 * CG_NS_PER_MS)
 
+// An abort must not wait.
 static bool register_needs_retry(const uint8_t *cdb, struct bs_status status) {
-    return is_register(cdb) && status.status == SAM_CHECK_CONDITION && status.key == KEY_NOT_READY;
+    return is_register(cdb) && is_temporary_failure(status) && status.status != SAM_TASK_ABORTED;
 }
 
 static void register_retry_abort(struct bs_command *command) {
@@ -47,6 +47,6 @@ void register_retry_advance(struct lun_state *state) {
         if (command->deadline_ns > cg_now_ns())
             return;
         cg_list_remove(&command->node);
-        bs_command_end(command, BS_CHECK(KEY_UNIT_ATTENTION, ASC_ACCESS_STATE_CHANGED));
+        bs_command_end(command, (struct bs_status){.status = SAM_BUSY}); // see arrival_status
     }
 }

@@ -9,7 +9,7 @@
 #include "base/clock.h"
 #include "frontends/tgt/commands/register_retry.h"
 
-// Windows abandons a new path's REGISTER after 35 s, whatever the disk's timeout. It retries BUSY.
+// Windows abandons a new path's REGISTER after 35 s, whatever the disk's timeout.
 #define REGISTER_TIMEOUT_MAX_NS (25 * CG_NS_PER_S)
 
 // A command that changes reservations.
@@ -178,7 +178,7 @@ static int submit(struct lun_state *state, struct scsi_cmd *cmd,
         return BS_FULL;
     }
     change->change.command->argument = &change->change;
-    if (is_register(change->cdb) && bs_lun_has_peer(state->lun))
+    if (is_register(change->cdb))
         change->change.command->deadline_ns =
             MIN(change->change.command->deadline_ns, cg_now_ns() + REGISTER_TIMEOUT_MAX_NS);
     if (lun_state_may_be_stale(state))

@@ -92,7 +92,10 @@ static bool needs_state(const struct lun_state *state, const uint8_t *cdb) {
     case 0xa4: // SET TARGET PORT GROUPS
         return !groups_known;
     case 0xa3:
-        return (cdb[1] & 0x1f) == 0x0a && !groups_known; // REPORT TARGET PORT GROUPS
+        // Windows waits for the report. A volume that the cluster refuses to open may never have
+        // a state, so that LUN reports only its own group, as unavailable.
+        return is_report_groups(cdb) && !groups_known &&
+               (state->machine.phase != LUN_UNAVAILABLE || lun_state_awaits_cluster(state));
     default:
         return alua_access(ALUA_STANDBY, cdb).status != SAM_GOOD;
     }

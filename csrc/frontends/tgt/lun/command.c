@@ -11,6 +11,7 @@
 #include "frontends/tgt/lun/dispatch.h"
 #include "frontends/tgt/lun/pursuit.h"
 #include "frontends/tgt/lun/task_set.h"
+#include "frontends/tgt/scsi/arrival.h"
 #include "volume/home.h"
 
 int bs_commands_create(struct bs_lun *lun) {
@@ -141,6 +142,9 @@ void bs_command_stop(struct bs_command *command, struct bs_status status) {
 int bs_finish(struct scsi_cmd *cmd, struct bs_status status) {
     if (status.status == SAM_GOOD) {
         return SAM_GOOD;
+    }
+    if (status.status != SAM_TASK_ABORTED || !host_is_marked_by_own_session(cmd)) {
+        status = arrival_status(host_cdb(cmd), status);
     }
     // tgtd's buffer is not initialised: nothing of it may leave.
     host_set_in_length(cmd, 0);

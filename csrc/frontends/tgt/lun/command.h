@@ -98,6 +98,7 @@ struct bs_status bs_command_failed(struct bs_lun *lun, int result, uint64_t mism
 // ---- Results of commands that end at once
 
 // Builds sense for `status`, sets the residuals so that nothing is sent, returns the SAM status.
+// Applies arrival_status, unless the command's own session has aborted it.
 int bs_finish(struct scsi_cmd *cmd, struct bs_status status);
 
 // CHECK CONDITION with key and code (ASC << 8 | ASCQ).

@@ -109,8 +109,11 @@ int bs_dispatch_now(struct bs_lun *lun, struct scsi_cmd *cmd) {
                         known ? ASC_INVALID_FIELD_IN_CDB : ASC_INVALID_OPCODE);
     }
     int status = bs_dispatch_admit(lun, cmd, op);
-    if (status != 0) {
-        return status == BS_ANSWERED_LATER ? BS_PENDING : status;
+    if (status == 0) {
+        status = op->perform(lun, cmd);
     }
-    return op->perform(lun, cmd);
+    if (status == SAM_BUSY || status == BS_FULL) { // may be returned without bs_finish
+        return bs_finish(cmd, (struct bs_status){.status = (uint8_t)status});
+    }
+    return status == BS_ANSWERED_LATER ? BS_PENDING : status;
 }

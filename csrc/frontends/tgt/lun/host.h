@@ -66,6 +66,8 @@ void host_complete(struct scsi_cmd *cmd, int status);
 // Whether a task management request waits for the command, and whether its session has ended.
 bool host_is_marked(const struct scsi_cmd *cmd);
 bool host_is_orphaned(struct scsi_cmd *cmd);
+// Whether such a request came from the command's own session.
+bool host_is_marked_by_own_session(struct scsi_cmd *cmd);
 
 // Task management requests no longer wait until the responses of the LUN's commands are sent.
 void host_release_requests(struct bs_lun *lun);

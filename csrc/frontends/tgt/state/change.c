@@ -131,10 +131,11 @@ static bool too_late(const struct lun_state_change *change) {
            (change->command != NULL && change->command->deadline_ns <= cg_now_ns());
 }
 
-static void end_late(struct lun_state *state) {
-    CG_LIST_FOREACH_SAFE (node, following, &state->postponed) {
+// A command keeps its deadline also behind a change that has a later one.
+static void end_late(struct cg_list *changes) {
+    CG_LIST_FOREACH_SAFE (node, following, changes) {
         struct lun_state_change *change = CG_CONTAINER_OF(node, struct lun_state_change, node);
-        if (too_late(change)) {
+        if (too_late(change) && (change->command != NULL || change->aborted)) {
             cg_list_remove(&change->node);
             change->end(change, (struct bs_status){.status = SAM_BUSY});
         }
@@ -151,7 +152,8 @@ static void requeue(struct lun_state *state) {
 }
 
 void lun_state_change_advance(struct lun_state *state) {
-    end_late(state);
+    end_late(&state->postponed);
+    end_late(&state->changes);
     for (;;) {
         if (state->made && state->lun->volume == NULL && !state->making->forbids_nothing)
             requeue(state);

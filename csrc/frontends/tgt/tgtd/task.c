@@ -154,6 +154,15 @@ bool host_is_marked(const struct scsi_cmd *cmd) {
     return cmd->management != NULL;
 }
 
+static struct tgt_task *request_of(const struct scsi_cmd *cmd) {
+    return (struct tgt_task *)(uintptr_t)cmd->management->id;
+}
+
+// A session has one connection.
+bool host_is_marked_by_own_session(struct scsi_cmd *cmd) {
+    return host_is_marked(cmd) && request_of(cmd)->connection == task_of(cmd)->connection;
+}
+
 bool host_is_orphaned(struct scsi_cmd *cmd) {
     return task_of(cmd)->connection->closed != 0;
 }
@@ -217,7 +226,7 @@ void host_reset_respond(struct host_reset *reset, bool done) {
     host_reset_unlink(reset);
     if (placeholder->management != NULL) {
         assert(placeholder->management->busy > 0);
-        struct tgt_task *task = (struct tgt_task *)(uintptr_t)placeholder->management->id;
+        struct tgt_task *task = request_of(placeholder);
         bool is_sent = task->connection->state != TGT_CONNECTION_CLOSING;
         detach_request(placeholder);
         if (!done && is_sent) {

@@ -15,6 +15,7 @@
 #include "frontends/tgt/lun/client.h"
 #include "frontends/tgt/lun/pursuit.h"
 #include "frontends/tgt/lun/task_set.h"
+#include "frontends/tgt/scsi/arrival.h"
 
 enum { VOLUMES = 64 };
 
@@ -385,8 +386,7 @@ void bs_command_end(struct bs_command *command, struct bs_status status) {
         check_io(fake->gateway, &fake_state(fake->gateway)->now->reservations,
                  fake_state(fake->gateway)->revision);
     fake->done = true;
-    fake->status = status.status;
-    fake->code = status.code;
+    fake->status = (uint8_t)bs_finish(command->cmd, status);
     fake->command = NULL;
     free(command->scratch);
     command->cmd = NULL;
@@ -415,7 +415,10 @@ uint64_t bs_command_remaining_ms(const struct bs_command *command) {
     return 1000;
 }
 
+// Only a command's own session aborts it here.
 int bs_finish(struct scsi_cmd *cmd, struct bs_status status) {
+    if (status.status != SAM_TASK_ABORTED)
+        status = arrival_status(of_cmd(cmd)->cdb, status);
     of_cmd(cmd)->code = status.code;
     return status.status;
 }

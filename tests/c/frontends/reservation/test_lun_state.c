@@ -317,6 +317,45 @@ static void register_has_a_short_deadline_despite_a_long_timeout(void **unused) 
     assert_int_equal(finish(registration), SAM_GOOD);
 }
 
+static void register_on_the_only_gateway_times_out_behind_a_slow_change(void **unused) {
+    (void)unused;
+    fake_gateways[0].lun.options.timeout_s = 3600;
+    assert_int_equal(finish(fake_reserve_out(0, 0, PR_REGISTER, 0, 0, 5)), SAM_GOOD);
+    fake_gateways[0].lun.served_elsewhere = false;
+    struct fake_command *slow = fake_reserve_out(0, 0, PR_RESERVE, 1, 5, 0);
+    struct fake_command *registration = fake_reserve_out(0, 1, PR_REGISTER, 0, 0, 6);
+    struct lun_state *state = fake_state(0);
+    assert_false(cg_list_empty(&state->changes));
+    struct bs_command *command =
+        CG_CONTAINER_OF(state->changes.next, struct lun_state_change, node)->command;
+    assert_true(command->deadline_ns <= cg_now_ns() + 25 * CG_NS_PER_S);
+    command->deadline_ns = 0;
+    lun_state_advance(state);
+    assert_false(slow->done);
+    assert_false(cg_list_empty(&state->refused_registers));
+    assert_int_equal(finish(registration), ASC_ACCESS_STATE_CHANGED);
+    assert_int_equal(finish(slow), SAM_GOOD);
+}
+
+static void port_groups_are_in_transition_until_the_cluster_answers_the_open(void **unused) {
+    (void)unused;
+    static const uint8_t report_groups[12] = {0xa3, 0x0a, 0, 0, 0, 0, 0, 0, 0, 64};
+    fake_open_error = -ETIMEDOUT;
+    fake_start(2, true);
+    assert_int_equal(finish(fake_send(2, 0, report_groups, 12, NULL, 0)), ASC_TRANSITION);
+    assert_int_equal(fake_state(2)->machine.phase, LUN_UNAVAILABLE);
+    assert_int_equal(finish(fake_send(2, 0, report_groups, 12, NULL, 0)), ASC_TRANSITION);
+    fake_open_error = -ENOENT;
+    fake_retry(2);
+    struct fake_command *report = fake_send(2, 0, report_groups, 12, NULL, 0);
+    assert_int_equal(report->data[4], ALUA_UNAVAILABLE);
+    assert_int_equal(finish(report), SAM_GOOD);
+    unsigned attentions = fake_gateways[2].attentions[0];
+    fake_open_error = 0;
+    fake_retry(2);
+    assert_true(fake_gateways[2].attentions[0] > attentions);
+}
+
 static void only_gateway_makes_io_wait_for_a_silent_cluster(void **unused) {
     (void)unused;
     fake_writer_is_silent = true;
@@ -578,6 +617,8 @@ int main(void) {
         CASE(failed_first_open_is_retried_and_the_lun_is_not_ready_meanwhile),
         CASE(register_gets_a_delayed_attention_while_the_lun_is_not_ready),
         CASE(register_has_a_short_deadline_despite_a_long_timeout),
+        CASE(register_on_the_only_gateway_times_out_behind_a_slow_change),
+        CASE(port_groups_are_in_transition_until_the_cluster_answers_the_open),
         CASE(only_gateway_makes_io_wait_for_a_silent_cluster),
         CASE(standby_takes_the_volume_only_when_it_is_free),
         CASE(restarted_gateway_leaves_the_volume_to_a_later_writer),
