@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// Preloaded, this stops a volume's worker before one step of its work: the calls to Ceph that
-// follow are as late as those of a frozen gateway. PAUSE_AT names the step. The worker prints
+// Preloaded, this stops a volume's thread before one step of its work: the calls to Ceph that
+// follow are as late as those of a frozen gateway. PAUSE_AT names the step. The thread prints
 // "paused", and continues when the file PAUSE_UNTIL exists.
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <pthread.h>
 #include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -13,6 +14,8 @@
 #include <unistd.h>
 
 #define NEXT(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
+
+#define FULL_FORCE 128
 
 static bool removed; // a blocklist entry
 
@@ -84,8 +87,25 @@ int rbd_aio_compare_and_write(void *image, uint64_t offset, size_t length, const
 }
 
 int rados_write_op_operate(void *operation, void *pool, const char *object, void *time, int flags) {
-    step("repair");
+    if (strncmp(object, "rbd_data.", 9) == 0) {
+        step((flags & FULL_FORCE) != 0 ? "repair" : "create");
+    }
     return NEXT(rados_write_op_operate)(operation, pool, object, time, flags);
+}
+
+int rados_aio_read_op_operate(void *operation, void *pool, void *completion, const char *object,
+                              int flags) {
+    char thread[16] = "";
+    pthread_getname_np(pthread_self(), thread, sizeof(thread));
+    if (strcmp(thread, "cg-rbd-helper") == 0) {
+        step("stat");
+    }
+    return NEXT(rados_aio_read_op_operate)(operation, pool, completion, object, flags);
+}
+
+ssize_t rbd_read(void *image, uint64_t offset, size_t length, char *data) {
+    step("inherit");
+    return NEXT(rbd_read)(image, offset, length, data);
 }
 
 int rbd_get_size(void *image, uint64_t *size) {

@@ -33,11 +33,12 @@ CHANGES = {
 
 @pytest.fixture(scope="module")
 def parent(ceph, tmp_path_factory):
-    path = tmp_path_factory.mktemp("parent") / "data"
+    path = tmp_path_factory.mktemp("large-objects") / "data"
     path.write_bytes(DATA)
-    ceph.rbd("import", "--object-size", "8M", path, f"{POOL}/large-objects")
-    ceph.rbd("snap", "create", f"{POOL}/large-objects@base")
-    return f"{POOL}/large-objects@base"
+    image = f"{POOL}/{path.parent.name}"
+    ceph.rbd("import", "--object-size", "8M", path, image)
+    ceph.rbd("snap", "create", f"{image}@base")
+    return f"{image}@base"
 
 
 def _linked_clone(stack, ceph, parent, *options):
@@ -87,22 +88,18 @@ def test_change_does_not_land_without_its_copy(stack, ceph, client, parent, tmp_
     assert same(_exported(ceph, f"{image}@before", tmp_path), DATA)
 
 
-@pytest.mark.parametrize("closes", [False, True], ids=["fenced", "closed"])
-def test_next_writer_completes_the_copies(stack, ceph, client, parent, tmp_path, *, closes):
+@pytest.mark.parametrize("before", ["failover", "flatten"])
+def test_writer_completes_the_copies_of_librbd(stack, ceph, client, parent, tmp_path, *, before):
     image = _linked_clone(stack, ceph, parent)
     with copies_refused(ceph):
-        former = client.open_volume("/disk")
-        with pytest.raises(errors.CopygateError):
-            former.pwrite(NEW, OBJECT)
-        if closes:
-            former.close()
+        ceph.rbd("flatten", image, status=errno.EMSGSIZE)
+    with contextlib.suppress(errors.FencedError), client.open_volume("/disk"):
+        if before == "failover":
+            client.open_volume("/disk").close()
         else:
-            _, address = ceph.rbd("lock", "ls", image).rsplit(maxsplit=1)
-            ceph.ceph("osd", "blocklist", "add", address)
-    client.open_volume("/disk").close()
-    ceph.rbd("flatten", image)
-    with contextlib.suppress(errors.CopygateError):
-        former.close()
+            ceph.rbd("flatten", image)
+    if before == "failover":
+        ceph.rbd("flatten", image)
     assert same(_exported(ceph, image, tmp_path), DATA)
 
 
@@ -168,7 +165,7 @@ def test_flatten_completes_when_the_image_shrinks(
     stack, ceph, parent, tmp_path, *, start, pause_library
 ):
     image = _linked_clone(stack, ceph, parent)
-    gateway = _start_owner(stack, start, pause_library, "copy", tmp_path / "shrunk")
+    gateway = _start_owner(stack, start, pause_library, "stat", tmp_path / "shrunk")
     flatten = start("rbd", "rbd", "flatten", image)
     wait_until(lambda: says(gateway.log, "\npaused"), "the first copy")
     ceph.rbd("resize", "--allow-shrink", "--size", f"{OBJECT // 2}B", image)

@@ -151,7 +151,7 @@ def test_object_map_is_used_only_while_it_is_sound(stack, ceph, client, tmp_path
 
 @pytest.mark.parametrize("cloned", [False, True], ids=["plain", "clone"])
 def test_interrupted_rollback_gives_no_false_hole(
-    stack, ceph, client, *, other_pool, tmp_path, cloned
+    stack, ceph, client, *, other_pool, tmp_path, cloned, capfd
 ):
     options = (*SMALL, "--data-pool", other_pool)
     image = f"{POOL}/{ceph.create_image(SIZE, *options)}"
@@ -179,9 +179,20 @@ def test_interrupted_rollback_gives_no_false_hole(
     stack.copygate("volume", "link", "disk", f"rbd:{image}", "--ceph-user", "admin")
     with client.open_volume("disk", read_only=True) as reader:
         assert same(check(reader), content)
-    with client.open_volume("disk") as writer:  # librbd follows the map while it has the lock
-        check(writer)
     ceph.rbd("snap", "create", f"{image}@after")
+    with client.open_volume("disk") as writer:  # librbd follows the map while it has the lock
+        _data(writer, content)
+        assert same(writer.pread(MIB, 0), content[:MIB])
+        for call in (
+            lambda: writer.pread(SIZE, 0),
+            lambda: writer.pwrite(b"x", MIB + 8 * KIB),
+            lambda: writer.trim(32 * KIB, MIB),
+        ):
+            with pytest.raises(errors.CopygateError):
+                call()
+        assert "rbd object-map rebuild" in capfd.readouterr().err
+        ceph.rbd("object-map", "rebuild", image)
+        assert same(check(writer), content)
     stack.copygate("volume", "link", "after", f"rbd:{image}@after", "--ceph-user", "admin")
     with client.open_volume("after") as snapshot:
         assert same(check(snapshot), _content(ceph, f"{image}@after", tmp_path))

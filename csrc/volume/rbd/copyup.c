@@ -1,240 +1,234 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// Keeps a copy from the parent that fails halfway from damaging a clone.
+// Copies a clone's inherited data into an object before librbd gets a change of that object.
 //
-// librbd marks an object in the object map before it copies the parent's data to it. If Ceph then
-// refuses the copy, or the writer dies, the mark remains, and `rbd flatten` of Ceph 16.2.15 (not of
-// 18.2.7) skips the object and loses that data. A mark cannot be removed, so these functions force
-// the copy. That takes at most one object for each request that was in flight.
+// librbd's own copy can lose that data in three ways:
 //
-// sweep.c decides when the whole image is searched.
-#include <errno.h>
-#include <inttypes.h>
-#include <stdio.h>
+// - It marks the object as present before it copies. If the copy fails or the writer dies,
+//   `rbd flatten` of Ceph 16.2.15 skips the object.
+// - It copies zeros if an ancestor disappears meanwhile (image.h).
+// - With snapshots, it sends the copy and the change separately, and Ceph may refuse only the copy.
+//
+// So this code reads the data, confirms the ancestors, marks the object as pending, and creates it.
+// The gateway may stop after any of these steps. librbd still copies afterwards, because only that
+// updates the map in its memory, but a copy does not change an object that exists.
 #include <stdlib.h>
 #include <string.h>
-#include <sys/eventfd.h>
 #include <sys/param.h>
 
+#include "base/bytes.h"
+#include "base/log.h"
+#include "volume/rbd/map.h"
 #include "volume/rbd/objects.h"
 #include "volume/rbd/rbd.h"
 
-#define MAP_HEADER  18U    // bytes; two bits for each object follow, highest bits first
-#define MAP_WINDOW  16384U // objects
-#define SWEEP_STATS 64U    // in one job
-#define NAME_SIZE   RBD_OBJECT_NAME_SIZE
+#define SPARSE_UNIT 65536U
+#define SHRINK_NS   (60 * CG_NS_PER_S) // from a request until librbd reports the smaller size
 
-int vol_rbd_read_clone(struct vol_rbd *rbd, struct rbd_clone *layout) {
-    void *image = rbd->image.handle;
-    struct rbd_info info;
-    uint64_t features;
-    *layout = (struct rbd_clone){.objects = 0};
-    int result = vol_ceph.rbd_get_overlap(image, &layout->overlap);
-    result = result != 0 ? result : vol_ceph.rbd_get_features(image, &features);
-    if (result != 0 || layout->overlap == 0) {
-        return result;
-    }
-    if ((result = vol_ceph.rbd_stat(image, &info, sizeof(info))) != 0 ||
-        (result = vol_ceph.rbd_get_stripe_unit(image, &layout->unit)) != 0 ||
-        (result = vol_ceph.rbd_get_stripe_count(image, &layout->width)) != 0 ||
-        (result = vol_ceph.rbd_get_block_name_prefix(image, layout->prefix,
-                                                     sizeof(layout->prefix))) != 0) {
-        return result;
-    }
-    layout->object_size = info.object_size;
-    layout->period = info.object_size * layout->width;
-    layout->objects = layout->overlap / layout->period * layout->width +
-                      MIN(layout->width, howmany(layout->overlap % layout->period, layout->unit));
-    layout->exposed = (features & RBD_FEATURE_OBJECT_MAP) != 0 ? layout->objects : 0;
-    return 0;
-}
-
-void vol_rbd_name_object(const struct rbd_clone *layout, uint64_t number, char *name) {
-    snprintf(name, NAME_SIZE, "%s.%016" PRIx64, layout->prefix, number);
-}
-
-uint64_t vol_rbd_object_at(const struct rbd_clone *layout, uint64_t offset) {
-    return offset / layout->period * layout->width + offset / layout->unit % layout->width;
-}
-
-// Reads the layout, and the objects [*first, *end) that may hold inherited data of the request.
-static int layout_locate(struct vol_rbd *rbd, const struct rbd_request *request,
-                         struct rbd_clone *layout, uint64_t *first, uint64_t *end) {
-    int result = vol_rbd_read_clone(rbd, layout);
-    *first = *end = 0;
-    if (layout->exposed > 0) {
-        *first = request->offset / layout->period * layout->width;
-        *end = MIN(layout->objects,
-                   howmany(request->offset + request->length, layout->period) * layout->width);
-    }
-    return result;
-}
-
-// Reads the window of the object map that has an object.
-static int map_read(struct vol_rbd *rbd, uint64_t number, uint8_t map[MAP_WINDOW / 4]) {
-    char name[NAME_SIZE];
-    snprintf(name, sizeof(name), "rbd_object_map.%s", rbd->image.link.imageId);
-    memset(map, 0, MAP_WINDOW / 4);
-    int result = vol_ceph.rados_read(rbd->image.pool, name, (char *)map, MAP_WINDOW / 4,
-                                     MAP_HEADER + (number - number % MAP_WINDOW) / 4);
-    return MIN(result, 0);
-}
-
-// States 1 and 3. State 2 means that the object is being removed.
-static bool map_is_marked(const uint8_t *map, uint64_t number) {
-    return (map[number % MAP_WINDOW / 4] >> (6 - number % 4 * 2) & 1) != 0;
-}
-
-// 1, 0 or -errno.
-static int map_has(struct vol_rbd *rbd, uint64_t number) {
-    uint8_t map[MAP_WINDOW / 4];
-    int result = map_read(rbd, number, map);
-    return result != 0 ? result : map_is_marked(map, number);
-}
-
-// ---- One object
-
-// On a thread of librbd, which does not report a comparison to rbd_poll_io_events.
-static void copy_on_end(void *completion, void *context) {
-    (void)completion;
-    struct rbd_request *request = context;
-    struct vol_rbd *rbd = request->rbd;
-    request->copy_ended = true;
-    rbd->space.copy_ended = true;
-    eventfd_write(rbd->image.event_fd, 1);
-}
-
-void *vol_rbd_poll_copies(struct vol_rbd *rbd) {
-    uint32_t count = atomic_exchange(&rbd->space.copy_ended, false) ? rbd->request_count : 0;
-    for (struct rbd_request *request = rbd->requests; request < rbd->requests + count; request++) {
-        if (request->copy_ended) {
-            request->copy_ended = false;
-            rbd->space.copy_ended = true;
-            return request->completion;
-        }
-    }
-    return NULL;
-}
-
-// If a clone has snapshots, librbd sends the copy and the write as two operations. Should Ceph
-// refuse only the first, the second would create the object without the parent's data. But a
-// comparison waits for its copy, and this one changes nothing.
-int vol_rbd_start_copy(struct vol_rbd *rbd, uint64_t offset, void *completion) {
-    return vol_ceph.rbd_aio_compare_and_write(rbd->image.handle, offset, 1, "\xa5", "\xa5",
-                                              completion, NULL, 0);
-}
-
-// A trim creates no object.
-int vol_rbd_copy_up(struct vol_rbd *rbd, struct rbd_request *request) {
-    const struct rbd_clone *layout = &rbd->space.layout;
-    uint64_t end = !request->thin && layout->objects > 0 ? request->offset + request->length : 0;
-    for (uint64_t at = request->offset; at < end; at += layout->unit - at % layout->unit) {
-        request->object = vol_rbd_object_at(layout, at);
-        if (request->object < layout->objects && !isset(rbd->space.copied, request->object)) {
-            request->copying = true;
-            request->rbd = rbd;
-            if (vol_ceph.rbd_aio_create_completion(request, copy_on_end, &request->completion) !=
-                0) {
-                return -ENOMEM;
-            }
-            return vol_rbd_start_copy(rbd, at, request->completion);
-        }
-    }
-    return 0;
-}
-
-static int object_force(struct vol_rbd *rbd, const char *name, const char *data, size_t length) {
-    void *operation = vol_ceph.rados_create_write_op();
-    // It does nothing if a write has created the object meanwhile.
-    vol_ceph.rados_write_op_exec(operation, "rbd", "copyup", data, length, NULL);
-    int result =
-        vol_ceph.rados_write_op_operate(operation, rbd->space.pool, name, NULL, RADOS_FULL_FORCE);
-    vol_ceph.rados_release_write_op(operation);
-    return result;
-}
-
-// Copies the parent's data to a missing object. Without `force`, -ENOSPC if there is any.
-static int object_copy_up(struct vol_rbd *rbd, const struct rbd_clone *layout, uint64_t number,
-                          bool force) {
-    char name[NAME_SIZE];
-    uint64_t size;
-    vol_rbd_name_object(layout, number, name);
-    int result = vol_ceph.rados_stat(rbd->space.pool, name, &size, NULL);
-    if (result != -ENOENT) {
-        return result;
-    }
-    // `rbd resize` may have removed the object just now.
-    if (force && (result = map_has(rbd, number)) != 1) {
-        return result;
-    }
-    char *data = malloc(layout->object_size);
-    result = data == NULL ? -ENOMEM : 0;
-    uint64_t at = number / layout->width * layout->period + number % layout->width * layout->unit;
-    size_t length = 0;
-    for (; result >= 0 && length < layout->object_size && at < layout->overlap;
-         at += layout->unit * layout->width) {
-        result = (int)vol_ceph.rbd_read(rbd->image.handle, at,
-                                        MIN(layout->unit, layout->overlap - at), data + length);
-        length += (size_t)MAX(result, 0);
-    }
-    while (length > 0 && data[length - 1] == 0) {
-        length--;
-    }
-    if (result >= 0 && (result = vol_rbd_confirm(&rbd->image, cg_boottime_ns())) == 0 &&
-        length > 0) {
-        result = force ? object_force(rbd, name, data, length) : -ENOSPC;
-    }
-    free(data);
-    return MIN(result, 0);
-}
-
-int vol_rbd_check_trim(struct vol_rbd *rbd, const struct rbd_request *request) {
+struct copy {
+    struct cg_list node; // rbd_copies.active
+    uint64_t number;
+    struct rbd_job check;
+    uint64_t since_boot_ns; // see vol_rbd_confirm
     struct rbd_clone layout;
-    uint64_t number, end;
-    int result = layout_locate(rbd, request, &layout, &number, &end);
-    for (; result == 0 && number < end; number++) {
-        result = object_copy_up(rbd, &layout, number, false);
+    struct rbd_object object;
+    uint64_t end; // of its stripes in the image, if it is about to create the object; otherwise 0
+};
+
+// ---- Shrinking
+//
+// librbd does not remove an object that the map in its memory lacks. A shrink therefore waits for
+// the copies that it cuts, and later ones are left to librbd.
+
+bool vol_rbd_resize_admit(struct vol_rbd *rbd, const struct rbd_note *note) {
+    struct rbd_copies *copies = &rbd->copies;
+    uint64_t size = note->size >= RBD_NOTE_PAYLOAD_AT + 8
+                        ? cg_get_u64(note->bytes + RBD_NOTE_PAYLOAD_AT)
+                        : UINT64_MAX;
+    bool waits = false;
+    pthread_mutex_lock(&rbd->mutex);
+    bool fails = size < copies->unknown_end;
+    if (!fails && (size <= copies->shrink_size || cg_now_ns() >= copies->shrink_until_ns)) {
+        copies->shrink_size = size;
+        copies->shrink_until_ns = cg_now_ns() + SHRINK_NS;
+    }
+    CG_LIST_FOREACH (node, &copies->active) {
+        waits |= size < CG_CONTAINER_OF(node, struct copy, node)->end;
+    }
+    pthread_mutex_unlock(&rbd->mutex);
+    if (fails) {
+        cg_log(CG_LOG_WARNING,
+               "rbd:%s: a copy from the parent has failed; open the volume again "
+               "before you shrink the image",
+               rbd->image.link.name);
+    }
+    if (fails || waits) {
+        vol_rbd_answer(&rbd->image, note->id, fails ? -EBUSY : 0);
+    }
+    return !fails && !waits;
+}
+
+// False if a shrink may cut the object.
+static bool copy_exclude_shrink(struct vol_rbd *rbd, struct copy *copy) {
+    const struct rbd_clone *layout = &copy->layout;
+    uint64_t end = MIN(layout->overlap, (copy->number / layout->width + 1) * layout->period);
+    pthread_mutex_lock(&rbd->mutex);
+    bool is_asked = cg_now_ns() < rbd->copies.shrink_until_ns && rbd->copies.shrink_size < end;
+    copy->end = is_asked || layout->size < end ? 0 : end;
+    pthread_mutex_unlock(&rbd->mutex);
+    return copy->end != 0;
+}
+
+// ---- The steps
+
+static int copy_run_check(struct vol_rbd *rbd, struct rbd_job *job) {
+    struct copy *copy = CG_CONTAINER_OF(job, struct copy, check);
+    int result = vol_rbd_confirm(&rbd->image, copy->since_boot_ns);
+    if (result == 0 && (result = vol_rbd_read_clone(rbd, &copy->layout)) != 0) {
+        return vol_rbd_failed(&rbd->image, result, "cannot read the image's layout");
     }
     return result;
 }
 
-// ---- Marked objects
+static int copy_check(struct vol_rbd *rbd, struct copy *copy, uint64_t since_boot_ns) {
+    copy->since_boot_ns = since_boot_ns;
+    int result = vol_rbd_call(rbd, &copy->check, copy_run_check);
+    return result == -ENOENT ? -ESTALE : result;
+}
 
-int vol_rbd_repair_some(struct vol_rbd *rbd, const struct rbd_clone *layout, uint64_t first,
-                        uint64_t *end) {
-    struct rbd_space *space = &rbd->space;
-    // The overlap never grows, and sound objects within it are never removed.
-    if (space->sound == NULL && (space->sound = calloc(layout->objects / 8 + 1, 1)) == NULL) {
+// Returns the length of the inherited data.
+static ssize_t copy_read(struct vol_rbd *rbd, const struct copy *copy, char *data) {
+    const struct rbd_clone *layout = &copy->layout;
+    size_t length = 0;
+    for (uint64_t at = vol_rbd_object_start(layout, copy->number); at < copy->end;
+         at += layout->unit * layout->width) {
+        size_t wanted = MIN(layout->unit, copy->end - at);
+        ssize_t got = vol_ceph.rbd_read(rbd->image.handle, at, wanted, data + length);
+        if (got != (ssize_t)wanted) {
+            return got < 0 ? got : -EIO;
+        }
+        length += wanted;
+    }
+    return (ssize_t)length;
+}
+
+static bool is_zero(const char *data, size_t length) {
+    return data[0] == 0 && memcmp(data, data + 1, length - 1) == 0;
+}
+
+// Without a snapshot context, all snapshots of the clone get the object too.
+static int copy_create(struct vol_rbd *rbd, const struct copy *copy, const char *data,
+                       size_t length, int flags) {
+    void *operation = vol_ceph.rados_create_write_op();
+    vol_ceph.rados_write_op_create(operation, RADOS_CREATE_EXCLUSIVE, NULL);
+    for (size_t start = 0, end; start < length; start = end + SPARSE_UNIT) {
+        for (end = start; end < length && !is_zero(data + end, MIN(SPARSE_UNIT, length - end));) {
+            end = MIN(end + SPARSE_UNIT, length);
+        }
+        if (end > start) {
+            vol_ceph.rados_write_op_write(operation, data + start, end - start, start);
+        }
+    }
+    int result =
+        vol_ceph.rados_write_op_operate(operation, rbd->space.pool, copy->object.name, NULL, flags);
+    vol_ceph.rados_release_write_op(operation);
+    return result == -EEXIST ? 0 : result;
+}
+
+// Makes librbd copy the object. A comparison waits for its copy, and this one changes nothing.
+static int copy_by_librbd(struct vol_rbd *rbd, const struct copy *copy) {
+    void *completion;
+    if (vol_ceph.rbd_aio_create_completion(NULL, NULL, &completion) != 0) {
         return -ENOMEM;
     }
-    uint8_t map[MAP_WINDOW / 4];
-    struct rbd_object objects[SWEEP_STATS];
-    uint64_t numbers[SWEEP_STATS], base = (*end - 1) / MAP_WINDOW * MAP_WINDOW, next = *end;
-    size_t count = 0;
-    int result = map_read(rbd, base, map);
-    while (result == 0 && count < SWEEP_STATS && next > MAX(first, base)) {
-        next--;
-        if (map_is_marked(map, next) && !isset(space->sound, next)) {
-            vol_rbd_name_object(layout, next, objects[count].name);
-            numbers[count++] = next;
-        }
+    int result = vol_ceph.rbd_aio_compare_and_write(
+        rbd->image.handle, vol_rbd_object_start(&copy->layout, copy->number), 1, "\xa5", "\xa5",
+        completion, NULL, 0);
+    if (result == 0) {
+        vol_ceph.rbd_aio_wait_for_complete(completion);
+        result = (int)vol_ceph.rbd_aio_get_return_value(completion);
     }
-    result = result != 0 ? result : vol_rbd_stat_objects(space->pool, objects, count);
-    for (size_t i = 0; result == 0 && i < count; i++) {
-        result = objects[i].result == 0 ? 0 : object_copy_up(rbd, layout, numbers[i], true);
-        if (result == 0) {
-            setbit(space->sound, numbers[i]);
-        }
+    vol_ceph.rbd_aio_release(completion);
+    return result == -EILSEQ ? 0 : MIN(result, 0);
+}
+
+static int copy_store(struct vol_rbd *rbd, const struct copy *copy, const char *data, size_t length,
+                      bool repairs) {
+    const struct rbd_image *image = &rbd->image;
+    if (rbd->space.full && !repairs) {
+        return -ENOSPC;
     }
-    *end = result == 0 ? next : *end;
+    int result = vol_rbd_map_change(image, copy->number, RBD_MAP_ABSENT, RBD_MAP_PENDING);
+    if (result == 0) {
+        result = copy_create(rbd, copy, data, length, repairs ? RADOS_FULL_FORCE : RADOS_FULL_TRY);
+    }
+    if (result != 0) {
+        vol_rbd_map_change(image, copy->number, RBD_MAP_PENDING, RBD_MAP_ABSENT);
+        return result;
+    }
+    if (copy->layout.has_map && !repairs && (result = copy_by_librbd(rbd, copy)) != 0) {
+        pthread_mutex_lock(&rbd->mutex);
+        rbd->copies.unknown_end = MAX(rbd->copies.unknown_end, copy->end);
+        pthread_mutex_unlock(&rbd->mutex);
+    }
     return result;
 }
 
-void vol_rbd_repair(struct vol_rbd *rbd, const struct rbd_request *request) {
-    struct rbd_clone layout;
-    uint64_t first, end;
-    int result = layout_locate(rbd, request, &layout, &first, &end);
-    while (result == 0 && end > first) {
-        result = vol_rbd_repair_some(rbd, &layout, first, &end);
+static int copy_inherit(struct vol_rbd *rbd, struct copy *copy, bool repairs) {
+    int result = copy_check(rbd, copy, 0);
+    if (result != 0 || copy->number >= copy->layout.objects) {
+        return result;
     }
+    if (!copy_exclude_shrink(rbd, copy)) {
+        result = rbd->space.full ? -ENOSPC : copy_by_librbd(rbd, copy);
+        rbd->space.sweeps_asked += result != 0;
+        return result == -EINVAL ? 0 : result; // the shrink has begun
+    }
+    char *data = malloc(copy->layout.object_size);
+    ssize_t length = data == NULL ? -ENOMEM : copy_read(rbd, copy, data);
+    result = length < 0 ? (int)length : copy_check(rbd, copy, cg_boottime_ns());
+    if (result == 0 && !is_zero(data, (size_t)length)) {
+        result = copy_store(rbd, copy, data, (size_t)length, repairs);
+    }
+    free(data);
+    return result;
+}
+
+// ---- One copy of an object at a time
+
+static bool copy_is_active(const struct vol_rbd *rbd, uint64_t number) {
+    CG_LIST_FOREACH (node, &rbd->copies.active) {
+        if (CG_CONTAINER_OF(node, struct copy, node)->number == number) {
+            return true;
+        }
+    }
+    return false;
+}
+
+int vol_rbd_copy_up(struct vol_rbd *rbd, uint64_t number, bool repairs, char *error) {
+    struct copy copy = {.number = number};
+    pthread_mutex_lock(&rbd->mutex);
+    while (copy_is_active(rbd, number)) {
+        pthread_cond_wait(&rbd->progress, &rbd->mutex);
+    }
+    cg_list_push_back(&rbd->copies.active, &copy.node);
+    pthread_mutex_unlock(&rbd->mutex);
+
+    vol_rbd_name_object(&rbd->gate.layout, number, copy.object.name);
+    int result = vol_rbd_stat_objects(rbd->space.pool, &copy.object, 1);
+    if (result == 0 && copy.object.result == -ENOENT) {
+        result = copy_inherit(rbd, &copy, repairs);
+    }
+    if (result == -ENOSPC || result == -EDQUOT) {
+        vol_rbd_set_full(rbd, true);
+    }
+    if (copy.check.result != 0) {
+        memcpy(error, copy.check.error, RBD_ERROR_SIZE);
+    }
+
+    pthread_mutex_lock(&rbd->mutex);
+    cg_list_remove(&copy.node);
+    pthread_cond_broadcast(&rbd->progress);
+    pthread_mutex_unlock(&rbd->mutex);
+    return result;
 }

@@ -164,6 +164,7 @@ static bool engine_on_note(struct rbd_image *image, const struct rbd_note *note)
         rbd->space.sweeps_asked++;
     }
     return vol_rbd_handover_receive(image, note) &&
+           (note->type != RBD_NOTE_RESIZE || vol_rbd_resize_admit(rbd, note)) &&
            (note->type != RBD_NOTE_FLATTEN || vol_rbd_flatten_admit(rbd, note));
 }
 
@@ -260,6 +261,7 @@ static void engine_on_released(struct cg_mds_call *call, int result) {
 
 static int engine_run_disconnect(struct vol_rbd *rbd, struct rbd_job *job) {
     (void)job;
+    vol_rbd_stop_helpers(rbd);
     vol_rbd_drain(rbd);
     int swept = vol_rbd_space_close(rbd); // if not, the next writer evicts us, and sweeps
     int result = vol_rbd_disconnect(&rbd->image);

@@ -2,10 +2,8 @@
 //
 // Copies a clone's inherited data before librbd gets another client's request to flatten it.
 //
-// If the clone has snapshots, librbd's flatten sends two operations for each object: the copy, and
-// an empty write. Should a full pool refuse only the copy, the write would create an object that
-// hides the parent's data. Ceph 16 also skips objects whose copy has failed before (copyup.c).
-// Neither matters once every object with inherited data exists, and none is ever removed.
+// librbd's flatten can lose that data in the same ways as its writes (copyup.c). It cannot once
+// every object with inherited data exists, and none is ever removed.
 //
 // Until then the request gets no answer, and its sender repeats it every 5 s.
 #include <string.h>
@@ -13,10 +11,8 @@
 #include <sys/param.h>
 
 #include "base/log.h"
-#include "volume/rbd/objects.h"
 #include "volume/rbd/rbd.h"
 
-#define COPIES_MAX     10U // at a time, as in librbd
 #define SEARCH_OBJECTS 1024U
 #define ABANDONED_NS   (30 * CG_NS_PER_S)
 
@@ -61,113 +57,97 @@ static int flatten_search(struct vol_rbd *rbd, const struct rbd_clone *layout) {
     return result;
 }
 
-// Finds an offset in each of the next objects with data, and moves *at beyond them.
-static size_t flatten_select(const struct rbd_runs *runs, const struct rbd_clone *layout,
-                             uint64_t *at, uint64_t offsets[COPIES_MAX]) {
-    size_t count = 0;
-    uint64_t end = runs->offset;
+// Selects the next objects with data, and moves `next` beyond them.
+static void flatten_select(struct rbd_flatten *flatten, const struct rbd_clone *layout) {
+    const struct rbd_runs *runs = &flatten->runs;
+    uint64_t end = runs->offset, *at = &flatten->next;
     for (const struct rbd_run *run = runs->found; run < runs->found + runs->count; run++) {
         end = MIN(end + run->length, layout->overlap);
         for (; run->data && *at < end; *at += layout->unit - *at % layout->unit) {
-            size_t i = 0;
-            while (i < count &&
-                   vol_rbd_object_at(layout, offsets[i]) != vol_rbd_object_at(layout, *at)) {
+            unsigned i = 0;
+            while (i < flatten->count &&
+                   flatten->copies[i].number != vol_rbd_object_at(layout, *at)) {
                 i++;
             }
-            if (i == COPIES_MAX) {
-                return count;
+            if (i == RBD_HELPERS_MAX) {
+                return;
             }
-            if (i == count) {
-                offsets[count++] = *at;
+            if (i == flatten->count) {
+                flatten->copies[flatten->count++].number = vol_rbd_object_at(layout, *at);
             }
         }
         *at = MAX(*at, end);
     }
-    return count;
 }
 
-static int flatten_copy(struct vol_rbd *rbd, const struct rbd_clone *layout,
-                        const uint64_t *offsets, size_t count) {
-    struct rbd_object objects[COPIES_MAX];
-    for (size_t i = 0; i < count; i++) {
-        vol_rbd_name_object(layout, vol_rbd_object_at(layout, offsets[i]), objects[i].name);
-    }
-    int result = vol_rbd_stat_objects(rbd->space.pool, objects, count);
-    result = result != 0 ? result : vol_rbd_confirm(&rbd->image, cg_boottime_ns());
-    void *copies[COPIES_MAX];
-    size_t started = 0;
-    for (size_t i = 0; result == 0 && i < count; i++) {
-        if (objects[i].result == 0) {
-            continue;
-        }
-        result = rbd->space.full ? -ENOSPC
-                                 : vol_ceph.rbd_aio_create_completion(NULL, NULL, &copies[started]);
-        if (result == 0 && (result = vol_rbd_start_copy(rbd, offsets[i], copies[started++])) != 0) {
-            vol_ceph.rbd_aio_release(copies[--started]);
-        }
-    }
-    for (size_t i = 0; i < started; i++) {
-        vol_ceph.rbd_aio_wait_for_complete(copies[i]);
-        int value = (int)vol_ceph.rbd_aio_get_return_value(copies[i]);
-        vol_ceph.rbd_aio_release(copies[i]);
-        if (value < 0 && value != -EILSEQ) {
-            rbd->space.sweeps_asked++;
-            result = value;
-        }
-    }
-    return result;
-}
-
-static int flatten_step(struct vol_rbd *rbd, const struct rbd_clone *layout) {
-    struct rbd_flatten *flatten = &rbd->flatten;
-    uint64_t offsets[COPIES_MAX], next = flatten->offset;
-    if (next >= layout->overlap) {
-        flatten->ready = true;
-        return 0;
-    }
-    size_t count = flatten_select(&flatten->runs, layout, &next, offsets);
-    if (next == flatten->offset) {
-        return flatten_search(rbd, layout);
-    }
-    int result = flatten_copy(rbd, layout, offsets, count);
-    flatten->offset = result == 0 ? next : flatten->offset;
-    uint64_t size;
-    bool has_shrunk =
-        result == -EINVAL && vol_ceph.rbd_get_size(rbd->image.handle, &size) == 0 && size < next;
-    return has_shrunk ? 0 : result; // the next step gets the new overlap
-}
-
-static int flatten_run(struct vol_rbd *rbd, struct rbd_job *job) {
+static int flatten_run_select(struct vol_rbd *rbd, struct rbd_job *job) {
     (void)job;
+    struct rbd_flatten *flatten = &rbd->flatten;
     struct rbd_clone layout;
     int result = vol_rbd_read_clone(rbd, &layout);
-    result = result != 0 ? result : flatten_step(rbd, &layout);
-    if (result != 0 && result != -ETIMEDOUT) {
-        // The sender takes EINVAL for an image that is flat already.
-        rbd->flatten.failure = result == -EINVAL ? -EIO : result;
-    } else if (!rbd->flatten.ready) {
+    if (result != 0) {
+        return vol_rbd_failed(&rbd->image, result, "cannot read the image's layout");
+    }
+    if (flatten->offset >= layout.overlap) {
+        flatten->ready = true;
+        vol_rbd_answer(&rbd->image, flatten->waiting, 0);
         return 0;
     }
-    vol_rbd_answer(&rbd->image, rbd->flatten.waiting, 0);
-    return result;
+    flatten_select(flatten, &layout);
+    return flatten->next == flatten->offset ? flatten_search(rbd, &layout) : 0;
+}
+
+// ---- On a helper
+
+static int flatten_run_copy(struct vol_rbd *rbd, struct rbd_job *job) {
+    uint64_t number = CG_CONTAINER_OF(job, struct rbd_flatten_copy, job)->number;
+    return vol_rbd_copy_up(rbd, number, false, job->error);
 }
 
 // ---- On the reactor
 
-static void flatten_done(struct vol_rbd *rbd, struct rbd_job *job) {
-    if (job->result == -ESTALE || rbd->image.broken != 0) {
-        vol_fence(rbd->volume, -ESTALE, job->error);
-    } else if (job->result != 0) {
-        cg_log(CG_LOG_WARNING, "%s: cannot copy from the parent for `rbd flatten`: %s",
-               rbd->volume->path, strerror(-job->result));
-        vol_rbd_sweep(rbd);
+static void flatten_note_result(struct vol_rbd *rbd, const struct rbd_job *job) {
+    struct rbd_flatten *flatten = &rbd->flatten;
+    if (job->result == 0) {
+        return;
     }
+    flatten->next = flatten->offset;
+    if (job->result == -ETIMEDOUT || flatten->failure != 0) {
+        return;
+    }
+    // The sender takes EINVAL for an image that is flat already.
+    flatten->failure = job->result == -EINVAL ? -EIO : job->result;
+    vol_rbd_answer(&rbd->image, flatten->waiting, 0);
+    const char *reason = job->error[0] != '\0' ? job->error : strerror(-job->result);
+    if (job->result == -ESTALE || rbd->image.broken != 0) {
+        vol_fence(rbd->volume, -ESTALE, reason);
+    } else {
+        cg_log(CG_LOG_WARNING, "%s: cannot copy from the parent for `rbd flatten`: %s",
+               rbd->volume->path, reason);
+    }
+}
+
+static void flatten_on_copied(struct vol_rbd *rbd, struct rbd_job *job) {
+    rbd->flatten.pending--;
+    flatten_note_result(rbd, job);
+}
+
+static void flatten_on_selected(struct vol_rbd *rbd, struct rbd_job *job) {
+    struct rbd_flatten *flatten = &rbd->flatten;
+    for (; flatten->pending < flatten->count; flatten->pending++) {
+        vol_rbd_run_beside(rbd, &flatten->copies[flatten->pending].job, flatten_run_copy,
+                           flatten_on_copied);
+    }
+    flatten_note_result(rbd, job);
 }
 
 void vol_rbd_flatten(struct vol_rbd *rbd) {
     struct rbd_flatten *flatten = &rbd->flatten;
     if (flatten->failure == 0 && cg_reactor_now(rbd->volume->reactor) < flatten->wanted_until_ns &&
-        !flatten->ready && !flatten->copying.busy && rbd->locked && rbd->volume->fenced == 0) {
-        vol_rbd_run(rbd, &flatten->copying, flatten_run, flatten_done);
+        !flatten->ready && !flatten->selecting.busy && flatten->pending == 0 && rbd->locked &&
+        rbd->volume->fenced == 0) {
+        flatten->offset = flatten->next;
+        flatten->count = 0;
+        vol_rbd_run(rbd, &flatten->selecting, flatten_run_select, flatten_on_selected);
     }
 }

@@ -18,13 +18,12 @@
 
 #include "base/clock.h"
 #include "volume/loop/volume.h"
+#include "volume/rbd/map.h"
 #include "volume/rbd/objects.h"
 
-#define SEARCH_NS CG_NS_PER_S
-#define BATCH     64U // objects that are queried at once, unless one stripe has more
-// An object map has its length at this offset, and then two bits for each object; 0: it is absent.
-#define MAP_COUNT_AT  10U
-#define MAP_STATES_AT 18U
+#define SEARCH_NS    CG_NS_PER_S
+#define BATCH        64U // objects that are queried at once, unless one stripe has more
+#define MAP_COUNT_AT 10U // an object map has its length at this offset
 // Loading this many entries of a map costs about as much as querying one object.
 #define MAP_ENTRIES_PER_QUERY 16384U
 
@@ -118,7 +117,7 @@ static int chain_confirm(struct search *search) {
 
 static bool level_map_has(const struct level *level, uint64_t object) {
     return level->map == NULL ||
-           ((uint8_t)level->map[MAP_STATES_AT + object / 4] >> (6 - 2 * (object % 4)) & 3U) != 0;
+           vol_rbd_map_state((uint8_t *)level->map + RBD_MAP_STATES_AT, object) != RBD_MAP_ABSENT;
 }
 
 static bool level_may_have(const struct level *level, uint64_t object) {
@@ -132,19 +131,15 @@ static uint64_t layout_count_objects(const struct rbd_layout *layout) {
 }
 
 // A writer marks an object in the map before it creates it, or else marks the map as invalid.
-// A map that is missing, damaged or too short is not used.
+// A map that is missing, too short, or damaged according to the OSD is not used.
 static int level_load_map(struct level *level) {
     const struct rbd_layer *layer = level->layer;
-    struct rbd_object object;
-    int length = snprintf(object.name, sizeof(object.name), "rbd_object_map.%s", layer->image_id);
-    if (layer->snapshot_id != RBD_NO_SNAPSHOT) {
-        snprintf(object.name + length, sizeof(object.name) - (size_t)length, ".%016" PRIx64,
-                 layer->snapshot_id);
-    }
+    char name[RBD_OBJECT_NAME_SIZE];
+    vol_rbd_map_name(layer->image_id, layer->snapshot_id, name);
     size_t size;
     uint64_t entries = 0, needed = layout_count_objects(level->layout);
-    int result = vol_rbd_load_map(level->headers, &object, &level->map, &size);
-    if (result == 0 && size >= MAP_STATES_AT + howmany(needed, 4)) {
+    int result = vol_rbd_call_method(level->headers, name, "object_map_load", &level->map, &size);
+    if (result == 0 && size >= RBD_MAP_STATES_AT + howmany(needed, 4)) {
         memcpy(&entries, level->map + MAP_COUNT_AT, sizeof(entries));
     }
     if (le64toh(entries) < needed) {

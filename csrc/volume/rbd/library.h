@@ -23,6 +23,7 @@
 #define RBD_LOCK_EXCLUSIVE         0
 #define RBD_NOTIFY_EVENTFD         2
 #define RBD_ZERO_THICK             1
+#define RADOS_CREATE_EXCLUSIVE     1
 #define RADOS_ORDER_AS_WRITE       4
 #define RADOS_FULL_TRY             64
 #define RADOS_FULL_FORCE           128
@@ -131,6 +132,8 @@ struct rbd_snap_spec {
     F(void *, rados_create_write_op, void)                                                         \
     F(void, rados_release_write_op, void *)                                                        \
     F(void, rados_write_op_assert_exists, void *)                                                  \
+    F(void, rados_write_op_create, void *, int, const char *)                                      \
+    F(void, rados_write_op_write, void *, const char *, size_t, uint64_t)                          \
     F(void, rados_write_op_exec, void *, const char *, const char *, const char *, size_t, int *)  \
     F(int, rados_write_op_operate, void *, void *, const char *, time_t *, int)                    \
     F(int, rados_aio_write_op_operate, void *, void *, void *, const char *, time_t *, int)        \

@@ -4,6 +4,7 @@
 #include <errno.h>
 #include <semaphore.h>
 #include <stdbool.h>
+#include <stdio.h>
 
 #include "volume/rbd/library.h"
 
@@ -89,12 +90,13 @@ int vol_rbd_stat_objects(void *pool, struct rbd_object *objects, size_t count) {
     return objects_run(pool, objects, count);
 }
 
-int vol_rbd_load_map(void *pool, struct rbd_object *object, char **map, size_t *size) {
-    *map = NULL;
+int vol_rbd_call_method(void *pool, const char *name, const char *method, char **reply,
+                        size_t *size) {
+    *reply = NULL;
     *size = 0;
-    object->operation = vol_ceph.rados_create_read_op();
-    vol_ceph.rados_read_op_exec(object->operation, "rbd", "object_map_load", "", 0, map, size,
-                                NULL);
-    int result = objects_run(pool, object, 1);
-    return result != 0 ? result : object->result;
+    struct rbd_object object = {.operation = vol_ceph.rados_create_read_op()};
+    snprintf(object.name, sizeof(object.name), "%s", name);
+    vol_ceph.rados_read_op_exec(object.operation, "rbd", method, "", 0, reply, size, NULL);
+    int result = objects_run(pool, &object, 1);
+    return result != 0 ? result : object.result;
 }

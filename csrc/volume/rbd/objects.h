@@ -22,7 +22,8 @@ struct rbd_object {
 // Queries all objects with a name at once. A missing object is not an error: its result is -ENOENT.
 int vol_rbd_stat_objects(void *pool, struct rbd_object *objects, size_t count);
 
-// Loads an object map, whose checksums the OSD verifies. Free `*map` with rados_buffer_free.
-int vol_rbd_load_map(void *pool, struct rbd_object *object, char **map, size_t *size);
+// Calls a method of the OSD class `rbd` that has no input. Free `*reply` with rados_buffer_free.
+int vol_rbd_call_method(void *pool, const char *name, const char *method, char **reply,
+                        size_t *size);
 
 #endif

@@ -4,7 +4,8 @@
 //
 // The reactor's thread submits IO and collects completions. Calls that block are jobs for the
 // volume's worker thread. Nothing in librbd can be cancelled, so the worker may outlive the volume.
-// Jobs and librbd therefore use only memory of struct vol_rbd.
+// Jobs and librbd therefore use only memory of struct vol_rbd. A job that concerns one object runs
+// on a helper thread, so that it holds up neither the worker nor other objects.
 #ifndef CG_VOLUME_RBD_RBD_H
 #define CG_VOLUME_RBD_RBD_H
 
@@ -13,11 +14,14 @@
 #include "volume/io/io.h"
 #include "volume/rbd/holes.h"
 
+#define RBD_HELPERS_MAX 8U
+#define RBD_STALE_MAP   (-EUCLEAN)
+
 extern const struct vol_engine vol_rbd_engine;
 
 struct rbd_job {
     struct cg_list node;
-    int (*run)(struct vol_rbd *rbd, struct rbd_job *job);   // on the worker
+    int (*run)(struct vol_rbd *rbd, struct rbd_job *job);   // on the worker or a helper
     void (*done)(struct vol_rbd *rbd, struct rbd_job *job); // on the reactor
     bool busy;
     int result;
@@ -26,7 +30,6 @@ struct rbd_job {
 
 struct rbd_request {
     struct cg_list node;           // sending.free
-    struct vol_rbd *rbd;           // while `copying`
     struct vol_transfer *transfer; // NULL: unused, or given up
     struct cg_timer timer;
     struct cg_range range; // held by a change that was given up
@@ -34,46 +37,61 @@ struct rbd_request {
     uint32_t length;
     void *completion;       // librbd's
     uint8_t *buffer;        // READ: the data; BLOCK_STATUS: struct rbd_runs
-    struct rbd_job job;     // BLOCK_STATUS, a confirmation, or a check in a full pool
+    struct rbd_job job;     // BLOCK_STATUS, a confirmation, the gate, or a check in a full pool
     uint64_t since_boot_ns; // see vol_rbd_confirm
     bool thin;              // it zeroes the range without allocating it
-    bool copying;           // `completion` is that of vol_rbd_copy_up
-    atomic_bool copy_ended;
-    uint64_t object; // which it copies
+    uint64_t object;        // for which it waits at the gate
+    bool checks_map;
+    bool copies;
 };
 
 // Stripe units go round `width` objects. One such set of objects covers a `period` of the image.
 struct rbd_clone {
+    uint64_t size; // the new one as soon as a shrink begins
     uint64_t object_size;
     uint64_t unit;
     uint64_t width;
     uint64_t period;
     uint64_t overlap; // with the parent
     uint64_t objects; // that can inherit data
-    uint64_t exposed; // those of them in which a failed copy may have left something to repair
+    bool has_map;
     char prefix[100];
+};
+
+// The reactor's once the image is locked. Other threads only read `layout`.
+struct rbd_gate {
+    struct rbd_clone layout; // when the image was locked
+    uint8_t *copied;         // a bit for each object that needs no copy from the parent
+    uint8_t *map;            // the object map at that time; checked objects count as present
+    uint64_t mapped;         // its objects; 0 if it cannot be stale
+};
+
+// Under the mutex.
+struct rbd_copies {
+    struct cg_list active;
+    uint64_t shrink_size; // the smallest that was requested recently
+    uint64_t shrink_until_ns;
+    uint64_t unknown_end; // librbd's map may lack a copied object below this offset
 };
 
 struct rbd_space {
     atomic_bool full;         // the data pool
     atomic_uint sweeps_asked; // raised when a copy from the parent may have failed
     atomic_uint swept;        // its value when the last complete sweep began
-    atomic_bool copy_ended;   // of some request
 
     // The reactor's.
     bool announced; // `full`, as it was last logged and reported
     struct cg_mds_call report;
     struct rbd_job sweeping;
-    struct rbd_clone layout; // when the image was locked
-    uint8_t *copied;         // a bit for each object that no longer inherits data
 
     // The worker's.
     void *pool; // the data pool, without FULL_TRY
     void *probes[2];
     unsigned round;
+
+    // The sweep's.
     unsigned sweeping_for;
     uint64_t unswept; // the objects below this one
-    uint8_t *sound;   // a bit for each object that needs no repair
 };
 
 struct rbd_flatten {
@@ -81,24 +99,37 @@ struct rbd_flatten {
     _Atomic uint64_t waiting; // the ID of the last request's notification
     atomic_int failure;       // for the next request
     atomic_bool ready;        // nothing is left to copy
-    struct rbd_job copying;
+    struct rbd_job selecting;
+    unsigned pending; // of the copies
 
-    // The worker's.
+    // The worker's while no copy is pending.
     uint64_t offset; // everything below it is copied
+    uint64_t next;   // its value once `copies` have succeeded
+    unsigned count;
+    struct rbd_flatten_copy {
+        struct rbd_job job;
+        uint64_t number;
+    } copies[RBD_HELPERS_MAX];
     struct rbd_runs runs;
 };
 
 struct vol_rbd {
     atomic_uint references;
     struct rbd_image image;
+    struct rbd_gate gate;
+    struct rbd_copies copies;
     struct rbd_space space;
     struct rbd_flatten flatten;
     struct rbd_chain chain; // the worker's
 
-    pthread_mutex_t mutex; // for the two lists
-    pthread_cond_t wake;
-    struct cg_list queued; // jobs
+    pthread_mutex_t mutex;   // for the members of this paragraph
+    pthread_cond_t wake;     // the worker
+    pthread_cond_t progress; // a helper, its call or its copy has ended
+    struct cg_list queued;   // jobs
+    struct cg_list queued_beside;
     struct cg_list finished;
+    unsigned helpers;
+    bool stopping; // helpers get no more jobs and no more calls
 
     struct cg_volume *volume;
     struct cg_watch watch;
@@ -144,6 +175,20 @@ void vol_rbd_run(struct vol_rbd *rbd, struct rbd_job *job,
                  int (*run)(struct vol_rbd *, struct rbd_job *),
                  void (*done)(struct vol_rbd *, struct rbd_job *));
 
+// The same for a helper. Such a job must not use the worker's members of struct rbd_image. It may
+// set its `error`, which is empty at first.
+void vol_rbd_run_beside(struct vol_rbd *rbd, struct rbd_job *job,
+                        int (*run)(struct vol_rbd *, struct rbd_job *),
+                        void (*done)(struct vol_rbd *, struct rbd_job *));
+
+// Runs a job on the worker and waits for its result; -ECANCELED if the volume is closing. On a
+// helper, or on the worker after vol_rbd_stop_helpers.
+int vol_rbd_call(struct vol_rbd *rbd, struct rbd_job *job,
+                 int (*run)(struct vol_rbd *, struct rbd_job *));
+
+// Waits until all helpers have ended. On the worker.
+void vol_rbd_stop_helpers(struct vol_rbd *rbd);
+
 // Calls `done` of the finished jobs. After `closing` is set, only that of the last job.
 void vol_rbd_reap_jobs(struct vol_rbd *rbd);
 
@@ -177,30 +222,37 @@ void vol_rbd_set_full(struct vol_rbd *rbd, bool full);
 // Logs and reports a change. With `repeat`, also reports that the pool is still full.
 void vol_rbd_space_follow(struct vol_rbd *rbd, bool repeat);
 
-// ---- copyup.c. Only vol_rbd_copy_up and vol_rbd_poll_copies run on the reactor.
+// ---- layout.c
 
-int vol_rbd_read_clone(struct vol_rbd *rbd, struct rbd_clone *layout);
+int vol_rbd_read_clone(struct vol_rbd *rbd, struct rbd_clone *layout); // on the worker
 void vol_rbd_name_object(const struct rbd_clone *layout, uint64_t number, char *name);
+uint64_t vol_rbd_count_objects(const struct rbd_clone *layout, uint64_t size);
 uint64_t vol_rbd_object_at(const struct rbd_clone *layout, uint64_t offset);
+uint64_t vol_rbd_object_start(const struct rbd_clone *layout, uint64_t number);
 
-// Has librbd copy the object at `offset` from the parent. The completion's -EILSEQ is a success.
-int vol_rbd_start_copy(struct vol_rbd *rbd, uint64_t offset, void *completion);
+// ---- gate.c
 
-// If a change would need a copy from the parent, sets `copying` and starts only that. 0 or -errno.
-int vol_rbd_copy_up(struct vol_rbd *rbd, struct rbd_request *request);
+// vol_rbd_lock, which also sets the gate up. On the worker.
+int vol_rbd_lock_for_writing(struct vol_rbd *rbd);
+void vol_rbd_gate_free(struct vol_rbd *rbd);
 
-// The completion of such a copy that has ended, or NULL.
-void *vol_rbd_poll_copies(struct vol_rbd *rbd);
+// Whether an object of a read or change is not ready. If so, run vol_rbd_gate_prepare as the
+// request's job on a helper, call vol_rbd_gate_open if it succeeds, and ask again.
+bool vol_rbd_gate_holds(struct vol_rbd *rbd, struct rbd_request *request);
+void vol_rbd_gate_open(struct vol_rbd *rbd, const struct rbd_request *request);
 
-// -ENOSPC if the trim would leave an object to repair. Otherwise 0, or an error of librbd.
-int vol_rbd_check_trim(struct vol_rbd *rbd, const struct rbd_request *request);
+// Returns as vol_rbd_copy_up does, or RBD_STALE_MAP.
+int vol_rbd_gate_prepare(struct vol_rbd *rbd, struct rbd_job *job);
 
-// Completes the copies from the parent that a change had begun when the pool refused it.
-void vol_rbd_repair(struct vol_rbd *rbd, const struct rbd_request *request);
+// ---- copyup.c
 
-// Does the same for the objects from *end down to `first`, and lowers *end. It may stop early.
-int vol_rbd_repair_some(struct vol_rbd *rbd, const struct rbd_clone *layout, uint64_t first,
-                        uint64_t *end);
+// Creates an object if it is missing and inherits data. `repairs` is for one that the map has, and
+// ignores a full pool. Call it where vol_rbd_call is allowed. Returns a result of librbd, or sets
+// `error` too. -ETIMEDOUT calls for a repetition; -ESTALE: the image must get no more IO.
+int vol_rbd_copy_up(struct vol_rbd *rbd, uint64_t number, bool repairs, char *error);
+
+// The filter (notify.h) for a request to resize the image.
+bool vol_rbd_resize_admit(struct vol_rbd *rbd, const struct rbd_note *note);
 
 // ---- flatten.c
 
@@ -210,12 +262,9 @@ bool vol_rbd_flatten_admit(struct vol_rbd *rbd, const struct rbd_note *note);
 // Continues the copies that such a request waits for. On the reactor.
 void vol_rbd_flatten(struct vol_rbd *rbd);
 
-// ---- sweep.c. Only vol_rbd_sweep runs on the reactor.
+// ---- sweep.c
 
-// vol_rbd_lock, with what a clone needs after it.
-int vol_rbd_lock_for_writing(struct vol_rbd *rbd);
-
-// Sweeps if that is due: in the background, or before closing.
+// Sweeps if that is due: in the background, or on the worker before closing.
 void vol_rbd_sweep(struct vol_rbd *rbd);
 int vol_rbd_sweep_finish(struct vol_rbd *rbd);
 

@@ -17,18 +17,6 @@ static bool lacks_space(ssize_t result) {
     return result == -ENOSPC || result == -EDQUOT;
 }
 
-// Any failed change may have left a copy from the parent incomplete.
-static ssize_t request_outcome(struct vol_rbd *rbd, const struct rbd_request *request) {
-    ssize_t value = vol_ceph.rbd_aio_get_return_value(request->completion);
-    if (request->copying && value == -EILSEQ) {
-        return 0;
-    }
-    if (value < 0 && request->buffer == NULL) {
-        rbd->space.sweeps_asked++;
-    }
-    return value;
-}
-
 // ---- Ending
 
 static void request_release(struct rbd_request *request) {
@@ -38,7 +26,6 @@ static void request_release(struct rbd_request *request) {
     }
     free(request->buffer);
     request->buffer = NULL;
-    request->copying = false;
 }
 
 static void request_recycle(struct cg_volume *volume, struct rbd_request *request) {
@@ -97,7 +84,6 @@ void vol_rbd_drain(struct vol_rbd *rbd) {
     for (uint32_t i = 0; i < rbd->request_count; i++) {
         if (rbd->requests[i].completion != NULL) {
             vol_ceph.rbd_aio_wait_for_complete(rbd->requests[i].completion);
-            request_outcome(rbd, &rbd->requests[i]);
         }
         request_release(&rbd->requests[i]);
     }
@@ -147,7 +133,7 @@ static void request_repeat(struct cg_volume *volume, struct rbd_request *request
 
 static bool must_verify(const struct vol_rbd *rbd);
 static int request_start(struct vol_rbd *rbd, struct rbd_request *request);
-static void request_continue(struct vol_rbd *rbd, struct rbd_request *request, int result);
+static void request_on_prepared(struct vol_rbd *rbd, struct rbd_job *job);
 
 // If librbd 18 loses the parent during a read, it returns zeros. Each job checks for that first.
 static bool may_lack_parent(const struct vol_rbd *rbd) {
@@ -199,7 +185,6 @@ static bool request_reads_zeros(struct vol_rbd *rbd, const struct rbd_request *r
 // object by truncating it, which would extend a shorter object.
 static int request_run_refused(struct vol_rbd *rbd, struct rbd_job *job) {
     struct rbd_request *request = CG_CONTAINER_OF(job, struct rbd_request, job);
-    vol_rbd_repair(rbd, request);
     return request->thin && request_reads_zeros(rbd, request) ? 0 : -ENOSPC;
 }
 
@@ -210,11 +195,10 @@ static void request_on_refused(struct vol_rbd *rbd, struct rbd_job *job) {
 void vol_rbd_reap_requests(struct vol_rbd *rbd) {
     void *completion;
     // One at a time: any completion may close the volume, and the rest then belongs to the worker.
-    while (!rbd->closing && ((completion = vol_rbd_poll_copies(rbd)) != NULL ||
-                             vol_ceph.rbd_poll_io_events(rbd->image.handle, &completion, 1) == 1)) {
+    while (!rbd->closing && vol_ceph.rbd_poll_io_events(rbd->image.handle, &completion, 1) == 1) {
         struct rbd_request *request = vol_ceph.rbd_aio_get_arg(completion);
         assert(request->completion == completion);
-        ssize_t value = request_outcome(rbd, request);
+        ssize_t value = vol_ceph.rbd_aio_get_return_value(completion);
         int result = 0;
         if (lacks_space(value)) {
             vol_rbd_set_full(rbd, true);
@@ -223,12 +207,6 @@ void vol_rbd_reap_requests(struct vol_rbd *rbd) {
         }
         if (value < 0) {
             result = request_errno(rbd, request, (int)value);
-            vol_rbd_sweep(rbd);
-        } else if (request->copying) {
-            setbit(rbd->space.copied, request->object);
-            request_release(request);
-            request_continue(rbd, request, rbd->volume->fenced);
-            continue;
         } else if (request->transfer != NULL && request->transfer->kind == VOL_READ) {
             if (vol_reads_need_lease(rbd->volume) && !vol_lease_holds(rbd->volume)) {
                 request_repeat(rbd->volume, request);
@@ -265,9 +243,9 @@ static int request_write(void *image, const struct rbd_request *request) {
 static int request_send(struct vol_rbd *rbd, struct rbd_request *request) {
     const struct vol_transfer *transfer = request->transfer;
     void *image = rbd->image.handle;
-    int result = transfer->kind == VOL_READ ? 0 : vol_rbd_copy_up(rbd, request);
-    if (request->copying) {
-        return result;
+    if (vol_rbd_gate_holds(rbd, request)) {
+        vol_rbd_run_beside(rbd, &request->job, vol_rbd_gate_prepare, request_on_prepared);
+        return 0;
     }
     if (vol_ceph.rbd_aio_create_completion(request, NULL, &request->completion) != 0) {
         return -ENOMEM;
@@ -301,36 +279,39 @@ static bool must_verify(const struct vol_rbd *rbd) {
            (rbd->locked && cg_boottime_ns() >= rbd->trusted_until_boot_ns);
 }
 
-static int request_run_check(struct vol_rbd *rbd, struct rbd_job *job) {
-    return vol_rbd_check_trim(rbd, CG_CONTAINER_OF(job, struct rbd_request, job));
+static int request_gate_errno(struct vol_rbd *rbd, const struct rbd_request *request) {
+    const struct rbd_job *job = &request->job;
+    if (job->result == -ESTALE && job->error[0] != '\0') {
+        vol_fence(rbd->volume, -ESTALE, job->error);
+        return -ESTALE;
+    }
+    if (job->error[0] != '\0') {
+        cg_log(CG_LOG_ERROR, "%s: %s", rbd->volume->path, job->error);
+        return job->result == -EACCES ? -EACCES : -EIO;
+    }
+    return request_errno(rbd, request, job->result);
 }
 
-// Sends a change after a step that had to precede it.
-static void request_continue(struct vol_rbd *rbd, struct rbd_request *request, int result) {
+static void request_on_prepared(struct vol_rbd *rbd, struct rbd_job *job) {
+    struct rbd_request *request = CG_CONTAINER_OF(job, struct rbd_request, job);
+    if (job->result == 0) {
+        vol_rbd_gate_open(rbd, request);
+    }
+    bool may_continue = job->result == 0 || job->result == -ETIMEDOUT;
+    int result = may_continue ? rbd->volume->fenced : request_gate_errno(rbd, request);
     if (result == 0 && request->transfer != NULL && must_verify(rbd)) {
         request_repeat(rbd->volume, request);
     } else if (result != 0 || request->transfer == NULL ||
-               (result = request_send(rbd, request)) != 0) {
+               (result = request_start(rbd, request)) != 0) {
         vol_rbd_finish(rbd, request, result);
     }
-}
-
-static void request_on_checked(struct vol_rbd *rbd, struct rbd_job *job) {
-    struct rbd_request *request = CG_CONTAINER_OF(job, struct rbd_request, job);
-    request_continue(rbd, request, request_errno(rbd, request, job->result));
 }
 
 // A full pool gets only reads and trims.
 static int request_start(struct vol_rbd *rbd, struct rbd_request *request) {
     request->thin = transfer_is_thin(request->transfer);
-    if (request->transfer->kind == VOL_READ || !rbd->space.full) {
-        return request_send(rbd, request);
-    }
-    if (!request->thin) {
-        return -ENOSPC;
-    }
-    vol_rbd_run(rbd, &request->job, request_run_check, request_on_checked);
-    return 0;
+    bool needs_space = request->transfer->kind != VOL_READ && !request->thin;
+    return needs_space && rbd->space.full ? -ENOSPC : request_send(rbd, request);
 }
 
 static uint32_t piece_length(const struct vol_transfer *transfer) {

@@ -1,8 +1,10 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// The thread that makes a volume's blocking calls to Ceph.
+// The threads that make a volume's blocking calls to Ceph: one worker, and helpers that exist only
+// while they have jobs.
 #include <assert.h>
 #include <signal.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/eventfd.h>
@@ -13,17 +15,31 @@
 void vol_rbd_unref(struct vol_rbd *rbd) {
     if (atomic_fetch_sub(&rbd->references, 1) == 1) {
         close(rbd->image.event_fd);
+        vol_rbd_gate_free(rbd);
         pthread_cond_destroy(&rbd->wake);
+        pthread_cond_destroy(&rbd->progress);
         pthread_mutex_destroy(&rbd->mutex);
         free(rbd);
     }
 }
 
-static int worker_run(struct vol_rbd *rbd, struct rbd_job *job) {
+static void worker_run(struct vol_rbd *rbd, struct rbd_job *job) {
     uint64_t size;
     bool follows = rbd->image.watching && job != &rbd->disconnecting;
     int result = follows ? vol_rbd_refresh(&rbd->image, &size) : 0;
-    return result != 0 ? result : job->run(rbd, job);
+    job->result = result != 0 ? result : job->run(rbd, job);
+    memcpy(job->error, rbd->image.error, sizeof(job->error));
+}
+
+// Under the mutex. A job without `done` is a helper's call.
+static void job_finish(struct vol_rbd *rbd, struct rbd_job *job) {
+    if (job->done == NULL) {
+        job->busy = false;
+        pthread_cond_broadcast(&rbd->progress);
+    } else {
+        cg_list_push_back(&rbd->finished, &job->node);
+        eventfd_write(rbd->image.event_fd, 1);
+    }
 }
 
 static void *worker_main(void *context) {
@@ -37,24 +53,41 @@ static void *worker_main(void *context) {
         }
         pthread_mutex_unlock(&rbd->mutex);
         job = CG_CONTAINER_OF(node, struct rbd_job, node);
-        job->result = worker_run(rbd, job);
-        memcpy(job->error, rbd->image.error, sizeof(job->error));
+        worker_run(rbd, job);
         pthread_mutex_lock(&rbd->mutex);
-        cg_list_push_back(&rbd->finished, node);
+        job_finish(rbd, job);
         pthread_mutex_unlock(&rbd->mutex);
-        eventfd_write(rbd->image.event_fd, 1);
     }
     vol_rbd_unref(rbd);
     return NULL;
 }
 
+// The worker outlives the helpers, so they need no reference.
+static void *helper_main(void *context) {
+    struct vol_rbd *rbd = context;
+    pthread_setname_np(pthread_self(), "cg-rbd-helper");
+    struct cg_list *node;
+    pthread_mutex_lock(&rbd->mutex);
+    while (!rbd->stopping && (node = cg_list_pop_front(&rbd->queued_beside)) != NULL) {
+        pthread_mutex_unlock(&rbd->mutex);
+        struct rbd_job *job = CG_CONTAINER_OF(node, struct rbd_job, node);
+        job->result = job->run(rbd, job);
+        pthread_mutex_lock(&rbd->mutex);
+        job_finish(rbd, job);
+    }
+    rbd->helpers--;
+    pthread_cond_broadcast(&rbd->progress);
+    pthread_mutex_unlock(&rbd->mutex);
+    return NULL;
+}
+
 // Ceph's threads inherit the mask, and so leave signals to the host program.
-static int worker_start(struct vol_rbd *rbd) {
+static int thread_start(struct vol_rbd *rbd, void *(*function)(void *)) {
     pthread_t thread;
     sigset_t all, before;
     sigfillset(&all);
     pthread_sigmask(SIG_SETMASK, &all, &before);
-    int error = pthread_create(&thread, NULL, worker_main, rbd);
+    int error = pthread_create(&thread, NULL, function, rbd);
     pthread_sigmask(SIG_SETMASK, &before, NULL);
     if (error == 0) {
         pthread_detach(thread);
@@ -76,9 +109,12 @@ int vol_rbd_create(struct cg_volume *volume, const curve_mds_RbdLink *link) {
     rbd->references = 2; // the volume and the worker
     pthread_mutex_init(&rbd->mutex, NULL);
     pthread_cond_init(&rbd->wake, NULL);
+    pthread_cond_init(&rbd->progress, NULL);
+    cg_list_init(&rbd->copies.active);
     cg_list_init(&rbd->queued);
+    cg_list_init(&rbd->queued_beside);
     cg_list_init(&rbd->finished);
-    int error = worker_start(rbd);
+    int error = thread_start(rbd, worker_main);
     if (error != 0) {
         rbd->references = 1;
         vol_rbd_unref(rbd);
@@ -102,6 +138,55 @@ void vol_rbd_run(struct vol_rbd *rbd, struct rbd_job *job,
     pthread_mutex_lock(&rbd->mutex);
     (urgent ? cg_list_push_front : cg_list_push_back)(&rbd->queued, &job->node);
     pthread_cond_signal(&rbd->wake);
+    pthread_mutex_unlock(&rbd->mutex);
+}
+
+void vol_rbd_run_beside(struct vol_rbd *rbd, struct rbd_job *job,
+                        int (*run)(struct vol_rbd *, struct rbd_job *),
+                        void (*done)(struct vol_rbd *, struct rbd_job *)) {
+    assert(!job->busy && done != NULL);
+    *job = (struct rbd_job){.run = run, .done = done, .busy = true};
+    pthread_mutex_lock(&rbd->mutex);
+    if (!rbd->stopping && rbd->helpers < RBD_HELPERS_MAX && thread_start(rbd, helper_main) == 0) {
+        rbd->helpers++;
+    }
+    if (rbd->helpers > 0) {
+        cg_list_push_back(&rbd->queued_beside, &job->node);
+    } else {
+        job->result = -EAGAIN;
+        snprintf(job->error, sizeof(job->error), "cannot start a thread");
+        job_finish(rbd, job);
+    }
+    pthread_mutex_unlock(&rbd->mutex);
+}
+
+int vol_rbd_call(struct vol_rbd *rbd, struct rbd_job *job,
+                 int (*run)(struct vol_rbd *, struct rbd_job *)) {
+    *job = (struct rbd_job){.run = run, .busy = true, .result = -ECANCELED};
+    pthread_mutex_lock(&rbd->mutex);
+    bool is_worker = rbd->helpers == 0;
+    cg_list_push_back(&rbd->queued, &job->node);
+    pthread_cond_signal(&rbd->wake);
+    while (job->busy && !rbd->stopping) {
+        pthread_cond_wait(&rbd->progress, &rbd->mutex);
+    }
+    if (job->busy) {
+        cg_list_remove(&job->node);
+    }
+    pthread_mutex_unlock(&rbd->mutex);
+    if (is_worker) {
+        worker_run(rbd, job);
+    }
+    return job->result;
+}
+
+void vol_rbd_stop_helpers(struct vol_rbd *rbd) {
+    pthread_mutex_lock(&rbd->mutex);
+    rbd->stopping = true;
+    pthread_cond_broadcast(&rbd->progress);
+    while (rbd->helpers > 0) {
+        pthread_cond_wait(&rbd->progress, &rbd->mutex);
+    }
     pthread_mutex_unlock(&rbd->mutex);
 }
 
