@@ -63,7 +63,26 @@ int wal_segment_header_decode(const uint8_t *block, struct wal_segment_header *o
 
 // ---- Batch header: magic u32, crc u32 (of the used region from byte 8, seeded), sequence u64,
 // incarnation u64, lsn u64, durable_lsn u64, used u32, region u32, payload u32, record_count u32,
-// 8 bytes zero.
+// digest u64.
+
+static uint64_t mix(uint64_t state, uint64_t word) {
+    state = (state ^ word) * UINT64_C(0x9e3779b97f4a7c15);
+    return state ^ state >> 32;
+}
+
+uint64_t wal_digest(uint64_t digest, const uint8_t *blocks, size_t length) {
+    for (const uint8_t *at = blocks; at < blocks + length;) {
+        uint64_t a = 1, b = 2, c = 3, d = 4; // independent, so that they are computed in parallel
+        for (const uint8_t *end = at + CG_WAL_BLOCK; at < end; at += 32) {
+            a = mix(a, cg_get_u64(at));
+            b = mix(b, cg_get_u64(at + 8));
+            c = mix(c, cg_get_u64(at + 16));
+            d = mix(d, cg_get_u64(at + 24));
+        }
+        digest = mix(mix(mix(mix(digest, a), b), c), d) | 1;
+    }
+    return digest;
+}
 
 static uint32_t region_crc(const uint8_t uuid[CG_WAL_UUID_SIZE], const uint8_t *region,
                            uint32_t used) {
@@ -85,7 +104,7 @@ void wal_batch_seal(const struct wal_batch_header *header, const uint8_t uuid[CG
     cg_put_u32(region + 44, header->region);
     cg_put_u32(region + 48, header->payload);
     cg_put_u32(region + 52, header->record_count);
-    cg_put_u64(region + 56, 0);
+    cg_put_u64(region + 56, header->digest);
     cg_put_u32(region + BATCH_CRC_OFFSET, region_crc(uuid, region, header->used));
 }
 
@@ -101,6 +120,7 @@ bool wal_batch_peek(const uint8_t *block, struct wal_batch_header *out) {
     out->region = cg_get_u32(block + 44);
     out->payload = cg_get_u32(block + 48);
     out->record_count = cg_get_u32(block + 52);
+    out->digest = cg_get_u64(block + 56);
     return out->used >= WAL_BATCH_HEADER_SIZE && out->used <= WAL_REGION_MAX &&
            out->region == wal_region_size(out->used) && out->payload % CG_WAL_BLOCK == 0 &&
            wal_batch_total(out) <= WAL_BATCH_MAX;
@@ -221,5 +241,6 @@ int wal_batch_verify(const struct wal_batch_header *header, const uint8_t *regio
         }
         offset += record.payload_length;
     }
-    return position == header->used && offset == header->payload ? 0 : -EBADMSG;
+    bool torn = header->digest != 0 && header->digest != wal_digest(0, payload, header->payload);
+    return position == header->used && offset == header->payload && !torn ? 0 : -EBADMSG;
 }

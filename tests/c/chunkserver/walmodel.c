@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/bytes.h"
 #include "base/crc32c.h"
 #include "chunkserver/wal/state.h"
 #include "simreactor.h"
@@ -95,7 +96,11 @@ static struct model_record *record_create(struct walmodel *model, unsigned block
         }
     }
     for (unsigned b = 0; b < blocks; b++) {
-        record->crcs[b] = cg_crc32c(0, record->payload + (size_t)b * CG_WAL_BLOCK, CG_WAL_BLOCK);
+        uint8_t *block = record->payload + (size_t)b * CG_WAL_BLOCK;
+        if (serial % 4 != 0) { // it has the checksum of most stale blocks in a recycled segment
+            cg_put_u32(block + CG_WAL_BLOCK - 4, cg_crc32c(0, block, CG_WAL_BLOCK - 4));
+        }
+        record->crcs[b] = cg_crc32c(0, block, CG_WAL_BLOCK);
     }
     struct cg_wal_append *append = &record->append;
     unsigned split = blocks > 1 ? blocks / 2 : blocks;
