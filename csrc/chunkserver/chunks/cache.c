@@ -390,6 +390,14 @@ struct cg_chunk_header cg_chunk_next_header(const struct cg_chunk *chunk) {
     };
 }
 
+struct cg_chunk_complete cg_chunk_complete_at(const struct cg_chunk *chunk, uint64_t index) {
+    const struct cg_chunk_entry *swap = cg_chunk_table_find(&chunk->copyset->swaps, chunk->id);
+    struct cg_copyset_log_status log;
+    cg_copyset_log_status(chunk->copyset->log, &log);
+    index = swap != NULL && swap->sequence > index ? swap->sequence : index;
+    return (struct cg_chunk_complete){index < log.last_index ? index : log.last_index, log.term};
+}
+
 static void reset(struct cg_chunk *chunk, struct cg_copyset *copyset, uint64_t id,
                   bool recovering) {
     chunk->copyset = copyset;

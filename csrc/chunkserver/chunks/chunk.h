@@ -63,8 +63,8 @@ struct cg_chunk {
     uint64_t file_id; // applied, like `place`
     uint64_t place;
     uint64_t applied_index;
-    struct cg_chunk_complete complete; // also of a BROKEN chunk, if known
-    uint64_t sequence;                 // of the newest metadata slot
+    struct cg_chunk_complete complete;
+    uint64_t sequence; // of the newest metadata slot
     unsigned newest;
     bool unsure;                 // the newest slot was read, not synced by us: see flush_sure
     struct cg_versions versions; // what snapshots need
@@ -170,6 +170,8 @@ void cg_chunk_adopt(struct cg_chunk *chunk, const struct cg_chunk_header *header
                     const uint8_t *slot);
 // What the next metadata slot says of it, but for the table of versions.
 struct cg_chunk_header cg_chunk_next_header(const struct cg_chunk *chunk);
+// For a file that has the chunk's entries up to `index`, and those of its last swap.
+struct cg_chunk_complete cg_chunk_complete_at(const struct cg_chunk *chunk, uint64_t index);
 // The file is new: empty metadata. The file is gone.
 void cg_chunk_created(struct cg_chunk *chunk);
 void cg_chunk_deleted(struct cg_chunk *chunk);

@@ -114,9 +114,8 @@ static cg_status adopt_metadata(struct cg_chunk *chunk, const uint8_t *data, int
     if (result == -ENODATA && known == NULL) {
         return CG_STATUS(SUCCESS); // no chunk, until an entry makes it one: see unborn.c
     }
-    bool ours = header.chunk_id == chunk->id && header.group == chunk->copyset->group &&
-                header.chunk_size == store->format.chunk_size;
-    if (result == 0 && !ours) {
+    if (result == 0 && (header.chunk_id != chunk->id || header.group != chunk->copyset->group ||
+                        header.chunk_size != store->format.chunk_size)) {
         result = -EBADMSG;
     }
     if (chunk->recovering && (result == 0 || result == -ENODATA)) {
@@ -136,7 +135,6 @@ static cg_status adopt_metadata(struct cg_chunk *chunk, const uint8_t *data, int
         return CG_STATUS(OVERLOAD);
     }
     if (result == -EBADMSG) {
-        chunk->complete = ours ? header.complete : (struct cg_chunk_complete){0}; // for its repair
         store->bad->crc_errors++;
         if (length == CG_CHUNK_SLOTS_SIZE) {
             cg_damage_slots_found(chunk, data);

@@ -46,6 +46,7 @@ struct salvage {
     uint32_t kept;
     uint32_t lost;
     uint8_t block[CG_BLOCK_SIZE];
+    uint8_t other[CG_BLOCK_SIZE]; // the same block in another region
     struct cg_versions versions;
     uint32_t regions;                   // that the file has; 1: there were never snapshots
     bool table_lost;                    // or never known
@@ -76,12 +77,13 @@ static bool is_known(const struct salvage *salvage, uint32_t block, uint32_t crc
            (crc == salvage->slot[0].crc[block] || crc == salvage->slot[1].crc[block]);
 }
 
-static void judge(struct salvage *salvage, uint32_t block) {
+static void judge(struct salvage *salvage, uint32_t block, bool ambiguous) {
     uint32_t crc = cg_crc32c(0, salvage->block, CG_BLOCK_SIZE);
     bool known = is_known(salvage, block, crc);
     if (crc == CG_ZERO_BLOCK_CRC && !known) {
         return; // a hole, or zeros, which read the same
     }
+    known = known && !ambiguous;
     cg_blockmap_set(salvage->found.allocated, block, 1);
     salvage->found.crc[block] = known ? crc : ~crc;
     salvage->kept += known ? 1 : 0;
@@ -170,6 +172,21 @@ static int try_table(struct salvage *salvage, int handle, unsigned place, uint64
     return result == -EBADMSG ? 0 : result;
 }
 
+// A table in a bad slot may be intact. It records which snapshots are older than the chunk.
+static int find_born(struct salvage *salvage) {
+    for (unsigned i = 0; i < 2; i++) {
+        struct cg_versions versions = {0};
+        const uint8_t *slot = salvage->slots + (size_t)i * CG_CHUNK_SLOT_STRIDE;
+        int result = cg_versions_decode(&versions, cg_chunk_slot_table(slot), CG_PLACES_SIZE);
+        salvage->versions.born = result == 0 ? versions.born : salvage->versions.born;
+        cg_versions_free(&versions);
+        if (result == -ENOMEM) {
+            return result;
+        }
+    }
+    return 0;
+}
+
 static int find_table(struct salvage *salvage, int handle) {
     if (names_table(salvage) && salvage->header.table_place == CG_TABLE_IN_SLOT) {
         const uint8_t *slot = salvage->slots + (size_t)salvage->sound * CG_CHUNK_SLOT_STRIDE;
@@ -189,7 +206,7 @@ static int find_table(struct salvage *salvage, int handle) {
     salvage->table_lost = false;
     if ((uint64_t)size <= CG_CHUNK_DATA_OFFSET + (uint64_t)chunk_size(salvage) ||
         (names_table(salvage) && salvage->header.table_length == 0)) {
-        return 0;
+        return names_table(salvage) ? 0 : find_born(salvage);
     }
     salvage->table_lost = true;
     salvage->regions = (uint64_t)size > behind
@@ -204,19 +221,27 @@ static int find_table(struct salvage *salvage, int handle) {
     return result == 0 ? try_table(salvage, handle, 1, &newest) : result;
 }
 
-// Reads the block's present version; without a table, from the first region that has it.
+// Reads the block's present version; without a table, from the first region that has its checksum.
+// Returns 0, -errno, or 1 if another region has that checksum with different data.
 static int read_block(struct salvage *salvage, int handle, uint32_t block) {
     uint32_t first = 0, end = salvage->regions;
     if (!salvage->table_lost) {
         first = cg_versions_region(&salvage->versions, block);
         end = first + 1;
     }
+    uint8_t *data = salvage->block;
     for (uint32_t region = first; region < end; region++) {
-        int result = read_around(salvage, handle, salvage->block, CG_BLOCK_SIZE,
+        int result = read_around(salvage, handle, data, CG_BLOCK_SIZE,
                                  cg_region_offset(chunk_size(salvage), (uint8_t)region, block));
-        if (result != 0 || is_known(salvage, block, cg_crc32c(0, salvage->block, CG_BLOCK_SIZE))) {
-            salvage->region[block] = (uint8_t)region;
+        if (result != 0) {
             return result;
+        }
+        bool known = is_known(salvage, block, cg_crc32c(0, data, CG_BLOCK_SIZE));
+        if (known && data == salvage->block) {
+            salvage->region[block] = (uint8_t)region;
+            data = salvage->other;
+        } else if (known && memcmp(data, salvage->block, CG_BLOCK_SIZE) != 0) {
+            return 1;
         }
     }
     return 0;
@@ -232,7 +257,8 @@ static int look_at(struct salvage *salvage, int handle) {
     result = result == 0 ? find_table(salvage, handle) : result;
     for (uint32_t i = 0; i < blocks && result == 0; i++) {
         result = read_block(salvage, handle, i);
-        judge(salvage, i);
+        judge(salvage, i, result > 0);
+        result = result > 0 ? 0 : result;
     }
     if (result == 0 && salvage->table_lost) {
         result = cg_versions_lose(&salvage->versions, salvage->header.sn, salvage->region, blocks);
@@ -256,6 +282,7 @@ static int make_file(struct salvage *salvage) {
         .sequence = salvage->sequence + 1,
         .group = copyset->group,
         .chunk_id = salvage->chunk->id,
+        .complete = salvage->header.complete,
         .chunk_size = chunk_size(salvage),
     };
     salvage->sound = 0;
@@ -372,6 +399,8 @@ cg_status cg_salvage_start(struct cg_chunk *chunk) {
     salvage->chunk = chunk;
     salvage->newest = -1;
     salvage->sound = 1;
+    // Unless a slot is sound. Older writes must not be replayed over a swapped payload.
+    salvage->header.complete = cg_chunk_complete_at(chunk, chunk->copyset->applied_index);
     salvage->sequence = known != NULL ? known->sequence : 0;
     salvage->op =
         (struct cg_file_op){.opcode = CG_FILE_CALL, .call = salvage_call, .done = salvage_done};

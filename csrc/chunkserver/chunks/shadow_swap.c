@@ -118,9 +118,7 @@ static void encode_slots(struct swap *swap) {
     const struct cg_chunk *chunk = swap->chunk;
     struct cg_chunk_header *header = &swap->header;
     *header = cg_chunk_next_header(chunk);
-    struct cg_copyset_log_status log;
-    cg_copyset_log_status(chunk->copyset->log, &log);
-    header->complete = (struct cg_chunk_complete){chunk->copyset->delivered_index, log.term};
+    header->complete = cg_chunk_complete_at(chunk, chunk->copyset->delivered_index);
     header->table_length = (uint32_t)cg_versions_size(&chunk->versions);
     header->table_place = CG_TABLE_IN_SLOT;
     memset(swap->piece, 0, CG_CHUNK_SLOT_STRIDE);

@@ -122,6 +122,7 @@ bool cg_copyset_recovered(struct cg_copyset *copyset) {
     if (copyset->applied_index >= copyset->recovery_end) {
         copyset->recovery_end = 0;
         cg_chunk_table_clear(&copyset->deletions);
+        cg_chunk_table_clear(&copyset->swaps);
     }
     return copyset->recovery_end == 0;
 }
@@ -183,6 +184,7 @@ void cg_copyset_destroy(struct cg_copyset *copyset) {
     cg_epoch_table_clear(&copyset->epochs);
     cg_chunk_table_clear(&copyset->table);
     cg_chunk_table_clear(&copyset->deletions);
+    cg_chunk_table_clear(&copyset->swaps);
     cg_chunk_table_clear(&copyset->unborn);
     cg_chunk_table_clear(&copyset->install.table);
     cg_dedup_clear(&copyset->install.dedup);

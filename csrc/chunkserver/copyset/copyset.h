@@ -49,6 +49,9 @@ struct cg_copyset {
     // Those of them that a deletion in the log may have taken before the start; until all that may
     // have been applied then has been applied since.
     struct cg_chunk_table deletions;
+    // For as long, the chunks that were swapped since the checkpoint (chunks/shadow.h). In place of
+    // a sequence, each has the index of its last swapped payload.
+    struct cg_chunk_table swaps;
     struct cg_chunk_table unborn; // files that may be no chunks: chunks/unborn.c
     // Entries up to this one may have had their payload in a file that was replaced since.
     uint64_t homeless_end;

@@ -56,6 +56,8 @@ void cg_bypass_moved(struct cg_copyset_log *log, uint64_t index);
 // False while a member copies the state: it needs the entries that follow.
 bool cg_bypass_may_move(const struct cg_copyset_log *log);
 
+// The chunk's last entry since the last checkpoint whose payload is not in the log; 0: none.
+uint64_t cg_bypass_last(const struct cg_copyset_log *log, uint64_t chunk_id);
 // Whether an entry since the last checkpoint may be about the chunk, be it void by now.
 bool cg_bypass_knows_chunk(const struct cg_copyset_log *log, uint64_t chunk_id);
 

@@ -83,6 +83,15 @@ struct log_bypassed *log_bypassed_under(const struct cg_copyset_log *log,
     return NULL;
 }
 
+uint64_t cg_bypass_last(const struct cg_copyset_log *log, uint64_t chunk_id) {
+    uint64_t last = 0;
+    CG_LIST_FOREACH (node, &log->bypass.at_home) {
+        const struct log_bypassed *bypassed = CG_CONTAINER_OF(node, struct log_bypassed, node);
+        last = bypassed->range.chunk_id == chunk_id ? bypassed->record.index : last;
+    }
+    return last;
+}
+
 bool cg_bypass_knows_chunk(const struct cg_copyset_log *log, uint64_t chunk_id) {
     return log_footprint_has_chunk(&log->bypass.footprint, chunk_id);
 }

@@ -94,7 +94,7 @@ static void was_read(struct cg_file_op *op) {
     log_defer(log);
     // With a damaged payload a sound batch would pass for a torn one. What is left of it stays
     // where it is, and who reads the bad blocks has them repaired.
-    if (!log_silent(log) &&
+    if (!log_silent(log) && entry->index > log->bypass.moved_index &&
         cg_log_payload_intact(recall->read.data, entry->payload_length, entry->block_crcs)) {
         append(recall);
     } else {

@@ -196,7 +196,9 @@ static void apply_next(struct cg_op *op) {
         cg_op_applied(op);
         return;
     }
-    if (cg_chunk_has_entry(op->chunk, op->logged_entry) && !CG_DEFECT(REPLAYED_OVER_SWAP)) {
+    // A deletion is repeated, because the checkpoint may still describe the former file.
+    if (op->change.type != CG_ENTRY_DELETE && cg_chunk_has_entry(op->chunk, op->logged_entry) &&
+        !CG_DEFECT(REPLAYED_OVER_SWAP)) {
         cg_chunk_mark_dirty(op->chunk); // the chunk table may lack it
         cg_op_applied(op);
         return;

@@ -82,20 +82,23 @@ static struct cg_step_run next_run(const struct cg_op *op, const struct piece *p
 }
 
 // Where the log lost a block of the entry, the chunk file may have it from before the start: then
-// it is written as it is there. Otherwise it stays what it is, and is bad.
+// it is written as it is there. Otherwise it stays what it is, and is bad. So it does if the file's
+// former content has the same checksum, and would pass for it.
 static void fill_from_file(struct cg_op *op, const struct piece *piece) {
     struct cg_disk *disk = op->store->disk;
     const struct cg_log_entry *logged = op->logged_entry;
     for (uint32_t at = 0; at < piece->length; at += CG_BLOCK_SIZE) {
         uint8_t *block = logged->buffer->data + (piece->data + at - logged->buffer->data);
         size_t number = (size_t)(block - logged->payload) / CG_BLOCK_SIZE;
-        if (cg_crc32c(0, block, CG_BLOCK_SIZE) == logged->block_crcs[number]) {
+        uint32_t crc = logged->block_crcs[number];
+        struct cg_step_run run = cg_step_run_at(op, piece->offset + at, CG_BLOCK_SIZE);
+        struct cg_cell_content former;
+        if (cg_crc32c(0, block, CG_BLOCK_SIZE) == crc ||
+            (cg_chunk_cell(op->chunk, run.cell, &former) && former.crc == crc)) {
             continue;
         }
         uint32_t unreadable = 0;
-        (void)cg_read_around(disk, op->file->handle, block, CG_BLOCK_SIZE,
-                             cg_step_run_at(op, piece->offset + at, CG_BLOCK_SIZE).offset,
-                             &unreadable);
+        (void)cg_read_around(disk, op->file->handle, block, CG_BLOCK_SIZE, run.offset, &unreadable);
     }
 }
 

@@ -100,10 +100,11 @@ static void repair_whole(struct cg_repair *repair) {
     repair->chunk = NULL;
     cg_chunk_hold(repair->held);
     repair->whole = true;
-    repair->index = cg_copyset_delivered(repair->copyset);
-    if (repair->index < repair->held->complete.index) {
-        repair->index = repair->held->complete.index; // the log cannot repeat those entries
-    }
+    // Payloads that bypassed the log are lost with the file, so the copy has to contain them.
+    uint64_t delivered = cg_copyset_delivered(repair->copyset);
+    uint64_t bypassed = cg_bypass_last(repair->copyset->log, repair->chunk_id);
+    repair->index =
+        cg_chunk_complete_at(repair->held, bypassed > delivered ? bypassed : delivered).index;
     cg_repair_fetch(repair);
 }
 

@@ -139,7 +139,8 @@ static void pull_chunk(struct cg_repair *repair, const struct cg_chunk_info *inf
     pull->copyset = repair->copyset;
     pull->source = repair->members.member[repair->member_at].id;
     pull->min_index = repair->index;
-    pull->complete = repair->held->complete;
+    pull->complete = cg_chunk_complete_at(repair->held, repair->index);
+    cg_bypass_moved(repair->copyset->log, repair->index); // the copy has its own layout
     pull->urgency = CG_URGENCY_KEEPS_RATE; // to whom should it yield? Clients wait for this chunk
     pull->info = *info;
     const struct cg_chunk_entry *known =

@@ -107,7 +107,7 @@ struct cg_chunk_pull {
     uint64_t source;    // member
     uint64_t copying;   // its number for the copying that the chunk is a part of; 0: none
     uint64_t min_index; // the source must have applied this much
-    struct cg_chunk_complete complete; // of the file that is replaced; at most min_index
+    struct cg_chunk_complete complete; // of the new file; at most min_index
     enum cg_urgency urgency;
     struct cg_chunk_info info; // as the source tells it, before any block is read
     uint64_t sequence;         // for the new file's metadata: above what the chunk table has

@@ -53,6 +53,24 @@ static int note_deletion(struct cg_copyset *copyset, const struct cg_wal_record 
     return cg_chunk_table_set(&copyset->deletions, entry.chunk_id, 0);
 }
 
+// A shadow that is missing before a checkpoint contains its entries was swapped. The chunk then has
+// durable metadata with a complete index, unless the directory has an earlier format.
+static int note_swap(struct cg_copyset *copyset, const struct cg_record_bypass *bypass) {
+    uint32_t shadow = cg_location_shadow(bypass->offset);
+    struct cg_log_range range;
+    if (shadow == 0 || cg_shadow_find(copyset->store, shadow) != NULL ||
+        bypass->entry.index <= copyset->base.index || copyset->incomplete ||
+        copyset->store->format.outdated || !cg_ops_home.touches(copyset, &bypass->entry, &range)) {
+        return 0;
+    }
+    copyset->folder_dirty = true; // a process that was killed may not have synced the new name
+    if (cg_chunk_table_find(&copyset->table, range.chunk_id) == NULL &&
+        cg_chunk_table_set(&copyset->table, range.chunk_id, 1) != 0) {
+        return -ENOMEM;
+    }
+    return cg_chunk_table_set(&copyset->swaps, range.chunk_id, bypass->entry.index);
+}
+
 // Of a half-copied replica the log may begin anywhere: its entries are void until a state is
 // installed.
 static bool counts_for_copied(const struct cg_copyset *copyset, uint32_t type) {
@@ -75,10 +93,13 @@ static int replay_record(void *context, uint64_t lsn, const struct cg_wal_record
         return 0; // of a replica that was removed before this one came
     }
     struct cg_record_bypass bypass;
+    int result;
     if (cg_record_bypass_decode(record, &bypass) == 0) {
         cg_shadows_restore(copyset, record->index, bypass.offset);
+        result = note_swap(copyset, &bypass);
+    } else {
+        result = note_deletion(copyset, record);
     }
-    int result = note_deletion(copyset, record);
     if (result != 0) {
         return refuse(replay, result, record, strerror(-result));
     }

@@ -3,6 +3,9 @@
 
 #include <string.h>
 
+#include "base/bytes.h"
+#include "base/crc32c.h"
+
 bool mutated_bytes(uint8_t *chunk, size_t chunk_size, const struct cg_mutation *mutation,
                    const uint8_t *data) {
     const struct cg_mutation *m = mutation;
@@ -38,6 +41,12 @@ void mutation_vacate(struct cg_mutation *mutation, uint32_t chunk_size, bool may
     mutation->no_hole = false;
     mutation->offset = 0;
     mutation->size = chunk_size;
+}
+
+void mutation_equalize_checksums(const struct cg_mutation *mutation, uint8_t *data) {
+    for (uint32_t at = -mutation->offset % 4096; at + 4096 <= mutation->size; at += 4096) {
+        cg_put_u32(data + at + 4092, cg_crc32c(0, data + at, 4092));
+    }
 }
 
 uint32_t mutation_stream_next(struct mutation_stream *stream, struct cg_mutation *mutation,

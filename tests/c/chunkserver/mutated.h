@@ -14,6 +14,9 @@ bool mutated_bytes(uint8_t *chunk, size_t chunk_size, const struct cg_mutation *
 // Makes it one that leaves nothing in the chunk, as far as its volume allows.
 void mutation_vacate(struct cg_mutation *mutation, uint32_t chunk_size, bool may_delete);
 
+// Makes each whole block of a write end in its own CRC-32C, so that all have the same checksum.
+void mutation_equalize_checksums(const struct cg_mutation *mutation, uint8_t *data);
+
 // Overwrites chunks from start to end, one after the other.
 struct mutation_stream {
     uint32_t chunk; // counts up without limit

@@ -708,12 +708,16 @@ void model_await_leader(struct replicamodel *model) {
 
 // ---- The client
 
+// Most blocks end in their own CRC-32C, so that checksums do not tell their versions apart.
 static void fill(uint8_t *block, uint64_t stamp, unsigned chunk, unsigned at) {
     for (unsigned i = 0; i < CG_BLOCK_SIZE; i += 16) {
         uint64_t head = stamp ^ i;
         uint64_t place = ((uint64_t)chunk << 32) | at;
         memcpy(block + i, &head, 8);
         memcpy(block + i + 8, &place, 8);
+    }
+    if (stamp % 8 != 0) {
+        cg_put_u32(block + CG_BLOCK_SIZE - 4, cg_crc32c(0, block, CG_BLOCK_SIZE - 4));
     }
 }
 
@@ -911,6 +915,18 @@ bool model_unaligned(struct replicamodel *model, unsigned chunk, unsigned block)
 void model_write(struct replicamodel *model, unsigned chunk, unsigned block) {
     model_drain(model);
     begin(model, CG_MUTATE_WRITE, chunk, block, 1);
+}
+
+void model_delete(struct replicamodel *model, unsigned chunk) {
+    model_drain(model);
+    begin(model, CG_MUTATE_DELETE, chunk, 0, CHUNK_BLOCKS);
+}
+
+void model_overwrite(struct replicamodel *model, unsigned chunk, unsigned blocks) {
+    for (unsigned first = 0; first < blocks; first += CHUNK_BLOCKS / 8) {
+        model_drain(model);
+        begin(model, CG_MUTATE_WRITE, chunk, first, CHUNK_BLOCKS / 8);
+    }
 }
 
 static void raised(void *user, const struct cg_mutation_result *result) {

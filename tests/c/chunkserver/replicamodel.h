@@ -116,6 +116,9 @@ void model_await_leader(struct replicamodel *model);
 // Sends a random operation, unless too many are under way.
 void model_mutate(struct replicamodel *model);
 void model_write(struct replicamodel *model, unsigned chunk, unsigned block);
+void model_delete(struct replicamodel *model, unsigned chunk);
+// Writes eighths of the chunk sequentially, until the first `blocks` are covered.
+void model_overwrite(struct replicamodel *model, unsigned chunk, unsigned blocks);
 // Writes a part of a block at the leader, with what is there already. True if that was done.
 bool model_unaligned(struct replicamodel *model, unsigned chunk, unsigned block);
 // Until all is answered.

@@ -264,6 +264,9 @@ static void choose_data(struct storemodel *model, struct model_op *op) {
     }
     op->data = malloc(2 * (size_t)m->size);
     fill(model, op->data, 2 * (size_t)m->size);
+    if (op->data[0] % 4 != 0) {
+        mutation_equalize_checksums(m, op->data);
+    }
     if (compare) {
         memcpy(op->data, chunk_of(model, op)->data + m->offset, m->size);
         if (storemodel_pick(model, 3) == 0) {

@@ -797,31 +797,6 @@ static void bad_metadata_is_repaired(uint64_t seed) {
     model_destroy(model);
 }
 
-// A replay must skip the same entries in the new file as in the damaged one.
-static void a_repaired_chunk_stays_complete(uint64_t seed) {
-    struct replicamodel *model = &shared;
-    model_create(model, seed);
-    settle_with_block(model);
-    unsigned at = follower(model);
-    struct cg_copyset *copyset = model_copyset(&model->member[at]);
-    struct cg_chunk *chunk = cg_chunk_find(copyset, 1);
-    uint64_t index = copyset->delivered_index;
-    chunk->complete = (struct cg_chunk_complete){index, 1};
-    for (unsigned slot = 0; slot < 2; slot++) {
-        cg_chunk_mark_dirty(chunk);
-        model_until(model, nothing_dirty, "checkpoints do not end");
-    }
-    model_run(model, 5000); // repacking ends
-    spoil(model, at, 1, CG_CHUNK_SLOT_STRIDE * (uint64_t)chunk->newest + 600);
-    require(model, cg_chunks_forget(copyset), "chunks are in use");
-    model_write(model, 1, 3);
-    model_drain(model);
-    model_check_equal(model);
-    require(model, model_stats(&model->member[at]).repaired_chunks == 1, "it was not repaired");
-    require(model, cg_chunk_find(copyset, 1)->complete.index == index, "its index is lost");
-    model_destroy(model);
-}
-
 // Entries of different ranges are applied in any order, so a slot can have the index of its patch.
 static void a_patched_chunk_is_copied(uint64_t seed) {
     struct replicamodel *model = &shared;
@@ -875,6 +850,168 @@ static void what_a_start_finds_spoiled_is_repaired(uint64_t seed) {
         model_check_equal(model);
         model_until(model, nothing_dirty, "checkpoints do not end");
     }
+    model_destroy(model);
+}
+
+static void lose_metadata(struct replicamodel *model, unsigned at, unsigned chunk) {
+    struct simdisk *sim = model->member[at].sim;
+    char path[CG_CHUNK_PATH_MAX];
+    snprintf(path, sizeof(path), "chunks/%u-%u/chunk_%u", POOL, COPYSET, chunk);
+    model->spoiled = true;
+    if (model_pick(model, 2) == 0) {
+        (void)simdisk_disk(sim)->ops->unlink(simdisk_disk(sim), path);
+        return;
+    }
+    for (unsigned slot = 0; slot < 2; slot++) {
+        (void)simdisk_flip(sim, path, slot * CG_CHUNK_SLOT_STRIDE + model_pick(model, 512), 0);
+    }
+}
+
+// Streams replace logged writes. Before a checkpoint contains them, one member crashes and loses
+// the chunk's file or both of its slots, and may crash again during or after the repair.
+static void a_lost_file_brings_no_obsolete_write_back(uint64_t seed) {
+    struct replicamodel *model = &shared;
+    model_create(model, seed);
+    model->options.bypass_bytes = CHUNK_SIZE / 8;
+    model->options.wal_bytes = 32U << 20;
+    model->options.checkpoint_interval_ns = 3600 * CG_NS_PER_S;
+    model_found(model);
+    uint64_t swaps = 0;
+    for (unsigned life = 0; life < 6 || swaps == 0; life++) {
+        require(model, life < 20, "no file is swapped");
+        unsigned chunk = (unsigned)model_pick(model, CHUNKS);
+        for (uint64_t streams = 2 + model_pick(model, 2); streams > 0; streams--) {
+            for (uint64_t writes = model_pick(model, 6); writes > 0; writes--) {
+                model_write(model, chunk, (unsigned)model_pick(model, CHUNK_BLOCKS));
+            }
+            bool whole = model_pick(model, 4) != 0;
+            model_overwrite(model, chunk, whole ? CHUNK_BLOCKS : CHUNK_BLOCKS / 4 * 3);
+            model_run(model, (unsigned)model_pick(model, 4000));
+        }
+        unsigned victim = (unsigned)model_pick(model, 3);
+        swaps += cg_shadow_stats(model->member[victim].store).swaps;
+        model_crash(model, victim, (enum simdisk_crash)model_pick(model, SIMDISK_CRASH_MODES));
+        lose_metadata(model, victim, chunk);
+        model_start(model, victim);
+        if (model_pick(model, 2) == 0) {
+            model_run(model, (unsigned)model_pick(model, 20000));
+            model_crash(model, victim, (enum simdisk_crash)model_pick(model, SIMDISK_CRASH_MODES));
+            model_start(model, victim);
+        }
+        model_drain(model);
+        model_check_equal(model);
+        model_until(model, nothing_dirty, "checkpoints do not end");
+    }
+    model_destroy(model);
+}
+
+static void found_without_checkpoints(struct replicamodel *model, uint64_t seed) {
+    model_create(model, seed);
+    model->options.backlog = CG_BACKLOG_ALWAYS;
+    model->options.bypass_bytes = CHUNK_SIZE / 8;
+    model->options.log_cache_bytes = 1;
+    model->options.direct_bytes = CHUNK_SIZE / 8; // longer runs are not repacked
+    model->options.checkpoint_interval_ns = 3600 * CG_NS_PER_S;
+    model_found(model);
+}
+
+static void save_all(struct replicamodel *model) {
+    model_drain(model);
+    model_check_equal(model);
+    model_until(model, nothing_dirty, "checkpoints do not end");
+}
+
+static bool has_repacked(struct replicamodel *model) {
+    struct cg_store *store = model->member[completed_at].store;
+    if (cg_chunks_dirty(store) > 0 && !cg_store_checkpointing(store)) {
+        cg_store_checkpoint(store);
+    }
+    struct cg_store_stats stats;
+    cg_store_stats(store, &stats);
+    return stats.repacked_bytes >= 2 * (CHUNK_SIZE / 8);
+}
+
+static bool has_repaired_chunk(struct replicamodel *model) {
+    return model_stats(&model->member[completed_at]).repaired_chunks > 0;
+}
+
+// Writes the start of chunk 0 before a snapshot.
+static void found_with_snapshot(struct replicamodel *model, uint64_t seed) {
+    found_without_checkpoints(model, seed);
+    model_overwrite(model, 0, 1);
+    save_all(model);
+    model_snapshot(model);
+}
+
+static void repair_while_running(struct replicamodel *model, unsigned at) {
+    require(model, cg_chunks_forget(model_copyset(&model->member[at])), "chunks are in use");
+    for (unsigned slot = 0; slot < 2; slot++) {
+        spoil(model, at, 0, slot * CG_CHUNK_SLOT_STRIDE);
+    }
+    (void)model_look(model, at, 0, 0);
+    completed_at = at;
+    model_until(model, has_repaired_chunk, "the chunk is not repaired");
+}
+
+// The others have repacked the chunk, so the copy has the snapshot's blocks where the payload was.
+// The repair begins long before the replay reaches that entry.
+static void a_replay_takes_no_payload_from_a_copied_file(uint64_t seed) {
+    struct replicamodel *model = &shared;
+    found_with_snapshot(model, seed);
+    for (unsigned i = 0; i < model->options.operations_max / 4; i++) {
+        model_write(model, 0, CHUNK_BLOCKS - 1);
+    }
+    model_overwrite(model, 0, 1);
+    model_drain(model);
+    model_check_equal(model);
+    unsigned victim = follower(model);
+    model_crash(model, victim, SIMDISK_KEEP_ALL);
+    for (unsigned i = 1; i < 3; i++) {
+        completed_at = (victim + i) % 3;
+        model_until(model, has_repacked, "nothing is repacked");
+    }
+    lose_metadata(model, victim, 0);
+    model_start(model, victim);
+    model_check_equal(model);
+    model_destroy(model);
+}
+
+// The same at a leader, while a member lacks the entry. A later write may re-log the payload.
+static void a_lagging_member_gets_no_payload_from_a_copied_file(uint64_t seed) {
+    struct replicamodel *model = &shared;
+    found_with_snapshot(model, seed);
+    unsigned lagging = follower(model), leader = model_leader(model);
+    model_crash(model, lagging, SIMDISK_KEEP_ALL);
+    model_overwrite(model, 0, 1);
+    model_drain(model);
+    completed_at = 3 - leader - lagging;
+    model_until(model, has_repacked, "nothing is repacked");
+    repair_while_running(model, leader);
+    model_write(model, seed % 2, 0);
+    model_drain(model);
+    model_start(model, lagging);
+    model_check_equal(model);
+    model_destroy(model);
+}
+
+// The copy of a chunk that was deleted and written again has the sequence of the former file.
+static void a_copied_file_gets_no_patch_of_a_deleted_one(uint64_t seed) {
+    struct replicamodel *model = &shared;
+    found_without_checkpoints(model, seed);
+    for (unsigned block = 0; block < 2; block++) {
+        model_write(model, 0, block);
+        save_all(model);
+    }
+    unsigned victim = follower(model);
+    require(model, model_copyset(&model->member[victim])->table.patch_bytes > 0, "no patch");
+    model_delete(model, 0);
+    model_write(model, 0, 2);
+    model_drain(model);
+    model_check_equal(model);
+    repair_while_running(model, victim);
+    model_crash(model, victim, SIMDISK_KEEP_ALL);
+    model_start(model, victim);
+    model_check_equal(model);
     model_destroy(model);
 }
 
@@ -1081,9 +1218,15 @@ int main(int argc, char **argv) {
          what_the_log_loses_of_the_backlog_is_repaired, 1},
         {"a repair does not wait for copies", a_repair_does_not_wait_for_copies, 4},
         {"bad metadata is repaired", bad_metadata_is_repaired, 2},
-        {"a repaired chunk stays complete", a_repaired_chunk_stays_complete, 4},
         {"a patched chunk is copied", a_patched_chunk_is_copied, 10},
         {"what a start finds spoiled is repaired", what_a_start_finds_spoiled_is_repaired, 1},
+        {"a lost file brings no obsolete write back", a_lost_file_brings_no_obsolete_write_back, 1},
+        {"a replay takes no payload from a copied file",
+         a_replay_takes_no_payload_from_a_copied_file, 4},
+        {"a lagging member gets no payload from a copied file",
+         a_lagging_member_gets_no_payload_from_a_copied_file, 4},
+        {"a copied file gets no patch of a deleted one",
+         a_copied_file_gets_no_patch_of_a_deleted_one, 10},
         {"a write into a bad block keeps the rest", a_write_into_a_bad_block_keeps_the_rest, 4},
         {"a bad slot is written anew", a_bad_slot_is_written_anew, 4},
         {"a repair keeps out of a copy", a_repair_keeps_out_of_a_copy, 4},

@@ -321,6 +321,37 @@ static void damaged_metadata_shows_no_snapshot_as_it_never_was(void **state) {
     assert_int_equal(12, wrong_tables); // one of the two counts
 }
 
+// Both versions of block 0 have the same checksum. Those of block 1 are equal.
+static void a_lost_table_brings_no_older_version_back(void **state) {
+    struct simstore *s = *state;
+    s->own_checksums = true;
+    s->store->stopped = true; // no repacking
+    simstore_write(s, 2, 0, 2, 0xa0);
+    s->sn = 1;
+    simstore_write(s, 2, 0, 1, 0xb0);
+    simstore_write(s, 2, 1, 1, 0xa0);
+    assert_true(simstore_checkpoint(s));
+    unsigned place = cg_chunk_find(simstore_copyset(s, 2), 2)->table_place;
+    flip(s, 2, cg_table_offset(SIMSTORE_CHUNK, place));
+    assert_int_equal(0, simstore_restart(s));
+    assert_int_equal(CG_STATUS(CRC_FAIL), simstore_read_patiently(s, 2, 0, 1));
+    simstore_expect(s, 2, 1, 0xa0);
+}
+
+// The chunk is newer than the snapshot, which only its slots record.
+static void damaged_slots_put_no_later_chunk_into_a_snapshot(void **state) {
+    struct simstore *s = *state;
+    s->sn = 1;
+    simstore_write(s, 2, 0, 1, 0xa0);
+    assert_true(simstore_checkpoint(s));
+    flip(s, 2, newest_slot(s, 2) * CG_CHUNK_SLOT_STRIDE + 96);
+    assert_int_equal(0, simstore_restart(s));
+    simstore_expect(s, 2, 0, 0xa0);
+    s->shown = 1;
+    cg_status status = simstore_read_patiently(s, 2, 0, 1);
+    assert_true(status == CG_STATUS(CHUNK_NOTEXIST) || s->byte == 0);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         CASE(no_flipped_bit_of_the_newest_slot_brings_the_older_one_back),
@@ -333,6 +364,8 @@ int main(void) {
         CASE(a_damaged_record_of_the_scrub_costs_a_pass),
         CASE(a_damaged_mark_does_not_make_a_half_copied_replica_whole),
         CASE(damaged_metadata_shows_no_snapshot_as_it_never_was),
+        CASE(a_lost_table_brings_no_older_version_back),
+        CASE(damaged_slots_put_no_later_chunk_into_a_snapshot),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -8,6 +8,7 @@
 
 #include <cmocka.h>
 
+#include "logplace.h"
 #include "simdisk_internal.h"
 #include "simstore.h"
 
@@ -114,6 +115,92 @@ static void a_swap_makes_logged_writes_obsolete_even_with_a_damaged_slot(void **
         assert_false(cg_blockmap_any(chunk->unsynced_blocks, 0, BLOCKS - 1)); // not written again
         make_shadows_ready(s);
     }
+}
+
+static void delete_file(struct simstore *s, uint64_t chunk) {
+    char path[CG_CHUNK_PATH_MAX];
+    simstore_path(chunk, path);
+    assert_int_equal(0, simdisk_disk(s->sim)->ops->unlink(simdisk_disk(s->sim), path));
+}
+
+static void damage_slots(struct simstore *s, uint64_t chunk) {
+    char path[CG_CHUNK_PATH_MAX];
+    simstore_path(chunk, path);
+    for (unsigned slot = 0; slot < 2; slot++) {
+        assert_int_equal(0, simdisk_flip(s->sim, path, slot * CG_CHUNK_SLOT_STRIDE + 96, 0));
+    }
+}
+
+static void expect_lost(struct simstore *s, uint64_t chunk, uint32_t block) {
+    assert_int_equal(CG_STATUS(CRC_FAIL), simstore_read_patiently(s, chunk, block, 1));
+}
+
+// The log has nines for every block, and the swapped file has twos.
+static struct simstore *swapped_over_logged_writes(void **state, uint64_t chunk) {
+    struct simstore *s = filled(state);
+    for (uint32_t block = 0; block < BLOCKS; block += PIECE / 2) {
+        assert_int_equal(CG_STATUS(SUCCESS), simstore_write(s, chunk, block, PIECE / 2, 9));
+    }
+    simstore_run(s, 40);
+    overwrite(s, chunk, 4, 2);
+    assert_int_equal(SIMSTORE_CHUNK, stats_of(s).shadows.swapped_bytes);
+    return s;
+}
+
+static void check_swap_with_damaged_slots(void **state, uint64_t chunk) {
+    struct simstore *s = swapped_over_logged_writes(state, chunk);
+    assert_int_equal(chunk <= CHUNKS,
+                     cg_chunk_table_find(&simstore_copyset(s, chunk)->table, chunk) != NULL);
+    damage_slots(s, chunk);
+    for (unsigned start = 0; start < 3; start++) {
+        lose_power(s, SIMDISK_KEEP_ALL);
+        expect(s, chunk, 4, 2);
+        const struct cg_chunk *loaded = cg_chunk_find(simstore_copyset(s, chunk), chunk);
+        assert_false(cg_blockmap_any(loaded->unsynced_blocks, 0, BLOCKS)); // not written again
+        assert_true(start == 0 || simstore_checkpoint(s));
+    }
+}
+
+static void a_swap_survives_two_damaged_slots(void **state) {
+    check_swap_with_damaged_slots(state, 1);
+}
+
+static void a_swap_survives_two_damaged_slots_of_a_chunk_that_no_checkpoint_lists(void **state) {
+    check_swap_with_damaged_slots(state, CHUNKS + 1);
+}
+
+static void check_deleted_after_swap(struct simstore *s) {
+    for (unsigned start = 0; start < 2; start++) {
+        lose_power(s, SIMDISK_KEEP_ALL);
+        expect_lost(s, 1, 0);
+        expect_lost(s, 1, BLOCKS - 1);
+    }
+}
+
+static void a_deleted_file_brings_no_obsolete_write_back(void **state) {
+    struct simstore *s = swapped_over_logged_writes(state, 1);
+    write_small(s, 1, 8);
+    delete_file(s, 1);
+    check_deleted_after_swap(s);
+    simstore_expect(s, 1, 1, 8);
+}
+
+static void a_file_that_is_rebuilt_before_the_crash_brings_no_obsolete_write_back(void **state) {
+    struct simstore *s = swapped_over_logged_writes(state, 1);
+    assert_true(cg_chunks_forget(simstore_copyset(s, 1)));
+    delete_file(s, 1);
+    expect_lost(s, 1, 0);
+    check_deleted_after_swap(s);
+}
+
+static void a_damaged_payload_is_not_replaced_by_the_older_block(void **state) {
+    struct simstore *s = filled(state);
+    overwrite(s, 1, 1, 2);
+    struct logplace place = logplace_of(cg_chunk_find(simstore_copyset(s, 1), 1), 3);
+    assert_int_equal(0, simdisk_flip(s->sim, place.path, place.offset, 0));
+    lose_power(s, SIMDISK_KEEP_ALL);
+    simstore_expect(s, 1, 2, 2);
+    expect_lost(s, 1, 3);
 }
 
 static void a_logged_write_beside_the_stream_survives(void **state) {
@@ -281,6 +368,11 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         TEST(overwrites_are_written_once_in_bounded_space),
         TEST(a_swap_makes_logged_writes_obsolete_even_with_a_damaged_slot),
+        TEST(a_swap_survives_two_damaged_slots),
+        TEST(a_swap_survives_two_damaged_slots_of_a_chunk_that_no_checkpoint_lists),
+        TEST(a_deleted_file_brings_no_obsolete_write_back),
+        TEST(a_file_that_is_rebuilt_before_the_crash_brings_no_obsolete_write_back),
+        TEST(a_damaged_payload_is_not_replaced_by_the_older_block),
         TEST(a_logged_write_beside_the_stream_survives),
         TEST(a_replayed_deletion_destroys_no_payload),
         TEST(an_index_that_a_later_term_reuses_is_applied),

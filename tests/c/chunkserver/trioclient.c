@@ -261,6 +261,9 @@ static void choose_data(struct trio *trio, struct trio_op *op) {
         value = value * UINT64_C(6364136223846793005) + 1442695040888963407U;
         op->data[i] = (uint8_t)(value >> 56);
     }
+    if (trio->seed % 13 < 6) {
+        mutation_equalize_checksums(m, op->data);
+    }
     if (compare) {
         memcpy(op->data, chunk_of(trio, op)->data + m->offset, m->size);
         if (trio_pick(trio, 3) == 0) {
