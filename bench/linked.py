@@ -3,6 +3,7 @@
 
 import contextlib
 import json
+import os
 import statistics
 import subprocess
 import time
@@ -27,6 +28,7 @@ _OURS = "copygate"
 _SPARSE_GIB = 100
 _SPARSE_DATA_GIB = (0, 1, 50, 99)  # 4 MiB are written at each of these offsets
 _EXPORT_RUNS = 5
+_OBJECT = 4 << 20
 
 Load = Callable[[str, int], tuple[float, float]]
 """Runs "read" or "write" for some seconds. Returns IO/s, and the gateway's CPU in us per IO."""
@@ -53,20 +55,28 @@ def _iscsi_load(program: Path, target: iscsi.Target) -> Load:
     return load
 
 
+def _start_qemu(
+    ceph: Ceph, stack: Stack, cleanup: contextlib.ExitStack, image: str
+) -> tuple[str, int]:
+    """Returns the URI and the process ID."""
+    socket = stack.sockets / image
+    spec = f"rbd:{POOL}/{image}:id={USER}:conf={ceph.conf}"
+    argv = ["qemu-nbd", "--persistent", "--format=raw", "--cache=none", "-k", str(socket), spec]
+    log = stack.folder / f"qemu-{image}.log"
+    qemu = Daemon("qemu-nbd", argv, log, lambda: unix_accepts(socket), env=ceph.env).start()
+    cleanup.callback(qemu.kill)
+    return unix_uri(socket), qemu.pid
+
+
 def _start_nbd(ceph: Ceph, stack: Stack, cleanup: contextlib.ExitStack) -> dict[str, Load]:
     stack.create_volume("nbd", str(_SIZE))
     ours = stack.gateway("nbd")
     # qemu-nbd keeps its image open between clients. An idle connection has that effect here.
     cleanup.callback(close, connect(ours.uri))
-    socket = stack.sockets / "qemu"
-    image = f"rbd:{POOL}/{ceph.create_image(_SIZE)}:id={USER}:conf={ceph.conf}"
-    argv = ["qemu-nbd", "--persistent", "--format=raw", "--cache=none", "-k", str(socket), image]
-    log = stack.folder / "qemu-nbd.log"
-    qemu = Daemon("qemu-nbd", argv, log, lambda: unix_accepts(socket), env=ceph.env).start()
-    cleanup.callback(qemu.kill)
+    qemu = _start_qemu(ceph, stack, cleanup, ceph.create_image(_SIZE))
     return {
         _OURS: _nbd_load(ours.uri, ours.daemon.pid, stack.folder),
-        "qemu-nbd": _nbd_load(unix_uri(socket), qemu.pid, stack.folder),
+        "qemu-nbd": _nbd_load(*qemu, stack.folder),
     }
 
 
@@ -139,6 +149,45 @@ def _compare_export(ceph: Ceph, stack: Stack) -> Target:
     return Target(what, 2.0, ours / peer, False, "x", f"{ours:.2f} s (qemu-img: {peer:.2f} s)")
 
 
+def _first_writes(uri: str) -> float:
+    """Writes 4 KiB to each object at once. Returns objects per second."""
+    handle = connect(uri)
+    handle.pwrite(b"x" * 4096, 0)  # takes the lock
+    began = time.monotonic()
+    offsets = range(_OBJECT, _SIZE, _OBJECT)
+    for write in [handle.aio_pwrite(bytearray(b"x" * 4096), offset) for offset in offsets]:
+        while not handle.aio_command_completed(write):
+            handle.poll(-1)
+    rate = len(offsets) / (time.monotonic() - began)
+    close(handle)
+    return rate
+
+
+def _compare_first_writes(ceph: Ceph, stack: Stack, rounds: int) -> Target:
+    """Each run has a new clone of a full image."""
+    what = "Ceph, NBD, first 4K write to each object of a clone"
+    ceph.rbd("import", "-", "template", stdin=os.urandom(_SIZE))
+    ceph.rbd("snap", "create", "template@base")
+    runs: dict[str, list[float]] = {_OURS: [], "qemu-nbd": []}
+    for number in range(rounds):
+        for name in sorted(runs, reverse=number % 2 == 1):
+            image = f"{name}-{number}"
+            ceph.rbd("clone", "--rbd-default-clone-format=2", "template@base", image)
+            with contextlib.ExitStack() as cleanup:
+                if name == _OURS:
+                    link = ("volume", "link", image, f"rbd:{POOL}/{image}", "--ceph-user", USER)
+                    stack.copygate(*link)
+                    gateway = stack.gateway(image)
+                    cleanup.callback(gateway.daemon.stop)
+                    uri = gateway.uri
+                else:
+                    uri, _ = _start_qemu(ceph, stack, cleanup, image)
+                runs[name].append(_first_writes(uri))
+            say(f"  {what}, run {number + 1}: {name}: {runs[name][-1]:.1f}/s")
+    ours, peer = map(statistics.median, runs.values())
+    return Target(what, None, ours / peer, True, "x", f"{ours:.1f}/s (qemu-nbd: {peer:.1f}/s)")
+
+
 def measure_ceph(folder: Path, build: Path, rounds: int, seconds: float) -> list[Target]:
     """Each contender has its own, fully written image on one BlueStore OSD."""
     run("ninja", "-C", build, _LOAD, timeout=600)
@@ -153,9 +202,10 @@ def measure_ceph(folder: Path, build: Path, rounds: int, seconds: float) -> list
             "iSCSI": _start_iscsi(ceph, stack, cleanup, build.absolute() / _LOAD),
         }
         # Reads come first, because random writes fragment the images unequally.
-        return [export] + [
+        rates = [
             target
             for direction in ("read", "write")
             for protocol, loads in protocols.items()
             for target in _compare(protocol, loads, direction, rounds, run_s)
         ]
+        return [export, *rates, _compare_first_writes(ceph, stack, rounds)]
