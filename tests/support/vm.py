@@ -145,9 +145,9 @@ class Answers(threading.Thread):
 class Guest:
     """One virtual machine that runs a bash script as root and powers off.
 
-    `disk` is what qemu takes as a file and the guest sees as /dev/vda; `forward` is a port of the
-    host's loopback and the guest's port behind it. Two processors wait for each other's locks, for
-    minutes where the host is busy: they are for tests of drivers with several queues.
+    `forward` is a port of the host's loopback and the guest's port behind it. Two processors wait
+    for each other's locks, for minutes where the host is busy: they are for tests of drivers with
+    several queues.
     """
 
     def __init__(
@@ -158,7 +158,6 @@ class Guest:
         actions: dict[str, Callable[[], None]] | None = None,
         image: Path | None = None,
         cpus: int = 1,
-        disk: str | None = None,
         forward: tuple[int, int] | None = None,
     ) -> None:
         image = image or kernel()
@@ -175,8 +174,6 @@ class Guest:
         start = START.format(script=path)
         words = machine.command(folder, image, start, self.console, cpus=cpus, forward=rule)
         words += ["-serial", f"file:{self.log}"]
-        if disk is not None:
-            words += ["-drive", f"file={disk},format=raw,if=virtio,cache=none"]
         self._process = subprocess.Popen(words, stdin=subprocess.DEVNULL)
 
     @property
