@@ -62,6 +62,7 @@ volume_sources = files(
   'rbd/map.c',
   'rbd/notify.c',
   'rbd/objects.c',
+  'rbd/overlap.c',
   'rbd/request.c',
   'rbd/space.c',
   'rbd/status.c',

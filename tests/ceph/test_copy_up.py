@@ -5,6 +5,7 @@
 import concurrent.futures
 import contextlib
 import errno
+import json
 import os
 import random
 import sys
@@ -46,6 +47,12 @@ def _linked_clone(stack, ceph, parent, *options):
     ceph.rbd("clone", "--rbd-default-clone-format=2", *options, parent, image)
     _link(stack, "disk", image)
     return image
+
+
+def _has_objects(ceph, image):
+    prefix = json.loads(ceph.rbd("info", "--format=json", image))["block_name_prefix"]
+    first = ("rados", "-p", POOL, "stat", f"{prefix}.{0:016x}")
+    return run(*first, env=ceph.env, status=None).returncode == 0
 
 
 def _limit_writes(ceph, mebibytes):
@@ -252,6 +259,34 @@ def test_io_during_a_flatten_matches_a_model(stack, ceph, client, tmp_path, *, o
     assert same(_exported(ceph, f"{image}@before", tmp_path), data)
 
 
+def test_flatten_and_shrink_at_once_leave_no_object_behind(stack, ceph, client, tmp_path, start):
+    (tmp_path / "data").write_bytes(DATA)
+    base = f"{POOL}/small{random.SystemRandom().getrandbits(40)}"
+    ceph.rbd("import", "--object-size", "32K", tmp_path / "data", base)
+    ceph.rbd("snap", "create", f"{base}@base")
+    image = _linked_clone(stack, ceph, f"{base}@base")
+    ceph.rbd("snap", "create", f"{image}@before")
+    with client.open_volume("/disk"):
+        flatten = start("rbd", "rbd", "flatten", image)
+        wait_until(lambda: _has_objects(ceph, image), "the first copy", interval=0.05)
+        ceph.rbd("resize", "--allow-shrink", "--size", "1M", image)
+        assert flatten.wait() == 0
+    ceph.rbd("resize", "--size", f"{len(DATA)}B", image)
+    assert same(_exported(ceph, image, tmp_path), DATA[:MIB].ljust(len(DATA), b"\0"))
+    assert same(_exported(ceph, f"{image}@before", tmp_path), DATA)
+    assert "invalid" not in ceph.rbd("info", image)
+
+
+def test_object_maps_pass_their_check_after_a_flatten(stack, ceph, client, parent):
+    image = _linked_clone(stack, ceph, parent)
+    ceph.rbd("snap", "create", f"{image}@before")
+    with client.open_volume("/disk"):
+        ceph.rbd("flatten", image)
+    for name in image, f"{image}@before":
+        ceph.rbd("object-map", "check", name)
+        assert "invalid" not in ceph.rbd("info", name)
+
+
 def test_writer_that_has_lost_an_ancestor_runs_no_flatten(stack, ceph, client, parent, tmp_path):
     first, second = f"{POOL}/ancestor", f"{POOL}/ancestor-clone"
     ceph.rbd("copy", parent, first)
@@ -277,8 +312,7 @@ def test_first_writes_to_an_erasure_coded_clone(stack, ceph, client, parent, tmp
     _link(stack, "disk", image, ceph.create_user(osd="profile rbd"))
     model = bytearray(DATA)
     with client.open_volume("/disk") as volume:
-        # The gateway's comparison with this byte matches in one object, and not in the other.
-        for offset in DATA.index(b"\xa5"), DATA.index(b"\x01", OBJECT):
+        for offset in 100, OBJECT:
             volume.pwrite(NEW, offset)
             model[offset : offset + len(NEW)] = NEW
     assert same(_exported(ceph, image, tmp_path), bytes(model))

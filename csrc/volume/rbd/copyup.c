@@ -135,15 +135,16 @@ static int copy_create(struct vol_rbd *rbd, const struct copy *copy, const char 
     return result == -EEXIST ? 0 : result;
 }
 
-// Makes librbd copy the object. A comparison waits for its copy, and this one changes nothing.
-static int copy_by_librbd(struct vol_rbd *rbd, const struct copy *copy) {
+// Makes librbd copy the object. A comparison waits for its copy, and this one changes no data. If
+// the byte matches, the object counts as written since the last snapshot, as librbd's map says.
+static int copy_by_librbd(struct vol_rbd *rbd, const struct copy *copy, char first_byte) {
     void *completion;
     if (vol_ceph.rbd_aio_create_completion(NULL, NULL, &completion) != 0) {
         return -ENOMEM;
     }
     int result = vol_ceph.rbd_aio_compare_and_write(
-        rbd->image.handle, vol_rbd_object_start(&copy->layout, copy->number), 1, "\xa5", "\xa5",
-        completion, NULL, 0);
+        rbd->image.handle, vol_rbd_object_start(&copy->layout, copy->number), 1, &first_byte,
+        &first_byte, completion, NULL, 0);
     if (result == 0) {
         vol_ceph.rbd_aio_wait_for_complete(completion);
         result = (int)vol_ceph.rbd_aio_get_return_value(completion);
@@ -166,7 +167,7 @@ static int copy_store(struct vol_rbd *rbd, const struct copy *copy, const char *
         vol_rbd_map_change(image, copy->number, RBD_MAP_PENDING, RBD_MAP_ABSENT);
         return result;
     }
-    if (copy->layout.has_map && !repairs && (result = copy_by_librbd(rbd, copy)) != 0) {
+    if (copy->layout.has_map && !repairs && (result = copy_by_librbd(rbd, copy, data[0])) != 0) {
         pthread_mutex_lock(&rbd->mutex);
         rbd->copies.unknown_end = MAX(rbd->copies.unknown_end, copy->end);
         pthread_mutex_unlock(&rbd->mutex);
@@ -180,7 +181,7 @@ static int copy_inherit(struct vol_rbd *rbd, struct copy *copy, bool repairs) {
         return result;
     }
     if (!copy_exclude_shrink(rbd, copy)) {
-        result = rbd->space.full ? -ENOSPC : copy_by_librbd(rbd, copy);
+        result = rbd->space.full ? -ENOSPC : copy_by_librbd(rbd, copy, 0);
         rbd->space.sweeps_asked += result != 0;
         return result == -EINVAL ? 0 : result; // the shrink has begun
     }

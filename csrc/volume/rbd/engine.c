@@ -164,8 +164,9 @@ static bool engine_on_note(struct rbd_image *image, const struct rbd_note *note)
         rbd->space.sweeps_asked++;
     }
     return vol_rbd_handover_receive(image, note) &&
-           (note->type != RBD_NOTE_RESIZE || vol_rbd_resize_admit(rbd, note)) &&
-           (note->type != RBD_NOTE_FLATTEN || vol_rbd_flatten_admit(rbd, note));
+           (note->type != RBD_NOTE_FLATTEN || vol_rbd_flatten_admit(rbd, note)) &&
+           vol_rbd_overlap_admit(rbd, note) &&
+           (note->type != RBD_NOTE_RESIZE || vol_rbd_resize_admit(rbd, note));
 }
 
 // ---- Opening

@@ -24,9 +24,7 @@ bool vol_rbd_flatten_admit(struct vol_rbd *rbd, const struct rbd_note *note) {
     if (image->layer_count == 1 || flatten->ready) {
         return true;
     }
-    struct rbd_locker locker;
-    if (vol_rbd_get_locker(image, RBD_LOCK_NAME, &locker) != 0 ||
-        strcmp(locker.address, image->address) != 0) {
+    if (!vol_rbd_has_lock(image)) {
         vol_rbd_answer(image, note->id, 0); // librbd might have the lock by the time it looks
         return false;
     }

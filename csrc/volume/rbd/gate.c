@@ -81,7 +81,8 @@ int vol_rbd_gate_prepare(struct vol_rbd *rbd, struct rbd_job *job) {
     if (result == RBD_STALE_MAP) {
         snprintf(job->error, sizeof(job->error),
                  "the image's object map lacks an object, as after an interrupted `rbd snap "
-                 "rollback`; run `rbd object-map rebuild`, and repeat the rollback");
+                 "rollback`; stop serving the volume, run `rbd object-map rebuild`, and repeat the "
+                 "rollback");
     }
     return result == 0 && request->copies ? vol_rbd_copy_up(rbd, request->object, false, job->error)
                                           : result;

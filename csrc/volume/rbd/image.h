@@ -122,6 +122,9 @@ struct rbd_locker {
 // Reads a lock of the header object. Returns the result of librados; -ERANGE if no gateway has it.
 int vol_rbd_get_locker(struct rbd_image *image, const char *name, struct rbd_locker *locker);
 
+// Whether this connection has the image's lock, according to the OSD. Any thread.
+bool vol_rbd_has_lock(struct rbd_image *image);
+
 // ---- lock.c
 
 // Blocklists a former writer, and breaks the lock if that writer has it.

@@ -2,6 +2,7 @@
 //
 // Reads who holds a RADOS lock on the image's header.
 #include <stdio.h>
+#include <string.h>
 
 #include "volume/rbd/image.h"
 
@@ -16,4 +17,10 @@ int vol_rbd_get_locker(struct rbd_image *image, const char *name, struct rbd_loc
     // Without a protocol prefix such as "v1:".
     snprintf(locker->address, sizeof(locker->address), "%s", address + (address[0] == 'v' ? 3 : 0));
     return count < 0 ? (int)count : 0;
+}
+
+bool vol_rbd_has_lock(struct rbd_image *image) {
+    struct rbd_locker locker;
+    return vol_rbd_get_locker(image, RBD_LOCK_NAME, &locker) == 0 &&
+           strcmp(locker.address, image->address) == 0;
 }

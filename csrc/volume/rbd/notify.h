@@ -20,6 +20,7 @@ enum {
     RBD_NOTE_RELEASED_LOCK = 1,
     RBD_NOTE_REQUEST_LOCK = 2,
     RBD_NOTE_HEADER_UPDATE = 3,
+    RBD_NOTE_PROGRESS = 4,
     RBD_NOTE_COMPLETE = 5, // it ends with a result
     RBD_NOTE_FLATTEN = 6,
     RBD_NOTE_RESIZE = 7,

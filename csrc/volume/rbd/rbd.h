@@ -113,6 +113,13 @@ struct rbd_flatten {
     struct rbd_runs runs;
 };
 
+// A flatten or resize that librbd runs for another client. Only the filter uses it, one call at a
+// time.
+struct rbd_operation {
+    uint8_t id[24];
+    uint64_t until_ns;
+};
+
 struct vol_rbd {
     atomic_uint references;
     struct rbd_image image;
@@ -120,6 +127,7 @@ struct vol_rbd {
     struct rbd_copies copies;
     struct rbd_space space;
     struct rbd_flatten flatten;
+    struct rbd_operation operation;
     struct rbd_chain chain; // the worker's
 
     pthread_mutex_t mutex;   // for the members of this paragraph
@@ -261,6 +269,11 @@ bool vol_rbd_flatten_admit(struct vol_rbd *rbd, const struct rbd_note *note);
 
 // Continues the copies that such a request waits for. On the reactor.
 void vol_rbd_flatten(struct vol_rbd *rbd);
+
+// ---- overlap.c
+
+// The filter (notify.h) that makes one such operation wait for another.
+bool vol_rbd_overlap_admit(struct vol_rbd *rbd, const struct rbd_note *note);
 
 // ---- sweep.c
 
