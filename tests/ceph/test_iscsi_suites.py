@@ -46,6 +46,8 @@ from interop.test_iscsi_task_management import (
 )
 
 
-@pytest.mark.timeout(600)
-def test_libiscsi_suite_ends_as_on_the_chunk_store(targets, tmp_path):
+@pytest.mark.timeout(1800)
+def test_libiscsi_suite_ends_as_on_the_chunk_store(targets, tmp_path, monkeypatch):
+    # Unmap.Simple trims tens of thousands of single blocks, each with a request to Ceph.
+    monkeypatch.setattr(conformance, "LIMIT", 5 * conformance.LIMIT)
     conformance.test_every_conformance_test_ends_as_the_tables_say(targets, tmp_path, "thin")
