@@ -18,6 +18,8 @@ from support.process import says
 from support.tools import run, same
 from support.waiting import wait_until
 
+from gateway import errors
+
 AT = OBJECT + 4096
 WRITER = f"""
 import signal, sys
@@ -159,3 +161,32 @@ def test_copy_that_hangs_holds_up_no_other_object(stack, ceph, parent, pause_lib
     assert same(handle.pread(OBJECT, OBJECT)[4096:], b"y" + DATA[OBJECT + 4097 :])
     assert handle.pread(2, 0) == b"xz"
     assert gateway.daemon.log.read_text().count("\npaused") == 1
+
+
+# The lock's owner refuses this shrink. `rbd` and the Python binding would not send it.
+REFUSED_SHRINK = """
+import sys
+from ctypes import CDLL, CFUNCTYPE, byref, c_int, c_uint64, c_void_p
+rbd, cluster, pool, image = CDLL("librbd.so.1"), c_void_p(), c_void_p(), c_void_p()
+assert rbd.rados_create(byref(cluster), None) == rbd.rados_conf_read_file(cluster, None) == 0
+assert rbd.rados_connect(cluster) == 0
+assert rbd.rados_ioctx_create(cluster, sys.argv[1].encode(), byref(pool)) == 0
+assert rbd.rbd_open(pool, sys.argv[2].encode(), byref(image), None) == 0
+keep_going = CFUNCTYPE(c_int)(lambda: 0)
+assert rbd.rbd_resize2(image, c_uint64(4096), False, keep_going, None) == -22
+rbd.rbd_close(image)
+rbd.rados_shutdown(cluster)
+"""
+
+
+@pytest.mark.timeout(600)
+def test_copy_is_not_left_to_librbd_after_a_request_to_shrink(
+    stack, ceph, client, parent, tmp_path
+):
+    image = _linked_clone(stack, ceph, parent)
+    with copies_refused(ceph), client.open_volume("/disk") as volume:
+        run("/usr/bin/python3", "-c", REFUSED_SHRINK, *image.split("/"), env=ceph.env)
+        with pytest.raises(errors.CopygateError):
+            volume.pwrite(b"x", AT)
+    ceph.rbd("flatten", image)
+    assert same(_exported(ceph, image, tmp_path), DATA)

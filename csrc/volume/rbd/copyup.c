@@ -15,6 +15,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
+#include <unistd.h>
 
 #include "base/bytes.h"
 #include "base/log.h"
@@ -22,8 +23,9 @@
 #include "volume/rbd/objects.h"
 #include "volume/rbd/rbd.h"
 
-#define SPARSE_UNIT 65536U
-#define SHRINK_NS   (60 * CG_NS_PER_S) // from a request until librbd reports the smaller size
+#define SHRINK_PAUSE_US 100000U
+#define SPARSE_UNIT     65536U
+#define SHRINK_NS       (60 * CG_NS_PER_S) // from a request until librbd reports the smaller size
 
 struct copy {
     struct cg_list node; // rbd_copies.active
@@ -38,7 +40,7 @@ struct copy {
 // ---- Shrinking
 //
 // librbd does not remove an object that the map in its memory lacks. A shrink therefore waits for
-// the copies that it cuts, and later ones are left to librbd.
+// the copies that it cuts, and later ones wait for the shrink.
 
 bool vol_rbd_resize_admit(struct vol_rbd *rbd, const struct rbd_note *note) {
     struct rbd_copies *copies = &rbd->copies;
@@ -181,9 +183,8 @@ static int copy_inherit(struct vol_rbd *rbd, struct copy *copy, bool repairs) {
         return result;
     }
     if (!copy_exclude_shrink(rbd, copy)) {
-        result = rbd->space.full ? -ENOSPC : copy_by_librbd(rbd, copy, 0);
-        rbd->space.sweeps_asked += result != 0;
-        return result == -EINVAL ? 0 : result; // the shrink has begun
+        usleep(SHRINK_PAUSE_US);
+        return -ETIMEDOUT;
     }
     char *data = malloc(copy->layout.object_size);
     ssize_t length = data == NULL ? -ENOMEM : copy_read(rbd, copy, data);
