@@ -3,12 +3,15 @@
 
 import contextlib
 import errno
+import fcntl
 import mmap
+import operator
 import os
 import random
 import shutil
 import signal
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 from support.fs import Shares, needs_fuse, new_directory, opened, program, raises_errno
@@ -159,6 +162,7 @@ def test_waiting_programs_can_be_killed_and_their_data_arrives(s3, pair):
             stack.enter_context(program(source + call, pair[0] / str(number), pair[0] / "old"))
             for number, call in enumerate(calls)
         ]
+        assert all(child.stdout.readline() for child in children)
         wait_until(lambda: puts.hits >= len(calls) and gets.hits, "the requests")
         for child in children:
             child.kill()
@@ -183,11 +187,14 @@ def test_data_of_a_killed_program_stays_below_later_changes(shares, s3, pair):
     bundle = next_objects(s3, pair[0] / "other")[0].rpartition("/")[0]
     names = {f"{case}-{is_read}": (case, is_read) for case in cases for is_read in (False, True)}
     for some in (list(names)[:4], list(names)[4:]):
-        with outage(s3, name=bundle) as puts:
+        with outage(s3, name=bundle):
             for name in some:
-                hits, (case, is_read) = puts.hits, names[name]
+                case, is_read = names[name]
+                queued = shares.metric(pair[0].parent, "queued_bytes")
                 with program(source + "os.close(f)", pair[0] / name) as child:
-                    wait_until(lambda hits=hits, puts=puts: puts.hits > hits, "the upload")
+                    assert child.stdout.readline()
+                    # The store's count of requests would include the retries for earlier files.
+                    wait_for_metric(shares, pair[0], "queued_bytes", partial(operator.lt, queued))
                     child.kill()
                     child.wait()
                 cases[case][0](pair[1] / name)
@@ -195,6 +202,58 @@ def test_data_of_a_killed_program_stays_below_later_changes(shares, s3, pair):
         wait_for_metric(shares, pair[0], "unwritten_bytes", lambda size: not size)
     for name, (case, _) in names.items():
         assert [(one / name).read_bytes() for one in pair] == [cases[case][1]] * 2
+
+
+@pytest.mark.parametrize("holder", ["nobody", "reader", "idle_writer", "flock", "lockf"])
+def test_data_of_a_killed_program_is_late_whoever_holds_the_file(shares, s3, pair, holder):
+    source = """
+        import fcntl, os, sys
+        file = os.open(sys.argv[1], os.O_RDWR)
+        if sys.argv[2] in ("flock", "lockf"):
+            getattr(fcntl, sys.argv[2])(file, fcntl.LOCK_EX)
+        os.write(file, b"old data")
+        print()
+        input()
+    """
+    here, there = (one / "file" for one in pair)
+    here.touch()
+    bundle = next_objects(s3, pair[0] / "other")[0].rpartition("/")[0]
+    with contextlib.ExitStack() as stack:
+        if holder in ("reader", "idle_writer"):
+            stack.enter_context(opened(here, os.O_RDONLY if holder == "reader" else os.O_RDWR))
+        with outage(s3, name=bundle):
+            with program(source, here, holder) as child:
+                assert child.stdout.readline()
+            with opened(there, os.O_WRONLY) as file:
+                os.pwrite(file, b"NEW", 2)
+                os.ftruncate(file, 6)
+            meanwhile = here.read_bytes()
+        wait_for_metric(shares, pair[0], "unwritten_bytes", lambda size: not size)
+        assert [there.read_bytes(), here.read_bytes(), meanwhile] == [b"olNEWa"] * 3
+
+
+def test_late_data_ends_at_a_later_truncation_for_an_open_reader(s3, pair):
+    source = "import os, sys; os.write(os.open(sys.argv[1], 66), b'old data'); print(); input()"
+    with outage(s3):
+        with program(source, pair[0] / "file") as child:
+            assert child.stdout.readline()
+        with opened(pair[0] / "file", os.O_RDONLY) as file:
+            os.truncate(pair[1] / "file", 3)
+            fcntl.flock(file, fcntl.LOCK_SH)
+            assert (os.pread(file, 100, 0), os.fstat(file).st_size) == (b"old", 3)
+    wait_until(lambda: has(pair[1] / "file", b"old"), "the data")
+
+
+def test_data_of_a_running_program_is_not_late_when_another_is_killed(s3, pair):
+    source = "import os, sys; os.write(os.open(sys.argv[1], 2), b'old'); print(); input()"
+    bundle = next_objects(s3, pair[0] / "other")[0].rpartition("/")[0]
+    with opened(pair[0] / "file", NEW) as file, outage(s3, name=bundle):
+        with program(source, pair[0] / "file") as child:
+            assert child.stdout.readline()
+            os.pwrite(file, b"kept", 3)
+        with opened(pair[1] / "file", os.O_WRONLY) as other:
+            os.pwrite(other, b"lost", 3)
+    assert has(pair[1] / "file", b"oldkept")
 
 
 def test_late_data_follows_a_change_that_its_mount_had_not_seen(shares, s3, pair):

@@ -174,6 +174,7 @@ class Files:
         if (file := self.open.get(inode.id)) is None:
             return Stat(inode, valid_s)
         file.maps.learn(inode)
+        file.writer.follow_truncations()
         committed, writer = file.maps.inode, file.writer
         if not writer.held or file.is_unconfirmed:
             return Stat(committed, valid_s)

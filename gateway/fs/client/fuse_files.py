@@ -157,8 +157,12 @@ class FileOperations:
     async def flush(self, request: Request, number: int, owner: int) -> None:
         handle = self._handles[number]
         self._mount.writes.end_append(handle.file.number, request.pid)
-        await self._mount.locks.close(handle, owner)
-        await self._mount.writes.close(handle)
+        try:
+            await self._mount.locks.close(handle, owner)
+            await self._mount.writes.close(handle)
+        except asyncio.CancelledError:
+            handle.file.writer.is_interrupted = bool(handle.file.writer.held)
+            raise
 
     async def fsync(self, request: Request, number: int) -> None:
         handle = self._handles[number]
@@ -169,6 +173,7 @@ class FileOperations:
         handle = self._handles.pop(number)
         request.reply_error(0)  # the kernel admits only a few such requests at a time
         try:
+            self._mount.writes.release(handle)  # first, because unlocking waits for the store
             await self._mount.locks.release(handle)
         finally:
             self._end_handle(handle)

@@ -73,7 +73,6 @@ class Mount:
         """Always asks the service, and so sees what other mounts have closed."""
         asked_s = now_s()
         await file.maps.fetch(0)
-        file.writer.follow_truncations()
         return self.files.learn(file.maps.inode, asked_s)
 
     async def set_attributes(self, number: int, values: Mapping[str, int]) -> Stat:

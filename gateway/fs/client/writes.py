@@ -149,15 +149,19 @@ class Writes:
         """Each copy of a descriptor is closed, and the first may be that of a child process that
         ignores the result. The error therefore stays."""
         if handle in handle.file.writer.outcomes:
-            try:
-                await handle.file.writer.flush()
-            except asyncio.CancelledError:
-                handle.file.writer.is_interrupted = bool(handle.file.writer.held)
-                raise
+            await handle.file.writer.flush()
         if handle.error is not None:
             raise OSError(handle.error.errno, handle.error.strerror)
         if handle.access != os.O_RDONLY and self._shared.session.is_lost:
             raise OSError(errno.EIO, "the mount has lost its lease")
+
+    def release(self, handle: Handle) -> None:
+        """A killed program's data becomes late with the last handle that has written. Other
+        handles do not wait for that data, however long they keep the file open."""
+        writer = handle.file.writer
+        writer.outcomes.discard(handle)
+        if writer.is_interrupted and not any(isinstance(one, Handle) for one in writer.outcomes):
+            writer.abandon()
 
     async def sync(self, handle: Handle) -> None:
         """Commits the writes of all handles. Reports an error once."""
