@@ -119,7 +119,11 @@ static void release(struct cg_copyset_log *log, struct cg_wal_append *append,
         return;
     }
     if (entry != NULL && entry->bypassed != NULL) {
-        log_bypassed_add(log, entry->bypassed, &append->record, entry->home_offset);
+        struct cg_record_bypass bypass = {.entry = append->record, .offset = entry->home_offset};
+        for (size_t i = 0; i < entry->payload_length / CG_WAL_BLOCK; i++) {
+            bypass.digests[i] = cg_wal_digest(0, entry->payload + i * CG_WAL_BLOCK, CG_WAL_BLOCK);
+        }
+        log_bypassed_add(log, entry->bypassed, &bypass);
         append->record = entry->bypassed->record;
         append->payload_count = 0;
     }

@@ -27,12 +27,13 @@ struct cg_log_range {
 
 struct cg_home_read {
     uint64_t chunk_id;
-    uint64_t offset; // as given to cg_bypass_written
-    uint32_t length; // bytes
-    uint8_t *data;   // aligned to CG_WAL_BLOCK
-    void *context;   // as in struct cg_copyset_log_events
-    // `op.done` is the log's. `op.result`: 0, and what the disk does not give back is a pattern; or
-    // -errno of a shortage that passes.
+    uint64_t offset;                             // as given to cg_bypass_written
+    uint32_t length;                             // bytes
+    uint8_t *data;                               // aligned to CG_WAL_BLOCK
+    void *context;                               // as in struct cg_copyset_log_events
+    uint32_t digests[CG_WAL_PAYLOAD_BLOCKS_MAX]; // as in struct cg_record_bypass
+    // `op.done` is the log's. `op.result`: 0, with a pattern in each block that is unreadable or
+    // has another digest; or -errno of a shortage that passes.
     struct cg_file_op op;
 };
 
@@ -51,7 +52,7 @@ struct cg_log_home {
 void cg_bypass_written(struct cg_log_entry *entry, uint64_t offset);
 
 // The places of payloads up to this entry are about to be reused for other versions of their
-// blocks. Checksums may not show that, so a member that lacks such an entry has to copy the state.
+// blocks. Older records have no digests to show that, so a member that lacks one copies the state.
 void cg_bypass_moved(struct cg_copyset_log *log, uint64_t index);
 // False while a member copies the state: it needs the entries that follow.
 bool cg_bypass_may_move(const struct cg_copyset_log *log);

@@ -44,8 +44,8 @@ void log_bypassed_unref(struct cg_copyset_log *log, struct log_bypassed *bypasse
 }
 
 void log_bypassed_add(struct cg_copyset_log *log, struct log_bypassed *bypassed,
-                      const struct cg_wal_record *entry, uint64_t offset) {
-    bypassed->record = cg_record_bypass_encode(entry, offset, bypassed->meta);
+                      const struct cg_record_bypass *bypass) {
+    bypassed->record = cg_record_bypass_encode(bypass, bypassed->meta);
     bypassed->refs++;
     cg_list_push_back(&log->bypass.at_home, &bypassed->node);
     log->set->bypassed_bytes += bytes_of(bypassed);
@@ -116,7 +116,7 @@ void log_bypassed_recalled(struct cg_copyset_log *log, uint64_t lsn,
 // ---- At a start
 
 int log_bypassed_restore(struct cg_copyset_log *log, const struct cg_wal_record *entry,
-                         uint64_t offset) {
+                         const struct cg_record_bypass *bypass) {
     struct cg_log_range range;
     if (entry->index <= log->index.base || !log_touches(log, entry, &range)) {
         return 0;
@@ -127,7 +127,7 @@ int log_bypassed_restore(struct cg_copyset_log *log, const struct cg_wal_record 
             log_bypassed_remove(log, recalled);
         }
     }
-    if (offset == 0) {
+    if (bypass == NULL) {
         return 0;
     }
     if (entry->payload_length != range.count * CG_WAL_BLOCK) {
@@ -137,7 +137,7 @@ int log_bypassed_restore(struct cg_copyset_log *log, const struct cg_wal_record 
     if (bypassed == NULL) {
         return -ENOMEM;
     }
-    log_bypassed_add(log, bypassed, entry, offset);
+    log_bypassed_add(log, bypassed, bypass);
     log_bypassed_unref(log, bypassed);
     return 0;
 }

@@ -35,6 +35,7 @@ struct cg_log_entry {
     const uint8_t *payload;     // aligned to CG_WAL_BLOCK, inside `buffer`; NULL: an outline
     struct cg_buffer *buffer;   // a reference; NULL without payload
     bool damaged;         // read back: some blocks of the payload are not what block_crcs says
+    uint32_t digest;      // read back: as in struct cg_wal_record
     uint64_t home_offset; // the payload was made durable at this location (bypass.h); or 0
     uint64_t payload_lsn; // or there, in the log on disk, which may be recycled by now; or 0
 

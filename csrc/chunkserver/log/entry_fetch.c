@@ -4,6 +4,7 @@
 // lag, and to be delivered. A log reads one batch at a time; what it holds of the group comes
 // along.
 #include <errno.h>
+#include <string.h>
 
 #include "base/clock.h"
 #include "chunkserver/log/defect.h"
@@ -96,6 +97,7 @@ static void take_bypass(struct cg_copyset_log *log, const struct cg_wal_record *
         log->fetch_short = true;
     } else {
         log->fetch_bare->home_offset = bypass.offset;
+        log->fetch_bare->digest = bypass.entry.digest;
         log->fetch_home = (struct cg_home_read){
             .chunk_id = range.chunk_id,
             .offset = bypass.offset,
@@ -104,6 +106,7 @@ static void take_bypass(struct cg_copyset_log *log, const struct cg_wal_record *
             .context = log->options.events.context,
             .op.done = read_at_home,
         };
+        memcpy(log->fetch_home.digests, bypass.digests, sizeof(bypass.digests));
     }
     cg_buffer_unref(buffer);
 }
@@ -139,6 +142,7 @@ static void take_record(struct cg_wal_fetch *fetch, const struct cg_wal_record *
         return;
     }
     entry->damaged = fetch->damaged;
+    entry->digest = whole.digest;
     entry->payload_lsn = record->payload_lsn;
     keep(log, slot, entry);
 }

@@ -7,6 +7,7 @@
 // The memory for it is not the pool's, which the entries that wait for this may have used up.
 #include <assert.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "base/clock.h"
 #include "chunkserver/log/state.h"
@@ -128,6 +129,7 @@ void log_recall(struct cg_copyset_log *log, struct log_bypassed *bypassed) {
         .context = log->options.events.context,
         .op.done = was_read,
     };
+    memcpy(recall->read.digests, recall->said.digests, sizeof(recall->read.digests));
     bypassed->refs++;
     log->set->recalls++;
     log->appending++;

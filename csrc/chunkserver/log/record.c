@@ -15,7 +15,8 @@ enum {
     INSTALL_VOIDS = 1U << 0,
     COPY_HEAD = 8, // type, zero
     MOVED_SIZE = 8,
-    BYPASS_HEAD = 16, // type, blocks, offset; then their checksums, and the entry's meta
+    BYPASS_HEAD = 16,          // type, blocks, offset; then their checksums, and the entry's meta
+    BYPASS_DIGESTS = 1U << 16, // added to the blocks: each checksum is followed by a digest
 };
 
 size_t cg_log_config_encode(const struct cg_raft_config *config,
@@ -123,20 +124,22 @@ int cg_record_unwrap(const struct cg_wal_record *record, struct cg_wal_record *e
 }
 
 size_t cg_record_bypass_size(const struct cg_wal_record *entry) {
-    return BYPASS_HEAD + entry->payload_length / CG_WAL_BLOCK * 4 + entry->meta_length;
+    return BYPASS_HEAD + entry->payload_length / CG_WAL_BLOCK * 8 + entry->meta_length;
 }
 
-struct cg_wal_record cg_record_bypass_encode(const struct cg_wal_record *entry, uint64_t offset,
-                                             uint8_t *meta) {
+struct cg_wal_record cg_record_bypass_encode(const struct cg_record_bypass *bypass, uint8_t *meta) {
+    const struct cg_wal_record *entry = &bypass->entry;
     uint32_t blocks = entry->payload_length / CG_WAL_BLOCK;
-    assert(blocks > 0 && offset != 0 && entry->meta_length <= CG_WAL_META_MAX - BYPASS_HEAD);
+    assert(blocks > 0 && bypass->offset != 0 &&
+           entry->meta_length <= CG_WAL_META_MAX - BYPASS_HEAD);
     cg_put_u32(meta, entry->type);
-    cg_put_u32(meta + 4, blocks);
-    cg_put_u64(meta + 8, offset);
+    cg_put_u32(meta + 4, blocks | BYPASS_DIGESTS);
+    cg_put_u64(meta + 8, bypass->offset);
     for (uint32_t i = 0; i < blocks; i++) {
-        cg_put_u32(meta + BYPASS_HEAD + i * 4, entry->block_crcs[i]);
+        cg_put_u32(meta + BYPASS_HEAD + i * 8, entry->block_crcs[i]);
+        cg_put_u32(meta + BYPASS_HEAD + i * 8 + 4, bypass->digests[i]);
     }
-    memcpy(meta + BYPASS_HEAD + blocks * 4, entry->meta, entry->meta_length);
+    memcpy(meta + BYPASS_HEAD + blocks * 8, entry->meta, entry->meta_length);
     return (struct cg_wal_record){
         .group = entry->group,
         .term = entry->term,
@@ -153,21 +156,24 @@ int cg_record_bypass_decode(const struct cg_wal_record *record, struct cg_record
         record->payload_length != 0 || cg_get_u32(in) >= CG_WAL_TYPE_STATE) {
         return -EBADMSG;
     }
-    uint32_t blocks = cg_get_u32(in + 4);
+    uint32_t blocks = cg_get_u32(in + 4) & ~(uint32_t)BYPASS_DIGESTS;
+    uint32_t each = blocks != cg_get_u32(in + 4) ? 8 : 4;
     uint32_t rest = record->meta_length - BYPASS_HEAD;
     out->offset = cg_get_u64(in + 8);
-    if (blocks == 0 || blocks > CG_WAL_PAYLOAD_BLOCKS_MAX || rest < blocks * 4 ||
-        rest - blocks * 4 > CG_WAL_META_MAX - BYPASS_HEAD || out->offset == 0 ||
+    if (blocks == 0 || blocks > CG_WAL_PAYLOAD_BLOCKS_MAX || rest < blocks * each ||
+        rest - blocks * each > CG_WAL_META_MAX - BYPASS_HEAD || out->offset == 0 ||
         out->offset % CG_WAL_BLOCK != 0) {
         return -EBADMSG;
     }
-    for (uint32_t i = 0; i < blocks; i++) {
-        out->block_crcs[i] = cg_get_u32(in + BYPASS_HEAD + i * 4);
-    }
     out->entry = *record;
+    for (uint32_t i = 0; i < blocks; i++) {
+        out->block_crcs[i] = cg_get_u32(in + BYPASS_HEAD + i * each);
+        out->digests[i] = each == 8 ? cg_get_u32(in + BYPASS_HEAD + i * each + 4) : 0;
+        out->entry.digest = cg_wal_digest_join(out->entry.digest, out->digests[i]);
+    }
     out->entry.type = cg_get_u32(in);
-    out->entry.meta = in + BYPASS_HEAD + blocks * 4;
-    out->entry.meta_length = rest - blocks * 4;
+    out->entry.meta = in + BYPASS_HEAD + blocks * each;
+    out->entry.meta_length = rest - blocks * each;
     out->entry.payload_length = blocks * CG_WAL_BLOCK;
     out->entry.block_crcs = out->block_crcs;
     return 0;

@@ -59,12 +59,12 @@ struct cg_record_bypass {
     struct cg_wal_record entry; // points into the record, and to block_crcs
     uint64_t offset;            // the payload's location (bypass.h); not 0
     uint32_t block_crcs[CG_WAL_PAYLOAD_BLOCKS_MAX];
+    uint32_t digests[CG_WAL_PAYLOAD_BLOCKS_MAX]; // of each block; 0: not known
 };
 
 size_t cg_record_bypass_size(const struct cg_wal_record *entry);
 // `meta`: cg_record_bypass_size bytes, to which the record points.
-struct cg_wal_record cg_record_bypass_encode(const struct cg_wal_record *entry, uint64_t offset,
-                                             uint8_t *meta);
+struct cg_wal_record cg_record_bypass_encode(const struct cg_record_bypass *bypass, uint8_t *meta);
 // 0 or -EBADMSG.
 int cg_record_bypass_decode(const struct cg_wal_record *record, struct cg_record_bypass *out);
 

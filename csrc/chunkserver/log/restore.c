@@ -158,10 +158,11 @@ static int add_entry(struct cg_copyset_log *log, uint64_t lsn, uint64_t index, u
     return 0;
 }
 
-// `home_offset`: as in struct cg_log_entry.
+// `bypass`: NULL if the entry was logged whole.
 static int restore_entry(struct cg_copyset_log *log, uint64_t lsn,
-                         const struct cg_wal_record *record, uint64_t home_offset) {
-    int result = log_bypassed_restore(log, record, home_offset);
+                         const struct cg_wal_record *record,
+                         const struct cg_record_bypass *bypass) {
+    int result = log_bypassed_restore(log, record, bypass);
     if (result != 0) {
         return result;
     }
@@ -187,7 +188,7 @@ static int restore_bypass(struct cg_copyset_log *log, uint64_t lsn,
                           const struct cg_wal_record *record) {
     struct cg_record_bypass bypass;
     int result = cg_record_bypass_decode(record, &bypass);
-    return result == 0 ? restore_entry(log, lsn, &bypass.entry, bypass.offset) : result;
+    return result == 0 ? restore_entry(log, lsn, &bypass.entry, &bypass) : result;
 }
 
 // ---- Copies of entries that were written again at the log's end (relocate.c)
@@ -298,6 +299,6 @@ int cg_copyset_log_restore(struct cg_copyset_log *log, uint64_t lsn,
         log_bypassed_recalled(log, lsn, record);
         return 0;
     default:
-        return restore_entry(log, lsn, record, 0);
+        return restore_entry(log, lsn, record, NULL);
     }
 }

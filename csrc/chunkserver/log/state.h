@@ -301,9 +301,9 @@ struct log_bypassed *log_bypassed_make(struct cg_copyset_log *log,
                                        const struct cg_wal_record *entry,
                                        const struct cg_log_range *range);
 void log_bypassed_unref(struct cg_copyset_log *log, struct log_bypassed *bypassed); // or NULL
-// The log on disk relies on the payload at `offset` from now on; no longer.
+// The log on disk relies on the payload's location from now on; no longer.
 void log_bypassed_add(struct cg_copyset_log *log, struct log_bypassed *bypassed,
-                      const struct cg_wal_record *entry, uint64_t offset);
+                      const struct cg_record_bypass *bypass);
 void log_bypassed_remove(struct cg_copyset_log *log, struct log_bypassed *bypassed);
 // A checkpoint with the entries up to `index` is durable. UINT64_MAX frees all memory.
 void log_bypassed_forget(struct cg_copyset_log *log, uint64_t index);
@@ -313,10 +313,10 @@ struct log_bypassed *log_bypassed_under(const struct cg_copyset_log *log,
 // A RECALL record is durable.
 void log_bypassed_recalled(struct cg_copyset_log *log, uint64_t lsn,
                            const struct cg_wal_record *record);
-// At a start: every entry, with `offset` 0 if it was logged whole (0, -EBADMSG or -ENOMEM); and
+// At a start: every entry, with `bypass` NULL if it was logged whole (0, -EBADMSG or -ENOMEM); and
 // every copy of one.
 int log_bypassed_restore(struct cg_copyset_log *log, const struct cg_wal_record *entry,
-                         uint64_t offset);
+                         const struct cg_record_bypass *bypass);
 void log_bypassed_restore_copy(struct cg_copyset_log *log, const struct cg_wal_record *entry);
 
 // ---- recall.c

@@ -82,23 +82,25 @@ static struct cg_step_run next_run(const struct cg_op *op, const struct piece *p
 }
 
 // Where the log lost a block of the entry, the chunk file may have it from before the start: then
-// it is written as it is there. Otherwise it stays what it is, and is bad. So it does if the file's
-// former content has the same checksum, and would pass for it.
+// it is written as it is there. Otherwise it is bad. Only the digest can tell, because another
+// version of the block may have the same checksum.
 static void fill_from_file(struct cg_op *op, const struct piece *piece) {
-    struct cg_disk *disk = op->store->disk;
     const struct cg_log_entry *logged = op->logged_entry;
+    uint8_t *filled[CG_WAL_PAYLOAD_BLOCKS_MAX];
+    uint32_t count = 0, unreadable = 0;
     for (uint32_t at = 0; at < piece->length; at += CG_BLOCK_SIZE) {
         uint8_t *block = logged->buffer->data + (piece->data + at - logged->buffer->data);
         size_t number = (size_t)(block - logged->payload) / CG_BLOCK_SIZE;
-        uint32_t crc = logged->block_crcs[number];
-        struct cg_step_run run = cg_step_run_at(op, piece->offset + at, CG_BLOCK_SIZE);
-        struct cg_cell_content former;
-        if (cg_crc32c(0, block, CG_BLOCK_SIZE) == crc ||
-            (cg_chunk_cell(op->chunk, run.cell, &former) && former.crc == crc)) {
-            continue;
+        if (cg_crc32c(0, block, CG_BLOCK_SIZE) != logged->block_crcs[number]) {
+            filled[count++] = block;
+            (void)cg_read_around(op->store->disk, op->file->handle, block, CG_BLOCK_SIZE,
+                                 cg_step_run_at(op, piece->offset + at, CG_BLOCK_SIZE).offset,
+                                 &unreadable);
         }
-        uint32_t unreadable = 0;
-        (void)cg_read_around(disk, op->file->handle, block, CG_BLOCK_SIZE, run.offset, &unreadable);
+    }
+    bool right = cg_wal_digest(0, logged->payload, logged->payload_length) == logged->digest;
+    while (!right && count > 0) {
+        cg_fill_unreadable(filled[--count], CG_BLOCK_SIZE);
     }
 }
 
@@ -360,7 +362,8 @@ static int create_file(const struct cg_op *op) {
 
 // The payload bypassed the log, and is where it belongs.
 static bool is_home(const struct cg_op *op, const struct piece *piece) {
-    if (op->logged_entry->home_offset == 0 || op->index <= op->chunk->copyset->homeless_end) {
+    if (op->logged_entry->home_offset == 0 || op->logged_entry->damaged ||
+        op->index <= op->chunk->copyset->homeless_end) {
         return false;
     }
     struct cg_step_run run = cg_step_run_at(op, piece->offset, piece->length);

@@ -295,6 +295,13 @@ static void read_call(struct cg_file_op *op) {
     got = cg_shadow_swap_count(copyset->store, read->chunk_id) == swaps ? got : -EAGAIN;
     uint32_t filled = got > 0 ? (uint32_t)got : 0;
     cg_fill_unreadable(read->data + filled, read->length - filled);
+    for (size_t i = 0; i < filled / CG_BLOCK_SIZE && read->digests[i] != 0; i++) {
+        uint8_t *block = read->data + i * CG_BLOCK_SIZE;
+        if (cg_wal_digest(0, block, CG_BLOCK_SIZE) != read->digests[i] &&
+            !CG_DEFECT(STALE_PAYLOAD_SENT)) {
+            cg_fill_unreadable(block, CG_BLOCK_SIZE);
+        }
+    }
     op->result = got < 0 && cg_disk_fault(CG_CALL_READ, got) == CG_FAULT_PASSING ? got : 0;
 }
 

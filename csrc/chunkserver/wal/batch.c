@@ -50,7 +50,6 @@ struct wal_batch *wal_batch_take(struct cg_wal *wal) {
     batch->front_bytes = 0;
     batch->payload = 0;
     batch->record_count = 0;
-    batch->digest = 0;
     batch->iovcnt = 1;
     batch->complete = false;
     return batch;
@@ -110,13 +109,15 @@ bool wal_batch_takes(const struct cg_wal *wal, const struct wal_batch *batch,
 
 void wal_batch_add(struct cg_wal *wal, struct wal_batch *batch, struct cg_wal_append *append,
                    uint32_t encoded) {
-    wal_record_encode(&append->record, batch->region + batch->used);
-    batch->used += encoded;
+    struct cg_wal_record record = append->record;
+    record.digest = 0;
     for (int i = 0; i < append->payload_count; i++) {
-        batch->iov[batch->iovcnt++] = append->payload[i];
-        batch->digest =
-            wal_digest(batch->digest, append->payload[i].iov_base, append->payload[i].iov_len);
+        const struct iovec *piece = &append->payload[i];
+        batch->iov[batch->iovcnt++] = *piece;
+        record.digest = cg_wal_digest(record.digest, piece->iov_base, piece->iov_len);
     }
+    wal_record_encode(&record, batch->region + batch->used);
+    batch->used += encoded;
     batch->payload += append->record.payload_length;
     batch->record_count++;
     cg_list_push_back(&batch->appends, &append->node);
@@ -129,7 +130,7 @@ void wal_batch_add(struct cg_wal *wal, struct wal_batch *batch, struct cg_wal_ap
 
 // Completes the region of a batch at the next LSN, and moves that on.
 static void seal_region(struct cg_wal *wal, const struct wal_segment *current, uint8_t *region,
-                        uint32_t used, uint32_t payload, uint32_t record_count, uint64_t digest) {
+                        uint32_t used, uint32_t payload, uint32_t record_count) {
     struct wal_batch_header header = {
         .sequence = current->header.sequence,
         .incarnation = wal->incarnation,
@@ -139,7 +140,6 @@ static void seal_region(struct cg_wal *wal, const struct wal_segment *current, u
         .region = wal_region_size(used),
         .payload = payload,
         .record_count = record_count,
-        .digest = digest,
     };
     wal_batch_seal(&header, wal->segments.uuid, region);
     wal_region_put_copy(region, used, wal->previous, wal->previous_used);
@@ -151,11 +151,10 @@ static void seal_region(struct cg_wal *wal, const struct wal_segment *current, u
 void wal_batch_complete(struct cg_wal *wal, struct wal_batch *batch,
                         const struct wal_segment *current) {
     if (batch->front_bytes > 0) {
-        seal_region(wal, current, batch->front, WAL_BATCH_HEADER_SIZE, 0, 0, 0);
+        seal_region(wal, current, batch->front, WAL_BATCH_HEADER_SIZE, 0, 0);
     }
     batch->lsn = wal->next_lsn;
-    seal_region(wal, current, batch->region, batch->used, batch->payload, batch->record_count,
-                batch->digest);
+    seal_region(wal, current, batch->region, batch->used, batch->payload, batch->record_count);
     batch->iov[0].iov_base = batch->region - batch->front_bytes;
     batch->iov[0].iov_len = batch->front_bytes + wal_region_size(batch->used);
 }

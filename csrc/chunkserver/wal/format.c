@@ -63,26 +63,7 @@ int wal_segment_header_decode(const uint8_t *block, struct wal_segment_header *o
 
 // ---- Batch header: magic u32, crc u32 (of the used region from byte 8, seeded), sequence u64,
 // incarnation u64, lsn u64, durable_lsn u64, used u32, region u32, payload u32, record_count u32,
-// digest u64.
-
-static uint64_t mix(uint64_t state, uint64_t word) {
-    state = (state ^ word) * UINT64_C(0x9e3779b97f4a7c15);
-    return state ^ state >> 32;
-}
-
-uint64_t wal_digest(uint64_t digest, const uint8_t *blocks, size_t length) {
-    for (const uint8_t *at = blocks; at < blocks + length;) {
-        uint64_t a = 1, b = 2, c = 3, d = 4; // independent, so that they are computed in parallel
-        for (const uint8_t *end = at + CG_WAL_BLOCK; at < end; at += 32) {
-            a = mix(a, cg_get_u64(at));
-            b = mix(b, cg_get_u64(at + 8));
-            c = mix(c, cg_get_u64(at + 16));
-            d = mix(d, cg_get_u64(at + 24));
-        }
-        digest = mix(mix(mix(mix(digest, a), b), c), d) | 1;
-    }
-    return digest;
-}
+// 8 bytes zero.
 
 static uint32_t region_crc(const uint8_t uuid[CG_WAL_UUID_SIZE], const uint8_t *region,
                            uint32_t used) {
@@ -104,7 +85,7 @@ void wal_batch_seal(const struct wal_batch_header *header, const uint8_t uuid[CG
     cg_put_u32(region + 44, header->region);
     cg_put_u32(region + 48, header->payload);
     cg_put_u32(region + 52, header->record_count);
-    cg_put_u64(region + 56, header->digest);
+    cg_put_u64(region + 56, 0);
     cg_put_u32(region + BATCH_CRC_OFFSET, region_crc(uuid, region, header->used));
 }
 
@@ -120,7 +101,6 @@ bool wal_batch_peek(const uint8_t *block, struct wal_batch_header *out) {
     out->region = cg_get_u32(block + 44);
     out->payload = cg_get_u32(block + 48);
     out->record_count = cg_get_u32(block + 52);
-    out->digest = cg_get_u64(block + 56);
     return out->used >= WAL_BATCH_HEADER_SIZE && out->used <= WAL_REGION_MAX &&
            out->region == wal_region_size(out->used) && out->payload % CG_WAL_BLOCK == 0 &&
            wal_batch_total(out) <= WAL_BATCH_MAX;
@@ -151,7 +131,26 @@ const uint8_t *wal_region_copy(const uint8_t *region, uint32_t used,
 }
 
 // ---- Record header: group u64, term u64, index u64, type u32, meta_length u32, payload_length
-// u32, 12 bytes zero; then meta, padded to 8 bytes; then the block CRCs, padded to 8 bytes.
+// u32, digest u32, 8 bytes zero; then meta and the block CRCs, each padded to 8 bytes.
+
+static uint64_t mix(uint64_t state, uint64_t word) {
+    state = (state ^ word) * UINT64_C(0x9e3779b97f4a7c15);
+    return state ^ state >> 32;
+}
+
+uint32_t cg_wal_digest(uint32_t digest, const uint8_t *blocks, size_t length) {
+    for (const uint8_t *at = blocks; at < blocks + length;) {
+        uint64_t a = 1, b = 2, c = 3, d = 4; // independent, so that they are computed in parallel
+        for (const uint8_t *end = at + CG_WAL_BLOCK; at < end; at += 32) {
+            a = mix(a, cg_get_u64(at));
+            b = mix(b, cg_get_u64(at + 8));
+            c = mix(c, cg_get_u64(at + 16));
+            d = mix(d, cg_get_u64(at + 24));
+        }
+        digest = cg_wal_digest_join(digest, (uint32_t)mix(mix(mix(mix(0, a), b), c), d));
+    }
+    return digest;
+}
 
 static uint32_t pad8(uint32_t length) {
     return (length + 7U) & ~7U;
@@ -175,7 +174,8 @@ void wal_record_encode(const struct cg_wal_record *record, uint8_t *out) {
     cg_put_u32(out + 24, record->type);
     cg_put_u32(out + 28, record->meta_length);
     cg_put_u32(out + 32, record->payload_length);
-    memset(out + 36, 0, 12);
+    cg_put_u32(out + 36, record->digest);
+    cg_put_u64(out + 40, 0);
     out += WAL_RECORD_HEADER_SIZE;
     if (record->meta_length != 0) {
         uint32_t padded = pad8(record->meta_length);
@@ -214,6 +214,7 @@ int wal_record_decode(const uint8_t *region, uint32_t used, uint32_t *position,
     const void *crcs = meta + pad8(out->meta_length);
     out->block_crcs = crcs;
     out->payload_lsn = 0;
+    out->digest = cg_get_u32(in + 36);
     *position = at + wal_record_encoded_size(out);
     return 0;
 }
@@ -236,11 +237,12 @@ int wal_batch_verify(const struct wal_batch_header *header, const uint8_t *regio
         struct cg_wal_record record;
         int status = wal_record_decode(region, header->used, &position, &record);
         if (status < 0 || record.payload_length > header->payload - offset ||
-            wal_payload_verify(&record, payload + offset) < 0) {
+            wal_payload_verify(&record, payload + offset) < 0 ||
+            (record.digest != 0 &&
+             record.digest != cg_wal_digest(0, payload + offset, record.payload_length))) {
             return -EBADMSG;
         }
         offset += record.payload_length;
     }
-    bool torn = header->digest != 0 && header->digest != wal_digest(0, payload, header->payload);
-    return position == header->used && offset == header->payload && !torn ? 0 : -EBADMSG;
+    return position == header->used && offset == header->payload ? 0 : -EBADMSG;
 }

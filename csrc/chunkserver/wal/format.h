@@ -24,8 +24,7 @@
 #define WAL_USED_MAX (CG_WAL_BLOCK - WAL_BATCH_HEADER_SIZE)
 
 // What one record can take of a header region.
-#define WAL_RECORD_ENCODED_MAX                                                                     \
-    (WAL_RECORD_HEADER_SIZE + CG_WAL_META_MAX + 4U * CG_WAL_PAYLOAD_BLOCKS_MAX)
+#define WAL_RECORD_ENCODED_MAX (WAL_RECORD_HEADER_SIZE + CG_WAL_BARE_META_MAX)
 
 _Static_assert(WAL_BATCH_HEADER_SIZE + WAL_RECORD_ENCODED_MAX <= WAL_USED_MAX,
                "every legal record fits into an empty batch");
@@ -59,12 +58,7 @@ struct wal_batch_header {
     uint32_t region;       // bytes of the header region, a multiple of CG_WAL_BLOCK
     uint32_t payload;      // bytes after the region, a multiple of CG_WAL_BLOCK
     uint32_t record_count; // 0: a seal, which only carries durable_lsn
-    uint64_t digest;       // of the payload; 0: none
 };
-
-// Extends a payload's digest, which starts at 0, by whole blocks. It detects a torn write that has
-// left a stale block with the same CRC: all blocks that end in their own CRC have the same one.
-uint64_t wal_digest(uint64_t digest, const uint8_t *blocks, size_t length);
 
 static inline uint64_t wal_batch_total(const struct wal_batch_header *header) {
     return (uint64_t)header->region + header->payload;
@@ -118,8 +112,8 @@ int wal_record_decode(const uint8_t *region, uint32_t used, uint32_t *position,
 // Compares `payload` (record->payload_length bytes) with the record's CRCs. Returns 0 or -EBADMSG.
 int wal_payload_verify(const struct cg_wal_record *record, const uint8_t *payload);
 
-// Walks all records of a valid region and compares the payload with the CRCs of its blocks and with
-// its digest. Returns 0 or -EBADMSG.
+// Walks all records of a valid region and compares the payload with their CRCs and digests.
+// Returns 0 or -EBADMSG.
 int wal_batch_verify(const struct wal_batch_header *header, const uint8_t *region,
                      const uint8_t *payload);
 

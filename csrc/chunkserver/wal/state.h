@@ -31,7 +31,6 @@ struct wal_batch {
     uint32_t front_bytes;
     uint32_t payload;
     uint32_t record_count;
-    uint64_t digest;
     int iovcnt; // the region's included
     bool complete;
     uint64_t lsn;         // from submission on

@@ -30,8 +30,8 @@
 // block touches 257 of them.
 #define CG_WAL_PAYLOAD_MAX        ((1U << 20) + CG_WAL_BLOCK)
 #define CG_WAL_PAYLOAD_BLOCKS_MAX (CG_WAL_PAYLOAD_MAX / CG_WAL_BLOCK)
-// A record without payload may use the room of the checksums, too.
-#define CG_WAL_BARE_META_MAX (CG_WAL_META_MAX + 4 * CG_WAL_PAYLOAD_BLOCKS_MAX)
+// A record without payload has room for a checksum and a digest of each block in its meta.
+#define CG_WAL_BARE_META_MAX (CG_WAL_META_MAX + 8 * CG_WAL_PAYLOAD_BLOCKS_MAX)
 
 struct cg_wal;
 
@@ -53,7 +53,18 @@ struct cg_wal_record {
     const uint32_t *block_crcs; // payload_length / CG_WAL_BLOCK values: CRC-32C of each block
     // Of one that is read back: where its payload is (gather.h); 0: it has none, or may be damaged.
     uint64_t payload_lsn;
+    uint32_t digest; // also read back: of the payload; 0: earlier versions wrote none
 };
+
+// Extends a digest, which starts at 0, by whole blocks. It tells versions of a block apart where
+// the CRC cannot: all blocks that end in their own CRC have the same one.
+uint32_t cg_wal_digest(uint32_t digest, const uint8_t *blocks, size_t length);
+
+// The same, from the digest of the next block alone. The result is never 0.
+static inline uint32_t cg_wal_digest_join(uint32_t digest, uint32_t block_digest) {
+    digest = (digest ^ digest >> 15) * 0x9e3779b1U + block_digest;
+    return digest != 0 ? digest : 1;
+}
 
 struct cg_wal_append {
     // The caller's, valid until `done`.

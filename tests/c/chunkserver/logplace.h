@@ -15,6 +15,13 @@ struct logplace {
     uint64_t offset;
 };
 
+static inline struct logplace logplace_at(struct cg_wal *wal, uint64_t lsn) {
+    const struct wal_segment *segment = wal_segments_find(&wal->segments, lsn);
+    struct logplace place = {.offset = wal_segment_offset(segment, lsn)};
+    snprintf(place.path, sizeof(place.path), WAL_FOLDER "/segment-%06u", segment->slot);
+    return place;
+}
+
 // Of a cell that is there.
 static inline struct logplace logplace_of(const struct cg_chunk *chunk, uint32_t cell) {
     uint64_t lsn = cg_backlog_find(chunk, cell);
@@ -24,11 +31,7 @@ static inline struct logplace logplace_of(const struct cg_chunk *chunk, uint32_t
         cg_shadow_path(cg_backlog_shadow(lsn), place.path);
         return place;
     }
-    const struct wal_segment *segment =
-        wal_segments_find(&chunk->copyset->store->wal->segments, lsn);
-    struct logplace place = {.offset = wal_segment_offset(segment, lsn)};
-    snprintf(place.path, sizeof(place.path), WAL_FOLDER "/segment-%06u", segment->slot);
-    return place;
+    return logplace_at(chunk->copyset->store->wal, lsn);
 }
 
 #endif

@@ -225,11 +225,13 @@ static void the_record_of_the_longest_payload_fits_and_a_short_one_is_refused(vo
                                         .meta_length = 4,
                                         .payload_length = CG_WAL_PAYLOAD_MAX,
                                         .block_crcs = crcs};
-    struct cg_wal_record record = cg_record_bypass_encode(&entry, 8192, meta);
+    const struct cg_record_bypass bypass = {entry, 8192, .digests = {5, 6}};
+    struct cg_wal_record record = cg_record_bypass_encode(&bypass, meta);
     struct cg_record_bypass found;
     assert_int_equal(0, cg_record_bypass_decode(&record, &found));
     assert_int_equal(8192, found.offset);
     assert_memory_equal(crcs, found.entry.block_crcs, sizeof(crcs));
+    assert_memory_equal(bypass.digests, found.digests, sizeof(found.digests));
     assert_memory_equal("says", found.entry.meta, 4);
     for (record.meta_length -= entry.meta_length; record.meta_length-- > 0;) {
         assert_int_equal(-EBADMSG, cg_record_bypass_decode(&record, &found));

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // Sequential overwrites through shadow files (chunks/shadow.h), on the simulated disk.
+#include <fcntl.h>
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -128,6 +129,8 @@ static void damage_slots(struct simstore *s, uint64_t chunk) {
     simstore_path(chunk, path);
     for (unsigned slot = 0; slot < 2; slot++) {
         assert_int_equal(0, simdisk_flip(s->sim, path, slot * CG_CHUNK_SLOT_STRIDE + 96, 0));
+        uint64_t parity = slot * CG_CHUNK_SLOT_STRIDE + CG_CHUNK_SLOT_SIZE;
+        assert_int_equal(0, simdisk_flip(s->sim, path, parity, 0));
     }
 }
 
@@ -201,6 +204,69 @@ static void a_damaged_payload_is_not_replaced_by_the_older_block(void **state) {
     lose_power(s, SIMDISK_KEEP_ALL);
     simstore_expect(s, 1, 2, 2);
     expect_lost(s, 1, 3);
+}
+
+static void a_deleted_shadow_is_not_taken_for_swapped(void **state) {
+    struct simstore *s = filled(state);
+    overwrite(s, 1, 1, 2);
+    struct logplace place = logplace_of(cg_chunk_find(simstore_copyset(s, 1), 1), 3);
+    assert_int_equal(0, simdisk_disk(s->sim)->ops->unlink(simdisk_disk(s->sim), place.path));
+    for (unsigned start = 0; start < 2; start++) {
+        lose_power(s, SIMDISK_KEEP_ALL);
+        expect_lost(s, 1, 3);
+        simstore_expect(s, 1, PIECE, 1);
+        assert_true(simstore_checkpoint(s));
+    }
+}
+
+// Puts a block of ones, with the usual checksum, into chunk 1's file.
+static void plant_stale_block(struct simstore *s, uint32_t block) {
+    char path[CG_CHUNK_PATH_MAX];
+    uint64_t length;
+    simstore_path(2, path);
+    const uint8_t *ones = simdisk_bytes(s->sim, path, &length) + CG_CHUNK_DATA_OFFSET;
+    struct cg_disk *disk = simdisk_disk(s->sim);
+    simstore_path(1, path);
+    int handle = disk->ops->open(disk, path, O_RDWR);
+    assert_int_equal(CG_BLOCK_SIZE, disk->ops->write(disk, handle, ones, CG_BLOCK_SIZE,
+                                                     cg_region_offset(SIMSTORE_CHUNK, 0, block)));
+    disk->ops->close(disk, handle);
+}
+
+static struct simstore *with_hole(void **state) {
+    struct simstore *s = filled(state);
+    assert_int_equal(CG_STATUS(SUCCESS), simstore_mutate(s, CG_MUTATE_TRIM, 1, 0, PIECE, 0));
+    assert_true(simstore_checkpoint(s));
+    return s;
+}
+
+// A copy from another replica can have another version in the payload's place.
+static void another_version_is_not_taken_for_a_bypassed_payload(void **state) {
+    struct simstore *s = with_hole(state);
+    overwrite(s, 1, 1, 2);
+    plant_stale_block(s, 3);
+    lose_power(s, SIMDISK_KEEP_ALL);
+    simstore_expect(s, 1, 2, 2);
+    expect_lost(s, 1, 3);
+}
+
+static void write_and_damage_log(struct simstore *s, uint32_t block, uint8_t fill) {
+    write_small(s, block, fill);
+    struct logplace place = logplace_at(s->store->wal, cg_wal_tail(s->store->wal) - CG_WAL_BLOCK);
+    simstore_run(s, 3000); // the log is sealed
+    assert_int_equal(0, simdisk_flip(s->sim, place.path, place.offset, 0));
+}
+
+static void a_block_that_the_log_has_lost_is_taken_from_the_file_only_if_it_is_there(void **state) {
+    struct simstore *s = with_hole(state);
+    write_and_damage_log(s, 3, 7);
+    write_and_damage_log(s, 4, 8);
+    write_and_damage_log(s, PIECE, 9);
+    plant_stale_block(s, 3);
+    lose_power(s, SIMDISK_KEEP_ALL);
+    expect_lost(s, 1, 3);
+    simstore_expect(s, 1, 4, 8);
+    simstore_expect(s, 1, PIECE, 9);
 }
 
 static void a_logged_write_beside_the_stream_survives(void **state) {
@@ -373,6 +439,9 @@ int main(void) {
         TEST(a_deleted_file_brings_no_obsolete_write_back),
         TEST(a_file_that_is_rebuilt_before_the_crash_brings_no_obsolete_write_back),
         TEST(a_damaged_payload_is_not_replaced_by_the_older_block),
+        TEST(a_deleted_shadow_is_not_taken_for_swapped),
+        TEST(another_version_is_not_taken_for_a_bypassed_payload),
+        TEST(a_block_that_the_log_has_lost_is_taken_from_the_file_only_if_it_is_there),
         TEST(a_logged_write_beside_the_stream_survives),
         TEST(a_replayed_deletion_destroys_no_payload),
         TEST(an_index_that_a_later_term_reuses_is_applied),
