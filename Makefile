@@ -234,7 +234,7 @@ fuzz: $(BUILD)/fuzz/build.ninja ## Fuzz the parsers for FUZZ_SECONDS (60) each
 
 sim: $(BUILD)/c/build.ninja ## Simulate Raft clusters, SIM_ARGS (--seeds 10000); then check that injected defects are found
 	meson compile -C $(BUILD)/c tests/sim/simulate test_store_trio test_store_power test_store_no_space \
-		test_store_repack
+		test_store_repack test_store_salvage
 	$(BUILD)/c/tests/sim/simulate $(SIM_ARGS)
 	$(BUILD)/c/tests/sim/simulate --wild-clocks $(SIM_ARGS)
 	$(BUILD)/c/tests/sim/simulate --log $(SIM_ARGS)
@@ -243,6 +243,7 @@ sim: $(BUILD)/c/build.ninja ## Simulate Raft clusters, SIM_ARGS (--seeds 10000);
 	$(BUILD)/c/tests/sim/simulate --log --defects --seeds 20000
 	$(BUILD)/c/tests/c/chunkserver/test_store_power 1 $(STORE_SEEDS)
 	$(BUILD)/c/tests/c/chunkserver/test_store_no_space 1 3
+	$(BUILD)/c/tests/c/chunkserver/test_store_salvage 1 $(STORE_SEEDS)
 	$(BUILD)/c/tests/c/chunkserver/test_store_trio 1 $(STORE_SEEDS)
 	$(BUILD)/c/tests/c/chunkserver/test_store_trio --defects
 	$(BUILD)/c/tests/c/chunkserver/test_store_repack --defects

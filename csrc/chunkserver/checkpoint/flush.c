@@ -300,6 +300,11 @@ static void flush_sure(struct cg_file_op *op) {
     flush_write(flush);
 }
 
+// In whole blocks. The kernel would first read a partial one, which may be unreadable.
+static uint32_t table_bytes(const struct cg_flush *flush) {
+    return (flush->header.table_length + CG_BLOCK_SIZE - 1) / CG_BLOCK_SIZE * CG_BLOCK_SIZE;
+}
+
 static void flush_written(struct cg_file_op *op) {
     struct cg_flush *flush = CG_CONTAINER_OF(op, struct cg_flush, op);
     cg_cached_write_end(flush->chunk);
@@ -308,7 +313,7 @@ static void flush_written(struct cg_file_op *op) {
         return;
     }
     flush->written += (uint32_t)op->result;
-    if (flush->table != NULL && flush->written == flush->header.table_length) {
+    if (flush->table != NULL && flush->written == table_bytes(flush)) {
         free(flush->table);
         flush->table = NULL;
         flush->written = 0;
@@ -338,7 +343,7 @@ static void flush_write(struct cg_flush *flush) {
         flush->op.opcode = CG_FILE_FDATASYNC;
         flush->op.done = flush_sure;
     } else if (flush->patch != NULL ||
-               (flush->table == NULL && flush->written == CG_CHUNK_SLOT_SIZE)) {
+               (flush->table == NULL && flush->written == CG_CHUNK_SLOT_STORED)) {
         bool lazy =
             flush->patch != NULL ? CG_DEFECT(PATCHED_BEFORE_SYNC) : CG_DEFECT(RECYCLED_BEFORE_SYNC);
         flush->op.opcode = lazy ? CG_FILE_SYNC_RANGE : CG_FILE_FDATASYNC;
@@ -353,7 +358,7 @@ static void flush_write(struct cg_flush *flush) {
         bool table = flush->table != NULL;
         flush->iov =
             (struct iovec){(table ? flush->table : flush->data) + flush->written,
-                           (table ? header->table_length : CG_CHUNK_SLOT_SIZE) - flush->written};
+                           (table ? table_bytes(flush) : CG_CHUNK_SLOT_STORED) - flush->written};
         flush->op.opcode = CG_FILE_WRITE_BUFFERED;
         flush->op.iov = &flush->iov;
         flush->op.iovcnt = 1;
@@ -387,7 +392,7 @@ static bool take_header(struct cg_flush *flush, const struct cg_chunk *chunk) {
         cg_chunks_note_snapshots(flush->store);
         return true;
     }
-    flush->table = malloc(header->table_length);
+    flush->table = calloc(1, table_bytes(flush));
     if (flush->table == NULL) {
         return false;
     }
@@ -407,16 +412,14 @@ static void take_metadata(struct cg_flush *flush, struct cg_chunk *chunk) {
         return;
     }
     cg_chunk_slot_encode(&flush->header, chunk->slot->allocated, chunk->slot->crc, flush->data);
-    if (flush->header.table_length != 0 && flush->header.table_place == CG_TABLE_IN_SLOT) {
-        cg_chunk_slot_put_table(flush->data, &chunk->versions, flush->header.sequence);
-    }
+    cg_chunk_slot_finish(flush->data, &chunk->versions);
 }
 
 static void weigh(struct cg_flush *flush, const struct cg_chunk *chunk) {
     uint32_t count = flush->header.chunk_size / CG_BLOCK_SIZE;
     uint32_t blocks = chunk->backlog.count + cg_blockmap_count(chunk->unsynced_blocks, 0, count);
     flush->sparse = blocks <= slice_of(count);
-    blocks += flush->patch == NULL ? CG_CHUNK_SLOT_SIZE / CG_BLOCK_SIZE : 0;
+    blocks += flush->patch == NULL ? CG_CHUNK_SLOT_STORED / CG_BLOCK_SIZE : 0;
     flush->weight = flush->sparse ? blocks : SLICE_MAX;
 }
 

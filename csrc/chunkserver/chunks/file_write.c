@@ -49,9 +49,7 @@ int cg_file_write_slot(struct cg_disk *disk, int handle, unsigned slot,
                        const struct cg_file_metadata *metadata) {
     const struct cg_chunk_header *header = &metadata->header;
     cg_chunk_slot_encode(header, metadata->allocated, metadata->crcs, metadata->buffer);
-    if (header->table_length != 0 && header->table_place == CG_TABLE_IN_SLOT) {
-        cg_chunk_slot_put_table(metadata->buffer, metadata->versions, header->sequence);
-    }
-    return cg_file_write(disk, handle, metadata->buffer, CG_CHUNK_SLOT_SIZE,
+    cg_chunk_slot_finish(metadata->buffer, metadata->versions);
+    return cg_file_write(disk, handle, metadata->buffer, CG_CHUNK_SLOT_STORED,
                          (uint64_t)slot * CG_CHUNK_SLOT_STRIDE);
 }

@@ -40,7 +40,7 @@ _Static_assert(CG_BLOCKMAP_BLOCKS *CG_BLOCK_SIZE == CG_CHUNK_SIZE_MAX, "a bit fo
 _Static_assert(AT_BITMAP + CG_BLOCKMAP_BYTES <= AT_TABLE && AT_TABLE + CG_PLACES_SIZE <= AT_CRCS,
                "the bitmap and a small table fit into the header block");
 _Static_assert(AT_CRCS + CG_BLOCKMAP_BLOCKS * 4 == CG_CHUNK_SLOT_SIZE, "the CRCs fill the slot");
-_Static_assert(CG_CHUNK_SLOT_SIZE <= CG_CHUNK_SLOT_STRIDE &&
+_Static_assert(CG_CHUNK_SLOT_STORED <= CG_CHUNK_SLOT_STRIDE &&
                    2 * CG_CHUNK_SLOT_STRIDE <= CG_CHUNK_DATA_OFFSET,
                "two slots fit in front of the data");
 
@@ -77,10 +77,36 @@ void cg_chunk_slot_encode(const struct cg_chunk_header *header, const uint8_t *a
     cg_put_u32(out + AT_CRC, slot_crc(out));
 }
 
-void cg_chunk_slot_put_table(uint8_t *slot, const struct cg_versions *versions, uint64_t sequence) {
-    assert(cg_get_u32(slot + AT_TABLE_LENGTH) == CG_PLACES_SIZE);
-    cg_versions_encode(versions, sequence, slot + AT_TABLE);
-    cg_put_u32(slot + AT_CRC, slot_crc(slot));
+static void xor_into(uint8_t *restrict out, const uint8_t *restrict blocks, size_t length) {
+    for (size_t at = 0; at < length; at += CG_BLOCK_SIZE) {
+        for (size_t i = 0; i < CG_BLOCK_SIZE; i++) {
+            out[i] ^= blocks[at + i];
+        }
+    }
+}
+
+void cg_chunk_slot_finish(uint8_t *slot, const struct cg_versions *versions) {
+    if (cg_get_u32(slot + AT_TABLE_LENGTH) != 0 &&
+        cg_get_u32(slot + AT_TABLE_PLACE) == CG_TABLE_IN_SLOT) {
+        assert(cg_get_u32(slot + AT_TABLE_LENGTH) == CG_PLACES_SIZE);
+        cg_versions_encode(versions, cg_get_u64(slot + AT_SEQUENCE), slot + AT_TABLE);
+        cg_put_u32(slot + AT_CRC, slot_crc(slot));
+    }
+    memset(slot + CG_CHUNK_SLOT_SIZE, 0, CG_BLOCK_SIZE);
+    xor_into(slot + CG_CHUNK_SLOT_SIZE, slot, CG_CHUNK_SLOT_SIZE);
+}
+
+bool cg_chunk_slot_restore(uint8_t *slot) {
+    uint8_t error[CG_BLOCK_SIZE] = {0};
+    xor_into(error, slot, CG_CHUNK_SLOT_STORED);
+    for (size_t at = 0; at < CG_CHUNK_SLOT_SIZE; at += CG_BLOCK_SIZE) {
+        xor_into(slot + at, error, CG_BLOCK_SIZE);
+        if (cg_get_u32(slot + AT_CRC) == slot_crc(slot)) {
+            return true;
+        }
+        xor_into(slot + at, error, CG_BLOCK_SIZE);
+    }
+    return false;
 }
 
 const uint8_t *cg_chunk_slot_table(const uint8_t *slot) {
@@ -92,16 +118,6 @@ static bool all_zero(const uint8_t *data, size_t length) {
 }
 
 enum cg_chunk_slot_state cg_chunk_slot_decode(const uint8_t *in, struct cg_chunk_header *header) {
-    if (all_zero(in, CG_CHUNK_SLOT_SIZE)) {
-        return CG_CHUNK_SLOT_EMPTY;
-    }
-    uint32_t version = cg_get_u32(in + AT_VERSION);
-    if (cg_get_u64(in + AT_MAGIC) != MAGIC || version < FORMAT_VERSION ||
-        version > FORMAT_VERSIONS || cg_get_u32(in + AT_CRC) != slot_crc(in) ||
-        cg_get_u32(in + AT_BLOCK_SIZE) != CG_BLOCK_SIZE ||
-        cg_get_u32(in + AT_TABLE_PLACE) > CG_TABLE_IN_SLOT) {
-        return CG_CHUNK_SLOT_BAD;
-    }
     *header = (struct cg_chunk_header){
         .sequence = cg_get_u64(in + AT_SEQUENCE),
         .group = cg_get_u64(in + AT_GROUP),
@@ -116,6 +132,16 @@ enum cg_chunk_slot_state cg_chunk_slot_decode(const uint8_t *in, struct cg_chunk
         .table_crc = cg_get_u32(in + AT_TABLE_CRC),
         .table_place = cg_get_u32(in + AT_TABLE_PLACE),
     };
+    if (all_zero(in, CG_CHUNK_SLOT_SIZE)) {
+        return CG_CHUNK_SLOT_EMPTY;
+    }
+    uint32_t version = cg_get_u32(in + AT_VERSION);
+    if (cg_get_u64(in + AT_MAGIC) != MAGIC || version < FORMAT_VERSION ||
+        version > FORMAT_VERSIONS || cg_get_u32(in + AT_CRC) != slot_crc(in) ||
+        cg_get_u32(in + AT_BLOCK_SIZE) != CG_BLOCK_SIZE ||
+        cg_get_u32(in + AT_TABLE_PLACE) > CG_TABLE_IN_SLOT) {
+        return CG_CHUNK_SLOT_BAD;
+    }
     return CG_CHUNK_SLOT_VALID;
 }
 

@@ -15,6 +15,7 @@
 #include "chunkserver/copyset/folder.h"
 
 #define CG_CHUNK_SLOT_SIZE   20480U // header and bitmap 4 KiB, CRCs 16 KiB
+#define CG_CHUNK_SLOT_STORED 24576U // with the parity block that follows it
 #define CG_CHUNK_SLOT_STRIDE 32768U
 #define CG_CHUNK_SLOTS_SIZE  (CG_CHUNK_SLOT_STRIDE + CG_CHUNK_SLOT_SIZE) // from A's begin to B's end
 #define CG_CHUNK_DATA_OFFSET 65536U
@@ -68,9 +69,12 @@ static inline uint64_t cg_region_offset(uint32_t chunk_size, uint8_t region, uin
 void cg_chunk_slot_encode(const struct cg_chunk_header *header, const uint8_t *allocated,
                           const uint32_t *crcs, uint8_t *out);
 
-// Puts the table into a slot that was encoded with its length, in CG_TABLE_IN_SLOT.
-void cg_chunk_slot_put_table(uint8_t *slot, const struct cg_versions *versions, uint64_t sequence);
-// Where it is in a valid slot.
+// Completes an encoded slot to CG_CHUNK_SLOT_STORED bytes: adds the table if it belongs into the
+// slot, and the parity.
+void cg_chunk_slot_finish(uint8_t *slot, const struct cg_versions *versions);
+// Restores one damaged block of a bad slot from its parity. False: the slot is unchanged.
+bool cg_chunk_slot_restore(uint8_t *slot);
+// Where the table is in a slot.
 const uint8_t *cg_chunk_slot_table(const uint8_t *slot);
 
 enum cg_chunk_slot_state {
@@ -79,7 +83,7 @@ enum cg_chunk_slot_state {
     CG_CHUNK_SLOT_BAD, // torn or rotten
 };
 
-// Reads the header of a slot and checks the slot's CRC.
+// Reads the header of a slot, even a bad one, and checks the slot's CRC.
 enum cg_chunk_slot_state cg_chunk_slot_decode(const uint8_t *in, struct cg_chunk_header *header);
 
 // What belongs to the slot is not what it says: it counts as torn.

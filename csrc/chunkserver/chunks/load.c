@@ -74,6 +74,9 @@ static cg_status adopt_versions(struct cg_chunk *chunk, const struct cg_chunk_he
     if (header->table_length != 0 && table == NULL) {
         return CG_STATUS(OVERLOAD); // there was no memory for it
     }
+    if (header->table_length != 0) {
+        cg_chunks_note_snapshots(chunk->copyset->store);
+    }
     int result = cg_versions_decode(&chunk->versions, table, header->table_length);
     return result == 0          ? CG_STATUS(SUCCESS)
            : result == -EBADMSG ? CG_STATUS(CRC_FAIL)

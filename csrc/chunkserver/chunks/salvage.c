@@ -1,14 +1,11 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// A chunk whose metadata is damaged, or whose file is gone, where there is no other replica to copy
-// it from. Its metadata is made anew from what is left: a block for which one of the slots has the
-// right checksum, though the slot as a whole is bad, is what it was. The others are bad blocks from
-// then on: reading them is an error until they are written again.
+// Rebuilds the metadata of a chunk that has no other replica (decision 15). A slot with one damaged
+// block is restored from its parity. Otherwise a block is kept if a slot still has its checksum.
+// The others are bad until they are written again.
 //
-// Where there were snapshots a block may be in several cells (versions.h), and the table says in
-// which. It is known by its own checksum, so that it outlives a damaged slot. If it is lost itself,
-// the present versions are found by their checksums, and older snapshots cannot be read any more:
-// what is not known is never shown.
+// A version table (versions.h) is used only if it is known to be current. Without one, the present
+// versions are found by their checksums, and reading an earlier snapshot fails.
 //
 // A file of which nothing is left is made anew, with metadata that says so and is synced before the
 // file is in its place: an empty file would look like one full of holes after the next start.
@@ -21,12 +18,17 @@
 
 #include "base/crc32c.h"
 #include "base/log.h"
+#include "chunkserver/chunks/file_write.h"
 #include "chunkserver/chunks/new_file.h"
 #include "chunkserver/chunks/patch.h"
 #include "chunkserver/chunks/state.h"
 
+#define LISTED_MAX 16U // lost blocks that are reported at once
+
 // What a slot says of the blocks, whether it is sound or not.
 struct witness {
+    struct cg_chunk_header header;
+    bool ours; // the header names this chunk
     uint8_t allocated[CG_BLOCKMAP_BYTES];
     uint32_t crc[CG_BLOCKMAP_BLOCKS];
 };
@@ -36,90 +38,87 @@ struct salvage {
     struct cg_chunk *chunk;       // a reference
     uint64_t sequence;            // that the file had at least
     struct cg_chunk_patch *patch; // a copy of that slot's, or NULL
-    uint8_t slots[CG_CHUNK_SLOTS_SIZE];
+    struct cg_chunk_header blank; // what is known without a sound slot
+    bool may_have_table;
+    bool may_be_clone; // then a hole does not read as zeros
+    uint8_t slots[2][CG_CHUNK_SLOT_STRIDE];
     struct witness slot[2];
-    int newest; // slot that is bad and the newer one; -1: not known
+    int newest;      // slot; -1: not known
+    bool current;    // that slot is sound
+    bool has_parity; // earlier versions wrote none
     unsigned sound;
     struct cg_chunk_header header;
     struct witness found; // what the blocks are
-    uint8_t encoded[CG_CHUNK_SLOT_SIZE];
+    uint8_t encoded[CG_CHUNK_SLOT_STORED];
     uint32_t kept;
     uint32_t lost;
     uint8_t block[CG_BLOCK_SIZE];
     uint8_t other[CG_BLOCK_SIZE]; // the same block in another region
     struct cg_versions versions;
-    uint32_t regions;                   // that the file has; 1: there were never snapshots
-    bool table_lost;                    // or never known
-    uint8_t region[CG_BLOCKMAP_BLOCKS]; // then: where the blocks are
+    bool table_lost;
+    uint32_t regions;                   // in which a block is searched for
+    uint8_t region[CG_BLOCKMAP_BLOCKS]; // where it was found
 };
 
 static uint32_t chunk_size(const struct salvage *salvage) {
     return salvage->chunk->copyset->store->format.chunk_size;
 }
 
-// ---- On a pool thread: what is left of a file
+// ---- On a pool thread: the slots
 
-// The newer slot has it for a hole. Where the file system makes no holes old data is there still.
-static bool is_hole(const struct salvage *salvage, uint32_t block) {
-    if (salvage->newest < 0) {
-        return false;
+static enum cg_chunk_slot_state read_slot(struct salvage *salvage, unsigned i) {
+    const struct cg_copyset *copyset = salvage->chunk->copyset;
+    struct witness *slot = &salvage->slot[i];
+    uint8_t *bytes = salvage->slots[i];
+    enum cg_chunk_slot_state state = cg_chunk_slot_decode(bytes, &slot->header);
+    if (state != CG_CHUNK_SLOT_VALID && cg_chunk_slot_restore(bytes)) {
+        state = cg_chunk_slot_decode(bytes, &slot->header);
     }
-    const struct witness *slot = &salvage->slot[salvage->newest];
-    return !cg_blockmap_test(slot->allocated, block) && slot->crc[block] == 0;
+    slot->ours =
+        slot->header.group == copyset->group && slot->header.chunk_id == salvage->chunk->id;
+    salvage->has_parity = salvage->has_parity || cg_crc32c(0, bytes + CG_CHUNK_SLOT_SIZE,
+                                                           CG_BLOCK_SIZE) != CG_ZERO_BLOCK_CRC;
+    cg_chunk_slot_blocks(bytes, slot->allocated, slot->crc);
+    if (salvage->patch != NULL &&
+        (state != CG_CHUNK_SLOT_VALID || slot->header.sequence <= salvage->sequence)) {
+        cg_patch_apply(salvage->patch, slot->allocated, slot->crc);
+    }
+    return state;
 }
 
-static bool is_known(const struct salvage *salvage, uint32_t block, uint32_t crc) {
-    if (salvage->table_lost && salvage->newest >= 0) {
-        // What the older slot says may be there still, for a snapshot.
-        return !is_hole(salvage, block) && crc == salvage->slot[salvage->newest].crc[block];
-    }
-    return !is_hole(salvage, block) &&
-           (crc == salvage->slot[0].crc[block] || crc == salvage->slot[1].crc[block]);
-}
-
-static void judge(struct salvage *salvage, uint32_t block, bool ambiguous) {
-    uint32_t crc = cg_crc32c(0, salvage->block, CG_BLOCK_SIZE);
-    bool known = is_known(salvage, block, crc);
-    if (crc == CG_ZERO_BLOCK_CRC && !known) {
-        return; // a hole, or zeros, which read the same
-    }
-    known = known && !ambiguous;
-    cg_blockmap_set(salvage->found.allocated, block, 1);
-    salvage->found.crc[block] = known ? crc : ~crc;
-    salvage->kept += known ? 1 : 0;
-    salvage->lost += known ? 0 : 1;
-}
-
-// What the sound slot says, if there is one, and which of them was the newer. False: both are
-// empty.
-static bool question(struct salvage *salvage) {
-    bool empty = true;
+// Takes the header of the newest sound slot, and finds out which slot was written last.
+// -ENOENT: the file is outdated, empty or another chunk's.
+static int read_slots(struct salvage *salvage) {
+    unsigned bad = 0, valid = 0;
     for (unsigned i = 0; i < 2; i++) {
-        const uint8_t *slot = salvage->slots + (size_t)i * CG_CHUNK_SLOT_STRIDE;
-        cg_chunk_slot_blocks(slot, salvage->slot[i].allocated, salvage->slot[i].crc);
-        struct cg_chunk_header header;
-        enum cg_chunk_slot_state state = cg_chunk_slot_decode(slot, &header);
-        empty = empty && state == CG_CHUNK_SLOT_EMPTY;
-        if (state == CG_CHUNK_SLOT_VALID && header.group == salvage->chunk->copyset->group &&
-            header.chunk_id == salvage->chunk->id) {
-            // Of two sound ones the newer counts; beside a bad one that is taken for the newer.
-            bool both = salvage->newest >= 0;
-            if (!both || header.sequence > salvage->header.sequence) {
-                salvage->header = header;
-                salvage->sound = i;
-            }
-            salvage->newest = both ? (int)salvage->sound : 1 - (int)i;
+        enum cg_chunk_slot_state state = read_slot(salvage, i);
+        const struct witness *slot = &salvage->slot[i];
+        if (state == CG_CHUNK_SLOT_BAD) {
+            bad++;
+            salvage->newest = (int)i;
+        } else if (state == CG_CHUNK_SLOT_VALID && slot->ours &&
+                   (valid++ == 0 || slot->header.sequence > salvage->header.sequence)) {
+            salvage->header = slot->header;
+            salvage->sound = i;
         }
     }
-    static const struct witness nothing;
-    if (salvage->newest >= 0 &&
-        memcmp(&salvage->slot[salvage->newest], &nothing, sizeof(nothing)) == 0) {
-        salvage->newest = -1; // it is lost as a whole, and says nothing
+    salvage->current = valid > 0 && salvage->header.sequence >= salvage->sequence &&
+                       (bad == 0 || salvage->sequence > 0);
+    if (!salvage->current && bad == 0) {
+        return -ENOENT;
     }
-    for (unsigned i = 0; i < 2 && salvage->patch != NULL; i++) {
-        cg_patch_apply(salvage->patch, salvage->slot[i].allocated, salvage->slot[i].crc);
+    if (salvage->current) {
+        salvage->newest = (int)salvage->sound;
+    } else if (bad != 1 || (valid == 0 && salvage->sequence > 1 &&
+                            salvage->slot[salvage->newest].header.sequence != salvage->sequence)) {
+        salvage->newest = -1;
     }
-    return !empty;
+    if (!salvage->current) {
+        salvage->header.sn = 0;
+        salvage->header.sequence =
+            salvage->sequence > 0 ? salvage->sequence : salvage->header.sequence + 1;
+    }
+    return 0;
 }
 
 static int read_around(const struct salvage *salvage, int handle, uint8_t *out, size_t length,
@@ -136,141 +135,177 @@ static int read_around(const struct salvage *salvage, int handle, uint8_t *out, 
 
 // ---- On a pool thread: versions
 
-// The newest slot is sound: it says which table there is.
-static bool names_table(const struct salvage *salvage) {
-    return salvage->newest >= 0 && salvage->sound == (unsigned)salvage->newest;
+// Takes a table that is intact, if the newest slot refers to it or if no checkpoint is newer.
+static int try_table(struct salvage *salvage, const uint8_t *table, size_t length, bool named,
+                     unsigned place) {
+    uint64_t sequence;
+    (void)cg_versions_peek(table, &sequence);
+    bool recent = !salvage->current && sequence >= salvage->header.sequence;
+    if (!recent && !(named && salvage->table_lost)) {
+        return 0;
+    }
+    struct cg_versions versions = {0};
+    int result = cg_versions_decode(&versions, table, length);
+    cg_versions_free(result == 0 ? &salvage->versions : &versions);
+    if (result == 0) {
+        salvage->versions = versions;
+        salvage->table_lost = false;
+        salvage->header.table_place = place;
+        salvage->header.sequence = recent ? sequence : salvage->header.sequence;
+    }
+    return result == -EBADMSG ? 0 : result;
 }
 
-// Takes the table at this place, if it is one, and newer than what was found before.
-static int try_table(struct salvage *salvage, int handle, unsigned place, uint64_t *newest) {
+static int try_area(struct salvage *salvage, int handle, unsigned place) {
     uint64_t offset = cg_table_offset(chunk_size(salvage), place);
     uint64_t sequence;
     int result = read_around(salvage, handle, salvage->block, CG_BLOCK_SIZE, offset);
     size_t length = result == 0 ? cg_versions_peek(salvage->block, &sequence) : 0;
-    if (length == 0 || length > chunk_size(salvage) || sequence < *newest) {
+    if (length == 0 || length > chunk_size(salvage)) {
         return result;
     }
     size_t room = (length + CG_BLOCK_SIZE - 1) / CG_BLOCK_SIZE * CG_BLOCK_SIZE; // whole blocks
     uint8_t *table = malloc(room);
     result = table == NULL ? -ENOMEM : read_around(salvage, handle, table, room, offset);
-    struct cg_versions versions = {0};
-    if (result == 0 && names_table(salvage) &&
-        (length != salvage->header.table_length ||
-         cg_crc32c(0, table, length) != salvage->header.table_crc)) {
-        result = -EBADMSG; // an older one
-    }
-    result = result == 0 ? cg_versions_decode(&versions, table, length) : result;
     if (result == 0) {
-        cg_versions_free(&salvage->versions);
-        salvage->versions = versions;
-        salvage->table_lost = false;
-        *newest = sequence;
-    } else {
-        cg_versions_free(&versions);
+        bool named = salvage->newest >= 0 &&
+                     cg_crc32c(0, table, length) == salvage->slot[salvage->newest].header.table_crc;
+        result = try_table(salvage, table, length, named, place);
     }
     free(table);
-    return result == -EBADMSG ? 0 : result;
+    return result;
 }
 
-// A table in a bad slot may be intact. It records which snapshots are older than the chunk.
-static int find_born(struct salvage *salvage) {
-    for (unsigned i = 0; i < 2; i++) {
-        struct cg_versions versions = {0};
-        const uint8_t *slot = salvage->slots + (size_t)i * CG_CHUNK_SLOT_STRIDE;
-        int result = cg_versions_decode(&versions, cg_chunk_slot_table(slot), CG_PLACES_SIZE);
-        salvage->versions.born = result == 0 ? versions.born : salvage->versions.born;
-        cg_versions_free(&versions);
-        if (result == -ENOMEM) {
-            return result;
-        }
-    }
-    return 0;
-}
-
-static int find_table(struct salvage *salvage, int handle) {
-    if (names_table(salvage) && salvage->header.table_place == CG_TABLE_IN_SLOT) {
-        const uint8_t *slot = salvage->slots + (size_t)salvage->sound * CG_CHUNK_SLOT_STRIDE;
-        salvage->regions = 1;
-        salvage->table_lost = false;
-        cg_versions_free(&salvage->versions);
-        return cg_versions_decode(&salvage->versions, cg_chunk_slot_table(slot),
-                                  salvage->header.table_length);
-    }
-    struct cg_disk *disk = salvage->chunk->copyset->store->disk;
-    int64_t size = disk->ops->size(disk, handle);
-    if (size < 0) {
-        return (int)size;
-    }
-    uint64_t behind = cg_region_offset(chunk_size(salvage), 1, 0);
-    salvage->regions = 1;
-    salvage->table_lost = false;
-    if ((uint64_t)size <= CG_CHUNK_DATA_OFFSET + (uint64_t)chunk_size(salvage) ||
-        (names_table(salvage) && salvage->header.table_length == 0)) {
-        return names_table(salvage) ? 0 : find_born(salvage);
-    }
+// In a file of the original length no block is redirected. Its table only records which snapshots
+// are older than the chunk, and either slot can tell that.
+static int find_table(struct salvage *salvage, int handle, uint64_t size) {
+    bool plain = size <= cg_table_offset(chunk_size(salvage), 0);
+    bool has_none = !salvage->current && !salvage->may_have_table && plain;
+    int result = 0;
     salvage->table_lost = true;
-    salvage->regions = (uint64_t)size > behind
-                           ? 2 + (uint32_t)(((uint64_t)size - behind - 1) / chunk_size(salvage))
-                           : 1;
-    uint64_t newest = 0;
-    // The one that the newest slot names, if that is sound; else whichever is newer.
-    if (names_table(salvage)) {
-        return try_table(salvage, handle, salvage->header.table_place, &newest);
+    for (unsigned i = 0; i < 2 && result == 0; i++) {
+        const struct witness *slot = &salvage->slot[i];
+        bool counts = (int)i == salvage->newest || (plain && !salvage->current);
+        has_none = has_none || (counts && slot->ours && slot->header.table_length == 0 &&
+                                slot->header.table_crc == 0);
+        result = try_table(salvage, cg_chunk_slot_table(salvage->slots[i]), CG_PLACES_SIZE, counts,
+                           CG_TABLE_IN_SLOT);
+        result = result == 0 ? try_area(salvage, handle, i) : result;
     }
-    int result = try_table(salvage, handle, 0, &newest);
-    return result == 0 ? try_table(salvage, handle, 1, &newest) : result;
+    salvage->table_lost = salvage->table_lost && !has_none;
+    salvage->regions = 1;
+    while (salvage->table_lost && salvage->regions < CG_REGIONS_MAX &&
+           cg_region_offset(chunk_size(salvage), (uint8_t)salvage->regions, 0) < size) {
+        salvage->regions++;
+    }
+    // The file was truncated, or no slot has the checksums of the present versions for certain.
+    bool hopeless = salvage->table_lost && (plain ? salvage->current : salvage->newest < 0);
+    return result == 0 && hopeless ? -ENOENT : result;
 }
 
-// Reads the block's present version; without a table, from the first region that has its checksum.
-// Returns 0, -errno, or 1 if another region has that checksum with different data.
-static int read_block(struct salvage *salvage, int handle, uint32_t block) {
-    uint32_t first = 0, end = salvage->regions;
-    if (!salvage->table_lost) {
-        first = cg_versions_region(&salvage->versions, block);
-        end = first + 1;
+// ---- On a pool thread: blocks
+
+static bool says_hole(const struct witness *slot, uint32_t block) {
+    return !cg_blockmap_test(slot->allocated, block) && slot->crc[block] == 0;
+}
+
+// The older slot's checksum may be that of a snapshot's version, or of data that a hole or a lost
+// block still holds. It only stands in for missing parity.
+static bool is_known(const struct salvage *salvage, uint32_t block, uint32_t crc) {
+    const struct witness *newest = salvage->newest >= 0 ? &salvage->slot[salvage->newest] : NULL;
+    if (newest != NULL && (salvage->current || salvage->has_parity || salvage->table_lost ||
+                           says_hole(newest, block))) {
+        return crc == newest->crc[block] && !says_hole(newest, block);
     }
-    uint8_t *data = salvage->block;
-    for (uint32_t region = first; region < end; region++) {
+    bool first = crc == salvage->slot[0].crc[block], second = crc == salvage->slot[1].crc[block];
+    return newest != NULL ? first || second : first && second;
+}
+
+// Whether a block of zeros is a hole, if one damaged sector has spoiled a slot without parity.
+static bool is_hole(const struct salvage *salvage, uint32_t block) {
+    if (salvage->current || salvage->has_parity || salvage->may_be_clone || salvage->newest < 0) {
+        return false;
+    }
+    const struct witness *slot = &salvage->slot[salvage->newest];
+    return slot->crc[block] != CG_LOST_CRC &&
+           (slot->ours ? !cg_blockmap_test(slot->allocated, block) : slot->crc[block] == 0);
+}
+
+static void note_block(struct salvage *salvage, uint32_t block, bool kept, uint32_t crc) {
+    cg_blockmap_set(salvage->found.allocated, block, 1);
+    salvage->found.crc[block] = kept ? crc : CG_LOST_CRC;
+    salvage->kept += kept ? 1 : 0;
+    salvage->lost += kept ? 0 : 1;
+}
+
+// Finds the block's present version. It is lost if two regions have different data with its
+// checksum.
+static int find_block(struct salvage *salvage, int handle, uint32_t block) {
+    if (salvage->current && says_hole(&salvage->slot[salvage->sound], block)) {
+        return 0;
+    }
+    uint32_t first = cg_versions_region(&salvage->versions, block), matches = 0, found = 0;
+    bool zeros = true;
+    for (uint32_t region = first; region < first + salvage->regions; region++) {
+        uint8_t *data = matches == 0 ? salvage->block : salvage->other;
         int result = read_around(salvage, handle, data, CG_BLOCK_SIZE,
                                  cg_region_offset(chunk_size(salvage), (uint8_t)region, block));
         if (result != 0) {
             return result;
         }
-        bool known = is_known(salvage, block, cg_crc32c(0, data, CG_BLOCK_SIZE));
-        if (known && data == salvage->block) {
+        uint32_t crc = cg_crc32c(0, data, CG_BLOCK_SIZE);
+        zeros = zeros && crc == CG_ZERO_BLOCK_CRC;
+        if (is_known(salvage, block, crc) &&
+            (matches == 0 || memcmp(data, salvage->block, CG_BLOCK_SIZE) != 0)) {
             salvage->region[block] = (uint8_t)region;
-            data = salvage->other;
-        } else if (known && memcmp(data, salvage->block, CG_BLOCK_SIZE) != 0) {
-            return 1;
+            found = crc;
+            matches++;
         }
+    }
+    if (matches > 0 || !zeros || !is_hole(salvage, block)) {
+        note_block(salvage, block, matches == 1, found);
     }
     return 0;
 }
 
+// Replaces both slots, the newest one last. Entries are about to change cells, after which the same
+// search could have another result.
+static int save(struct salvage *salvage, int handle) {
+    struct cg_store *store = salvage->chunk->copyset->store;
+    struct cg_disk *disk = store->disk;
+    struct cg_chunk_header *header = &salvage->header;
+    header->sequence++;
+    header->table_place = header->table_place == 0 ? 1 : 0;
+    int result = cg_chunk_file_extend(store, handle);
+    result = result == 0 ? cg_file_write_table(disk, handle, &salvage->versions, header) : result;
+    result = result == 0 ? disk->ops->sync(disk, handle) : result;
+    const struct cg_file_metadata metadata = {*header, salvage->found.allocated, salvage->found.crc,
+                                              &salvage->versions, salvage->encoded};
+    for (unsigned i = 0; i < 2 && result == 0; i++) {
+        result = cg_file_write_slot(disk, handle, salvage->newest == 0 ? 1 - i : i, &metadata);
+        result = result == 0 ? disk->ops->sync(disk, handle) : result;
+    }
+    return result;
+}
+
 // -ENOENT: nothing is left.
 static int look_at(struct salvage *salvage, int handle) {
-    int result = read_around(salvage, handle, salvage->slots, CG_CHUNK_SLOTS_SIZE, 0);
-    if (result == 0 && !question(salvage)) {
-        return -ENOENT;
+    struct cg_disk *disk = salvage->chunk->copyset->store->disk;
+    int64_t size = disk->ops->size(disk, handle);
+    if (size <= (int64_t)CG_CHUNK_DATA_OFFSET) {
+        return size < 0 ? (int)size : -ENOENT;
     }
+    int result = read_around(salvage, handle, (uint8_t *)salvage->slots, sizeof(salvage->slots), 0);
+    result = result == 0 ? read_slots(salvage) : result;
+    result = result == 0 ? find_table(salvage, handle, (uint64_t)size) : result;
     uint32_t blocks = chunk_size(salvage) / CG_BLOCK_SIZE;
-    result = result == 0 ? find_table(salvage, handle) : result;
     for (uint32_t i = 0; i < blocks && result == 0; i++) {
-        result = read_block(salvage, handle, i);
-        judge(salvage, i, result > 0);
-        result = result > 0 ? 0 : result;
+        result = find_block(salvage, handle, i);
     }
     if (result == 0 && salvage->table_lost) {
         result = cg_versions_lose(&salvage->versions, salvage->header.sn, salvage->region, blocks);
-    } else if (result == 0 && salvage->regions == 1 && salvage->versions.used == 0) {
-        struct cg_disk *disk = salvage->chunk->copyset->store->disk;
-        result = disk->ops->truncate(disk, handle, CG_CHUNK_DATA_OFFSET + chunk_size(salvage));
     }
-    // The next slot is to be the newest.
-    if (salvage->sequence > salvage->header.sequence) {
-        salvage->header.sequence = salvage->sequence;
-    }
-    return result;
+    return result == 0 ? save(salvage, handle) : result;
 }
 
 // ---- On a pool thread: nothing is left
@@ -278,18 +313,11 @@ static int look_at(struct salvage *salvage, int handle) {
 static int make_file(struct salvage *salvage) {
     const struct cg_copyset *copyset = salvage->chunk->copyset;
     uint32_t blocks = chunk_size(salvage) / CG_BLOCK_SIZE;
-    salvage->header = (struct cg_chunk_header){
-        .sequence = salvage->sequence + 1,
-        .group = copyset->group,
-        .chunk_id = salvage->chunk->id,
-        .complete = salvage->header.complete,
-        .chunk_size = chunk_size(salvage),
-    };
+    salvage->header = salvage->blank;
+    salvage->header.sequence = salvage->sequence + 1;
     salvage->sound = 0;
-    salvage->lost = blocks;
-    cg_blockmap_set(salvage->found.allocated, 0, blocks);
     for (uint32_t i = 0; i < blocks; i++) {
-        salvage->found.crc[i] = ~CG_ZERO_BLOCK_CRC;
+        note_block(salvage, i, false, 0);
     }
     char folder[CG_CHUNK_PATH_MAX];
     cg_copyset_folder(copyset, folder);
@@ -304,6 +332,8 @@ static void salvage_call(struct cg_file_op *op) {
     cg_chunk_path(salvage->chunk->copyset, salvage->chunk->id, path);
     salvage->kept = 0; // it may be the second try
     salvage->lost = 0;
+    salvage->header = salvage->blank;
+    cg_versions_free(&salvage->versions);
     int handle = disk->ops->open(disk, path, O_RDWR);
     int result = handle;
     if (handle >= 0) {
@@ -321,15 +351,23 @@ static void report(const struct salvage *salvage) {
     const struct cg_chunk *chunk = salvage->chunk;
     cg_log(CG_LOG_ERROR,
            "chunk %" PRIu64 " of copyset %" PRIu32 "-%" PRIu32 " has no other replica: %" PRIu32
-           " blocks are intact, and %" PRIu32 " cannot be read until they are overwritten",
-           chunk->id, chunk->copyset->pool, chunk->copyset->id, salvage->kept, salvage->lost);
+           " blocks are intact, and %" PRIu32 " cannot be read until they are overwritten%s",
+           chunk->id, chunk->copyset->pool, chunk->copyset->id, salvage->kept, salvage->lost,
+           salvage->table_lost ? "; its snapshots are lost" : "");
+    // The scrub lists the others.
+    uint32_t listed = 0, end = cg_versions_regions(&chunk->versions) * CG_BLOCKMAP_BLOCKS;
+    for (uint32_t cell = 0; cell < end && listed < LISTED_MAX; cell++) {
+        struct cg_cell_content content;
+        if (cg_chunk_cell(chunk, cell, &content) && content.crc == CG_LOST_CRC) {
+            cg_damage_found(chunk->copyset, chunk->id, chunk->file_id, cell,
+                            "its metadata is lost");
+            listed++;
+        }
+    }
 }
 
 static void adopt(struct salvage *salvage) {
     struct cg_chunk *chunk = salvage->chunk;
-    if (!chunk->doubtful) {
-        report(salvage);
-    }
     cg_chunk_close(chunk); // it may be another file by now
     cg_chunk_replaced(chunk);
     chunk->newest = salvage->sound;
@@ -339,7 +377,13 @@ static void adopt(struct salvage *salvage) {
     chunk->versions = salvage->versions;
     chunk->versions.change = change;
     cg_chunk_adopt(chunk, &salvage->header, salvage->encoded);
-    chunk->table_change = change - 1; // the next checkpoint writes the table
+    cg_damage_cells_repaired(chunk, CG_BAD_SLOT(1), 2);
+    if (!chunk->doubtful) {
+        report(salvage);
+    }
+    if (salvage->header.table_length != 0) {
+        cg_chunks_note_snapshots(chunk->copyset->store);
+    }
     cg_chunk_mark_dirty(chunk);
 }
 
@@ -397,10 +441,16 @@ cg_status cg_salvage_start(struct cg_chunk *chunk) {
         }
     }
     salvage->chunk = chunk;
-    salvage->newest = -1;
-    salvage->sound = 1;
-    // Unless a slot is sound. Older writes must not be replayed over a swapped payload.
-    salvage->header.complete = cg_chunk_complete_at(chunk, chunk->copyset->applied_index);
+    salvage->may_have_table = cg_chunks_had_snapshots(store) ||
+                              cg_chunk_table_find(&chunk->copyset->swaps, chunk->id) != NULL;
+    salvage->may_be_clone = cg_epoch_has_clones(&chunk->copyset->epochs);
+    salvage->blank = (struct cg_chunk_header){
+        .group = chunk->copyset->group,
+        .chunk_id = chunk->id,
+        // Older writes must not be replayed over a swapped payload.
+        .complete = cg_chunk_complete_at(chunk, chunk->copyset->applied_index),
+        .chunk_size = store->format.chunk_size,
+    };
     salvage->sequence = known != NULL ? known->sequence : 0;
     salvage->op =
         (struct cg_file_op){.opcode = CG_FILE_CALL, .call = salvage_call, .done = salvage_done};

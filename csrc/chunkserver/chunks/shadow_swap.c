@@ -11,7 +11,7 @@
 
 #define PIECE_BLOCKS 64U
 
-_Static_assert(CG_CHUNK_SLOTS_SIZE <= PIECE_BLOCKS * CG_BLOCK_SIZE, "the slots are one piece");
+_Static_assert(CG_CHUNK_DATA_OFFSET <= PIECE_BLOCKS * CG_BLOCK_SIZE, "the slots are one piece");
 
 struct swap {
     struct cg_file_op op;
@@ -74,7 +74,7 @@ static bool sync_file(struct swap *swap, int handle) {
 static bool complete(struct swap *swap) {
     // No checkpoint will sync the old file, and so learn that its write-back has failed.
     bool good = swap->shadow->written == swap->blocks || sync_file(swap, swap->old->handle);
-    good = good && write_piece(swap, 0, CG_CHUNK_SLOTS_SIZE);
+    good = good && write_piece(swap, 0, CG_CHUNK_SLOT_STRIDE + CG_CHUNK_SLOT_STORED);
     for (uint32_t block = 0; good && block < swap->blocks;) {
         uint32_t rest = swap->blocks - block;
         uint32_t run =
@@ -123,10 +123,8 @@ static void encode_slots(struct swap *swap) {
     header->table_place = CG_TABLE_IN_SLOT;
     memset(swap->piece, 0, CG_CHUNK_SLOT_STRIDE);
     cg_chunk_slot_encode(header, chunk->slot->allocated, chunk->slot->crc, swap->piece);
-    if (header->table_length != 0) {
-        cg_chunk_slot_put_table(swap->piece, &chunk->versions, header->sequence);
-    }
-    memcpy(swap->piece + CG_CHUNK_SLOT_STRIDE, swap->piece, CG_CHUNK_SLOT_SIZE);
+    cg_chunk_slot_finish(swap->piece, &chunk->versions);
+    memcpy(swap->piece + CG_CHUNK_SLOT_STRIDE, swap->piece, CG_CHUNK_SLOT_STORED);
 }
 
 static void use_new_file(struct swap *swap) {

@@ -86,16 +86,17 @@ static bool is_needed(uint64_t sn, uint64_t snapshot) {
     return snapshot != 0 && sn <= snapshot;
 }
 
-// It has the content since `born`, and is where all earlier entries belong that are applied again.
+// It has the content since `born`.
 static bool is_numberless(const struct cg_versions *versions, const struct cg_version *version) {
     return version->older == 0 && version->sn == versions->born;
 }
 
-// The version into which an entry that is applied again went, or NULL.
+// The version into which an entry that is applied again went, or NULL. Entries before `born` belong
+// to the version with that number.
 static struct cg_version *version_of(const struct cg_versions *versions, uint32_t block,
                                      uint64_t sn, uint64_t snapshot) {
     struct cg_version *version = newest_of(versions, block);
-    while (version != NULL && version->sn > sn && !is_numberless(versions, version)) {
+    while (version != NULL && version->sn > sn && version->sn != versions->born) {
         version = at(versions, version->older);
     }
     return version == NULL || (version->sn != sn && is_needed(version->sn, snapshot)) ? NULL
@@ -226,7 +227,8 @@ bool cg_versions_differ(const struct cg_versions *versions, uint32_t block, uint
     if (hole_in_one || hole_in_two) {
         return hole_in_one != hole_in_two;
     }
-    return one.region != two.region; // each version has its own
+    return one.region != two.region || // each version has its own
+           (one.view == CG_VIEW_OLD && one.crc == CG_LOST_CRC);
 }
 
 // ---- Forgetting
@@ -247,7 +249,6 @@ static bool any_between(const uint64_t *snapshots, uint32_t count, uint64_t from
 
 // The blocks' only versions lose their numbers, and those in region 0 their records.
 static void drop_numbers(struct cg_versions *versions, uint64_t sn) {
-    uint64_t born = versions->born > sn ? versions->born : sn;
     for (uint32_t block = 0; block < blocks_with_records(versions); block++) {
         struct cg_version *newest = newest_of(versions, block);
         struct cg_version *oldest = newest;
@@ -257,13 +258,13 @@ static void drop_numbers(struct cg_versions *versions, uint64_t sn) {
         if (oldest == NULL || oldest->sn > sn) {
             continue;
         }
-        oldest->sn = born;
+        oldest->sn = sn;
         if (oldest == newest && oldest->region == 0) {
             give_back(versions, versions->newest[block]);
             versions->newest[block] = 0;
         }
     }
-    versions->born = born;
+    versions->born = sn;
     versions->change++;
 }
 
@@ -301,7 +302,7 @@ void cg_versions_prune(struct cg_versions *versions, uint64_t sn, const uint64_t
             versions->change++;
         }
     }
-    if (count == 0 && cg_versions_have_numbers(versions)) {
+    if (count == 0 && sn >= versions->born && cg_versions_have_numbers(versions)) {
         drop_numbers(versions, sn);
     }
 }
@@ -373,11 +374,12 @@ int cg_versions_lose(struct cg_versions *versions, uint64_t sn, const uint8_t *r
     if (cg_versions_make_room(versions, 2 * blocks) != 0) {
         return -ENOMEM;
     }
+    sn = sn != 0 ? sn : CG_SN_UNKNOWN;
     versions->born = sn;
     for (uint32_t block = 0; block < blocks; block++) {
         // An older version that no data has the checksum of: its cell is a hole.
         uint32_t lost =
-            cg_versions_take(versions, &(struct cg_version){.crc = ~CG_ZERO_BLOCK_CRC,
+            cg_versions_take(versions, &(struct cg_version){.crc = CG_LOST_CRC,
                                                             .region = regions[block] == 0 ? 1 : 0});
         versions->newest[block] = cg_versions_take(
             versions, &(struct cg_version){.sn = sn, .region = regions[block], .older = lost});
@@ -385,4 +387,15 @@ int cg_versions_lose(struct cg_versions *versions, uint64_t sn, const uint8_t *r
     }
     versions->change++;
     return 0;
+}
+
+void cg_versions_set_age(struct cg_versions *versions, uint64_t sn) {
+    if (versions->born != CG_SN_UNKNOWN || sn == 0) {
+        return;
+    }
+    for (uint32_t i = 0; i < versions->made; i++) {
+        versions->record[i].sn = versions->record[i].sn != 0 ? sn : 0;
+    }
+    versions->born = sn;
+    versions->change++;
 }

@@ -126,6 +126,15 @@ uint64_t cg_epoch_get(const struct cg_epoch_table *table, uint64_t file_id) {
     return epoch == 0 && is_purged(table, file_id) ? CG_EPOCH_PURGED : epoch;
 }
 
+bool cg_epoch_has_clones(const struct cg_epoch_table *table) {
+    for (uint32_t i = 0; i < table->capacity; i++) {
+        if (table->place[i].epoch != 0 && (table->place[i].file_id & CG_PARENT_BIT) != 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
 static int grow(struct cg_epoch_table *table) {
     uint32_t capacity = table->capacity == 0 ? CAPACITY_MIN : 2 * table->capacity;
     struct cg_epoch *place = calloc(capacity, sizeof(*place));

@@ -10,7 +10,7 @@
 // under the volume's id with CG_NUMBER_BIT: changes with lower numbers have come too late.
 //
 // Under a clone's id with CG_PARENT_BIT is what the metadata server has to know about its parent if
-// it is made anew (gateway/mds/volumes/epochs.py). Nobody here reads it.
+// it is made anew (gateway/mds/volumes/epochs.py).
 #ifndef CG_CHUNKSERVER_COPYSET_EPOCH_TABLE_H
 #define CG_CHUNKSERVER_COPYSET_EPOCH_TABLE_H
 
@@ -47,6 +47,9 @@ void cg_epoch_table_clear(struct cg_epoch_table *table);
 
 // The epoch of a volume; 0 if none is known.
 uint64_t cg_epoch_get(const struct cg_epoch_table *table, uint64_t file_id);
+
+// Whether any volume is or was a clone.
+bool cg_epoch_has_clones(const struct cg_epoch_table *table);
 
 // Makes sure that the next cg_epoch_raise finds its memory. Returns 0 or -ENOMEM.
 int cg_epoch_reserve(struct cg_epoch_table *table);

@@ -89,6 +89,10 @@ void cg_step_note(struct cg_op *op) {
         chunk->sn = op->change.sn;
         needs_slot = true;
     }
+    // A replayed entry, or the deletion of a snapshot, can be older than the chunk's data.
+    if (op->index > chunk->copyset->recovery_end && op->change.type != CG_ENTRY_PRUNE) {
+        cg_versions_set_age(&chunk->versions, chunk->sn);
+    }
     if (op->change.file_id != 0 && chunk->file_id != op->change.file_id) {
         chunk->file_id = op->change.file_id;
         atomic_store_explicit(&chunk->slot->file_id, chunk->file_id, memory_order_relaxed);

@@ -69,7 +69,8 @@ static bool is_set(const struct cg_read *read, uint32_t block) {
     uint64_t shown = read->query.snapshot != 0 ? read->query.snapshot : CG_SHOWS_PRESENT;
     bool hole = !cg_blockmap_test(chunk->slot->allocated, block);
     if (read->query.since != 0) {
-        return cg_versions_differ(&chunk->versions, block, read->query.since, shown, hole);
+        return cg_versions_differ(&chunk->versions, block, read->query.since, shown, hole) ||
+               (!hole && chunk->slot->crc[block] == CG_LOST_CRC);
     }
     struct cg_version_found found = cg_versions_find(&chunk->versions, block, shown);
     return found.view == CG_VIEW_PRESENT ? !hole : found.view == CG_VIEW_OLD;

@@ -140,7 +140,7 @@ cg_status simstore_mutate(struct simstore *s, enum cg_op_kind kind, uint64_t chu
         .chunk_id = chunk,
         .file_id = SIMSTORE_VOLUME,
         .sn = s->sn + 1,
-        .snapshot = s->sn,
+        .snapshot = s->sn > s->deleted ? s->sn : 0,
         .has_client = true,
         .client_id = 1 + s->sequence / 8, // new ones come all the time
         .sequence = s->sequence,
@@ -161,6 +161,21 @@ cg_status simstore_mutate(struct simstore *s, enum cg_op_kind kind, uint64_t chu
 cg_status simstore_write(struct simstore *s, uint64_t chunk, uint32_t block, uint32_t count,
                          uint8_t fill) {
     return simstore_mutate(s, CG_MUTATE_WRITE, chunk, block, count, fill);
+}
+
+cg_status simstore_delete_snapshots(struct simstore *s, uint64_t chunk) {
+    static const uint8_t none[1];
+    s->pending++;
+    cg_store_mutate(s->store, &(struct cg_mutation){.kind = CG_MUTATE_PRUNE,
+                                                    .copyset = simstore_copyset(s, chunk),
+                                                    .chunk_id = chunk,
+                                                    .file_id = SIMSTORE_VOLUME,
+                                                    .sn = s->sn + 1,
+                                                    .snapshots = none,
+                                                    .done = mutated,
+                                                    .user = s});
+    await(s);
+    return s->status;
 }
 
 static void was_read(void *user, const struct cg_read_result *result) {

@@ -19,6 +19,7 @@ struct simstore {
     struct cg_store_options options;
     uint64_t sequence;  // of the client's next request
     uint64_t sn;        // the volume's, less 1: so many snapshots were taken, and all are there
+    uint64_t deleted;   // except so many of the first
     uint64_t shown;     // the snapshot that is read; 0: the volume as it is
     bool own_checksums; // blocks that are written end in their CRC-32C, so that all have the same
     int pending;
@@ -50,6 +51,8 @@ cg_status simstore_mutate(struct simstore *s, enum cg_op_kind kind, uint64_t chu
 cg_status simstore_write(struct simstore *s, uint64_t chunk, uint32_t block, uint32_t count,
                          uint8_t fill);
 cg_status simstore_read(struct simstore *s, uint64_t chunk, uint32_t block, uint32_t count);
+// Makes the chunk drop the versions of all snapshots.
+cg_status simstore_delete_snapshots(struct simstore *s, uint64_t chunk);
 
 // As a client does that is told OVERLOAD or REDIRECTED: for ten seconds.
 cg_status simstore_mutate_patiently(struct simstore *s, enum cg_op_kind kind, uint64_t chunk,

@@ -10,6 +10,7 @@
 #include <cmocka.h>
 
 #include <errno.h>
+#include <fcntl.h>
 #include <stdlib.h>
 
 #include "chunkserver/chunks/repack.h"
@@ -352,6 +353,27 @@ static void damaged_slots_put_no_later_chunk_into_a_snapshot(void **state) {
     assert_true(status == CG_STATUS(CHUNK_NOTEXIST) || s->byte == 0);
 }
 
+// Earlier releases wrote no parity.
+static void an_unreadable_header_without_parity_loses_no_block_of_the_volume(void **state) {
+    static const uint8_t zeros[CG_BLOCK_SIZE];
+    struct simstore *s = *state;
+    struct cg_disk *disk = simdisk_disk(s->sim);
+    for (s->sn = 0; s->sn < 2; s->sn++) {
+        uint64_t chunk = 2 + 2 * s->sn;
+        simstore_write(s, chunk, 0, 1, 0xa0);
+        assert_true(simstore_checkpoint(s));
+        char path[CG_CHUNK_PATH_MAX];
+        simstore_path(chunk, path);
+        int handle = disk->ops->open(disk, path, O_RDWR);
+        assert_true(disk->ops->write(disk, handle, zeros, sizeof(zeros), CG_CHUNK_SLOT_SIZE) > 0);
+        assert_int_equal(0, simdisk_lose(s->sim, path, 0, 0));
+        assert_int_equal(0, simstore_restart(s));
+        simstore_expect(s, chunk, 0, 0xa0);
+        simstore_expect(s, chunk, 1, 0);
+        assert_int_equal(s->sn > 0, s->store->bad->count > 0); // the snapshot is lost
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         CASE(no_flipped_bit_of_the_newest_slot_brings_the_older_one_back),
@@ -364,6 +386,7 @@ int main(void) {
         CASE(a_damaged_record_of_the_scrub_costs_a_pass),
         CASE(a_damaged_mark_does_not_make_a_half_copied_replica_whole),
         CASE(damaged_metadata_shows_no_snapshot_as_it_never_was),
+        CASE(an_unreadable_header_without_parity_loses_no_block_of_the_volume),
         CASE(a_lost_table_brings_no_older_version_back),
         CASE(damaged_slots_put_no_later_chunk_into_a_snapshot),
     };

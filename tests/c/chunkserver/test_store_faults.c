@@ -80,7 +80,8 @@ static void unreadable_metadata_costs_nothing_that_its_checksums_vouch_for(void 
     simstore_expect(s, 2, 0, 0x11);
     simstore_expect(s, 4, 0, 0x22);
     assert_int_equal(0, cg_store_disk_error(s->store));
-    assert_true(s->store->bad->count > 0);
+    assert_int_equal(2, s->store->bad->found);
+    assert_int_equal(0, s->store->bad->count); // both slots were written again
 }
 
 // Without others that have the blocks a disk that can be read in part is better than none.

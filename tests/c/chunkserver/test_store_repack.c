@@ -90,23 +90,9 @@ static void lose_power(struct simstore *s, enum simdisk_crash mode) {
     assert_int_equal(0, simstore_restart(s));
 }
 
-static void pruned(void *user, const struct cg_mutation_result *result) {
-    *(cg_status *)user = result->status;
-}
-
 static void delete_snapshots(struct simstore *s) {
-    static const uint8_t none[1];
-    cg_status status = CG_STATUS(OVERLOAD);
-    cg_store_mutate(s->store, &(struct cg_mutation){.kind = CG_MUTATE_PRUNE,
-                                                    .copyset = simstore_copyset(s, 1),
-                                                    .chunk_id = 1,
-                                                    .file_id = SIMSTORE_VOLUME,
-                                                    .sn = s->sn + 1,
-                                                    .snapshots = none,
-                                                    .done = pruned,
-                                                    .user = &status});
+    assert_int_equal(CG_STATUS(SUCCESS), simstore_delete_snapshots(s, 1));
     simstore_run(s, 100);
-    assert_int_equal(CG_STATUS(SUCCESS), status);
 }
 
 static const uint8_t *file_of(const struct simstore *s, uint64_t *length) {

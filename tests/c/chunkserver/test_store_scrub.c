@@ -431,9 +431,10 @@ static void damaged_metadata_is_found_when_the_chunk_is_not_in_memory(void **sta
     assert_int_equal(0, simdisk_flip(f->sim, path, newest * CG_CHUNK_SLOT_STRIDE + 700, 1));
     open_store(f);
     struct cg_scrub_stats result = scrub(f);
-    assert_int_equal(1, result.bad_blocks);
-    assert_int_equal(1, only_bad(f).chunk_id);
-    assert_int_equal(16, result.checked); // its blocks are known by their checksums
+    assert_int_equal(1, f->store->bad->found);
+    assert_int_equal(0, result.bad_blocks); // the slot was restored from its parity
+    assert_int_equal(16, result.checked);
+    assert_int_equal(0, scrub(f).bad_blocks);
     assert_int_equal(CG_STATUS(SUCCESS), read_block(f, 1, 0));
 }
 
