@@ -117,6 +117,10 @@ static bool all_zero(const uint8_t *data, size_t length) {
     return data[0] == 0 && memcmp(data, data + 1, length - 1) == 0;
 }
 
+bool cg_chunk_slot_has_parity(const uint8_t *slot) {
+    return !all_zero(slot + CG_CHUNK_SLOT_SIZE, CG_BLOCK_SIZE);
+}
+
 enum cg_chunk_slot_state cg_chunk_slot_decode(const uint8_t *in, struct cg_chunk_header *header) {
     *header = (struct cg_chunk_header){
         .sequence = cg_get_u64(in + AT_SEQUENCE),

@@ -72,6 +72,7 @@ void cg_chunk_slot_encode(const struct cg_chunk_header *header, const uint8_t *a
 // Completes an encoded slot to CG_CHUNK_SLOT_STORED bytes: adds the table if it belongs into the
 // slot, and the parity.
 void cg_chunk_slot_finish(uint8_t *slot, const struct cg_versions *versions);
+bool cg_chunk_slot_has_parity(const uint8_t *slot); // earlier versions wrote none
 // Restores one damaged block of a bad slot from its parity. False: the slot is unchanged.
 bool cg_chunk_slot_restore(uint8_t *slot);
 // Where the table is in a slot.

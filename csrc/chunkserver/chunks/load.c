@@ -164,8 +164,13 @@ static cg_status adopt_metadata(struct cg_chunk *chunk, const uint8_t *data, int
         adopt_patch(chunk, known);
     }
     cg_local_slot_end(chunk->slot, &chunk->slot_pending);
-    if (may_be_repacked && !chunk->copyset->paused) {
-        cg_chunk_mark_dirty(chunk); // the other slot may still refer to the vacated cells
+    bool needs_parity = result == 0 && !cg_chunk_slot_has_parity(data) &&
+                        cg_chunks_dirty(store) < store->options.chunks_max / 16 &&
+                        cg_copyset_votes_alone(chunk->copyset) &&
+                        cg_space_room(store) >= store->options.wal_bytes;
+    // After repacking, the other slot may still refer to the vacated cells.
+    if ((may_be_repacked || needs_parity) && !chunk->copyset->paused) {
+        cg_chunk_mark_dirty(chunk);
     }
     return CG_STATUS(SUCCESS);
 }

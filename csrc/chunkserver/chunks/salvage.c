@@ -28,6 +28,7 @@
 // What a slot says of the blocks, whether it is sound or not.
 struct witness {
     struct cg_chunk_header header;
+    bool valid;
     bool ours; // the header names this chunk
     uint8_t allocated[CG_BLOCKMAP_BYTES];
     uint32_t crc[CG_BLOCKMAP_BLOCKS];
@@ -39,6 +40,7 @@ struct salvage {
     uint64_t sequence;            // that the file had at least
     struct cg_chunk_patch *patch; // a copy of that slot's, or NULL
     struct cg_chunk_header blank; // what is known without a sound slot
+    uint64_t last_index;          // in the log
     bool may_have_table;
     bool may_be_clone; // then a hole does not read as zeros
     uint8_t slots[2][CG_CHUNK_SLOT_STRIDE];
@@ -74,10 +76,10 @@ static enum cg_chunk_slot_state read_slot(struct salvage *salvage, unsigned i) {
     if (state != CG_CHUNK_SLOT_VALID && cg_chunk_slot_restore(bytes)) {
         state = cg_chunk_slot_decode(bytes, &slot->header);
     }
+    slot->valid = state == CG_CHUNK_SLOT_VALID;
     slot->ours =
         slot->header.group == copyset->group && slot->header.chunk_id == salvage->chunk->id;
-    salvage->has_parity = salvage->has_parity || cg_crc32c(0, bytes + CG_CHUNK_SLOT_SIZE,
-                                                           CG_BLOCK_SIZE) != CG_ZERO_BLOCK_CRC;
+    salvage->has_parity = salvage->has_parity || cg_chunk_slot_has_parity(bytes);
     cg_chunk_slot_blocks(bytes, slot->allocated, slot->crc);
     if (salvage->patch != NULL &&
         (state != CG_CHUNK_SLOT_VALID || slot->header.sequence <= salvage->sequence)) {
@@ -193,6 +195,15 @@ static int find_table(struct salvage *salvage, int handle, uint64_t size) {
         result = result == 0 ? try_area(salvage, handle, i) : result;
     }
     salvage->table_lost = salvage->table_lost && !has_none;
+    const struct witness *older = &salvage->slot[1 - salvage->sound];
+    if (result == 0 && salvage->table_lost && salvage->current && older->valid && older->ours &&
+        salvage->sequence > 0 && older->header.sequence >= salvage->sequence) {
+        salvage->slot[salvage->sound].valid = false; // its checkpoint was interrupted
+        salvage->sound = 1 - salvage->sound;
+        salvage->newest = (int)salvage->sound;
+        salvage->header = older->header;
+        return find_table(salvage, handle, size);
+    }
     salvage->regions = 1;
     while (salvage->table_lost && salvage->regions < CG_REGIONS_MAX &&
            cg_region_offset(chunk_size(salvage), (uint8_t)salvage->regions, 0) < size) {
@@ -242,6 +253,11 @@ static void note_block(struct salvage *salvage, uint32_t block, bool kept, uint3
 // checksum.
 static int find_block(struct salvage *salvage, int handle, uint32_t block) {
     if (salvage->current && says_hole(&salvage->slot[salvage->sound], block)) {
+        return 0;
+    }
+    if (salvage->current && !salvage->table_lost) {
+        uint32_t crc = salvage->slot[salvage->sound].crc[block];
+        note_block(salvage, block, crc != CG_LOST_CRC, crc);
         return 0;
     }
     uint32_t first = cg_versions_region(&salvage->versions, block), matches = 0, found = 0;
@@ -303,7 +319,9 @@ static int look_at(struct salvage *salvage, int handle) {
         result = find_block(salvage, handle, i);
     }
     if (result == 0 && salvage->table_lost) {
-        result = cg_versions_lose(&salvage->versions, salvage->header.sn, salvage->region, blocks);
+        uint64_t sn =
+            salvage->header.sn != 0 ? salvage->header.sn : CG_SN_UNKNOWN + salvage->last_index;
+        result = cg_versions_lose(&salvage->versions, sn, salvage->region, blocks);
     }
     return result == 0 ? save(salvage, handle) : result;
 }
@@ -441,6 +459,7 @@ cg_status cg_salvage_start(struct cg_chunk *chunk) {
         }
     }
     salvage->chunk = chunk;
+    salvage->last_index = cg_chunk_complete_at(chunk, UINT64_MAX).index;
     salvage->may_have_table = cg_chunks_had_snapshots(store) ||
                               cg_chunk_table_find(&chunk->copyset->swaps, chunk->id) != NULL;
     salvage->may_be_clone = cg_epoch_has_clones(&chunk->copyset->epochs);

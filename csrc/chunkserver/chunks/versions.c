@@ -374,7 +374,6 @@ int cg_versions_lose(struct cg_versions *versions, uint64_t sn, const uint8_t *r
     if (cg_versions_make_room(versions, 2 * blocks) != 0) {
         return -ENOMEM;
     }
-    sn = sn != 0 ? sn : CG_SN_UNKNOWN;
     versions->born = sn;
     for (uint32_t block = 0; block < blocks; block++) {
         // An older version that no data has the checksum of: its cell is a hole.
@@ -389,8 +388,8 @@ int cg_versions_lose(struct cg_versions *versions, uint64_t sn, const uint8_t *r
     return 0;
 }
 
-void cg_versions_set_age(struct cg_versions *versions, uint64_t sn) {
-    if (versions->born != CG_SN_UNKNOWN || sn == 0) {
+void cg_versions_set_age(struct cg_versions *versions, uint64_t index, uint64_t sn) {
+    if (versions->born < CG_SN_UNKNOWN || versions->born >= CG_SN_UNKNOWN + index || sn == 0) {
         return;
     }
     for (uint32_t i = 0; i < versions->made; i++) {

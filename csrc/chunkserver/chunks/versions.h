@@ -177,15 +177,16 @@ const struct cg_version *cg_versions_old_in(const struct cg_versions *versions, 
 // How many regions there are: one more than the highest one that a version has.
 uint32_t cg_versions_regions(const struct cg_versions *versions);
 
-#define CG_LOST_CRC   (~CG_ZERO_BLOCK_CRC) // of a block whose content and age are unknown
-#define CG_SN_UNKNOWN (UINT64_MAX >> 2)    // above every snapshot
+#define CG_LOST_CRC (~CG_ZERO_BLOCK_CRC) // of a block whose content and age are unknown
+// Plus a log index: the number of versions whose age is unknown. It is above every snapshot, until
+// the first write after that index replaces it with its own.
+#define CG_SN_UNKNOWN (UINT64_C(1) << 62)
 
-// The file's table is lost. Reading what snapshots below `sn` show is an error from now on. With
-// `sn` 0 that holds for all snapshots, until cg_versions_set_age. `regions` has where each of
-// `blocks` blocks is. 0 or -ENOMEM.
+// The file's table is lost. Reading what snapshots below `sn` show is an error from now on.
+// `regions` has where each of `blocks` blocks is. 0 or -ENOMEM.
 int cg_versions_lose(struct cg_versions *versions, uint64_t sn, const uint8_t *regions,
                      uint32_t blocks);
-// No earlier write had a number above `sn`. This matters only if the blocks' age is unknown.
-void cg_versions_set_age(struct cg_versions *versions, uint64_t sn);
+// The entry `index` writes with the number `sn`; see CG_SN_UNKNOWN.
+void cg_versions_set_age(struct cg_versions *versions, uint64_t index, uint64_t sn);
 
 #endif

@@ -251,8 +251,21 @@ static bool has_time(const struct cg_op *op) {
             (cg_list_empty(&chunk->waiting) && cg_list_empty(&chunk->waiting_reads)));
 }
 
+// In log order, so that a replay and other replicas get the same result.
+static void set_age(struct cg_chunk *chunk) {
+    CG_LIST_FOREACH (node, &chunk->copyset->unapplied) {
+        const struct cg_op *op = CG_CONTAINER_OF(node, struct cg_op, unapplied);
+        if (op->effect && op->chunk == chunk && op->change.type != CG_ENTRY_PRUNE) {
+            cg_versions_set_age(&chunk->versions, op->index, op->change.sn);
+        }
+    }
+}
+
 void cg_op_apply(struct cg_op *op) {
     assert(op->locked || op->chunk == NULL);
+    if (op->chunk != NULL && op->chunk->versions.born >= CG_SN_UNKNOWN) {
+        set_age(op->chunk);
+    }
     op->stage = CG_OP_APPLYING;
     op->stepped = stepped;
     struct cg_ops *ops = op->store->ops;

@@ -85,13 +85,10 @@ void cg_step_note(struct cg_op *op) {
     if (op->index > chunk->applied_index) {
         chunk->applied_index = op->index;
     }
-    if (op->change.sn > chunk->sn) {
+    // Rebuilt metadata may lack the number. That of a PRUNE can be older than the chunk's data.
+    if (op->change.sn > chunk->sn && (chunk->sn != 0 || op->change.type != CG_ENTRY_PRUNE)) {
         chunk->sn = op->change.sn;
         needs_slot = true;
-    }
-    // A replayed entry, or the deletion of a snapshot, can be older than the chunk's data.
-    if (op->index > chunk->copyset->recovery_end && op->change.type != CG_ENTRY_PRUNE) {
-        cg_versions_set_age(&chunk->versions, chunk->sn);
     }
     if (op->change.file_id != 0 && chunk->file_id != op->change.file_id) {
         chunk->file_id = op->change.file_id;

@@ -145,6 +145,7 @@ static void queue(struct cg_op *op) {
 // in the log.
 static bool fits_backlog(struct cg_op *op) {
     return op->change.type == CG_ENTRY_WRITE && !cg_op_must_wait(op) &&
+           op->chunk->versions.born < CG_SN_UNKNOWN &&
            !cg_chunk_has_entry(op->chunk, op->logged_entry) &&
            !cg_backlog_moving(op->chunk, op->first, op->count) && cg_step_may_stay_in_log(op);
 }

@@ -353,24 +353,83 @@ static void damaged_slots_put_no_later_chunk_into_a_snapshot(void **state) {
     assert_true(status == CG_STATUS(CHUNK_NOTEXIST) || s->byte == 0);
 }
 
-// Earlier releases wrote no parity.
-static void an_unreadable_header_without_parity_loses_no_block_of_the_volume(void **state) {
+// As an earlier release leaves it.
+static void write_without_parity(struct simstore *s, uint64_t chunk) {
     static const uint8_t zeros[CG_BLOCK_SIZE];
-    struct simstore *s = *state;
     struct cg_disk *disk = simdisk_disk(s->sim);
+    simstore_write(s, chunk, 0, 1, 0xa0);
+    assert_true(simstore_checkpoint(s));
+    char path[CG_CHUNK_PATH_MAX];
+    simstore_path(chunk, path);
+    int handle = disk->ops->open(disk, path, O_RDWR);
+    assert_true(disk->ops->write(disk, handle, zeros, sizeof(zeros), CG_CHUNK_SLOT_SIZE) > 0);
+    assert_int_equal(0, simstore_restart(s));
+}
+
+static void lose_header(struct simstore *s, uint64_t chunk, unsigned slot) {
+    char path[CG_CHUNK_PATH_MAX];
+    simstore_path(chunk, path);
+    assert_int_equal(0, simdisk_lose(s->sim, path, slot * CG_CHUNK_SLOT_STRIDE, 0));
+    assert_int_equal(0, simstore_restart(s));
+}
+
+static void an_unreadable_header_without_parity_loses_no_block_of_the_volume(void **state) {
+    struct simstore *s = *state;
     for (s->sn = 0; s->sn < 2; s->sn++) {
         uint64_t chunk = 2 + 2 * s->sn;
-        simstore_write(s, chunk, 0, 1, 0xa0);
-        assert_true(simstore_checkpoint(s));
-        char path[CG_CHUNK_PATH_MAX];
-        simstore_path(chunk, path);
-        int handle = disk->ops->open(disk, path, O_RDWR);
-        assert_true(disk->ops->write(disk, handle, zeros, sizeof(zeros), CG_CHUNK_SLOT_SIZE) > 0);
-        assert_int_equal(0, simdisk_lose(s->sim, path, 0, 0));
-        assert_int_equal(0, simstore_restart(s));
+        write_without_parity(s, chunk);
+        lose_header(s, chunk, 0);
         simstore_expect(s, chunk, 0, 0xa0);
         simstore_expect(s, chunk, 1, 0);
         assert_int_equal(s->sn > 0, s->store->bad->count > 0); // the snapshot is lost
+    }
+}
+
+static void a_snapshot_after_the_next_write_is_whole_also_after_a_crash(void **state) {
+    struct simstore *s = *state;
+    s->sn = 1;
+    s->options.backlog = CG_BACKLOG_ALWAYS;
+    write_without_parity(s, 2);
+    lose_header(s, 2, 0);
+    simstore_mutate_patiently(s, CG_MUTATE_WRITE, 2, 0, 1, 0xb0);
+    s->sn = s->shown = 2;
+    simstore_write(s, 2, 0, 2, 0xc0);
+    assert_int_equal(0, simstore_restart(s));
+    simstore_expect(s, 2, 0, 0xb0);
+    simstore_expect(s, 2, 1, 0);
+}
+
+static void a_chunk_gets_its_parity_when_it_is_read(void **state) {
+    struct simstore *s = *state;
+    s->sn = s->shown = 1;
+    write_without_parity(s, 2);
+    (void)simstore_checkpoint(s);
+    simstore_expect(s, 2, 0, 0);
+    assert_true(simstore_checkpoint(s));
+    lose_header(s, 2, newest_slot(s, 2));
+    simstore_expect(s, 2, 0, 0);
+}
+
+static void one_bad_sector_beside_an_interrupted_checkpoint_loses_nothing(void **state) {
+    (void)state;
+    for (unsigned seed = 0; seed < 60; seed++) {
+        struct simstore s;
+        simstore_create(&s, seed);
+        s.options.chunks_max = 16;
+        assert_int_equal(0, simstore_open(&s));
+        simstore_write(&s, 2, 0, 2, 0xa0);
+        assert_true(simstore_checkpoint(&s));
+        s.sn = 1;
+        simstore_write(&s, 2, 0, 1, 0xb0);
+        cg_store_checkpoint(s.store);
+        simstore_run(&s, seed % 8);
+        simdisk_crash(s.sim, SIMDISK_ANY_WRITES);
+        lose_header(&s, 2, 0);
+        simstore_expect(&s, 2, 0, 0xb0);
+        simstore_expect(&s, 2, 1, 0xa0);
+        s.shown = 1;
+        simstore_expect(&s, 2, 0, 0xa0);
+        simstore_destroy(&s);
     }
 }
 
@@ -387,6 +446,9 @@ int main(void) {
         CASE(a_damaged_mark_does_not_make_a_half_copied_replica_whole),
         CASE(damaged_metadata_shows_no_snapshot_as_it_never_was),
         CASE(an_unreadable_header_without_parity_loses_no_block_of_the_volume),
+        CASE(a_snapshot_after_the_next_write_is_whole_also_after_a_crash),
+        CASE(a_chunk_gets_its_parity_when_it_is_read),
+        CASE(one_bad_sector_beside_an_interrupted_checkpoint_loses_nothing),
         CASE(a_lost_table_brings_no_older_version_back),
         CASE(damaged_slots_put_no_later_chunk_into_a_snapshot),
     };
