@@ -298,7 +298,7 @@ static void read_call(struct cg_file_op *op) {
     for (size_t i = 0; i < filled / CG_BLOCK_SIZE && read->digests[i] != 0; i++) {
         uint8_t *block = read->data + i * CG_BLOCK_SIZE;
         if (cg_wal_digest(0, block, CG_BLOCK_SIZE) != read->digests[i] &&
-            !CG_DEFECT(STALE_PAYLOAD_SENT)) {
+            !CG_DEFECT(STALE_PAYLOAD_SENT) && !CG_DEFECT(MOVED_PAYLOAD_SENT)) {
             cg_fill_unreadable(block, CG_BLOCK_SIZE);
         }
     }
