@@ -211,7 +211,16 @@ class Host:
         await self._descriptions.load()
         following = self._descriptions.follow(lambda: self._id, self._engine.uuid)
         self._following = background.start(following, "the task for volume descriptions")
-        await self._register()
+        while True:
+            try:
+                await self._register()
+                break
+            except NotFoundError as error:
+                if not self._id:
+                    raise  # for example, an unknown pool
+                # The MDS was restored between the registration and the first heartbeat.
+                log.warning("%s; retrying", error)
+                await asyncio.sleep(self._mds.interval_s)
         self._task = background.start(self._heartbeats(), "the chunkserver's heartbeat task")
 
     def _note_change(self) -> None:

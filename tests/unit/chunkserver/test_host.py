@@ -24,6 +24,7 @@ from gateway.client.mds import MdsClient
 from gateway.errors import (
     BusyError,
     CopygateError,
+    NotFoundError,
     OutdatedError,
     UnavailableError,
 )
@@ -517,6 +518,24 @@ async def running(mds: ScriptedMds, engine: Engine, folder: Path) -> AsyncIterat
         yield host
     finally:
         await host.stop()
+
+
+async def test_start_registers_again_if_the_mds_is_restored_before_its_heartbeat(tmp_path):
+    class RestoredMds(ScriptedMds):
+        registrations = 0
+
+        async def register_chunkserver(self, request):
+            self.registrations += 1
+            return await super().register_chunkserver(request)
+
+        async def heartbeat(self, request):
+            if self.registrations < 3:
+                raise NotFoundError("it must register")
+            return await super().heartbeat(request)
+
+    mds = RestoredMds()
+    async with running(mds, Engine(), tmp_path):
+        assert mds.registrations == 3 and mds.heard
 
 
 async def test_chunks_are_deleted_and_only_those_that_are_gone_confirmed(tmp_path: Path) -> None:
