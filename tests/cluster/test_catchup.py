@@ -122,22 +122,21 @@ def _repaired(stack: Stack) -> int:
     return sum(daemon.log.read_text().count("repaired: chunk") for daemon in stack.chunkservers)
 
 
-def test_flipped_bits_are_found_by_the_scrub_and_repaired_from_the_majority(
-    filled: tuple[Stack, Writer],
-) -> None:
-    stack, writer = filled
+def test_flipped_bits_are_found_by_the_scrub_and_repaired_from_the_majority(trio: Stack) -> None:
+    """A busy leader gives the scrub a sixteenth of its time, so there is little data to check."""
+    stack = trio
+    stack.create_volume("disk", str(SIZE))
+    uri = stack.gateway("disk").uri
+    handle = connect(uri)
+    handle.pwrite(os.urandom(2 * MIB), SIZE // 2)
+    close(handle)
+    wait_until(lambda: _settled(stack), "settling", interval=0.2)
     stack.copygate("scrub", "--wait")  # it begins with a checkpoint
-    # Of what is not being written: the second half of the volume.
-    flipped = 0
     for number, folder in enumerate(stack.data_folders):
-        for path in _chunks(folder):
-            chunk = replicas.read_chunk(path)
-            blocks = [b for b in chunk.blocks() if chunk.allocated(b)]
-            if len(blocks) == 2 * MIB // 4096:
-                _flip(path, DATA_OFFSET + blocks[100 * number + 7] * 4096 + 99)
-                flipped += 1
-                break
-    assert flipped == 3, "each of them has a bad block now"
+        (path,) = _chunks(folder)
+        _flip(path, DATA_OFFSET + (100 * number + 7) * 4096 + 99)
+    writer = Writer(uri, default_layout(SIZE // 2, cells=64), seed=8).start()
+    writer.advance(100)
     stack.copygate("scrub")
     wait_until(lambda: _repaired(stack) >= 3, "repairing", interval=0.2)
     wait_until(lambda: _bad_blocks(stack) == 0, "a heartbeat", interval=0.2)
