@@ -60,6 +60,9 @@ static void tick(struct cg_timer *timer) {
 static void disk_retired(struct cg_deferred *deferred) {
     struct cg_store *store = CG_CONTAINER_OF(deferred, struct cg_store, fault_work);
     assert(store->disk_error != 0);
+    if (store->checkpoint == NULL) {
+        return; // free_parts is closing the WAL, which runs the loop
+    }
     cg_log_set_failed(store->log_set, -store->disk_error);
     cg_checkpoint_cancel(store);
     cg_ops_fail(store);
