@@ -54,6 +54,7 @@ struct salvage {
     uint8_t encoded[CG_CHUNK_SLOT_STORED];
     uint32_t kept;
     uint32_t lost;
+    uint32_t unreadable; // blocks
     uint8_t block[CG_BLOCK_SIZE];
     uint8_t other[CG_BLOCK_SIZE]; // the same block in another region
     struct cg_versions versions;
@@ -123,11 +124,10 @@ static int read_slots(struct salvage *salvage) {
     return 0;
 }
 
-static int read_around(const struct salvage *salvage, int handle, uint8_t *out, size_t length,
+static int read_around(struct salvage *salvage, int handle, uint8_t *out, size_t length,
                        uint64_t offset) {
-    uint32_t unreadable = 0;
     int64_t got = cg_read_around(salvage->chunk->copyset->store->disk, handle, out, length, offset,
-                                 &unreadable);
+                                 &salvage->unreadable);
     if (got < 0) {
         return (int)got;
     }
@@ -210,7 +210,10 @@ static int find_table(struct salvage *salvage, int handle, uint64_t size) {
         salvage->regions++;
     }
     // The file was truncated, or no slot has the checksums of the present versions for certain.
-    bool hopeless = salvage->table_lost && (plain ? salvage->current : salvage->newest < 0);
+    const struct cg_chunk_header *header = &salvage->header;
+    bool cut =
+        size < cg_table_offset(chunk_size(salvage), header->table_place) + header->table_length;
+    bool hopeless = salvage->table_lost && (salvage->current ? cut : !plain && salvage->newest < 0);
     return result == 0 && hopeless ? -ENOENT : result;
 }
 
@@ -250,7 +253,7 @@ static void note_block(struct salvage *salvage, uint32_t block, bool kept, uint3
 }
 
 // Finds the block's present version. It is lost if two regions have different data with its
-// checksum.
+// checksum, or if one cannot be read.
 static int find_block(struct salvage *salvage, int handle, uint32_t block) {
     if (salvage->current && says_hole(&salvage->slot[salvage->sound], block)) {
         return 0;
@@ -262,6 +265,7 @@ static int find_block(struct salvage *salvage, int handle, uint32_t block) {
     }
     uint32_t first = cg_versions_region(&salvage->versions, block), matches = 0, found = 0;
     bool zeros = true;
+    salvage->unreadable = 0;
     for (uint32_t region = first; region < first + salvage->regions; region++) {
         uint8_t *data = matches == 0 ? salvage->block : salvage->other;
         int result = read_around(salvage, handle, data, CG_BLOCK_SIZE,
@@ -278,8 +282,8 @@ static int find_block(struct salvage *salvage, int handle, uint32_t block) {
             matches++;
         }
     }
-    if (matches > 0 || !zeros || !is_hole(salvage, block)) {
-        note_block(salvage, block, matches == 1, found);
+    if (matches > 0 || !zeros || salvage->unreadable > 0 || !is_hole(salvage, block)) {
+        note_block(salvage, block, matches == 1 && salvage->unreadable == 0, found);
     }
     return 0;
 }

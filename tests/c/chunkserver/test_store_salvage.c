@@ -2,6 +2,7 @@
 //
 // Damages the metadata of a chunk that has a random history and no other replica. Every read of the
 // volume or of a snapshot must then fail or match a model. Arguments: first seed, number of seeds.
+#include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>
@@ -134,6 +135,10 @@ static void damage_widely(struct model *m) {
             }
         }
     }
+    if (pick(m, 3) == 0) {
+        uint64_t cell = cg_region_offset(SIMSTORE_CHUNK, (uint8_t)pick(m, 2), pick(m, BLOCKS));
+        (void)simdisk_lose(m->s.sim, PATH, cell, 0);
+    }
 }
 
 static void damage(struct model *m) {
@@ -144,7 +149,8 @@ static void damage(struct model *m) {
         damage_block(m, CG_CHUNK_SLOT_STRIDE + pick(m, 2) * CG_BLOCK_SIZE);
     } else if (kind == 2) {
         edit(m, NULL, 0,
-             pick(m, 2) ? pick(m, 16) * CG_BLOCK_SIZE : cg_table_offset(SIMSTORE_CHUNK, 0));
+             pick(m, 2) ? pick(m, 16) * CG_BLOCK_SIZE
+                        : cg_table_offset(SIMSTORE_CHUNK, 0) + pick(m, 3) * CG_BLOCK_SIZE);
     } else if (kind == 3) {
         wipe(m, pick(m, 2) * CG_CHUNK_SLOT_STRIDE, CG_CHUNK_SLOT_STRIDE);
     } else if (kind == 4 && m->former != NULL) {
@@ -153,6 +159,21 @@ static void damage(struct model *m) {
     } else {
         damage_widely(m);
     }
+}
+
+// The disk fills up or loses power during the start or the rebuild.
+static void interrupt_rebuild(struct model *m) {
+    if (pick(m, 2)) {
+        simdisk_run_out(m->s.sim, pick(m, 30), UINT32_MAX, -ENOSPC);
+    } else {
+        simdisk_power_off(m->s.sim, pick(m, 30));
+    }
+    if (simstore_open(&m->s) == 0) {
+        simstore_run(&m->s, 200); // replay
+        (void)simstore_read(&m->s, CHUNK, 0, 1);
+    }
+    simdisk_run_out(m->s.sim, 0, 0, -ENOSPC);
+    simdisk_crash(m->s.sim, (enum simdisk_crash)pick(m, SIMDISK_CRASH_MODES));
 }
 
 // ---- Checks
@@ -239,6 +260,9 @@ static void run(uint64_t seed) {
         live(m, pick(m, 2) * pick(m, 8), false);
         simdisk_kill(m->s.sim);
         damage(m);
+        if (pick(m, 2)) {
+            interrupt_rebuild(m);
+        }
         CHECK(m, simstore_open(&m->s) == 0);
         verify(m);
         live(m, pick(m, 2) * pick(m, 8), true);
