@@ -22,7 +22,7 @@ declare -A packages=(
                    sg3-utils ceph-mgr"
     [fuzz]="clang libclang-rt-dev libcmocka-dev"
     [vm]="qemu-system-x86 qemu-block-extra linux-image-amd64 busybox-static file nbd-client iproute2 kmod
-          e2fsprogs mmdebstrap ovmf mtools
+          socat e2fsprogs mmdebstrap ovmf mtools
           xfsprogs fio open-iscsi multipath-tools sg3-utils"
     [deb]="debhelper build-essential"
     [image]="buildah mmdebstrap"

@@ -55,7 +55,7 @@ def campaign(folder: Path, rounds: int, seed: int, replicas: int = 1) -> None:
     machine = Machine(folder)
     layout = default_layout(VOLUME_SIZE, cells=256)
     writer = Writer(
-        f"nbd://127.0.0.1:{machine.port}/disk",
+        machine.uri,
         layout,
         seed=seed,
         depth=8,

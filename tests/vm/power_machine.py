@@ -12,6 +12,7 @@ import os
 import re
 import secrets
 import shutil
+import signal
 import subprocess
 import sys
 import sysconfig
@@ -22,7 +23,7 @@ from importlib import metadata
 from pathlib import Path
 
 from support import machine, vm
-from support.process import Daemon, free_port, unix_accepts
+from support.process import Daemon, unix_accepts
 from support.tools import run, which
 from support.waiting import LIMIT_S, wait_until
 
@@ -64,6 +65,16 @@ chroot . {python} -P {guest} up --data /mnt/store --volume disk:1G --wal-size 64
     --backlog always --replicas {replicas} --nbd tcp:0.0.0.0:10809 --allow-remote
 poweroff -f
 """
+_NETWORK = """set -e
+ip tuntap add tap0 mode tap vnet_hdr
+ip address add 10.0.2.2/24 dev tap0
+ip link set tap0 up
+socat -lf relay.log -b 1048576 "UNIX-LISTEN:$0,fork,unlink-early" \\
+    TCP:10.0.2.15:10809,nodelay,connect-timeout=0.5 >/dev/null &
+exec "$@"
+"""
+"""Runs in a network namespace. A tap device passes 64 KiB at once; qemu's user network would make
+the guest handle every 1,500 bytes. The relay dies with the machine, which ends the connections."""
 
 
 def _installed_files(name: str) -> Iterator[Path]:
@@ -94,14 +105,14 @@ def _write_root(image: Path) -> None:
 
 
 class Machine:
-    """Runs `copygate up`, whose NBD server is at `port` of the host's loopback."""
+    """Runs `copygate up`, whose NBD server is at `uri`."""
 
     def __init__(self, folder: Path) -> None:
-        self.port = free_port()
         self._folder = folder
         self._console = folder / "console.log"
         self._sockets = Path(tempfile.mkdtemp(prefix="cgv-"))
         self._socket = self._sockets / "disk"
+        self.uri = f"nbd+unix:///disk?socket={self._sockets}/nbd"
         self._disk = Daemon(
             "virtual disk",
             [
@@ -118,6 +129,7 @@ class Machine:
         """Saves the machine's state, and formats the disk only then: the state holds none of it."""
         folder, kernel = self._folder, vm.kernel()
         assert kernel is not None, vm.missing()
+        assert which("socat"), "no socat: packaging/install-deps.sh vm installs it"
         _write_root(folder / "root.img")
         modules = Path("/lib/modules", kernel.name.removeprefix("vmlinuz-"))
         init = _INIT.format(tests=_TESTS, python=sys.executable, guest=_GUEST, replicas=replicas)
@@ -145,14 +157,19 @@ class Machine:
         self._console.write_bytes(b"")
         self._socket.unlink(missing_ok=True)
         self._disk.start()
-        words = ["qemu-system-x86_64", "-machine", "q35", "-accel", "tcg", "-cpu", _CPU]
+        words = ["unshare", "--map-root-user", "--net", "sh", "-c", _NETWORK, self._sockets / "nbd"]
+        words += ["qemu-system-x86_64", "-machine", "q35", "-accel", "tcg", "-cpu", _CPU]
         words += ["-m", "1536M", "-display", "none", "-no-reboot", "-serial", "file:console.log"]
         words += ["-kernel", str(vm.kernel()), "-initrd", "initramfs", "-append", _KERNEL_OPTIONS]
-        words += ["-nic", f"user,model=virtio-net-pci,hostfwd=tcp:127.0.0.1:{self.port}-:10809"]
+        words += ["-nic", "tap,model=virtio-net-pci,ifname=tap0,script=no,downscript=no"]
         for drive in ("root.img,readonly=on", f"nbd:unix:{self._socket},cache=none", "wake.img"):
             words += ["-drive", f"file={drive},format=raw,if=virtio"]
         self._qemu = subprocess.Popen(
-            [*words, *options], cwd=self._folder, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+            [*words, *options],
+            cwd=self._folder,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            process_group=0,
         )
         return self._qemu
 
@@ -175,8 +192,8 @@ class Machine:
     def pull_the_plug(self) -> None:
         """The machine first: a disk that dies before it would be seen as errors by the client."""
         if self._qemu is not None:
-            with self._qemu:
-                self._qemu.kill()
+            with self._qemu, contextlib.suppress(ProcessLookupError):
+                os.killpg(self._qemu.pid, signal.SIGKILL)
             self._qemu = None
         self._disk.kill()
 
