@@ -2,11 +2,13 @@
 """Long writes into space that holds nothing, as an import makes them: they bypass the log. Into
 some a short one follows, which has them recalled."""
 
+import errno
 import random
 import threading
 
 from support.libnbd import close, connect, nbd
 from support.tools import same
+from support.waiting import wait_until
 
 PIECE = 512 << 10
 _BLOCK = 4096
@@ -34,7 +36,8 @@ class Filler:
     def start(self) -> None:
         """Writes until `stop`, an error, or until all of its space waits for `verify`."""
         self._stopping.clear()
-        self._thread = threading.Thread(target=self._run, args=(connect(self._uri),), daemon=True)
+        handle = wait_until(self._connect)
+        self._thread = threading.Thread(target=self._run, args=(handle,), daemon=True)
         self._thread.start()
 
     def stop(self) -> None:
@@ -46,7 +49,7 @@ class Filler:
     def verify(self) -> int:
         """Compares what was acknowledged, and trims it; returns how many pieces that were."""
         numbers, self.acknowledged = self.acknowledged, []
-        handle = connect(self._uri)
+        handle = wait_until(self._connect)
         for number in numbers:
             whole, patch = _content(number, self._patched_every)
             found = handle.pread(PIECE, self._offset(number))
@@ -55,6 +58,15 @@ class Filler:
                 handle.trim(PIECE, self._offset(number))
         close(handle)
         return len(numbers)
+
+    def _connect(self) -> "nbd.NBD | None":
+        """None after a temporary refusal: in a starved guest, the MDS can answer too late."""
+        try:
+            return connect(self._uri)
+        except nbd.Error as error:
+            if error.errnum != errno.ESHUTDOWN:
+                raise
+            return None
 
     def _offset(self, number: int) -> int:
         return self._offsets[number % len(self._offsets)]

@@ -18,6 +18,7 @@ synced.
 import argparse
 import random
 import shutil
+import signal
 import sys
 import tempfile
 import time
@@ -120,6 +121,8 @@ def main() -> int:
     seed = arguments.seed if arguments.seed is not None else time.time_ns() % 1_000_000
     folder = Path(tempfile.mkdtemp(prefix="copygate-power-"))
     print(f"seed {seed}, {arguments.rounds} rounds, files in {folder}", flush=True)
+    for number in (signal.SIGTERM, signal.SIGHUP):  # qemu is not in this process group
+        signal.signal(number, lambda received, _: sys.exit(128 + received))
     try:
         campaign(folder, arguments.rounds, seed, arguments.replicas)
     except (AssertionError, TimeoutError) as error:
