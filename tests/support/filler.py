@@ -18,9 +18,13 @@ class Filler:
     """Writes `length` bytes from `offset` on, piece by piece, around and around.
 
     With `overwrites`, nothing is trimmed and few pieces are patched, so later laps use shadows.
+    With `patient`, a connection that is refused temporarily is tried again.
     """
 
-    def __init__(self, uri: str, offset: int, length: int, *, overwrites: bool = False) -> None:
+    def __init__(
+        self, uri: str, offset: int, length: int, *, overwrites: bool = False, patient: bool = False
+    ) -> None:
+        self._patient = patient
         self._overwrites = overwrites
         self._patched_every = 101 if overwrites else 4
         self._uri = uri
@@ -64,7 +68,7 @@ class Filler:
         try:
             return connect(self._uri)
         except nbd.Error as error:
-            if error.errnum != errno.ESHUTDOWN:
+            if not self._patient or error.errnum != errno.ESHUTDOWN:
                 raise
             return None
 

@@ -63,8 +63,9 @@ def campaign(folder: Path, rounds: int, seed: int, replicas: int = 1) -> None:
         limits=BOOT_LIMITS,
         log=folder / "writer.bin",
     )
-    filler = Filler(writer.uri, VOLUME_SIZE // 4, VOLUME_SIZE // 2)  # between the writer's regions
-    overwriter = Filler(writer.uri, VOLUME_SIZE // 8, 48 << 20, overwrites=True)
+    # Between the writer's regions.
+    filler = Filler(writer.uri, VOLUME_SIZE // 4, VOLUME_SIZE // 2, patient=True)
+    overwriter = Filler(writer.uri, VOLUME_SIZE // 8, 48 << 20, overwrites=True, patient=True)
     began = time.monotonic()
     try:
         machine.prepare(replicas)
