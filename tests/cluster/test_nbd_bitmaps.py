@@ -221,13 +221,17 @@ def test_all_bitmaps_are_answered_for_the_most_snapshots(stack: Stack) -> None:
                 writer.pwrite(b"x" * 4096, number * 8192)
 
     asyncio.run(fill())
+    lister = negotiate(uri, *names)
+    assert listed(lister) == names
+    lister.opt_abort()
 
     def select_all():
         """The server omits a snapshot that a slow MDS does not open within 10 s."""
         handle = negotiate(uri, *names)
-        assert listed(handle) == names
         handle.opt_go()
-        return all(map(handle.can_meta_context, names)) and handle
+        if all(map(handle.can_meta_context, names)):
+            return handle
+        return close(handle)
 
     handle = wait_until(select_all, "all bitmaps are selected")
     found = status(handle, 8192 * SNAPSHOTS_MAX, 0)

@@ -35,11 +35,13 @@ class MemoryTransaction:
         after: bytes | None = None,
         limit: int = -1,
         skip_damaged: bool = False,
+        containing: bytes = b"",
     ) -> Iterator[tuple[bytes, bytes]]:
         keys = sorted(
             key
             for number, key in self.data
             if number == int(space) and key.startswith(prefix) and (after is None or key > after)
+            if containing in self.data[number, key]
         )
         return iter(
             [(key, self.data[(int(space), key)]) for key in keys[: None if limit < 0 else limit]]

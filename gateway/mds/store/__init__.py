@@ -103,8 +103,12 @@ class Transaction(Protocol):
         after: bytes | None = None,
         limit: int = -1,
         skip_damaged: bool = False,
+        containing: bytes = b"",
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Pairs whose key has the prefix, in the order of the keys; only keys above ``after``."""
+        """Pairs whose key has the prefix, in the order of the keys; only keys above ``after``.
+
+        ``containing`` skips stored values that lack these bytes, without checking them for damage.
+        """
         ...
 
     def count(self, space: Space, prefix: bytes = b"") -> int:

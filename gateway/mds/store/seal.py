@@ -164,8 +164,9 @@ class SealedTransaction:
         after: bytes | None = None,
         limit: int = -1,
         skip_damaged: bool = False,
+        containing: bytes = b"",
     ) -> Iterator[tuple[bytes, bytes]]:
-        found = self._raw.scan(space, prefix, after=after, limit=limit)
+        found = self._raw.scan(space, prefix, after=after, limit=limit, containing=containing)
         if skip_damaged:
             return self._sound(space, found)
         return ((key, self._open(space, key, sealed)) for key, sealed in found)

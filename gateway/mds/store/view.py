@@ -54,9 +54,13 @@ class ViewTransaction:
         after: bytes | None = None,
         limit: int = -1,
         skip_damaged: bool = False,
+        containing: bytes = b"",
     ) -> Iterator[tuple[bytes, bytes]]:
         del skip_damaged  # whoever knows the seals skips
         where, values = _range(space, prefix, after)
+        if containing:
+            where += " AND instr(value, ?)"
+            values.append(containing)
         query = f"SELECT key, value FROM kv WHERE {where} ORDER BY key LIMIT ?"  # noqa: S608
         # All at once: an open cursor would not survive a rollback, or see changes of its own table.
         found = self._db.execute(query, (*values, limit)).fetchall()

@@ -320,9 +320,12 @@ def _snapshot_at(txn: Transaction, place: Place, caller: Caller | None) -> ns.Fi
             check_owner(volume, place.path, caller)
             why = recorded_reason(State.LINKED, full_path(txn, volume), volume, Operation.SNAPSHOT)
             raise RefusalError(ns.kNotSupported, why)
-        for record in taken(txn, volume):
-            if record.name == name and not record.deleting:
-                return describe_snapshot(volume, record)
+        # Every lease renewal comes here. The second, full pass finds a record with a damaged name.
+        for part in (st.SnapshotRecord(name=name).SerializePartialToString(), b""):
+            for _, value in txn.scan(Space.SNAPSHOTS, u64(volume.id), containing=part):
+                record = parse(st.SnapshotRecord, value)
+                if record.name == name and record.number < volume.seqNum and not record.deleting:
+                    return describe_snapshot(volume, record)
     return None
 
 
