@@ -4,6 +4,7 @@
 // An entry is held, with all behind it, while its payload is written home, or one that it would
 // write over is recalled (bypass.h).
 #include <assert.h>
+#include <string.h>
 
 #include "chunkserver/log/state.h"
 
@@ -65,8 +66,21 @@ void log_append_entry(struct cg_copyset_log *log, struct cg_log_entry *entry) {
 
 // ---- Home
 
+static void compute_digests(struct cg_deferred *deferred) {
+    struct log_bypassed *bypassed = CG_CONTAINER_OF(deferred, struct log_bypassed, digesting);
+    const uint8_t *payload = bypassed->entry->payload;
+    for (size_t i = 0; i < bypassed->range.count; i++) {
+        bypassed->digests[i] = cg_wal_digest(0, payload + i * CG_WAL_BLOCK, CG_WAL_BLOCK);
+    }
+}
+
 void cg_bypass_written(struct cg_log_entry *entry, uint64_t offset) {
     assert(entry->bypassed != NULL && entry->home_offset == 0);
+    struct cg_deferred *digesting = &entry->bypassed->digesting;
+    if (cg_list_linked(&digesting->node)) { // the disk was faster
+        cg_reactor_undefer(digesting);
+        compute_digests(digesting);
+    }
     entry->bypassed->entry = NULL;
     entry->home_offset = offset;
     if (offset == 0) {
@@ -84,6 +98,9 @@ static void write_home(struct cg_copyset_log *log) {
         if (log_silent(log) || log->install.under_way ||
             !log->options.home->write(log->options.events.context, entry)) {
             cg_bypass_written(entry, 0);
+        } else {
+            entry->bypassed->digesting.run = compute_digests;
+            cg_reactor_defer_last(log->set->options.reactor, &entry->bypassed->digesting);
         }
     }
 }
@@ -120,9 +137,8 @@ static void release(struct cg_copyset_log *log, struct cg_wal_append *append,
     }
     if (entry != NULL && entry->bypassed != NULL) {
         struct cg_record_bypass bypass = {.entry = append->record, .offset = entry->home_offset};
-        for (size_t i = 0; i < entry->payload_length / CG_WAL_BLOCK; i++) {
-            bypass.digests[i] = cg_wal_digest(0, entry->payload + i * CG_WAL_BLOCK, CG_WAL_BLOCK);
-        }
+        memcpy(bypass.digests, entry->bypassed->digests,
+               entry->bypassed->range.count * sizeof(uint32_t));
         log_bypassed_add(log, entry->bypassed, &bypass);
         append->record = entry->bypassed->record;
         append->payload_count = 0;

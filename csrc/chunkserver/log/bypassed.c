@@ -26,10 +26,12 @@ struct log_bypassed *log_bypassed_make(struct cg_copyset_log *log,
                                        const struct cg_wal_record *entry,
                                        const struct cg_log_range *range) {
     assert(entry->payload_length == range->count * CG_WAL_BLOCK);
-    struct log_bypassed *bypassed = malloc(sizeof(*bypassed) + cg_record_bypass_size(entry));
+    size_t tail = range->count * sizeof(uint32_t) + cg_record_bypass_size(entry);
+    struct log_bypassed *bypassed = malloc(sizeof(*bypassed) + tail);
     if (bypassed != NULL) {
         *bypassed = (struct log_bypassed){.refs = 1, .range = *range};
         cg_list_init(&bypassed->node);
+        cg_list_init(&bypassed->digesting.node);
         log->set->at_home_bytes += bytes_of(bypassed);
     }
     return bypassed;
@@ -45,7 +47,8 @@ void log_bypassed_unref(struct cg_copyset_log *log, struct log_bypassed *bypasse
 
 void log_bypassed_add(struct cg_copyset_log *log, struct log_bypassed *bypassed,
                       const struct cg_record_bypass *bypass) {
-    bypassed->record = cg_record_bypass_encode(bypass, bypassed->meta);
+    uint8_t *meta = (uint8_t *)(bypassed->digests + bypassed->range.count);
+    bypassed->record = cg_record_bypass_encode(bypass, meta);
     bypassed->refs++;
     cg_list_push_back(&log->bypass.at_home, &bypassed->node);
     log->set->bypassed_bytes += bytes_of(bypassed);

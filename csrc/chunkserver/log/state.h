@@ -124,9 +124,10 @@ struct log_bypassed {
     struct cg_list node; // on `unwritten`; on `at_home`, which has a reference
     uint32_t refs;
     struct cg_log_range range;
-    struct cg_log_entry *entry;  // until it is written
-    struct cg_wal_record record; // BYPASS, from then on
-    uint8_t meta[];
+    struct cg_log_entry *entry;   // until it is written
+    struct cg_wal_record record;  // BYPASS, from then on
+    struct cg_deferred digesting; // runs while the disk writes the payload
+    uint32_t digests[];           // of each block, followed by the record's meta
 };
 
 struct log_bypass {
