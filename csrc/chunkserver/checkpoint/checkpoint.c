@@ -73,7 +73,7 @@ int cg_checkpoint_create(struct cg_store *store) {
         struct cg_flush *flush = &checkpoint->flush[i];
         flush->store = store;
         flush->done = flushed;
-        flush->data = aligned_alloc(CG_BLOCK_SIZE, CG_CHUNK_SLOT_STORED);
+        flush->data = aligned_alloc(CG_BLOCK_SIZE, CG_CHUNK_SLOT_ROOM);
         flush->home.data = aligned_alloc(CG_BLOCK_SIZE, (size_t)CG_HOME_BLOCKS * CG_BLOCK_SIZE);
         if (flush->data == NULL || flush->home.data == NULL) {
             return -ENOMEM;

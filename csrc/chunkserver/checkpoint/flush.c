@@ -343,7 +343,7 @@ static void flush_write(struct cg_flush *flush) {
         flush->op.opcode = CG_FILE_FDATASYNC;
         flush->op.done = flush_sure;
     } else if (flush->patch != NULL ||
-               (flush->table == NULL && flush->written == CG_CHUNK_SLOT_STORED)) {
+               (flush->table == NULL && flush->written == cg_chunk_slot_length(flush->data))) {
         bool lazy =
             flush->patch != NULL ? CG_DEFECT(PATCHED_BEFORE_SYNC) : CG_DEFECT(RECYCLED_BEFORE_SYNC);
         flush->op.opcode = lazy ? CG_FILE_SYNC_RANGE : CG_FILE_FDATASYNC;
@@ -356,9 +356,9 @@ static void flush_write(struct cg_flush *flush) {
     } else {
         const struct cg_chunk_header *header = &flush->header;
         bool table = flush->table != NULL;
-        flush->iov =
-            (struct iovec){(table ? flush->table : flush->data) + flush->written,
-                           (table ? table_bytes(flush) : CG_CHUNK_SLOT_STORED) - flush->written};
+        flush->iov = (struct iovec){
+            (table ? flush->table : flush->data) + flush->written,
+            (table ? table_bytes(flush) : cg_chunk_slot_length(flush->data)) - flush->written};
         flush->op.opcode = CG_FILE_WRITE_BUFFERED;
         flush->op.iov = &flush->iov;
         flush->op.iovcnt = 1;

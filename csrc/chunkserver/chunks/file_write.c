@@ -50,6 +50,6 @@ int cg_file_write_slot(struct cg_disk *disk, int handle, unsigned slot,
     const struct cg_chunk_header *header = &metadata->header;
     cg_chunk_slot_encode(header, metadata->allocated, metadata->crcs, metadata->buffer);
     cg_chunk_slot_finish(metadata->buffer, metadata->versions);
-    return cg_file_write(disk, handle, metadata->buffer, CG_CHUNK_SLOT_STORED,
+    return cg_file_write(disk, handle, metadata->buffer, cg_chunk_slot_length(metadata->buffer),
                          (uint64_t)slot * CG_CHUNK_SLOT_STRIDE);
 }

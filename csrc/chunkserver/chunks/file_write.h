@@ -21,7 +21,7 @@ struct cg_file_metadata {
     const uint8_t *allocated;
     const uint32_t *crcs;
     const struct cg_versions *versions; // may be NULL without a table
-    uint8_t *buffer;                    // aligned, CG_CHUNK_SLOT_STORED
+    uint8_t *buffer;                    // aligned, CG_CHUNK_SLOT_ROOM
 };
 
 // Writes metadata slot 0 or 1.

@@ -29,6 +29,7 @@ enum {
     AT_TABLE_LENGTH = 80,
     AT_TABLE_CRC = 84,
     AT_TABLE_PLACE = 88,
+    AT_REGIONS_CRC = 92,
     AT_COMPLETE_INDEX = 96,
     AT_COMPLETE_TERM = 104,
     AT_BITMAP = 512,
@@ -40,7 +41,8 @@ _Static_assert(CG_BLOCKMAP_BLOCKS *CG_BLOCK_SIZE == CG_CHUNK_SIZE_MAX, "a bit fo
 _Static_assert(AT_BITMAP + CG_BLOCKMAP_BYTES <= AT_TABLE && AT_TABLE + CG_PLACES_SIZE <= AT_CRCS,
                "the bitmap and a small table fit into the header block");
 _Static_assert(AT_CRCS + CG_BLOCKMAP_BLOCKS * 4 == CG_CHUNK_SLOT_SIZE, "the CRCs fill the slot");
-_Static_assert(CG_CHUNK_SLOT_STORED <= CG_CHUNK_SLOT_STRIDE &&
+_Static_assert(CG_CHUNK_SLOT_STORED + CG_BLOCKMAP_BLOCKS == CG_CHUNK_SLOT_ROOM, "a byte per block");
+_Static_assert(CG_CHUNK_SLOT_ROOM <= CG_CHUNK_SLOT_STRIDE &&
                    2 * CG_CHUNK_SLOT_STRIDE <= CG_CHUNK_DATA_OFFSET,
                "two slots fit in front of the data");
 
@@ -85,9 +87,30 @@ static void xor_into(uint8_t *restrict out, const uint8_t *restrict blocks, size
     }
 }
 
+static bool has_regions(const uint8_t *slot) {
+    return cg_get_u32(slot + AT_TABLE_LENGTH) != 0 &&
+           cg_get_u32(slot + AT_TABLE_PLACE) != CG_TABLE_IN_SLOT;
+}
+
+uint32_t cg_chunk_slot_length(const uint8_t *slot) {
+    return has_regions(slot) ? CG_CHUNK_SLOT_ROOM : CG_CHUNK_SLOT_STORED;
+}
+
+const uint8_t *cg_chunk_slot_regions(const uint8_t *slot) {
+    const uint8_t *regions = slot + CG_CHUNK_SLOT_STORED;
+    uint32_t crc = cg_crc32c(0, regions, CG_BLOCKMAP_BLOCKS);
+    return has_regions(slot) && crc == cg_get_u32(slot + AT_REGIONS_CRC) ? regions : NULL;
+}
+
 void cg_chunk_slot_finish(uint8_t *slot, const struct cg_versions *versions) {
-    if (cg_get_u32(slot + AT_TABLE_LENGTH) != 0 &&
-        cg_get_u32(slot + AT_TABLE_PLACE) == CG_TABLE_IN_SLOT) {
+    if (has_regions(slot)) {
+        uint8_t *regions = slot + CG_CHUNK_SLOT_STORED;
+        for (uint32_t i = 0; i < CG_BLOCKMAP_BLOCKS; i++) {
+            regions[i] = cg_versions_region(versions, i);
+        }
+        cg_put_u32(slot + AT_REGIONS_CRC, cg_crc32c(0, regions, CG_BLOCKMAP_BLOCKS));
+        cg_put_u32(slot + AT_CRC, slot_crc(slot));
+    } else if (cg_get_u32(slot + AT_TABLE_LENGTH) != 0) {
         assert(cg_get_u32(slot + AT_TABLE_LENGTH) == CG_PLACES_SIZE);
         cg_versions_encode(versions, cg_get_u64(slot + AT_SEQUENCE), slot + AT_TABLE);
         cg_put_u32(slot + AT_CRC, slot_crc(slot));

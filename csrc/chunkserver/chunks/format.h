@@ -16,6 +16,7 @@
 
 #define CG_CHUNK_SLOT_SIZE   20480U // header and bitmap 4 KiB, CRCs 16 KiB
 #define CG_CHUNK_SLOT_STORED 24576U // with the parity block that follows it
+#define CG_CHUNK_SLOT_ROOM   28672U // with the region map that may follow the parity
 #define CG_CHUNK_SLOT_STRIDE 32768U
 #define CG_CHUNK_SLOTS_SIZE  (CG_CHUNK_SLOT_STRIDE + CG_CHUNK_SLOT_SIZE) // from A's begin to B's end
 #define CG_CHUNK_DATA_OFFSET 65536U
@@ -69,9 +70,12 @@ static inline uint64_t cg_region_offset(uint32_t chunk_size, uint8_t region, uin
 void cg_chunk_slot_encode(const struct cg_chunk_header *header, const uint8_t *allocated,
                           const uint32_t *crcs, uint8_t *out);
 
-// Completes an encoded slot to CG_CHUNK_SLOT_STORED bytes: adds the table if it belongs into the
-// slot, and the parity.
+// Completes an encoded slot in a buffer of CG_CHUNK_SLOT_ROOM bytes. Adds the parity, and either
+// the table or, if that is stored elsewhere, the region map.
 void cg_chunk_slot_finish(uint8_t *slot, const struct cg_versions *versions);
+uint32_t cg_chunk_slot_length(const uint8_t *slot); // of a completed slot
+// The region of each block's present version, for a valid slot. NULL: missing or damaged.
+const uint8_t *cg_chunk_slot_regions(const uint8_t *slot);
 bool cg_chunk_slot_has_parity(const uint8_t *slot); // earlier versions wrote none
 // Restores one damaged block of a bad slot from its parity. False: the slot is unchanged.
 bool cg_chunk_slot_restore(uint8_t *slot);

@@ -14,7 +14,7 @@
 
 int cg_new_file_init(struct cg_new_file *file, struct cg_disk *disk) {
     *file = (struct cg_new_file){.disk = disk, .handle = -1};
-    file->slot = aligned_alloc(CG_BLOCK_SIZE, CG_CHUNK_SLOT_STORED);
+    file->slot = aligned_alloc(CG_BLOCK_SIZE, CG_CHUNK_SLOT_ROOM);
     return file->slot != NULL ? 0 : -ENOMEM;
 }
 

@@ -17,7 +17,7 @@ struct cg_new_file {
     char temporary[CG_NEW_FILE_PATH_MAX];
     int handle; // -1: not open
     uint32_t chunk_size;
-    uint8_t *slot; // aligned, CG_CHUNK_SLOT_STORED
+    uint8_t *slot; // aligned, CG_CHUNK_SLOT_ROOM
 };
 
 // `folder` is the copyset's. No IO. Returns 0 or -ENOMEM.

@@ -335,7 +335,7 @@ static int prepare(struct step *step) {
     for (uint32_t i = 0; i < step->count; i++) {
         step->bytes += step->moves[i].hole ? 0 : step->moves[i].count * CG_BLOCK_SIZE;
     }
-    step->data = aligned_alloc(CG_BLOCK_SIZE, step->bytes + CG_CHUNK_SLOT_STORED);
+    step->data = aligned_alloc(CG_BLOCK_SIZE, step->bytes + CG_CHUNK_SLOT_ROOM);
     step->metadata = (struct cg_file_metadata){
         .header.chunk_size = step->store->format.chunk_size,
         .allocated = chunk->slot->allocated,

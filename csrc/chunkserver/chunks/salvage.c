@@ -4,8 +4,9 @@
 // block is restored from its parity. Otherwise a block is kept if a slot still has its checksum.
 // The others are bad until they are written again.
 //
-// A version table (versions.h) is used only if it is known to be current. Without one, the present
-// versions are found by their checksums, and reading an earlier snapshot fails.
+// A version table (versions.h) is used only if it is known to be current. Without one, the slot's
+// region map locates the present versions, and reading an earlier snapshot fails. Only the files of
+// earlier releases, which have no map, are searched by checksum.
 //
 // A file of which nothing is left is made anew, with metadata that says so and is synced before the
 // file is in its place: an empty file would look like one full of holes after the next start.
@@ -51,7 +52,7 @@ struct salvage {
     unsigned sound;
     struct cg_chunk_header header;
     struct witness found; // what the blocks are
-    uint8_t encoded[CG_CHUNK_SLOT_STORED];
+    uint8_t encoded[CG_CHUNK_SLOT_ROOM];
     uint32_t kept;
     uint32_t lost;
     uint32_t unreadable; // blocks
@@ -59,6 +60,7 @@ struct salvage {
     uint8_t other[CG_BLOCK_SIZE]; // the same block in another region
     struct cg_versions versions;
     bool table_lost;
+    const uint8_t *map;                 // the current slot's region map, or NULL
     uint32_t regions;                   // in which a block is searched for
     uint8_t region[CG_BLOCKMAP_BLOCKS]; // where it was found
 };
@@ -178,18 +180,23 @@ static int try_area(struct salvage *salvage, int handle, unsigned place) {
     return result;
 }
 
+static bool says_no_table(const struct witness *slot) {
+    return slot->ours && slot->header.table_length == 0 && slot->header.table_crc == 0;
+}
+
 // In a file of the original length no block is redirected. Its table only records which snapshots
-// are older than the chunk, and either slot can tell that.
+// are older than the chunk, and either slot can tell that. A truncated file looks the same, so this
+// only stands in for missing parity.
 static int find_table(struct salvage *salvage, int handle, uint64_t size) {
     bool plain = size <= cg_table_offset(chunk_size(salvage), 0);
-    bool has_none = !salvage->current && !salvage->may_have_table && plain;
+    bool agreed = says_no_table(&salvage->slot[0]) && says_no_table(&salvage->slot[1]);
+    bool has_none = !salvage->current && plain && (!salvage->may_have_table || agreed);
     int result = 0;
     salvage->table_lost = true;
     for (unsigned i = 0; i < 2 && result == 0; i++) {
-        const struct witness *slot = &salvage->slot[i];
-        bool counts = (int)i == salvage->newest || (plain && !salvage->current);
-        has_none = has_none || (counts && slot->ours && slot->header.table_length == 0 &&
-                                slot->header.table_crc == 0);
+        bool counts =
+            (int)i == salvage->newest || (plain && !salvage->current && !salvage->has_parity);
+        has_none = has_none || (counts && says_no_table(&salvage->slot[i]));
         result = try_table(salvage, cg_chunk_slot_table(salvage->slots[i]), CG_PLACES_SIZE, counts,
                            CG_TABLE_IN_SLOT);
         result = result == 0 ? try_area(salvage, handle, i) : result;
@@ -205,7 +212,11 @@ static int find_table(struct salvage *salvage, int handle, uint64_t size) {
         return find_table(salvage, handle, size);
     }
     salvage->regions = 1;
-    while (salvage->table_lost && salvage->regions < CG_REGIONS_MAX &&
+    salvage->map = salvage->current ? cg_chunk_slot_regions(salvage->slots[salvage->sound]) : NULL;
+    if (result != 0 || !salvage->table_lost || salvage->map != NULL) {
+        return result;
+    }
+    while (salvage->regions < CG_REGIONS_MAX &&
            cg_region_offset(chunk_size(salvage), (uint8_t)salvage->regions, 0) < size) {
         salvage->regions++;
     }
@@ -213,8 +224,8 @@ static int find_table(struct salvage *salvage, int handle, uint64_t size) {
     const struct cg_chunk_header *header = &salvage->header;
     bool cut =
         size < cg_table_offset(chunk_size(salvage), header->table_place) + header->table_length;
-    bool hopeless = salvage->table_lost && (salvage->current ? cut : !plain && salvage->newest < 0);
-    return result == 0 && hopeless ? -ENOENT : result;
+    bool hopeless = salvage->current ? cut : !plain && salvage->newest < 0;
+    return hopeless || salvage->has_parity ? -ENOENT : 0;
 }
 
 // ---- On a pool thread: blocks
@@ -258,7 +269,8 @@ static int find_block(struct salvage *salvage, int handle, uint32_t block) {
     if (salvage->current && says_hole(&salvage->slot[salvage->sound], block)) {
         return 0;
     }
-    if (salvage->current && !salvage->table_lost) {
+    if (salvage->current && (!salvage->table_lost || salvage->map != NULL)) {
+        salvage->region[block] = salvage->map != NULL ? salvage->map[block] : 0;
         uint32_t crc = salvage->slot[salvage->sound].crc[block];
         note_block(salvage, block, crc != CG_LOST_CRC, crc);
         return 0;

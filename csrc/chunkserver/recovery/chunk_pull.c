@@ -453,7 +453,7 @@ static bool has_space(const struct cg_chunk_pull *pull) {
     uint32_t blocks = store->format.chunk_size / CG_BLOCK_SIZE;
     uint64_t needed = (uint64_t)cg_blockmap_count(pull->info.allocated, 0, blocks) * CG_BLOCK_SIZE;
     cg_space_look(store);
-    return cg_space_room(store) >= CG_CHUNK_SLOT_STORED + needed;
+    return cg_space_room(store) >= CG_CHUNK_SLOT_ROOM + needed;
 }
 
 void cg_chunk_pull_start(struct cg_chunk_pull *pull) {

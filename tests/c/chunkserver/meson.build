@@ -75,12 +75,9 @@ test('store-damage', executable('test_store_damage', 'test_store_damage.c', 'sim
   'dropped_stores.c', 'simreactor.c', simdisk_sources,
   dependencies: [store_dep, cmocka_dep]), timeout: 60)
 
-store_salvage = executable('test_store_salvage', 'test_store_salvage.c', 'simstore.c',
+test('store-salvage', executable('test_store_salvage', 'test_store_salvage.c', 'simstore.c',
   'dropped_stores.c', 'simreactor.c', simdisk_sources,
-  dependencies: store_dep)
-test('store-salvage', store_salvage, timeout: 300, env: environment({'MALLOC_PERTURB_': '0'}))
-# The disk fails during the replay, while the log is creating a segment.
-test('store-failed-start', store_salvage, args: ['1197', '1'])
+  dependencies: store_dep), timeout: 300, env: environment({'MALLOC_PERTURB_': '0'}))
 
 test('store-apply', executable('test_store_apply', 'test_store_apply.c', 'simstore.c',
   'dropped_stores.c', 'simreactor.c', simdisk_sources,

@@ -322,19 +322,22 @@ static void damaged_metadata_shows_no_snapshot_as_it_never_was(void **state) {
     assert_int_equal(12, wrong_tables); // one of the two counts
 }
 
-// Both versions of block 0 have the same checksum. Those of block 1 are equal.
+// All versions have the same checksum. Block 0 also loses its present version.
 static void a_lost_table_brings_no_older_version_back(void **state) {
     struct simstore *s = *state;
     s->own_checksums = true;
     s->store->stopped = true; // no repacking
-    simstore_write(s, 2, 0, 2, 0xa0);
+    simstore_write(s, 2, 0, 3, 0xa0);
     s->sn = 1;
+    simstore_write(s, 2, 2, 1, 0xb0);
     simstore_write(s, 2, 0, 1, 0xb0);
     simstore_write(s, 2, 1, 1, 0xa0);
     assert_true(simstore_checkpoint(s));
     unsigned place = cg_chunk_find(simstore_copyset(s, 2), 2)->table_place;
     flip(s, 2, cg_table_offset(SIMSTORE_CHUNK, place));
+    flip(s, 2, cg_region_offset(SIMSTORE_CHUNK, 1, 0));
     assert_int_equal(0, simstore_restart(s));
+    simstore_expect(s, 2, 2, 0xb0);
     assert_int_equal(CG_STATUS(CRC_FAIL), simstore_read_patiently(s, 2, 0, 1));
     simstore_expect(s, 2, 1, 0xa0);
 }
@@ -433,6 +436,28 @@ static void one_bad_sector_beside_an_interrupted_checkpoint_loses_nothing(void *
     }
 }
 
+static void a_disk_that_fails_at_any_step_of_the_start_loses_nothing(void **state) {
+    (void)state;
+    unsigned refused = 0;
+    for (uint32_t seed = 0; seed < 240; seed++) {
+        struct simstore s;
+        simstore_create(&s, seed);
+        s.options.chunks_max = 16;
+        assert_int_equal(0, simstore_open(&s));
+        for (uint32_t i = 0; i <= seed / 30 * 4; i++) { // a fuller log needs a new segment
+            simstore_mutate_patiently(&s, CG_MUTATE_WRITE, 2, 0, 1, 0xa0);
+        }
+        simdisk_kill(s.sim);
+        simdisk_power_off(s.sim, seed % 30);
+        refused += simstore_open(&s) != 0;
+        simdisk_crash(s.sim, SIMDISK_DROP_ALL);
+        assert_int_equal(0, simstore_open(&s));
+        simstore_expect(&s, 2, 0, 0xa0);
+        simstore_destroy(&s);
+    }
+    assert_true(refused > 0);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         CASE(no_flipped_bit_of_the_newest_slot_brings_the_older_one_back),
@@ -449,6 +474,7 @@ int main(void) {
         CASE(a_snapshot_after_the_next_write_is_whole_also_after_a_crash),
         CASE(a_chunk_gets_its_parity_when_it_is_read),
         CASE(one_bad_sector_beside_an_interrupted_checkpoint_loses_nothing),
+        CASE(a_disk_that_fails_at_any_step_of_the_start_loses_nothing),
         CASE(a_lost_table_brings_no_older_version_back),
         CASE(damaged_slots_put_no_later_chunk_into_a_snapshot),
     };

@@ -27,6 +27,7 @@ struct model {
     uint8_t fill;
     bool clone; // holes differ from zeros
     bool may_fail;
+    bool searched;   // without a region map, silent damage can go unnoticed (decision 15)
     uint8_t *former; // an outdated copy of the file
     uint64_t former_length;
 };
@@ -125,19 +126,26 @@ static void damage_widely(struct model *m) {
     bool earlier_release = m->round == 0 && pick(m, 2);
     for (unsigned i = 0; i < 2; i++) {
         uint64_t slot = i * CG_CHUNK_SLOT_STRIDE;
-        const uint64_t blocks[] = {slot, slot + CG_BLOCK_SIZE, cg_table_offset(SIMSTORE_CHUNK, i)};
+        const uint64_t blocks[] = {slot, slot + CG_BLOCK_SIZE, slot + CG_CHUNK_SLOT_STORED,
+                                   cg_table_offset(SIMSTORE_CHUNK, i)};
         if (earlier_release) {
-            wipe(m, slot + CG_CHUNK_SLOT_SIZE, CG_BLOCK_SIZE); // it wrote no parity
+            wipe(m, slot + CG_CHUNK_SLOT_SIZE, 2 * CG_BLOCK_SIZE); // no parity and no map
         }
-        for (unsigned j = 0; j < 3; j++) {
+        for (unsigned j = 0; j < 4; j++) {
             if (pick(m, 5) < 2) {
                 damage_block(m, blocks[j]);
             }
         }
     }
-    if (pick(m, 3) == 0) {
-        uint64_t cell = cg_region_offset(SIMSTORE_CHUNK, (uint8_t)pick(m, 2), pick(m, BLOCKS));
+    m->searched = m->searched || earlier_release;
+    uint64_t cell = cg_region_offset(SIMSTORE_CHUNK, (uint8_t)pick(m, 2), pick(m, BLOCKS));
+    uint32_t kind = pick(m, 5);
+    if (kind < 3 && m->searched) {
         (void)simdisk_lose(m->s.sim, PATH, cell, 0);
+    } else if (kind < 3) {
+        damage_block(m, cell);
+    } else if (kind == 3 && !m->searched) {
+        edit(m, NULL, 0, cg_table_offset(SIMSTORE_CHUNK, pick(m, 3)));
     }
 }
 
