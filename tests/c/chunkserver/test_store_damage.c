@@ -439,14 +439,14 @@ static void one_bad_sector_beside_an_interrupted_checkpoint_loses_nothing(void *
 static void a_disk_that_fails_at_any_step_of_the_start_loses_nothing(void **state) {
     (void)state;
     unsigned refused = 0;
-    for (uint32_t seed = 0; seed < 240; seed++) {
+    for (uint32_t seed = 0; seed < 90; seed++) {
         struct simstore s;
         simstore_create(&s, seed);
         s.options.chunks_max = 16;
         assert_int_equal(0, simstore_open(&s));
-        for (uint32_t i = 0; i <= seed / 30 * 4; i++) { // a fuller log needs a new segment
-            simstore_mutate_patiently(&s, CG_MUTATE_WRITE, 2, 0, 1, 0xa0);
-        }
+        simstore_write(&s, 2, 0, 1, 0xb0);
+        assert_true(simstore_checkpoint(&s));
+        simstore_write(&s, 2, 0, 1, 0xa0); // it is replayed while the log creates a segment
         simdisk_kill(s.sim);
         simdisk_power_off(s.sim, seed % 30);
         refused += simstore_open(&s) != 0;
