@@ -74,7 +74,8 @@ def test_what_snapshots_and_clones_take_comes_back_with_the_last_one(
         wait_until(lambda: used(data) < before + MIB, "the replicas' space")
         up.daemon.stop()
     # Where a file is in more pieces the file system may need a block to say so.
-    assert used(data) <= before + replicas * 4096 * SIZE // (16 * MIB)
+    # Each of its two slots also keeps the block of its region map.
+    assert used(data) <= before + replicas * 3 * 4096 * SIZE // (16 * MIB)
     with (
         Up(data, *options) as up,
         Client(up.ready["mds"]) as client,
