@@ -13,7 +13,7 @@ from gateway.errors import ConfigError
 from gateway.mds.security import logins, tokens
 from gateway.mds.security.rules import ADMIN, CHUNKSERVERS, EVERYONE, READERS
 from gateway.mds.security.users import User, Users
-from gateway.mds.store.refusal import DeniedError, NotLeaderError
+from gateway.mds.store.refusal import DeniedError, NotFitError, NotLeaderError
 from gateway.proto.web_pb2 import LoginRecord
 from gateway.rpc.service import Peer
 from gateway.security import identity as identities
@@ -23,6 +23,11 @@ log = logging.getLogger(__name__)
 
 DATA_PATH = "tcp"
 """Peer.transport on the baidu_std port."""
+NO_AUTHORITY = (
+    "the metadata has no certificate authority; restore a backup, or start the MDS "
+    "with --identity none"
+)
+"""This is not a denial, which clients take for a revocation and which fails their IO."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +94,7 @@ class Admission:
         return () if self._is_locked else (ANY,)
 
     def caller(self, peer: Peer) -> Caller:
-        """Raises DeniedError. The texts are short enough for the IO core to show."""
+        """Raises DeniedError or NotFitError. The texts are short enough for the IO core to show."""
         if peer.login is not None:
             return self.of_login(peer.login)
         if not peer.ip:
@@ -104,10 +109,7 @@ class Admission:
         if not self._users.initialised:
             if principal.roles & CHUNKSERVERS:
                 return Caller(CHUNKSERVERS)  # `mds recover` needs their reports
-            raise DeniedError(
-                "the metadata has no certificate authority; restore a backup, or start the MDS "
-                "with --identity none"
-            )
+            raise NotFitError(NO_AUTHORITY)
         user = self._users.find(principal.credential_id)
         if user is None or user.name != principal.name:
             raise DeniedError(
@@ -128,7 +130,7 @@ class Admission:
     def admits(self, peer: Peer) -> bool:
         try:
             self.caller(peer)
-        except DeniedError:
+        except (DeniedError, NotFitError):
             return False
         return True
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from gateway.daemon.audit import AuditLog
 from gateway.mds.doors import opened
-from gateway.mds.doors.admission import Admission, Caller, user_name
+from gateway.mds.doors.admission import NO_AUTHORITY, Admission, Caller, user_name
 from gateway.mds.doors.answers import answer, refused
 from gateway.mds.doors.context import Context
 from gateway.mds.rebuild.absent import Refusal
@@ -20,6 +20,7 @@ from gateway.mds.security.users import User
 from gateway.mds.store.refusal import (
     ClusterRefusalError,
     DeniedError,
+    NotFitError,
     NotLeaderError,
     RefusalError,
 )
@@ -91,6 +92,8 @@ class Guard:
         caller = self._admission.caller(peer)
         roles = caller.roles & rule.roles
         if not roles:
+            if peer.principal is not None and not self._context.users.initialised:
+                raise NotFitError(NO_AUTHORITY)  # a chunkserver's other roles cannot be checked
             raise DeniedError(_lacks_role(method, rule, peer))
         scoped = caller.user if roles == {"client"} else None
         try:

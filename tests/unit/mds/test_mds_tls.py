@@ -14,7 +14,13 @@ from support.waiting import LIMIT_S, eventually
 from gateway.base.session import Session
 from gateway.client.link import Link
 from gateway.daemon.audit import AuditLog
-from gateway.errors import ConfigError, InvalidArgumentError, UnavailableError
+from gateway.errors import (
+    AccessError,
+    ConfigError,
+    CopygateError,
+    InvalidArgumentError,
+    UnavailableError,
+)
 from gateway.health import health
 from gateway.mds.config import MdsConfig
 from gateway.mds.doors.admission import Admission
@@ -192,9 +198,14 @@ async def test_oldest_handshakes_make_way_for_a_user(gated, monkeypatch):
 async def test_server_whose_metadata_lacks_the_authority_is_not_open(gated):
     await initialise(gated)
     admin, node = await gated.user("root", "admin"), await gated.user("node", "chunkserver")
+    both = await gated.user("both", "chunkserver", "gateway")
     await gated.mds.remake()
     assert all("without TLS" in text for text in await refusals(gated.caller()))
-    assert all("no certificate authority" in text for text in await refusals(gated.caller(admin)))
+    for caller in map(gated.caller, (admin, both)):
+        for port in PORTS:
+            with pytest.raises(CopygateError, match="no certificate authority") as refused:
+                await caller.call("ListDir", port, fileName="/")
+            assert not isinstance(refused.value, AccessError)  # which fails a client's IO
     assert not await gated.caller(node).refusal("Heartbeat")
 
 
