@@ -23,11 +23,16 @@ log = logging.getLogger(__name__)
 
 DATA_PATH = "tcp"
 """Peer.transport on the baidu_std port."""
-NO_AUTHORITY = (
-    "the metadata has no certificate authority; restore a backup, or start the MDS "
-    "with --identity none"
-)
-"""This is not a denial, which clients take for a revocation and which fails their IO."""
+
+
+class NoAuthorityError(NotFitError):
+    """This is not a denial, which clients take for a revocation and which fails their IO."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "the metadata has no certificate authority; restore a backup, or start the MDS "
+            "with --identity none"
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +114,7 @@ class Admission:
         if not self._users.initialised:
             if principal.roles & CHUNKSERVERS:
                 return Caller(CHUNKSERVERS)  # `mds recover` needs their reports
-            raise NotFitError(NO_AUTHORITY)
+            raise NoAuthorityError
         user = self._users.find(principal.credential_id)
         if user is None or user.name != principal.name:
             raise DeniedError(

@@ -10,7 +10,7 @@ from typing import Any
 
 from gateway.daemon.audit import AuditLog
 from gateway.mds.doors import opened
-from gateway.mds.doors.admission import NO_AUTHORITY, Admission, Caller, user_name
+from gateway.mds.doors.admission import Admission, Caller, NoAuthorityError, user_name
 from gateway.mds.doors.answers import answer, refused
 from gateway.mds.doors.context import Context
 from gateway.mds.rebuild.absent import Refusal
@@ -20,7 +20,6 @@ from gateway.mds.security.users import User
 from gateway.mds.store.refusal import (
     ClusterRefusalError,
     DeniedError,
-    NotFitError,
     NotLeaderError,
     RefusalError,
 )
@@ -56,6 +55,8 @@ class Guard:
             if _is_denial(error):
                 record(reason=str(error))
                 self._note_chunkserver(request, peer)
+            elif isinstance(error, NoAuthorityError):
+                record(reason=str(error))
             elif rule.audited and not _changed_nothing(error):
                 # A cancelled call's transaction may still commit. Strangers can cancel at will,
                 # so their calls are subject to the limit for refusals.
@@ -93,7 +94,7 @@ class Guard:
         roles = caller.roles & rule.roles
         if not roles:
             if peer.principal is not None and not self._context.users.initialised:
-                raise NotFitError(NO_AUTHORITY)  # a chunkserver's other roles cannot be checked
+                raise NoAuthorityError  # a chunkserver's other roles cannot be checked
             raise DeniedError(_lacks_role(method, rule, peer))
         scoped = caller.user if roles == {"client"} else None
         try:

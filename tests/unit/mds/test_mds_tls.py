@@ -206,6 +206,8 @@ async def test_server_whose_metadata_lacks_the_authority_is_not_open(gated):
             with pytest.raises(CopygateError, match="no certificate authority") as refused:
                 await caller.call("ListDir", port, fileName="/")
             assert not isinstance(refused.value, AccessError)  # which fails a client's IO
+    logged = [r["user"] for r in gated.audit("refusal") if "no certificate auth" in r["reason"]]
+    assert set(logged) >= {"root", "both"}
     assert not await gated.caller(node).refusal("Heartbeat")
 
 
