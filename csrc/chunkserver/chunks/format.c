@@ -144,6 +144,17 @@ bool cg_chunk_slot_has_parity(const uint8_t *slot) {
     return !all_zero(slot + CG_CHUNK_SLOT_SIZE, CG_BLOCK_SIZE);
 }
 
+bool cg_chunk_slot_had_regions(const uint8_t *slot) {
+    return cg_get_u32(slot + AT_REGIONS_CRC) != 0;
+}
+
+bool cg_chunk_slot_is_protected(const uint8_t *slot) {
+    uint8_t error[CG_BLOCK_SIZE] = {0};
+    xor_into(error, slot, CG_CHUNK_SLOT_STORED);
+    return all_zero(error, sizeof(error)) &&
+           (!has_regions(slot) || cg_chunk_slot_regions(slot) != NULL);
+}
+
 enum cg_chunk_slot_state cg_chunk_slot_decode(const uint8_t *in, struct cg_chunk_header *header) {
     *header = (struct cg_chunk_header){
         .sequence = cg_get_u64(in + AT_SEQUENCE),

@@ -18,7 +18,7 @@
 #define CG_CHUNK_SLOT_STORED 24576U // with the parity block that follows it
 #define CG_CHUNK_SLOT_ROOM   28672U // with the region map that may follow the parity
 #define CG_CHUNK_SLOT_STRIDE 32768U
-#define CG_CHUNK_SLOTS_SIZE  (CG_CHUNK_SLOT_STRIDE + CG_CHUNK_SLOT_SIZE) // from A's begin to B's end
+#define CG_CHUNK_SLOTS_SIZE  (CG_CHUNK_SLOT_STRIDE + CG_CHUNK_SLOT_ROOM) // from A's begin to B's end
 #define CG_CHUNK_DATA_OFFSET 65536U
 
 // A chunk's place in its volume: the byte offset at which the chunk begins there, plus 1. 0: not
@@ -76,7 +76,10 @@ void cg_chunk_slot_finish(uint8_t *slot, const struct cg_versions *versions);
 uint32_t cg_chunk_slot_length(const uint8_t *slot); // of a completed slot
 // The region of each block's present version, for a valid slot. NULL: missing or damaged.
 const uint8_t *cg_chunk_slot_regions(const uint8_t *slot);
-bool cg_chunk_slot_has_parity(const uint8_t *slot); // earlier versions wrote none
+bool cg_chunk_slot_has_parity(const uint8_t *slot);  // earlier versions wrote none
+bool cg_chunk_slot_had_regions(const uint8_t *slot); // a valid slot was written with a region map
+// Whether a valid slot has intact parity and, if it needs one, an intact region map.
+bool cg_chunk_slot_is_protected(const uint8_t *slot);
 // Restores one damaged block of a bad slot from its parity. False: the slot is unchanged.
 bool cg_chunk_slot_restore(uint8_t *slot);
 // Where the table is in a slot.

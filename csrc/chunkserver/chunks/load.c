@@ -95,6 +95,16 @@ static void adopt_patch(struct cg_chunk *chunk, const struct cg_chunk_entry *kno
     }
 }
 
+void cg_chunk_protect(struct cg_chunk *chunk, const uint8_t *slot) {
+    struct cg_store *store = chunk->copyset->store;
+    if (cg_copyset_votes_alone(chunk->copyset) && !chunk->copyset->paused &&
+        !cg_chunk_slot_is_protected(slot) &&
+        cg_chunks_dirty(store) < store->options.chunks_max / 16 &&
+        cg_space_room(store) >= store->options.wal_bytes) {
+        cg_chunk_mark_dirty(chunk);
+    }
+}
+
 static cg_status adopt_metadata(struct cg_chunk *chunk, const uint8_t *data, int64_t length) {
     struct cg_store *store = chunk->copyset->store;
     if (length < 0) {
@@ -164,12 +174,11 @@ static cg_status adopt_metadata(struct cg_chunk *chunk, const uint8_t *data, int
         adopt_patch(chunk, known);
     }
     cg_local_slot_end(chunk->slot, &chunk->slot_pending);
-    bool needs_parity = result == 0 && !cg_chunk_slot_has_parity(data) &&
-                        cg_chunks_dirty(store) < store->options.chunks_max / 16 &&
-                        cg_copyset_votes_alone(chunk->copyset) &&
-                        cg_space_room(store) >= store->options.wal_bytes;
+    if (result == 0) {
+        cg_chunk_protect(chunk, slot);
+    }
     // After repacking, the other slot may still refer to the vacated cells.
-    if ((may_be_repacked || needs_parity) && !chunk->copyset->paused) {
+    if (may_be_repacked && !chunk->copyset->paused) {
         cg_chunk_mark_dirty(chunk);
     }
     return CG_STATUS(SUCCESS);

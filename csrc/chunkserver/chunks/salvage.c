@@ -225,7 +225,9 @@ static int find_table(struct salvage *salvage, int handle, uint64_t size) {
     bool cut =
         size < cg_table_offset(chunk_size(salvage), header->table_place) + header->table_length;
     bool hopeless = salvage->current ? cut : !plain && salvage->newest < 0;
-    return hopeless || salvage->has_parity ? -ENOENT : 0;
+    bool had_map = salvage->current ? cg_chunk_slot_had_regions(salvage->slots[salvage->sound])
+                                    : salvage->has_parity;
+    return hopeless || had_map ? -ENOENT : 0;
 }
 
 // ---- On a pool thread: blocks

@@ -113,6 +113,10 @@ static bool judge_metadata(struct cg_store *store, struct cg_chunk *chunk) {
     }
     if (!unreadable && !slot_bad(read, chunk, 0) && !slot_bad(read, chunk, 1)) {
         cg_damage_cells_repaired(chunk, CG_BAD_SLOT(1), 2);
+        // An entry that is being applied may be deleting the file.
+        if (chunk->sequence != 0 && metadata_at_rest(chunk) && chunk->applying_count == 0) {
+            cg_chunk_protect(chunk, read->data + (size_t)chunk->newest * CG_CHUNK_SLOT_STRIDE);
+        }
         return true;
     }
     // What a checkpoint may have been writing is not to be compared with anything.

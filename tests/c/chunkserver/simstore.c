@@ -2,6 +2,7 @@
 #include "simstore.h"
 
 #include <assert.h>
+#include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -260,4 +261,25 @@ int simstore_teardown(void **state) {
     simstore_destroy(*state);
     free(*state);
     return 0;
+}
+
+void simstore_downgrade_slot(struct simstore *s, uint64_t chunk, unsigned slot) {
+    uint8_t bytes[CG_CHUNK_SLOT_ROOM] = {0};
+    uint64_t offset = (uint64_t)slot * CG_CHUNK_SLOT_STRIDE;
+    char path[CG_CHUNK_PATH_MAX];
+    simstore_path(chunk, path);
+    struct cg_disk *disk = simdisk_disk(s->sim);
+    int handle = disk->ops->open(disk, path, O_RDWR);
+    bool good = disk->ops->read(disk, handle, bytes, CG_CHUNK_SLOT_SIZE, offset) > 0;
+    struct cg_chunk_header header;
+    if (cg_chunk_slot_decode(bytes, &header) == CG_CHUNK_SLOT_VALID) {
+        cg_put_u32(bytes + 92, 0); // the map's CRC
+        cg_put_u32(bytes + 12, 0);
+        cg_put_u32(bytes + 12, cg_crc32c(0, bytes, CG_CHUNK_SLOT_SIZE));
+    }
+    if (!good || disk->ops->write(disk, handle, bytes, sizeof(bytes), offset) <= 0 ||
+        disk->ops->sync(disk, handle) != 0) {
+        abort();
+    }
+    disk->ops->close(disk, handle);
 }

@@ -70,4 +70,7 @@ bool simstore_checkpoint(struct simstore *s);
 int simstore_setup(void **state);
 int simstore_teardown(void **state);
 
+// Rewrites a slot as data format 3 has it, without parity and region map.
+void simstore_downgrade_slot(struct simstore *s, uint64_t chunk, unsigned slot);
+
 #endif

@@ -10,7 +10,6 @@
 #include <cmocka.h>
 
 #include <errno.h>
-#include <fcntl.h>
 #include <stdlib.h>
 
 #include "chunkserver/chunks/repack.h"
@@ -162,6 +161,18 @@ static void a_refused_deletion_does_not_explain_a_missing_file(void **state) {
     }
 }
 
+// The store's first pass. Returns the number of findings.
+static uint64_t scrub(struct simstore *s) {
+    assert_int_equal(0, cg_store_scrub(s->store, 1));
+    struct cg_store_stats stats = {0};
+    for (unsigned turns = 0; stats.scrub.completed == 0; turns++) {
+        assert_true(turns < 100000);
+        simstore_run(s, 10);
+        cg_store_stats(s->store, &stats);
+    }
+    return stats.scrub.found;
+}
+
 static void the_scrub_misses_a_file(void **state) {
     struct simstore *s = *state;
     simstore_write(s, 2, 0, 8, 0x11);
@@ -170,14 +181,7 @@ static void the_scrub_misses_a_file(void **state) {
     vanish(s, 2);
     s->options.scrub_rate = 1U << 30;
     assert_int_equal(0, simstore_open(s));
-    assert_int_equal(0, cg_store_scrub(s->store, 1));
-    struct cg_store_stats stats = {0};
-    for (unsigned turns = 0; stats.scrub.completed == 0; turns++) {
-        assert_true(turns < 100000);
-        simstore_run(s, 10);
-        cg_store_stats(s->store, &stats);
-    }
-    assert_true(stats.scrub.found > 0);
+    assert_true(scrub(s) > 0);
 }
 
 // A checkpoint of the version before did not say which chunks there are: the folder does, and the
@@ -337,8 +341,8 @@ static void a_lost_table_brings_no_older_version_back(void **state) {
     flip(s, 2, cg_table_offset(SIMSTORE_CHUNK, place));
     flip(s, 2, cg_region_offset(SIMSTORE_CHUNK, 1, 0));
     assert_int_equal(0, simstore_restart(s));
-    simstore_expect(s, 2, 2, 0xb0);
     assert_int_equal(CG_STATUS(CRC_FAIL), simstore_read_patiently(s, 2, 0, 1));
+    simstore_expect(s, 2, 2, 0xb0);
     simstore_expect(s, 2, 1, 0xa0);
 }
 
@@ -358,14 +362,9 @@ static void damaged_slots_put_no_later_chunk_into_a_snapshot(void **state) {
 
 // As an earlier release leaves it.
 static void write_without_parity(struct simstore *s, uint64_t chunk) {
-    static const uint8_t zeros[CG_BLOCK_SIZE];
-    struct cg_disk *disk = simdisk_disk(s->sim);
     simstore_write(s, chunk, 0, 1, 0xa0);
     assert_true(simstore_checkpoint(s));
-    char path[CG_CHUNK_PATH_MAX];
-    simstore_path(chunk, path);
-    int handle = disk->ops->open(disk, path, O_RDWR);
-    assert_true(disk->ops->write(disk, handle, zeros, sizeof(zeros), CG_CHUNK_SLOT_SIZE) > 0);
+    simstore_downgrade_slot(s, chunk, 0);
     assert_int_equal(0, simstore_restart(s));
 }
 
@@ -411,6 +410,70 @@ static void a_chunk_gets_its_parity_when_it_is_read(void **state) {
     assert_true(simstore_checkpoint(s));
     lose_header(s, 2, newest_slot(s, 2));
     simstore_expect(s, 2, 0, 0);
+}
+
+// Chunk 2 gets a version table, and `slot` becomes its newest slot.
+static void write_table(struct simstore *s, unsigned slot) {
+    simstore_write(s, 2, 0, 2, 0xa0);
+    s->sn = 1;
+    simstore_write(s, 2, 0, 1, 0xb0);
+    assert_true(simstore_checkpoint(s));
+    simstore_run(s, 300); // repacking
+    do {
+        cg_chunk_mark_dirty(cg_chunk_find(simstore_copyset(s, 2), 2));
+        assert_true(simstore_checkpoint(s));
+    } while (newest_slot(s, 2) != slot);
+}
+
+static void lose_tables(struct simstore *s) {
+    for (unsigned place = 0; place < 2; place++) {
+        flip(s, 2, cg_table_offset(SIMSTORE_CHUNK, place));
+    }
+    assert_int_equal(0, simstore_restart(s));
+}
+
+// An interrupted checkpoint may have given only the other slot its parity.
+static void a_slot_of_an_earlier_release_needs_no_region_map(void **state) {
+    struct simstore *s = *state;
+    write_table(s, 0);
+    simstore_downgrade_slot(s, 2, 0);
+    lose_tables(s);
+    simstore_expect(s, 2, 0, 0xb0);
+    simstore_expect(s, 2, 1, 0xa0);
+}
+
+static void damaged_parity_and_maps_are_renewed_before_they_are_needed(void **state) {
+    (void)state;
+    for (unsigned i = 0; i < 16; i++) {
+        bool second = i & 1, map = i & 2, unreadable = i & 4, by_scrub = i & 8;
+        struct simstore s;
+        simstore_create(&s, i);
+        s.options.scrub_rate = by_scrub ? 1U << 30 : 0;
+        assert_int_equal(0, simstore_open(&s));
+        write_table(&s, second);
+        uint64_t at = second * CG_CHUNK_SLOT_STRIDE + CG_CHUNK_SLOT_SIZE + map * CG_BLOCK_SIZE;
+        if (unreadable) {
+            assert_int_equal(0, simdisk_lose(s.sim, "chunks/1-1/chunk_2", at, 0));
+        } else {
+            flip(&s, 2, at);
+        }
+        if (by_scrub) {
+            assert_int_equal(0, scrub(&s));
+        } else {
+            assert_int_equal(0, simstore_restart(&s));
+            simstore_expect(&s, 2, 0, 0xb0);
+        }
+        (void)simstore_checkpoint(&s);
+        assert_int_not_equal(second, newest_slot(&s, 2));
+        if (map) {
+            lose_tables(&s);
+        } else {
+            lose_header(&s, 2, !second);
+        }
+        simstore_expect(&s, 2, 0, 0xb0);
+        simstore_expect(&s, 2, 1, 0xa0);
+        simstore_destroy(&s);
+    }
 }
 
 static void one_bad_sector_beside_an_interrupted_checkpoint_loses_nothing(void **state) {
@@ -473,6 +536,8 @@ int main(void) {
         CASE(an_unreadable_header_without_parity_loses_no_block_of_the_volume),
         CASE(a_snapshot_after_the_next_write_is_whole_also_after_a_crash),
         CASE(a_chunk_gets_its_parity_when_it_is_read),
+        CASE(a_slot_of_an_earlier_release_needs_no_region_map),
+        CASE(damaged_parity_and_maps_are_renewed_before_they_are_needed),
         CASE(one_bad_sector_beside_an_interrupted_checkpoint_loses_nothing),
         CASE(a_disk_that_fails_at_any_step_of_the_start_loses_nothing),
         CASE(a_lost_table_brings_no_older_version_back),

@@ -128,8 +128,8 @@ static void damage_widely(struct model *m) {
         uint64_t slot = i * CG_CHUNK_SLOT_STRIDE;
         const uint64_t blocks[] = {slot, slot + CG_BLOCK_SIZE, slot + CG_CHUNK_SLOT_STORED,
                                    cg_table_offset(SIMSTORE_CHUNK, i)};
-        if (earlier_release) {
-            wipe(m, slot + CG_CHUNK_SLOT_SIZE, 2 * CG_BLOCK_SIZE); // no parity and no map
+        if (earlier_release && pick(m, 4) > 0) {
+            simstore_downgrade_slot(&m->s, CHUNK, i);
         }
         for (unsigned j = 0; j < 4; j++) {
             if (pick(m, 5) < 2) {
