@@ -276,13 +276,13 @@ class Campaign:
                     slowest = max(slowest, took)
                     waiting.remove(client)
             if waiting and time.monotonic() > deadline:
+                stuck = "; ".join(f"{client.role.name}: {client.stuck()}" for client in waiting)
                 # It may have caught up a moment ago: the whole limit is due from then on.
                 lacks = time.monotonic() < latest and self.cluster.lacks_majority(without)
                 if lacks or lacked:
                     lacked = lacks
                     deadline = time.monotonic() + limit_s
                     return False
-                stuck = "; ".join(f"{client.role.name}: {client.stuck()}" for client in waiting)
                 unwell = [c for c in self.cluster.copysets() if c["state"] != "healthy"]
                 raise ProblemError(f"{what}: no IO within {limit_s:g} s: {stuck}\n{unwell}")
             return not waiting
