@@ -149,6 +149,7 @@ cdef extern from "chunkserver/scrub/scrub.h" nogil:
         uint64_t checked
         uint64_t skipped
         uint64_t found
+        uint32_t omitted
         uint32_t bad_blocks
         bint bad_blocks_more
 
@@ -906,6 +907,7 @@ cdef class Chunkserver:
                 checked=s.scrub.checked,
                 skipped=s.scrub.skipped,
                 found=s.scrub.found,
+                omitted=s.scrub.omitted,
                 bad_blocks=s.scrub.bad_blocks,
                 bad_blocks_more=s.scrub.bad_blocks_more,
             ),

@@ -32,6 +32,8 @@ class Scrub(NamedTuple):
     bad_blocks: int
     bad_blocks_more: bool
     """There are more than can be listed."""
+    omitted: int = 0
+    """Chunks that the last complete pass could not check or protect."""
 
 
 class BadBlock(NamedTuple):

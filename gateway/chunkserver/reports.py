@@ -73,6 +73,7 @@ def scrub_report(stats: Stats, bad_blocks: Iterable[BadBlock]) -> cl.ScrubReport
         checked_blocks=scrub.checked,
         skipped_blocks=scrub.skipped,
         found_blocks=scrub.found,
+        omitted_chunks=scrub.omitted,
         bad_blocks=scrub.bad_blocks,
         bad_blocks_more=scrub.bad_blocks_more,
     )

@@ -20,7 +20,8 @@ POLL_S = api.POLL_S  # formerly defined here
 @click.argument("chunkserver", nargs=-1, type=click.IntRange(1))
 @click.option(
     "--wait", is_flag=True,
-    help="Wait for the scrub to finish. Exit with status 1 if there are bad blocks.",
+    help="Wait for the scrub to finish. Exit with status 1 if there are bad blocks, or if chunks "
+    "were omitted.",
 )  # fmt: skip
 @pass_app
 def scrub(app: App, chunkserver: tuple[int, ...], wait: bool) -> int:
@@ -39,7 +40,7 @@ def scrub(app: App, chunkserver: tuple[int, ...], wait: bool) -> int:
     results = api.wait(app, started, notice=app.note)
     flat = [{"id": r.id, **to_json(r.scrub), "online": r.online} for r in results]
     app.emit({"request": started.request, "chunkservers": flat}, lambda: _show(results))
-    return FAILING if any(r.scrub.bad_blocks for r in results) else 0
+    return FAILING if any(r.scrub.bad_blocks or r.scrub.omitted_chunks for r in results) else 0
 
 
 def _show(results: Sequence[api.ScrubResult]) -> None:
@@ -49,3 +50,12 @@ def _show(results: Sequence[api.ScrubResult]) -> None:
     )
     table(("chunkserver", ">checked", ">skipped (written)", ">bad blocks"), rows, "no chunkservers")
     show_bad_blocks(r.scrub for r in results)
+    incomplete = [r for r in results if r.scrub.omitted_chunks]
+    for result in incomplete:
+        click.echo(f"chunkserver {result.id} omitted {result.scrub.omitted_chunks} chunks")
+    if incomplete:
+        click.echo(
+            "A chunk is omitted if its copyset is unavailable, if memory or file descriptors are\n"
+            "short, or if it needs parity and the disk has less room for new data than\n"
+            "--wal-size. Check `copygate status`, remove the cause, and scrub again."
+        )

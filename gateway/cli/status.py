@@ -179,7 +179,10 @@ def _last_scrub(scrub: Scrub | None) -> str:
         return "-"
     if not scrub.rate:
         return "off"
-    return f"running, {format_size(scrub.checked)}" if scrub.running else _shown(scrub.completed)
+    if scrub.running:
+        return f"running, {format_size(scrub.checked)}"
+    omitted = f", {scrub.omitted_chunks} chunks omitted" if scrub.omitted_chunks else ""
+    return _shown(scrub.completed) + omitted
 
 
 def _shown(moment: str | None) -> str:

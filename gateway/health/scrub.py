@@ -51,6 +51,8 @@ class Scrub:
     """There are more bad blocks than the chunkserver can count."""
     bad: tuple[BadBlock, ...]
     """Some of the bad blocks."""
+    omitted_chunks: int = 0
+    """Chunks that the last complete pass could not check, or could not give their parity."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +92,7 @@ def describe(scrub: cl.ScrubReport) -> Scrub:
         bad_blocks=scrub.bad_blocks,
         bad_blocks_more=scrub.bad_blocks_more,
         bad=tuple(map(_bad_block, scrub.bad)),
+        omitted_chunks=scrub.omitted_chunks,
     )
 
 

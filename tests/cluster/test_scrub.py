@@ -176,6 +176,36 @@ def test_io_during_scrubs_is_right_and_no_scrub_calls_good_data_bad(
     assert _scrub(stack)["bad_blocks"] == 0
 
 
+def test_a_pass_is_incomplete_while_there_is_no_room_for_parity(stack_factory, image_disk):
+    _, folder = image_disk
+    stack = stack_factory(
+        data=folder / "chunkserver", chunkserver_options=["--wal-size", "64M", "--reserve", "32M"]
+    )
+    stack.create_volume("disk", "1G")
+    handle = connect(stack.gateway("disk").uri)
+    block = _content(1)
+    handle.pwrite(block, 0)
+    assert _scrub(stack)["omitted_chunks"] == 0
+    path, _ = _chunk(stack.data, block)
+    for parity in (20 << 10, 52 << 10):
+        _flip(path, parity)
+
+    def room():
+        return stack.copygate_json("status")["chunkservers"][0]["space"]["room"]
+
+    disk = os.statvfs(folder)
+    run("fallocate", "-l", str(disk.f_bavail * disk.f_frsize - 32 * MIB), folder / "filler")
+    wait_until(lambda: room() < 64 * MIB, "the chunkserver to notice the filler")
+    assert "omitted 1 chunks" in stack.copygate("scrub", "--wait", status=1).stdout
+    assert "1 chunks omitted" in stack.copygate("status").stdout
+    assert same(handle.pread(BLOCK, 0), block)
+
+    (folder / "filler").unlink()
+    wait_until(lambda: room() > 64 * MIB, "the chunkserver to notice the free space")
+    assert _scrub(stack)["omitted_chunks"] == 0
+    close(handle)
+
+
 def test_a_scrub_that_is_off_says_so(stack_factory: Callable[..., Stack]) -> None:
     """With --scrub-rate 0, or an id that there is not, nothing is asked for."""
     stack = stack_factory(chunkserver_options=["--scrub-rate", "0"])

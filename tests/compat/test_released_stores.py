@@ -135,6 +135,28 @@ def test_released_store_keeps_every_byte_after_upgrade(
         new.stop()
 
 
+def has_parity(chunk: Path) -> bool:
+    """Whether one of the slots, which have 20 KiB and are 32 KiB apart, is followed by parity."""
+    with chunk.open("rb") as file:
+        return any(any(os.pread(file.fileno(), BLOCK, at * KIB)) for at in (20, 52))
+
+
+def test_released_chunks_get_parity_without_being_read(release: Build, data_folder: Path) -> None:
+    models: dict[str, Model] = {}
+    with Cluster(release, data_folder, 1, models) as old:
+        old.create_volumes()
+        old.send([Change("plain", "write", n * 16 * MIB, BLOCK, seed=n) for n in range(4)])
+        old.command("scrub", "--wait")  # the next periodic pass is a week away
+        old.stop()
+    chunks = list(data_folder.glob("*/chunks/*/chunk_*"))
+    assert len(chunks) == 4
+    assert not any(map(has_parity, chunks))
+    with Cluster(CURRENT, data_folder, 1, models) as new:
+        wait_until(lambda: all(map(has_parity, chunks)), "the parity of all chunks")
+        new.compare()
+        new.stop()
+
+
 def data_format(cluster: Cluster) -> int:
     [file] = cluster.data.glob("*/format")
     return int.from_bytes(file.read_bytes()[8:12], "little")

@@ -183,8 +183,10 @@ void cg_chunk_mark_clean(struct cg_chunk *chunk);
 void cg_chunk_mark_dirty(struct cg_chunk *chunk);
 // The same if only these blocks and the applied index have changed, for which a patch may suffice.
 void cg_chunk_mark_changed(struct cg_chunk *chunk, uint32_t first, uint32_t count);
-// Marks a sole replica dirty if `slot`, its newest, needs new parity or a new region map.
-void cg_chunk_protect(struct cg_chunk *chunk, const uint8_t *slot);
+// The chunk is a sole replica, and `slot`, its newest, needs new parity or a new region map.
+bool cg_chunk_needs_protection(const struct cg_chunk *chunk, const uint8_t *slot);
+// The part of the cache, as a divisor, that may be dirty for that reason.
+#define CG_PROTECTED_PART_OF_CACHE 16U
 uint32_t cg_chunks_dirty(const struct cg_store *store);
 // All dirty ones, by `dirty`, into the caller's list; and back. They count as dirty all the while,
 // until cg_chunk_mark_clean.

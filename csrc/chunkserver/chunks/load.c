@@ -95,14 +95,9 @@ static void adopt_patch(struct cg_chunk *chunk, const struct cg_chunk_entry *kno
     }
 }
 
-void cg_chunk_protect(struct cg_chunk *chunk, const uint8_t *slot) {
-    struct cg_store *store = chunk->copyset->store;
-    if (cg_copyset_votes_alone(chunk->copyset) && !chunk->copyset->paused &&
-        !cg_chunk_slot_is_protected(slot) &&
-        cg_chunks_dirty(store) < store->options.chunks_max / 16 &&
-        cg_space_room(store) >= store->options.wal_bytes) {
-        cg_chunk_mark_dirty(chunk);
-    }
+bool cg_chunk_needs_protection(const struct cg_chunk *chunk, const uint8_t *slot) {
+    return cg_copyset_votes_alone(chunk->copyset) && !chunk->copyset->paused &&
+           !cg_chunk_slot_is_protected(slot);
 }
 
 static cg_status adopt_metadata(struct cg_chunk *chunk, const uint8_t *data, int64_t length) {
@@ -174,8 +169,11 @@ static cg_status adopt_metadata(struct cg_chunk *chunk, const uint8_t *data, int
         adopt_patch(chunk, known);
     }
     cg_local_slot_end(chunk->slot, &chunk->slot_pending);
-    if (result == 0) {
-        cg_chunk_protect(chunk, slot);
+    // The scrub renews the slots that are passed over here.
+    if (result == 0 && cg_chunk_needs_protection(chunk, slot) &&
+        cg_chunks_dirty(store) < store->options.chunks_max / CG_PROTECTED_PART_OF_CACHE &&
+        cg_space_allows_protection(store)) {
+        cg_chunk_mark_dirty(chunk);
     }
     // After repacking, the other slot may still refer to the vacated cells.
     if (may_be_repacked && !chunk->copyset->paused) {

@@ -78,6 +78,10 @@ uint64_t cg_space_room(const struct cg_store *store) {
     return all > kept && !store->space->over_quota ? all - kept : 0;
 }
 
+bool cg_space_allows_protection(const struct cg_store *store) {
+    return cg_space_room(store) >= store->options.wal_bytes;
+}
+
 bool cg_space_without_inodes(const struct cg_store *store) {
     return store->space->total_inodes != 0 && store->space->free_inodes < INODES_KEPT;
 }

@@ -64,6 +64,7 @@ static void try_again(struct cg_store *store) {
         cg_log(CG_LOG_WARNING,
                "the scrub skips chunk %" PRIu64 ": out of memory or file descriptors",
                target->chunk_id);
+        target->omitted = true;
         cg_scrub_target_done(store);
         return;
     }
@@ -103,6 +104,16 @@ static bool slot_bad(const struct cg_scrub_read *read, const struct cg_chunk *ch
             read->slot_sequence[slot] != chunk->sequence);
 }
 
+// False: the metadata has to be read once more.
+static bool protect(struct cg_scrub *scrub, struct cg_chunk *chunk) {
+    struct cg_scrub_target *target = &scrub->target;
+    if (!target->of_pass || cg_scrub_renew(scrub, chunk)) {
+        return true;
+    }
+    target->omitted = target->probes >= PROBES_MAX;
+    return target->omitted;
+}
+
 // Judges what the probe read, now that the chunk is in memory. False: it has to be read once more.
 static bool judge_metadata(struct cg_store *store, struct cg_chunk *chunk) {
     struct cg_scrub_target *target = &store->scrub->target;
@@ -113,16 +124,12 @@ static bool judge_metadata(struct cg_store *store, struct cg_chunk *chunk) {
     }
     if (!unreadable && !slot_bad(read, chunk, 0) && !slot_bad(read, chunk, 1)) {
         cg_damage_cells_repaired(chunk, CG_BAD_SLOT(1), 2);
-        // An entry that is being applied may be deleting the file.
-        if (chunk->sequence != 0 && metadata_at_rest(chunk) && chunk->applying_count == 0) {
-            cg_chunk_protect(chunk, read->data + (size_t)chunk->newest * CG_CHUNK_SLOT_STRIDE);
-        }
-        return true;
+        return protect(store->scrub, chunk);
     }
     // What a checkpoint may have been writing is not to be compared with anything.
     if (!target->quiet || !metadata_at_rest(chunk) || chunk->sequence != target->sequence ||
         chunk->generation != target->generation) {
-        return target->probes == PROBES_MAX;
+        return target->probes >= PROBES_MAX && protect(store->scrub, chunk);
     }
     for (unsigned slot = 0; slot < 2; slot++) {
         if (unreadable || slot_bad(read, chunk, slot)) {

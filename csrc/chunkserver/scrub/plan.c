@@ -11,9 +11,10 @@
 #define LOOK_NS       (10 * CG_NS_PER_S) // how often the time is counted
 #define YIELD_NS      (2 * CG_NS_PER_MS)
 #define COUNT_SAVED_S 600U
+#define OVERDUE_S     (UINT64_C(1) << 62)
 
 #define MAGIC       UINT64_C(0x3142555243534743) // "CGSCRUB1"
-#define VERSION     1U
+#define VERSION     2U
 #define HEAD        128U
 #define RECORD_SIZE 32U
 
@@ -47,11 +48,13 @@ void cg_scrub_begin(struct cg_scrub_record *record, uint64_t wall_s) {
     record->age_s = 0;
     record->checked = 0;
     record->skipped = 0;
+    record->omitting = 0;
 }
 
 void cg_scrub_complete(struct cg_scrub_record *record, uint64_t wall_s) {
     record->running = false;
     record->completed_s = wall_s;
+    record->omitted = record->omitting;
     if (record->request > record->completed) {
         record->completed = record->request;
     }
@@ -127,6 +130,8 @@ size_t cg_scrub_encode(const struct cg_scrub_record *record, const struct cg_bad
     cg_put_u64(out + 96, record->skipped);
     cg_put_u64(out + 104, bad->found);
     cg_put_u64(out + 112, record->age_s);
+    cg_put_u32(out + 120, record->omitting);
+    cg_put_u32(out + 124, record->omitted);
     uint8_t *at = out + HEAD;
     for (uint32_t i = 0; i < bad->count; i++, at += RECORD_SIZE) {
         cg_put_u64(at, bad->item[i].group);
@@ -141,8 +146,11 @@ size_t cg_scrub_encode(const struct cg_scrub_record *record, const struct cg_bad
 int cg_scrub_decode(const uint8_t *in, size_t length, struct cg_scrub_record *record,
                     struct cg_bad_blocks *bad) {
     if (length < HEAD || cg_get_u32(in + 20) > CG_BAD_BLOCKS_MAX ||
-        length != HEAD + (size_t)cg_get_u32(in + 20) * RECORD_SIZE ||
-        cg_seal_check(in, length, MAGIC) != VERSION) {
+        length != HEAD + (size_t)cg_get_u32(in + 20) * RECORD_SIZE) {
+        return -EBADMSG;
+    }
+    int64_t version = cg_seal_check(in, length, MAGIC);
+    if (version < 1 || version > VERSION) {
         return -EBADMSG;
     }
     *record = (struct cg_scrub_record){
@@ -155,8 +163,14 @@ int cg_scrub_decode(const uint8_t *in, size_t length, struct cg_scrub_record *re
         .completed_s = cg_get_u64(in + 80),
         .checked = cg_get_u64(in + 88),
         .skipped = cg_get_u64(in + 96),
-        .age_s = cg_get_u64(in + 112),
+        .age_s = version == 1 ? OVERDUE_S : cg_get_u64(in + 112),
+        .omitting = cg_get_u32(in + 120),
+        .omitted = cg_get_u32(in + 124),
     };
+    if (version == 1 && record->running) {
+        record->queued = record->queued != 0 ? record->queued : record->request;
+        record->running = false;
+    }
     bad->count = cg_get_u32(in + 20);
     bad->found = cg_get_u64(in + 104);
     bad->full = cg_get_u32(in + 68) != 0;

@@ -36,6 +36,9 @@ struct cg_scrub_record {
     // Of the pass under way, or the last one; in blocks.
     uint64_t checked;
     uint64_t skipped; // written while the pass went on
+    // Chunks that could not be checked, or could not be given their parity.
+    uint32_t omitting; // by the pass under way
+    uint32_t omitted;  // by the last complete pass
 };
 
 // Takes note of a request; they are numbered upwards, and one that is known changes nothing. A pass
@@ -94,7 +97,8 @@ struct cg_scrub_decision cg_scrub_decide(const struct cg_scrub_record *record,
 size_t cg_scrub_encode(const struct cg_scrub_record *record, const struct cg_bad_blocks *bad,
                        uint8_t *out);
 
-// 0 or -EBADMSG, which leaves both as they are.
+// 0 or -EBADMSG, which leaves both as they are. The file of an earlier release makes a new pass
+// due, because its passes did not add parity.
 int cg_scrub_decode(const uint8_t *in, size_t length, struct cg_scrub_record *record,
                     struct cg_bad_blocks *bad);
 

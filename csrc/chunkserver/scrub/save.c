@@ -50,7 +50,8 @@ void cg_scrub_save(struct cg_store *store) {
     scrub->moved = false;
     scrub->saved_change = store->bad->change;
     scrub->saved_ns = cg_reactor_now(store->reactor);
-    scrub->file_length = cg_scrub_encode(&scrub->record, store->bad, scrub->file);
+    struct cg_scrub_record record = cg_scrub_record_to_save(scrub);
+    scrub->file_length = cg_scrub_encode(&record, store->bad, scrub->file);
     scrub->active = true;
     scrub->op = (struct cg_file_op){.opcode = CG_FILE_CALL, .call = save_call, .done = save_done};
     store->disk->ops->submit(store->disk, &scrub->op);

@@ -23,6 +23,7 @@
 #define REST_MAX_NS         (10 * CG_NS_PER_S)
 #define CHECKPOINT_LIMIT_NS (60 * CG_NS_PER_S)
 #define CHECKPOINT_POLL_NS  (20 * CG_NS_PER_MS)
+#define RECOVERY_LIMIT_NS   (30 * CG_NS_PER_S)
 
 bool cg_scrub_is_short(int64_t result) {
     return result < 0 && cg_disk_fault(CG_CALL_READ, result) == CG_FAULT_PASSING;
@@ -75,6 +76,11 @@ static void pass_over(struct cg_store *store) {
            " skipped because of concurrent writes, %" PRIu64 " newly found bad, %" PRIu32
            " bad in total",
            scrub->record.checked, scrub->record.skipped, store->bad->found, store->bad->count);
+    if (scrub->record.omitted > 0) {
+        cg_log(CG_LOG_WARNING,
+               "scrub: %" PRIu32 " chunks could not be checked or given their parity",
+               scrub->record.omitted);
+    }
     cg_scrub_look_in(store, 0);
 }
 
@@ -88,6 +94,9 @@ static void choose_next(struct cg_store *store) {
         }
     }
     struct cg_copyset *copyset = copyset_from(store, position->group);
+    if (cg_scrub_awaits_renewal(scrub, copyset == NULL)) {
+        return;
+    }
     if (copyset == NULL) {
         pass_over(store);
         return;
@@ -98,6 +107,12 @@ static void choose_next(struct cg_store *store) {
     }
     // What was written before the start, and is not known to be committed yet, is not compared.
     if (!cg_copyset_recovered(copyset)) {
+        if (cg_reactor_now(store->reactor) < scrub->recovery_until_ns) {
+            cg_scrub_look_in(store, CHECKPOINT_POLL_NS);
+            return;
+        }
+        const struct cg_chunk_table *table = &copyset->table;
+        scrub->record.omitting += table->count - cg_chunk_table_from(table, position->chunk_id);
         cg_scrub_set_position(scrub, copyset->group + 1, 0, 0);
         cg_scrub_look_in(store, 0);
         return;
@@ -163,6 +178,7 @@ void cg_scrub_target_done(struct cg_store *store) {
     }
     target->set = false;
     if (target->of_pass && scrub->record.running) {
+        scrub->record.omitting += target->omitted;
         cg_scrub_set_position(scrub, target->copyset->group, target->chunk_id + 1, 0);
     }
     cg_scrub_look_in(store, 0);
@@ -180,6 +196,7 @@ static void begin(struct cg_store *store) {
     cg_scrub_begin(&scrub->record, cg_wall_us() / 1000000U);
     scrub->moved = true;
     scrub->listed = false;
+    scrub->renewal = (struct cg_scrub_renewal){0};
     store->bad->round++;
     store->bad->found = 0;
     checkpoint_first(store);
@@ -309,6 +326,7 @@ void cg_scrub_load(struct cg_store *store) {
 void cg_scrub_start(struct cg_store *store) {
     struct cg_scrub *scrub = store->scrub;
     scrub->saved_change = 0; // replay may have repaired what was loaded
+    scrub->recovery_until_ns = cg_reactor_now(store->reactor) + RECOVERY_LIMIT_NS;
     checkpoint_first(store);
     cg_scrub_look_in(store, 0);
 }
@@ -351,6 +369,7 @@ void cg_scrub_stats(const struct cg_store *store, struct cg_scrub_stats *out) {
         .checked = record->checked,
         .skipped = record->skipped,
         .found = store->bad->found,
+        .omitted = record->omitted,
         .bad_blocks = store->bad->count,
         .bad_blocks_more = store->bad->full,
     };

@@ -38,6 +38,7 @@ struct cg_scrub_stats {
     uint64_t checked;     // blocks, of the pass under way or the last one
     uint64_t skipped;     // written meanwhile
     uint64_t found;       // bad ones that were not known
+    uint32_t omitted;     // chunks that the last complete pass could not check or protect
     uint32_t bad_blocks;  // known now
     bool bad_blocks_more; // than can be listed
 };

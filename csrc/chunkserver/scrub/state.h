@@ -49,6 +49,7 @@ struct cg_scrub_target {
     uint32_t first;      // cells, to be read yet
     uint32_t end;        // or where the chunk has no more
     bool brought;        // into memory, by us
+    bool omitted;        // it could not be checked or protected
     unsigned probes;     // of its metadata, not judged yet
     bool quiet;          // it was in memory when the last one began, and nothing was writing it
     uint64_t sequence;   // of its metadata then
@@ -56,6 +57,14 @@ struct cg_scrub_target {
     unsigned patience;
     uint64_t suspects; // bit i: cell suspects_first + i
     uint32_t suspects_first;
+};
+
+// The chunks whose new slots await a checkpoint.
+struct cg_scrub_renewal {
+    uint32_t chunks;
+    uint64_t checkpoint;           // the cg_checkpoint_count at which all are saved
+    uint64_t until_ns;             // the end of the wait for it; 0: the pass is not waiting
+    struct cg_scrub_record resume; // the pass at the first of them
 };
 
 struct cg_scrub {
@@ -67,6 +76,8 @@ struct cg_scrub {
     bool active;          // an operation is under way
     unsigned checkpoints; // that have to end before a pass begins
     uint64_t checkpoint_until_ns;
+    uint64_t recovery_until_ns; // the end of the wait for copysets to replay their logs
+    struct cg_scrub_renewal renewal;
     struct cg_scrub_target target;
     struct cg_chunk *chunk; // the target, referenced, while it is being read
     struct cg_scrub_read read;
@@ -105,6 +116,14 @@ void cg_scrub_list(struct cg_scrub *scrub, const struct cg_copyset *copyset);
 // ---- chunk.c
 // Takes the next step with the target.
 void cg_scrub_go_on(struct cg_store *store);
+
+// ---- renew.c
+// Schedules a new slot if the probe of `chunk` shows that it needs one. False: not possible now.
+bool cg_scrub_renew(struct cg_scrub *scrub, struct cg_chunk *chunk);
+// True if the pass waits for a checkpoint of those slots. The next step is then scheduled.
+bool cg_scrub_awaits_renewal(struct cg_scrub *scrub, bool at_end);
+// After a restart, the pass resumes at the first chunk whose new slot may be missing.
+struct cg_scrub_record cg_scrub_record_to_save(const struct cg_scrub *scrub);
 
 // ---- read.c
 // Reads and compares what `read` says and calls `done` later.

@@ -75,6 +75,10 @@ test('store-damage', executable('test_store_damage', 'test_store_damage.c', 'sim
   'dropped_stores.c', 'simreactor.c', simdisk_sources,
   dependencies: [store_dep, cmocka_dep]), timeout: 60)
 
+test('store-renewal', executable('test_store_renewal', 'test_store_renewal.c', 'simstore.c',
+  'dropped_stores.c', 'simreactor.c', simdisk_sources,
+  dependencies: [store_dep, cmocka_dep]), timeout: 60)
+
 test('store-salvage', executable('test_store_salvage', 'test_store_salvage.c', 'simstore.c',
   'dropped_stores.c', 'simreactor.c', simdisk_sources,
   dependencies: store_dep), timeout: 300, env: environment({'MALLOC_PERTURB_': '0'}))

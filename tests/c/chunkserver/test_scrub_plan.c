@@ -11,7 +11,9 @@
 #include <errno.h>
 #include <string.h>
 
+#include "base/bytes.h"
 #include "base/clock.h"
+#include "base/sealed_file.h"
 #include "chunkserver/scrub/plan.h"
 
 #define MIB  (1U << 20)
@@ -175,6 +177,8 @@ static void what_is_saved_comes_back(void **state) {
         .checked = 11,
         .skipped = 12,
         .age_s = 14,
+        .omitting = 15,
+        .omitted = 16,
     };
     for (uint32_t i = 0; i < CG_BAD_BLOCKS_MAX + 3; i++) {
         struct cg_bad_block block = {.group = 1, .chunk_id = i / 4, .file_id = 8, .block = i % 4};
@@ -190,6 +194,30 @@ static void what_is_saved_comes_back(void **state) {
     assert_true(bad_again.full);
     assert_int_equal(CG_BAD_BLOCKS_MAX, bad_again.found);
     assert_memory_equal(bad.item, bad_again.item, sizeof(bad.item));
+}
+
+static void a_new_pass_begins_after_an_upgrade(void **state) {
+    (void)state;
+    static uint8_t file[CG_SCRUB_FILE_MAX];
+    static struct cg_bad_blocks bad;
+    cg_bad_blocks_add(&bad, &(struct cg_bad_block){.group = 1, .chunk_id = 2, .block = 3});
+    for (unsigned i = 0; i < 3; i++) {
+        struct cg_scrub_record record = {
+            .running = i > 0, .request = i == 2 ? 5 : 0, .position = {1, 2, 3}, .started_s = 1};
+        size_t length = cg_scrub_encode(&record, &bad, file);
+        cg_put_u32(file + 12, 0);
+        cg_seal(file, length, cg_get_u64(file), 1);
+        assert_int_equal(0, cg_scrub_decode(file, length, &record, &bad));
+        assert_int_equal(1, bad.count);
+        // The pass stays due if the chunkserver stops before it begins.
+        length = cg_scrub_encode(&record, &bad, file);
+        assert_int_equal(0, cg_scrub_decode(file, length, &record, &bad));
+        assert_int_equal(CG_SCRUB_BEGIN, decide(&record, MIB).step);
+        cg_scrub_begin(&record, 2);
+        assert_int_equal(i == 2 ? 5 : 0, record.request);
+        cg_scrub_complete(&record, 3);
+        assert_int_equal(CG_SCRUB_REST, decide(&record, MIB).step);
+    }
 }
 
 static void a_damaged_file_changes_nothing(void **state) {
@@ -252,6 +280,7 @@ int main(void) {
         cmocka_unit_test(a_slow_disk_has_half_of_its_time_for_others),
         cmocka_unit_test(under_load_it_goes_on_at_an_eighth),
         cmocka_unit_test(what_is_saved_comes_back),
+        cmocka_unit_test(a_new_pass_begins_after_an_upgrade),
         cmocka_unit_test(a_damaged_file_changes_nothing),
         cmocka_unit_test(bad_blocks_are_known_once_and_cleared_by_range),
     };
