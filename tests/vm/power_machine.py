@@ -135,9 +135,11 @@ class Machine:
         init = _INIT.format(tests=_TESTS, python=sys.executable, guest=_GUEST, replicas=replicas)
         machine.write_initramfs(folder / "initramfs", modules, _MODULES, init)
         run("truncate", "-s", "3G", folder / "disk.img")
-        qemu = self._launch("", "-monitor", "stdio")
+        # Without its global state, the machine is running when it is restored.
+        qemu = self._launch("", "-monitor", "stdio", "-global", "migration.store-global-state=off")
         self._wait_for("GUEST: ready to be saved")
-        save = b'migrate_set_parameter max-bandwidth 10G\nmigrate "exec:cat >state"\n'
+        # Under emulation, qemu before 9.0 can miss writes to pages that it has already saved.
+        save = b'stop\nmigrate_set_parameter max-bandwidth 10G\nmigrate "exec:cat >state"\n'
         said, _ = qemu.communicate(save + b"info migrate\nquit\n", BOOT_LIMITS * LIMIT_S)
         assert b"status: completed" in said, f"qemu did not save the machine: {said[-1000:]!r}"
         self.pull_the_plug()
