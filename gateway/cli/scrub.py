@@ -55,7 +55,7 @@ def _show(results: Sequence[api.ScrubResult]) -> None:
         click.echo(f"chunkserver {result.id} omitted {result.scrub.omitted_chunks} chunks")
     if incomplete:
         click.echo(
-            "A chunk is omitted if its copyset is unavailable, if memory or file descriptors are\n"
-            "short, or if it needs parity and the disk has less room for new data than\n"
-            "--wal-size. Check `copygate status`, remove the cause, and scrub again."
+            "These chunks were not checked, or did not get the parity of their metadata.\n"
+            "The usual causes are an unavailable copyset and a nearly full disk.\n"
+            "Check `copygate status` and the chunkserver's log, and then scrub again."
         )

@@ -379,6 +379,11 @@ def _disk_warnings(servers: Iterable[Chunkserver]) -> Iterator[str]:
         if space and space.nearly_full and not (space.shortage or space.critical):
             left = format_size(space.room)
             yield f"the disk of chunkserver {server.id} is nearly full: {left} left"
+        if server.scrub and server.scrub.omitted_chunks:
+            yield (
+                f"the last scrub of chunkserver {server.id} omitted {server.scrub.omitted_chunks} "
+                f"chunks; run: copygate scrub --wait {server.id}"
+            )
         if server.refused and server.online:
             yield f"the MDS refused a second start of chunkserver {server.id}: {server.refused}"
 

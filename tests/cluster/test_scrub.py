@@ -198,11 +198,13 @@ def test_a_pass_is_incomplete_while_there_is_no_room_for_parity(stack_factory, i
     wait_until(lambda: room() < 64 * MIB, "the chunkserver to notice the filler")
     assert "omitted 1 chunks" in stack.copygate("scrub", "--wait", status=1).stdout
     assert "1 chunks omitted" in stack.copygate("status").stdout
+    assert any("omitted" in warning for warning in stack.copygate_json("status")["warnings"])
     assert same(handle.pread(BLOCK, 0), block)
 
     (folder / "filler").unlink()
     wait_until(lambda: room() > 64 * MIB, "the chunkserver to notice the free space")
     assert _scrub(stack)["omitted_chunks"] == 0
+    assert "omitted" not in stack.copygate("status").stdout
     close(handle)
 
 
