@@ -148,7 +148,7 @@ def test_released_chunks_get_parity_without_being_read(release: Build, data_fold
         old.send([Change("plain", "write", n * 16 * MIB, BLOCK, seed=n) for n in range(4)])
         old.command("scrub", "--wait")  # the next periodic pass is a week away
         old.stop()
-    chunks = list(data_folder.glob("*/chunks/*/chunk_*"))
+    chunks = list(old.data.glob("*/chunks/*/chunk_*"))
     assert len(chunks) == 4
     assert not any(map(has_parity, chunks))
     with Cluster(CURRENT, data_folder, 1, models) as new:
