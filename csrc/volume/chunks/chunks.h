@@ -300,6 +300,10 @@ void vol_copysets_free(struct cg_volume *volume);
 int vol_copyset_take_peers(struct cg_volume *volume, uint32_t pool,
                            const struct cg_mds_server *servers, uint32_t count);
 
+// Adds the chunkserver that a replica has named. It stays until the metadata server next lists the
+// peers. Returns its index, or -1 if the name is no usable address or the list is full.
+int vol_copyset_add_peer(struct vol_copyset *copyset, const char *name, size_t length);
+
 // Asks the metadata server where the copyset lives, unless that is under way or was done just now.
 void vol_copyset_fetch_peers(struct vol_copyset *copyset);
 

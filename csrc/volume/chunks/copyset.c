@@ -104,6 +104,26 @@ int vol_copyset_take_peers(struct cg_volume *volume, uint32_t pool,
     return 0;
 }
 
+int vol_copyset_add_peer(struct vol_copyset *copyset, const char *name, size_t length) {
+    if (length > 2 && memcmp(name + length - 2, ":0", 2) == 0) {
+        length -= 2; // the index of "ip:port:index"
+    }
+    if (copyset->peer_count == CG_MDS_PEERS_MAX || length >= CG_MDS_ADDRESS_MAX) {
+        return -1;
+    }
+    struct vol_peer peer = {0};
+    memcpy(peer.internal, name, length);
+    if (strcmp(peer.internal, "0.0.0.0:0") == 0) {
+        return -1; // from a leader whose address does not fit into the answer
+    }
+    peer.server = vol_server_get(copyset->volume->client, peer.internal, false);
+    if (peer.server == NULL) {
+        return -1;
+    }
+    copyset->peers[copyset->peer_count] = peer;
+    return (int)copyset->peer_count++;
+}
+
 static void on_peers(struct cg_mds_call *call, int result) {
     struct vol_copyset *copyset = CG_CONTAINER_OF(call, struct vol_copyset, peers_call);
     if (result == 0 && call->status == 0) {

@@ -100,6 +100,19 @@ static int peer_index(const struct vol_copyset *copyset, const char *text, size_
     return -1;
 }
 
+// The peer that a replica names as the leader; -1: none. An unknown name means that a replica has
+// moved, so the metadata server is asked. Its answer is not awaited, because it may have failed
+// together with the previous leader. CurveBS names internal addresses, which only its MDS resolves.
+static int named_peer(struct vol_copyset *copyset, const char *text, size_t length) {
+    int index = peer_index(copyset, text, length);
+    if (index >= 0) {
+        return index;
+    }
+    vol_copyset_fetch_peers(copyset);
+    bool usable = copyset->volume->native && copyset->pool != VOL_SOURCE_POOL;
+    return usable ? vol_copyset_add_peer(copyset, text, length) : -1;
+}
+
 // Requests go there from now on. Those that wait are told in the next step, not from inside: the
 // one that brought the news may be in the middle of its own.
 static void set_leader(struct vol_copyset *copyset, int index) {
@@ -134,9 +147,8 @@ static void settle(struct vol_copyset *copyset) {
 
 static void take_answer(struct vol_copyset *copyset, const struct vol_server *asked,
                         const char *address) {
-    int index = peer_index(copyset, address, strlen(address));
+    int index = named_peer(copyset, address, strlen(address));
     if (index < 0) {
-        vol_copyset_fetch_peers(copyset);
         return;
     }
     struct vol_server *named = copyset->peers[index].server;
@@ -325,9 +337,8 @@ bool vol_copyset_take_hint(struct vol_copyset *copyset, const struct vol_server 
     if (length == 0) {
         return false;
     }
-    int index = peer_index(copyset, (const char *)text, length);
+    int index = named_peer(copyset, (const char *)text, length);
     if (index < 0) {
-        vol_copyset_fetch_peers(copyset);
         return false;
     }
     struct vol_server *named = copyset->peers[index].server;

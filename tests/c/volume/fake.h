@@ -110,6 +110,7 @@ struct fake {
     int named[FAKE_PEERS_MAX]; // whom each peer names as the leader: 0 the one that is, -1 nobody,
                                // else the index + 1
     bool hints;                // redirects have the address of whom the peer names
+    int unlisted;              // the metadata server omits this many peers, from the end
     uint64_t seq;
     uint64_t newest_snapshot;
     uint64_t shown; // a snapshot that somebody has read

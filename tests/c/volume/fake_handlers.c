@@ -186,7 +186,7 @@ static void fill_location(struct fake *fake, int peer,
 
 static bool encode_locations(pb_ostream_t *stream, const pb_field_t *field, void *const *arg) {
     struct fake *fake = *arg;
-    for (int i = 0; i < fake->peer_count; i++) {
+    for (int i = 0; i < fake->peer_count - fake->unlisted; i++) {
         curve_mds_topology_ChunkServerLocation location =
             curve_mds_topology_ChunkServerLocation_init_zero;
         fill_location(fake, i, &location);

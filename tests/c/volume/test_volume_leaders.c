@@ -347,6 +347,39 @@ static void a_leader_whose_disk_fails_is_one_pause(void **state) {
     load_end(load, 200);
 }
 
+// The client knows peers 0 and 1. A replica then moves to peer 2, which takes over.
+static void follow_a_moved_replica(bool old_leader_dies, bool mds_dies) {
+    struct bench *bench = three();
+    bench->fake.unlisted = 1;
+    bench_start(bench, 0, 3000);
+    uint8_t data[4096] = {7};
+    assert_int_equal(cg_pwrite(bench->volume, data, sizeof(data), 0), 0);
+    fake_down(&bench->fake, 0, mds_dies);
+    fake_down(&bench->fake, fake_peer(&bench->fake, 0), old_leader_dies);
+    lead(bench, 2);
+    for (data[0] = 8; data[0] < 28; data[0]++) {
+        assert_int_equal(cg_pwrite(bench->volume, data, sizeof(data), 0), 0);
+        assert_int_equal(fake_byte(&bench->fake, 0), data[0]);
+    }
+    fake_down(&bench->fake, 0, false);
+    bench_end(bench);
+}
+
+static void a_redirect_to_a_moved_replica_needs_no_metadata_server(void **state) {
+    (void)state;
+    follow_a_moved_replica(false, true);
+}
+
+static void a_failover_to_a_moved_replica_needs_no_metadata_server(void **state) {
+    (void)state;
+    follow_a_moved_replica(true, true);
+}
+
+static void a_moved_replica_is_used_before_the_metadata_server_lists_it(void **state) {
+    (void)state;
+    follow_a_moved_replica(true, false);
+}
+
 static void leaders_that_change_all_the_time_cost_no_error(void **state) {
     (void)state;
     struct bench *bench = three();
@@ -408,6 +441,9 @@ int main(int argc, char **argv) {
         cmocka_unit_test(the_other_copysets_of_a_stopped_leader_do_not_wait_for_it),
         cmocka_unit_test(a_slow_leader_is_asked_once),
         cmocka_unit_test(a_leader_whose_disk_fails_is_one_pause),
+        cmocka_unit_test(a_redirect_to_a_moved_replica_needs_no_metadata_server),
+        cmocka_unit_test(a_failover_to_a_moved_replica_needs_no_metadata_server),
+        cmocka_unit_test(a_moved_replica_is_used_before_the_metadata_server_lists_it),
         cmocka_unit_test(leaders_that_change_all_the_time_cost_no_error),
         cmocka_unit_test(without_any_peer_io_ends_at_its_deadline_and_goes_on_later),
     };
