@@ -36,7 +36,8 @@ from support.process import Daemon, ProcessError, free_port, says, tail, tcp_acc
 from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json
 from support.waiting import LIMIT_S, PATIENCE, wait_until
 
-REGISTERED = "registered as chunkserver"
+REGISTERED = " ready at "
+"""Printed after a chunkserver's first heartbeat. Until then the MDS counts it as offline."""
 SHORT_LEASE_S = 8 * PATIENCE
 """For restart_mds(), in tests that wait for a lease to expire."""
 _MDS_SETTINGS = """
