@@ -76,15 +76,17 @@ static struct timespec simclock_timespec(uint64_t ns) {
 
 // ---- Detecting that the process is idle
 
+// Uses raw system calls. TSan does not see liburing close a ring, so it would report a race when
+// this thread closes a file with the ring's former descriptor number.
 static bool simclock_thread_is_blocked(DIR *threads, const char *id) {
     char path[300], stat[128];
     snprintf(path, sizeof(path), "%s/stat", id);
-    int fd = openat(dirfd(threads), path, O_RDONLY | O_CLOEXEC);
+    long fd = syscall(SYS_openat, dirfd(threads), path, O_RDONLY | O_CLOEXEC);
     if (fd < 0) {
         return false;
     }
-    ssize_t length = read(fd, stat, sizeof(stat) - 1);
-    close(fd);
+    ssize_t length = syscall(SYS_read, fd, stat, sizeof(stat) - 1);
+    syscall(SYS_close, fd);
     stat[length > 0 ? length : 0] = '\0';
     const char *name_end = strrchr(stat, ')');
     return name_end != NULL && strncmp(name_end, ") S", 3) == 0;
