@@ -1,9 +1,13 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""A secured cluster with a web server that has only the role gateway."""
+"""A secured cluster with a web server that has only the role gateway, and a browser."""
 
 import pytest
+from support.browsing import log_in
+from support.process import free_address
 from support.secured import SecuredStack
-from support.web import Web
+from support.up import Up
+from support.waiting import LIMIT_S
+from support.web import Web, chromium
 
 from gateway.library.connection import Connection
 
@@ -30,3 +34,31 @@ def web(secured):
 @pytest.fixture(scope="module")
 def api(web):
     return web.api()
+
+
+@pytest.fixture(scope="module")
+def browser():
+    with chromium() as launched:
+        yield launched
+
+
+@pytest.fixture
+def page(browser):
+    faults = []
+    with browser.new_context() as context:
+        context.set_default_timeout(LIMIT_S * 500)
+        opened = context.new_page()
+        opened.on("pageerror", faults.append)
+        opened.on("console", lambda m: "Security Policy" in m.text and faults.append(m.text))
+        yield opened
+    assert not faults
+
+
+@pytest.fixture
+def up(tmp_path, page, tmp_path_factory):
+    iscsi = ("--iscsi", free_address(), "--run-dir", str(tmp_path_factory.mktemp("i")))
+    with Up(tmp_path, "--web", free_address(), *iscsi, volumes=()) as running:
+        log_in(page, running.ready["web_login"])
+        yield running
+        assert running.daemon.stop() == 0
+    assert "Traceback" not in running.answer.read_text()

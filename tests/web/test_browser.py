@@ -1,24 +1,21 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Chromium uses the pages of a real cluster. COPYGATE_TEST_SCREENSHOTS names a directory."""
+"""Chromium uses the pages of a real cluster."""
 
-import contextlib
-import os
 import re
 import shlex
 
 import copygate
 import pytest
-from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 from support import scsi
+from support.browsing import dialog, follow, log_in, review, type_into
 from support.iscsi_service import PREFIX
 from support.libiscsi import INITIATOR, Session
 from support.process import free_address, free_port
 from support.stack import Stack
 from support.tools import run
-from support.up import Up
 from support.waiting import LIMIT_S
-from support.web import Web, chromium
+from support.web import Web
 
 pytestmark = pytest.mark.timeout(5 * LIMIT_S)
 
@@ -26,75 +23,8 @@ PAGES = ("", "volumes", "connect", "recycle-bin", "disks", "filesystems", "backu
 MARKUP = "<img src=x onerror=alert(1)>\"'$(id)`{size}[a]{{7*7}}"
 
 
-@pytest.fixture(scope="module")
-def browser():
-    with chromium() as launched:
-        yield launched
-
-
-@pytest.fixture
-def page(browser):
-    faults = []
-    with browser.new_context() as context:
-        context.set_default_timeout(LIMIT_S * 500)
-        opened = context.new_page()
-        opened.on("pageerror", faults.append)
-        opened.on("console", lambda m: "Security Policy" in m.text and faults.append(m.text))
-        yield opened
-    assert not faults
-
-
-@pytest.fixture
-def up(tmp_path, page, tmp_path_factory):
-    iscsi = ("--iscsi", free_address(), "--run-dir", str(tmp_path_factory.mktemp("i")))
-    with Up(tmp_path, "--web", free_address(), *iscsi, volumes=()) as running:
-        _log_in(page, running.ready["web_login"])
-        yield running
-        assert running.daemon.stop() == 0
-    assert "Traceback" not in running.answer.read_text()
-
-
-def _log_in(page, link):
-    page.goto(link)
-    expect(page.locator("h1")).to_have_text("Overview")
-
-
-def _review(page, name):
-    """Checks accessibility and width, in light on a desktop and in dark on a phone."""
-    for scheme, width in (("dark", 360), ("light", 1280)):
-        page.emulate_media(color_scheme=scheme)
-        page.set_viewport_size({"width": width, "height": 760})
-        if directory := os.environ.get("COPYGATE_TEST_SCREENSHOTS"):
-            page.screenshot(path=f"{directory}/{scheme}-{name}.png", full_page=True)
-        found = Axe().run(page, options={"resultTypes": ["violations"], "preload": False})
-        impacts = {violation["impact"] for violation in found.response["violations"]}
-        assert not impacts & {"serious", "critical"}, found.generate_report()
-        assert page.evaluate("document.documentElement.scrollWidth") <= width, name
-
-
-def _follow(page, name, role="link"):
-    with page.expect_navigation():
-        page.get_by_role(role, name=name, exact=True).last.click()
-
-
-@contextlib.contextmanager
-def _dialog(page, name):
-    """Opens a dialog with the keyboard, and submits it after the block."""
-    expect(page.get_by_text("Measuring")).to_have_count(0)  # which has the volume open
-    page.locator(f"[data-open={name}]").last.press("Enter")
-    dialog = page.get_by_role("dialog")
-    yield dialog
-    with page.expect_navigation():
-        dialog.locator("[type=submit]").press("Enter")
-
-
-def _type_into(page, name, text):
-    with _dialog(page, name):
-        page.keyboard.type(text)
-
-
 def _connect_form(page, name, portal):
-    _follow(page, "Connect")
+    follow(page, "Connect")
     page.locator("[name=name]").fill(name)
     page.get_by_label("Size").fill("64M")
     page.locator("[name=via]").select_option("linux")
@@ -107,7 +37,7 @@ def test_life_of_a_volume(page, up):
     page.get_by_role("button", name="Create and connect").click()
     expect(page.get_by_role("alert")).to_contain_text("Created sql")
     page.get_by_label("Portal").fill(portal)
-    _follow(page, "Create and connect", "button")
+    follow(page, "Create and connect", "button")
     secret = page.locator("#secret pre").inner_text()
     with page.expect_download() as download:
         page.get_by_role("button", name="Download").click()
@@ -125,43 +55,43 @@ def test_life_of_a_volume(page, up):
         session.good(scsi.persistent_out(scsi.RESERVE, 5), scsi.reserve_parameters(7))
         expect(page.locator("#sessions")).to_contain_text(f"connected{INITIATOR}")
         expect(page.locator("#sessions")).to_contain_text("registrants only")
-        _review(page, "iscsi")
+        review(page, "iscsi")
         session.good(scsi.persistent_out(scsi.RELEASE, 5), scsi.reserve_parameters(7))
-    _follow(page, "Overview")
+    follow(page, "Overview")
     line, rises = page.locator("path.write").nth(1), re.compile(r" \d\d?(?!\d)")
     expect(line).not_to_have_attribute("d", rises)
     qemu_io("write -P 1 0 8M")
     expect(line).to_have_attribute("d", rises)
 
-    _follow(page, "Volumes")
-    _follow(page, "sql")
+    follow(page, "Volumes")
+    follow(page, "sql")
     expect(page.locator("#used")).to_contain_text("8 MiB")
-    _type_into(page, "snapshot", "before")
+    type_into(page, "snapshot", "before")
     qemu_io("write -P 2 0 8M")
-    _follow(page, "Connect")
-    _type_into(page, "unexport", "sql")
-    _follow(page, "Show volume")
+    follow(page, "Connect")
+    type_into(page, "unexport", "sql")
+    follow(page, "Show volume")
     expect(page.locator("#clients")).to_contain_text("No client")
-    _type_into(page, "rollback", "sql")
+    type_into(page, "rollback", "sql")
     expect(page.locator("#jobs")).to_contain_text("done")
-    _review(page, "volume")
-    _follow(page, "Connect")
-    _follow(page, "Export again", "button")
+    review(page, "volume")
+    follow(page, "Connect")
+    follow(page, "Export again", "button")
     up.daemon.stop()
     up.daemon.start()
     assert up.ready["iscsi"]["sql"]["restricted"]
     qemu_io("read -P 1 0 8M")
 
-    _type_into(page, "unexport", "sql")
-    _follow(page, "Show volume")
-    with _dialog(page, "delete") as dialog:
+    type_into(page, "unexport", "sql")
+    follow(page, "Show volume")
+    with dialog(page, "delete") as box:
         page.keyboard.type("sq\n")
-        expect(dialog).to_contain_text("2 snapshots")
-        expect(dialog.locator("[type=submit]")).to_be_disabled()
+        expect(box).to_contain_text("2 snapshots")
+        expect(box.locator("[type=submit]")).to_be_disabled()
         page.keyboard.type("l")
-        _review(page, "delete")
+        review(page, "delete")
     expect(page.locator("#list")).to_contain_text("no volumes")
-    _follow(page, "Log out", "button")
+    follow(page, "Log out", "button")
     page.goto(used_link)
     expect(page.get_by_role("alert")).to_contain_text("not valid")
     assert "#" not in page.url
@@ -170,7 +100,7 @@ def test_life_of_a_volume(page, up):
 def test_empty_pages_are_accessible(page, up):
     for name in (*PAGES, "login"):
         assert page.goto(f"{up.ready['web']}/{name}").ok
-        _review(page, f"empty-{name}")
+        review(page, f"empty-{name}")
 
 
 @pytest.mark.parametrize("way", ["form", "command"])
@@ -215,8 +145,8 @@ def test_refresh_changes_neither_the_search_nor_the_chosen_volume(page, web, clu
 
     for name in ("old-m", "other"):
         discard(name)
-    _log_in(page, web.link())
-    _follow(page, "Recycle bin")
+    log_in(page, web.link())
+    follow(page, "Recycle bin")
     page.get_by_role("searchbox").fill("old-")
     expect(page.locator("tbody tr")).to_have_count(1)
     page.get_by_role("button", name="Destroy").focus()
@@ -246,15 +176,13 @@ def test_each_role_sees_its_pages_and_actions(page, web, secured, cluster, *, na
     for volume in (name, f"not-{name}"):
         cluster.volumes.create(volume, "4M")
     cluster.backups(secured.folder / "backups").create(f"not-{name}")
-    _log_in(
-        page, web.link(secured.user(name, [role], **{name: [name]} if role == "client" else {}))
-    )
+    log_in(page, web.link(secured.user(name, [role], **{name: [name]} if role == "client" else {})))
     for path in (*PAGES, f"connect/{name}", f"connect/{name}?via=nbd", f"volumes/{name}"):
         status = page.goto(f"{web.url}/{path}").status
         assert status == (403 if path == "users" and role != "admin" else 200), path
         assert role != "client" or f"not-{name}" not in page.content()
         if role == "admin":
-            _review(page, "full-" + re.sub(r"\W", "-", path))
+            review(page, "full-" + re.sub(r"\W", "-", path))
     assert page.locator("[data-open]").all_inner_texts() == actions
     secured.users.disable(name)
     expect(page.locator("h1")).to_have_text("Log in")
@@ -283,7 +211,7 @@ def test_gateway_that_has_not_confirmed_is_named(page, up):
     page.route(
         "**/exports/unsure*", lambda route: route.fulfill(json=route.fetch().json() | unconfirmed)
     )
-    _type_into(page, "unexport", "unsure")
+    type_into(page, "unexport", "unsure")
     expect(page.locator("#done")).to_contain_text("Gateway gate2 has not confirmed")
 
 
@@ -297,7 +225,7 @@ def test_markup_stays_text_in_pages_and_commands(page, up):
     page.locator("[name=name]").fill("plain")
     user = re.sub("[ =]", "/", MARKUP)
     page.get_by_label("CHAP user").fill(user)
-    _follow(page, "Create and connect", "button")
+    follow(page, "Create and connect", "button")
     expect(page.locator("#target")).to_contain_text(user)
     for path in (
         "connect/plain?via=linux&x=",
@@ -317,18 +245,18 @@ def test_outages_show_and_clear_under_a_path_prefix(page, tmp_path):
     requests = []
     page.on("request", lambda request: requests.append(request.url))
     with stack, Web(stack, "--url", url, port=port) as web:
-        _log_in(page, web.login("link").link(url))
+        log_in(page, web.login("link").link(url))
         health = page.locator("#health")
         expect(health).to_contain_text("Healthy")
         stack.chunkservers[1].kill()
         expect(health).to_contain_text(f"Start chunkserver 2: {stack.data_folders[1]}")
-        _review(page, "degraded")
+        review(page, "degraded")
         stack.mds.kill()
         expect(page.get_by_role("alert")).to_contain_text("metadata server cannot be reached")
         expect(health).to_be_hidden()
-        _follow(page, "Volumes")
+        follow(page, "Volumes")
         expect(page.locator("h1")).to_have_text("Unavailable")
-        _review(page, "unavailable")
+        review(page, "unavailable")
         stack.mds.start()
         stack.chunkservers[1].start()
         expect(page.locator("h1")).to_have_text("Volumes")
@@ -349,12 +277,12 @@ def test_overview_shows_moves_of_volumes_and_replicas(page, stack, tmp_path):
             file.write(b"1" * (128 << 20))
             with pytest.raises(copygate.BusyError):
                 volumes.move("big", "fast")
-        _log_in(page, web.link())
+        log_in(page, web.link())
         expect(page.locator("#work")).to_contain_text("big from pool default to fast")
         stack.add_chunkserver("--zone", "other")
         stack.copygate("pool", "set", "default", "--replicas", "2", "--yes", "--no-wait")
         expect(page.locator("#work")).to_contain_text("Copyset")
-        _review(page, "moves")
+        review(page, "moves")
 
 
 def test_form_leads_to_the_powershell_script(page, up):
@@ -364,7 +292,7 @@ def test_form_leads_to_the_powershell_script(page, up):
     expect(page.locator("[name=portals]:invalid")).to_have_count(1)
     page.get_by_label("Portal").fill("203.0.113.1:3260")
     page.get_by_label("Allow other machines").check()
-    _follow(page, "Create and connect", "button")
+    follow(page, "Create and connect", "button")
     script = up.copygate("iscsi", "connect-script", "win", "--for", "windows").stdout
     assert page.locator("#script pre").text_content() == script
     expect(page.locator("#target")).to_contain_text("not served")

@@ -1,0 +1,47 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""What a user does on a page in Chromium. COPYGATE_TEST_SCREENSHOTS names a directory."""
+
+import contextlib
+import os
+
+from axe_playwright_python.sync_playwright import Axe
+from playwright.sync_api import expect
+
+
+def log_in(page, link):
+    page.goto(link)
+    expect(page.locator("h1")).to_have_text("Overview")
+
+
+def review(page, name):
+    """Checks accessibility and width, in light on a desktop and in dark on a phone."""
+    for scheme, width in (("dark", 360), ("light", 1280)):
+        page.emulate_media(color_scheme=scheme)
+        page.set_viewport_size({"width": width, "height": 760})
+        if directory := os.environ.get("COPYGATE_TEST_SCREENSHOTS"):
+            page.screenshot(path=f"{directory}/{scheme}-{name}.png", full_page=True)
+        found = Axe().run(page, options={"resultTypes": ["violations"], "preload": False})
+        impacts = {violation["impact"] for violation in found.response["violations"]}
+        assert not impacts & {"serious", "critical"}, found.generate_report()
+        assert page.evaluate("document.documentElement.scrollWidth") <= width, name
+
+
+def follow(page, name, role="link"):
+    with page.expect_navigation():
+        page.get_by_role(role, name=name, exact=True).last.click()
+
+
+@contextlib.contextmanager
+def dialog(page, name):
+    """Opens a dialog with the keyboard, and submits it after the block."""
+    expect(page.get_by_text("Measuring")).to_have_count(0)  # which has the volume open
+    page.locator(f"[data-open={name}]").last.press("Enter")
+    box = page.get_by_role("dialog")
+    yield box
+    with page.expect_navigation():
+        box.locator("[type=submit]").press("Enter")
+
+
+def type_into(page, name, text):
+    with dialog(page, name):
+        page.keyboard.type(text)
