@@ -1,0 +1,61 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The lists and tables in the manual that repeat the code, or other pages, agree with them."""
+
+import re
+
+import pytest
+from support.tools import ROOT
+
+from gateway.mds.store import Space
+
+DOCS = ROOT / "docs"
+DECISIONS = DOCS / "internals/decisions"
+RECORDS = {int(path.name[:4]): path for path in sorted(DECISIONS.glob("0*.md"))}
+
+
+def section(page, heading):
+    text = (ROOT / page).read_text()
+    return text.split(f"\n## {heading}\n")[1].split("\n## ")[0]
+
+
+def index_rows():
+    """Number, title, file and later changes of each decision."""
+    row = r"^\| (\d+) \| \[(.*)\]\((.*?)\) \|(.*)"
+    return re.findall(row, (DECISIONS / "README.md").read_text(), re.M)
+
+
+def relations(label):
+    """Pairs of a record and each record that its paragraph with this label links to."""
+    return {
+        (number, int(other))
+        for number, path in RECORDS.items()
+        for paragraph in path.read_text().split("\n\n")
+        if paragraph.startswith(f"**{label}**")
+        for other in re.findall(r"\]\((\d{4})-", paragraph)
+    }
+
+
+def test_decision_index_has_each_record_with_its_title():
+    listed = [(f"# {number}. {title}", name) for number, title, name, _ in index_rows()]
+    assert listed == [(path.read_text().split("\n")[0], path.name) for path in RECORDS.values()]
+
+
+@pytest.mark.parametrize(
+    ("passive", "active"), [("Amended by", "Amends"), ("Replaced by", "Replaces")]
+)
+def test_changed_decision_is_marked_in_both_records_and_the_index(passive, active):
+    changed = relations(passive)
+    assert changed == {(earlier, later) for later, earlier in relations(active)}
+    assert all(earlier < later for earlier, later in changed)
+    assert changed == {
+        (int(number), int(later))
+        for number, _, _, changes in index_rows()
+        for numbers in re.findall(rf"{passive} ([\d, ]+)", changes)
+        for later in re.findall(r"\d+", numbers)
+    }
+
+
+def test_each_key_space_has_one_row():
+    tables = section("docs/internals/formats.md", "The metadata store")
+    tables += section("docs/internals/filesystem.md", "Records")
+    assert sorted(map(int, re.findall(r"^\| (\d+) ", tables, re.M))) == sorted(Space)
