@@ -25,6 +25,7 @@ from gateway.backup.operations.results import (
     backup_info,
 )
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
+from gateway.client._capabilities import Capability
 from gateway.errors import (
     CopygateError,
     InvalidArgumentError,
@@ -237,6 +238,7 @@ class Backups(Restoring):
                 f"--rate must be at least {format_size(RATE_MIN)} per second"
             )
         check_start(streams, monitor)
+        self._session.capabilities.require(Capability.SNAPSHOTS, "backups")
         for name in names:  # before a target is made for nothing
             namespace.get(self._session, name)
             hint = "exclude it from scheduled backups"

@@ -133,3 +133,12 @@ def test_unsupported_command_sends_nothing(curve, line):
     assert done.returncode == 11, done
     assert "CurveBS" in json.loads(done.stdout)["error"]["message"]
     assert curve.calls == []
+
+
+@pytest.mark.parametrize("line", ["backup create a {}", "backup create a@1 {}"])
+def test_refused_backup_leaves_no_target(curve, session, tmp_path, line):
+    target = tmp_path / "target"
+    done = run(COPYGATE, "--mds", curve.address, *line.format(target).split(), status=None)
+    assert done.returncode == 11, done
+    assert "CurveBS" in done.stderr
+    assert not target.exists()
