@@ -460,7 +460,7 @@ class Volumes:
         """Recovers a deleted volume under its original name, which must be free.
 
         If several deleted volumes have that name, `volume_id` selects one. The default is the most
-        recently deleted volume.
+        recently deleted volume, or on CurveBS the most recently created one.
         """
         session, path = self._session, volume_path(name)
         if namespace.find(session, path) is not None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
@@ -45,6 +46,20 @@ async def run(app: App, plan: Plan, stopper: Stopper) -> None:
     log.info("stopped")
 
 
+def _switch(
+    *, on: str | None, off: str | None
+) -> Callable[[click.Context, click.Parameter, str | None], str | None]:
+    """The callback of an option that takes an address, or a boolean for `on` and `off`."""
+
+    def callback(_ctx: click.Context, _param: click.Parameter, value: str | None) -> str | None:
+        word = (value or "").strip().lower()
+        if word in ("true", "yes", "on", "1"):
+            return on
+        return off if word in ("false", "no", "off", "0", "none") else value
+
+    return callback
+
+
 @click.command()
 @click.option("--data", type=click.Path(path_type=Path), help="Directory for all data.")
 @click.option(
@@ -52,12 +67,13 @@ async def run(app: App, plan: Plan, stopper: Stopper) -> None:
     help="Create this volume if it does not exist. Can be given more than once.",
 )  # fmt: skip
 @click.option(
-    "--nbd", metavar="unix:PATH|tcp:HOST:PORT|none",
+    "--nbd", metavar="unix:PATH|tcp:HOST:PORT|none", callback=_switch(on=None, off="none"),
     help="Address of the NBD server (default: unix:DATA/nbd.sock).",
 )  # fmt: skip
 @tls_options("nbd-")
 @click.option(
     "--iscsi", metavar="[ADDRESS:PORT]", is_flag=False, flag_value="",
+    callback=_switch(on="", off=None),
     help="Also export the volumes over iSCSI. The first volume uses this portal (default: "
     "127.0.0.1:3260), and the other volumes use the following ports. Existing exports keep their "
     "portals and access settings.",
@@ -68,7 +84,7 @@ async def run(app: App, plan: Plan, stopper: Stopper) -> None:
     "per-user directory).",
 )  # fmt: skip
 @click.option(
-    "--web", metavar="[HOST:PORT]", is_flag=False, flag_value="",
+    "--web", metavar="[HOST:PORT]", is_flag=False, flag_value="", callback=_switch(on="", off=None),
     help="Also serve the web page, and print a link that logs in (default: 127.0.0.1:6780). The "
     "[web] table of the configuration applies.",
 )  # fmt: skip

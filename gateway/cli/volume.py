@@ -327,6 +327,7 @@ def recover(app: App, name: str, volume_id: int | None) -> None:
     """Recover a deleted volume under its original name.
 
     If several deleted volumes have that name, the most recently deleted volume is recovered.
+    CurveBS recovers the most recently created one.
     """
     found = Volumes(app).recover(name, volume_id=volume_id)
     app.emit(found, lambda: click.echo(f"{found.path} recovered ({_size(found)})"))

@@ -56,6 +56,7 @@ _NOT_TEXT = {
     "integer": "threads replicas copysets leader_lease inflight_max keep_last streams",
     "list": "volume volumes exclude",
     "size": "wal_size chunk_cache scrub_rate memory reserve copy_rate rate",
+    "switch": "nbd iscsi web",
     "timeout": "timeout",
 }
 _TYPES = {key: kind for kind, keys in _NOT_TEXT.items() for key in keys.split()}
@@ -72,6 +73,7 @@ _EXPECTED = {
     "boolean": "true or false",
     "integer": "an integer",
     "size": 'a size such as "10G"',
+    "switch": "true, false or an address in quotes",
     "timeout": 'a number of seconds or "forever"',
     "list": "a list of strings",
     "groups": 'a list of lists of volumes, such as [["db", "log"]]',
@@ -165,6 +167,7 @@ def _value(table: str, key: str, value: object, source: str) -> object:
         "boolean": isinstance(value, bool),
         "integer": isinstance(value, int) and not isinstance(value, bool),
         "size": number_or_text,
+        "switch": isinstance(value, str | bool),
         "timeout": number_or_text,
         "list": texts,
         "groups": isinstance(value, list) and all(map(_is_group, value)),
@@ -172,9 +175,15 @@ def _value(table: str, key: str, value: object, source: str) -> object:
     }[kind]
     if not fits:
         found = "" if key.startswith("etcd") else f", not {value!r}"  # it may contain a password
+        example = ' such as "127.0.0.1:6790"' if key == "metrics" else ""
+        words = ["copygate", "" if table == "client" else table, SUBCOMMANDS.get(table), "--help"]
         raise ConfigError(
-            f"'{key}' in [{table}] must be {_EXPECTED[kind]}{found}", context={"file": source}
+            f"'{key}' in [{table}] must be {_EXPECTED[kind]}{example}{found}",
+            context={"file": source},
+            hint=f"`{' '.join(filter(None, words))}` describes the values",
         )
+    if kind == "switch" and isinstance(value, bool):
+        return str(value).lower()
     if kind == "addresses" and isinstance(value, list):
         if not value and key != "etcd":  # it would select the cluster on this machine
             raise ConfigError(f"'{key}' in [{table}] has no address", context={"file": source})

@@ -40,6 +40,7 @@ TYPES = {
     "boolean": "`true` or `false`.",
     "integer": "An integer, such as `3`.",
     "size": 'A number of bytes, or a string with a binary unit, such as `"10G"`.',
+    "switch": "`true` to serve at the default address, `false` not to serve, or an address.",
     "timeout": 'A number of seconds, or `"forever"`.',
     "list": 'An array of strings, such as `["a:10G", "b:1T"]`.',
     "groups": 'An array of arrays of volumes, such as `[["db", "log"]]`.',

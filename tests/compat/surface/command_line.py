@@ -14,6 +14,7 @@ from gateway.cli.main import cli
 # The types of configuration keys that accept more than one TOML type.
 _TOML_TYPES = {
     "size": ("text", "integer"),
+    "switch": ("text", "boolean"),
     "timeout": ("text", "integer"),
     "addresses": ("text", "list"),
 }

@@ -44,6 +44,8 @@ def test_a_file_is_read(tmp_path: Path) -> None:
         ("[up]\nthreads = true\n", "must be an integer", ""),
         ("[up]\nvolume = 'v:1G'\n", "must be a list of strings", ""),
         ("[up]\nwal_size = 1.5\n", "must be a size", ""),
+        ("[up]\nweb = 6780\n", "must be true, false or an address", "copygate up --help"),
+        ("[nbd]\nmetrics = true\n", 'such as "127.0.0.1:6790"', "copygate nbd serve --help"),
         ("not toml [", "is not valid TOML", ""),
         ("\0", "is not a text file", ""),
     ],
@@ -169,3 +171,54 @@ def test_what_is_typed_wins_over_the_environment_wherever_it_stands(seen: dict[s
             obj=App(),
         )
         assert seen["mds"] == "typed:1"
+
+
+def plan_of_up(monkeypatch, path, *arguments, **environment):
+    """The plan that `copygate up` would start."""
+    plans = []
+
+    def claim(plan, _identity):
+        plans.append(plan)
+        raise click.exceptions.Exit
+
+    monkeypatch.setattr("gateway.cli.up.claim", claim)
+    monkeypatch.setattr("gateway.cli.up.setup_log", lambda _level: None)
+    done = CliRunner(env=environment).invoke(
+        cli,
+        ["--config", str(path), "up", *arguments],
+        auto_envvar_prefix=config.ENV_PREFIX,
+        catch_exceptions=False,
+        obj=App(),
+    )
+    assert plans, done.output
+    return plans[0]
+
+
+@pytest.mark.parametrize(
+    ("key", "address"),
+    [("web", "127.0.0.1:80"), ("iscsi", "127.0.0.1:3270"), ("nbd", "tcp:127.0.0.1:10809")],
+)
+def test_server_of_up_is_switched_on_and_off(tmp_path, monkeypatch, key, address):
+    def planned(value, *arguments, **environment):
+        path = write(tmp_path, f"[up]\n{key} = {value}\n")
+        return getattr(plan_of_up(monkeypatch, path, *arguments, **environment), key)
+
+    at_default_address, off, variable = "", None, f"COPYGATE_UP_{key.upper()}"
+    assert planned("true") == at_default_address
+    assert planned("false") is off
+    assert planned(f'"{address}"') == address
+    assert planned("false", **{variable: "true"}) == at_default_address
+    assert planned("true", **{variable: "0"}) is off
+    assert planned("true", f"--{key}=false") is off
+    assert planned("false", f"--{key}", address) == address
+
+
+def test_key_of_each_option_with_an_optional_value_takes_a_boolean():
+    optional = {
+        (table, option.name)
+        for table in config.SCHEMA.keys() - {"client"}
+        for option in command(table).params
+        if "[" in (option.metavar or "")[:1]
+    }
+    assert ("up", "web") in optional
+    assert {config.SCHEMA[table][key] for table, key in optional} == {"switch"}
