@@ -43,7 +43,7 @@ VM_NEEDS := $(VENV)/.deps-vm $(if $(shell command -v micromamba),$(KUBERNETES_NE
 export PATH := $(abspath $(BIN)):$(PATH):$(KUBERNETES)
 export MESON_NUM_PROCESSES := $(JOBS)
 
-SOURCES := $(shell find csrc gateway packaging/copygate packaging/monitoring systemd udev \
+SOURCES := $(shell find csrc docs gateway packaging/copygate packaging/monitoring systemd udev \
 	-type f ! -name '*.pyc' 2>/dev/null) \
 	meson.build meson_options.txt pyproject.toml packaging/copygate.toml packaging/call_stubs.py
 C_ONLY := -Dwerror=true -Dpython=false -Dtests=true
@@ -106,7 +106,7 @@ RUN_TESTS := PYTHONHASHSEED=0 PYTHONDONTWRITEBYTECODE= \
 QUICK_NEEDS := $(VENV)/.built $(VENV)/.deps-test $(BUILD)/c/build.ninja
 INTEGRATION_NEEDS := $(QUICK_NEEDS) $(VENV)/.deps-integration
 
-test: $(QUICK_NEEDS) ## Unit and property tests, and one end-to-end test of each feature
+test: $(QUICK_NEEDS) ## Unit and property tests, and end-to-end tests of the main features
 	@$(RUN_TESTS) --tier quick -- $(PYTEST_ARGS)
 
 test-integration: $(INTEGRATION_NEEDS) ## Real clusters, etcd, external clients, short crash and chaos runs
@@ -138,7 +138,7 @@ deb: ## Build Debian packages for the running release in dist/
 	packaging/build-deb.sh dist
 
 PACKAGE := $(or $(wildcard dist/copygate_*.deb),dist/copygate.deb)
-$(PACKAGE): $(SOURCES) $(shell find docs packaging -type f ! -name '*.pyc') CHANGELOG.md README.md
+$(PACKAGE): $(SOURCES) $(shell find packaging -type f ! -name '*.pyc') CHANGELOG.md README.md
 	$(MAKE) deb
 
 image: $(PACKAGE) ## Build a container image from the packages, and save it in dist/; needs root

@@ -49,9 +49,9 @@ if get_option('python')
   subdir('gateway')
   py.install_sources(['packaging/copygate/__init__.py', 'packaging/copygate/py.typed'],
     subdir: 'copygate')
-  # For `copygate system-files`.
+  # For `copygate system-files` and `copygate manual`.
   share = py.get_install_dir() / 'gateway/share'
-  foreach folder : ['systemd', 'udev', 'packaging/monitoring']
+  foreach folder : ['docs', 'systemd', 'udev', 'packaging/monitoring']
     install_subdir(folder, install_dir: share, install_tag: 'python-runtime')
   endforeach
   install_data('csrc/include/copygate.h', 'packaging/copygate.toml',

@@ -66,7 +66,7 @@ class ImageCopy:
 
 
 class Images:
-    """Copies disk images to and from volumes, preserving holes. docs/volumes.md has the formats."""
+    """Copies disk images to and from volumes, preserving holes. See `copygate manual volumes`."""
 
     def __init__(self, session: Session) -> None:
         self._session = session

@@ -95,7 +95,7 @@ class PlainAccess:
 
 
 class Security:
-    """The authority and the policy of a cluster. See docs/security.md."""
+    """The authority and the policy of a cluster. See `copygate manual security`."""
 
     def __init__(self, session: Session) -> None:
         self._session = session

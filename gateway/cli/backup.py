@@ -40,7 +40,7 @@ def backup() -> None:
 
     Backups are stored outside the cluster, in TARGET: a directory or s3://BUCKET/PREFIX. S3
     credentials are read from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. A restore needs only the
-    target and, for encrypted backups, the key. See docs/backup.md.
+    target and, for encrypted backups, the key. See `copygate manual backup`.
     """
 
 

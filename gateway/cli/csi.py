@@ -93,8 +93,8 @@ def csi(
     """Run the CSI driver for Kubernetes, or manage it.
 
     The driver creates, expands, snapshots and mounts volumes on request. The Helm chart runs it as
-    a controller and on every node; see docs/kubernetes.md. Mounted volumes stay mounted when the
-    driver stops.
+    a controller and on every node; see `copygate manual kubernetes`. Mounted volumes stay
+    mounted when the driver stops.
     """
     if click.get_current_context().invoked_subcommand is not None:
         return
@@ -131,7 +131,7 @@ def mounts(app: App, *, state_dir: Path | None, ready_file: Path | None) -> None
     """Serve the mounts of a node's ReadWriteMany claims.
 
     The Helm chart runs it apart from the driver, so that the driver can restart; see
-    docs/kubernetes-shared.md. It requires root. Its mounts end when it stops.
+    `copygate manual kubernetes-shared`. It requires root. Its mounts end when it stops.
     """
     from gateway.csi.shared_mounts import serve  # noqa: PLC0415 - imports gRPC
 

@@ -37,7 +37,7 @@ _trash = click.option(
 def fs() -> None:
     """Manage and mount shared file systems.
 
-    Many machines can mount a file system at the same time. See docs/filesystem.md.
+    Many machines can mount a file system at the same time. See `copygate manual filesystem`.
 
     \b
     copygate fs create shared

@@ -40,7 +40,7 @@ def iscsi() -> None:
     """Export volumes over iSCSI.
 
     The MDS records the exports. Run `copygate iscsi serve` on each gateway to serve the exports
-    recorded for that gateway. See docs/iscsi.md.
+    recorded for that gateway. See `copygate manual iscsi`.
 
     \b
     copygate iscsi serve

@@ -29,7 +29,7 @@ def connect_script(app: App, volume: str, *, system: str, addresses: tuple[str, 
     the disk. With several portals, it also configures MPIO or multipathd.
 
     The script contains no CHAP secret and prompts for it. It never formats the disk, and it is
-    safe to run again. See docs/windows.md and docs/iscsi.md.
+    safe to run again. See `copygate manual windows` and `copygate manual iscsi`.
 
     \b
     copygate iscsi connect-script vol1 --for windows > connect.ps1

@@ -29,7 +29,7 @@ EPILOG = """Run 'copygate COMMAND --help' for the options of a command.
 Sizes use binary units: 10G = 10GiB = 10 x 2^30 bytes.
 
 Options can also be set in environment variables, and the main ones in a TOML file. See
-docs/configuration.md."""
+`copygate manual configuration`."""
 
 EXIT_CODES = {
     0: "Success.",
@@ -85,6 +85,7 @@ COMMANDS = {
     "rejoin": "gateway.cli.rejoin:rejoin",
     "scrub": "gateway.cli.scrub:scrub",
     "completion": "gateway.cli.completion:completion",
+    "manual": "gateway.cli.manual:manual",
     "system-files": "gateway.cli.system_files:system_files",
 }
 
@@ -108,7 +109,7 @@ TOPICS = {
         "retire",
         "rejoin",
     ),
-    "Tools": ("bench", "completion", "system-files"),
+    "Tools": ("bench", "completion", "manual", "system-files"),
 }
 
 

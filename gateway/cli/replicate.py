@@ -79,7 +79,7 @@ def replicate(
     After any interruption, the next run resumes the transfer.
 
     Run `copygate promote` at the destination to create a volume from the latest snapshot. See
-    docs/replication.md.
+    `copygate manual replication`.
     """
     keep_rules(keep, every)  # with --every, invalid rules would be retried forever
     if every and max_age and max_age <= every:

@@ -56,7 +56,7 @@ def init(
     ~/.config/copygate/identity). A repeated run renews both identities.
 
     A new cluster refuses plain connections from then on. A cluster that already has chunkservers
-    accepts them until `copygate cluster secure`. See docs/security.md.
+    accepts them until `copygate cluster secure`. See `copygate manual security`.
     """
 
     def confirm(warning: str) -> bool:
@@ -181,9 +181,9 @@ def token(
 def secure(app: App, networks: tuple[str, ...], dry_run: bool, force: bool, undo: bool) -> None:
     """Refuse connections that have no certificate.
 
-    This is the last step in securing a running cluster; see docs/security.md. If a daemon or a
-    client still runs without an identity, the command lists it, changes nothing and exits with
-    status 5. List all metadata servers in --mds, so that the standbys are checked too.
+    This is the last step in securing a running cluster; see `copygate manual security`. If a
+    daemon or a client still runs without an identity, the command lists it, changes nothing and
+    exits with status 5. List all metadata servers in --mds, so that the standbys are checked too.
 
     Each run replaces the networks of --allow-curvebs-clients.
     """

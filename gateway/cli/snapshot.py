@@ -41,7 +41,7 @@ def snapshot() -> None:
 
     You can read a snapshot, VOLUME@NAME, wherever you can read a volume: export it, attach it or
     copy it to an image. Later changes to the volume use additional space, once for each snapshot
-    that needs the old data. See docs/snapshots.md.
+    that needs the old data. See `copygate manual snapshots`.
     """
 
 
@@ -78,7 +78,7 @@ def create(app: App, name: str, group: tuple[str, ...]) -> None:
     if any(one.may_be_torn for one in taken):
         click.echo(
             "the snapshot may be torn: a client that writes the volume could not be paused, and\n"
-            "may have lost only the MDS. See the MDS's log and docs/snapshots.md",
+            "may have lost only the MDS. See the MDS's log and `copygate manual snapshots`",
             err=True,
         )
 

@@ -43,7 +43,7 @@ def tell(ready: dict[str, Any]) -> None:
         click.echo(f"  web          {ready['web']}  (copygate web login)")
     mode = ", read-only" if ready["read_only"] else ""
     for name, uri in ready["volumes"].items():
-        click.echo(f"  volume       {name}{mode}: {uri}")
+        click.echo(f"  volume       {name}{mode}: {uri or 'not served over NBD'}")
     uris = [uri for uri in ready["volumes"].values() if uri]
     for name, served in (ready["iscsi"] or {}).items():
         state = f"NOT served: {served['reason']}" if served["reason"] else served["uri"]
@@ -55,7 +55,7 @@ def tell(ready: dict[str, Any]) -> None:
         add = "create NAME SIZE" if ready["chunkserver"] else "link NAME rbd:POOL/IMAGE"
         click.echo(f"  NBD          {ready['nbd_of_name']}  (copygate volume {add})")
     if (ready["nbd"] or "").startswith("nbds"):
-        click.echo("NBD clients need TLS credentials; see docs/nbd.md.")
+        click.echo("NBD clients need TLS credentials; see `copygate manual nbd`.")
     elif uris:
         click.echo("Try:")
         click.echo(f"  URI={shlex.quote(uris[0])}")

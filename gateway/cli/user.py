@@ -38,7 +38,7 @@ def user() -> None:
     """Manage the users of a secured cluster.
 
     A user is a person, a machine or a client program. It has roles, and one identity: a directory
-    with a private key and a certificate. See docs/security.md.
+    with a private key and a certificate. See `copygate manual security`.
     """
 
 

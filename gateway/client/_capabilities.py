@@ -33,7 +33,7 @@ class Capability(Flag):
             raise AccessError(f"CurveBS allows only the owner root to {what}", hint=hint)
         raise UnsupportedError(
             f"the metadata server does not support {what}: it is a CurveBS server",
-            hint="see docs/curvebs.md for what works with CurveBS",
+            hint="see `copygate manual curvebs` for what works with CurveBS",
         )
 
     def check(self, request: Any, method: str) -> None:

@@ -200,7 +200,7 @@ _PLAIN = _Probe(
 def _untrusted(error: ssl.SSLCertVerificationError) -> _Probe:
     if error.verify_code in (_NOT_YET_VALID, _EXPIRED):
         state = "has expired" if error.verify_code == _EXPIRED else "is not valid yet"
-        hint = "check the clocks of both machines, then see docs/security.md"
+        hint = "check the clocks of both machines, then see `copygate manual security`"
         return _Probe(True, f"the metadata server's certificate {state}", hint)
     if error.verify_code in (_OTHER_PURPOSE, _OTHER_NAME):
         return _Probe(True, "the server's certificate lacks the role mds", "check --mds")

@@ -279,7 +279,7 @@ class Servers:
             return UnsupportedError(
                 f"the metadata server at {address} does not support {method}: it is a CurveBS "
                 "server or an older Copygate version",
-                hint="upgrade the server, or see docs/curvebs.md for what works with CurveBS",
+                hint="upgrade the server, or for CurveBS see `copygate manual curvebs`",
             )
         if kind is DeadlineError:
             return DeadlineError(

@@ -60,7 +60,7 @@ def _outdated(source: str) -> RefusedError:
     return RefusedError(
         f"the metadata of the file systems is an outdated copy: {source} has seen later changes",
         hint="start the service on its latest --data or etcd; if only this copy is left, run "
-        "`copygate fs serve` once with --accept-old-copy (see docs/filesystem.md)",
+        "`copygate fs serve` once with --accept-old-copy (see `copygate manual filesystem`)",
     )
 
 
@@ -139,7 +139,8 @@ class Witness:
             return RefusedError(
                 "the cluster's file systems belong to another metadata service",
                 context={"address": ", ".join(known.addresses)},
-                hint="check --data and --etcd; see docs/filesystem.md if the metadata was lost",
+                hint="check --data and --etcd; if the metadata was lost, "
+                "see `copygate manual filesystem`",
             )
         if known.term > self._terms.number or (known.mark and not self._terms.has(known.mark)):
             return _outdated("the MDS")

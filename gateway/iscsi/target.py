@@ -321,7 +321,7 @@ class Target:
             raise ConfigError(
                 f"tgtd did not load the backing store {min(missing)}",
                 context={"it said": self._last_words() or "nothing"},
-                hint="check that docs/iscsi.md lists this version of tgt as supported",
+                hint="`copygate manual iscsi` lists the supported versions of tgt",
             )
         self._handover = handover.Handover(self.folder)
         self._set_up.set()

@@ -1,5 +1,5 @@
 # Alerts for Copygate. "critical": IO stands still, or data is about to be lost. "warning": somebody should look
-# in daylight. What to do is in docs/troubleshooting.md; `copygate status` says it, too.
+# in daylight. What to do is in `copygate manual troubleshooting`; `copygate status` says it, too.
 groups:
   - name: copygate-cluster
     rules:
@@ -257,7 +257,7 @@ groups:
           action: "Run `copygate status`. If the service leads, check the network and mount the file system again."
 
   # From the volumes' conditions, and from the file that `copygate backup run` writes for the node exporter. The file
-  # adds what the MDS cannot know, and never silences an alert. See docs/monitoring.md.
+  # adds what the MDS cannot know, and never silences an alert. See `copygate manual monitoring`.
   - name: copygate-backups
     rules:
       - record: copygate:backup_age_seconds

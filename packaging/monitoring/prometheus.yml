@@ -1,5 +1,5 @@
 # Prometheus for Copygate. Start each metadata server with --metrics ADDRESS:6790, and name them below: they
-# tell who else there is. docs/monitoring.md has the rest.
+# tell who else there is. `copygate manual monitoring` has the rest.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -27,7 +27,7 @@ UNCHANGING_VERBS = {"list", "get", "info", "show", "status", "diff"}
 UNCHANGING = """
     attached, backup check, backup export, backup serve, cluster check, cluster operators,
     completion, csi mounts, export, fs backups, iscsi connect-script, iscsi sessions, replicas,
-    volume locate,
+    manual, volume locate,
     activity, close, backups, backups.check, backups.export_image, backups.latest, backups.overdue,
     backups.serve, exports.connect_script, exports.connections, exports.gateways, exports.sessions,
     filesystems.list_trash, images.export_image, limits.get_pool, security.list_tokens,

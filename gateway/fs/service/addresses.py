@@ -37,7 +37,8 @@ def choose(
         raise ConfigError(
             f"the identity {identity.name} does not have the role {ROLE}",
             context={"folder": identity.directory},
-            hint=f"the file metadata service needs it for {option}; see docs/filesystem.md",
+            hint=f"the file metadata service needs it for {option}; "
+            "see `copygate manual filesystem`",
         )
     bound = parse_listen(listen, option, allow_remote=allow_remote or identity is not None)
     public = None if advertise is None else parse_endpoint(advertise, "--advertise")

@@ -132,6 +132,7 @@ NEEDS = {
 NOT_RUN = {
     "is a daemon": ("backup serve", "chunkserver", "csi", "fs serve", "iscsi serve", "nbd serve"),
     "prints no JSON": ("completion",),
+    "has the names of pages as its keys": ("manual",),
     "needs a block device driver of the kernel": ("attach", "attached", "detach"),
     "needs Ceph": ("volume link", "volume unlink"),
     "needs FUSE": ("csi mounts", "fs mount", "fs trash restore"),

@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from gateway import config
-from gateway.cli import mds
+from gateway.cli import mds, up_ready
 from gateway.cli.app import App, pass_app
 from gateway.cli.main import COMMANDS, cli
 from gateway.errors import ConfigError
@@ -222,3 +222,10 @@ def test_key_of_each_option_with_an_optional_value_takes_a_boolean():
     }
     assert ("up", "web") in optional
     assert {config.SCHEMA[table][key] for table, key in optional} == {"switch"}
+
+
+def test_up_without_nbd_says_so_for_each_volume(capsys):
+    ready = dict.fromkeys(("group", "metrics", "read_only", "iscsi", "nbd"))
+    ready |= {"seconds": 1, "data": "/d", "tcp": [], "replicas": 1, "volumes": {"v": None}}
+    up_ready.tell(ready)
+    assert "v: not served over NBD" in capsys.readouterr().out
