@@ -59,3 +59,19 @@ def test_each_key_space_has_one_row():
     tables = section("docs/internals/formats.md", "The metadata store")
     tables += section("docs/internals/filesystem.md", "Records")
     assert sorted(map(int, re.findall(r"^\| (\d+) ", tables, re.M))) == sorted(Space)
+
+
+def test_readme_table_links_to_each_page_of_the_manual():
+    linked = set(re.findall(r"\(docs/([\w-]+\.md)\)", section("README.md", "Documentation")))
+    assert {page.name for page in DOCS.glob("*.md")} - linked == set()
+
+
+def test_upgrading_has_one_section_for_each_release():
+    def with_version(page, level):
+        return re.findall(rf"^{level} (.*\d\.\d.*)", (ROOT / page).read_text(), re.M)
+
+    releases = with_version("CHANGELOG.md", "##")
+    assert with_version("docs/upgrading.md", "#+") == releases
+    rows = re.findall(r"^\| \[(\d\.\d+\.\d+)\]", (DOCS / "upgrading.md").read_text(), re.M)
+    assert rows == releases[::-1]
+    assert f"version: '{releases[0]}'" in (ROOT / "meson.build").read_text()
