@@ -75,6 +75,7 @@ COMMANDS = {
     "export": "gateway.cli.image:export_image",
     "bench": "gateway.cli.bench:bench",
     "status": "gateway.cli.status:status",
+    "report": "gateway.cli.report:report",
     "copyset": "gateway.cli.copyset:copyset",
     "cluster": "gateway.cli.balance:cluster",
     "join": "gateway.cli.join:join",
@@ -99,6 +100,7 @@ TOPICS = {
     "Backup and replication": ("backup", "replicate", "replicas", "promote"),
     "Cluster administration": (
         "status",
+        "report",
         "cluster",
         "join",
         "user",

@@ -63,7 +63,7 @@ def _show(found: Status) -> None:
         click.echo()
         columns = ("chunkserver", "state", ">used", ">capacity", ">copysets", ">leaders")
         table((*columns, "zone", "pool"), map(_row, found.chunkservers), "no chunkservers")
-    places = [(s.id, _last_scrub(s.scrub), _place(s)) for s in found.chunkservers]
+    places = [(s.id, api_scrub.summary(s.scrub), _place(s)) for s in found.chunkservers]
     _section(("chunkserver", "last scrub", "data directory and address"), places)
     for server in found.chunkservers:
         if server.refused:
@@ -174,17 +174,6 @@ def _place(server: Chunkserver) -> str:
     return server.data if address.startswith("unix:") else f"{server.data}, {address}"
 
 
-def _last_scrub(scrub: Scrub | None) -> str:
-    if scrub is None:
-        return "-"
-    if not scrub.rate:
-        return "off"
-    if scrub.running:
-        return f"running, {format_size(scrub.checked)}"
-    omitted = f", {scrub.omitted_chunks} chunks omitted" if scrub.omitted_chunks else ""
-    return _shown(scrub.completed) + omitted
-
-
 def _shown(moment: str | None) -> str:
     return f"{moment[:16].replace('T', ' ')} UTC" if moment else "-"
 
@@ -206,7 +195,7 @@ def describe_program(session: dict[str, Any]) -> str:
 
 
 def scrub_state(scrub: dict[str, Any] | None) -> str:
-    return _last_scrub(from_json(Scrub, scrub) if scrub else None)
+    return api_scrub.summary(from_json(Scrub, scrub) if scrub else None)
 
 
 def show_bad(scrubs: Iterable[dict[str, Any] | None]) -> None:

@@ -60,7 +60,7 @@ REPEATABLE = {
     *("GetFileInfo", "ListDir", "GetAllocatedSize", "GetFileSize", "FindFileMountPoint"),
     *("ListExports", "GetExport", "GetState", "PruneDone", "GetAttributes", "ReportFileService"),
     *("CreateSnapShot", "ListSnapShot", "ProtectSnapShot", "UnprotectSnapShot"),
-    *("FetchAuthority", "Reissue", "SetBlockSize"),
+    *("FetchAuthority", "Reissue", "SetBlockSize", "GetTimeline"),
     *("GetLogin", "ListLogins", "AuthorizeIo", "WebServers", "FindVolumes"),
 }
 """Methods that may be called again when it is not known what became of a call."""

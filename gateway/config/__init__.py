@@ -43,6 +43,7 @@ _KEYS = {
     "etcd_password_file etcd_discovery etcd_quota lease allow_remote metrics group",
     "backup": "target volumes groups all_volumes exclude key_file endpoint region keep "
     "keep_last streams rate metrics_file max_age",
+    "report": "to from smtp smtp_tls smtp_ca smtp_user smtp_password_file daily_at state_dir",
     "replicate": "to to_identity every max_age pool keep rate",
     "iscsi": "gateway metrics run_dir timeout",
     "web": "listen url tls_cert tls_key behind_proxy nbd_uri run_dir",
@@ -65,7 +66,13 @@ SCHEMA: Mapping[str, Mapping[str, str]] = {
 }
 """Table -> key -> the type of its value."""
 
-SUBCOMMANDS: Mapping[str, str] = {"nbd": "serve", "iscsi": "serve", "fs": "serve", "backup": "run"}
+SUBCOMMANDS: Mapping[str, str] = {
+    "nbd": "serve",
+    "iscsi": "serve",
+    "fs": "serve",
+    "backup": "run",
+    "report": "mail",
+}
 """These tables apply to one subcommand of the command with their name."""
 
 _EXPECTED = {

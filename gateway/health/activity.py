@@ -48,13 +48,14 @@ def recent_activity(session: Session) -> Activity:
             write_iops=round(step.writes / step_s, 2),
             read_bandwidth=round(step.read_bytes / step_s),
             write_bandwidth=round(step.write_bytes / step_s),
-            read_latency_us=_latency_us(step.read_ns, step.reads),
-            write_latency_us=_latency_us(step.write_ns, step.writes),
+            read_latency_us=latency_us(step.read_ns, step.reads),
+            write_latency_us=latency_us(step.write_ns, step.writes),
         )
         for index, step in enumerate(report.steps, 1 - len(report.steps))
     )
     return Activity(step_s, samples)
 
 
-def _latency_us(total_ns: float, requests: float) -> float | None:
+def latency_us(total_ns: float, requests: float) -> float | None:
+    """The average latency. None without requests."""
     return round(total_ns / requests / 1000, 1) if requests else None

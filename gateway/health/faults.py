@@ -10,15 +10,16 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
-from gateway.base.results import json_key
+from gateway.base.results import NOT_IN_JSON, json_key
 from gateway.health import filesystems
 from gateway.health.status import Chunkserver, Pool, Status
 from gateway.units import format_size
 
 REFUSES_WRITES = "refuses writes"
 """The beginning of EtcdMember.problem if the member answers but accepts no change."""
+_VOLUME, _FILE_SYSTEM = "volume: ", "file system: "
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +29,8 @@ class Problem:
     what: str
     hint: str | None = field(default=None, metadata=json_key("mend"))
     serious: bool = True
+    key: str = field(default="", kw_only=True, compare=False, repr=False, metadata=NOT_IN_JSON)
+    """Identifies a fault over time. Every fault whose wording can change needs one."""
 
 
 def find(status: Status) -> list[Problem]:
@@ -35,19 +38,42 @@ def find(status: Status) -> list[Problem]:
     return [*of_cluster(status), *of_volumes(status), *of_file_systems(status)]
 
 
+def by_key(status: Status) -> dict[str, Problem]:
+    """Returns the faults by their identity. Those that share a key become one."""
+    groups = defaultdict(list)
+    for fault in find(status):
+        groups[fault.key or fault.what].append(fault)
+    return {
+        key: replace(group[0], what="; ".join(fault.what for fault in group))
+        for key, group in groups.items()
+    }
+
+
+def is_unchecked(status: Status, key: str) -> bool:
+    """Whether the fault with this key can be missing from the status although it lasts."""
+    if key.startswith(_VOLUME):
+        return bool(status.not_fit) or status.volumes_unchecked
+    is_unknown = status.file_systems_unchecked or status.file_systems_wait
+    return key.startswith(_FILE_SYSTEM) and is_unknown
+
+
 def of_volumes(status: Status) -> Iterator[Problem]:
     """Yields the faults of single volumes, which do not keep the cluster from being ready."""
     for one in status.volume_conditions:
-        yield from (Problem(p.what, p.hint) for p in one.condition.problems if p.serious)
+        for p in one.condition.problems:
+            if p.serious:
+                yield Problem(p.what, p.hint, key=f"{_VOLUME}{p.code} {one.volume}")
     if status.volumes_unchecked:
         yield Problem("the MDS has not checked all volumes since its start", "repeat the command")
 
 
 def of_file_systems(status: Status) -> Iterator[Problem]:
     """Yields the faults of served file systems, which do not keep the cluster from being ready."""
-    yield from (Problem(*found) for found in filesystems.etcd_faults(status.file_systems_etcd))
+    for found in filesystems.etcd_faults(status.file_systems_etcd):
+        yield Problem(*found, key=_FILE_SYSTEM)
     for system in status.file_systems:
-        yield from (Problem(*found) for found in filesystems.faults(system))
+        for found in filesystems.faults(system):
+            yield Problem(*found, key=_FILE_SYSTEM + system.name)
     if status.file_systems_unchecked:
         yield Problem("the health of the file systems is not known yet", "repeat the command")
 
@@ -64,10 +90,12 @@ def of_cluster(status: Status) -> list[Problem]:
         found += of_disk(server)
     found += _copysets(status)
     found += of_file_services(status)
-    found += (Problem(text, "see: copygate cluster operators") for text in status.placement_faults)
+    for text in status.placement_faults:
+        found.append(Problem(text, "see: copygate cluster operators", key="placement"))
     if not any(pool.zones_missing for pool in status.pools):  # an older MDS reports no pools
         if status.zones_missing:
-            found.append(Problem(f"chunkservers in {status.zones_missing} more zones are needed"))
+            what = f"chunkservers in {status.zones_missing} more zones are needed"
+            found.append(Problem(what, key="zones"))
         elif not needed and not status.links_only:
             found.append(Problem("the cluster has no chunkserver", "start a chunkserver"))
     return found
@@ -82,6 +110,7 @@ def of_pool(pool: Pool) -> Iterator[Problem]:
             f"chunkservers in {pool.zones}",
             f"start a chunkserver with --pool {pool.name} in {pool.zones_missing} more "
             f"zone{'' if pool.zones_missing == 1 else 's'}, such as other machines",
+            key=f"zones of {pool.name}",
         )
     elif pool.unwritable:
         yield Problem(
@@ -93,6 +122,7 @@ def of_pool(pool: Pool) -> Iterator[Problem]:
             f"pool {pool.name} lacks {pool.missing_replicas} of its "
             f"{pool.copysets * pool.replicas} replicas",
             "wait until the replicas are copied: copygate cluster operators",
+            key=f"replicas of {pool.name}",
         )
 
 
@@ -107,13 +137,15 @@ def silent(servers: Iterable[Chunkserver]) -> Iterator[Problem]:
         offline = any(s.state == "offline" for s in down)
         hint = "the replicas are re-created on other chunkservers" if offline else None
         if len(down) == len(there) > 1:
-            yield Problem(f"machine {machine} with {len(there)} chunkservers is unreachable", hint)
+            what = f"machine {machine} with {len(there)} chunkservers is unreachable"
+            yield Problem(what, hint, key=f"machine {machine}")
             continue
         for server in down:
             yield Problem(
                 f"chunkserver {server.id} ({server.address or 'unknown'}, {server.data}) "
                 f"is {server.state}",
                 hint or "start the chunkserver; if it runs, its log says what it waits for",
+                key=f"silent {server.id}",
             )
 
 
@@ -123,15 +155,20 @@ def of_connections(status: Status) -> Iterator[Problem]:
         yield Problem(
             f"this client cannot reach the data path of the MDS at {status.mds_unreachable}",
             "check --mds and the firewall: volumes need that port as well as the gRPC port",
+            key="data path",
         )
     for server in (server for server in status.chunkservers if server.needed):
         name = f"chunkserver {server.id} at {server.address}"
         if server.self_check:
             what = f"{name} accepts no new connections: {server.self_check}"
-            yield Problem(what, _connection_hint(server, server.self_check))
+            yield Problem(
+                what, _connection_hint(server, server.self_check), key=f"self-check {server.id}"
+            )
         elif server.unreachable:
             what = f"this client cannot reach {name}: {server.unreachable}"
-            yield Problem(what, _connection_hint(server, server.unreachable))
+            yield Problem(
+                what, _connection_hint(server, server.unreachable), key=f"route {server.id}"
+            )
 
 
 def _connection_hint(server: Chunkserver, reason: str) -> str:
@@ -158,18 +195,24 @@ def cuts_off(servers: Iterable[Chunkserver]) -> bool:
 
 
 def _metadata(status: Status) -> Iterator[Problem]:
-    for reason in filter(None, (status.not_fit, status.metadata_full)):
-        yield Problem(reason)
+    if status.not_fit:
+        yield Problem(status.not_fit, key="not fit")
+    if status.metadata_full:
+        yield Problem(status.metadata_full, key="metadata full")
     for record in status.damaged_records:
         yield Problem(f"the metadata record of {record} is damaged", "run: copygate mds recover")
     for server in status.metadata_servers:
         if server.problem:
             yield Problem(
-                f"the metadata server at {server.address} is unreachable: {server.problem}"
+                f"the metadata server at {server.address} is unreachable: {server.problem}",
+                key=f"mds {server.address}",
             )
     for member in status.etcd:
         if member.problem:
-            yield Problem(f"the etcd member at {member.address}: {member.problem}")
+            yield Problem(
+                f"the etcd member at {member.address}: {member.problem}",
+                key=f"etcd {member.address}",
+            )
 
 
 def of_disk(server: Chunkserver) -> Iterator[Problem]:
@@ -179,18 +222,27 @@ def of_disk(server: Chunkserver) -> Iterator[Problem]:
         yield Problem(
             f"the disk of {name} ({server.data}) failed: {server.disk_error}",
             "replace the disk; its replicas are re-created on other chunkservers",
+            key=f"disk {server.id}",
         )
     if server.refused and not server.online:
-        yield Problem(f"the MDS refused to admit {name}: {server.refused}")
+        yield Problem(
+            f"the MDS refused to admit {name}: {server.refused}", key=f"refused {server.id}"
+        )
     if server.scrub and server.scrub.bad_blocks:
-        yield Problem(f"{name} has {server.scrub.bad_blocks} bad blocks", "see: copygate status")
+        yield Problem(
+            f"{name} has {server.scrub.bad_blocks} bad blocks",
+            "see: copygate status",
+            key=f"bad blocks {server.id}",
+        )
     space = server.space
     if space and (space.shortage or space.critical):
         left = "" if space.shortage else f": {format_size(space.room)} left"
         if not space.shortage and space.free_inodes is not None:
             left += f", {space.free_inodes} inodes"
         yield Problem(
-            f"the disk of {name} is {space.state}{left}", "free space on it, or add chunkservers"
+            f"the disk of {name} is {space.state}{left}",
+            "free space on it, or add chunkservers",
+            key=f"space {server.id}",
         )
 
 
@@ -200,13 +252,14 @@ def of_file_services(status: Status) -> Iterator[Problem]:
         return
     services = sorted(status.file_services, key=lambda one: (not one.problem, not one.needed))
     name = f"the file metadata service at {services[0].address}"
+    key = "file service"
     if services[0].problem:
         problem, _, hint = services[0].problem.partition("; ")
-        yield Problem(f"{name} has stopped: {problem}", hint or "check its log")
+        yield Problem(f"{name} has stopped: {problem}", hint or "check its log", key=key)
     elif services[0].state == "standby":
-        yield Problem(f"{name} runs but does not lead", "check its log, and its etcd")
+        yield Problem(f"{name} runs but does not lead", "check its log, and its etcd", key=key)
     else:
-        yield Problem(f"{name} is offline", "start `copygate fs serve`, or check its log")
+        yield Problem(f"{name} is offline", "start `copygate fs serve`, or check its log", key=key)
 
 
 def _copysets(status: Status) -> Iterator[Problem]:
@@ -220,4 +273,5 @@ def _copysets(status: Status) -> Iterator[Problem]:
             yield Problem(
                 f"{number} of {counted.count} copysets {what}",
                 "see: copygate copyset list --unhealthy",
+                key=f"copysets {what}",
             )

@@ -64,7 +64,7 @@ def status(session: Session) -> Status:
     security, exposure = _security(report, session.grpc_address)
     warnings = (
         *exposure,
-        *_expiring(report, identity),
+        *certificate_warnings(report, identity),
         *found.warnings,
         *daemons.warnings(running),
     )
@@ -78,7 +78,8 @@ def _daemons(session: Session) -> Sequence[DaemonStatus]:
     return []
 
 
-def _expiring(report: cl.ClusterStatusResponse, identity: Identity | None) -> list[str]:
+def certificate_warnings(report: cl.ClusterStatusResponse, identity: Identity | None) -> list[str]:
+    """The warnings of the status that concern certificates. `identity` is the caller's."""
     if not report.security.has_authority:  # the default identity may be of another cluster
         return []
     from gateway.health import expiry  # noqa: PLC0415 - imports cryptography

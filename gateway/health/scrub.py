@@ -12,6 +12,7 @@ from gateway import cancellation
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.base.session import Session
 from gateway.proto import cluster_pb2 as cl
+from gateway.units import format_size
 
 BLOCK = 4096
 POLL_S = 0.5
@@ -94,6 +95,18 @@ def describe(scrub: cl.ScrubReport) -> Scrub:
         bad=tuple(map(_bad_block, scrub.bad)),
         omitted_chunks=scrub.omitted_chunks,
     )
+
+
+def summary(scrub: Scrub | None) -> str:
+    """The running or last pass in a few words."""
+    if scrub is None:
+        return "-"
+    if not scrub.rate:
+        return "off"
+    if scrub.running:
+        return f"running, {format_size(scrub.checked)}"
+    omitted = f", {scrub.omitted_chunks} chunks omitted" if scrub.omitted_chunks else ""
+    return (f"{scrub.completed[:16].replace('T', ' ')} UTC" if scrub.completed else "-") + omitted
 
 
 def _bad_block(bad: cl.BadBlock) -> BadBlock:

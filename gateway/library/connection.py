@@ -25,6 +25,8 @@ from gateway.base.session import Session
 from gateway.health import health
 from gateway.health.activity import Activity, recent_activity
 from gateway.library.filesystems import FileSystems
+from gateway.report.gather import daily_report
+from gateway.report.result import DailyReport
 
 
 class Connection:
@@ -74,6 +76,10 @@ class Connection:
     def activity(self) -> Activity:
         """The IOPS, bandwidth and latency of the whole cluster in the last 10 minutes."""
         return recent_activity(self._session)
+
+    def report(self) -> DailyReport:
+        """The last 24 hours, as `copygate report` shows them. Needs the role admin or monitor."""
+        return daily_report(self._session)
 
     def close(self) -> None:
         """Closes the connection to the MDS. Open volumes stay open."""

@@ -54,6 +54,7 @@ from gateway.health.condition import Condition
 from gateway.health.status import Pool, Status
 from gateway.library.connection import Connection, connect
 from gateway.library.filesystems import FileSystems
+from gateway.report.result import DailyReport
 from gateway.transfer.move_result import MoveResult
 
 __all__ = [
@@ -73,6 +74,7 @@ __all__ = [
     "Connection",
     "CopygateError",
     "CreatedBackup",
+    "DailyReport",
     "DeadlineError",
     "DirectoryInfo",
     "EndOfVolumeError",

@@ -23,6 +23,7 @@ from gateway.mds.doors.shared import Shared
 from gateway.mds.heartbeat import Heartbeats
 from gateway.mds.housekeeping import Housekeeping
 from gateway.mds.operators import Operators
+from gateway.mds.recorder import Recorder
 from gateway.mds.schedulers.scheduler import Scheduler
 from gateway.proto import cluster_pb2 as cl
 from gateway.rpc.service import Method, methods_of
@@ -58,6 +59,7 @@ class MetadataService:
             self.shared.groups,
             conditions=self.conditions,
         )
+        self.recorder = Recorder(context, self.operators)
         self.housekeeping = Housekeeping(
             context, self.heartbeats, self.operators, self.scheduler, self.shared
         )
@@ -79,6 +81,7 @@ class MetadataService:
         handlers |= limits.handlers(self.context) | attributes.handlers(self.context)
         handlers["MarkRollback"] = partial(rollbacks.mark, self.context)
         handlers |= self.conditions.handlers()
+        handlers["GetTimeline"] = self.recorder.get_timeline
         handlers["SetBlockSize"] = partial(block_sizes.change, self.context)
         service = cl.DESCRIPTOR.services_by_name["ClusterService"]
         methods = methods_of(service, handlers.__getitem__) + self.shared.export_methods()

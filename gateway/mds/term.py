@@ -57,6 +57,7 @@ class Term:
         """Works until it is cancelled, or until a part of it fails: that is raised. ``duties`` are
         what keeps the leadership, by what does not work without them."""
         work = self.service.housekeeping.tasks() | duties
+        work["recording for the daily report"] = self.service.recorder.record_always()
         try:
             # In a task of its own: in Python 3.11 one in which a group failed counts as being
             # cancelled for ever, and its next timeout ends it.

@@ -27,8 +27,9 @@ UNCHANGING_VERBS = {"list", "get", "info", "show", "status", "diff"}
 UNCHANGING = """
     attached, backup check, backup export, backup serve, cluster check, cluster operators,
     completion, csi mounts, export, fs backups, iscsi connect-script, iscsi sessions, replicas,
-    manual, volume locate,
-    activity, close, backups, backups.check, backups.export_image, backups.latest, backups.overdue,
+    manual, report, report mail, volume locate,
+    activity, close, report,
+    backups, backups.check, backups.export_image, backups.latest, backups.overdue,
     backups.serve, exports.connect_script, exports.connections, exports.gateways, exports.sessions,
     filesystems.list_trash, images.export_image, limits.get_pool, security.list_tokens,
     snapshots.get_schedule, snapshots.usage, volumes.conditions, volumes.details,

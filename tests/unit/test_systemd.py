@@ -15,6 +15,7 @@ from gateway.cli.main import COMMANDS
 
 UNITS = sorted((ROOT / "systemd").glob("*.service"))
 TIMERS = sorted((ROOT / "systemd").glob("*.timer"))
+NIGHTLY = [timer for timer in TIMERS if timer.stem != "copygate-report"]
 HARDENED = [
     *("NoNewPrivileges=yes", "CapabilityBoundingSet=", "ProtectSystem=strict", "ProtectHome=yes"),
     *("PrivateTmp=yes", "PrivateDevices=yes", "ProtectProc=invisible", "RestrictNamespaces=yes"),
@@ -34,6 +35,8 @@ FOR_ROOT = [
 def test_it_is_hardened_and_its_command_exists(unit: Path) -> None:
     lines = unit.read_text().splitlines()
     wanted = FOR_ROOT if unit.stem in ("copygate-attach@", "copygate-mount@") else HARDENED
+    if unit.stem == "copygate-report":  # its timer runs it again within a minute
+        wanted = [line for line in wanted if not line.startswith("Restart=")]
     assert [line for line in wanted if line not in lines] == []
     (start,) = [line.removeprefix("ExecStart=") for line in lines if line.startswith("ExecStart=")]
     assert shlex.split(start)[1] in COMMANDS
@@ -80,7 +83,7 @@ def test_timer_is_valid_and_has_its_service(timer: Path, tmp_path: Path) -> None
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd-analyze")
 @pytest.mark.parametrize("zone", ["Europe/London", "Europe/Berlin", "Europe/Helsinki"])
-@pytest.mark.parametrize("timer", TIMERS, ids=lambda timer: timer.name)
+@pytest.mark.parametrize("timer", NIGHTLY, ids=lambda timer: timer.name)
 def test_timer_elapses_once_in_each_utc_day_when_clocks_change(timer: Path, zone: str) -> None:
     [calendar] = re.findall(r"(?m)^OnCalendar=(.*)", timer.read_text())
     command = ["systemd-analyze", "calendar", "--iterations=4", "--base-time=2027-03-26 12:00 UTC"]

@@ -186,6 +186,7 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "ListDaemons": _OBSERVE,
         "ReportFileService": Rule(ALL_VOLUMES),
         "ListPools": _OBSERVE,
+        "GetTimeline": _OBSERVE,  # its faults name volumes of every scope
         "GetTopology": Rule(READERS),  # whoever creates a volume chooses its pool
         "Schedule": _schedule,
         "Recover": _unless_look,

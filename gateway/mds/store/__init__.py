@@ -46,7 +46,7 @@ class Space(enum.IntEnum):
     RECLAIM_BEFORE_4 = 17  # before schema 4: pool u32, copyset u32, chunk u64 -> ChunkId
     CHANGES = 18  # pool u32, copyset u32 -> ChangeRecord
     REMOVALS = 19  # chunkserver u32, pool u32, copyset u32, member u64 -> RemovalRecord
-    CLUSTER = 20  # empty -> ClusterRecord; and what gateway/mds/rebuild/age.py keeps
+    CLUSTER = 20  # empty -> ClusterRecord; and what rebuild/age.py and timeline.py keep
     RECLAIM = 21  # file u64, offset u64, first chunk u64 -> ReclaimRecord: chunks to delete
     PURGED = 22  # revision u64 -> nothing: records of EPOCHS that tell of a purge
     SCHEDULING = 23  # empty -> SchedulingRecord

@@ -20,6 +20,9 @@ MARK = b"mark"
 """Revision u64, random u64, and the revision u64 below which all marks were this store's: the same
 one, but for stores that an earlier version changed before it knew whether it might. Then
 MdsMark.described u64, which an earlier version drops, because it does not log its changes."""
+TIMELINE = b"timeline/"
+"""The prefix of the daily report's records in Space.CLUSTER. They do not change the mark: a backup
+that lacks only them is still up to date."""
 HISTORY_MAX = 65_536
 COUNTERS = (b"chunkserver_id", b"copyset_id")
 """Prefixes of the counters that marks carry."""
@@ -47,6 +50,8 @@ class History:
         """Puts the next mark into the store; ``add`` it when that is durable. None: as long as it
         is not known whether the store is up to date, it keeps the mark that it had, for that is the
         one that the chunkservers have heard. ``keys`` are those that the commit changes."""
+        if all(space == Space.CLUSTER and key.startswith(TIMELINE) for space, key in keys):
+            return None
         was_stored, self._is_stored = self._is_stored, False
         if was_stored and self.confirmed and min(keys)[0] >= Space.FS_SYSTEMS:
             # Records of file systems change neither the counters nor the log.

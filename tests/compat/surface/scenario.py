@@ -139,6 +139,7 @@ NOT_RUN = {
     "needs an attachment of the CSI driver": ("csi attachment list", "csi attachment withdraw"),
     "needs a separate NBD server": ("nbd upgrade",),
     "needs a token from an earlier command": ("join", "web token revoke"),
+    "needs a mail server": ("report mail",),
     "needs a second cluster": ("promote", "replicate"),
     "needs a stopped or damaged cluster": ("mds migrate", "mds recover", "mds restore", "rejoin"),
     "needs several chunkservers": (

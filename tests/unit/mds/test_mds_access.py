@@ -42,7 +42,7 @@ TABLE = {
         MarkRollback SetBlockSize RecordJob ForgetJobs""",
     "admin gateway": "RestoreFile GetExport GetAccess ReportFileService RedeemLink",
     "admin monitor chunkserver": "ListCopysets",
-    "admin monitor": "ListDaemons ListPools Schedule GetMove GetSecurity ListUsers",
+    "admin monitor": "ListDaemons ListPools Schedule GetMove GetSecurity ListUsers GetTimeline",
     "admin": """
         ChangeOwner PutExport DeleteExport BeginMove NoteMove CopySnapshot FenceMove FinishMove
         CancelMove Recover ForceCopyset ApplyTopology StartScrub MoveReplica CancelChange

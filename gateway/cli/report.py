@@ -1,0 +1,104 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""`copygate report`: the last day of the cluster, printed or mailed."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import click
+
+from gateway.cli.app import App, pass_app
+from gateway.report import document, mailing, smtp, wording
+from gateway.report.gather import daily_report
+
+
+@click.group(invoke_without_command=True)
+@click.option("--html", is_flag=True, help="Print the report as an HTML page.")
+@pass_app
+def report(app: App, html: bool) -> None:
+    """Show or mail the report on the last 24 hours.
+
+    The report has the faults with their duration, the capacity with its growth and the days left,
+    the load, late backups, the scrub, and certificates that expire. It needs the role admin or
+    monitor.
+
+    \b
+    copygate report
+    copygate report --html > report.html
+    """
+    if click.get_current_context().invoked_subcommand is not None:
+        return
+    found = daily_report(app)
+    if html:
+        click.echo(document.as_html(wording.daily(found)), nl=False)
+    else:
+        app.emit(found, lambda: click.echo(document.as_text(wording.daily(found)), nl=False))
+
+
+@report.command()
+@click.option("--to", metavar="ADDRESS[,...]", help="The recipients. Required.")
+@click.option("--from", metavar="ADDRESS", help="The sender. Required.")
+@click.option(
+    "--smtp", metavar="HOST[:PORT]",
+    help="The mail server. Required. The default port is 587, or 465 with implicit TLS, or 25 "
+    "without TLS.",
+)  # fmt: skip
+@click.option(
+    "--smtp-tls", type=click.Choice(list(smtp.PORTS), case_sensitive=False),
+    help="How to encrypt the connection (default: implicit on port 465, otherwise starttls).",
+)  # fmt: skip
+@click.option(
+    "--smtp-ca", type=click.Path(dir_okay=False),
+    help="PEM file with the authority of the server's certificate (default: those of the system).",
+)  # fmt: skip
+@click.option("--smtp-user", metavar="NAME", help="Log in to the mail server as this user.")
+@click.option(
+    "--smtp-password-file", type=click.Path(dir_okay=False), help="File with that user's password."
+)
+@click.option(
+    "--daily-at", type=click.DateTime(["%H:%M"]), default="06:00", show_default=True,
+    metavar="HH:MM", help="Time of the daily report, in UTC.",
+)  # fmt: skip
+@click.option(
+    "--state-dir", type=click.Path(path_type=Path, readable=False),
+    default="/var/lib/copygate-report", show_default=True,
+    help="Directory that records what was sent and what is still to be sent.",
+)  # fmt: skip
+@click.option("--test", is_flag=True, help="Send the report now, and record nothing.")
+@pass_app
+def mail(app: App, *, daily_at: datetime, state_dir: Path, test: bool, **options: Any) -> None:
+    """Mail the daily report and the alerts that are due.
+
+    An alert is due when a fault has begun or ended, or when no MDS answers. The settings come from
+    the [report] table of the configuration file; copygate-report.timer runs this command every
+    minute. If a mail cannot be sent, the command fails, and its next run sends the mail.
+    """
+    for key in ("to", "from", "smtp"):
+        if not options[key]:
+            raise click.UsageError(
+                f"set {key} in the [report] table of the configuration, or --{key}"
+            )
+    recipients = smtp.parse_addresses(options["to"], "to")
+    server = smtp.Smtp.configure(
+        options["smtp"],
+        options["from"],
+        tls=options["smtp_tls"],
+        ca_file=options["smtp_ca"],
+        user=options["smtp_user"],
+        password_file=options["smtp_password_file"],
+    )
+    if test:
+        sent = mailing.mail_test(app, server, recipients)
+    else:
+        sent = mailing.mail_due(
+            app,
+            server,
+            recipients,
+            state_dir=state_dir,
+            daily_at=timedelta(hours=daily_at.hour, minutes=daily_at.minute),
+            now=datetime.now(UTC).replace(microsecond=0),
+        )
+    lines = "".join(f"sent to {one.to}: {document.printable(one.subject)}\n" for one in sent)
+    app.emit({"sent": sent}, lambda: click.echo(lines, nl=False))

@@ -1,0 +1,89 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Queries a cluster for its daily report."""
+
+from __future__ import annotations
+
+import time
+
+from gateway.base.session import Session
+from gateway.errors import UnsupportedError
+from gateway.health import health
+from gateway.health.status import Status
+from gateway.proto.cluster_pb2 import ClusterStatusRequest, ClusterStatusResponse
+from gateway.proto.timeline_pb2 import GetTimelineRequest, GetTimelineResponse
+from gateway.report import history
+from gateway.report.history import DAY_S, moment
+from gateway.report.result import Backups, Certificates, ChunkserverScrub, DailyReport, Fault
+
+_LATE, _FAILED = "backup_late", "backup_failed"
+
+
+def daily_report(session: Session) -> DailyReport:
+    """Needs the role admin or monitor. With an MDS of an earlier release, the day is one gap."""
+    return gather(session)[0]
+
+
+def gather(session: Session) -> tuple[DailyReport, list[Fault]]:
+    """The report, and all faults that the MDS remembers, including those of earlier days."""
+    try:
+        timeline = session.call(GetTimelineRequest())
+    except UnsupportedError:  # for CurveBS, the status fails too
+        timeline = GetTimelineResponse(now_s=int(time.time()))
+    status = health.status(session)
+    began = moment(timeline.now_s - DAY_S)
+    faults = history.all_faults(timeline, status)
+    response = session.call(ClusterStatusRequest(conditions=True))
+    is_checked = response.HasField("conditions") and not (
+        status.not_fit or status.volumes_unchecked
+    )
+    backups = _backups(status) if is_checked else None
+    certificates = _certificates(session, response)
+    shown = {
+        *(backups.problems if backups else ()),
+        *(certificates.warnings if certificates else ()),
+    }
+    report = DailyReport(
+        name=cluster_name(status),
+        cluster=status.cluster,
+        began=began,
+        ended=moment(timeline.now_s),
+        state=status.state,
+        faults=tuple(fault for fault in faults if fault.ended is None or fault.ended >= began),
+        faults_omitted=moment(timeline.coverage.omitted_s) >= began,
+        gaps=tuple(history.gaps(timeline)),
+        capacity=tuple(history.capacity(timeline, pool) for pool in status.pools),
+        load=history.load(timeline),
+        backups=backups,
+        scrubs=tuple(ChunkserverScrub(s.id, s.scrub) for s in status.chunkservers if s.needed),
+        certificates=certificates,
+        warnings=tuple(warning for warning in status.warnings if warning not in shown),
+    )
+    return report, faults
+
+
+def cluster_name(status: Status) -> str:
+    """How the report and its mails name the cluster."""
+    host = next((d.host for d in status.daemons if d.kind == "mds" and d.host), status.mds_grpc)
+    return f"{host} ({status.cluster[:8]})" if status.cluster else host
+
+
+def _backups(status: Status) -> Backups:
+    problems = (problem for one in status.volume_conditions for problem in one.condition.problems)
+    return Backups(
+        late=status.volume_problems[_LATE],
+        failed=status.volume_problems[_FAILED],
+        problems=tuple(f"{p.what}; {p.hint}" for p in problems if p.code in (_LATE, _FAILED)),
+    )
+
+
+def _certificates(session: Session, response: ClusterStatusResponse) -> Certificates | None:
+    from gateway.client.link import identity_for  # noqa: PLC0415 - imports gRPC
+
+    if not response.HasField("certificates"):
+        return None
+    told, identity = response.certificates, identity_for(session.grpc_address, session.identity)
+    return Certificates(
+        authority_expires=moment(told.authority.expires_s),
+        first_expires=moment(told.first_expiry_s) if told.first_expiry_s else None,
+        warnings=tuple(health.certificate_warnings(response, identity)),
+    )

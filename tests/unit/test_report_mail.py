@@ -1,0 +1,267 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The report's mail: TLS, login, names, and what the timer sends when."""
+
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from html.parser import HTMLParser
+
+import pytest
+from support.etcd import make_certificates
+from support.mail import MailServer, body
+
+from gateway.errors import AccessError, ConfigError, UnavailableError
+from gateway.report import alerts, mailing
+from gateway.report.document import Document, Section, printable
+from gateway.report.result import DailyReport, Fault
+from gateway.report.smtp import Smtp, parse_addresses
+
+NOON = datetime(2027, 3, 1, 12, tzinfo=UTC)
+HELLO = Document("hello", "text", ())
+[OPS] = parse_addresses("ops@example.com", "to")
+
+
+@pytest.fixture(scope="module")
+def certificates(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("certificates")
+    make_certificates(folder)
+    return folder
+
+
+@pytest.fixture
+def client(certificates, tmp_path):
+    def make(server, ca="good", password=None, address=None, **options):
+        if password:
+            (tmp_path / "password").write_text(f"{password}\r\n", encoding="utf-16")
+            options |= {"user": "ann", "password_file": str(tmp_path / "password")}
+        ca_file = ca and str(certificates / f"{ca}-ca.crt")
+        return Smtp.configure(
+            address or server.address, "cg@example.com", ca_file=ca_file, **options
+        )
+
+    return make
+
+
+@pytest.mark.parametrize("password", ["secret", "sécret 密"])
+@pytest.mark.parametrize("tls", ["starttls", "implicit"])
+def test_mail_needs_the_right_password_over_tls(certificates, client, tls, password):
+    with MailServer(certificates, tls, password) as server:
+        with pytest.raises(AccessError, match="535"):
+            client(server, tls=tls, password=f"{password}!").send(HELLO, OPS)
+        with pytest.raises(UnavailableError, match="530"):
+            client(server, tls=tls).send(HELLO, OPS)
+        client(server, tls=tls, password=password).send(HELLO, OPS)
+        assert [mail["Subject"] for mail in server.mails] == ["hello"]
+
+
+@pytest.mark.parametrize("tls", ["starttls", "implicit"])
+def test_nothing_is_sent_to_a_server_with_an_untrusted_certificate(certificates, client, tls):
+    with MailServer(certificates, tls, "secret") as server:
+        for wrong in ({"ca": "other"}, {"ca": None}, {"address": f"localhost:{server.port}"}):
+            with pytest.raises(UnavailableError, match="not trusted"):
+                client(server, tls=tls, password="secret", **wrong).send(HELLO, OPS)
+        assert server.mails == server.logins == []
+
+
+def test_plain_server_is_used_only_on_request_and_without_a_password(certificates, client):
+    with MailServer(certificates, "none") as server:
+        with pytest.raises(UnavailableError, match="STARTTLS"):
+            client(server, password="secret").send(HELLO, OPS)
+        with pytest.raises(ConfigError, match="TLS"):
+            client(server, tls="none", password="secret")
+        assert server.mails == server.logins == []
+        client(server, tls="none").send(HELLO, OPS)
+        assert len(server.mails) == 1
+
+
+@pytest.mark.parametrize(
+    ("address", "tls", "expected"),
+    [
+        ("mail", None, (587, "starttls")),
+        ("mail:465", None, (465, "implicit")),
+        ("[::1]", "implicit", (465, "implicit")),
+        ("mail:25", None, (25, "starttls")),
+    ],
+)
+def test_port_and_tls_follow_from_each_other(address, tls, expected):
+    smtp = Smtp.configure(address, "cg@example.com", tls=tls)
+    assert (smtp.endpoint.port, smtp.tls) == expected
+
+
+@pytest.mark.parametrize("text", ["", "ops", "a@", "a@b c@d", "a@b\nBcc: c@d", "ö@b", "<a@b"])
+def test_invalid_address_is_refused(text):
+    with pytest.raises(ConfigError):
+        parse_addresses(text, "to")
+
+
+def test_addresses_are_read_as_outlook_writes_them():
+    found = parse_addresses('"Müller, Jo" <jo@example.com>; ops@example.com;', "to")
+    assert [one.addr_spec for one in found] == ["jo@example.com", "ops@example.com"]
+
+
+class Page(HTMLParser):
+    def __init__(self, html):
+        super().__init__()
+        self.tags, self.texts = [], []
+        self.feed(html)
+
+    def handle_starttag(self, tag, attrs):
+        self.tags.append(tag)
+
+    def handle_data(self, data):
+        self.texts.append(data)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "<img src=x onerror='a()'>&amp;",
+        "a\r\nBcc: evil@example.com\r\n\r\n.\r\nQUIT",
+        "=?utf-8?q?a=0D=0ABcc:_evil@example.com?=",
+        "Größe-数据-🙂" * 20,
+        "a\u2028b\u202ec\x1b[31m\x85",
+    ],
+)
+def test_name_stays_text_in_headers_and_html(certificates, client, name):
+    with MailServer(certificates) as server:
+        for text in ("plain", name):
+            section = Section(text, [text], [text], [[text]])
+            client(server).send(Document(f"Copygate {text}", text, [section]), OPS)
+        plain, mail = server.mails
+    shown = printable(name)
+    assert shown.isprintable()
+    assert mail["Subject"] == f"Copygate {shown}"
+    assert mail.keys() == plain.keys()
+    assert body(mail) == body(plain).replace("plain", shown)
+    page = Page(body(mail, "html"))
+    assert page.tags == Page(body(plain, "html")).tags
+    assert page.texts.count(shown) == 5
+
+
+class Timer:
+    """Runs the mailing against a cluster that has `faults`, or fails with `error`."""
+
+    def __init__(self, server, smtp, folder):
+        self.server, self.smtp, self.folder = server, smtp, folder
+        self.now, self.faults, self.error, self.to = NOON, [], None, "ops@example.com"
+        self.given_mds = "mds:6700"
+
+    def gather(self, session):
+        if self.error:
+            raise self.error
+        times = (self.now - timedelta(days=1), self.now)
+        rest = (False, (), (), None, None, (), None, ())
+        return DailyReport("c1", None, *times, "healthy", (), *rest), self.faults
+
+    def run(self, minutes=1):
+        """Returns the subjects, without the name of the cluster."""
+        self.now += timedelta(minutes=minutes)
+        recipients, at = parse_addresses(self.to, "to"), timedelta(hours=6)
+        mailing.mail_due(
+            self, self.smtp, recipients, state_dir=self.folder, daily_at=at, now=self.now
+        )
+        self.mails = self.server.take()
+        return [mail["Subject"].removeprefix("Copygate c1: ") for mail in self.mails]
+
+
+DAILY = "daily report: healthy now, no faults"
+DISK = Fault("disk", "disk full", "free space", NOON, None, 60)
+DISK_ENDED = replace(DISK, ended=NOON + timedelta(minutes=1))
+
+
+@pytest.fixture
+def timer(certificates, client, tmp_path, monkeypatch):
+    with MailServer(certificates) as server:
+        made = Timer(server, client(server), tmp_path / "state")
+        monkeypatch.setattr(mailing, "gather", made.gather)
+        made.faults = [replace(DISK_ENDED, key="from before the first run")]
+        assert made.run() == [DAILY]
+        yield made
+
+
+def test_daily_report_is_sent_once_a_day_after_its_time(timer):
+    assert timer.run(17 * 60 + 58) == []
+    assert timer.run() == [DAILY]
+    assert timer.run() == []
+    assert timer.run(3 * 24 * 60) == [DAILY]
+
+
+@pytest.mark.parametrize("began", [NOON, None], ids=["recorded", "seen by the client"])
+def test_fault_is_mailed_when_it_begins_and_ends_but_not_when_reworded(timer, began):
+    timer.faults = [replace(DISK, began=began)]
+    assert timer.run() == ["FAULT: disk full"]
+    assert "free space" in body(timer.mails[0])
+    timer.faults = [replace(DISK, began=began, what="disk fuller")]
+    assert timer.run() == []
+    timer.faults = [replace(DISK_ENDED, what="disk fuller")] if began else []
+    assert timer.run() == ["fault ended: disk fuller"]
+    assert timer.run() == []
+
+
+def test_fault_between_two_runs_is_mailed_each_time(timer):
+    for occurrences in (1, 2):
+        timer.faults = [replace(DISK_ENDED, occurrences=occurrences)]
+        assert timer.run() == ["fault ended: disk full"]
+        assert timer.run() == []
+
+
+def test_flapping_fault_is_limited_and_delays_no_other_fault(timer):
+    sent = []
+    for minute in range(20):
+        timer.faults = [replace(DISK_ENDED if minute % 2 else DISK, occurrences=minute // 2 + 1)]
+        sent += timer.run()
+    assert len(sent) == alerts.MAILS_MAX
+    assert timer.run(45) == ["fault ended: disk full"]
+    assert "10 occurrences" in body(timer.mails[0])
+    timer.faults.append(replace(DISK, key="other", what="other"))
+    assert timer.run(0) == ["FAULT: other"]
+
+
+def test_refused_mail_is_sent_later_and_only_to_its_recipient(timer):
+    timer.to = "ann@example.com, ops@example.com"
+    assert timer.run() == [DAILY]
+    timer.server.refused = {"ann@example.com"}
+    for timer.faults in ([DISK], [DISK_ENDED], []):
+        with pytest.raises(UnavailableError, match="450"):
+            timer.run()
+    assert [mail["To"] for mail in timer.server.take()] == ["ops@example.com"] * 2
+    timer.server.refused = set()
+    assert timer.run() == ["fault ended: disk full"]
+    assert timer.mails[0]["To"] == "ann@example.com"
+
+
+def test_silent_mds_is_mailed_and_ends_no_fault(timer):
+    timer.faults = [DISK]
+    timer.run()
+    timer.error = UnavailableError("down")
+    assert timer.run() == ["FAULT: no MDS answers: down"]
+    assert timer.run() == []
+    assert timer.run(24 * 60) == ["daily report: state UNKNOWN"]
+    assert timer.run() == []
+    timer.error = None
+    assert timer.run() == ["fault ended: no MDS answers: down", DAILY]
+    assert "24 h" in body(timer.mails[0])
+
+
+def test_many_faults_make_one_mail_that_counts_all(timer):
+    timer.faults = [replace(DISK, key=str(number)) for number in range(1000)]
+    assert timer.run() == ["FAULT: disk full (and 999 more)"]
+    assert "And 900 more" in body(timer.mails[0])
+    assert timer.run() == []
+
+
+def test_damaged_state_mails_the_lasting_faults_again(timer):
+    timer.faults = [DISK]
+    timer.run()
+    (timer.folder / mailing.STATE_FILE).write_text('{"ops@example.com": [')
+    assert timer.run() == ["FAULT: disk full", DAILY]
+
+
+def test_nothing_is_sent_while_the_state_cannot_be_saved(timer, monkeypatch):
+    def full(*_):
+        raise OSError(28, "No space left on device")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(mailing, "replace_file", full)
+        with pytest.raises(OSError, match="space"):
+            timer.run(24 * 60)
+    assert timer.run() == [DAILY]
