@@ -10,13 +10,15 @@ from support.waiting import wait_until
 
 from gateway.report.gather import daily_report
 
+PASSWORD = "secret"  # noqa: S105
+
 
 def test_fault_is_mailed_once_across_a_failover(tmp_path, stack_factory, request):
     etcd = Etcd(tmp_path).start()
     request.addfinalizer(etcd.stop)
     stack = stack_factory(etcd=etcd.endpoints)
     make_certificates(tmp_path)
-    (tmp_path / "password").write_text("secret\n")
+    (tmp_path / "password").write_text(f"{PASSWORD}\n")
 
     def mail(*options, **kwargs):
         config = tmp_path / "copygate.toml"
@@ -31,7 +33,7 @@ def test_fault_is_mailed_once_across_a_failover(tmp_path, stack_factory, request
     def silent():
         return [f for f in daily_report(session).faults if f.key == "silent 1" and f.began]
 
-    with MailServer(tmp_path, password="secret") as server, stack.new_session() as session:
+    with MailServer(tmp_path, password=PASSWORD) as server, stack.new_session() as session:
         [test] = mail("--test")
         assert "Test:" in test["Subject"]
         assert "no record of" in test["Subject"]

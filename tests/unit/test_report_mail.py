@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The report's mail: TLS, login, names, and what the timer sends when."""
+# ruff: noqa: S106
 
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
