@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Login links and tokens for the web interface."""
+"""Login links, tokens and passwords for the web interface."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Login:
 
     id: str
     kind: str
-    """One of link, browser, token and job."""
+    """One of link, browser, token, job and password."""
     name: str
     user: str
     owner: str
@@ -55,6 +55,19 @@ class Login:
         return f"{url}/login#{self.secret}"
 
 
+@dataclass(frozen=True, slots=True)
+class Password:
+    """The state of a user's password. The times are null while none is set."""
+
+    name: str
+    """To log in with. It is empty for a caller without an identity in a secured cluster."""
+    created: datetime | None
+    expires: datetime | None
+    """Renewing the user's certificate extends this."""
+    needs_current: bool
+    """Whether this caller must give the current password to change or remove it."""
+
+
 class Logins:
     """An administrator lists and revokes the logins of all users, and others only their own."""
 
@@ -66,14 +79,13 @@ class Logins:
         if not name.isprintable():
             raise InvalidArgumentError("a token's name must be printable text")
         secret, digest = _new_secret()
-        own = None if self._session.login else identity.find(self._session.identity)
         request = web.CreateLoginRequest(
             digest=digest,
             kind=kind,
             owner=self._session.owner,
             name=name,
             lifetime_s=as_uint32(expires_s),
-            credential_id=own.credential_id if own else None,
+            credential_id=self._credential_id(),
         )
         return _login(self._session.call(request), secret)
 
@@ -81,6 +93,40 @@ class Logins:
         """Exchanges the secret of a link for that of a browser. Raises AccessError."""
         secret, digest = _new_secret()
         return _login(self._session.call(web.RedeemLinkRequest(secret=link, digest=digest)), secret)
+
+    def log_in(self, name: str, password: str, address: str) -> Login:
+        """Exchanges a password for the secret of a browser at `address`. Raises AccessError."""
+        secret, digest = _new_secret()
+        request = web.LogInRequest(
+            user=_text(name), password=_text(password), digest=digest, client_address=address
+        )
+        return _login(self._session.call(request), secret)
+
+    def password(self) -> Password:
+        """The state of the caller's password."""
+        request = web.GetPasswordRequest(credential_id=self._credential_id())
+        return _password(self._session.call(request))
+
+    def set_password(self, password: str, current: str = "", address: str = "") -> Password:
+        """Sets the caller's password. Replacing one logs out the user's other browsers.
+
+        Only a login gives `current`, and the `address` of its browser.
+        """
+        request = web.SetPasswordRequest(
+            credential_id=self._credential_id(),
+            current=_text(current),
+            client_address=address,
+            password=_text(password),
+            owner=self._session.owner,
+        )
+        return _password(self._session.call(request))
+
+    def remove_password(self, current: str = "", address: str = "") -> Password:
+        """Also logs out the user's other browsers. Raises NotFoundError."""
+        request = web.RemovePasswordRequest(
+            credential_id=self._credential_id(), current=_text(current), client_address=address
+        )
+        return _password(self._session.call(request))
 
     def current(self) -> Login:
         """The login of a session from `Session.acting_as`. Raises AccessError if it has ended."""
@@ -97,6 +143,25 @@ class Logins:
     def servers(self) -> tuple[str, ...]:
         """The URLs of the running web servers."""
         return tuple(self._session.call(web.WebServersRequest()).urls)
+
+    def _credential_id(self) -> int | None:
+        own = None if self._session.login else identity.find(self._session.identity)
+        return own.credential_id if own else None
+
+
+def _text(typed: str) -> str:
+    """The error of protobuf for invalid Unicode would quote the text."""
+    if any("\ud800" <= character <= "\udfff" for character in typed):
+        raise InvalidArgumentError("the name or password is not valid Unicode text")
+    return typed
+
+
+def _password(response: web.PasswordResponse) -> Password:
+    created, expires = (
+        datetime.fromtimestamp(seconds, UTC) if seconds else None
+        for seconds in (response.created_s, response.expires_s)
+    )
+    return Password(response.name, created, expires, response.needs_current)
 
 
 def _new_secret() -> tuple[str, bytes]:

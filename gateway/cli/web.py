@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""`copygate web`: the web server, and the links and tokens for it."""
+"""`copygate web`: the web server, and the links, passwords and tokens for it."""
 
 from __future__ import annotations
 
+import sys
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,7 @@ from gateway.cli.app import PERIOD, App, pass_app, setup_log, table
 from gateway.daemon.lifecycle import Stopper, run_daemon, stop_with_parent
 from gateway.errors import ConfigError, UnavailableError
 from gateway.rpc.endpoint import parse_endpoint
+from gateway.textfile import read_secret
 from gateway.units import format_period, parse_period
 from gateway.web.settings import LISTEN, READY, Settings, parse_url
 
@@ -46,8 +48,9 @@ _FILE = click.Path(path_type=Path, readable=False)  # the subcommands' users nee
 def web(app: App, *, listen: str, url: str | None, child: bool, **options: Any) -> None:
     """Serve the web page and the HTTP API.
 
-    Every request needs a login: a browser gets one from `copygate web login`, and a program from
-    `copygate web token create`. In a secured cluster, the server needs the role gateway.
+    Every request needs a login: a browser gets one from `copygate web login` or with a password,
+    and a program from `copygate web token create`. In a secured cluster, the server needs the role
+    gateway.
 
     \b
     copygate web
@@ -119,6 +122,46 @@ def login(app: App, *, url: str | None, expires: int) -> None:
 
 
 @web.group()
+def password() -> None:
+    """Manage your password for the web page."""
+
+
+@password.command("set")
+@click.option(
+    "--password-file", type=_FILE,
+    help="Read the password from this file (default: a prompt, or standard input).",
+)  # fmt: skip
+@pass_app
+def set_password(app: App, *, password_file: Path | None) -> None:
+    """Set or change the password with which you log in.
+
+    It has 12 to 256 characters, gives the roles and scope of this command's identity, and ends with
+    that identity. In a cluster without users, the name to log in with is admin. Changing a password
+    logs out your browsers.
+    """
+    source = None if str(password_file) == "-" else password_file
+    if source is None and sys.stdin.isatty():
+        name = Logins(app).password().name  # fails before the prompt if the MDS cannot be used
+        label = f"New password for {name}" if name else "New password"
+        text = click.prompt(label, hide_input=True, confirmation_prompt=True, err=True)
+    else:
+        text = read_secret(source or sys.stdin.buffer, "the password")
+    made = Logins(app).set_password(text)
+    app.emit(made, lambda: click.echo(f"set the password; log in with the name {made.name}"))
+
+
+@password.command("remove")
+@pass_app
+def remove_password(app: App) -> None:
+    """Remove your password, and log out your browsers.
+
+    An administrator removes that of another user with `copygate web token revoke`.
+    """
+    left = Logins(app).remove_password()
+    app.emit(left, lambda: click.echo(f"removed the password of {left.name}"))
+
+
+@web.group()
 def token() -> None:
     """Manage the tokens of programs, and the logins of browsers."""
 
@@ -143,7 +186,7 @@ def create(app: App, *, name: str, expires: int) -> None:
 @token.command("list")
 @pass_app
 def list_logins(app: App) -> None:
-    """List your tokens and logins, or all as an administrator."""
+    """List your tokens, logins and password, or all as an administrator."""
     found = Logins(app).list()
     rows = [(o.id, o.kind, o.name, o.user, f"{o.expires:%Y-%m-%d %H:%M} UTC") for o in found]
     app.emit(found, lambda: table(("id", "kind", "name", "user", "expires"), rows, "no tokens"))
@@ -153,6 +196,6 @@ def list_logins(app: App) -> None:
 @click.argument("login_id", metavar="ID")
 @pass_app
 def revoke(app: App, login_id: str) -> None:
-    """End a token or login at once, on all web servers."""
+    """End a token, login or password at once, on all web servers."""
     ended = Logins(app).revoke(login_id)
     app.emit(ended, lambda: click.echo(f"revoked the {ended.kind} {ended.id} of {ended.user}"))

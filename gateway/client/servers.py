@@ -61,7 +61,7 @@ REPEATABLE = {
     *("ListExports", "GetExport", "GetState", "PruneDone", "GetAttributes", "ReportFileService"),
     *("CreateSnapShot", "ListSnapShot", "ProtectSnapShot", "UnprotectSnapShot"),
     *("FetchAuthority", "Reissue", "SetBlockSize", "GetTimeline"),
-    *("GetLogin", "ListLogins", "AuthorizeIo", "WebServers", "FindVolumes"),
+    *("GetLogin", "ListLogins", "AuthorizeIo", "WebServers", "FindVolumes", "GetPassword"),
 }
 """Methods that may be called again when it is not known what became of a call."""
 

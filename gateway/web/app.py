@@ -15,7 +15,7 @@ from starlette.types import ASGIApp
 
 from gateway.base.results import to_json
 from gateway.errors import CopygateError
-from gateway.web import api_cluster, api_exports, api_volumes, connect_pages, login, pages
+from gateway.web import account, api_cluster, api_exports, api_volumes, connect_pages, login, pages
 from gateway.web.attempts import WINDOW_S
 from gateway.web.checks import Checks
 from gateway.web.failures import Error, Failure, HttpError, internal_error, status_of
@@ -35,9 +35,9 @@ def create_app(site: Site) -> ASGIApp:
         redirect_slashes=False,
     )
     app.state.site = site
-    for router in (api_cluster.router, api_volumes.router, api_exports.router):
+    for router in (api_cluster.router, api_volumes.router, api_exports.router, account.router):
         app.include_router(router, prefix=API)
-    for router in (login.router, pages.router, connect_pages.router):
+    for router in (login.router, account.pages, pages.router, connect_pages.router):
         app.include_router(router, include_in_schema=False)
 
     @app.get(f"{API}/openapi.json", include_in_schema=False)

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 
 from gateway.errors import AccessError, UnavailableError
-from gateway.mds.security.logins import ENDED
+from gateway.mds.security.logins import ENDED, TOO_MANY_ATTEMPTS, WRONG_PASSWORD
 from gateway.web.failures import HttpError
 
 ATTEMPTS_MAX = 20
@@ -18,6 +18,21 @@ ATTEMPTS_MAX = 20
 WINDOW_S = 60
 REMEMBERED_MAX = 10_000
 LOGIN_HINT = "get a link with `copygate web login`, or a token with `copygate web token create`"
+
+
+@contextlib.contextmanager
+def checking_password(status: int) -> Iterator[None]:
+    """Surrounds a call with a password, which the MDS limits. `status` is that of a wrong one."""
+    try:
+        yield
+    except AccessError as error:
+        link = "log in with a link from `copygate web login`"
+        if error.message == TOO_MANY_ATTEMPTS:
+            raise HttpError(429, error.message, f"try again in a minute, or {link}") from None
+        if error.message == WRONG_PASSWORD:
+            message = error.message if status == 401 else "the current password is wrong"
+            raise HttpError(status, message, f"to set a new password, {link}") from None
+        raise
 
 
 class Attempts:

@@ -4,10 +4,11 @@
 from fastapi import APIRouter, Request, Response
 from fastapi.responses import JSONResponse
 
-from gateway.api.logins import Logins
+from gateway.api.logins import Login, Logins
+from gateway.web.attempts import checking_password
 from gateway.web.render import render
 from gateway.web.routes import Body
-from gateway.web.site import Site, User, site_of
+from gateway.web.site import User, site_of
 
 router = APIRouter()
 
@@ -15,6 +16,11 @@ router = APIRouter()
 class Link(Body):
     link: str
     """The whole link, or only its secret."""
+
+
+class Credentials(Body):
+    name: str = ""
+    password: str = ""
 
 
 @router.get("/login")
@@ -27,26 +33,36 @@ def log_in(request: Request, body: Link) -> Response:
     site, secret = site_of(request), body.link.rpartition("#")[2].strip()
     with site.attempts.verifying(site.address_of(request), secret):
         login = Logins(site.session).redeem(secret)
-    return _set_cookie(
-        site, login.secret or "", int((login.expires - login.created).total_seconds())
-    )
+    return _set_cookie(request, login)
+
+
+@router.post("/login/password")
+def log_in_with_password(request: Request, body: Credentials) -> Response:
+    site = site_of(request)
+    with checking_password(401):
+        login = Logins(site.session).log_in(body.name, body.password, site.address_of(request))
+    return _set_cookie(request, login)
 
 
 @router.post("/logout")
-def log_out(user: User) -> Response:
+def log_out(request: Request, user: User) -> Response:
     Logins(user.session).revoke(user.login.id)
-    return _set_cookie(user.site, "", 0)
+    return _set_cookie(request, None)
 
 
-def _set_cookie(site: Site, secret: str, lifetime_s: int) -> Response:
-    response = JSONResponse({})
+def _set_cookie(request: Request, login: Login | None) -> Response:
+    """Lax lets links from other sites work. No GET changes anything, and Checks guards the rest."""
+    site, response = site_of(request), JSONResponse({})
+    path = site.settings.prefix or "/"
+    if site.former_cookie in request.cookies:  # its login would return after a logout
+        response.delete_cookie(site.former_cookie, path)
     response.set_cookie(
-        site.cookie,
-        secret,
-        max_age=lifetime_s,
-        path=site.settings.prefix or "/",
+        site.cookie(),
+        (login and login.secret) or "",
+        max_age=int((login.expires - login.created).total_seconds()) if login else 0,
+        path=path,
         secure=site.settings.is_https,
         httponly=True,
-        samesite="strict",
+        samesite="lax",
     )
     return response

@@ -72,6 +72,7 @@ def route(router: APIRouter, request: str, status: int = 200) -> Callable[[_F], 
         known = {name for name in signature.parameters if f"{{{name}" not in path} - {
             "user",
             "body",
+            "request",
         }
         if "selection" in known:
             known ^= {"selection", *Selection.__annotations__}

@@ -18,7 +18,6 @@ from gateway import cancellation
 from gateway.base.session import Session
 from gateway.daemon import background
 from gateway.errors import ConfigError, CopygateError, UnavailableError
-from gateway.proto.web_pb2 import WebServersRequest
 from gateway.rpc.sockets import bind_error, bind_tcp, socket_reason
 from gateway.security import pem
 from gateway.web.app import create_app
@@ -51,7 +50,7 @@ async def running(session: Session, settings: Settings) -> AsyncIterator[str]:
     site, stop = Site(session, settings), threading.Event()
     server = _Server(_configure(site))
     try:
-        await asyncio.to_thread(lambda: session.call(WebServersRequest(url=settings.url)))
+        await asyncio.to_thread(site.announce)
     except UnavailableError as error:
         log.warning("%s", error)
     serving = background.start(server.serve(sockets), "the web server")
@@ -104,4 +103,4 @@ def _announce(site: Site, stop: threading.Event) -> None:
     while not stopping:
         stopping = stop.wait(ANNOUNCE_S)
         with contextlib.suppress(CopygateError), cancellation.scope(stop):
-            site.session.call(WebServersRequest(url=site.settings.url, stopping=stopping))
+            site.announce(stopping=stopping)

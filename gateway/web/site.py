@@ -18,6 +18,7 @@ from gateway.backup.operations.results import BackupInfo
 from gateway.base.session import Session
 from gateway.errors import BusyError, NotFoundError, UnavailableError
 from gateway.library.connection import Connection
+from gateway.proto.web_pb2 import WebServersRequest
 from gateway.web.attempts import LOGIN_HINT, Attempts
 from gateway.web.failures import HttpError
 from gateway.web.jobs import Jobs
@@ -38,8 +39,9 @@ class Site:
         self.settings = settings
         self.attempts = Attempts()
         self.jobs = Jobs()
-        # Browsers share cookies between the ports of a host.
-        self.cookie = "copygate_" + hashlib.sha256(settings.url.encode()).hexdigest()[:8]
+        self.former_cookie = _cookie_name(settings.url)
+        """The cookie's name in earlier releases, and with an older MDS."""
+        self._cluster_id: int | None = None
         self._backups: dict[str, BackupInfo] = {}
         self._backups_due = 0.0
         self._backups_lock = threading.Lock()
@@ -54,6 +56,19 @@ class Site:
             yield
         finally:
             self._slow.release()
+
+    def announce(self, *, stopping: bool = False) -> None:
+        """Tells the MDS this server's URL, and learns which cluster it serves."""
+        request = WebServersRequest(url=self.settings.url, stopping=stopping)
+        self._cluster_id = self.session.call(request).cluster
+
+    def cookie(self) -> str:
+        """Each cluster has its own name, because browsers share cookies between ports."""
+        if self._cluster_id is None:
+            self.announce()
+        if not self._cluster_id:
+            return self.former_cookie
+        return _cookie_name(f"{self._cluster_id} {self.settings.is_https} {self.settings.prefix}")
 
     def address_of(self, request: Request) -> str:
         """Of X-Forwarded-For, only the last entry is the proxy's own."""
@@ -97,6 +112,10 @@ class Caller:
         return self.is_admin or "monitor" in self.login.roles
 
 
+def _cookie_name(text: str) -> str:
+    return "copygate_" + hashlib.sha256(text.encode()).hexdigest()[:8]
+
+
 def site_of(request: Request) -> Site:
     site: Site = request.app.state.site
     return site
@@ -109,7 +128,9 @@ def _authenticate(
     request: Request, bearer: Annotated[HTTPAuthorizationCredentials | None, Depends(_BEARER)]
 ) -> Caller:
     site = site_of(request)
-    secret = bearer.credentials if bearer else request.cookies.get(site.cookie)
+    secret, cookies = bearer.credentials if bearer else None, request.cookies
+    if cookies and not bearer:
+        secret = cookies.get(site.cookie()) or cookies.get(site.former_cookie)
     if not secret or len(secret) > SECRET_MAX:
         raise HttpError(401, "not logged in", LOGIN_HINT)
     with site.attempts.verifying(site.address_of(request), secret):

@@ -133,7 +133,7 @@ REASONS = {
     ),
     "system-files": "it writes files of the local machine, not of the cluster",
     "volume unlink, volumes.unlink": "the exports model removes links with `volume delete`",
-    "web, web login, web token create, web token revoke": (
+    "web, web login, web password remove, web password set, web token create, web token revoke": (
         "they change only logins; the routes of the web server call the library"
     ),
 }

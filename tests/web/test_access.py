@@ -35,7 +35,7 @@ def test_every_route_needs_a_login(web, api):
     described = api("GET /openapi.json")["paths"]
     routes = [(method, path) for path, methods in described.items() for method in methods]
     routes += [("get", one.path) for one in (*pages.router.routes, *connect_pages.router.routes)]
-    routes += [("get", "/api/v1/openapi.json"), ("post", "/logout")]
+    routes += [("get", "/api/v1/openapi.json"), ("get", "/account"), ("post", "/logout")]
     assert len(routes) > 40
     for client in (Http(web.url), Http(web.url, web.login("link").secret)):
         for method, path in routes:
@@ -46,7 +46,7 @@ def test_link_logs_in_once_and_logout_ends_the_login(web, secured):
     link, browser = secured.copygate("web", "login").stdout.strip(), Http(web.url)
     assert link.startswith(f"{web.url}/login#")
     cookie = browser.log_in(link).headers["set-cookie"]
-    assert {"httponly", "samesite=strict"} <= set(cookie.lower().split("; "))
+    assert {"httponly", "samesite=lax"} <= set(cookie.lower().split("; "))
     assert Http(web.url).log_in(link).status_code == 401
     copy = Http(web.url, browser.cookies.values()[0])
     assert copy("GET /login")["roles"] == ["admin"]

@@ -14,12 +14,15 @@ from support.waiting import wait_until
 from support.web import Http, Web
 
 from gateway.api import join
+from gateway.api.logins import Logins
 from gateway.api.volumes import Volumes
 from gateway.errors import ConfigError, UnsupportedError
 from gateway.proto import security_pb2 as sec
 from gateway.rpc.endpoint import Endpoint
 from gateway.web.settings import Settings
 from gateway.web.site import SLOW_MAX
+
+PASSWORD = {"name": "admin", "password": "correct horse battery"}
 
 
 def test_up_prints_a_link_and_takes_its_server_along(tmp_path):
@@ -118,6 +121,7 @@ def test_restored_metadata_revives_no_login(stack, tmp_path):
     data = ("--data", stack.folder / "mds")
     with Web(stack) as web:
         old = web.api()
+        stack.copygate("web", "password", "set", stdin=PASSWORD["password"].encode())
         stack.copygate("mds", *data, "backup", tmp_path / "backup")
         old("POST /volumes", 201, name="later", size="4M")
         stack.mds.stop()
@@ -126,6 +130,7 @@ def test_restored_metadata_revives_no_login(stack, tmp_path):
         stack.mds.start()
         wait_until(lambda: old.get("/").status_code == 401, interval=0.2)
         assert web.api().get("/").status_code == 200
+        assert Http(web.url).post("/login/password", json=PASSWORD).status_code == 401
 
 
 def test_login_survives_a_failover(etcd, tmp_path):
@@ -134,11 +139,12 @@ def test_login_survives_a_failover(etcd, tmp_path):
         api = web.api()
         api("POST /volumes", 201, name="kept", size="4M")
         with web.session() as session:
-            session.status()
+            Logins(session).set_password(PASSWORD["password"])
             leader = session.client._servers.current
         stack.metadata_servers[web.grpc.split(",").index(leader)].stop()
         wait_until(lambda: api.get("/api/v1/volumes").ok, interval=0.2)
         assert api("GET /volumes")["total"] == 1
+        assert Http(web.url).post("/login/password", json=PASSWORD).ok
 
 
 @pytest.mark.timeout(BUILD_TIMEOUT_S)
@@ -151,6 +157,7 @@ def test_earlier_mds_refuses_logins_and_still_rolls_back(tmp_path):
     with stack, Web(stack).session() as session:
         stack.create_volume("v", "4M")
         stack.copygate("web", "--listen", "127.0.0.1:0", status=11)
+        stack.copygate("web", "password", "set", stdin=PASSWORD["password"].encode(), status=11)
         with pytest.raises(UnsupportedError):
             session.acting_as("any", "copygate").status()
         stack.copygate("snapshot", "create", "v@s")

@@ -53,7 +53,7 @@ class Guard:
             reply = await self._serve(method, rule, request, attachment, peer)
         except BaseException as error:
             if _is_denial(error):
-                record(reason=str(error))
+                record(reason=str(error), **trail.outcome(error))
                 self._note_chunkserver(request, peer)
             elif isinstance(error, NoAuthorityError):
                 record(reason=str(error))

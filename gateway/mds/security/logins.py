@@ -19,6 +19,16 @@ PER_USER_MAX = 100
 """Of each kind. A new one replaces the oldest, except for tokens."""
 NAME_MAX = 64
 ENDED = "the login is not valid: it was used, has expired or was revoked"
+WRONG_PASSWORD = "the name or the password is wrong"  # noqa: S105 - a message
+TOO_MANY_ATTEMPTS = "too many attempts with a password"
+
+
+class PasswordError(DeniedError):
+    """`user` is for the audit log only. It is empty unless the name has a password."""
+
+    def __init__(self, detail: str, user: str) -> None:
+        super().__init__(detail)
+        self.user = user
 
 
 def create(txn: Transaction, digest: bytes, login: LoginRecord) -> LoginRecord:
@@ -71,11 +81,25 @@ def remove(txn: Transaction, matches: Callable[[LoginRecord], bool]) -> list[Log
     return list(found.values())
 
 
+def remove_browsers(txn: Transaction, password: LoginRecord, keep: LoginRecord | None) -> None:
+    """Ends the logins that a former password may have given, except that of the caller."""
+    remove(
+        txn,
+        lambda login: (
+            (login.kind, login.credential_id) == ("browser", password.credential_id)
+            and (keep is None or login.id != keep.id)
+        ),
+    )
+
+
 def remove_of(txn: Transaction, user: str) -> None:
-    """Ends a user's logins, so that enabling the user again does not revive them."""
+    """Ends a user's logins and password, so that enabling the user again does not revive them."""
     remove(txn, lambda login: login.user == user)
 
 
 def scan(txn: Transaction) -> Iterator[tuple[bytes, LoginRecord]]:
+    """All records, without the hashes of passwords."""
     for key, value in txn.scan(Space.LOGINS, skip_damaged=True):
-        yield key, parse(LoginRecord, value)
+        login = parse(LoginRecord, value)
+        login.ClearField("password")
+        yield key, login

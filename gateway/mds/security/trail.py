@@ -8,6 +8,7 @@ from typing import Any
 from google.protobuf.json_format import MessageToDict
 
 from gateway.daemon.audit import TEXT_MAX
+from gateway.mds.security.logins import PasswordError
 from gateway.mds.security.rules import Rule
 from gateway.proto import export_pb2 as ex
 from gateway.proto import security_pb2 as sec
@@ -25,7 +26,7 @@ _FIELDS = frozenset(
         *("cancel", "forget", "paused", "copy_rate", "spread_leaders", "replicas", "incomplete"),
         *("name", "id", "roles", "scope", "grant", "revoke", "disabled", "hosts", "graceful"),
         *("uses", "allow_plain", "replace", "lifetime_s", "force", "schedule"),
-        *("link", "replaces", "writer", "released", "kind", "writable"),
+        *("link", "replaces", "writer", "released", "kind", "writable", "client_address"),
     }
 )
 _MESSAGES = frozenset({"scope", "grant", "schedule", "link", "replaces"})
@@ -46,7 +47,9 @@ def describe(rule: Rule, request: Any) -> dict[str, object]:
 
 
 def outcome(response: Any) -> dict[str, str]:
-    """Which token or certificate a request has created."""
+    """Which token or certificate a request has created, or whose password it has failed."""
+    if isinstance(response, PasswordError) and response.user:
+        return {"login_of": response.user}
     if isinstance(response, sec.TokenRecord):
         return {"token_id": response.id}
     if isinstance(response, sec.CertificateResponse):

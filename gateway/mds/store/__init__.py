@@ -65,7 +65,7 @@ class Space(enum.IntEnum):
     LUN_HISTORY = 36  # target's name -> LunHistory
     FORMER_EXPORTS = 40  # file u64, a snapshot's name or nothing -> StoredExport
     LINKS = 41  # the IDs of a Ceph image, see volumes/linked.py -> file u64
-    LOGINS = 42  # SHA-256 of the secret -> LoginRecord of web.proto
+    LOGINS = 42  # SHA-256 of the secret, or "password" and that of a name -> LoginRecord
     DESCRIPTION_LOG = 47  # revision u64 -> DescriptionLogEntry
     JOBS = 51  # file u64 -> JobRecords of conditions.proto
     # Only in the store of the file metadata service. Below FS_SYSTEMS, each key begins with the

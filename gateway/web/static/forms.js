@@ -141,6 +141,7 @@ function logInWithLink() {
   history.replaceState(null, "", location.pathname);
   submit(form);
   form.reset();
+  form.querySelector("[type=submit]").focus(); // scrolls to a refusal
 }
 
 document.addEventListener("click", ({ target }) => {

@@ -46,6 +46,7 @@ def facts() -> Iterator[str]:
         directory = Path(name)
         Path("image.raw").write_bytes(b"\x01" * (1 << 20))
         Path("topology.toml").write_text(scenario.TOPOLOGY)
+        Path("password").write_text("correct horse battery")
         values = {"run": directory / "run", "port": free_port()}
         options = [*FREE_PORTS, "--nbd", f"unix:{directory}/nbd"]
         options += ["--wal-size", "64M", "--volume", "disk:1G"]

@@ -105,6 +105,8 @@ COMMANDS = (
     "web login --url http://127.0.0.1",
     "web token create script",
     "web token list",
+    "web password set --password-file password",
+    "web password remove",
     "cluster init --identity admin --machine-identity machine",
     "cluster token",
     "cluster token --list",

@@ -32,7 +32,8 @@ TABLE = {
         GetFileInfo ListDir GetAllocatedSize GetFileSize FindFileMountPoint ListSnapShot GetState
         CheckSnapShotStatus GetSnapShotFileSegment GetOrAllocateSegment ListExports
         GetChunkServerListInCopySets GetTopology PoolLimits GetAttributes
-        CreateLogin GetLogin ListLogins RevokeLogin WebServers FindVolumes GetConditions""",
+        CreateLogin GetLogin ListLogins RevokeLogin WebServers FindVolumes GetConditions
+        GetPassword SetPassword RemovePassword""",
     "admin gateway writer reader": """
         OpenFile RefreshSession WatchFile CloseFile UpdateLink AuthorizeIo""",
     "admin gateway writer": """
@@ -40,7 +41,7 @@ TABLE = {
         CreateSnapShot DeleteSnapShot ProtectSnapShot UnprotectSnapShot ScheduleSnapshots CloneFile
         CreateCloneFile SetCloneFileStatus DetachClone SetState AwaitState SetAttributes
         MarkRollback SetBlockSize RecordJob ForgetJobs""",
-    "admin gateway": "RestoreFile GetExport GetAccess ReportFileService RedeemLink",
+    "admin gateway": "RestoreFile GetExport GetAccess ReportFileService RedeemLink LogIn",
     "admin monitor chunkserver": "ListCopysets",
     "admin monitor": "ListDaemons ListPools Schedule GetMove GetSecurity ListUsers GetTimeline",
     "admin": """

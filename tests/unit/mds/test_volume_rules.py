@@ -129,7 +129,7 @@ UNGUARDED = {
         CreateLogin RedeemLink GetLogin ListLogins RevokeLogin WebServers GetAuthority Join CheckIn
         Renew Reissue FetchAuthority GetAccess GetSecurity ListUsers ListTokens InitAuthority
         RenewAuthority SetPolicy CreateToken RevokeToken CreateUser ChangeUser RotateUser
-        DeleteUser""",
+        DeleteUser LogIn GetPassword SetPassword RemovePassword""",
 }
 
 
