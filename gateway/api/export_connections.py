@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 
 from gateway.api import export_state
@@ -67,6 +67,8 @@ class ExportConnections:
     registrations: tuple[Registration, ...]
     reservation: str | None
     """The type of the reservation, in words."""
+    revision: int = field(default=0, compare=False)
+    """It grows with each change of the target's settings, LUNs or gateways."""
 
 
 def describe(session: Session, path: str) -> ExportConnections:
@@ -106,6 +108,7 @@ def describe(session: Session, path: str) -> ExportConnections:
             for found in state.registrations
         ),
         reservation=_reservation(state),
+        revision=entry.revision,
     )
 
 

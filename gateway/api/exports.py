@@ -144,13 +144,15 @@ class Exports:
         as_before: bool = False,
         only_new: bool = False,
         add_local: bool = True,
+        if_revision: int | None = None,
     ) -> Exported:
         """Exports a volume or snapshot, or changes its export; omitted settings keep their values.
 
         `chap` and `mutual_chap` are pairs of user name and secret. An empty `acl` admits any
         initiator. `discovery_chap` requires CHAP for discovery too. With `as_before`, a new export
         takes all omitted settings from the volume's last one. `only_new` raises ExistsError instead
-        of changing a target, which other volumes may share.
+        of changing a target, which other volumes may share. With `if_revision`, it raises
+        NotFoundError unless the target exists and has that revision; see `connections`.
 
         Waits until the target's running gateways enforce the change; see `unconfirmed`.
 
@@ -190,7 +192,14 @@ class Exports:
             self._check_gateway(gateway)
         around = self._surroundings(add_local) if gateway is None else None
         serving = self._gateways_by_target()
-        done = put_change(session, change, as_before=as_before, only_new=only_new, around=around)
+        done = put_change(
+            session,
+            change,
+            as_before=as_before,
+            only_new=only_new,
+            around=around,
+            if_revision=if_revision,
+        )
         here = self._local("settle", revision=done.revision, iqn=done.iqn)
         result = Exported(
             done.iqn,
@@ -218,16 +227,22 @@ class Exports:
         )
 
     def delete(
-        self, volume: str, *, gateway: str | None = None, if_id: int | None = None
+        self,
+        volume: str,
+        *,
+        gateway: str | None = None,
+        if_id: int | None = None,
+        if_revision: int | None = None,
     ) -> Unexported:
         """Removes a volume's export, or one gateway of it. Succeeds if there is no export.
 
         Waits until the running gateways have ended the volume's writes; see `unconfirmed`. With
-        `if_id`, raises NotFoundError if the name has passed to a volume with another ID.
+        `if_id`, raises NotFoundError if the name has passed to a volume with another ID, and with
+        `if_revision` if the target has another revision.
         """
         path = volume_path(volume)
         serving = self._gateways_by_target()
-        iqn, revision = remove_export(self._session, path, gateway, if_id)
+        iqn, revision = remove_export(self._session, path, gateway, if_id, if_revision)
         if iqn is None:
             # An earlier call may have ended before its gateways confirmed.
             former = former_export(self._session, path, as_before=True)

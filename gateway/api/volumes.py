@@ -26,13 +26,12 @@ from gateway.errors import BusyError, InvalidArgumentError, NotFoundError
 from gateway.health.condition import Condition, with_link_error
 from gateway.health.volumes import conditions
 from gateway.proto import nameserver2_pb2 as ns
-from gateway.proto.web_pb2 import FindVolumesRequest
 from gateway.records import Volume
 from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.transfer.move_result import MoveResult
 from gateway.units import format_size, parse_size
 from gateway.volume_rules import Operation
-from gateway.volumes import links, namespace, permission, rewriting, space
+from gateway.volumes import links, namespace, permission, rewriting, searching, space
 from gateway.volumes.names import MARK, volume_path
 from gateway.volumes.namespace import walk
 from gateway.volumes.usage import used_bytes
@@ -265,20 +264,25 @@ class Volumes:
         limit: int = 50,
         deleted: bool = False,
         moving: bool = False,
+        level: str | None = None,
     ) -> tuple[builtins.list[VolumeInfo], int]:
         """Returns a page of the volumes whose paths contain `text`, and the number of matches.
 
         `sort` is path, size, created or pool, with "-" in front for descending order. `deleted`
-        searches the recycle bin, and `moving` only the volumes with an unfinished move.
+        searches the recycle bin, and `moving` only the volumes with an unfinished move. `level`
+        selects the volumes whose condition is "ok", "warning" or "fault".
         """
-        if not (0 <= offset < 1 << 32 and 0 <= limit < 1 << 32):
-            raise InvalidArgumentError("the offset or the limit is out of range")
-        request = FindVolumesRequest(
-            search=text, sort=sort, offset=offset, limit=limit, deleted=deleted, moving=moving
+        found, total = searching.find(
+            self._session, text, sort, offset, limit, deleted=deleted, moving=moving, level=level
         )
-        page = self._session.call(request)
-        found = [volume_info(Volume.of(info), info.fileName) for info in page.volumes]
-        return self._with_conditions(found), page.total
+        return self._with_conditions([volume_info(one, one.name) for one in found]), total
+
+    def search_directories(
+        self, text: str = "", *, sort: str = "path", offset: int = 0, limit: int = 50
+    ) -> tuple[builtins.list[DirectoryInfo], int]:
+        """Like `search`, for the directories at all depths."""
+        found, total = searching.find(self._session, text, sort, offset, limit, directories=True)
+        return [_directory_info(one, one.name) for one in found], total
 
     def _with_conditions(self, entries: builtins.list[_Entry]) -> builtins.list[_Entry]:
         live = [e.path for e in entries if _is_live(e)]

@@ -10,6 +10,7 @@ from gateway.api.balance import Balance, configure
 from gateway.api.copysets import Copysets
 from gateway.base.results import to_json
 from gateway.cli.app import SIZE, App, pairs, pass_app, table
+from gateway.cli.audit import audit
 from gateway.cli.security import init, renew_authority, secure, token
 from gateway.cli.status import FAILING, status
 from gateway.units import format_period, format_size
@@ -28,7 +29,7 @@ def cluster() -> None:
     """
 
 
-for command in (status, init, token, secure, renew_authority):
+for command in (status, init, token, secure, renew_authority, audit):
     cluster.add_command(command)
 
 

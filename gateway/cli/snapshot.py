@@ -16,7 +16,7 @@ from gateway.cli.rollback import printed_notes
 from gateway.units import format_size
 from gateway.volumes.names import MARK as MARK  # noqa: PLC0414 - its former location
 from gateway.volumes.retention import COUNT_MAX as COUNT_MAX  # noqa: PLC0414
-from gateway.volumes.retention import format_rule
+from gateway.volumes.retention import format_interval, format_rule
 from gateway.volumes.retention import parse_keep as parse_keep  # noqa: PLC0414
 from gateway.volumes.snapshots import find as find  # noqa: PLC0414
 
@@ -237,16 +237,8 @@ def schedule(app: App, *, volume: str, every: int | None, keep: str | None, off:
             click.echo(f"{found.volume} has no schedule")
             return
         kept = ",".join(format_rule(rule.count, rule.period_s) for rule in found.keep)
-        click.echo(f"{found.volume}: every {_short(found.every_s)}, keeps {kept}")
+        click.echo(f"{found.volume}: every {format_interval(found.every_s)}, keeps {kept}")
         if found.problem:
             click.echo(f"  scheduled snapshots are not being created: {found.problem}")
 
     app.emit(found, human)
-
-
-def _short(period_s: int) -> str:
-    """As the options have it: 24h."""
-    for unit, length in (("w", 604_800), ("d", 86_400), ("h", 3600), ("m", 60)):
-        if period_s % length == 0:
-            return f"{period_s // length}{unit}"
-    return f"{period_s}s"

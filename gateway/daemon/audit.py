@@ -21,6 +21,7 @@ log = logging.getLogger(__name__)
 FILE_NAME = "audit.log"
 FILE_BYTES_MAX = 16 << 20
 OLD_FILES = 4
+RECENT_BYTES = 2 << 20
 TEXT_MAX = 1024
 WINDOW_S = 10.0
 REFUSALS_PER_CALLER = 20
@@ -31,7 +32,7 @@ REFUSALS_MAX = 200
 class AuditLog:
     """Appends to ``path``, or to the daemon's log if ``path`` is None or cannot be written.
 
-    Threads may share it. No method raises. Callers must not pass secrets.
+    Threads may share it. Only `recent` raises. Callers must not pass secrets.
     """
 
     def __init__(
@@ -97,6 +98,25 @@ class AuditLog:
             self._written.clear()
             self._refusals = self._suppressed = 0
 
+    def recent(self, search: str, limit: int) -> list[str]:
+        """The newest lines that contain `search`, of the last RECENT_BYTES. Raises OSError."""
+        tail = b""
+        with contextlib.ExitStack() as stack:
+            files = []
+            with self._lock:  # against a rotation
+                for name in (f"{self._path}", f"{self._path}.1") if self._path else ():
+                    with contextlib.suppress(FileNotFoundError):
+                        files.append(stack.enter_context(Path(name).open("rb")))
+            for file in files:
+                size = file.seek(0, os.SEEK_END)
+                start = file.seek(max(0, size - (RECENT_BYTES - len(tail))))
+                tail = file.read(size - start) + tail
+        found: list[str] = []
+        for line in reversed(tail.decode(errors="replace").split("\n")):
+            if len(found) < limit and _contains(line, search.casefold()):
+                found.append(line)
+        return found
+
     def _write(self, event: str, **fields: object) -> None:
         now = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
         record = {"time": now, "daemon": self._daemon, "event": event}
@@ -114,6 +134,18 @@ class AuditLog:
                     log.error("cannot write the audit log: %s", reason_of(error))
                 self._failing = True
                 log.warning("%s", line)
+
+
+def _contains(line: str, text: str) -> bool:
+    """False for the first line, which is cut, and for one that a power failure has damaged."""
+    try:
+        record = json.loads(line)
+        datetime.fromisoformat(record["time"])
+    except (ValueError, KeyError, TypeError):
+        return False
+    if "\\" in line:
+        line = json.dumps(record, ensure_ascii=False)
+    return text in line.casefold()
 
 
 def _append(path: Path, line: bytes) -> None:

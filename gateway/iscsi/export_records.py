@@ -59,6 +59,15 @@ def _delete(session: Session, iqn: str, revision: int) -> None:
     session.run(lambda mds: mds.delete_export(iqn, revision))
 
 
+def _check_revision(entry: ex.ExportEntry | None, seen: int | None) -> None:
+    """A revision belongs to one state of one target, so it also identifies the target."""
+    if seen is not None and (entry is None or entry.revision != seen):
+        raise NotFoundError(
+            f"the export was {'changed' if entry else 'removed'} in the meantime",
+            hint="reload the export, and repeat the change if it still applies",
+        )
+
+
 def put_change(
     session: Session,
     change: Change,
@@ -66,6 +75,7 @@ def put_change(
     as_before: bool = False,
     only_new: bool = False,
     around: Surroundings | None = None,
+    if_revision: int | None = None,
 ) -> Recorded:
     """Records a change. A new export takes omitted settings from the volume's last one."""
     wanted, around = change, around or Surroundings()
@@ -92,6 +102,7 @@ def put_change(
                 hint="choose another target name" if is_new else "",
             )
         full = _get(session, chosen.iqn) if known else None
+        _check_revision(full, if_revision)
         if full is not None and former is not None and not wanted.iqn:
             records.check_rejoin(former, full.record)
         record = full.record if full is not None else chosen
@@ -128,7 +139,11 @@ def put_change(
 
 
 def remove_export(
-    session: Session, path: str, gateway: str | None, if_id: int | None = None
+    session: Session,
+    path: str,
+    gateway: str | None,
+    if_id: int | None = None,
+    if_revision: int | None = None,
 ) -> tuple[str | None, int]:
     """Takes an export back; returns its target's name, None if there was none.
 
@@ -152,6 +167,7 @@ def remove_export(
         try:
             full = _get(session, known.iqn)
             check_id()
+            _check_revision(full, if_revision)
             if records.find([full.record], path) is None:
                 raise BusyError(f"another client is changing the export {known.iqn}")
             left = records.without(full.record, path, gateway)

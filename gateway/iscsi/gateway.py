@@ -30,7 +30,7 @@ from gateway.errors import (
     NotFoundError,
     reason_of,
 )
-from gateway.iscsi import activation, control, discovery, metrics, records, space
+from gateway.iscsi import activation, addresses, control, discovery, metrics, records, space
 from gateway.iscsi.launch import metrics_endpoint
 from gateway.iscsi.logins import Logins
 from gateway.iscsi.plan import Wanted
@@ -296,6 +296,8 @@ class Gateway:
         report.installation.CopyFrom(installation.THIS.describe())
         report.revision = max(self._done, 0)
         report.withdrawing = max(self._leaving.values(), default=0)
+        for ip, interface in addresses.of_this_machine():
+            report.addresses.add(ip=ip, interface=interface)
         for iqn in self._records:
             target = self._targets.get(iqn)
             reason = self._problems.get(iqn) or (target.reason if target else None)

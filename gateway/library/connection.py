@@ -8,6 +8,7 @@ from pathlib import Path
 from threading import Event
 from typing import Self
 
+from gateway.api.audit import AuditEvent, recent_events
 from gateway.api.backup_schedule import BackupJob, BackupRun, run_backups
 from gateway.api.backups import Backups
 from gateway.api.clones import Clones
@@ -80,6 +81,10 @@ class Connection:
     def report(self) -> DailyReport:
         """The last 24 hours, as `copygate report` shows them. Needs the role admin or monitor."""
         return daily_report(self._session)
+
+    def audit_events(self, search: str = "", *, limit: int = 100) -> list[AuditEvent]:
+        """The recent changes and refusals that contain `search`, newest first. Needs `admin`."""
+        return recent_events(self._session, search, limit)
 
     def close(self) -> None:
         """Closes the connection to the MDS. Open volumes stay open."""

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The names that ``import copygate`` offers."""
 
+from gateway.api.audit import AuditEvent
 from gateway.api.backup_schedule import BackupFailure, BackupJob, BackupRun
 from gateway.api.backups import Backups
 from gateway.api.clones import CloneResult, Clones, FlattenResult
@@ -60,6 +61,7 @@ from gateway.transfer.move_result import MoveResult
 __all__ = [
     "AccessError",
     "Activity",
+    "AuditEvent",
     "BackupFailure",
     "BackupInfo",
     "BackupJob",

@@ -19,10 +19,11 @@ from gateway.mds.doors.answers import answer
 from gateway.mds.doors.context import Context
 from gateway.mds.doors.shared import Shared
 from gateway.mds.store import Space, Transaction, get_record, parse, u64
-from gateway.mds.store.refusal import RefusalError
+from gateway.mds.store.refusal import ClusterRefusalError, RefusalError
 from gateway.mds.store.seal import DamagedRecordError
 from gateway.mds.volumes import exported, jobs, leases, parents, sources, tree
 from gateway.mds.volumes.files import PAGE_MAX
+from gateway.mds.volumes.search import Entry, Selector
 from gateway.mds.volumes.watchlist import Watchlist
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import conditions_pb2 as co
@@ -75,11 +76,8 @@ class Conditions:
         prefixes: tuple[str, ...],
     ) -> co.ConditionReport:
         watchlist, gatherer = self._watchlist, _Gatherer(txn, self._context, cluster)
-        luns = _luns(
-            txn, (value for _, value in txn.scan(Space.EXPORTS, skip_damaged=True)), targets
-        )
-        listed = {i for i, some in luns.items() if any(any(condition.of_lun(one)) for one in some)}
-        listed.update(watchlist.marked.values(), gatherer.full_links)
+        luns = _all_luns(txn, targets)
+        listed = self._special(luns, gatherer)
         behind = watchlist.behind(txn, gatherer.now_s, None if prefixes else JOBS_LISTED)
         unlisted = watchlist.job_counts.copy()
         if prefixes:
@@ -99,6 +97,49 @@ class Conditions:
         report.unlisted.update(+unlisted)
         return report
 
+    async def selector(self, level: str) -> Selector:
+        """A function that keeps the volumes whose condition has this level."""
+        if not await self._watchlist.load(LOAD_S):
+            raise ClusterRefusalError("UNAVAILABLE", "the MDS is still reading the volumes")
+        return partial(self._select, targets=self._targets(), level=level)
+
+    def _select(
+        self, txn: Transaction, entries: list[Entry], targets: paths.Targets, level: str
+    ) -> list[Entry]:
+        """Assesses only one of the volumes that have the same pools and job problems."""
+        watchlist, gatherer = self._watchlist, self._gatherer(txn)
+        luns = _all_luns(txn, targets)
+        special = self._special(luns, gatherer)
+        watchlist.behind(txn, gatherer.now_s, 0)
+        codes = {i: frozenset(found) for i, found in watchlist.job_problems.items()}
+        inherited = parents.of_volumes(txn)
+        matches: dict[object, bool] = {}
+        selected = []
+        for entry in entries:
+            i = entry.id
+            parent = entry.inherits and inherited.get(i)
+            kind = i if i in special else (entry.pool, entry.is_linked, parent, codes.get(i))
+            if kind not in matches:
+                if (info := get_record(txn, Space.FILES, entry.key, ns.FileInfo)) is None:
+                    continue
+                facts = gatherer.facts(entry.path, info, luns.get(i, ()))
+                matches[kind] = condition.assess(facts).level == level
+            if matches[kind]:
+                selected.append(entry)
+        return selected
+
+    def _special(self, luns: dict[int, list[co.LunFacts]], gatherer: _Gatherer) -> set[int]:
+        """The volumes that may have a problem of their own, other than that of a job."""
+        found = {i for i, some in luns.items() if any(any(condition.of_lun(one)) for one in some)}
+        return found.union(self._watchlist.marked.values(), gatherer.full_links)
+
+    def _gatherer(self, txn: Transaction) -> _Gatherer:
+        context = self._context
+        cluster = status.status(
+            txn, context.liveness, context.now_ms(), context.table, context.used_pools
+        )
+        return _Gatherer(txn, context, cluster)
+
     def _targets(self) -> paths.Targets:
         reports = self._shared.gateways(paths.SILENCE_S)
         return {one.gateway: {target.iqn: target for target in one.targets} for one in reports}
@@ -109,7 +150,7 @@ class Conditions:
         return await self._serve("GetConditions", describe, kind, request, attachment, peer)
 
     def _describe(self, txn: Transaction, request: Any, targets: paths.Targets) -> Message:
-        context, caller = self._context, self._context.caller(request)
+        caller = self._context.caller(request)
         if len(request.paths) > PAGE_MAX:
             raise RefusalError(ns.kParaError, f"a request can name at most {PAGE_MAX} volumes")
         found, iqns = {}, set()
@@ -118,10 +159,7 @@ class Conditions:
                 found[path] = tree.find_open_to_reads(txn, path, caller).info
                 iqns.update(exported.targets(txn, found[path].id))
         luns = _luns(txn, _exports(txn, iqns), targets)
-        cluster = status.status(
-            txn, context.liveness, context.now_ms(), context.table, context.used_pools
-        )
-        gatherer = _Gatherer(txn, context, cluster)
+        gatherer = self._gatherer(txn)
         facts = (gatherer.facts(path, info, luns.get(info.id, ())) for path, info in found.items())
         return co.GetConditionsResponse(statusCode=ns.kOK, volumes=facts)
 
@@ -229,6 +267,10 @@ def _exports(txn: Transaction, iqns: Iterable[str]) -> Iterator[bytes]:
         with contextlib.suppress(DamagedRecordError):  # the status reports it
             if (value := txn.get(Space.EXPORTS, iqn.encode())) is not None:
                 yield value
+
+
+def _all_luns(txn: Transaction, targets: paths.Targets) -> dict[int, list[co.LunFacts]]:
+    return _luns(txn, (value for _, value in txn.scan(Space.EXPORTS, skip_damaged=True)), targets)
 
 
 def _luns(

@@ -30,6 +30,7 @@ from gateway.mds.doors.grpc_server import GrpcServer
 from gateway.mds.doors.guard import Guard
 from gateway.mds.doors.web import WebService
 from gateway.mds.election import Alone, Election, EtcdElection
+from gateway.mds.listings import Listings
 from gateway.mds.security.service import SecurityService
 from gateway.mds.store import Space, Store
 from gateway.mds.store.refusal import NotLeaderError
@@ -331,7 +332,11 @@ class MdsServer:
         )
         methods = security.observed(service.wire_methods() + service.grpc_methods())
         methods += security.wire_methods() + security.grpc_methods()
-        methods += WebService(context, self._admission).methods()
+        listings = Listings(
+            context, self._admission,
+            conditions=service.conditions, shared=service.shared, audit=self._audit,
+        )  # fmt: skip
+        methods += WebService(context, self._admission).methods(listings.handlers())
         self._admission.follow(context.users, has_records=has_authority)
         context.users.watch(self._apply_policy)
         self._apply_policy()

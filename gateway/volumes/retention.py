@@ -45,6 +45,14 @@ def format_rule(count: int, period_s: int) -> str:
     return f"{count * period_s // _UNITS[unit]}{unit}"
 
 
+def format_interval(period_s: int) -> str:
+    """Returns the interval of a schedule as --every takes it: "12h"."""
+    for unit, length in (("w", 604_800), ("d", 86_400), ("h", 3600), ("m", 60)):
+        if period_s % length == 0:
+            return f"{period_s // length}{unit}"
+    return f"{period_s}s"
+
+
 def _split(rule: str) -> tuple[int, str]:
     match = re.fullmatch(r"(\d{1,9})([a-z]+)", rule, re.ASCII)
     if not match or match[2] not in {*_UNITS, "m"} or not 1 <= int(match[1]) <= COUNT_MAX:

@@ -41,3 +41,18 @@ def test_record_goes_to_the_daemons_log_if_the_file_cannot_be_written(tmp_path, 
     AuditLog(tmp_path / "absent/log", "mds").change("Create", user="u", address="a", volume="/v")
     assert "cannot write the audit log" in caplog.messages[0]
     assert json.loads(caplog.messages[1])["volume"] == "/v"
+
+
+def test_recent_lines_span_a_rotation_and_skip_damage(tmp_path, monkeypatch):
+    monkeypatch.setattr(audit, "FILE_BYTES_MAX", 2000)
+    monkeypatch.setattr(audit, "RECENT_BYTES", 1500)
+    log = AuditLog(tmp_path / "log", "mds")
+    assert log.recent("", 10) == []
+    for number in range(40):
+        log.change("Create", user="u", address="a", volume=f"/É{number}")
+        volumes = [json.loads(line)["volume"] for line in log.recent("/é", 100)]
+        assert volumes == [f"/É{n}" for n in range(number, -1, -1)][: len(volumes)]
+        assert min(number + 1, 9) <= len(volumes) <= 12
+    with (tmp_path / "log").open("ab") as file:
+        file.write(b'\0\xff{"time": 1}\n[]\n{"ti')
+    assert ["39" in line for line in log.recent("", 1)] == [True]

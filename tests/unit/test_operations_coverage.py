@@ -26,6 +26,7 @@ CAMPAIGNS = {
 UNCHANGING_VERBS = {"list", "get", "info", "show", "status", "diff"}
 UNCHANGING = """
     attached, backup check, backup export, backup serve, cluster check, cluster operators,
+    cluster audit, audit_events, volumes.search_directories,
     completion, csi mounts, export, fs backups, iscsi connect-script, iscsi sessions, replicas,
     manual, report, report mail, volume locate,
     activity, close, report,

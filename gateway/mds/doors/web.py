@@ -7,16 +7,13 @@ import contextlib
 import re
 from typing import Any
 
-from gateway.errors import NoSpaceError, StorageError
 from gateway.mds.doors.admission import Admission, user_name
-from gateway.mds.doors.answers import answer
 from gateway.mds.doors.context import Context
-from gateway.mds.security import accounts, logins, passwords, rules
+from gateway.mds.security import accounts, logins, passwords
 from gateway.mds.security.authority import invalid
 from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import ClusterRefusalError, DeniedError, RefusalError
 from gateway.mds.volumes.rules import check_owner_name
-from gateway.mds.volumes.search import VolumeIndex
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import web_pb2 as web
 from gateway.rpc.curvebs import ROOT_OWNER
@@ -30,11 +27,11 @@ class WebService:
     def __init__(self, context: Context, admission: Admission) -> None:
         self._context = context
         self._admission = admission
-        self._index = VolumeIndex(context.store)
         self._servers: dict[str, int] = {}
         self._verifier = passwords.Verifier(context.now_ms)
 
-    def methods(self) -> list[Method]:
+    def methods(self, others: dict[str, Handler]) -> list[Method]:
+        """``others`` are handled elsewhere."""
         handlers: dict[str, Handler] = {
             "CreateLogin": self._create,
             "RedeemLink": self._redeem,
@@ -47,7 +44,7 @@ class WebService:
             "RemovePassword": self._remove_password,
             "AuthorizeIo": self._authorize,
             "WebServers": self._list_servers,
-            "FindVolumes": self._find_volumes,
+            **others,
         }
         return methods_of(web.DESCRIPTOR.services_by_name["WebService"], handlers.__getitem__)
 
@@ -210,23 +207,6 @@ class WebService:
             servers[request.url] = now_ms
         self._servers = servers
         return Reply(web.WebServersResponse(urls=sorted(servers), cluster=self._context.cluster))
-
-    async def _find_volumes(self, request: Any, _: bytes, peer: Peer) -> Reply:
-        caller, scope = self._admission.caller(peer), ["/"]
-        if caller.user is not None and caller.roles & rules.READERS == {"client"}:
-            scope = [grant.path for grant in caller.user.scope]
-
-        def find(txn: Transaction) -> web.FindVolumesResponse:
-            return self._index.find(txn, self._context.caller(request), scope, request)
-
-        async def work() -> web.FindVolumesResponse:
-            try:
-                return await self._context.run(find)
-            except (StorageError, NoSpaceError):  # it may have read changes that were rolled back
-                self._index.is_loaded = False
-                raise
-
-        return await answer("FindVolumes", work(), web.FindVolumesResponse, request, peer)
 
 
 def _check_owner(owner: str) -> None:

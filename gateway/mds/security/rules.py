@@ -221,6 +221,8 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "AuthorizeIo": lambda r: replace(_io(r, write=r.writable), audited=not r.recheck),
         "WebServers": lambda r: Rule(ALL_VOLUMES if r.url else READERS),
         "FindVolumes": Rule(READERS),
+        "ListClients": lambda r: Rule(READERS, reads=tuple(r.paths)),
+        "ListAuditEvents": Rule(ADMIN),
     },
     "copygate.JoinService": {
         "GetAuthority": Rule(EVERYONE, public=True),

@@ -144,6 +144,7 @@ def narrow_exports(scope: Scope, exports: ex.ListExportsResponse) -> None:
     targets = {entry.record.iqn for entry in exports.exports}
     for gateway in exports.gateways:
         _keep(gateway.targets, lambda target: target.iqn in targets)
+        gateway.ClearField("addresses")
 
 
 def _keep(entries: Any, wanted: Callable[[Any], bool]) -> None:

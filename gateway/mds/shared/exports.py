@@ -356,6 +356,7 @@ class Exports:
                 revision=report.revision if report.HasField("revision") else None,
                 withdrawing=report.withdrawing or None,
                 stopped=report.stopped or None,
+                addresses=report.addresses,
             )
             told.targets.extend(target for target in report.targets if target.iqn in theirs)
             if not logins:

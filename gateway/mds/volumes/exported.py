@@ -51,6 +51,15 @@ def lun_of(txn: Transaction, file_id: int) -> iscsi_pb2.ExportLun | None:
     return next((lun for _, lun in _luns(txn, file_id) if not _is_snapshot(lun)), None)
 
 
+def target_of(txn: Transaction, file_id: int) -> tuple[str, list[str]]:
+    """The target of the volume itself, or "", and the paths of all its LUNs."""
+    for iqn, lun in _luns(txn, file_id):
+        stored = get_record(txn, Space.EXPORTS, iqn.encode(), st.StoredExport)
+        if stored is not None and not _is_snapshot(lun):
+            return iqn, [*map(path_of, parse(iscsi_pb2.ExportRecord, stored.record).luns)]
+    return "", []
+
+
 def follow_rename(txn: Transaction, file_id: int, path: str) -> None:
     """The volume has another path now: so it has in the records, and its snapshots."""
     snapshots = {record.name for record in tree.snapshots(txn, file_id)}

@@ -72,6 +72,12 @@ def has_parent(txn: Transaction, place: Place) -> bool:
     return txn.get(Space.PARENTS, _key(place)) is not None
 
 
+def of_volumes(txn: Transaction) -> dict[int, bytes]:
+    """The stored parent of each clone, by the clone's ID. Clones of one snapshot have the same."""
+    found = txn.scan(Space.PARENTS, skip_damaged=True)
+    return {int.from_bytes(key[:8], "big"): value for key, value in found if key[8:] == u64(0)}
+
+
 def lineage(txn: Transaction, info: ns.FileInfo) -> Iterator[Place]:
     """The snapshots that may have what the volume or snapshot lacks, the nearest first. Raises
     StorageError if one is not known any more: its data must not pass for zeros."""

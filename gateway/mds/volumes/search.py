@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import bisect
 import functools
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -23,7 +23,7 @@ VOLUMES_MAX = 100_000
 SORTS = {key: attrgetter(key, "path", "id") for key in ("path", "size", "created", "pool")}
 
 
-class _Entry(NamedTuple):
+class Entry(NamedTuple):
     path: str
     """In `_entries`, only the last name, except for a deleted volume."""
     key: bytes
@@ -35,6 +35,12 @@ class _Entry(NamedTuple):
     pool: str
     is_volume: bool
     is_moving: bool
+    is_linked: bool
+    inherits: bool
+    """It is a clone that still reads from its parent."""
+
+
+Selector = Callable[[Transaction, list[Entry]], list[Entry]]
 
 
 class VolumeIndex:
@@ -42,16 +48,21 @@ class VolumeIndex:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._entries: dict[bytes, _Entry] = {}
+        self._entries: dict[bytes, Entry] = {}
         self.is_loaded = False
         """Any thread may clear this, to have the next search read the store again."""
         self._follows = False
-        self._directories: dict[int, _Entry] = {}
-        self._sorted: dict[str, list[_Entry]] = {}
+        self._directories: dict[int, Entry] = {}
+        self._sorted: dict[str, list[Entry]] = {}
         self._matching = functools.lru_cache(maxsize=16)(self._match)
 
     def find(
-        self, txn: Transaction, caller: Caller, scope: list[str], request: web.FindVolumesRequest
+        self,
+        txn: Transaction,
+        caller: Caller,
+        scope: list[str],
+        request: web.FindVolumesRequest,
+        select: Selector | None = None,
     ) -> web.FindVolumesResponse:
         """A page of the caller's volumes that are at or below a path of `scope`."""
         if request.sort.removeprefix("-") not in SORTS:
@@ -60,9 +71,11 @@ class VolumeIndex:
             raise RefusalError(ns.kParaError, f"a page has 1 to {PAGE_MAX} volumes")
         self._load(txn)
         prefixes = tuple(path.rstrip("/") + "/" for path in scope)
-        order = request.sort, request.deleted
+        order = request.sort, request.deleted, request.directories
         found = self._matching(order, caller, prefixes, request.search.lower(), request.moving)
-        response = web.FindVolumesResponse(statusCode=ns.kOK, total=len(found))
+        if select is not None:
+            found = select(txn, found)
+        response = web.FindVolumesResponse(statusCode=ns.kOK, total=len(found), knows_level=True)
         for entry in found[request.offset : request.offset + request.limit]:
             info = get_record(txn, Space.FILES, entry.key, ns.FileInfo)
             if info is not None and info.id == entry.id:  # the index lacks uncommitted changes
@@ -105,13 +118,13 @@ class VolumeIndex:
             for added in (self._with_path(new) for _, new in changed if new):
                 bisect.insort(volumes, added, key=order)
 
-    def _with_path(self, entry: _Entry) -> _Entry:
+    def _with_path(self, entry: Entry) -> Entry:
         if entry.parent == tree.RECYCLE_BIN_ID:
             return entry
         parent = self._directories.get(entry.parent)
-        return _Entry(f"{self._with_path(parent).path if parent else ''}/{entry.path}", *entry[1:])
+        return Entry(f"{self._with_path(parent).path if parent else ''}/{entry.path}", *entry[1:])
 
-    def _in_order(self, sort: str) -> list[_Entry]:
+    def _in_order(self, sort: str) -> list[Entry]:
         if sort not in self._sorted:
             entries = self._entries.values()
             self._directories = {entry.id: entry for entry in entries if not entry.is_volume}
@@ -121,14 +134,17 @@ class VolumeIndex:
 
     def _match(
         self,
-        order: tuple[str, bool],
+        order: tuple[str, bool, bool],
         caller: Caller,
         prefixes: tuple[str, ...],
         text: str,
         moving: bool,
-    ) -> list[_Entry]:
-        sort, deleted = order
+    ) -> list[Entry]:
+        sort, deleted, directories = order
         volumes = self._in_order(sort.removeprefix("-"))
+        if directories:
+            listed = (one for one in self._directories.values() if one.id > tree.RECYCLE_BIN_ID)
+            volumes = sorted(map(self._with_path, listed), key=SORTS[sort.removeprefix("-")])
         return [
             entry
             for entry in (reversed(volumes) if sort.startswith("-") else volumes)
@@ -140,8 +156,8 @@ class VolumeIndex:
         ]
 
 
-def _entry(key: bytes, info: ns.FileInfo) -> _Entry:
-    return _Entry(
+def _entry(key: bytes, info: ns.FileInfo) -> Entry:
+    return Entry(
         path=info.originalFullPathName if info.parentId == tree.RECYCLE_BIN_ID else info.fileName,
         key=key,
         id=info.id,
@@ -152,4 +168,6 @@ def _entry(key: bytes, info: ns.FileInfo) -> _Entry:
         pool=info.poolset,
         is_volume=info.fileType != ns.INODE_DIRECTORY,
         is_moving=bool(info.move and MoveRecord.FromString(info.move).copy_id),
+        is_linked=info.HasField("link"),
+        inherits=info.clone and not info.complete,
     )

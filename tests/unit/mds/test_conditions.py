@@ -17,7 +17,13 @@ from gateway.api import problems
 from gateway.api.exports import Exports
 from gateway.api.volumes import Volumes
 from gateway.base.session import Session
-from gateway.errors import AccessError, InvalidArgumentError, NotFoundError, StorageError
+from gateway.errors import (
+    AccessError,
+    InvalidArgumentError,
+    NotFoundError,
+    StorageError,
+    UnavailableError,
+)
 from gateway.health import health, paths, reachability, restores
 from gateway.health.condition import PROBLEMS
 from gateway.mds import conditions
@@ -28,6 +34,7 @@ from gateway.proto import conditions_pb2 as co
 from gateway.proto import iscsi_pb2
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
+from gateway.volumes import searching
 from gateway.volumes.jobs import JobLog
 
 GIB, HOUR = 1 << 30, 3600
@@ -51,11 +58,20 @@ async def call(mds, operation):
     return await asyncio.to_thread(run)
 
 
+def check_filter(session):
+    search = Volumes(session).search
+    everything, _ = search(limit=1000)
+    for level in searching.LEVELS:
+        expected = [one for one in everything if one.condition.level == level]
+        assert search(limit=1000, level=level) == (expected, len(expected))
+
+
 async def look(mds):
     """The status and the listed conditions, after checking that all views agree."""
     status, report, listed = await call(
         mds, lambda s: (health.status(s), problems.check(s), Volumes(s).list())
     )
+    await call(mds, check_filter)
     found = {e.path: e.condition for e in listed if e.type == "volume"}
     codes = Counter(code for one in found.values() for code in {p.code for p in one.problems})
     page = {m.name: m.samples for m in text_string_to_metric_families(await mds.server._describe())}
@@ -132,6 +148,23 @@ async def test_report_of_the_only_gateway_decides(cluster, mds, state, target, e
     await export(mds, "g1")
     await report(mds, "g1", state, **target)
     assert await summary(mds) == expected
+
+
+async def test_filter_tells_volumes_of_one_pool_apart(cluster, mds):
+    for name in ("a", "late", "z"):
+        await mds.client.create_volume(name, GIB)
+    await export(mds, "g1")
+    await record(mds, "late")
+    await wait(mds, cluster, 2 * HOUR)
+    _, found = await look(mds)
+    assert [one.level for one in found.values()] == ["ok", "warning", "fault", "ok"]
+
+
+async def test_filter_is_refused_before_all_volumes_are_read(cluster, mds, monkeypatch):
+    monkeypatch.setattr(watchlist, "STEP", 1)
+    monkeypatch.setattr(conditions, "LOAD_S", 0)
+    with pytest.raises(UnavailableError, match="still reading"):
+        await call(mds, lambda session: Volumes(session).search(level="fault"))
 
 
 async def test_hint_does_not_blame_a_gateway_that_reports_an_error(cluster, mds):

@@ -33,7 +33,7 @@ TABLE = {
         CheckSnapShotStatus GetSnapShotFileSegment GetOrAllocateSegment ListExports
         GetChunkServerListInCopySets GetTopology PoolLimits GetAttributes
         CreateLogin GetLogin ListLogins RevokeLogin WebServers FindVolumes GetConditions
-        GetPassword SetPassword RemovePassword""",
+        GetPassword SetPassword RemovePassword ListClients""",
     "admin gateway writer reader": """
         OpenFile RefreshSession WatchFile CloseFile UpdateLink AuthorizeIo""",
     "admin gateway writer": """
@@ -48,7 +48,7 @@ TABLE = {
         ChangeOwner PutExport DeleteExport BeginMove NoteMove CopySnapshot FenceMove FinishMove
         CancelMove Recover ForceCopyset ApplyTopology StartScrub MoveReplica CancelChange
         TransferLeader SetPoolReplicas RetireChunkserver InitAuthority SetPolicy CreateToken
-        RenewAuthority CreateLink
+        RenewAuthority CreateLink ListAuditEvents
         ListTokens RevokeToken CreateUser ChangeUser RotateUser DeleteUser SetVolumeLimits""",
     "chunkserver": """
         RegisterChunkserver Heartbeat ReclaimDone PruneDone ReportInventory FollowDescriptions

@@ -1,0 +1,60 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The IP addresses of this machine, which a gateway reports as possible portals.
+
+The units forbid netlink sockets, which getifaddrs and pyroute2 need. See netdevice(7).
+"""
+
+from __future__ import annotations
+
+import array
+import contextlib
+import fcntl
+import ipaddress
+import socket
+import struct
+from collections.abc import Iterator
+from pathlib import Path
+
+ADDRESSES_MAX = 32
+_SCANNED_MAX = 1024
+_SIOCGIFCONF, _SIOCGIFFLAGS = 0x8912, 0x8913
+_IFF_RUNNING = 0x40
+_IFREQ_SIZE = struct.calcsize("16sLLHBBB0L")
+_UNSTABLE = 0x01 | 0x08 | 0x20 | 0x40
+"""The flags of a temporary, duplicate, deprecated or tentative IPv6 address."""
+
+
+def of_this_machine() -> list[tuple[str, str]]:
+    """Each address with its interface, if that has a link. IPv4 is first, and loopback last."""
+    found = []
+    with contextlib.suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        for packed, interface in (*_ipv4(sock), *_ipv6()):
+            address = ipaddress.ip_address(packed)
+            if not address.is_link_local and _has_link(sock, interface):
+                found.append((address, interface.decode(errors="replace")))
+    found.sort(key=lambda one: (one[0].is_loopback, one[0].version))
+    return [(str(address), interface) for address, interface in found[:ADDRESSES_MAX]]
+
+
+def _ipv4(sock: socket.socket) -> Iterator[tuple[bytes, bytes]]:
+    table = array.array("B", bytes(_SCANNED_MAX * _IFREQ_SIZE))
+    request = struct.pack("iP", len(table), table.buffer_info()[0])
+    length, _ = struct.unpack("iP", fcntl.ioctl(sock, _SIOCGIFCONF, request))
+    for offset in range(0, length, _IFREQ_SIZE):
+        interface, address = struct.unpack_from("16s4x4s", table, offset)
+        yield address, interface.partition(b"\0")[0]
+
+
+def _ipv6() -> Iterator[tuple[bytes, bytes]]:
+    with contextlib.suppress(OSError):  # the kernel has no IPv6
+        for line in Path("/proc/net/if_inet6").read_bytes().splitlines()[:_SCANNED_MAX]:
+            address, *_, flags, interface = line.split()
+            if not int(flags, 16) & _UNSTABLE:
+                yield bytes.fromhex(address.decode()), interface
+
+
+def _has_link(sock: socket.socket, interface: bytes) -> bool:
+    with contextlib.suppress(OSError):  # it has just been removed
+        answer = fcntl.ioctl(sock, _SIOCGIFFLAGS, interface.ljust(_IFREQ_SIZE, b"\0"))
+        return bool(struct.unpack_from("16xH", answer)[0] & _IFF_RUNNING)
+    return False

@@ -1,0 +1,64 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Asks the MDS for a page of volumes, and for the clients of such a page."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from gateway.base.session import Session
+from gateway.errors import InvalidArgumentError, UnsupportedError
+from gateway.proto.web_pb2 import FindVolumesRequest, ListClientsRequest
+from gateway.records import Volume, describe_client
+
+LEVELS = ("ok", "warning", "fault")
+
+
+@dataclass(frozen=True, slots=True)
+class Clients:
+    """Who uses a volume."""
+
+    programs: tuple[str, ...]
+    """Those that have it open, including iSCSI gateways."""
+    initiators: tuple[str, ...]
+    """Those that have a session at its iSCSI target."""
+
+
+def find(
+    session: Session,
+    text: str,
+    sort: str,
+    offset: int,
+    limit: int,
+    *,
+    deleted: bool = False,
+    moving: bool = False,
+    level: str | None = None,
+    directories: bool = False,
+) -> tuple[list[Volume], int]:
+    """A page of the matches, whose names are their paths, and the number of all matches."""
+    if not (0 <= offset < 1 << 32 and 0 <= limit < 1 << 32):
+        raise InvalidArgumentError("the offset or the limit is out of range")
+    if level not in (None, *LEVELS):
+        raise InvalidArgumentError(f"unknown level '{level}'", hint=f"use {', '.join(LEVELS)}")
+    if level and deleted:
+        raise InvalidArgumentError("a deleted volume has no condition")
+    request = FindVolumesRequest(
+        search=text, sort=sort, offset=offset, limit=limit,
+        deleted=deleted, moving=moving, level=level, directories=directories,
+    )  # fmt: skip
+    page = session.call(request)
+    if (level or directories) and not page.knows_level:
+        raise UnsupportedError("the MDS is too old for this search", hint="upgrade the MDS")
+    return [Volume.of(info) for info in page.volumes], page.total
+
+
+def clients(session: Session, paths: Sequence[str]) -> dict[str, Clients]:
+    """By path. Omits what is not a volume, and all volumes of an earlier release's MDS."""
+    with contextlib.suppress(UnsupportedError):
+        return {
+            one.path: Clients(tuple(map(describe_client, one.clients)), tuple(one.initiators))
+            for one in session.call(ListClientsRequest(paths=paths)).volumes
+        }
+    return {}
