@@ -22,6 +22,7 @@ _LISTS = {
     "first page": "/volumes",
     "sorted by size": "/volumes?sort=-size&offset=50",
     "search": "/volumes?search=vol-000",
+    "filtered by condition": "/volumes?level=ok",
 }
 
 

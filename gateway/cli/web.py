@@ -11,7 +11,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from gateway.api.backup_schedule import MAX_AGE
+from gateway.api.backup_schedule import MAX_AGE, BackupJob
 from gateway.api.backups import Backups
 from gateway.api.logins import LINK_S, Logins
 from gateway.base.results import to_json
@@ -42,6 +42,10 @@ _FILE = click.Path(path_type=Path, readable=False)  # the subcommands' users nee
     "--nbd-uri", metavar="URI",
     help="URI of an NBD server for the page to show, such as nbds://storage1/NAME.",
 )  # fmt: skip
+@click.option(
+    "--cluster-name", metavar="TEXT",
+    help="Name that every page shows (default: the name of this host).",
+)  # fmt: skip
 @click.option("--run-dir", type=_FILE, help="Directory with the local iSCSI gateway's sockets.")
 @click.option("--child", is_flag=True, hidden=True)
 @pass_app
@@ -69,10 +73,13 @@ def web(app: App, *, listen: str, url: str | None, child: bool, **options: Any) 
     setup_log(app.log_level)
     backup = (ctx.find_root().default_map or {}).get("backup", {}).get("run", {})
     access = {key: backup.get(key) for key in ("key_file", "endpoint", "region")}
+    pace = {key: backup[key] for key in ("rate", "streams") if key in backup}
+    job = BackupJob(target=backup["target"], **access, **pace) if "target" in backup else None
     settings = Settings(
         listen=parse_endpoint(listen, "--listen", any_port=True),
         given_url=url,
-        backups=Backups(app, backup["target"], **access) if "target" in backup else None,
+        backups=Backups(app, job.target, **access) if job else None,
+        backup_job=job,
         backup_max_age_s=parse_period(backup.get("max_age", MAX_AGE)),
         **options,
     )

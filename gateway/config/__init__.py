@@ -46,7 +46,7 @@ _KEYS = {
     "report": "to from smtp smtp_tls smtp_ca smtp_user smtp_password_file daily_at state_dir",
     "replicate": "to to_identity every max_age pool keep rate",
     "iscsi": "gateway metrics run_dir timeout",
-    "web": "listen url tls_cert tls_key behind_proxy nbd_uri run_dir",
+    "web": "listen url tls_cert tls_key behind_proxy nbd_uri cluster_name run_dir",
 }
 # A key has the same type in every table. "size" is a number of bytes or text such as "10G".
 _NOT_TEXT = {

@@ -1,45 +1,28 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The API of the cluster as a whole: health, disks, file systems, backups, users and jobs."""
+"""The API of the cluster as a whole: health, disks, file systems, users, events and jobs."""
 
-import itertools
-from dataclasses import dataclass
-from datetime import UTC, datetime
-from typing import Literal
+from dataclasses import replace
+from typing import Annotated
 
-from fastapi import APIRouter
+from fastapi import APIRouter, Path
 
 from gateway.api import problems
-from gateway.api.backup_schedule import is_file_system_data
-from gateway.api.copysets import Copyset, Copysets
+from gateway.api.audit import EVENTS_MAX, AuditEvent
+from gateway.api.copysets import Copyset, Copysets, Retirement
 from gateway.api.logins import Login
 from gateway.api.users import UserInfo
-from gateway.api.volumes import VolumeInfo
-from gateway.backup.operations.results import BackupInfo
 from gateway.errors import NotFoundError
 from gateway.fs.registry import DIRECTORY
 from gateway.fs.report import FileSystemInfo
 from gateway.health.activity import Activity
-from gateway.health.condition import BACKUP, Condition, ScheduledJob, is_late
 from gateway.health.status import Chunkserver, Pool, Status
 from gateway.library.filesystems import FileSystems
 from gateway.web.jobs import Job
-from gateway.web.routes import PAGE_MAX, Page, Selected, route
+from gateway.web.routes import Page, Selected, route
 from gateway.web.site import User
 
 router = APIRouter(tags=["Cluster"])
-
-
-@dataclass(frozen=True)
-class LastBackup:
-    """A volume and its latest backup. `created` is the time of the state in that backup."""
-
-    volume: str
-    state: Literal["current", "late", "none"]
-    created: datetime | None = None
-    backup: BackupInfo | None = None
-    error: str | None = None
-    """Why the volume's scheduled backup has failed."""
-    condition: Condition | None = None
+_Id = Annotated[int, Path(ge=1, lt=1 << 32)]
 
 
 @route(router, "GET /login")
@@ -78,6 +61,24 @@ def list_chunkservers(user: User, selection: Selected) -> Page[Chunkserver]:
     return selection.page(user.cluster.status().chunkservers)
 
 
+@route(router, "PUT /retirements/{chunkserver}")
+def retire_chunkserver(user: User, chunkserver: _Id) -> Retirement:
+    """As `copygate retire`. The replicas move in the background."""
+    return Copysets(user.session).retire(chunkserver)
+
+
+@route(router, "DELETE /retirements/{chunkserver}")
+def cancel_retirement(user: User, chunkserver: _Id) -> Retirement:
+    """As `copygate retire --cancel`."""
+    return Copysets(user.session).cancel_retirement(chunkserver)
+
+
+@route(router, "DELETE /chunkservers/{chunkserver}")
+def forget_chunkserver(user: User, chunkserver: _Id) -> Retirement:
+    """As `copygate retire --forget`."""
+    return Copysets(user.session).forget(chunkserver)
+
+
 @route(router, "GET /replica-moves")
 def list_replica_moves(user: User, selection: Selected) -> Page[Copyset]:
     """The copysets of which a replica is being moved or rebuilt."""
@@ -93,49 +94,17 @@ def list_filesystems(user: User, selection: Selected) -> Page[FileSystemInfo]:
     return selection.page(one for one in found if user.login.may_see(f"{DIRECTORY}/{one.name}"))
 
 
-@route(router, "GET /backups")
-def list_last_backups(user: User, selection: Selected) -> Page[LastBackup]:
-    """Each volume's latest backup in the target of the server's configuration."""
-    with user.site.slow_request():
-        latest, now = user.site.latest_backups(), datetime.now(UTC)
-
-    def describe(volume: VolumeInfo) -> LastBackup:
-        jobs = _backup_jobs(volume)
-        error = next((job.error for job in jobs if job.error), None)
-        if (backup := latest.get(volume.uuid or "")) is None:
-            return LastBackup(volume.path, "none", error=error, condition=volume.condition)
-        # The target can have lost a backup that the job has recorded.
-        is_old = is_late(
-            (now - backup.created).total_seconds(), user.site.settings.backup_max_age_s
-        )
-        is_old |= any(job.state == "late" for job in jobs)
-        state: Literal["current", "late"] = "late" if is_old else "current"
-        return LastBackup(volume.path, state, backup.created, backup, error, volume.condition)
-
-    rows: list[LastBackup] = []
-    for offset in itertools.count(0, PAGE_MAX):
-        volumes, total = user.cluster.volumes.search(offset=offset, limit=PAGE_MAX)
-        rows += (
-            describe(volume)
-            for volume in volumes
-            if _backup_jobs(volume)
-            or not (
-                volume.link or volume.unfinished or is_file_system_data(volume.path, volume.size)
-            )
-        )
-        if offset + PAGE_MAX >= total:
-            break
-    return selection.page(rows)
-
-
-def _backup_jobs(volume: VolumeInfo) -> list[ScheduledJob]:
-    return [job for job in volume.condition.jobs if job.kind == BACKUP] if volume.condition else []
-
-
 @route(router, "GET /users")
 def list_users(user: User, selection: Selected) -> Page[UserInfo]:
     """As `copygate user list`."""
     return selection.page(user.cluster.users.list())
+
+
+@route(router, "GET /audit-events")
+def list_audit_events(user: User, selection: Selected) -> Page[AuditEvent]:
+    """As `copygate cluster audit`: up to 1,000 events, newest first."""
+    found = user.cluster.audit_events(selection.search.strip(), limit=EVENTS_MAX)
+    return replace(selection, search="").page(found)
 
 
 @route(router, "GET /jobs")

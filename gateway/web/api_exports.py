@@ -4,12 +4,13 @@
 import contextlib
 from typing import Annotated, Literal
 
-from fastapi import APIRouter, Query
+from fastapi import APIRouter, Query, Request
 
-from gateway.api import export_state
+from gateway.api import export_state, gateway_portals
 from gateway.api.export_connections import ExportConnections
 from gateway.api.export_script import ConnectScript
 from gateway.api.exports import Exported, Unexported
+from gateway.api.gateway_portals import GatewayPortal
 from gateway.errors import AccessError, InvalidArgumentError, NotFoundError
 from gateway.proto import export_pb2 as ex
 from gateway.web.routes import Body, Page, Selected, route
@@ -65,8 +66,11 @@ def get_export(user: User, name: str) -> ExportConnections:
 
 
 @route(router, "PATCH /exports/{name:path}")
-def export_volume(user: User, name: str, body: ExportSettings) -> Exported:
-    """Exports a volume or changes its export, as `copygate iscsi export` does."""
+def export_volume(
+    user: User, name: str, body: ExportSettings, if_revision: int | None = None
+) -> Exported:
+    """Exports a volume or changes its export, as `copygate iscsi export` does. With
+    `if_revision`, only if the target exists and has that revision."""
     options = body.model_dump()
     for option, kind in (("chap", "chap"), ("mutual_chap", "mutual")):
         pair = options.pop(f"{kind}_user"), options.pop(f"{kind}_secret")
@@ -74,17 +78,28 @@ def export_volume(user: User, name: str, body: ExportSettings) -> Exported:
             raise InvalidArgumentError(f"{kind}_user and {kind}_secret must be given together")
         options[option] = None if None in pair else pair
     # The web server's machine says nothing about the gateway that the caller means.
-    return user.cluster.exports.create(name, add_local=False, **options)
+    return user.cluster.exports.create(name, add_local=False, if_revision=if_revision, **options)
 
 
 @route(router, "DELETE /exports/{name:path}")
 def unexport_volume(
-    user: User, name: str, gateway: str | None = None, if_id: int | None = None
+    user: User,
+    name: str,
+    gateway: str | None = None,
+    if_id: int | None = None,
+    if_revision: int | None = None,
 ) -> Unexported:
     """As `copygate iscsi unexport`. Connected initiators lose the disk."""
     if not user.is_admin:  # an export that the caller cannot see would count as removed
         raise AccessError("removing an export needs the role admin")
-    return user.cluster.exports.delete(name, gateway=gateway, if_id=if_id)
+    return user.cluster.exports.delete(name, gateway=gateway, if_id=if_id, if_revision=if_revision)
+
+
+@route(router, "GET /gateway-portals")
+def list_gateway_portals(user: User, request: Request) -> list[GatewayPortal]:
+    """The addresses of the running gateways as portals, the most suitable first."""
+    reached = request.scope["server"][0].removeprefix("::ffff:")
+    return gateway_portals.proposals(user.session, reached)
 
 
 @route(router, "GET /connect-scripts/{name:path}")

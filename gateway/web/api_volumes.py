@@ -2,14 +2,14 @@
 """The API of volumes, their snapshots, clones and limits, and the recycle bin."""
 
 from dataclasses import dataclass
-from typing import Annotated
+from typing import Annotated, Any, Literal
 
 from fastapi import APIRouter, Query
 
 from gateway.api.clones import CloneResult
 from gateway.api.limits import Limit
-from gateway.api.snapshots import SnapshotInfo, snapshot_info
-from gateway.api.volumes import VolumeDetails, VolumeInfo
+from gateway.api.snapshots import Schedule, SnapshotInfo, snapshot_info
+from gateway.api.volumes import DirectoryInfo, VolumeDetails, VolumeInfo
 from gateway.transfer.rollback import check_rollback
 from gateway.volumes.names import MARK, volume_path
 from gateway.web.jobs import Job
@@ -18,12 +18,24 @@ from gateway.web.site import User
 
 router = APIRouter(tags=["Volumes"])
 _ID = Query(ge=1, lt=1 << 63)
+Level = Literal["ok", "warning", "fault"]
 
 
 class NewVolume(Body):
     name: str
     size: int | str
     pool: str | None = None
+
+
+class NewDirectory(Body):
+    name: str
+
+
+class NewSchedule(Body):
+    """Such as every "1h", and keep "24h,7d"."""
+
+    every: int | str
+    keep: str
 
 
 class NewSize(Body):
@@ -89,7 +101,7 @@ class VolumeLimits:
     limits: tuple[Limit, ...]
 
 
-def _search(user: User, selection: Selected, **which: bool) -> Page[VolumeInfo]:
+def _search(user: User, selection: Selected, **which: Any) -> Page[VolumeInfo]:
     offset, limit = selection.offset, selection.limit
     found, total = user.cluster.volumes.search(
         selection.search.strip(), sort=selection.sort or "path", offset=offset, limit=limit, **which
@@ -98,9 +110,12 @@ def _search(user: User, selection: Selected, **which: bool) -> Page[VolumeInfo]:
 
 
 @route(router, "GET /volumes")
-def list_volumes(user: User, selection: Selected, moving: bool = False) -> Page[VolumeInfo]:
-    """The volumes of all directories. They can be sorted by path, size, created and pool."""
-    return _search(user, selection, moving=moving)
+def list_volumes(
+    user: User, selection: Selected, moving: bool = False, level: Level | None = None
+) -> Page[VolumeInfo]:
+    """The volumes of all directories, or those whose condition has a `level`. They can be sorted
+    by path, size, created and pool."""
+    return _search(user, selection, moving=moving, level=level)
 
 
 @route(router, "POST /volumes", 201)
@@ -129,6 +144,22 @@ def delete_volume(
     """Moves a volume to the recycle bin. With `if_id`, only if it has that ID."""
     user.cluster.volumes.delete(name, with_snapshots=with_snapshots, if_id=if_id)
     return Deleted(volume_path(name), permanent=False)
+
+
+@route(router, "GET /directories")
+def list_directories(user: User, selection: Selected) -> Page[DirectoryInfo]:
+    """The directories at all depths. DELETE /volumes/NAME removes an empty one."""
+    offset, limit = selection.offset, selection.limit
+    found, total = user.cluster.volumes.search_directories(
+        selection.search.strip(), sort=selection.sort or "path", offset=offset, limit=limit
+    )
+    return Page(found, total, offset, limit)
+
+
+@route(router, "POST /directories", 201)
+def create_directory(user: User, body: NewDirectory) -> DirectoryInfo:
+    """As `copygate volume create --folder`."""
+    return user.cluster.volumes.create_directory(body.name)
 
 
 @route(router, "GET /recycle-bin")
@@ -179,6 +210,26 @@ def delete_snapshot(user: User, name: str, if_uuid: str | None = None) -> Delete
     """Deletes the snapshot VOLUME@NAME. With `if_uuid`, only if it has that UUID."""
     user.cluster.snapshots.delete(name, if_uuid=if_uuid)
     return Deleted(volume_path(name), permanent=True)
+
+
+@route(router, "GET /schedules/{name:path}")
+def get_schedule(user: User, name: str) -> Schedule:
+    """As `copygate snapshot schedule` without options."""
+    return user.cluster.snapshots.get_schedule(name)
+
+
+@route(router, "PUT /schedules/{name:path}")
+def set_schedule(user: User, name: str, body: NewSchedule) -> Schedule:
+    """The MDS then takes snapshots, and deletes the scheduled ones that `keep` does not keep."""
+    user.cluster.snapshots.set_schedule(name, **body.model_dump())
+    return get_schedule(user, name)
+
+
+@route(router, "DELETE /schedules/{name:path}")
+def remove_schedule(user: User, name: str) -> Schedule:
+    """Existing snapshots are kept."""
+    user.cluster.snapshots.remove_schedule(name)
+    return get_schedule(user, name)
 
 
 @route(router, "POST /clones", 201)

@@ -15,11 +15,21 @@ from starlette.types import ASGIApp
 
 from gateway.base.results import to_json
 from gateway.errors import CopygateError
-from gateway.web import account, api_cluster, api_exports, api_volumes, connect_pages, login, pages
+from gateway.web import (
+    account,
+    api_backups,
+    api_cluster,
+    api_exports,
+    api_volumes,
+    connect_pages,
+    login,
+    pages,
+)
 from gateway.web.attempts import WINDOW_S
 from gateway.web.checks import Checks
 from gateway.web.failures import Error, Failure, HttpError, internal_error, status_of
 from gateway.web.render import render
+from gateway.web.routes import without_empty_parameters
 from gateway.web.site import Site, User
 
 API = "/api/v1"
@@ -35,8 +45,8 @@ def create_app(site: Site) -> ASGIApp:
         redirect_slashes=False,
     )
     app.state.site = site
-    for router in (api_cluster.router, api_volumes.router, api_exports.router, account.router):
-        app.include_router(router, prefix=API)
+    for module in (api_cluster, api_volumes, api_exports, api_backups, account):
+        app.include_router(module.router, prefix=API)
     for router in (login.router, account.pages, pages.router, connect_pages.router):
         app.include_router(router, include_in_schema=False)
 
@@ -47,7 +57,7 @@ def create_app(site: Site) -> ASGIApp:
     app.mount("/static", StaticFiles(directory=Path(__file__).with_name("static")))
     for kind in (CopygateError, RequestValidationError, HTTPException, Exception):
         app.add_exception_handler(kind, _answer_error)
-    return Checks(GZipMiddleware(app, compresslevel=6), site.settings)
+    return Checks(GZipMiddleware(without_empty_parameters(app), compresslevel=6), site.settings)
 
 
 def _convert(error: Exception) -> CopygateError:

@@ -8,10 +8,10 @@ from urllib.parse import quote
 from fastapi import APIRouter, Request, Response
 
 from gateway.api.export_script import ConnectScript
+from gateway.api.gateway_portals import GatewayPortal
 from gateway.client.mds import DEFAULT_OWNER
 from gateway.errors import InvalidArgumentError, NotFoundError
-from gateway.iscsi import rules
-from gateway.iscsi.export_records import former_export
+from gateway.iscsi.export_records import former_export, list_exports
 from gateway.volumes import namespace
 from gateway.web import api_exports
 from gateway.web.pages import pool_names
@@ -22,13 +22,8 @@ from gateway.web.site import User
 router = APIRouter()
 
 
-def _export_form(request: Request, user: User) -> dict[str, object]:
-    """Proposes the address at which this server was reached."""
-    address = request.scope["server"][0].removeprefix("::ffff:")
-    return {
-        "gateways": user.cluster.exports.gateways(),
-        "portal": rules.format_portal(address, rules.DEFAULT_PORT),
-    }
+def _portals(request: Request, user: User) -> list[GatewayPortal]:
+    return api_exports.list_gateway_portals(user, request) if user.is_admin else []
 
 
 def _former_gateway(user: User, path: str) -> str | None:
@@ -39,8 +34,8 @@ def _former_gateway(user: User, path: str) -> str | None:
 @router.get("/connect")
 def connect(request: Request, user: User, selection: Selected) -> Response:
     page = api_exports.list_exports(user, selection)
-    form = _export_form(request, user)
-    return render(request, "connect", page=page, pools=pool_names(user), **form)
+    portals = _portals(request, user)
+    return render(request, "connect", page=page, pools=pool_names(user), portals=portals)
 
 
 @router.get("/connect/{name:path}")
@@ -77,5 +72,7 @@ def connect_volume(
         problem=problem,
         writers=[] if exported else namespace.clients(user.session, path, writers=True),
         former=_former_gateway(user, path) if user.is_admin and not exported else None,
-        **_export_form(request, user),
+        targets=list_exports(user.session)[1] if user.is_admin and not exported else (),
+        pools=pool_names(user) if user.is_admin and exported else (),
+        portals=_portals(request, user),
     )

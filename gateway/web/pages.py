@@ -2,18 +2,23 @@
 """The pages of the cluster and its volumes. They only read: their forms call the API."""
 
 import contextlib
+from collections.abc import Callable
 from dataclasses import replace
 
 from fastapi import APIRouter, Request, Response
 
 from gateway.api import problems
-from gateway.errors import AccessError, StorageError, UnavailableError
+from gateway.api.snapshots import SnapshotInfo
+from gateway.api.volumes import VolumeInfo
+from gateway.errors import AccessError, NotFoundError, StorageError, UnavailableError
 from gateway.health import advice, faults
 from gateway.health import filesystems as fs_health
 from gateway.health.filesystems import FileSystemHealth, Finding
 from gateway.health.health import describe_pools
-from gateway.volumes import namespace
-from gateway.web import api_cluster, api_exports, api_volumes, charts
+from gateway.volumes import namespace, searching
+from gateway.volumes.names import MARK
+from gateway.web import api_backups, api_cluster, api_exports, api_volumes, charts
+from gateway.web.backup_target import last_backups
 from gateway.web.render import render
 from gateway.web.routes import Selected, Selection
 from gateway.web.site import User
@@ -52,9 +57,23 @@ def overview(request: Request, user: User) -> Response:
 
 
 @router.get("/volumes")
-def volumes(request: Request, user: User, selection: Selected) -> Response:
-    page = api_volumes.list_volumes(user, selection)
-    return render(request, "volumes", page=page, pools=pool_names(user))
+def volumes(
+    request: Request, user: User, selection: Selected, level: api_volumes.Level | None = None
+) -> Response:
+    page = api_volumes.list_volumes(user, selection, level=level)
+    return render(
+        request,
+        "volumes",
+        page=page,
+        pools=pool_names(user),
+        clients=searching.clients(user.session, [one.path for one in page.items]),
+        backed_up=last_backups(user.site.backups, page.items),
+    )
+
+
+@router.get("/directories")
+def directories(request: Request, user: User, selection: Selected) -> Response:
+    return render(request, "directories", page=api_volumes.list_directories(user, selection))
 
 
 @router.get("/volumes/{name:path}")
@@ -67,11 +86,14 @@ def volume(request: Request, user: User, name: str, selection: Selected) -> Resp
     exported = None
     with contextlib.suppress(StorageError):  # another export is damaged; the overview says so
         exported = api_exports.find(user, found.path)
+    found = replace(found, condition=cluster.volumes.conditions(found.path).get(found.path))
     return render(
         request,
         "volume",
         volume=found,
-        condition=cluster.volumes.conditions(found.path).get(found.path),
+        resumed=_snapshot_to_resume(user, found, snapshots),
+        schedule=cluster.snapshots.get_schedule(found.path),
+        backed_up=last_backups(user.site.backups, [found]).get(found.path),
         clients=namespace.clients(user.session, found.path),
         limits=cluster.limits.get(found.path),
         page=selection.page(reversed(snapshots)),
@@ -79,6 +101,17 @@ def volume(request: Request, user: User, name: str, selection: Selected) -> Resp
         exported=exported,
         jobs=[job for job in user.site.jobs.of(user.login) if job.volume == found.path][:3],
     )
+
+
+def _snapshot_to_resume(
+    user: User, volume: VolumeInfo, snapshots: list[SnapshotInfo]
+) -> SnapshotInfo | None:
+    """That of an interrupted rollback, once no process can continue it."""
+    problems = volume.condition.problems if volume.condition else ()
+    if not (volume.partial_rollback and any(one.code == "interrupted" for one in problems)):
+        return None
+    name = namespace.get(user.session, volume.path).rewrite_source.rpartition(MARK)[2]
+    return next((one for one in snapshots if one.name == name and not one.deleting), None)
 
 
 @router.get("/usage/{name:path}")
@@ -112,11 +145,41 @@ def filesystems(request: Request, user: User, selection: Selected) -> Response:
 
 @router.get("/backups")
 def backups(request: Request, user: User, selection: Selected) -> Response:
-    page = None
-    if user.site.settings.backups is not None:
-        oldest_first = replace(selection, sort=selection.sort or "created")
-        page = api_cluster.list_last_backups(user, oldest_first)
-    return render(request, "backups", page=page)
+    oldest_first = replace(selection, sort=selection.sort or "created")
+    return _backup_page(request, user, "backups", api_backups.list_last_backups, oldest_first)
+
+
+@router.get("/backups/history")
+def backup_history(request: Request, user: User, selection: Selected) -> Response:
+    return _backup_page(request, user, "backup-history", api_backups.list_backup_history, selection)
+
+
+def _backup_page(
+    request: Request,
+    user: User,
+    template: str,
+    listing: Callable[[User, Selection], object],
+    selection: Selection,
+) -> Response:
+    # Copies, so that a job is not shown as done beside a list that lacks its result.
+    jobs = [
+        replace(j) for j in user.site.jobs.of(user.login) if j.operation in ("backup", "restore")
+    ]
+    page = missing = None
+    try:
+        page = listing(user, selection)
+    except NotFoundError as error:  # there is no target, or no backup has initialized it
+        missing = error
+    pools, cluster_uuid = pool_names(user), user.session.status().cluster_uuid
+    return render(
+        request, template if page else "backups",
+        page=page, missing=missing, jobs=jobs[:5], pools=pools, cluster_uuid=cluster_uuid,
+    )  # fmt: skip
+
+
+@router.get("/audit")
+def audit(request: Request, user: User, selection: Selected) -> Response:
+    return render(request, "audit", page=api_cluster.list_audit_events(user, selection))
 
 
 @router.get("/users")

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import functools
+import re
 import shlex
 from datetime import UTC, datetime
 from urllib.parse import urlencode
@@ -13,7 +14,11 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
 from gateway.units import format_period, format_size
+from gateway.volumes.retention import format_interval, format_rule
 from gateway.web.site import site_of
+
+_DETAILS = re.compile(r"^iqn\.[^:]*:| \(pid \d+\)|, \S+$")
+"""What a list omits of an initiator's name, or of the description of a client."""
 
 
 def render(request: Request, template: str, **values: object) -> Response:
@@ -25,6 +30,7 @@ def render(request: Request, template: str, **values: object) -> Response:
     return HTMLResponse(
         page.render(
             base=site_of(request).settings.prefix,
+            cluster_name=site_of(request).cluster_name(),
             section=request.scope["path"].lstrip("/").partition("/")[0],
             user=getattr(request.state, "user", None),
             params=request.query_params,
@@ -55,6 +61,10 @@ def _environment() -> jinja2.Environment:
         size=format_size,
         period=format_period,
         relative=_relative,
+        interval=format_interval,
+        keep=lambda rules: ",".join(format_rule(rule.count, rule.period_s) for rule in rules),
+        client=lambda text: _DETAILS.sub("", text),
+        moment=datetime.fromisoformat,
         quote=shlex.quote,
         number="{:,}".format,
         name=lambda path: path.removeprefix("/"),

@@ -5,13 +5,15 @@ import dataclasses
 import functools
 import inspect
 import operator
+import re
 import types
 from collections.abc import Callable, Iterable
 from typing import Annotated, Any, Generic, Literal, TypeVar, get_args, get_origin, get_type_hints
 
 from fastapi import APIRouter, Depends, Query, Request
 from fastapi.responses import JSONResponse
-from pydantic import BaseModel, ConfigDict, create_model
+from pydantic import BaseModel, ConfigDict, create_model, model_validator
+from starlette.types import ASGIApp, Receive, Scope, Send
 
 from gateway.base.results import to_json
 from gateway.errors import InvalidArgumentError
@@ -21,10 +23,34 @@ _T = TypeVar("_T")
 _F = TypeVar("_F", bound=Callable[..., Any])
 
 PAGE_MAX = 1000
+_EMPTY = re.compile(rb"\w+=")
 
 
 class Body(BaseModel):
     model_config = ConfigDict(extra="forbid", strict=True, str_max_length=1024)
+
+    @model_validator(mode="before")
+    @classmethod
+    def _from_powershell(cls, given: Any) -> Any:
+        """It writes large integers with ".0", and generated clients send "" for omitted values."""
+        if not isinstance(given, dict):
+            return given
+        optional = {name for name, field in cls.model_fields.items() if not field.is_required()}
+        return {
+            key: int(value) if isinstance(value, float) and value.is_integer() else value
+            for key, value in given.items()
+            if not (key in optional and value in ("", None))
+        }
+
+
+def without_empty_parameters(app: ASGIApp) -> ASGIApp:
+    """Treats NAME= in a query as omitted, as `Body` does."""
+
+    async def serve(scope: Scope, receive: Receive, send: Send) -> None:
+        parts = (part for part in scope["query_string"].split(b"&") if not _EMPTY.fullmatch(part))
+        await app({**scope, "query_string": b"&".join(parts)}, receive, send)
+
+    return serve
 
 
 @dataclasses.dataclass(frozen=True)

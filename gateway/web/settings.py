@@ -14,6 +14,7 @@ from gateway.errors import ConfigError
 from gateway.rpc.endpoint import Endpoint, written
 
 if TYPE_CHECKING:
+    from gateway.api.backup_schedule import BackupJob
     from gateway.api.backups import Backups
 
 LISTEN = "127.0.0.1:6780"
@@ -52,7 +53,9 @@ class Settings:
     nbd_uri: str | None = None
     run_dir: Path | None = None
     backups: Backups | None = None
+    backup_job: BackupJob | None = None
     backup_max_age_s: int = 0
+    cluster_name: str | None = None
 
     def __post_init__(self) -> None:
         if self.listen.is_unix:

@@ -3,8 +3,8 @@
 
 import contextlib
 import hashlib
+import socket
 import threading
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Annotated
@@ -14,12 +14,12 @@ from fastapi.security import HTTPAuthorizationCredentials, HTTPBearer
 
 from gateway.api.exports import Exports
 from gateway.api.logins import Login, Logins
-from gateway.backup.operations.results import BackupInfo
 from gateway.base.session import Session
-from gateway.errors import BusyError, NotFoundError, UnavailableError
+from gateway.errors import UnavailableError
 from gateway.library.connection import Connection
 from gateway.proto.web_pb2 import WebServersRequest
 from gateway.web.attempts import LOGIN_HINT, Attempts
+from gateway.web.backup_target import BackupTarget
 from gateway.web.failures import HttpError
 from gateway.web.jobs import Jobs
 from gateway.web.settings import Settings
@@ -27,8 +27,6 @@ from gateway.web.settings import Settings
 SECRET_MAX = 128
 SLOW_MAX = 20
 """Half of the threads that serve requests."""
-BACKUPS_FRESH_S = 30
-BACKUPS_WAIT_S = 5
 
 
 class Site:
@@ -42,9 +40,8 @@ class Site:
         self.former_cookie = _cookie_name(settings.url)
         """The cookie's name in earlier releases, and with an older MDS."""
         self._cluster_id: int | None = None
-        self._backups: dict[str, BackupInfo] = {}
-        self._backups_due = 0.0
-        self._backups_lock = threading.Lock()
+        job, backups = settings.backup_job, settings.backups
+        self.backups = BackupTarget(job, backups) if job and backups else None
         self._slow = threading.Semaphore(SLOW_MAX)
 
     @contextlib.contextmanager
@@ -70,28 +67,16 @@ class Site:
             return self.former_cookie
         return _cookie_name(f"{self._cluster_id} {self.settings.is_https} {self.settings.prefix}")
 
+    def cluster_name(self) -> str:
+        """With the start of the cluster's UUID, because host names need not be unique."""
+        name = self.settings.cluster_name or socket.gethostname()
+        return f"{name} ({self._cluster_id >> 32:08x})" if self._cluster_id else name
+
     def address_of(self, request: Request) -> str:
         """Of X-Forwarded-For, only the last entry is the proxy's own."""
         if self.settings.behind_proxy and (added := request.headers.getlist("x-forwarded-for")):
             return added[-1].rpartition(",")[2].strip()[:64]
         return request.client.host if request.client else ""
-
-    def latest_backups(self) -> dict[str, BackupInfo]:
-        """See Backups.latest. A target that hangs occupies only one thread."""
-        if self.settings.backups is None:
-            raise NotFoundError(
-                "the web server knows no backup target",
-                hint="set target in the [backup] table of its configuration",
-            )
-        if not self._backups_lock.acquire(timeout=BACKUPS_WAIT_S):
-            raise BusyError("the backup target is still being read", hint="try again")
-        try:
-            if time.monotonic() >= self._backups_due:
-                self._backups = self.settings.backups.latest()
-                self._backups_due = time.monotonic() + BACKUPS_FRESH_S
-            return self._backups
-        finally:
-            self._backups_lock.release()
 
 
 @dataclass(frozen=True)
@@ -106,6 +91,10 @@ class Caller:
     @property
     def is_admin(self) -> bool:
         return "admin" in self.login.roles
+
+    @property
+    def has_all_volumes(self) -> bool:
+        return self.is_admin or "gateway" in self.login.roles
 
     @property
     def is_observer(self) -> bool:

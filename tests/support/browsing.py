@@ -15,6 +15,7 @@ def log_in(page, link):
 
 def review(page, name):
     """Checks accessibility and width, in light on a desktop and in dark on a phone."""
+    before = page.viewport_size
     for scheme, width in (("dark", 360), ("light", 1280)):
         page.emulate_media(color_scheme=scheme)
         page.set_viewport_size({"width": width, "height": 760})
@@ -24,6 +25,7 @@ def review(page, name):
         impacts = {violation["impact"] for violation in found.response["violations"]}
         assert not impacts & {"serious", "critical"}, found.generate_report()
         assert page.evaluate("document.documentElement.scrollWidth") <= width, name
+    page.set_viewport_size(before)
 
 
 def follow(page, name, role="link"):

@@ -26,7 +26,7 @@ def cluster(secured):
 @pytest.fixture(scope="module")
 def web(secured):
     config = secured.folder / "web.toml"
-    config.write_text(f'[backup]\ntarget = "{secured.folder}/backups"\n')
+    config.write_text(f'[backup]\ntarget = "{secured.folder}/backups"\nstreams = 2\nrate = "1G"\n')
     with Web(secured, identity=secured.user("webserver", ["gateway"]), config=config) as running:
         yield running
 

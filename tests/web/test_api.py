@@ -158,11 +158,11 @@ def test_export_takes_its_earlier_settings_only_on_request(api, secured):
     api("POST /volumes", 201, name="back", size="4M")
     api("PATCH /exports/back", 404, as_before=True)
     api("PATCH /exports/back", acl=["iqn.2026-11.test:a"], portals=["127.0.0.1:3999"])
-    before = api("GET /exports/back")
+    before = api("GET /exports/back")["export"]
     for options in (["--as-before"], []):
         api("DELETE /exports/back")
         secured.copygate("iscsi", "export", "back", *options)
-        assert (api("GET /exports/back") == before) == bool(options)
+        assert (api("GET /exports/back")["export"] == before) == bool(options)
 
 
 def test_change_does_not_add_the_web_servers_machine_as_a_gateway(api, secured):
@@ -182,11 +182,11 @@ def test_shared_target_is_not_changed_by_accident(api, web, secured):
     api("PATCH /exports/log", iqn=api("PATCH /exports/data", lun=1)["iqn"])
     web.api(secured.user("lou", write=["log"]))("DELETE /exports/log", 403)
     api("POST /rollback", 409, snapshot=api("POST /snapshots", 201, volume="log")["path"])
-    before = api("GET /exports/log")
+    before = api("GET /exports/log")["export"]
     api("DELETE /exports/data")
     api("PATCH /exports/data", 409, only_new=True, portals=["127.0.0.1:3998"])
     api("PATCH /exports/data", as_before=True)
-    assert api("GET /exports/log") == before
+    assert api("GET /exports/log")["export"] == before
 
 
 def test_one_user_cannot_take_all_jobs(api, web, secured, cluster):

@@ -20,6 +20,7 @@ from support.web import Web
 pytestmark = pytest.mark.timeout(5 * LIMIT_S)
 
 PAGES = ("", "volumes", "connect", "recycle-bin", "disks", "filesystems", "backups", "users")
+PAGES += ("directories", "backups/history", "audit")
 MARKUP = "<img src=x onerror=alert(1)>\"'$(id)`{size}[a]{{7*7}}"
 
 
@@ -28,7 +29,7 @@ def _connect_form(page, name, portal):
     page.locator("[name=name]").fill(name)
     page.get_by_label("Size").fill("64M")
     page.locator("[name=via]").select_option("linux")
-    page.get_by_label("Portal").fill(portal)
+    page.locator("[name=portals]").fill(portal)
 
 
 def test_life_of_a_volume(page, up):
@@ -36,7 +37,7 @@ def test_life_of_a_volume(page, up):
     _connect_form(page, "sql", "no portal")
     page.get_by_role("button", name="Create and connect").click()
     expect(page.get_by_role("alert")).to_contain_text("Created sql")
-    page.get_by_label("Portal").fill(portal)
+    page.locator("[name=portals]").fill(portal)
     follow(page, "Create and connect", "button")
     secret = page.locator("#secret pre").inner_text()
     with page.expect_download() as download:
@@ -165,9 +166,9 @@ def test_refresh_changes_neither_the_search_nor_the_chosen_volume(page, web, clu
 @pytest.mark.parametrize(
     ("name", "role", "actions"),
     [
-        ("ada", "admin", ["Resize", "Limit", "Delete", "New snapshot"]),
-        ("gate", "gateway", ["Resize", "Delete", "New snapshot"]),
-        ("write", "client", ["Resize", "Delete", "New snapshot"]),
+        ("ada", "admin", ["Resize", "Limit", "Delete", "Back up now", "Schedule", "New snapshot"]),
+        ("gate", "gateway", ["Resize", "Delete", "Back up now", "Schedule", "New snapshot"]),
+        ("write", "client", ["Resize", "Delete", "Schedule", "New snapshot"]),
         ("read", "client", []),
         ("mona", "monitor", []),
     ],
@@ -179,7 +180,8 @@ def test_each_role_sees_its_pages_and_actions(page, web, secured, cluster, *, na
     log_in(page, web.link(secured.user(name, [role], **{name: [name]} if role == "client" else {})))
     for path in (*PAGES, f"connect/{name}", f"connect/{name}?via=nbd", f"volumes/{name}"):
         status = page.goto(f"{web.url}/{path}").status
-        assert status == (403 if path == "users" and role != "admin" else 200), path
+        needs = {"users": ["admin"], "audit": ["admin"], "backups/history": ["admin", "gateway"]}
+        assert status == (200 if role in needs.get(path, [role]) else 403), path
         assert role != "client" or f"not-{name}" not in page.content()
         if role == "admin":
             review(page, "full-" + re.sub(r"\W", "-", path))
@@ -191,10 +193,10 @@ def test_each_role_sees_its_pages_and_actions(page, web, secured, cluster, *, na
 def test_slow_export_still_shows_its_secret(page, up):
     up.copygate("volume", "create", "late", "8M")
     page.goto(url := f"{up.ready['web']}/connect/late?via=linux")
-    page.get_by_label("Portal").fill(free_address())
+    page.locator("[name=portals]").fill(free_address())
     secret, held = page.get_by_label("CHAP secret").input_value(), []
     page.route("**/exports/late", lambda route: held.append((route, route.fetch())))
-    page.get_by_role("button", name="Export").click()
+    page.get_by_role("button", name="Export", exact=True).click()
     while not held:
         page.wait_for_timeout(50)
     for _ in range(2):
@@ -290,8 +292,7 @@ def test_form_leads_to_the_powershell_script(page, up):
     _connect_form(page, "win", free_address())
     page.locator("[name=via]").select_option("windows")
     expect(page.locator("[name=portals]:invalid")).to_have_count(1)
-    page.get_by_label("Portal").fill("203.0.113.1:3260")
-    page.get_by_label("Allow other machines").check()
+    page.locator("[name=portals]").fill("203.0.113.1:3260")
     follow(page, "Create and connect", "button")
     script = up.copygate("iscsi", "connect-script", "win", "--for", "windows").stdout
     assert page.locator("#script pre").text_content() == script

@@ -8,23 +8,42 @@
 //   data-unless   NAME=VALUE, for which the step is skipped
 //
 // The form's data-next is the following page, and data-done the message there. In all of them, {NAME}
-// is the value of a field, or one from the button that has opened the dialog.
-import { base } from "./live.js";
+// is the value of a field, or one from the button that has opened the dialog. A textarea is a list.
+//
+// An option's data-values set other fields, and data-if="NAME" or "!NAME" hides an element otherwise.
+import { base, localTime } from "./live.js";
 
 const PLACE = /\{(\w+)\}/g;
 
+const LOOPBACK = /^(127\.|\[::1\])/;
+
+// "1,5 TB" becomes "1.5T": Windows and PowerShell mean powers of two, as the API does.
+const asSize = (text) =>
+  text
+    .replace(/^(\+?\s*\d+),(\d\d?)(?!\d)/, "$1.$2")
+    .replace(/^\+\s+/, "+")
+    .replace(/(?<=B)\/s$/, "")
+    .replace(/(?<=\d)\s*([KMGTP])i?B?$/i, (_, unit) => unit.toUpperCase());
+
+function valueOf(field) {
+  if (field.type === "checkbox") return field.checked;
+  if (field.type === "textarea") return field.value.split(/[\s,;]+/).filter(Boolean);
+  return "size" in field.dataset ? asSize(field.value.trim()) : field.value.trim();
+}
+
 function valuesOf(form) {
   const values = JSON.parse(form.dataset.values ?? "{}");
-  for (const field of form.querySelectorAll("[name]")) {
-    values[field.name] = field.type === "checkbox" ? field.checked : field.value.trim();
-  }
+  for (const field of form.querySelectorAll("[name]")) values[field.name] = valueOf(field);
+  // The form states who will have access, which replaces the command's confirmation.
+  if (values.portals) values.allow_remote = !LOOPBACK.test(values.portals);
   return values;
 }
 
 const fill = (pattern, values, escape) => pattern.replace(PLACE, (_, name) => escape(values[name] ?? "", name));
 const inUrl = (value) => String(value).replace(/^\//, "").split("/").map(encodeURIComponent).join("/");
 const quote = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
-const inCommand = (value, name) => (value === true ? "" : quote(value || name.toUpperCase()));
+const repeated = (items, name) => items.map(quote).join(` --${name} `) || "any";
+const inCommand = (value, name) => (value === true ? "" : Array.isArray(value) ? repeated(value, name) : quote(value || name.toUpperCase()));
 const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 const stepsOf = (form) => [...form.querySelectorAll("[data-request]:not([disabled])")];
 
@@ -41,16 +60,33 @@ function update(form) {
     const [name, value] = step.dataset.unless.split("=");
     step.hidden = step.disabled = values[name] === value;
   }
-  for (const shown of form.querySelectorAll("[data-value]")) shown.textContent = values[shown.dataset.value];
+  for (const shown of form.querySelectorAll("[data-value]")) {
+    const value = values[shown.dataset.value];
+    shown.textContent = value && "time" in shown.dataset ? localTime(value) : value;
+  }
+  for (const part of form.querySelectorAll("[data-if]")) {
+    const value = values[part.dataset.if.replace("!", "")];
+    part.hidden = Boolean(value?.length ?? value) === part.dataset.if.startsWith("!");
+  }
+  for (const field of form.querySelectorAll("[data-size]")) {
+    const lacksUnit = /^\+?(\d{1,6}|\d+\.\d+)$/.test(values[field.name]);
+    field.setCustomValidity(lacksUnit ? `Add a unit, as in ${values[field.name]} MB or ${values[field.name]} GB.` : "");
+  }
   const typed = form.querySelector("[data-confirm]");
   if (typed) form.querySelector("[type=submit]").disabled = typed.value.trim() !== values[typed.dataset.confirm];
-  const isUnreachable = values.via === "windows" && /^(127\.|\[::1\])/.test(values.portals);
+  const isUnreachable = values.via === "windows" && LOOPBACK.test(values.portals);
   form.elements.portals?.setCustomValidity(isUnreachable ? "Windows cannot reach a loopback address." : "");
   const box = form.querySelector(".command");
   if (box) {
     const commands = stepsOf(form).filter((step) => step.dataset.command);
     box.hidden = commands.length === 0;
     box.querySelector("pre").textContent = commands.map((step) => commandOf(step, values)).join("\n");
+  }
+}
+
+function applyOption(select) {
+  for (const [name, value] of Object.entries(JSON.parse(select.selectedOptions[0]?.dataset.values ?? "{}"))) {
+    select.form.querySelector(`[name=${name}]`).value = value;
   }
 }
 
@@ -102,7 +138,8 @@ function openDialog({ open, values }) {
   if (!form.ariaBusy) {
     form.reset();
     form.dataset.values = values;
-    form.querySelector("[role=alert]").textContent = "";
+    for (const step of form.querySelectorAll("[data-request]")) step.disabled = false;
+    form.querySelector("[role=alert]")?.replaceChildren();
     update(form);
   }
   dialog.showModal();
@@ -155,12 +192,16 @@ document.addEventListener("click", ({ target }) => {
 });
 
 for (const field of document.querySelectorAll("[name=chap_secret]")) {
-  field.value = btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(48))))
+  field.defaultValue = btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(48))))
     .replace(/[+/0O1Il]/g, "")
     .slice(0, 16);
 }
 for (const form of document.querySelectorAll("form[data-next]")) {
-  form.addEventListener("input", () => update(form));
+  form.querySelectorAll("select").forEach(applyOption);
+  form.addEventListener("input", ({ target }) => {
+    if (target.matches("select")) applyOption(target);
+    update(form);
+  });
   form.addEventListener("submit", (event) => {
     event.preventDefault();
     submit(form);

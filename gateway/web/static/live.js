@@ -10,9 +10,19 @@ const stale = document.getElementById("stale");
 let updated = new Date();
 let newest = 0;
 
+const LOCAL = new Intl.DateTimeFormat(undefined, {
+  year: "numeric", month: "short", day: "numeric", hour: "numeric", minute: "2-digit", second: "2-digit", timeZoneName: "short",
+});
+export const localTime = (iso) => LOCAL.format(new Date(iso));
+
+function withLocalTimes(page) {
+  for (const time of page.querySelectorAll("time")) time[time.title ? "title" : "textContent"] = localTime(time.dateTime);
+  return page;
+}
+
 async function load(url, signal) {
   const response = await fetch(url, { signal });
-  return [response, new DOMParser().parseFromString(await response.text(), "text/html")];
+  return [response, withLocalTimes(new DOMParser().parseFromString(await response.text(), "text/html"))];
 }
 
 function replace(old, fresh) {
@@ -52,7 +62,11 @@ async function refresh() {
 
 async function poll() {
   if (!document.hidden) await refresh();
-  setTimeout(poll, INTERVAL_MS);
+  pollLater();
+}
+
+function pollLater() {
+  if (document.querySelector('[data-live=""], [data-retry]')) setTimeout(poll, INTERVAL_MS);
 }
 
 async function loadParts() {
@@ -63,16 +77,17 @@ async function loadParts() {
 }
 
 let typing;
-document.querySelector("[type=search]")?.addEventListener("input", (event) => {
+document.querySelector("[role=search]")?.addEventListener("input", (event) => {
   clearTimeout(typing);
   typing = setTimeout(() => {
     const url = new URL(location.href);
-    url.searchParams.set("search", event.target.value);
+    for (const [name, value] of new FormData(event.target.form)) url.searchParams.set(name, value);
     url.searchParams.delete("offset");
     history.replaceState(null, "", url);
     refresh();
   }, 200);
 });
 
+withLocalTimes(document);
 loadParts();
-if (document.querySelector('[data-live=""], [data-retry]')) setTimeout(poll, INTERVAL_MS);
+pollLater();

@@ -90,6 +90,7 @@ COMMANDS = (
     "copyset show 1-1",
     "cluster status",
     "cluster check",
+    "cluster audit --search ExtendFile",
     "cluster operators",
     "cluster balance --pause",
     "pool list",

@@ -1,0 +1,140 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The API of the backups in the configured target."""
+
+import itertools
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any, Literal
+
+from fastapi import APIRouter
+
+from gateway.api.backup_schedule import is_file_system_data
+from gateway.api.volumes import VolumeInfo
+from gateway.backup.operations.results import BackupInfo, CreatedBackup
+from gateway.errors import AccessError, InvalidArgumentError, NotFoundError
+from gateway.health.condition import Condition, is_late
+from gateway.library.connection import Connection
+from gateway.volumes import restore_state
+from gateway.volumes.names import volume_path
+from gateway.web.backup_target import BackupTarget, backup_jobs
+from gateway.web.jobs import Job
+from gateway.web.routes import PAGE_MAX, Body, Page, Selected, route
+from gateway.web.site import User
+
+router = APIRouter(tags=["Backups"])
+
+
+class NewBackup(Body):
+    volume: str
+
+
+class Restore(Body):
+    """`backup` is a backup's ID, and `name` that of the new volume."""
+
+    backup: str
+    name: str
+    pool: str | None = None
+
+
+@dataclass(frozen=True)
+class LastBackup:
+    """A volume and its latest backup. `created` is the time of the state in that backup."""
+
+    volume: str
+    state: Literal["current", "late", "none"]
+    created: datetime | None = None
+    backup: BackupInfo | None = None
+    error: str | None = None
+    """Why the volume's scheduled backup has failed."""
+    condition: Condition | None = None
+
+
+def _target(user: User) -> BackupTarget:
+    if user.site.backups is None:
+        raise NotFoundError(
+            "the web server knows no backup target",
+            hint="set target in the [backup] table of its configuration",
+        )
+    return user.site.backups
+
+
+def _lent_target(user: User) -> BackupTarget:
+    """The server's credentials for the target reach the data of all volumes."""
+    if not user.has_all_volumes:
+        raise AccessError("using the backup target needs the role admin or gateway")
+    return _target(user)
+
+
+@route(router, "GET /backups")
+def list_last_backups(user: User, selection: Selected) -> Page[LastBackup]:
+    """Each volume's latest backup in the target of the server's configuration."""
+    with user.site.slow_request():
+        latest, now = _target(user).latest.get(), datetime.now(UTC)
+
+    def describe(volume: VolumeInfo) -> LastBackup:
+        jobs = backup_jobs(volume)
+        error = next((job.error for job in jobs if job.error), None)
+        if (backup := latest.get(volume.uuid or "")) is None:
+            return LastBackup(volume.path, "none", error=error, condition=volume.condition)
+        # The target can have lost a backup that the job has recorded.
+        is_old = is_late(
+            (now - backup.created).total_seconds(), user.site.settings.backup_max_age_s
+        )
+        is_old |= any(job.state == "late" for job in jobs)
+        state: Literal["current", "late"] = "late" if is_old else "current"
+        return LastBackup(volume.path, state, backup.created, backup, error, volume.condition)
+
+    rows: list[LastBackup] = []
+    for offset in itertools.count(0, PAGE_MAX):
+        volumes, total = user.cluster.volumes.search(offset=offset, limit=PAGE_MAX)
+        rows += (
+            describe(volume)
+            for volume in volumes
+            if backup_jobs(volume)
+            or not (
+                volume.link or volume.unfinished or is_file_system_data(volume.path, volume.size)
+            )
+        )
+        if offset + PAGE_MAX >= total:
+            break
+    return selection.page(rows)
+
+
+@route(router, "GET /backup-history")
+def list_backup_history(user: User, selection: Selected) -> Page[BackupInfo]:
+    """As `copygate backup list`, newest first. It includes deleted volumes and other clusters."""
+    with user.site.slow_request():
+        return selection.page(reversed(_lent_target(user).all.get()))
+
+
+@route(router, "POST /backups", 202)
+def create_backup(user: User, body: NewBackup) -> Job:
+    """Starts `copygate backup create` to the configured target."""
+    target, path = _lent_target(user), user.cluster.volumes.get(body.volume).path
+
+    def back_up(cluster: Connection, **monitor: Any) -> CreatedBackup:
+        job = target.job
+        try:
+            return target.open(cluster).create(path, streams=job.streams, rate=job.rate, **monitor)
+        finally:
+            target.expire()
+
+    return user.site.jobs.start(user.session, "backup", path, back_up)
+
+
+@route(router, "POST /restore", 202)
+def restore_backup(user: User, body: Restore) -> Job:
+    """Starts `copygate backup restore` to a new volume. Repeat it to resume after a failure."""
+    target, path = _lent_target(user), volume_path(body.name)
+    if restore_state.unfinished(user.session, path) is None:
+        with user.site.slow_request():
+            if target.open(user.cluster).get(body.backup).id != body.backup:
+                raise InvalidArgumentError(f"'{body.backup}' is not the ID of a backup")
+    return user.site.jobs.start(
+        user.session,
+        "restore",
+        path,
+        lambda cluster, **monitor: target.open(cluster).restore(
+            body.backup, path, pool=body.pool, streams=target.job.streams, **monitor
+        ),
+    )

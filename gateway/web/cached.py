@@ -1,0 +1,71 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Keeps a listing of the backup target, which is slow to read and may hang."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import threading
+import time
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+from gateway.errors import BusyError, CopygateError
+
+_T = TypeVar("_T")
+
+FRESH_S = 30
+PEEK_FRESH_S = 300
+WAIT_S = 5
+
+
+class Cached(Generic[_T]):
+    """Only one thread reads at a time."""
+
+    def __init__(self, read: Callable[[], _T], clock: Callable[[], float] = time.monotonic) -> None:
+        self._read, self._clock = read, clock
+        self._lock = threading.Lock()
+        self._value: _T | None = None
+        self._read_s = -math.inf
+        self._changes = self._seen = 0
+
+    def get(self) -> _T:
+        """Waits for a fresh value. Raises the reader's errors."""
+        if not self._lock.acquire(timeout=WAIT_S):
+            raise BusyError("the backup target is still being read", hint="try again")
+        try:
+            if self._value is None or self._is_older(FRESH_S):
+                return self._refresh()
+            return self._value
+        finally:
+            self._lock.release()
+
+    def peek(self) -> _T | None:
+        """Never waits, and renews the value in the background. None: no recent one is known."""
+        is_known = self._clock() - self._read_s < 2 * PEEK_FRESH_S
+        age_s = FRESH_S if self._value is None else PEEK_FRESH_S
+        if self._is_older(age_s) and self._lock.acquire(blocking=False):
+            threading.Thread(target=self._refresh_and_release, daemon=True).start()
+        return self._value if is_known else None
+
+    def expire(self) -> None:
+        """The target has changed. A read that is in progress may have missed that."""
+        self._changes += 1
+
+    def _is_older(self, age_s: float) -> bool:
+        return self._seen != self._changes or self._clock() - self._read_s >= age_s
+
+    def _refresh(self) -> _T:
+        changes, value = self._changes, None
+        try:
+            value = self._read()
+            return value
+        finally:
+            self._value, self._seen, self._read_s = value, changes, self._clock()
+
+    def _refresh_and_release(self) -> None:
+        try:
+            with contextlib.suppress(CopygateError, OSError):  # the page of the backups shows it
+                self._refresh()
+        finally:
+            self._lock.release()

@@ -1,0 +1,175 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Chromium on a phone creates and changes exports, and libiscsi checks who gets in."""
+
+import contextlib
+import shlex
+
+import pytest
+from chaos.network import Namespace
+from playwright.sync_api import expect
+from support import isolation, scsi
+from support.browsing import dialog, follow, log_in, review
+from support.iscsi_service import PREFIX, READY
+from support.libiscsi import INITIATOR, IscsiError, Session
+from support.process import Daemon, free_address, says
+from support.tools import CLEAN_ENV, COPYGATE, run
+from support.up import Up
+from support.waiting import LIMIT_S, wait_until
+
+pytestmark = [
+    pytest.mark.timeout(5 * LIMIT_S),
+    pytest.mark.skipif(bool(isolation.missing()), reason=str(isolation.missing())),
+]
+
+TARGET, OTHER = f"{PREFIX}:sql", "iqn.1991-05.com.microsoft:other"
+
+
+class Machine:
+    """A gateway in a network of its own, where port 3260 is free."""
+
+    def __init__(self, up, number, run_dir):
+        self.space, self.portal = Namespace(), f"10.213.72.{number}:3260"
+        for command in (
+            "link set lo up",
+            "link add lan type veth peer name unplugged",
+            f"address add 10.213.72.{number}/24 dev lan",
+            "link set lan up",
+            "link set unplugged up",
+            "link add idle type veth peer name idle2",
+            "address add 10.0.0.1/24 dev idle",
+        ):
+            run(*self.space.argv(["ip", *command.split()]))
+        log = up.folder / f"gate{number}.log"
+        argv = [COPYGATE, "--mds", up.ready["mds"], "iscsi", "serve"]
+        argv += ["--gateway", f"gate{number}", "--run-dir", str(run_dir)]
+        self.daemon = Daemon(
+            log.stem, self.space.argv(argv), log, lambda: says(log, READY), env=CLEAN_ENV
+        )
+
+    def log_in(self, secret, **options):
+        session = self.space.run(
+            lambda: Session(self.portal, TARGET, chap=("initiator", secret), **options)
+        )
+        session.clear_attentions()
+        return session
+
+
+@pytest.fixture
+def cluster(tmp_path, page):
+    with Up(tmp_path, "--web", free_address(), volumes=()) as up:
+        page.set_viewport_size({"width": 360, "height": 760})
+        log_in(page, up.ready["web_login"])
+        yield up
+        assert up.daemon.stop() == 0
+    assert "Traceback" not in up.answer.read_text()
+
+
+@pytest.fixture
+def start_gateway(cluster, page, tmp_path_factory):
+    def start(number):
+        machine = Machine(cluster, number, tmp_path_factory.mktemp("i"))
+        stack.callback(machine.space.close)
+        machine.daemon.start()
+        stack.callback(machine.daemon.stop)
+        portals = f"{cluster.ready['web']}/api/v1/gateway-portals"
+        wait_until(lambda: machine.portal in page.request.get(portals).text())
+        return machine
+
+    with contextlib.ExitStack() as stack:
+        yield start
+
+
+def _export(page):
+    follow(page, "Connect")
+    page.locator("[name=name]").fill("sql")
+    page.get_by_label("Size").fill("1,5 GB")
+    review(page, "first-export")
+    follow(page, "Create and connect", "button")
+    expect(page.locator("#target")).to_contain_text("serving")
+    return page.locator("#secret pre").inner_text()
+
+
+def _size(session):
+    return (int.from_bytes(session.good(scsi.read_capacity10(), in_length=8)[:4], "big") + 1) * 512
+
+
+def test_first_export_for_windows_succeeds_with_the_proposed_values(page, cluster, start_gateway):
+    gate = start_gateway(1)
+    follow(page, "Connect")
+    offered = page.locator("[name=gateway] option").all_inner_texts()
+    assert offered[:2] == ["gate1: 10.213.72.1 (lan)", "gate1: 127.0.0.1 (that machine only)"]
+    assert f"every machine that reaches {gate.portal}" in page.locator(".access").inner_text()
+    secret = _export(page)
+    script = cluster.copygate("iscsi", "connect-script", "sql", "--for", "windows").stdout
+    assert page.locator("#script pre").text_content() == script
+    with pytest.raises(IscsiError):
+        gate.log_in("not-the-secret")
+    with gate.log_in(secret) as session:
+        assert _size(session) == 3 << 29
+        follow(page, "Volumes")
+        expect(page.locator("#list")).to_contain_text(INITIATOR.partition(":")[2])
+        review(page, "volumes-in-use")
+    gate.daemon.stop()
+    page.get_by_label("Filter by condition").select_option("ok")
+    expect(page.locator("#list")).to_contain_text("Nothing matches")
+    page.get_by_label("Filter by condition").select_option("fault")
+    expect(page.locator("#list")).to_contain_text("not served")
+
+
+@pytest.mark.parametrize("way", ["form", "command"])
+def test_access_luns_and_gateways_are_changed(page, cluster, start_gateway, way):
+    @contextlib.contextmanager
+    def change(name):
+        if way == "form":
+            with dialog(page, name) as box:
+                yield box
+                review(page, f"dialog-{name}")
+            return
+        page.locator(f"[data-open={name}]").click()
+        yield (box := page.get_by_role("dialog"))
+        secret = "".join(one.input_value() for one in box.locator("[name=chap_secret]").all())
+        for line in box.locator(".command pre").inner_text().splitlines():
+            cluster.copygate(*shlex.split(line)[1:], stdin=secret.encode())
+        page.reload()
+
+    first = start_gateway(1)
+    old = _export(page)
+    with change("chap") as box:
+        new = box.get_by_label("CHAP secret").input_value()
+    with pytest.raises(IscsiError):
+        first.log_in(old)
+
+    with change("acl") as box:
+        box.get_by_label("Allowed initiators").fill(f"{OTHER.upper()}, {OTHER}2\n")
+    first.log_in(new, initiator=OTHER).logout()
+    with pytest.raises(IscsiError):
+        first.log_in(new)
+    with change("acl") as box:
+        expect(box.get_by_label("Allowed initiators")).to_have_value(f"{OTHER}\n{OTHER}2")
+        box.get_by_label("Allowed initiators").clear()
+        expect(box.get_by_text("Every machine")).to_be_visible()
+
+    with change("lun") as box:
+        box.locator("[name=name]").fill("log")
+        box.get_by_label("Size").fill("67108864")
+    cluster.copygate("volume", "create", "temp", "32M")
+    page.goto(f"{cluster.ready['web']}/connect/temp")
+    expect(page.locator("[data-value=access]")).to_contain_text("knows the CHAP secret")
+    review(page, "unexported")
+    follow(page, "Add LUN", "button")
+    for lun, size in ((2, 64 << 20), (3, 32 << 20)):
+        with first.log_in(new, lun=lun) as session:
+            assert _size(session) == size
+
+    second = start_gateway(2)
+    page.reload()
+    with change("add-gateway"):
+        pass
+    with second.log_in(new) as session:
+        assert _size(session) == 3 << 29
+    review(page, "two-gateways")
+    with change("remove-gateway") as box:
+        box.locator("[data-confirm]").fill("gate2")
+    with pytest.raises(IscsiError):
+        second.log_in(new)
+    first.log_in(new).logout()
