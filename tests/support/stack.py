@@ -121,8 +121,7 @@ class Stack:
     def leading_metadata_server(self, etcd: Etcd) -> Daemon:
         """The one that etcd names."""
         key = ("get", "copygate/leader", "--print-value-only")
-        wait_until(lambda: bool(etcd.ctl(*key).stdout.strip()), "a leader")
-        port = int(etcd.ctl(*key).stdout.strip().rpartition(":")[2])
+        port = int(wait_until(lambda: etcd.ctl(*key).stdout.strip().rpartition(":")[2], "a leader"))
         return self.metadata_servers[self.grpc_ports.index(port)]
 
     @property
