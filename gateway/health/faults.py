@@ -20,6 +20,8 @@ from gateway.units import format_size
 REFUSES_WRITES = "refuses writes"
 """The beginning of EtcdMember.problem if the member answers but accepts no change."""
 _VOLUME, _FILE_SYSTEM = "volume: ", "file system: "
+_OF_ONE_SERVER = ("silent", "self-check", "bad blocks", "space")
+"""These keys need a report of the chunkserver, or give way to a fault of its whole machine."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +55,9 @@ def is_unchecked(status: Status, key: str) -> bool:
     """Whether the fault with this key can be missing from the status although it lasts."""
     if key.startswith(_VOLUME):
         return bool(status.not_fit) or status.volumes_unchecked
+    kind, _, number = key.rpartition(" ")
+    if kind in _OF_ONE_SERVER:
+        return any(str(s.id) == number and s.needed and not s.online for s in status.chunkservers)
     is_unknown = status.file_systems_unchecked or status.file_systems_wait
     return key.startswith(_FILE_SYSTEM) and is_unknown
 

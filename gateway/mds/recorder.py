@@ -5,10 +5,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
+from gateway.daemon import background
 from gateway.errors import NoSpaceError, StorageError
 from gateway.health import health
 from gateway.mds.doors.context import Context
@@ -23,6 +25,8 @@ log = logging.getLogger(__name__)
 
 OBSERVE_S = 10.0
 """Also the time that daemons get to report to a new leader, before they count as faulty."""
+STALL_S = 2.0
+"""After a longer pause of the process, the daemons get that time again."""
 SAVE_MS = 60_000
 """A fault that begins or ends is saved immediately."""
 
@@ -38,33 +42,56 @@ class Recorder:
         self._saved: Mapping[bytes, bytes] = {}
         self._save_due_ms = 0
         self._load_until_s = 0
-        self._is_observing = False
+        self._awake_s = time.monotonic()
+        self._settled_s = self._awake_s + OBSERVE_S
 
     async def record_always(self) -> None:
+        ticking = background.start(self._tick_always(), "the detection of stalls")
+        try:
+            while True:
+                await asyncio.sleep(OBSERVE_S)
+                try:
+                    await self._update()
+                except NotLeaderError:
+                    raise
+                except Exception:  # it leaves a gap in the report, and must not stop the MDS
+                    log.exception("cannot observe the cluster for the daily report")
+        finally:
+            await background.stop(ticking)
+
+    async def _tick_always(self) -> None:
         while True:
-            await asyncio.sleep(OBSERVE_S)
-            self._is_observing = True
-            try:
-                await self._update()
-            except NotLeaderError:
-                raise
-            except Exception:  # the failure leaves a gap in the report, and must not stop the MDS
-                log.exception("cannot observe the cluster for the daily report")
+            self._is_settled()
+            await asyncio.sleep(STALL_S / 4)
+
+    def _is_settled(self) -> bool:
+        """While this process stands still, it hears no heartbeats and observes nothing."""
+        now_s = time.monotonic()
+        if now_s - self._awake_s > STALL_S:
+            self._settled_s = now_s + OBSERVE_S
+            if self._timeline is not None:
+                self._timeline.interrupt()
+        self._awake_s = now_s
+        return now_s >= self._settled_s
 
     async def get_timeline(self, request: Any, _: bytes, peer: Peer) -> Reply:
         """Observes first, so that the timeline agrees with the status."""
         timeline, now_s = await self._update()
-        return Reply(timeline.describe(now_s))
+        response = timeline.describe(now_s)
+        response.settling = not timeline.is_observing
+        return Reply(response)
 
     async def _update(self) -> tuple[Timeline, int]:
         context = self._context
         async with self._lock:
             timeline = self._timeline = self._timeline or await self._read()
-            if not self._is_observing:
+            if not self._is_settled():
                 return timeline, context.now_us() // 1_000_000
             report = await self._operators.status()
             await self._operators.add_conditions(report)
             now_s = context.now_us() // 1_000_000
+            if not self._is_settled():
+                return timeline, now_s
             has_changed = timeline.observe(health.describe(report, "", {}), now_s)
             self._add_load(timeline, now_s)
             if has_changed or context.now_ms() >= self._save_due_ms:

@@ -40,7 +40,7 @@ class Timeline:
         self._hours = {
             key: HourRecord.FromString(stored[key]) for key in stored if key.startswith(_HOUR)
         }
-        self._has_observed = False
+        self.is_observing = False
 
     def records(self) -> dict[bytes, bytes]:
         """What the store should have."""
@@ -67,6 +67,10 @@ class Timeline:
                 hour.used_bytes.setdefault(pool.name, pool.used)
         return self._follow_faults(status, now_s)
 
+    def interrupt(self) -> None:
+        """The time until the next observation is a gap, however short it is."""
+        self.is_observing = False
+
     def add_load(self, steps: Iterable[ActivityReport.Step], step_s: int, now_s: int) -> None:
         hour = self._hour(now_s)
         for step in steps:
@@ -90,11 +94,11 @@ class Timeline:
         coverage = self.coverage
         if not coverage.HasField("first_s"):
             coverage.first_s = now_s
-        elif not self._has_observed or now_s - coverage.last_s > SILENCE_MAX_S:
+        elif not self.is_observing or now_s - coverage.last_s > SILENCE_MAX_S:
             coverage.gaps.add(began_s=coverage.last_s, ended_s=now_s)
         if len(coverage.gaps) > GAPS_MAX:
             coverage.first_s = coverage.gaps.pop(0).ended_s
-        coverage.last_s, self._has_observed = now_s, True
+        coverage.last_s, self.is_observing = now_s, True
 
     def _hour(self, now_s: int) -> HourRecord:
         hour = next(reversed(self._hours.values()), None)

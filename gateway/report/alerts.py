@@ -13,10 +13,11 @@ from gateway.report.result import Fault
 
 NO_REPORT = "no report"
 """The key of the fault that the cluster cannot be queried."""
+OTHER_CLUSTER = "other cluster"
 UNSENT_MAX = 200
 MAILS_MAX = 3
 WINDOW_S = 3600
-"""One fault causes at most MAILS_MAX mails in this time. Further changes wait."""
+"""After MAILS_MAX mails about a fault in this time, its changes wait; see `due`."""
 
 
 @dataclass(slots=True)
@@ -35,12 +36,24 @@ class Alerts:
     """The faults for which `unsent` had no space."""
     mailed_s: dict[str, list[float]] = field(default_factory=dict)
     """By key, the times of the recent mails."""
+    announced: list[str] = field(default_factory=list)
+    """The keys of the faults that lasted according to their last mail."""
+    cluster: str = ""
+    """The UUID of the cluster whose faults these are."""
 
     @classmethod
     def from_json(cls, data: Any) -> Alerts:
         """Raises KeyError, TypeError or ValueError."""
         faults = {name: [*map(_fault, data[name])] for name in ("ongoing", "unsent")}
         return cls(**(data | faults))
+
+    def follow(self, cluster: str | None, name: str) -> None:
+        """The faults of another cluster have not ended just because this one lacks them."""
+        if self.cluster and cluster and cluster != self.cluster:
+            what = f"another cluster answers in place of {self.name}, whose state is unknown"
+            self.ongoing, self.ended = [], None
+            self.queue([Fault(OTHER_CLUSTER, what, "if that is not intended, check the MDS")])
+        self.cluster, self.name = cluster or self.cluster, name
 
     def observe(self, faults: Sequence[Fault], now: datetime) -> None:
         """Takes all faults that the cluster knows, and queues those that have begun or ended."""
@@ -57,7 +70,7 @@ class Alerts:
         accounted = {fault.key for fault in (*news, *self.ongoing)}
         news += _ended([fault for key, fault in before.items() if key not in accounted], now)
         known = before.keys() - {fault.key for fault in news}
-        self._queue([*news, *(fault for fault in self.ongoing if fault.key not in known)])
+        self.queue([*news, *(fault for fault in self.ongoing if fault.key not in known)])
 
     def observe_failure(self, fault: Fault, now: datetime) -> Fault:
         """The cluster cannot be queried, so its other faults have not ended as far as is known."""
@@ -65,27 +78,40 @@ class Alerts:
         fault = _timed(fault, former, now)
         self.ongoing = [fault, *(one for one in self.ongoing if one is not former)]
         if former is None:
-            self._queue([fault])
+            self.queue([fault])
         return fault
 
-    def is_due(self, now: datetime) -> bool:
-        """Whether to send `unsent` now."""
-        return any(len(self._recent(fault.key, now)) < MAILS_MAX for fault in self.unsent)
+    def due(self, now: datetime) -> list[Fault]:
+        """The part of `unsent` to send now.
 
-    def repeats(self, now: datetime) -> bool:
-        """Whether a mail now uses up the limit of a fault."""
-        return any(len(self._recent(fault.key, now)) >= MAILS_MAX - 1 for fault in self.unsent)
+        A lasting fault never waits while its last mail says that it has ended.
+        """
+        keys = {
+            fault.key
+            for fault in self.unsent
+            if len(self._recent(fault.key, now)) < MAILS_MAX
+            or not (fault.ended or fault.key in self.announced)
+        }
+        return [fault for fault in self.unsent if fault.key in keys]
 
-    def mark_sent(self, now: datetime) -> None:
+    def repeats(self, faults: Sequence[Fault], now: datetime) -> bool:
+        """Whether a mail now uses up the limit of one of these faults."""
+        return any(len(self._recent(fault.key, now)) >= MAILS_MAX - 1 for fault in faults)
+
+    def mark_sent(self, faults: Sequence[Fault], now: datetime) -> None:
+        keys = {fault.key for fault in faults}
         mailed_s = {key: times for key in self.mailed_s if (times := self._recent(key, now))}
-        for key in {fault.key for fault in self.unsent}:
+        for key in keys:
             mailed_s[key] = [*mailed_s.get(key, ()), now.timestamp()][-MAILS_MAX:]
-        self.mailed_s, self.unsent, self.omitted = mailed_s, [], 0
+        lasting = {*self.announced} - keys | {fault.key for fault in faults if not fault.ended}
+        self.announced = sorted(lasting & mailed_s.keys())
+        self.unsent = [fault for fault in self.unsent if fault.key not in keys]
+        self.mailed_s, self.omitted = mailed_s, 0
 
     def _recent(self, key: str, now: datetime) -> list[float]:
         return [s for s in self.mailed_s.get(key, ()) if 0 <= now.timestamp() - s < WINDOW_S]
 
-    def _queue(self, news: Sequence[Fault]) -> None:
+    def queue(self, news: Sequence[Fault]) -> None:
         """A fault's newer state replaces the one that waits."""
         keys, records = {f.key for f in news}, {(f.key, f.began) for f in news}
         kept = [

@@ -12,6 +12,7 @@ from html import escape
 
 # Mail programs discard style sheets, so each element has its own style.
 _BODY = "font-family:system-ui,sans-serif;font-size:15px;line-height:1.4;max-width:60em"
+_WRAP = "overflow-wrap:anywhere"
 _CELL = "text-align:left;vertical-align:top;padding:4px 16px 4px 0;border-bottom:1px solid #ccc"
 
 
@@ -60,7 +61,7 @@ def as_html(document: Document) -> str:
         '<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta charset="utf-8">',
         '<meta name="viewport" content="width=device-width, initial-scale=1">',
         _element("title", document.title),
-        f'</head>\n<body style="{_BODY}">',
+        f'</head>\n<body style="{_BODY};{_WRAP}">',
         _element("h1", document.title, "font-size:20px"),
         _element("p", document.introduction),
     ]

@@ -5,8 +5,9 @@ from __future__ import annotations
 
 import time
 
+from gateway import cancellation
 from gateway.base.session import Session
-from gateway.errors import UnsupportedError
+from gateway.errors import CopygateError, UnsupportedError
 from gateway.health import health
 from gateway.health.status import Status
 from gateway.proto.cluster_pb2 import ClusterStatusRequest, ClusterStatusResponse
@@ -15,21 +16,42 @@ from gateway.report import history
 from gateway.report.history import DAY_S, moment
 from gateway.report.result import Backups, Certificates, ChunkserverScrub, DailyReport, Fault
 
+SETTLE_S = 45
+_POLL_S = 0.5
 _LATE, _FAILED = "backup_late", "backup_failed"
 
 
 def daily_report(session: Session) -> DailyReport:
     """Needs the role admin or monitor. With an MDS of an earlier release, the day is one gap."""
-    return gather(session)[0]
+    return _gather(session, _timeline(session), health.status(session))[0]
 
 
-def gather(session: Session) -> tuple[DailyReport, list[Fault]]:
-    """The report, and all faults that the MDS remembers, including those of earlier days."""
+def gather_settled(session: Session) -> tuple[DailyReport, list[Fault]]:
+    """The report, and all faults that the MDS remembers, including those of earlier days.
+
+    It waits while the MDS has just started, because its status then has false faults and lacks
+    true ones. The timeline is read on both sides of the status, to see a start in between.
+    """
+    deadline = time.monotonic() + SETTLE_S
+    while time.monotonic() < deadline:
+        if not (timeline := _timeline(session)).settling:
+            status = health.status(session)
+            if not _timeline(session).settling:
+                return _gather(session, timeline, status)
+        cancellation.sleep(_POLL_S)
+    raise CopygateError("the MDS keeps restarting or stalling", hint="check its log")
+
+
+def _timeline(session: Session) -> GetTimelineResponse:
     try:
-        timeline = session.call(GetTimelineRequest())
+        return session.call(GetTimelineRequest())
     except UnsupportedError:  # for CurveBS, the status fails too
-        timeline = GetTimelineResponse(now_s=int(time.time()))
-    status = health.status(session)
+        return GetTimelineResponse(now_s=int(time.time()))
+
+
+def _gather(
+    session: Session, timeline: GetTimelineResponse, status: Status
+) -> tuple[DailyReport, list[Fault]]:
     began = moment(timeline.now_s - DAY_S)
     faults = history.all_faults(timeline, status)
     response = session.call(ClusterStatusRequest(conditions=True))

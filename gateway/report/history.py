@@ -31,7 +31,7 @@ def all_faults(timeline: GetTimelineResponse, status: Status) -> list[Fault]:
         if ended_s is None:
             if problem := current.pop(record.key, None):
                 what, hint = problem.what, problem.hint
-            elif not faults.is_unchecked(status, record.key):
+            elif not (timeline.settling or faults.is_unchecked(status, record.key)):
                 ended_s = timeline.now_s
         duration_s = max(0, (ended_s or timeline.now_s) - record.began_s - record.paused_s)
         times = moment(record.began_s), None if ended_s is None else moment(ended_s)
@@ -60,7 +60,7 @@ def capacity(timeline: GetTimelineResponse, pool: Pool) -> Capacity:
     daily = round(trend * DAY_S / trend_s) if trend_s >= TREND_MIN_S else None
     days_left = pool.free // daily if daily and daily > 0 else None
     return Capacity(
-        pool.name, pool.usable, pool.used, pool.free, growth, period_s, daily, days_left
+        pool.name, pool.usable, pool.used, pool.free, growth, period_s, daily, days_left, pool.state
     )
 
 

@@ -23,7 +23,7 @@ from gateway.errors import CopygateError, OperationCancelledError, UnavailableEr
 from gateway.report import wording
 from gateway.report.alerts import NO_REPORT, Alerts
 from gateway.report.document import Document
-from gateway.report.gather import gather
+from gateway.report.gather import gather_settled
 from gateway.report.result import DailyReport, Fault
 from gateway.report.smtp import Smtp
 from gateway.security.identity import replace_file
@@ -49,6 +49,7 @@ class _Query:
     name: str
     result: DailyReport | Fault
     faults: Sequence[Fault] = ()
+    error: CopygateError | None = None
 
     def document(self) -> Document:
         if isinstance(self.result, Fault):
@@ -57,11 +58,18 @@ class _Query:
 
 
 def mail_test(session: Session, smtp: Smtp, recipients: Sequence[Address]) -> list[Mail]:
-    """Sends the daily report now. The timer's state does not change."""
-    document = _query(session).document()
+    """Sends the daily report now. The timer's state does not change.
+
+    If the cluster cannot be queried, the mail says so, and that error is then raised.
+    """
+    query = _query(session)
+    document = query.document()
     document = replace(document, title=f"Test: {document.title}")
     for recipient in recipients:
         smtp.send(document, recipient)
+    if query.error is not None:
+        query.error.add_note("the test mail was sent, but without a report")
+        raise query.error
     return [Mail(recipient.addr_spec, document.title) for recipient in recipients]
 
 
@@ -102,11 +110,12 @@ def _due(alerts: Alerts, query: _Query, day: str, now: datetime) -> Iterator[Doc
         fault = alerts.observe_failure(query.result, now)
         query, daily = _Query(alerts.name or query.name, fault), f"{day} without a report"
     else:
+        alerts.follow(query.result.cluster, query.name)
         alerts.observe(query.faults, now)
-        alerts.name, daily = query.name, day
-    if alerts.is_due(now):
-        yield wording.alert(query.name, alerts.unsent, alerts.omitted, repeats=alerts.repeats(now))
-        alerts.mark_sent(now)
+        daily = day
+    if due := alerts.due(now):
+        yield wording.alert(query.name, due, alerts.omitted, repeats=alerts.repeats(due, now))
+        alerts.mark_sent(due, now)
     if alerts.daily not in (day, daily):
         yield query.document()
         alerts.daily = daily
@@ -114,14 +123,14 @@ def _due(alerts: Alerts, query: _Query, day: str, now: datetime) -> Iterator[Doc
 
 def _query(session: Session) -> _Query:
     try:
-        report, faults = gather(session)
+        report, faults = gather_settled(session)
     except OperationCancelledError:
         raise
     except CopygateError as error:
         log.warning("cannot query the cluster: %s", error)
         what = "no MDS answers" if isinstance(error, UnavailableError) else "no report is possible"
         name = session.given_mds or session.mds_grpc or socket.gethostname()
-        return _Query(name, Fault(NO_REPORT, f"{what}: {error}", error.hint or None))
+        return _Query(name, Fault(NO_REPORT, f"{what}: {error}", error.hint or None), error=error)
     return _Query(report.name, report, faults)
 
 
@@ -139,6 +148,14 @@ class _State:
         except (AttributeError, KeyError, TypeError, ValueError):
             log.warning("%s is damaged; the faults that last are mailed again", path)
         self.alerts = {to.addr_spec: stored.get(to.addr_spec, Alerts()) for to in recipients}
+        # A mistyped address may have been corrected. Lasting faults are found again anyway.
+        for former in stored.keys() - self.alerts.keys():
+            if waiting := [fault for fault in stored[former].unsent if fault.ended]:
+                log.warning(
+                    "%s is no recipient now; its waiting alerts go to new ones only", former
+                )
+                for new in self.alerts.keys() - stored.keys():
+                    self.alerts[new].queue(waiting)
 
     def save(self, *, always: bool = False) -> None:
         """Raises OSError."""

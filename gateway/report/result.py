@@ -49,6 +49,8 @@ class Capacity:
     """The average of up to a week. None with less than 12 hours of history."""
     days_left: int | None
     """Until the pool is full at `daily_growth`. None if that is unknown or not positive."""
+    state: str
+    """As in Pool. Disks that are offline do not count as free space."""
 
 
 @dataclass(frozen=True, slots=True)

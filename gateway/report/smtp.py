@@ -21,6 +21,8 @@ from gateway.textfile import read_secret, read_text
 STARTTLS, IMPLICIT, NONE = "starttls", "implicit", "none"
 PORTS = {STARTTLS: 587, IMPLICIT: 465, NONE: 25}
 TIMEOUT_S = 30
+ACCEPT_TIMEOUT_S = 600
+"""RFC 5321, 4.5.3.2.6: a client that gives up sooner sends duplicates."""
 
 # Refolding a header would decode the encoded words in a name.
 _POLICY = policy.SMTP.clone(cte_type="7bit", refold_source="none")
@@ -94,6 +96,8 @@ class Smtp:
                     client.starttls(context=self.context)  # raises if the server lacks it
                 if self.user is not None:
                     _log_in(client, self.user, self.password)
+                if client.sock is not None:
+                    client.sock.settimeout(ACCEPT_TIMEOUT_S)
                 client.sendmail(self.sender.addr_spec, [recipient.addr_spec], message.as_bytes())
                 with contextlib.suppress(OSError):
                     client.quit()

@@ -57,7 +57,7 @@ def alert(name: str, faults: Sequence[Fault], omitted: int, *, repeats: bool) ->
     first, more = faults[0], len(faults) - 1 + omitted
     what = first.what[:SUBJECT_FAULT_MAX] + "..." * (len(first.what) > SUBJECT_FAULT_MAX)
     title = f"Copygate {name}: {'fault ended' if first.ended else 'FAULT'}: {what}"
-    notes = ["A fault keeps returning, so the next mail about it may be delayed by up to an hour."]
+    notes = ["A fault keeps returning, so the mail about its end may be delayed by up to an hour."]
     return Document(
         f"{title} (and {more} more)" if more else title,
         "These faults have begun or ended. For the current state, run: copygate status",
@@ -135,7 +135,8 @@ def _capacity(pool: Capacity) -> tuple[str, ...]:
     if pool.daily_growth is not None:
         rate = format_size(pool.daily_growth)
         left = "not growing" if pool.days_left is None else f"{pool.days_left} at {rate} a day"
-    return pool.pool, *map(format_size, (pool.usable, pool.used, pool.free)), growth, left
+    name = pool.pool if pool.state == "healthy" else f"{pool.pool} ({pool.state})"
+    return name, *map(format_size, (pool.usable, pool.used, pool.free)), growth, left
 
 
 def _load(load: Load | None) -> Section:

@@ -2,6 +2,7 @@
 """The report's mail: TLS, login, names, and what the timer sends when."""
 # ruff: noqa: S106
 
+import asyncio
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from html.parser import HTMLParser
@@ -144,14 +145,14 @@ class Timer:
     def __init__(self, server, smtp, folder):
         self.server, self.smtp, self.folder = server, smtp, folder
         self.now, self.faults, self.error, self.to = NOON, [], None, "ops@example.com"
-        self.given_mds = "mds:6700"
+        self.given_mds, self.cluster = "mds:6700", "uuid1"
 
     def gather(self, session):
         if self.error:
             raise self.error
         times = (self.now - timedelta(days=1), self.now)
         rest = (False, (), (), None, None, (), None, ())
-        return DailyReport("c1", None, *times, "healthy", (), *rest), self.faults
+        return DailyReport("c1", self.cluster, *times, "healthy", (), *rest), self.faults
 
     def run(self, minutes=1):
         """Returns the subjects, without the name of the cluster."""
@@ -173,7 +174,7 @@ DISK_ENDED = replace(DISK, ended=NOON + timedelta(minutes=1))
 def timer(certificates, client, tmp_path, monkeypatch):
     with MailServer(certificates) as server:
         made = Timer(server, client(server), tmp_path / "state")
-        monkeypatch.setattr(mailing, "gather", made.gather)
+        monkeypatch.setattr(mailing, "gather_settled", made.gather)
         made.faults = [replace(DISK_ENDED, key="from before the first run")]
         assert made.run() == [DAILY]
         yield made
@@ -215,6 +216,64 @@ def test_flapping_fault_is_limited_and_delays_no_other_fault(timer):
     assert "10 occurrences" in body(timer.mails[0])
     timer.faults.append(replace(DISK, key="other", what="other"))
     assert timer.run(0) == ["FAULT: other"]
+
+
+def test_last_mail_never_says_ended_while_a_fault_lasts(timer):
+    last, count = {}, 0
+    for minute in range(150):
+        states = {"a": minute % 2, "b": minute // 7 % 2, "c": (minute + 1) % 2}
+        timer.faults = [
+            replace(DISK, key=k, what=f"<{k}>", began=None) for k in states if states[k]
+        ]
+        count += len(timer.run())
+        for line in (
+            line for mail in timer.mails for line in reversed(body(mail).splitlines()[2:])
+        ):
+            last |= {key: "ONGOING" in line for key in states if f"<{key}>" in line}
+        assert all(last[key] for key in states if states[key]), minute
+    assert count <= 3 * 3 * (alerts.MAILS_MAX + 1)
+
+
+def test_other_cluster_ends_no_fault(timer):
+    timer.faults = [DISK]
+    timer.run()
+    timer.faults, timer.cluster = [], "uuid2"
+    [subject] = timer.run()
+    assert subject.startswith("FAULT: another cluster")
+    assert "disk" not in body(timer.mails[0])
+    assert timer.run() == []
+
+
+def test_corrected_address_gets_the_waiting_alerts(timer):
+    timer.server.refused, timer.faults = {"ops@example.com"}, [DISK_ENDED]
+    with pytest.raises(UnavailableError):
+        timer.run()
+    timer.to = "operators@example.com"
+    assert timer.run() == ["fault ended: disk full", DAILY]
+
+
+def test_test_mail_without_a_report_fails(timer):
+    timer.error = AccessError("no role")
+    with pytest.raises(AccessError):
+        mailing.mail_test(timer, timer.smtp, [OPS])
+    assert "UNKNOWN" in timer.server.take()[0]["Subject"]
+
+
+def test_slow_acceptance_is_awaited(certificates, client, monkeypatch):
+    class Slow(MailServer):
+        async def handle_DATA(self, *arguments):  # noqa: N802
+            await asyncio.sleep(0.3)
+            return await super().handle_DATA(*arguments)
+
+    def shorten_after_greeting(*arguments, connect=Smtp._connect):
+        made = connect(*arguments)
+        made.sock.settimeout(0.1)
+        return made
+
+    monkeypatch.setattr(Smtp, "_connect", shorten_after_greeting)
+    with Slow(certificates, "none") as server:
+        client(server, tls="none").send(HELLO, OPS)
+        assert len(server.mails) == 1
 
 
 def test_refused_mail_is_sent_later_and_only_to_its_recipient(timer):

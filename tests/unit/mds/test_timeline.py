@@ -9,7 +9,7 @@ import pytest_asyncio
 from gateway.proto.timeline_pb2 import GetTimelineRequest
 
 from gateway.base.session import Session
-from gateway.errors import NoSpaceError, UnsupportedError
+from gateway.errors import CopygateError, NoSpaceError, UnsupportedError
 from gateway.health import faults, health, reachability
 from gateway.health.filesystems import FileSystemHealth, StoreProblem
 from gateway.mds import recorder, timeline
@@ -20,21 +20,22 @@ from gateway.proto import cluster_pb2 as cl
 from gateway.proto import conditions_pb2 as co
 from gateway.proto import iscsi_pb2
 from gateway.proto import nameserver2_pb2 as ns
-from gateway.report import history, wording
+from gateway.report import gather, history, wording
 from gateway.report.document import as_text
-from gateway.report.gather import daily_report
+from gateway.report.gather import daily_report, gather_settled
 
 GIB, HOUR, DAY = 1 << 30, 3600, 86_400
 START = 1_800_000_000
 
 
 def observe_on_request(mds):
-    mds.server.term.service.recorder._is_observing = True
+    mds.server.term.service.recorder._settled_s = 0
 
 
 @pytest.fixture(autouse=True)
 def _no_periodic_observation(monkeypatch):
     monkeypatch.setattr(recorder, "OBSERVE_S", DAY)
+    monkeypatch.setattr(recorder, "STALL_S", DAY)
     monkeypatch.setattr(reachability, "probe", lambda *_: reachability.Unreachable())
 
 
@@ -94,6 +95,35 @@ async def test_restart_is_a_gap_and_ends_no_fault_of_an_unchecked_volume(cluster
     assert (report.gaps[-1].began, report.gaps[-1].ended) == (before.ended, report.ended)
     [fault] = [f for f in report.faults if "not served" in f.what]
     assert (fault.began, fault.ended) == (before.faults[0].began, None)
+
+
+async def test_new_leader_ends_no_fault_and_gives_the_mail_none(cluster, mds, monkeypatch):
+    before = {f.key for f in (await after(mds, cluster, 10, without=[3])).faults}
+    await mds.restart()
+    assert before <= {f.key for f in (await call(mds)).faults if not f.ended}
+    monkeypatch.setattr(gather, "SETTLE_S", 0.1)
+    with pytest.raises(CopygateError, match="restarting"):
+        await call(mds, gather_settled)
+
+
+async def test_stall_is_a_gap_and_no_fault_of_the_chunkservers(cluster, mds):
+    before = await call(mds)
+    mds.clock.move(30)
+    mds.server.term.service.recorder._awake_s -= 2 * DAY
+    await call(mds)
+    observe_on_request(mds)
+    report = await after(mds, cluster, 10)
+    assert report.faults == ()
+    assert (report.gaps[-1].began, report.gaps[-1].ended) == (before.ended, report.ended)
+
+
+async def test_fault_of_a_chunkserver_lasts_when_its_whole_machine_fails(cluster, mds):
+    await after(mds, cluster, 10, without=[3])
+    status = await call(mds, health.status)
+    servers = [replace(one, online=False, server="m") for one in status.chunkservers]
+    dark = replace(status, chunkservers=tuple(servers))
+    found = history.all_faults(await mds.client.call(GetTimelineRequest()), dark)
+    assert {"silent 3", "machine m"} <= {fault.key for fault in found if not fault.ended}
 
 
 async def test_recording_writes_once_a_minute_and_leaves_backups_current(cluster, mds):
