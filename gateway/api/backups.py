@@ -12,7 +12,6 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
-from uuid import UUID
 
 from gateway import cancellation
 from gateway.api.backup_restoring import STREAMS, STREAMS_MAX, Restoring, check_start
@@ -128,8 +127,7 @@ class Backups(Restoring):
 
     def latest(self) -> dict[str, BackupInfo]:
         """Returns each volume's latest backup by the volume's UUID, which a rename keeps."""
-        found = self._repository().backups()
-        return {str(UUID(b.volume_uuid)): backup_info(b) for b in found if b.volume_uuid}
+        return {backup.volume_uuid: backup for backup in self.list() if backup.volume_uuid}
 
     def overdue(
         self, max_age: int | str, volume: str | None = None, *, cluster: str | None = None

@@ -145,7 +145,7 @@ def _contains(line: str, text: str) -> bool:
         return False
     if "\\" in line:
         line = json.dumps(record, ensure_ascii=False)
-    return text in line.casefold()
+    return text in line.casefold() or (text == "refused" and record.get("event") == "refusal")
 
 
 def _append(path: Path, line: bytes) -> None:

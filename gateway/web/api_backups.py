@@ -2,7 +2,7 @@
 """The API of the backups in the configured target."""
 
 import itertools
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any, Literal
 
@@ -18,14 +18,17 @@ from gateway.volumes import restore_state
 from gateway.volumes.names import volume_path
 from gateway.web.backup_target import BackupTarget, backup_jobs
 from gateway.web.jobs import Job
-from gateway.web.routes import PAGE_MAX, Body, Page, Selected, route
+from gateway.web.routes import PAGE_MAX, Body, Page, SeenId, Selected, route
 from gateway.web.site import User
 
 router = APIRouter(tags=["Backups"])
 
 
 class NewBackup(Body):
+    """`initialize` allows a target that has never had a backup."""
+
     volume: str
+    initialize: bool = False
 
 
 class Restore(Body):
@@ -47,6 +50,7 @@ class LastBackup:
     error: str | None = None
     """Why the volume's scheduled backup has failed."""
     condition: Condition | None = None
+    volume_id: int = field(kw_only=True)
 
 
 def _target(user: User) -> BackupTarget:
@@ -75,14 +79,18 @@ def list_last_backups(user: User, selection: Selected) -> Page[LastBackup]:
         jobs = backup_jobs(volume)
         error = next((job.error for job in jobs if job.error), None)
         if (backup := latest.get(volume.uuid or "")) is None:
-            return LastBackup(volume.path, "none", error=error, condition=volume.condition)
+            return LastBackup(
+                volume.path, "none", error=error, condition=volume.condition, volume_id=volume.id
+            )
         # The target can have lost a backup that the job has recorded.
         is_old = is_late(
             (now - backup.created).total_seconds(), user.site.settings.backup_max_age_s
         )
         is_old |= any(job.state == "late" for job in jobs)
         state: Literal["current", "late"] = "late" if is_old else "current"
-        return LastBackup(volume.path, state, backup.created, backup, error, volume.condition)
+        return LastBackup(
+            volume.path, state, backup.created, backup, error, volume.condition, volume_id=volume.id
+        )
 
     rows: list[LastBackup] = []
     for offset in itertools.count(0, PAGE_MAX):
@@ -108,9 +116,17 @@ def list_backup_history(user: User, selection: Selected) -> Page[BackupInfo]:
 
 
 @route(router, "POST /backups", 202)
-def create_backup(user: User, body: NewBackup) -> Job:
+def create_backup(user: User, body: NewBackup, if_id: SeenId = None) -> Job:
     """Starts `copygate backup create` to the configured target."""
     target, path = _lent_target(user), user.cluster.volumes.get(body.volume).path
+    user.check_id(path, if_id)
+    if not body.initialize:
+        try:
+            with user.site.slow_request():
+                target.open(user.cluster).list()
+        except NotFoundError as error:  # the directory may be an empty mount point
+            error.hint = "check that it is mounted, or confirm that this is its first backup"
+            raise
 
     def back_up(cluster: Connection, **monitor: Any) -> CreatedBackup:
         job = target.job

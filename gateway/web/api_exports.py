@@ -13,7 +13,7 @@ from gateway.api.exports import Exported, Unexported
 from gateway.api.gateway_portals import GatewayPortal
 from gateway.errors import AccessError, InvalidArgumentError, NotFoundError
 from gateway.proto import export_pb2 as ex
-from gateway.web.routes import Body, Page, Selected, route
+from gateway.web.routes import Body, Page, SeenId, Selected, route
 from gateway.web.site import User
 
 router = APIRouter(tags=["iSCSI"])
@@ -67,10 +67,15 @@ def get_export(user: User, name: str) -> ExportConnections:
 
 @route(router, "PATCH /exports/{name:path}")
 def export_volume(
-    user: User, name: str, body: ExportSettings, if_revision: int | None = None
+    user: User,
+    name: str,
+    body: ExportSettings,
+    if_id: SeenId = None,
+    if_revision: int | None = None,
 ) -> Exported:
     """Exports a volume or changes its export, as `copygate iscsi export` does. With
     `if_revision`, only if the target exists and has that revision."""
+    user.check_id(name, if_id)
     options = body.model_dump()
     for option, kind in (("chap", "chap"), ("mutual_chap", "mutual")):
         pair = options.pop(f"{kind}_user"), options.pop(f"{kind}_secret")

@@ -8,12 +8,14 @@ from fastapi import APIRouter, Query
 
 from gateway.api.clones import CloneResult
 from gateway.api.limits import Limit
-from gateway.api.snapshots import Schedule, SnapshotInfo, snapshot_info
+from gateway.api.snapshots import KeepRule, Schedule, SnapshotInfo, snapshot_info
 from gateway.api.volumes import DirectoryInfo, VolumeDetails, VolumeInfo
+from gateway.errors import NotFoundError
 from gateway.transfer.rollback import check_rollback
 from gateway.volumes.names import MARK, volume_path
+from gateway.volumes.retention import parse_keep
 from gateway.web.jobs import Job
-from gateway.web.routes import Body, Page, Selected, route
+from gateway.web.routes import Body, Page, SeenId, Selected, route
 from gateway.web.site import User
 
 router = APIRouter(tags=["Volumes"])
@@ -132,14 +134,15 @@ def get_volume(user: User, name: str) -> VolumeDetails:
 
 
 @route(router, "PATCH /volumes/{name:path}")
-def resize_volume(user: User, name: str, body: NewSize) -> VolumeInfo:
+def resize_volume(user: User, name: str, body: NewSize, if_id: SeenId = None) -> VolumeInfo:
     """As `copygate volume resize`."""
+    user.check_id(name, if_id)
     return user.cluster.volumes.resize(name, **body.model_dump())
 
 
 @route(router, "DELETE /volumes/{name:path}")
 def delete_volume(
-    user: User, name: str, with_snapshots: bool = False, if_id: Annotated[int | None, _ID] = None
+    user: User, name: str, with_snapshots: bool = False, if_id: SeenId = None
 ) -> Deleted:
     """Moves a volume to the recycle bin. With `if_id`, only if it has that ID."""
     user.cluster.volumes.delete(name, with_snapshots=with_snapshots, if_id=if_id)
@@ -188,8 +191,9 @@ def get_limits(user: User, name: str) -> VolumeLimits:
 
 
 @route(router, "PATCH /limits/{name:path}")
-def set_limits(user: User, name: str, body: NewLimits) -> VolumeLimits:
+def set_limits(user: User, name: str, body: NewLimits, if_id: SeenId = None) -> VolumeLimits:
     """Replaces each given limit together with its burst."""
+    user.check_id(name, if_id)
     return VolumeLimits(volume_path(name), user.cluster.limits.set(name, **body.model_dump()))
 
 
@@ -219,15 +223,26 @@ def get_schedule(user: User, name: str) -> Schedule:
 
 
 @route(router, "PUT /schedules/{name:path}")
-def set_schedule(user: User, name: str, body: NewSchedule) -> Schedule:
-    """The MDS then takes snapshots, and deletes the scheduled ones that `keep` does not keep."""
+def set_schedule(
+    user: User, name: str, body: NewSchedule, if_id: SeenId = None, if_keep: str | None = None
+) -> Schedule:
+    """The MDS then takes snapshots, and deletes the scheduled ones that `keep` does not keep.
+    With `if_keep`, only if those are the present rules; "none" stands for no schedule."""
+    user.check_id(name, if_id)
+    if if_keep is not None:
+        seen = [] if if_keep == "none" else parse_keep(if_keep)
+        if get_schedule(user, name).keep != tuple(KeepRule(r.count, r.periodS) for r in seen):
+            raise NotFoundError(
+                "the schedule was changed in the meantime", hint="look at it, and set it again"
+            )
     user.cluster.snapshots.set_schedule(name, **body.model_dump())
     return get_schedule(user, name)
 
 
 @route(router, "DELETE /schedules/{name:path}")
-def remove_schedule(user: User, name: str) -> Schedule:
+def remove_schedule(user: User, name: str, if_id: SeenId = None) -> Schedule:
     """Existing snapshots are kept."""
+    user.check_id(name, if_id)
     user.cluster.snapshots.remove_schedule(name)
     return get_schedule(user, name)
 

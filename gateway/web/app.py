@@ -21,6 +21,7 @@ from gateway.web import (
     api_cluster,
     api_exports,
     api_volumes,
+    backup_pages,
     connect_pages,
     login,
     pages,
@@ -47,7 +48,13 @@ def create_app(site: Site) -> ASGIApp:
     app.state.site = site
     for module in (api_cluster, api_volumes, api_exports, api_backups, account):
         app.include_router(module.router, prefix=API)
-    for router in (login.router, account.pages, pages.router, connect_pages.router):
+    for router in (
+        login.router,
+        account.pages,
+        pages.router,
+        connect_pages.router,
+        backup_pages.router,
+    ):
         app.include_router(router, include_in_schema=False)
 
     @app.get(f"{API}/openapi.json", include_in_schema=False)

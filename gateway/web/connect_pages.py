@@ -2,6 +2,7 @@
 """The pages that lead from a volume to a connected client."""
 
 import shlex
+from dataclasses import replace
 from typing import Literal
 from urllib.parse import quote
 
@@ -47,6 +48,7 @@ def connect_volume(
     address: str = "",
 ) -> Response:
     volume = user.cluster.volumes.get(name)
+    volume = replace(volume, condition=user.cluster.volumes.conditions(name).get(volume.path))
     path, uri = volume.path, user.site.settings.nbd_uri
     if via == "nbd":
         words = ["nbdkit", "-i", "127.0.0.1", "copygate", f"mds={user.session.mds}"]

@@ -2,7 +2,6 @@
 """The pages of the cluster and its volumes. They only read: their forms call the API."""
 
 import contextlib
-from collections.abc import Callable
 from dataclasses import replace
 
 from fastapi import APIRouter, Request, Response
@@ -10,14 +9,14 @@ from fastapi import APIRouter, Request, Response
 from gateway.api import problems
 from gateway.api.snapshots import SnapshotInfo
 from gateway.api.volumes import VolumeInfo
-from gateway.errors import AccessError, NotFoundError, StorageError, UnavailableError
+from gateway.errors import AccessError, StorageError, UnavailableError
 from gateway.health import advice, faults
 from gateway.health import filesystems as fs_health
 from gateway.health.filesystems import FileSystemHealth, Finding
 from gateway.health.health import describe_pools
 from gateway.volumes import namespace, searching
 from gateway.volumes.names import MARK
-from gateway.web import api_backups, api_cluster, api_exports, api_volumes, charts
+from gateway.web import api_cluster, api_exports, api_volumes, charts
 from gateway.web.backup_target import last_backups
 from gateway.web.render import render
 from gateway.web.routes import Selected, Selection
@@ -141,40 +140,6 @@ def filesystems(request: Request, user: User, selection: Selected) -> Response:
 
     page = api_cluster.list_filesystems(user, selection)
     return render(request, "filesystems", page=page, findings=findings)
-
-
-@router.get("/backups")
-def backups(request: Request, user: User, selection: Selected) -> Response:
-    oldest_first = replace(selection, sort=selection.sort or "created")
-    return _backup_page(request, user, "backups", api_backups.list_last_backups, oldest_first)
-
-
-@router.get("/backups/history")
-def backup_history(request: Request, user: User, selection: Selected) -> Response:
-    return _backup_page(request, user, "backup-history", api_backups.list_backup_history, selection)
-
-
-def _backup_page(
-    request: Request,
-    user: User,
-    template: str,
-    listing: Callable[[User, Selection], object],
-    selection: Selection,
-) -> Response:
-    # Copies, so that a job is not shown as done beside a list that lacks its result.
-    jobs = [
-        replace(j) for j in user.site.jobs.of(user.login) if j.operation in ("backup", "restore")
-    ]
-    page = missing = None
-    try:
-        page = listing(user, selection)
-    except NotFoundError as error:  # there is no target, or no backup has initialized it
-        missing = error
-    pools, cluster_uuid = pool_names(user), user.session.status().cluster_uuid
-    return render(
-        request, template if page else "backups",
-        page=page, missing=missing, jobs=jobs[:5], pools=pools, cluster_uuid=cluster_uuid,
-    )  # fmt: skip
 
 
 @router.get("/audit")

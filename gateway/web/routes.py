@@ -87,6 +87,9 @@ class Selection:
 
 
 Selected = Annotated[Selection, Depends()]
+SeenId = Annotated[
+    int | None, Query(ge=1, lt=1 << 63, description="Act only if the volume has this ID.")
+]
 
 
 def route(router: APIRouter, request: str, status: int = 200) -> Callable[[_F], _F]:

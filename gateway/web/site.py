@@ -18,6 +18,8 @@ from gateway.base.session import Session
 from gateway.errors import UnavailableError
 from gateway.library.connection import Connection
 from gateway.proto.web_pb2 import WebServersRequest
+from gateway.volumes import namespace
+from gateway.volumes.names import volume_path
 from gateway.web.attempts import LOGIN_HINT, Attempts
 from gateway.web.backup_target import BackupTarget
 from gateway.web.failures import HttpError
@@ -91,6 +93,11 @@ class Caller:
     @property
     def is_admin(self) -> bool:
         return "admin" in self.login.roles
+
+    def check_id(self, name: str, if_id: int | None) -> None:
+        """Raises NotFoundError if the name has passed from the volume that the caller saw."""
+        if if_id is not None:
+            namespace.check_id(namespace.find(self.session, name), volume_path(name), if_id)
 
     @property
     def has_all_volumes(self) -> bool:

@@ -14,7 +14,7 @@ from support.web import Http, Web
 from gateway import errors
 from gateway.api.logins import Logins
 from gateway.library.connection import Connection
-from gateway.web import attempts, connect_pages, pages
+from gateway.web import attempts, backup_pages, connect_pages, pages
 
 
 def _audit(stack, **wanted):
@@ -34,7 +34,10 @@ def _browser(web, identity=None):
 def test_every_route_needs_a_login(web, api):
     described = api("GET /openapi.json")["paths"]
     routes = [(method, path) for path, methods in described.items() for method in methods]
-    routes += [("get", one.path) for one in (*pages.router.routes, *connect_pages.router.routes)]
+    routes += [
+        ("get", one.path)
+        for one in (*pages.router.routes, *connect_pages.router.routes, *backup_pages.router.routes)
+    ]
     routes += [("get", "/api/v1/openapi.json"), ("get", "/account"), ("post", "/logout")]
     assert len(routes) > 40
     for client in (Http(web.url), Http(web.url, web.login("link").secret)):

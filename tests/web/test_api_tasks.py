@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The operations behind the everyday tasks: their guards, roles and interruptions."""
 
+import re
+
 import pytest
 from gateway.proto.export_pb2 import GatewayReport, ListExportsRequest
 from support.waiting import wait_until
@@ -64,7 +66,9 @@ def test_restore_replaces_nothing_and_resumes_after_a_kill(api, secured, cluster
     cluster.volumes.create("source", SIZE)
     with cluster.volumes.open("source", "r+b") as file:
         file.write(b"1" * SIZE)
-    backup = _ended(api, api("POST /backups", 202, volume="source"))["result"]["id"]
+    backup = _ended(api, api("POST /backups", 202, volume="source", initialize=True))["result"][
+        "id"
+    ]
     assert api("GET /backup-history?search=source")["items"][0]["id"] == backup
     api("POST /backups", 400, volume="source", target="/tmp")
     api("POST /restore", 409, backup=backup, name="source")
@@ -92,6 +96,7 @@ def test_audit_events_are_those_of_the_command(api, web, secured):
     assert secured.copygate_json("cluster", "audit", "--search", "/audited") == [refusal, change]
     shown = secured.copygate("cluster", "audit", "--search", "ü", "--limit", "1").stdout
     assert "eve" in shown
+    assert api("GET /audit-events?search=Refused")["items"][0] == refusal
     assert "\x1b" not in shown
 
 
@@ -125,3 +130,56 @@ def test_directories_are_listed_within_the_scope(api, web, secured):
         "/top/mine/deep",
     ]
     assert "RecycleBin" not in str(api("GET /directories"))
+
+
+def test_stale_forms_spare_the_successor_of_a_name(api, cluster, secured):
+    old = cluster.volumes.create("reused", "4M")
+    cluster.backups(secured.folder / "backups").create("reused")
+    cluster.volumes.rename("reused", "former")
+    cluster.volumes.create("reused", "4M")
+    for request, body in {
+        "PATCH /volumes/reused": {"size": "8M"},
+        "PATCH /limits/reused": {"iops": 100},
+        "PATCH /exports/reused": {"lun": 1},
+        "PUT /schedules/reused": {"every": "1h", "keep": "1h"},
+        "DELETE /schedules/reused": {},
+        "POST /backups": {"volume": "reused"},
+    }.items():
+        assert "no longer" in api(f"{request}?if_id={old.id}", 404, **body)["error"]["message"]
+    _ended(api, api("POST /backups", 202, volume="reused"))
+    for name, is_marked in (("former", True), ("reused", False)):
+        link = re.search(r'/backups/history\?[^"]*', api.get(f"/volumes/{name}").text)[0]
+        page = api.get(link).text
+        assert (page.count('data-open="restore"'), "this name now" in page) == (1, is_marked)
+
+
+def test_schedule_is_replaced_only_if_its_rules_were_seen(api):
+    api("POST /volumes", 201, name="kept", size="4M")
+    api("PUT /schedules/kept?if_keep=none", every="1h", keep="48h,6mo")
+    for stale in ("none", "48h"):
+        api(f"PUT /schedules/kept?if_keep={stale}", 404, every="1h", keep="1h")
+    api("PUT /schedules/kept?if_keep=48h,6mo", every="1h", keep="1h")
+
+
+def test_empty_mount_point_is_not_taken_for_a_new_target(secured, cluster, tmp_path):
+    cluster.volumes.create("first", "4M")
+    (target := tmp_path / "mount").mkdir()
+    (tmp_path / "web.toml").write_text(f'[backup]\ntarget = "{target}"\n')
+    with Web(secured, config=tmp_path / "web.toml") as web:
+        api = web.api()
+        assert "has no backups" in api.get("/backups").text
+        assert "mounted" in api("POST /backups", 404, volume="first")["error"]["hint"]
+        assert not [*target.iterdir()]
+        _ended(api, api("POST /backups", 202, volume="first", initialize=True))
+        assert api("GET /backups?search=first")["items"][0]["state"] == "current"
+
+
+def test_every_page_of_a_volume_shows_an_outage_of_its_pool(stack):
+    stack.create_volume("dark", "4M")
+    with Web(stack) as web:
+        api = web.api()
+        stack.chunkserver.kill()
+        wait_until(lambda: api("GET /volumes?level=fault")["total"], interval=0.2)
+        for path in ("volumes", "volumes/dark", "connect/dark", "connect/dark?via=nbd"):
+            assert "pool unavailable" in api.get(f"/{path}").text
+        stack.chunkserver.start()

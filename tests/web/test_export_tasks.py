@@ -139,7 +139,10 @@ def test_access_luns_and_gateways_are_changed(page, cluster, start_gateway, way)
     with pytest.raises(IscsiError):
         first.log_in(old)
 
+    cluster.copygate("iscsi", "export", "sql", "--acl", f"{OTHER}3")
+    expect(page.locator("#target")).to_contain_text(f"{OTHER}3")
     with change("acl") as box:
+        expect(box.get_by_label("Allowed initiators")).to_have_value(f"{OTHER}3")
         box.get_by_label("Allowed initiators").fill(f"{OTHER.upper()}, {OTHER}2\n")
     first.log_in(new, initiator=OTHER).logout()
     with pytest.raises(IscsiError):

@@ -163,3 +163,9 @@ def test_password_is_read_from_a_file_or_a_prompt(web, secured, tmp_path):
     assert OTHER.encode() not in shown + os.read(main, 1024)
     os.close(main)
     _log_in(web, "tty", OTHER)
+
+
+def test_only_name_of_a_cluster_without_users_works_in_any_case(stack):
+    with Web(stack) as web, web.session() as session:
+        Logins(session).set_password(RIGHT)
+        assert Logins(session).log_in("Admin", RIGHT, "127.0.0.1").roles == ("admin",)

@@ -56,8 +56,11 @@ def test_writer_performs_the_tasks_of_its_role(phone, web, secured, cluster, rol
     type_into(page, "directory", role)
     with dialog(page, "create") as box:
         box.locator("[name=name]").fill(name)
-        box.get_by_label("Size").fill("4")
-        expect(box.locator("[name=size]:invalid")).to_have_count(1)
+        for unclear in ("4", "1,500 GB"):
+            box.get_by_label("Size").fill(unclear)
+            expect(box.locator("[name=size]:invalid")).to_have_count(1)
+        box.get_by_label("Size").fill("4,194,304")
+        expect(box.locator("pre")).to_contain_text("4194304")
         box.get_by_label("Size").fill("4mb")
     assert cluster.volumes.get(name).size == SIZE
 
@@ -69,10 +72,12 @@ def test_writer_performs_the_tasks_of_its_role(phone, web, secured, cluster, rol
     expect(page.locator("#jobs")).to_contain_text("done")
     assert _has(cluster, name, b"a")
 
+    cluster.snapshots.set_schedule(name, every="1h", keep="48h,30d")
+    expect(page.locator("#scheduled")).to_contain_text("48h,30d")
     with dialog(page, "schedule") as box:
         box.get_by_label("Interval").fill("2h")
     assert cluster.snapshots.get_schedule(name).every_s == 7200
-    expect(page.locator("#scheduled")).to_have_text("Scheduled every 2h, keeping 24h,7d.")
+    expect(page.locator("#scheduled")).to_have_text("Scheduled every 2h, keeping 48h,30d.")
     type_into(page, "unschedule", "")
     assert cluster.snapshots.get_schedule(name).every_s is None
 
@@ -80,7 +85,8 @@ def test_writer_performs_the_tasks_of_its_role(phone, web, secured, cluster, rol
         expect(page.get_by_role("button", name="Back up now")).to_have_count(0)
         assert page.goto(f"{web.url}/backups/history").status == 403
         return
-    type_into(page, "backup", "")
+    with dialog(page, "backup") as box:
+        box.get_by_label("first backup").check()
     expect(page.locator("#backed-up")).to_contain_text("The last backup")
     cluster.volumes.delete(name, with_snapshots=True)
     page.goto(f"{web.url}/backups/history?search={name}")
@@ -112,7 +118,9 @@ def test_commands_of_the_tasks_work(page, web, secured, cluster):
     def run_command(path, name, *texts):
         page.goto(web.url + path)
         page.locator(f"[data-open={name}]").last.click()
-        for field, text in zip(page.locator("dialog[open] input").all(), texts, strict=False):
+        for field, text in zip(
+            page.locator("dialog[open] input:visible").all(), texts, strict=False
+        ):
             field.fill(text)
         secured.copygate(*shlex.split(page.locator("dialog[open] pre").inner_text())[1:])
 

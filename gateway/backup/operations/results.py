@@ -6,6 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING
+from uuid import UUID
 
 from gateway.base.results import NOT_IN_JSON, json_key
 
@@ -33,6 +34,8 @@ class BackupInfo:
     """The UUID of the volume's cluster, or "" if the backup does not record it."""
     host: str = field(default="", kw_only=True)
     """The machine that wrote the backup."""
+    volume_uuid: str = field(default="", kw_only=True)
+    """A rename keeps it, and a new volume of the same name has another. "" if it is not known."""
 
 
 def backup_info(record: Backup) -> BackupInfo:
@@ -48,6 +51,7 @@ def backup_info(record: Backup) -> BackupInfo:
         created=record.created,
         cluster=record.origin.cluster,
         host=record.host,
+        volume_uuid=str(UUID(record.volume_uuid)) if record.volume_uuid else "",
     )
 
 

@@ -130,6 +130,8 @@ class WebService:
 
     async def _log_in(self, request: Any, _: bytes, _peer: Peer) -> Reply:
         run, name, address = self._context.store.run, request.user.strip(), request.client_address
+        if not self._context.users.initialised:  # a phone capitalizes the only name
+            name = name.lower()
         found = await run(lambda txn: passwords.find(txn, name, self._now_s()))
         record = await self._verifier.verify(found, name, request.password, address)
         arguments = record, request.digest, address, self._now_s()

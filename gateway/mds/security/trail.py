@@ -42,6 +42,9 @@ def describe(rule: Rule, request: Any) -> dict[str, object]:
     if isinstance(request, ex.PutExportRequest):
         arguments["iqn"] = _plain(request.record.iqn)
         arguments["volumes"] = _plain([lun.volume for lun in request.record.luns])
+        arguments["acl"] = _plain(request.record.acl)
+        arguments["chap_user"] = _plain(request.record.chap_user)
+        arguments["gateways"] = _plain([entry.gateway for entry in request.record.gateways])
     paths = (*rule.reads, *rule.writes)
     return {"volume": paths[0] if paths else "", "arguments": arguments}
 

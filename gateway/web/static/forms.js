@@ -12,18 +12,10 @@
 //
 // An option's data-values set other fields, and data-if="NAME" or "!NAME" hides an element otherwise.
 import { base, localTime } from "./live.js";
+import { asSize, sizeProblem } from "./sizes.js";
 
 const PLACE = /\{(\w+)\}/g;
-
 const LOOPBACK = /^(127\.|\[::1\])/;
-
-// "1,5 TB" becomes "1.5T": Windows and PowerShell mean powers of two, as the API does.
-const asSize = (text) =>
-  text
-    .replace(/^(\+?\s*\d+),(\d\d?)(?!\d)/, "$1.$2")
-    .replace(/^\+\s+/, "+")
-    .replace(/(?<=B)\/s$/, "")
-    .replace(/(?<=\d)\s*([KMGTP])i?B?$/i, (_, unit) => unit.toUpperCase());
 
 function valueOf(field) {
   if (field.type === "checkbox") return field.checked;
@@ -68,10 +60,7 @@ function update(form) {
     const value = values[part.dataset.if.replace("!", "")];
     part.hidden = Boolean(value?.length ?? value) === part.dataset.if.startsWith("!");
   }
-  for (const field of form.querySelectorAll("[data-size]")) {
-    const lacksUnit = /^\+?(\d{1,6}|\d+\.\d+)$/.test(values[field.name]);
-    field.setCustomValidity(lacksUnit ? `Add a unit, as in ${values[field.name]} MB or ${values[field.name]} GB.` : "");
-  }
+  for (const field of form.querySelectorAll("[data-size]")) field.setCustomValidity(sizeProblem(field.value.trim()));
   const typed = form.querySelector("[data-confirm]");
   if (typed) form.querySelector("[type=submit]").disabled = typed.value.trim() !== values[typed.dataset.confirm];
   const isUnreachable = values.via === "windows" && LOOPBACK.test(values.portals);
@@ -132,6 +121,16 @@ async function submit(form) {
   else location.reload();
 }
 
+function prepare(form) {
+  for (const field of form.querySelectorAll("[name=chap_secret]")) {
+    field.value = btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(48))))
+      .replace(/[+/0O1Il]/g, "")
+      .slice(0, 16);
+  }
+  form.querySelectorAll("select").forEach(applyOption);
+  update(form);
+}
+
 function openDialog({ open, values }) {
   const dialog = document.getElementById(open);
   const form = dialog.querySelector("form");
@@ -140,7 +139,7 @@ function openDialog({ open, values }) {
     form.dataset.values = values;
     for (const step of form.querySelectorAll("[data-request]")) step.disabled = false;
     form.querySelector("[role=alert]")?.replaceChildren();
-    update(form);
+    prepare(form);
   }
   dialog.showModal();
 }
@@ -191,23 +190,18 @@ document.addEventListener("click", ({ target }) => {
   if ("save" in data) save(data.save, code);
 });
 
-for (const field of document.querySelectorAll("[name=chap_secret]")) {
-  field.defaultValue = btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(48))))
-    .replace(/[+/0O1Il]/g, "")
-    .slice(0, 16);
-}
-for (const form of document.querySelectorAll("form[data-next]")) {
-  form.querySelectorAll("select").forEach(applyOption);
-  form.addEventListener("input", ({ target }) => {
-    if (target.matches("select")) applyOption(target);
-    update(form);
-  });
-  form.addEventListener("submit", (event) => {
-    event.preventDefault();
-    submit(form);
-  });
-  update(form);
-}
+// On the document, because live.js replaces dialogs.
+document.addEventListener("input", ({ target }) => {
+  if (!target.form?.matches("[data-next]")) return;
+  if (target.matches("select")) applyOption(target);
+  update(target.form);
+});
+document.addEventListener("submit", (event) => {
+  if (!event.target.matches("[data-next]")) return;
+  event.preventDefault();
+  submit(event.target);
+});
+document.querySelectorAll("form[data-next]").forEach(prepare);
 addEventListener("pageshow", (event) => event.persisted && location.reload());
 addEventListener("hashchange", logInWithLink);
 logInWithLink();

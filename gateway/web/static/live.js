@@ -27,6 +27,7 @@ async function load(url, signal) {
 
 function replace(old, fresh) {
   const selection = getSelection();
+  if (old.matches("dialog[open]")) return; // it acts only on what it shows
   if (!fresh || old.isEqualNode(fresh) || (!selection.isCollapsed && old.contains(selection.anchorNode))) return;
   // The focus follows the same control, never its position: another volume may be there now.
   const focused = old.contains(document.activeElement) && document.activeElement.cloneNode();

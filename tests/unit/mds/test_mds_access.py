@@ -313,6 +313,7 @@ async def test_status_and_exports_show_a_client_only_its_volumes(gated, client):
     assert [entry.record.iqn for entry in exports.exports] == [f"{IQN}0"]
     assert CHAP not in exports.SerializeToString()
     assert CHAP.decode() not in json.dumps(gated.audit("change"))
+    assert {"acl", "chap_user", "gateways"} <= gated.audit("change")[-1]["arguments"].keys()
     assert gated.audit("change")[-1]["arguments"]["volumes"] == ["/inner/vol"]
 
 

@@ -1,0 +1,66 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The pages of the backups in the configured target."""
+
+import contextlib
+import functools
+from dataclasses import replace
+
+from fastapi import APIRouter, Request, Response
+
+from gateway.backup.operations.results import BackupInfo
+from gateway.errors import AccessError, InvalidArgumentError, NotFoundError
+from gateway.web import api_backups
+from gateway.web.jobs import Job
+from gateway.web.pages import pool_names
+from gateway.web.render import render
+from gateway.web.routes import Selected
+from gateway.web.site import User
+
+router = APIRouter()
+
+
+def _jobs(user: User) -> list[Job]:
+    """Copies, so that a job is not shown as done beside a list that lacks its result."""
+    found = user.site.jobs.of(user.login)
+    return [replace(job) for job in found if job.operation in ("backup", "restore")][:5]
+
+
+@router.get("/backups")
+def backups(request: Request, user: User, selection: Selected) -> Response:
+    jobs, oldest_first = _jobs(user), replace(selection, sort=selection.sort or "created")
+    try:
+        page = api_backups.list_last_backups(user, oldest_first)
+    except NotFoundError as error:  # there is no target, or no backup has initialized it
+        return render(request, "backups", page=None, missing=error)
+    return render(request, "backups", page=page, jobs=jobs)
+
+
+@router.get("/backups/history")
+def history(request: Request, user: User, selection: Selected) -> Response:
+    jobs = _jobs(user)
+    try:
+        page = api_backups.list_backup_history(user, selection)
+    except NotFoundError as error:
+        return render(request, "backups", page=None, missing=error)
+    return render(
+        request,
+        "backup-history",
+        page=page,
+        jobs=jobs,
+        pools=pool_names(user),
+        cluster_uuid=user.session.status().cluster_uuid,
+        superseded=_superseded(user, page.items),
+    )
+
+
+def _superseded(user: User, found: list[BackupInfo]) -> set[str]:
+    """The IDs of the backups whose volume's name has passed to another volume."""
+
+    @functools.cache
+    def uuid_at(path: str) -> str | None:
+        with contextlib.suppress(AccessError, InvalidArgumentError, NotFoundError):
+            return user.cluster.volumes.get(path).uuid
+        return None
+
+    known = (backup for backup in found if backup.volume_uuid)
+    return {one.id for one in known if uuid_at(one.volume) not in (None, one.volume_uuid)}
