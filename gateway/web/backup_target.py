@@ -50,8 +50,7 @@ def backup_jobs(volume: VolumeInfo) -> list[ScheduledJob]:
 
 
 def last_backups(target: BackupTarget | None, volumes: list[VolumeInfo]) -> dict[str, datetime]:
-    """By path, without waiting. The target overrules the record of a job, whose backup it may have
-    lost."""
+    """By path. The target overrules the record of a job, whose backup it may have lost."""
     latest = target.latest.peek() if target else None
     listed = backup_target(target.job.target) if target and latest is not None else None
     found = {}

@@ -17,6 +17,7 @@ _T = TypeVar("_T")
 FRESH_S = 30
 PEEK_FRESH_S = 300
 WAIT_S = 5
+PEEK_WAIT_S = 0.2
 
 
 class Cached(Generic[_T]):
@@ -41,12 +42,18 @@ class Cached(Generic[_T]):
             self._lock.release()
 
     def peek(self) -> _T | None:
-        """Never waits, and renews the value in the background. None: no recent one is known."""
-        is_known = self._clock() - self._read_s < 2 * PEEK_FRESH_S
+        """Renews the value in the background. None: no recent one is known."""
         age_s = FRESH_S if self._value is None else PEEK_FRESH_S
         if self._is_older(age_s) and self._lock.acquire(blocking=False):
-            threading.Thread(target=self._refresh_and_release, daemon=True).start()
+            reader = threading.Thread(target=self._refresh_and_release, daemon=True)
+            reader.start()
+            reader.join(PEEK_WAIT_S)
+        is_known = self._clock() - self._read_s < 2 * PEEK_FRESH_S
         return self._value if is_known else None
+
+    @property
+    def is_reading(self) -> bool:
+        return self._lock.locked()
 
     def expire(self) -> None:
         """The target has changed. A read that is in progress may have missed that."""

@@ -22,7 +22,7 @@ def test_change_during_a_read_is_not_missed():
     assert [listing.get() for _ in range(3)] == [0, 1, 1]
 
 
-def test_peek_never_waits_and_keeps_nothing_of_a_target_that_hangs_or_fails():
+def test_peek_returns_and_keeps_nothing_of_a_target_that_hangs_or_fails():
     def read():
         if isinstance(answer := answers.get(), Exception):
             raise answer

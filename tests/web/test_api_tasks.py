@@ -115,6 +115,9 @@ def test_list_names_the_initiators_only_of_a_target_within_the_scope(api, web, s
         return "&lt;i&gt;host" in client.get("/volumes?search=lun-a").text
 
     assert sees(scoped)
+    for client in (scoped, *(web.api(secured.user(f"a-{r}", [r])) for r in ("gateway", "monitor"))):
+        page = client.get("/connect/lun-a").text
+        assert (iqn in page, "data-open" in page) == (True, False)
     assert api("GET /gateway-portals")[0]["portal"] == "192.0.2.7:3260"
     assert "192.0.2.7" not in str(scoped("GET /gateway-portals"))
     api("PATCH /exports/lun-b", iqn=iqn)

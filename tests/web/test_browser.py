@@ -20,7 +20,7 @@ from support.web import Web
 pytestmark = pytest.mark.timeout(5 * LIMIT_S)
 
 PAGES = ("", "volumes", "connect", "recycle-bin", "disks", "filesystems", "backups", "users")
-PAGES += ("directories", "backups/history", "audit")
+PAGES += ("directories", "backups/history", "audit", "account")
 MARKUP = "<img src=x onerror=alert(1)>\"'$(id)`{size}[a]{{7*7}}"
 
 
@@ -101,7 +101,7 @@ def test_life_of_a_volume(page, up):
 def test_empty_pages_are_accessible(page, up):
     for name in (*PAGES, "login"):
         assert page.goto(f"{up.ready['web']}/{name}").ok
-        review(page, f"empty-{name}")
+        review(page, "empty-" + name.replace("/", "-"))
 
 
 @pytest.mark.parametrize("way", ["form", "command"])

@@ -15,14 +15,20 @@ const LOCAL = new Intl.DateTimeFormat(undefined, {
 });
 export const localTime = (iso) => LOCAL.format(new Date(iso));
 
-function withLocalTimes(page) {
+// Converts the times, and labels the cells for narrow screens, which show no column headings.
+function complete(page) {
+  for (const cell of page.querySelectorAll("td:not(:first-child)")) {
+    const heading = cell.closest("table").rows[0].cells[cell.cellIndex];
+    if (!cell.textContent.trim()) cell.replaceChildren();
+    else if (!heading.querySelector(".unseen")) cell.dataset.label = heading.textContent.trim();
+  }
   for (const time of page.querySelectorAll("time")) time[time.title ? "title" : "textContent"] = localTime(time.dateTime);
   return page;
 }
 
 async function load(url, signal) {
   const response = await fetch(url, { signal });
-  return [response, withLocalTimes(new DOMParser().parseFromString(await response.text(), "text/html"))];
+  return [response, complete(new DOMParser().parseFromString(await response.text(), "text/html"))];
 }
 
 function replace(old, fresh) {
@@ -89,6 +95,6 @@ document.querySelector("[role=search]")?.addEventListener("input", (event) => {
   }, 200);
 });
 
-withLocalTimes(document);
+complete(document);
 loadParts();
 pollLater();
