@@ -51,8 +51,15 @@ def backup_info(record: Backup) -> BackupInfo:
         created=record.created,
         cluster=record.origin.cluster,
         host=record.host,
-        volume_uuid=str(UUID(record.volume_uuid)) if record.volume_uuid else "",
+        volume_uuid=_as_uuid(record.volume_uuid),
     )
+
+
+def _as_uuid(digits: str) -> str:
+    try:
+        return str(UUID(digits))
+    except ValueError:  # the backup can still be listed and restored
+        return ""
 
 
 @dataclass(frozen=True, slots=True)
