@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Nobody gets in by default: another user of the machine neither reads nor changes a volume."""
 
+import contextlib
 import os
 import shutil
 import sys
@@ -61,7 +62,10 @@ for table in ("/proc/net/tcp", "/proc/net/tcp6"):
 
 def inodes(pid: int) -> list[str]:
     """Of the sockets of a process."""
-    links = [os.readlink(f"/proc/{pid}/fd/{fd}") for fd in os.listdir(f"/proc/{pid}/fd")]  # noqa: PTH115, PTH208
+    links = []
+    for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):  # it has just been closed
+            links.append(str(descriptor.readlink()))
     return [link[8:-1] for link in links if link.startswith("socket:[")]
 
 
