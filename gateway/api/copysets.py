@@ -310,6 +310,9 @@ class Copysets:
             # The chunkserver may have died or restarted since an earlier report.
             if found.leader == target and status.reported_ms_ago <= 1000 * elapsed_s:
                 return found
+            if all(member.chunkserver != target for member in found.members):
+                # Its replica has moved away meanwhile, so the MDS now refuses with the reason.
+                self._session.run(lambda mds: mds.transfer_leader(key, target))
             if elapsed_s > TRANSFER_TIMEOUT_S:
                 raise DeadlineError(
                     f"chunkserver {target} is not the leader of copyset {found.copyset} after "

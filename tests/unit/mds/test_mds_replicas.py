@@ -1,11 +1,14 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Copysets with several replicas: how they are made, and how their members change."""
 
+import asyncio
 from collections import Counter
 
 import pytest
 from support.groups import Chunkserver, World
 
+from gateway.api.copysets import Copysets
+from gateway.base.session import Session
 from gateway.errors import BusyError, ConfigError, InvalidArgumentError, NotFoundError
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import nameserver2_pb2 as ns
@@ -560,6 +563,31 @@ async def test_operators_choice_of_a_leader_overrides_the_schedulers(world, targ
         transfers.ask(COPYSET, 2, now_ms)
     await world.beat(3)
     assert world.groups[COPYSET].leader == target
+
+
+async def test_transfer_to_a_replica_that_moves_away_says_so(world):
+    mds, loop = world.mds, asyncio.get_running_loop()
+
+    async def move_away():
+        mds.server.term.service.context.transfers._asked.clear()  # the step comes too late
+        await mds.client.move_replica(COPYSET, 2, 4)
+        await world.until(lambda: COPYSET not in world.servers[1].replicas, "the move")
+
+    def transfer():
+        def status_after_the_move(*key):
+            del copysets._status
+            asyncio.run_coroutine_threadsafe(move_away(), loop).result()
+            return copysets._status(*key)
+
+        with Session(mds.server.address, mds.server.grpc_address) as session:
+            copysets = Copysets(session)
+            copysets._status = status_after_the_move
+            copysets.transfer_leader(COPYSET, 2)
+
+    await world.add(4)
+    await world.beat(2)
+    with pytest.raises(InvalidArgumentError, match="not a voting member"):
+        await asyncio.to_thread(transfer)
 
 
 async def test_a_transfer_that_never_comes_to_be_is_given_up(world):
