@@ -195,7 +195,7 @@ def test_slow_export_still_shows_its_secret(page, up):
     page.goto(url := f"{up.ready['web']}/connect/late?via=linux")
     page.locator("[name=portals]").fill(free_address())
     secret, held = page.get_by_label("CHAP secret").input_value(), []
-    page.route("**/exports/late", lambda route: held.append((route, route.fetch())))
+    page.route("**/exports/late*", lambda route: held.append((route, route.fetch())))
     page.get_by_role("button", name="Export", exact=True).click()
     while not held:
         page.wait_for_timeout(50)
