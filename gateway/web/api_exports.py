@@ -97,6 +97,15 @@ def unexport_volume(
     """As `copygate iscsi unexport`. Connected initiators lose the disk."""
     if not user.is_admin:  # an export that the caller cannot see would count as removed
         raise AccessError("removing an export needs the role admin")
+    if gateway == "":  # from a generated client, or from a script's unset variable
+        found = find(user, name)
+        names = [one.gateway for one in found.export.gateways] if found else []
+        if len(names) > 1:
+            raise InvalidArgumentError(
+                "gateway is empty, and the export has several",
+                hint=f"name one of {', '.join(names)}, or omit the parameter to remove the export",
+            )
+        gateway = names[0] if names else None
     return user.cluster.exports.delete(name, gateway=gateway, if_id=if_id, if_revision=if_revision)
 
 

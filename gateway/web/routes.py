@@ -23,7 +23,8 @@ _T = TypeVar("_T")
 _F = TypeVar("_F", bound=Callable[..., Any])
 
 PAGE_MAX = 1000
-_EMPTY = re.compile(rb"\w+=")
+_EMPTY = re.compile(rb"(?!gateway=)\w+=")
+"""Omitting a gateway removes more, so `unexport_volume` decides about an empty one."""
 
 
 class Body(BaseModel):

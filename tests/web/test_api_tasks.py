@@ -8,6 +8,9 @@ from gateway.proto.export_pb2 import GatewayReport, ListExportsRequest
 from support.waiting import wait_until
 from support.web import Web
 
+from gateway.iscsi.export_records import put_change
+from gateway.iscsi.records import Change
+
 SIZE = 8 << 20
 ACL = ["iqn.2026-11.test:a"]
 
@@ -24,6 +27,16 @@ def test_requests_of_powershell_are_accepted(api):
     api("PATCH /exports/ps", iqn="", mutual_user="", mutual_secret="", no_chap=None, lun=1.0)
     assert api("DELETE /exports/ps?gateway=&if_id=")["changed"]
     api("DELETE /volumes/ps?with_snapshots=True&if_id=")
+
+
+def test_empty_gateway_does_not_remove_an_export_with_several(api, secured):
+    api("POST /volumes", 201, name="paths", size="4M")
+    for gateway in ("one", "two"):
+        put_change(secured.session, Change("/paths", gateway))
+    api("DELETE /exports/paths?gateway=", 400)
+    assert len(api("GET /exports/paths")["export"]["gateways"]) == 2
+    api("DELETE /exports/paths")
+    assert not api("DELETE /exports/paths?gateway=")["changed"]
 
 
 def test_change_applies_only_to_the_export_that_was_seen(api):
