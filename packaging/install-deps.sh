@@ -13,7 +13,8 @@ set -euo pipefail
 
 declare -A packages=(
     [build]="gcc libc6-dev make pkg-config protobuf-compiler protobuf-compiler-grpc nanopb libnanopb-dev liburing-dev
-             libgnutls28-dev libisal-dev nettle-dev python3 python3-dev python3-venv nbdkit-plugin-dev libfuse3-dev"
+             libgnutls28-dev libisal-dev nettle-dev python3 python3-dev python3-venv nbdkit-plugin-dev libfuse3-dev
+             librdmacm-dev"
     [run]="nbdkit nbdkit-plugin-python libnbd0 libnbd-bin qemu-utils fio e2fsprogs tgt fuse3"
     [test]="libcmocka-dev python3-libnbd libiscsi-dev libiscsi-bin qemu-block-extra iproute2 g++
             groff-base zstd xz-utils bzip2 fdisk"
@@ -23,7 +24,7 @@ declare -A packages=(
     [fuzz]="clang libclang-rt-dev libcmocka-dev"
     [vm]="qemu-system-x86 qemu-block-extra linux-image-amd64 busybox-static file nbd-client iproute2 kmod
           socat e2fsprogs mmdebstrap ovmf mtools
-          xfsprogs fio open-iscsi multipath-tools sg3-utils"
+          xfsprogs fio open-iscsi multipath-tools sg3-utils nftables librdmacm1 ibverbs-providers"
     [deb]="debhelper build-essential"
     [image]="buildah mmdebstrap"
     [packages]="buildah curl mmdebstrap runc systemd-container"
