@@ -314,8 +314,6 @@ class Target:
                         context={"folder": self.folder},
                     ) from error
             await asyncio.sleep(0.01)
-        # Where there is RDMA, tgtd listens for it at port 3260 of every address.
-        await self._tgtd.stop_driver("iser")
         missing = {lun.bstype for lun in self._wanted.luns} - set(kinds)
         if missing:
             raise ConfigError(

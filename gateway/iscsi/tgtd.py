@@ -9,7 +9,6 @@ error code and text. tgtd answers one request after another, on the thread that 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import enum
 import struct
 from dataclasses import dataclass
@@ -257,11 +256,6 @@ class Tgtd:
             await self._call("list its backing stores", Mode.SYSTEM, Op.SHOW)
         )
 
-    async def stop_driver(self, name: str) -> None:
-        """Ends a driver, as "iser"; one that does not run or was not built is no error."""
-        with contextlib.suppress(NotFoundError):
-            await self._call(f"stop its driver {name}", Mode.LLD, Op.STOP, driver=name)
-
     async def shut_down(self) -> None:
         """Tells it to end. Refused unless its targets are deleted."""
         await self._call("shut down", Mode.SYSTEM, Op.DELETE)
@@ -279,12 +273,11 @@ class Tgtd:
         cid: int = 0,
         direction: int = 0,
         force: int = 0,
-        driver: str = DRIVER,
     ) -> str:
         """One request; returns the answer's text. `what` completes "tgtd cannot ..."."""
         request = encode(
             mode, op, text,
-            tid=tid, sid=sid, lun=lun, cid=cid, direction=direction, force=force, driver=driver,
+            tid=tid, sid=sid, lun=lun, cid=cid, direction=direction, force=force,
         )  # fmt: skip
         seconds = self._timeout_s
         try:
@@ -332,7 +325,6 @@ def encode(
     cid: int = 0,
     direction: int = 0,
     force: int = 0,
-    driver: str = DRIVER,
 ) -> bytes:
     """The bytes of a request. Raises InvalidArgumentError for a text that tgtd would not read."""
     body = text.encode() + b"\0" if text else b""
@@ -341,7 +333,7 @@ def encode(
             "a request to tgtd is too long", context={"bytes": len(body), "most": REQUEST_TEXT_MAX}
         )
     head = _REQUEST.pack(
-        mode, op, driver.encode(), _REQUEST.size + len(body),
+        mode, op, DRIVER.encode(), _REQUEST.size + len(body),
         tid, sid, lun, cid, 0, 0, direction, 0, force,
     )  # fmt: skip
     return head + body

@@ -143,18 +143,6 @@ async def test_initiators_are_not_pinged(start: Callable[[Wanted], Target], tmp_
     assert "Nop interval" not in shown.stdout
 
 
-async def test_other_driver_is_stopped_if_it_exists(
-    start: Callable[[Wanted], Target], tmp_path: Path
-) -> None:
-    target = start(wanted(tmp_path))
-    await target.settled(LIMIT_S)
-    tgtd = Tgtd(socket_path(target.folder))
-    await tgtd.stop_driver("iser")
-    await tgtd.stop_driver("none")  # as iser in a tgtd that was built without RDMA
-    with pytest.raises(BusyError, match="in use"):
-        await tgtd.stop_driver("iscsi")
-
-
 async def test_secrets_stand_in_no_command_line(
     start: Callable[[Wanted], Target], tmp_path: Path
 ) -> None:
