@@ -83,7 +83,7 @@ def _files() -> Iterator[tuple[str, str, str]]:
             hint="to list them, run `dpkg -L copygate libcopygate-dev`",
         )
     command = _command()
-    for path in sorted((share / "systemd").iterdir()):
+    for path in sorted(share.glob("systemd/copygate*")):
         if path.suffix == ".sysusers":
             yield path.name, "etc/sysusers.d/copygate.conf", path.read_text()
         else:
@@ -91,6 +91,7 @@ def _files() -> Iterator[tuple[str, str, str]]:
     for pattern, directory in (
         ("udev/*", "etc/udev/rules.d"),
         (CONFIGURATION, "etc/copygate"),
+        ("systemd/drop-ins/*", "usr/local/share/copygate/drop-ins"),
         ("monitoring/*", "usr/local/share/copygate/monitoring"),
         ("copygate.h", "usr/local/include"),
     ):

@@ -103,6 +103,7 @@ def check_installation(system):
         cd /usr/share
         ls man/man1/copygate.1.gz man/man5/copygate.toml.5.gz bash-completion/completions/copygate
         ls copygate/monitoring/copygate-rules.yml /lib/udev/rules.d/60-copygate.rules
+        ls copygate/drop-ins/rdma.conf copygate/drop-ins/rdma-memlock.conf
         ls copygate/helm/copygate-csi/Chart.yaml copygate/helm/copygate-csi/templates/node.yaml
         ls /usr/include/copygate.h /usr/lib/*/pkgconfig/copygate.pc /usr/lib/*/libcopygate.so.0
         /opt/copygate/bin/python -c 'import copygate'

@@ -18,13 +18,19 @@ from packaging.requirements import Requirement
 
 def test_wheel_has_every_file_with_this_installations_command(tmp_path):
     installed = copygate_json("system-files", "--install", "--root", tmp_path)
-    sources = [*ROOT.glob("systemd/*"), *ROOT.glob("udev/*"), *ROOT.glob("packaging/monitoring/*")]
+    patterns = ("systemd/**/*.*", "udev/*", "packaging/monitoring/*")
+    sources = [path for pattern in patterns for path in ROOT.glob(pattern)]
     expected = {path.name for path in sources} | {"copygate.h", "copygate.pc", "copygate.toml"}
     assert {file["name"] for file in installed} == expected | {*system_files.MOUNT_HELPERS}
     unit = (tmp_path / "etc/systemd/system/copygate.service").read_text()
     assert f"\nExecStart={COPYGATE} up " in unit
     assert "/opt/copygate" not in unit
     assert copygate("system-files", "copygate.service").stdout == unit
+
+
+def test_drop_ins_are_installed_where_systemd_does_not_read_them(tmp_path):
+    files = system_files.install(["rdma.conf", "rdma-memlock.conf"], tmp_path)
+    assert {Path(f.path).parent for f in files} == {tmp_path / "usr/local/share/copygate/drop-ins"}
 
 
 def test_program_builds_and_runs_with_the_pkg_config_file(tmp_path):

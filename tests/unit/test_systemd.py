@@ -8,6 +8,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from support.drop_ins import DROP_INS
 from support.tools import ROOT
 from support.waiting import LIMIT_S
 
@@ -50,6 +51,22 @@ def test_it_waits_for_the_addresses_of_a_cluster(unit: Path) -> None:
     assert any(line.startswith("After=network-online.target") for line in lines)
 
 
+def test_every_unit_that_reaches_chunkservers_has_a_drop_in_for_rdma():
+    others = {"copygate-mds", "copygate-mds-backup", "copygate-report"}
+    assert set(DROP_INS) == {unit.stem for unit in UNITS} - others
+
+
+@pytest.mark.parametrize("unit", DROP_INS)
+def test_drop_in_only_widens_restrictions_that_its_unit_has(unit):
+    """On a unit without the restriction, each of these settings would create one."""
+    own, added = (ROOT / f"systemd/{unit}.service").read_text(), DROP_INS[unit].read_text()
+    for setting in ("\nDeviceAllow=", "\nBindPaths="):
+        assert (setting in added) == ("\nPrivateDevices=yes" in own)
+    assert "\nRestrictAddressFamilies=" in own
+    assert re.search(r"(?m)^RestrictAddressFamilies=.*AF_NETLINK", own + added)
+    assert "\nLimitMEMLOCK=infinity" in added
+
+
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd-analyze")
 @pytest.mark.parametrize("unit", UNITS, ids=lambda unit: unit.name)
 def test_systemd_finds_no_fault(unit: Path, tmp_path: Path) -> None:
@@ -58,6 +75,9 @@ def test_systemd_finds_no_fault(unit: Path, tmp_path: Path) -> None:
     program.chmod(0o755)
     copy = tmp_path / unit.name.replace("@", "@x")
     copy.write_text(unit.read_text().replace("/opt/copygate/bin/copygate", str(program)))
+    if unit.stem in DROP_INS:
+        Path(f"{copy}.d").mkdir()
+        shutil.copy(DROP_INS[unit.stem], f"{copy}.d")
     done = subprocess.run(
         ["systemd-analyze", "verify", "--man=no", str(copy)],
         capture_output=True,
