@@ -223,6 +223,17 @@ def version() -> str:
     return cg_version().decode()
 
 
+cdef extern from "rpc/rdma.h":
+    int cg_rdma_setting(char *error, size_t error_size)
+
+
+def _check_rdma_setting() -> None:
+    """Raises ConfigError if COPYGATE_RDMA is neither on nor off."""
+    cdef char text[128]
+    if cg_rdma_setting(text, sizeof(text)) < 0:
+        raise errors.ConfigError(text.decode("utf-8", "replace"))
+
+
 cdef extern from "base/crc32c.h" nogil:
     uint32_t cg_crc32c(uint32_t crc, const void *data, size_t length)
 
@@ -426,7 +437,7 @@ cdef class Client:
                     hint="use HOST:PORT[,HOST:PORT...], for example 127.0.0.1:6700 or "
                     "[::1]:6700; host names must resolve",
                 )
-            if result == -_errno.ENOKEY:
+            if result in (-_errno.ENOKEY, -_errno.ENOPROTOOPT):
                 raise errors.ConfigError(text.decode("utf-8", "replace"))
             raise error_from_errno(result, {"mds": mds})
         self.mds = mds

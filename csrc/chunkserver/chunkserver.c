@@ -31,10 +31,9 @@
 // At most: a checkpoint's, one for writes, one for the scrub, two for copying.
 #define POOL_THREADS (CG_FLUSHES + 4)
 
-// ---- What the store tells, and the peers
+// ---- What the store tells
 
-// Wakes the host: it has something to report.
-static void notify(struct cg_chunkserver *server) {
+void cg_wake_host(struct cg_chunkserver *server) {
     uint64_t one = 1;
     // It can only fail when the counter is full: then the descriptor has been readable for long.
     ssize_t n = write(server->event_fd, &one, sizeof(one));
@@ -43,57 +42,17 @@ static void notify(struct cg_chunkserver *server) {
 
 static void role_changed(void *context, struct cg_copyset *copyset) {
     (void)copyset;
-    notify(context);
-}
-
-// The MDS knows it, too, and tells it in the answer to the next report.
-static void superseded(void *context) {
-    notify(context);
+    cg_wake_host(context);
 }
 
 static void access_outdated(void *context) {
-    notify(context);
-}
-
-static bool peer_is_enabled(void *context, uint64_t credential_id) {
-    const struct cg_chunkserver *server = context;
-    return cg_access_is_enabled(server->access, credential_id);
+    cg_wake_host(context);
 }
 
 static void send_message(void *context, uint64_t group, const struct cg_raft_message *message,
                          struct cg_log_entry *const *entries) {
     struct cg_chunkserver *server = context;
     cg_peers_send(server->peers, group, message, entries);
-}
-
-static bool received(void *context, uint64_t group, const struct cg_raft_message *message,
-                     struct cg_log_entry *const *entries) {
-    struct cg_chunkserver *server = context;
-    return cg_store_receive(server->store, group, message, entries);
-}
-
-static void connection(void *context, uint32_t chunkserver, bool up) {
-    struct cg_chunkserver *server = context;
-    if (server->server != NULL) { // else the store is being opened or closed
-        cg_store_peer(server->store, chunkserver, up);
-    }
-}
-
-static bool takes_part(void *context) {
-    const struct cg_chunkserver *server = context;
-    return server->store == NULL || cg_store_disk_error(server->store) == 0;
-}
-
-static bool is_full(void *context) {
-    const struct cg_chunkserver *server = context;
-    return server->store != NULL && cg_store_shortage(server->store) != CG_SHORT_OF_NOTHING;
-}
-
-static void peer_full(void *context, uint32_t chunkserver, bool full) {
-    struct cg_chunkserver *server = context;
-    if (server->store != NULL) {
-        cg_store_peer_full(server->store, chunkserver, full);
-    }
 }
 
 static void send_snapshot(void *context, struct cg_copyset *copyset, uint64_t member) {
@@ -165,27 +124,6 @@ static int open_pools(struct cg_chunkserver *server) {
     return result;
 }
 
-static int open_peers(struct cg_chunkserver *server) {
-    struct cg_peers_events events = {
-        .received = received,
-        .connection = connection,
-        .takes_part = takes_part,
-        .superseded = superseded,
-        .is_full = is_full,
-        .full = peer_full,
-        .is_enabled = peer_is_enabled,
-        .context = server,
-    };
-    int result = cg_peers_create(server->reactor, server->peers_pool, &events, &server->peers);
-    if (result != 0) {
-        snprintf(server->error, server->error_size, "cannot set up peer connections: %s",
-                 strerror(-result));
-        return result;
-    }
-    cg_peers_secure(server->peers, server->identity);
-    return 0;
-}
-
 static int open_store(struct cg_chunkserver *server) {
     const struct cg_chunkserver_options *options = &server->options;
     struct cg_reactor_options reactor_options = {
@@ -208,7 +146,7 @@ static int open_store(struct cg_chunkserver *server) {
         result = open_pools(server);
     }
     if (result == 0) {
-        result = open_peers(server);
+        result = cg_open_peers(server);
     }
     if (result == 0) {
         struct cg_recovery_options recovery_options = {.peers = server->peers,
@@ -317,6 +255,7 @@ static void close_all(struct cg_chunkserver *server) {
         cg_recovery_destroy(server->recovery);
     }
     cg_peers_destroy(server->peers);
+    cg_rdma_destroy(server->rdma);
     cg_buffer_pool_destroy(server->peers_pool);
     cg_buffer_pool_destroy(server->pool);
     if (server->disk != NULL) {

@@ -195,6 +195,8 @@ struct cg_chunkserver_stats {
     uint32_t dirty_chunks;
     struct cg_recovery_stats copy;
     struct cg_latency wal_latency;
+    bool uses_rdma;
+    struct cg_rdma_report transport;
 };
 void cg_chunkserver_stats(struct cg_chunkserver *server, struct cg_chunkserver_stats *out);
 

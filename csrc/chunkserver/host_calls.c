@@ -269,6 +269,7 @@ void cg_collect_stats(struct cg_chunkserver *server, struct cg_chunkserver_stats
         .wal_latency = store.wal.latency,
     };
     cg_peers_stats(server->peers, &out->peers);
+    out->uses_rdma = cg_rdma_report(&server->rdma_counts, &out->transport);
     cg_recovery_stats(server->recovery, &out->copy);
 }
 

@@ -115,6 +115,7 @@ int cg_open_service(struct cg_chunkserver *server) {
         .metrics_context = server,
         .closed = true,
         .identity = server->identity,
+        .rdma = server->rdma,
     };
     int result = server->access != NULL ? cg_access_guard(server->access, &options) : 0;
     if (result == 0) {

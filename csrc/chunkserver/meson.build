@@ -89,7 +89,7 @@ chunkserver_lib = static_library('copygate-chunkserver',
     'service/chunk_request.c', 'service/control.c', 'service/epoch_raise.c', 'service/read.c',
     'service/request.c', 'service/service.c', 'service/turns.c', 'service/write.c',
     'chunkserver.c', 'host_calls.c', 'host_replicas.c', 'inventory.c', 'limits.c', 'listen.c',
-    'metrics.c', 'reopen.c', 'slow_disk.c', 'stop.c', 'yield.c'),
+    'metrics.c', 'peer_events.c', 'reopen.c', 'slow_disk.c', 'stop.c', 'yield.c'),
   pic: true,
   include_directories: csrc_inc,
   dependencies: [recovery_dep, peers_dep])

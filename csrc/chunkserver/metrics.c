@@ -265,6 +265,7 @@ char *cg_metrics_answer(void *context) {
     cg_collect_stats(server, &stats);
     write_server(out, server, &stats);
     write_aliases(out, &stats);
+    cg_rdma_write_metrics(out, PREFIX, &server->rdma_counts);
     write_latencies(out, server, &stats);
     write_copysets(out, server->store);
     write_copyset_gauges(out, server->store);

@@ -48,6 +48,8 @@ struct cg_chunkserver {
     struct cg_store *store;
     struct cg_identity *identity; // NULL: all connections are plain
     struct cg_access *access;     // NULL without an identity
+    struct cg_rdma *rdma;         // NULL: off
+    struct cg_rdma_counts rdma_counts;
     struct cg_server *server;
     struct cg_service service;
     struct cg_recovery *recovery;
@@ -99,6 +101,14 @@ void cg_host_finish(struct cg_host_call *call);
 
 // The counters now, on the reactor's thread.
 void cg_collect_stats(struct cg_chunkserver *server, struct cg_chunkserver_stats *out);
+
+// Wakes the host: it has something to report.
+void cg_wake_host(struct cg_chunkserver *server);
+
+// ---- peer_events.c
+
+// Creates server->rdma and server->peers. Returns 0, or -errno with server->error.
+int cg_open_peers(struct cg_chunkserver *server);
 
 // ---- GET /metrics (metrics.c)
 

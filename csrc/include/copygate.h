@@ -89,7 +89,8 @@ struct cg_client_options {
 };
 
 // Creates a client; no request is sent yet. Returns 0, -EINVAL (mds missing, unparsable or
-// unresolvable), -ENOKEY (the identity is unusable), -ENOMEM, -EMFILE. The strings are copied.
+// unresolvable), -ENOKEY (the identity is unusable), -ENOPROTOOPT (the environment variable
+// COPYGATE_RDMA is neither on nor off; see docs/rdma.md), -ENOMEM, -EMFILE. The strings are copied.
 CG_API int cg_client_create(const struct cg_client_options *options, struct cg_client **out);
 
 // Closes all volumes (as cg_volume_close does) and frees the client. Not from a completion.

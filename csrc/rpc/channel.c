@@ -37,6 +37,14 @@ static void request_sent(struct cg_sender *sender, struct cg_send_item *item) {
     cg_list_push_back(&channel->waiting, &call->node);
 }
 
+static void free_channel(struct cg_channel *channel) {
+    cg_receiver_free(&channel->receiver);
+    cg_host_name_destroy(channel->host_name);
+    free(channel->upgrade);
+    free(channel->slots);
+    free(channel);
+}
+
 int cg_channel_create(struct cg_reactor *reactor, const struct cg_endpoint *peer,
                       const struct cg_channel_options *options, struct cg_channel **out) {
     if (options != NULL && options->identity != NULL && options->server_roles == 0) {
@@ -46,21 +54,17 @@ int cg_channel_create(struct cg_reactor *reactor, const struct cg_endpoint *peer
     if (channel == NULL) {
         return -ENOMEM;
     }
-    if (cg_receiver_init(&channel->receiver, &cg_channel_receiver_ops, CG_FRAME_BODY_MAX) < 0) {
-        free(channel);
+    const char *name = options != NULL ? options->host_name : NULL;
+    struct cg_rdma *rdma = options != NULL ? options->rdma : NULL;
+    if (cg_receiver_init(&channel->receiver, &cg_channel_receiver_ops, CG_FRAME_BODY_MAX) < 0 ||
+        (name != NULL && (channel->host_name = cg_host_name_create(name)) == NULL) ||
+        (rdma != NULL && (channel->upgrade = cg_upgrade_create(channel, rdma)) == NULL)) {
+        free_channel(channel);
         return -ENOMEM;
-    }
-    if (options != NULL && options->host_name != NULL) {
-        channel->host_name = cg_host_name_create(options->host_name);
-        if (channel->host_name == NULL) {
-            cg_receiver_free(&channel->receiver);
-            free(channel);
-            return -ENOMEM;
-        }
     }
     channel->reactor = reactor;
     channel->peer = *peer;
-    channel->fd = -1;
+    cg_stream_from_socket(&channel->stream, -1);
     channel->server = options != NULL ? options->server : NULL;
     channel->connect_timeout_ns = options != NULL && options->connect_timeout_ns != 0
                                       ? options->connect_timeout_ns
@@ -92,10 +96,7 @@ bool cg_channel_leave(struct cg_channel *channel) {
         return true;
     }
     if (channel->busy == 0) {
-        cg_receiver_free(&channel->receiver);
-        cg_host_name_destroy(channel->host_name);
-        free(channel->slots);
-        free(channel);
+        free_channel(channel);
     }
     return false;
 }
@@ -292,6 +293,10 @@ void cg_channel_call(struct cg_channel *channel, struct cg_rpc_call *call) {
         call->state = CALL_QUEUED;
         channel->receiving += call->receive_capacity > 0;
         cg_sender_push(&channel->sender, &call->item);
+        if (channel->held != NULL) {
+            cg_list_remove(&call->item.node);
+            cg_list_push_back(channel->held, &call->item.node);
+        }
     }
     cg_reactor_defer(channel->reactor, &channel->flush);
 }

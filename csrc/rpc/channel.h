@@ -16,6 +16,7 @@
 #include "base/list.h"
 #include "base/reactor.h"
 #include "rpc/endpoint.h"
+#include "rpc/rdma.h"
 #include "rpc/sender.h"
 #include "rpc/tls.h"
 
@@ -100,6 +101,9 @@ struct cg_channel_options {
     // cg_channel_call, and those calls are sent ahead of the calls that are already queued.
     void (*connected)(void *context);
     void *connected_context;
+    // Moves TCP connections to RDMA where it can; NULL: never. It must outlive the channel. The
+    // moved connection counts as a new one, for `connected` and cg_channel_generation.
+    struct cg_rdma *rdma;
 };
 
 // 0, -ENOMEM, or -EINVAL for an identity without server_roles.

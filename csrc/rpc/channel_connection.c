@@ -25,18 +25,17 @@ static void on_ready(struct cg_watch *watch, uint32_t events);
 
 static void close_socket(struct cg_channel *channel) {
     cg_timer_disarm(&channel->connect_timer);
-    cg_reactor_unwatch(&channel->watch);
     cg_reactor_undefer(&channel->read_more);
     cg_direct_disconnect(channel);
     cg_tls_destroy(channel->sender.tls);
     channel->sender.tls = NULL;
-    if (channel->fd >= 0) {
-        close(channel->fd);
-        channel->fd = -1;
-    }
+    channel->stream.ops->close(&channel->stream);
     channel->state = CHANNEL_IDLE;
     channel->sender.blocked = false;
     channel->hung_up = false;
+    if (channel->upgrade != NULL) {
+        cg_upgrade_disconnected(channel->upgrade);
+    }
 }
 
 static void end_all_queued(struct cg_channel *channel, int status) {
@@ -108,18 +107,9 @@ static void connect_failed(struct cg_channel *channel, int error) {
     end_all_queued(channel, connect_status(error));
 }
 
-static int start_watching(struct cg_channel *channel, uint32_t events) {
-    channel->watch = (struct cg_watch){
-        .fd = channel->fd,
-        .events = events,
-        .ready = on_ready,
-    };
-    return cg_reactor_watch(channel->reactor, &channel->watch);
-}
-
 static int watch_for(struct cg_channel *channel, uint32_t events) {
-    return channel->watch.reactor == NULL ? start_watching(channel, events)
-                                          : cg_reactor_rewatch(&channel->watch, events);
+    channel->stream.watch.ready = on_ready;
+    return channel->stream.ops->watch(&channel->stream, channel->reactor, events);
 }
 
 // The calls that the owner makes in its `connected` hook are sent first.
@@ -137,7 +127,8 @@ static void start_sending(struct cg_channel *channel) {
     cg_channel_flush(channel);
 }
 
-void cg_channel_established(struct cg_channel *channel) {
+// `is_remote`: the stream is not a Unix socket.
+static void establish(struct cg_channel *channel, bool is_remote) {
     cg_timer_disarm(&channel->connect_timer);
     int rc = watch_for(channel, EPOLLIN | EPOLLRDHUP);
     if (rc < 0) {
@@ -148,7 +139,27 @@ void cg_channel_established(struct cg_channel *channel) {
     if (channel->sender.tls != NULL) {
         cg_reactor_defer(channel->reactor, &channel->read_more);
     }
+    if (channel->upgrade != NULL && is_remote) {
+        cg_upgrade_connected(channel->upgrade);
+    }
     start_sending(channel);
+}
+
+void cg_channel_established(struct cg_channel *channel) {
+    establish(channel, channel->peer.address.ss_family != AF_UNIX);
+}
+
+void cg_channel_replace_stream(struct cg_channel *channel, const struct cg_stream *stream,
+                               struct cg_tls *tls) {
+    assert(channel->state == CHANNEL_CONNECTED && cg_list_empty(&channel->waiting));
+    close_socket(channel);
+    channel->generation++;
+    channel->stream = *stream;
+    channel->sender.tls = tls;
+    if (tls != NULL) {
+        tls->stream = &channel->stream;
+    }
+    establish(channel, true);
 }
 
 static void connected(struct cg_channel *channel) {
@@ -156,8 +167,8 @@ static void connected(struct cg_channel *channel) {
         cg_channel_established(channel);
         return;
     }
-    int rc =
-        cg_tls_create(channel->identity, channel->fd, channel->server_roles, &channel->sender.tls);
+    int rc = cg_tls_create(channel->identity, &channel->stream, channel->server_roles,
+                           &channel->sender.tls);
     if (rc == 0) {
         rc = watch_for(channel, EPOLLIN | EPOLLOUT | EPOLLRDHUP);
     }
@@ -200,9 +211,8 @@ static bool connect_beside(struct cg_channel *channel) {
         return false;
     }
     cg_socket_tune(fd, AF_UNIX);
-    channel->fd = fd;
-    channel->watch = (struct cg_watch){0};
-    cg_channel_established(channel);
+    cg_stream_from_socket(&channel->stream, fd);
+    establish(channel, false);
     return true;
 }
 
@@ -213,21 +223,20 @@ static int open_socket(struct cg_channel *channel) {
         return -errno;
     }
     cg_socket_tune(fd, family);
-    channel->fd = fd;
-    channel->watch = (struct cg_watch){0};
+    cg_stream_from_socket(&channel->stream, fd);
     return 0;
 }
 
 static void try_to_connect(struct cg_channel *channel) {
     const struct sockaddr *address = (const struct sockaddr *)&channel->peer.address;
-    if (connect(channel->fd, address, channel->peer.length) == 0) {
+    if (connect(channel->stream.watch.fd, address, channel->peer.length) == 0) {
         connected(channel);
         return;
     }
     int rc = -errno;
     uint64_t retry = channel->connect_deadline_ns;
     if (rc == -EINPROGRESS || rc == -EINTR) {
-        rc = start_watching(channel, EPOLLOUT);
+        rc = watch_for(channel, EPOLLOUT);
     } else if (rc == -EAGAIN) {
         uint64_t soon = cg_reactor_now(channel->reactor) + BACKLOG_RETRY_NS;
         if (soon < retry) {
@@ -301,7 +310,7 @@ void cg_channel_connect_plain(struct cg_channel *channel) {
 static void connect_ready(struct cg_channel *channel) {
     int error = 0;
     socklen_t size = sizeof(error);
-    if (getsockopt(channel->fd, SOL_SOCKET, SO_ERROR, &error, &size) < 0) {
+    if (getsockopt(channel->stream.watch.fd, SOL_SOCKET, SO_ERROR, &error, &size) < 0) {
         error = errno;
     }
     if (error != 0) {
@@ -310,7 +319,7 @@ static void connect_ready(struct cg_channel *channel) {
     }
     struct sockaddr_storage peer;
     socklen_t length = sizeof(peer);
-    if (getpeername(channel->fd, (struct sockaddr *)&peer, &length) == 0) {
+    if (getpeername(channel->stream.watch.fd, (struct sockaddr *)&peer, &length) == 0) {
         connected(channel);
     }
     // Else a report that came too early: the next one decides, or the timer.
@@ -330,7 +339,7 @@ void cg_channel_flush(struct cg_channel *channel) {
         cg_connection_read(channel->direct);
         return;
     }
-    if (cg_sender_flush(&channel->sender, &channel->watch) < 0) {
+    if (cg_sender_flush(&channel->sender, &channel->stream) < 0) {
         cg_channel_lost(channel, -ECONNRESET);
     }
 }
@@ -339,7 +348,7 @@ static void read_replies(struct cg_channel *channel) {
     for (int i = 0; i < READS_AT_ONCE; i++) {
         int rc = channel->sender.tls != NULL
                      ? cg_receiver_read_from(&channel->receiver, cg_tls_read, channel->sender.tls)
-                     : cg_receiver_read(&channel->receiver, channel->fd);
+                     : cg_receiver_read(&channel->receiver, &channel->stream);
         if (channel->receiver.closed) {
             return;
         }
@@ -356,7 +365,7 @@ static void read_replies(struct cg_channel *channel) {
     // More is there: after the others had their turn.
     if (channel->sender.tls != NULL) {
         cg_reactor_defer(channel->reactor, &channel->read_more);
-    } else if (cg_reactor_rewatch(&channel->watch, channel->watch.events) < 0) {
+    } else if (cg_stream_rewatch(&channel->stream, channel->stream.watch.events) < 0) {
         cg_channel_break(channel, -ECONNRESET);
     }
 }
@@ -369,7 +378,7 @@ void cg_channel_read_more(struct cg_deferred *deferred) {
 }
 
 static void on_ready(struct cg_watch *watch, uint32_t events) {
-    struct cg_channel *channel = CG_CONTAINER_OF(watch, struct cg_channel, watch);
+    struct cg_channel *channel = CG_CONTAINER_OF(watch, struct cg_channel, stream.watch);
     cg_channel_enter(channel);
     if (channel->state == CHANNEL_CONNECTING) {
         connect_ready(channel);

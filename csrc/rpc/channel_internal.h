@@ -2,7 +2,7 @@
 //
 // What the parts of the channel share: calls and their life (channel.c), the encoding of requests
 // (channel_encode.c), the connection (channel_connection.c) and its handshake (channel_tls.c),
-// replies (channel_reply.c).
+// its move to RDMA (channel_rdma.c), replies (channel_reply.c).
 #ifndef CG_RPC_CHANNEL_INTERNAL_H
 #define CG_RPC_CHANNEL_INTERNAL_H
 
@@ -14,7 +14,7 @@
 // cg_rpc_call.state
 enum {
     CALL_IDLE = 0,
-    CALL_QUEUED,  // in sender.queue; item.sent bytes are with the socket
+    CALL_QUEUED,  // in sender.queue or `held`; item.sent bytes are with the socket
     CALL_WAITING, // sent; in `waiting` in the order of sending
     CALL_ENDING,  // in `ending` with its status; `done` is due
 };
@@ -62,12 +62,14 @@ struct cg_channel {
     void *connected_context;
     uint64_t generation;
 
+    struct cg_upgrade *upgrade; // NULL: no RDMA
+    struct cg_list *held;       // takes the items of new calls while it moves; else NULL
+
     enum channel_state state;
-    int fd;
     bool hung_up; // the peer has closed its side: read to the end
     bool destroyed;
     unsigned busy; // callers on the stack that still need the memory
-    struct cg_watch watch;
+    struct cg_stream stream;
     struct cg_timer connect_timer;
     struct cg_deferred flush;
     struct cg_deferred read_more; // TLS may have buffered what no event reports
@@ -111,6 +113,10 @@ void cg_channel_break(struct cg_channel *channel, int status);
 // The connection is ready for requests.
 void cg_channel_established(struct cg_channel *channel);
 
+// Closes the connection, on which no call may wait, and goes on with `stream` and `tls`.
+void cg_channel_replace_stream(struct cg_channel *channel, const struct cg_stream *stream,
+                               struct cg_tls *tls);
+
 // Abandons the handshake, and connects to the same address without TLS.
 void cg_channel_connect_plain(struct cg_channel *channel);
 
@@ -122,6 +128,14 @@ void cg_channel_continue_handshake(struct cg_channel *channel);
 void cg_channel_handshake_expired(struct cg_channel *channel);
 // As cg_channel_break after an error, but reports a refused certificate as such.
 void cg_channel_lost(struct cg_channel *channel, int status);
+
+// ---- channel_rdma.c
+// NULL without memory. Free it with free(), after the channel's last call has ended.
+struct cg_upgrade *cg_upgrade_create(struct cg_channel *channel, struct cg_rdma *rdma);
+// The channel has a new TCP or RDMA connection.
+void cg_upgrade_connected(struct cg_upgrade *upgrade);
+// It has closed its connection, or given up an attempt. Returns held calls to the queue.
+void cg_upgrade_disconnected(struct cg_upgrade *upgrade);
 
 // ---- direct.c: the connection to channel->server. 0 or -ENOMEM.
 int cg_direct_connect(struct cg_channel *channel);

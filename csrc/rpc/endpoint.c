@@ -202,3 +202,24 @@ bool cg_endpoint_equal(const struct cg_endpoint *a, const struct cg_endpoint *b)
         return false;
     }
 }
+
+_Static_assert(offsetof(struct sockaddr_in, sin_port) == offsetof(struct sockaddr_in6, sin6_port),
+               "one accessor serves both families");
+
+uint16_t cg_endpoint_port(const struct cg_endpoint *endpoint) {
+    return ntohs(((const struct sockaddr_in *)&endpoint->address)->sin_port);
+}
+
+void cg_endpoint_set_port(struct cg_endpoint *endpoint, uint16_t port) {
+    ((struct sockaddr_in *)&endpoint->address)->sin_port = htons(port);
+}
+
+void cg_endpoint_unmap(struct cg_endpoint *endpoint) {
+    const struct sockaddr_in6 *six = (const struct sockaddr_in6 *)&endpoint->address;
+    if (six->sin6_family == AF_INET6 && IN6_IS_ADDR_V4MAPPED(&six->sin6_addr)) {
+        struct sockaddr_in four = {.sin_family = AF_INET, .sin_port = six->sin6_port};
+        memcpy(&four.sin_addr, &six->sin6_addr.s6_addr[12], sizeof(four.sin_addr));
+        *endpoint = (struct cg_endpoint){.length = sizeof(four)};
+        memcpy(&endpoint->address, &four, sizeof(four));
+    }
+}

@@ -4,6 +4,7 @@
 
 #include <stdbool.h>
 #include <stddef.h>
+#include <stdint.h>
 #include <sys/socket.h>
 
 // Where a server listens: "127.0.0.1:6700", "[::1]:6700", "localhost:6700" or "unix:/path". Port 0
@@ -34,6 +35,13 @@ void cg_endpoint_format(const struct cg_endpoint *endpoint, char *out, size_t si
 // on as well, for clients on its own machine: it costs less than TCP. Network namespaces have one
 // each. Length 0: none, since the address is a unix socket itself. Any thread.
 void cg_endpoint_beside(const char *address, struct cg_endpoint *out);
+
+// The port of an IP endpoint.
+uint16_t cg_endpoint_port(const struct cg_endpoint *endpoint);
+void cg_endpoint_set_port(struct cg_endpoint *endpoint, uint16_t port);
+
+// Turns an IPv4-mapped IPv6 address into the IPv4 address, and leaves others alone.
+void cg_endpoint_unmap(struct cg_endpoint *endpoint);
 
 bool cg_endpoint_equal(const struct cg_endpoint *a, const struct cg_endpoint *b);
 

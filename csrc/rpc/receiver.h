@@ -18,6 +18,7 @@
 #include <sys/uio.h>
 
 #include "rpc/frame.h"
+#include "rpc/stream.h"
 
 #define CG_RECEIVER_STAGE_SIZE  (64U << 10)
 #define CG_RECEIVER_GUESSES_MAX 32U
@@ -104,12 +105,12 @@ void cg_receiver_free(struct cg_receiver *receiver);
 // Forgets everything received, for a new connection.
 void cg_receiver_reset(struct cg_receiver *receiver);
 
-// One recvmsg and the callbacks for what it brought. Returns 1 when there may be more, 0 when the
-// socket is empty, -ENODATA at the end of the stream, else -errno.
-int cg_receiver_read(struct cg_receiver *receiver, int fd);
+// One read and the callbacks for what it brought. Returns 1 when there may be more, 0 when the
+// stream is empty, -ENODATA at its end, else -errno.
+int cg_receiver_read(struct cg_receiver *receiver, struct cg_stream *stream);
 
-// Fills `iov` from a stream that is not a socket. Returns the number of bytes, which may be 0, or
-// -errno. Sets *more unless the stream is empty.
+// Fills `iov` from a stream that buffers, such as TLS. Returns the number of bytes, which may be 0,
+// or -errno. Sets *more unless the stream is empty.
 typedef ssize_t cg_receiver_source(void *stream, const struct iovec *iov, int count, bool *more);
 
 // As cg_receiver_read, from `source`. The callbacks may destroy `stream`.

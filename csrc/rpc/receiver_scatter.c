@@ -5,7 +5,6 @@
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/socket.h>
 
 #include "rpc/receiver_internal.h"
 
@@ -282,22 +281,15 @@ static int take(struct cg_receiver *receiver, struct scatter *s, size_t length) 
     return cg_receiver_parse(receiver);
 }
 
-int cg_receiver_read(struct cg_receiver *receiver, int fd) {
+int cg_receiver_read(struct cg_receiver *receiver, struct cg_stream *stream) {
     struct scatter s;
     int rc = ask(receiver, &s);
     if (rc < 0) {
         return rc;
     }
-    struct msghdr message = {.msg_iov = s.iov, .msg_iovlen = (size_t)s.count};
-    ssize_t n;
-    do {
-        n = recvmsg(fd, &message, MSG_DONTWAIT);
-    } while (n < 0 && errno == EINTR);
-    if (n < 0) {
-        return errno == EAGAIN ? 0 : -errno;
-    }
-    if (n == 0) {
-        return -ENODATA;
+    ssize_t n = stream->ops->read(stream, s.iov, s.count);
+    if (n <= 0) {
+        return (int)n;
     }
     bool drained = (size_t)n < s.asked;
     rc = take(receiver, &s, (size_t)n);

@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 #include "rpc/sender.h"
 
-#include <errno.h>
 #include <sys/epoll.h>
-#include <sys/socket.h>
 
 #include "rpc/tls_stream.h"
 
@@ -88,18 +86,14 @@ static void account(struct cg_sender *sender, size_t taken) {
 }
 
 // 1: the socket has taken all; 0: it takes no more now; -errno.
-static int send_queued(struct cg_sender *sender, int fd) {
+static int send_queued(struct cg_sender *sender, struct cg_stream *stream) {
     struct iovec iov[IOV_AT_ONCE];
     while (!cg_list_empty(&sender->queue)) {
         size_t bytes = 0;
         int count = gather_queue(sender, iov, &bytes);
-        struct msghdr message = {.msg_iov = iov, .msg_iovlen = (size_t)count};
-        ssize_t n = sendmsg(fd, &message, MSG_NOSIGNAL | MSG_DONTWAIT);
+        ssize_t n = stream->ops->write(stream, iov, count);
         if (n < 0) {
-            if (errno == EINTR) {
-                continue;
-            }
-            return errno == EAGAIN || errno == ENOBUFS ? 0 : -errno;
+            return (int)n;
         }
         account(sender, (size_t)n);
         if ((size_t)n < bytes) {
@@ -124,12 +118,12 @@ static int send_encrypted(struct cg_sender *sender) {
     return result;
 }
 
-int cg_sender_flush(struct cg_sender *sender, struct cg_watch *watch) {
-    int result = sender->tls != NULL ? send_encrypted(sender) : send_queued(sender, watch->fd);
+int cg_sender_flush(struct cg_sender *sender, struct cg_stream *stream) {
+    int result = sender->tls != NULL ? send_encrypted(sender) : send_queued(sender, stream);
     bool blocked = result == 0;
     if (result < 0 || blocked == sender->blocked) {
         return result < 0 ? result : 0;
     }
     sender->blocked = blocked;
-    return cg_reactor_rewatch(watch, EPOLLIN | EPOLLRDHUP | (blocked ? EPOLLOUT : 0U));
+    return cg_stream_rewatch(stream, EPOLLIN | EPOLLRDHUP | (blocked ? EPOLLOUT : 0U));
 }

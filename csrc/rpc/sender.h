@@ -10,7 +10,7 @@
 #include <sys/uio.h>
 
 #include "base/list.h"
-#include "base/reactor.h"
+#include "rpc/stream.h"
 
 struct cg_tls;
 
@@ -43,8 +43,8 @@ void cg_sender_push(struct cg_sender *sender, struct cg_send_item *item);
 // Takes an item off the queue: one of which nothing was sent, or when the connection is gone.
 void cg_sender_remove(struct cg_sender *sender, struct cg_send_item *item);
 
-// Sends as much as the socket takes that `watch` is of, which reports EPOLLOUT as long as there is
-// more: then it is time to call this again. Returns 0 or -errno.
-int cg_sender_flush(struct cg_sender *sender, struct cg_watch *watch);
+// Sends as much as `stream` takes. While more is queued, the stream is watched for EPOLLOUT: call
+// this again then. Returns 0 or -errno.
+int cg_sender_flush(struct cg_sender *sender, struct cg_stream *stream);
 
 #endif

@@ -28,6 +28,7 @@
 #include "base/list.h"
 #include "base/reactor.h"
 #include "rpc/endpoint.h"
+#include "rpc/rdma.h"
 #include "rpc/tls.h"
 
 struct cg_server;
@@ -111,6 +112,9 @@ struct cg_server_options {
     void *metrics_context;
     // Endpoints are taken, and connections refused until cg_server_open.
     bool closed;
+    // Lets admitted TCP callers move to RDMA; NULL: none can. It must stay valid until
+    // cg_server_destroy. With an identity, an RDMA connection always needs TLS.
+    struct cg_rdma *rdma;
 
     // NULL: all connections are plain, and `admit` and `refused` are not called. It must stay valid
     // until cg_server_destroy. Anybody can connect to an abstract unix socket, so with an identity

@@ -132,6 +132,9 @@ static const char *ask_owner(struct cg_connection *connection) {
 // ---- Plain connections
 
 static uint32_t plain_roles(const struct cg_connection *connection) {
+    if (connection->stream.rdma != NULL) {
+        return 0; // the address is that of the caller who got the offer, and proves nothing
+    }
     switch (cg_identity_plain_rule(connection->server->options.identity, &connection->address)) {
     case CG_PLAIN_ANY:
         return CG_ROLES_ALL;
@@ -184,7 +187,7 @@ static void decide_on_plain(struct cg_connection *connection) {
 static void step_handshake(struct cg_connection *connection) {
     struct cg_identity *identity = connection->server->options.identity;
     if (connection->sender.tls == NULL &&
-        cg_tls_create(identity, connection->fd, 0, &connection->sender.tls) < 0) {
+        cg_tls_create(identity, &connection->stream, 0, &connection->sender.tls) < 0) {
         cg_connection_close(connection);
         return;
     }
@@ -199,7 +202,8 @@ static void step_handshake(struct cg_connection *connection) {
         return;
     }
     uint32_t events = EPOLLIN | EPOLLRDHUP | (rc == 0 && tls->out.end > 0 ? EPOLLOUT : 0U);
-    if (events != connection->watch.events && cg_reactor_rewatch(&connection->watch, events) < 0) {
+    if (events != connection->stream.watch.events &&
+        cg_stream_rewatch(&connection->stream, events) < 0) {
         cg_connection_close(connection);
     } else if (rc == 1) {
         start_reading(connection, ask_owner(connection));
@@ -237,9 +241,9 @@ static void queue_handshake(struct cg_connection *connection) {
 void cg_admit_ready(struct cg_connection *connection) {
     if (connection->stage == CG_STAGE_NEW) {
         uint8_t first;
-        ssize_t got = recv(connection->fd, &first, 1, MSG_PEEK | MSG_DONTWAIT);
+        ssize_t got = connection->stream.ops->peek(&connection->stream, &first);
         if (got <= 0) {
-            if (got == 0 || errno != EAGAIN) {
+            if (got < 0) {
                 cg_connection_close(connection);
             }
             return;

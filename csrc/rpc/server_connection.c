@@ -6,11 +6,9 @@
 #include <stdlib.h>
 #include <sys/epoll.h>
 #include <sys/socket.h>
-#include <unistd.h>
 
 #include "base/log.h"
 #include "rpc/server_internal.h"
-#include "rpc/socket.h"
 #include "rpc/tls_stream.h"
 
 // Receives at once before other descriptors get their turn.
@@ -37,7 +35,7 @@ static void send_queued(struct cg_connection *connection) {
         cg_direct_give_replies(connection);
         return;
     }
-    int rc = cg_sender_flush(&connection->sender, &connection->watch);
+    int rc = cg_sender_flush(&connection->sender, &connection->stream);
     if (rc < 0) {
         connection->error = rc;
     } else if (!connection->sender.blocked && connection->close_when_sent) {
@@ -88,17 +86,17 @@ static void read_requests(struct cg_connection *connection) {
             return;
         }
         int rc = cg_receiver_resume(&connection->receiver);
-        if (rc == 0 && !connection->receiver.paused && connection->fd >= 0) {
+        if (rc == 0 && !connection->receiver.paused && connection->open) {
             uint64_t before = connection->receiver.bytes;
             struct cg_tls *tls = connection->sender.tls;
             rc = tls != NULL ? cg_receiver_read_from(&connection->receiver, cg_tls_read, tls)
-                             : cg_receiver_read(&connection->receiver, connection->fd);
-            if (connection->receiver.bytes != before && connection->fd >= 0) {
+                             : cg_receiver_read(&connection->receiver, &connection->stream);
+            if (connection->receiver.bytes != before && connection->open) {
                 connection->server->stats.bytes_in += connection->receiver.bytes - before;
                 cg_idle_heard(connection);
             }
         }
-        if (connection->fd < 0) {
+        if (!connection->open) {
             return;
         }
         if (rc < 0) {
@@ -116,18 +114,18 @@ static void read_requests(struct cg_connection *connection) {
 static void run_work(struct cg_deferred *deferred) {
     struct cg_connection *connection = CG_CONTAINER_OF(deferred, struct cg_connection, work);
     connection->busy++;
-    if (connection->fd >= 0 && connection->error == 0 && connection->read_more &&
+    if (connection->open && connection->error == 0 && connection->read_more &&
         !over_bounds(connection)) {
         read_requests(connection);
     }
-    if (connection->fd >= 0 && connection->error == 0 && !connection->sender.blocked) {
+    if (connection->open && connection->error == 0 && !connection->sender.blocked) {
         send_queued(connection);
         // What waited for the replies to go may be in our memory already: no event would tell.
         if (connection->error == 0 && connection->read_more && !over_bounds(connection)) {
             cg_reactor_defer(connection->server->reactor, &connection->work);
         }
     }
-    if (connection->fd >= 0 && connection->error != 0) {
+    if (connection->open && connection->error != 0) {
         cg_connection_close(connection);
     }
     connection->busy--;
@@ -138,7 +136,7 @@ static void transfer(struct cg_connection *connection, uint32_t events) {
     if ((events & EPOLLOUT) != 0) {
         send_queued(connection);
     }
-    if (connection->fd >= 0 && connection->error == 0 &&
+    if (connection->open && connection->error == 0 &&
         ((events & ~(uint32_t)EPOLLOUT) != 0 || connection->read_more)) {
         read_requests(connection);
     }
@@ -148,7 +146,7 @@ static void transfer(struct cg_connection *connection, uint32_t events) {
 }
 
 static void on_ready(struct cg_watch *watch, uint32_t events) {
-    struct cg_connection *connection = CG_CONTAINER_OF(watch, struct cg_connection, watch);
+    struct cg_connection *connection = CG_CONTAINER_OF(watch, struct cg_connection, stream.watch);
     connection->busy++;
     if ((events & (EPOLLRDHUP | EPOLLHUP | EPOLLERR)) != 0) {
         connection->hung_up = true;
@@ -178,13 +176,14 @@ void cg_connection_queue(struct cg_connection *connection, struct cg_server_exch
     cg_reactor_defer(connection->server->reactor, &connection->work);
 }
 
-static struct cg_connection *make(struct cg_server *server, int fd) {
+static struct cg_connection *make(struct cg_server *server) {
     struct cg_connection *connection = calloc(1, sizeof(*connection));
     if (connection == NULL) {
         return NULL;
     }
     connection->server = server;
-    connection->fd = fd;
+    connection->open = true;
+    cg_stream_from_socket(&connection->stream, -1);
     connection->work.run = run_work;
     cg_list_init(&connection->work.node);
     cg_list_init(&connection->node);
@@ -196,7 +195,7 @@ static struct cg_connection *make(struct cg_server *server, int fd) {
 
 int cg_connection_create_direct(struct cg_server *server, struct cg_channel *channel,
                                 struct cg_connection **out) {
-    struct cg_connection *connection = make(server, CG_DIRECT_FD);
+    struct cg_connection *connection = make(server);
     if (connection == NULL) {
         return -ENOMEM;
     }
@@ -208,31 +207,30 @@ int cg_connection_create_direct(struct cg_server *server, struct cg_channel *cha
     return 0;
 }
 
-int cg_connection_create(struct cg_server *server, int fd, const struct cg_endpoint *from,
-                         bool pending) {
-    struct cg_connection *connection = make(server, fd);
+int cg_connection_create(struct cg_server *server, struct cg_stream *stream,
+                         const struct cg_endpoint *from, bool pending) {
+    struct cg_connection *connection = make(server);
     if (connection == NULL) {
-        close(fd);
+        stream->ops->close(stream);
         return -ENOMEM;
     }
-    cg_socket_tune(fd, from->address.ss_family);
     connection->address = from->address;
     if (from->address.ss_family != AF_UNIX) {
         connection->caller.kind = CG_CALLER_PLAIN;
         cg_endpoint_format(from, connection->caller.address, sizeof(connection->caller.address));
     }
-    connection->watch.fd = fd;
-    connection->watch.events = EPOLLIN | EPOLLRDHUP;
-    connection->watch.ready = on_ready;
+    connection->stream = *stream;
+    stream = &connection->stream;
+    stream->watch.ready = on_ready;
     int rc = pending ? 0
                      : cg_receiver_init(&connection->receiver, &cg_server_receiver_ops,
                                         CG_SERVER_MESSAGE_MAX);
     if (rc == 0) {
-        rc = cg_reactor_watch(server->reactor, &connection->watch);
+        rc = stream->ops->watch(stream, server->reactor, EPOLLIN | EPOLLRDHUP);
     }
     if (rc < 0) {
         cg_receiver_free(&connection->receiver);
-        close(fd);
+        stream->ops->close(stream);
         free(connection);
         return rc;
     }
@@ -246,16 +244,13 @@ int cg_connection_create(struct cg_server *server, int fd, const struct cg_endpo
 }
 
 void cg_connection_close(struct cg_connection *connection) {
-    if (connection->fd < 0) {
+    if (!connection->open) {
         return;
     }
     connection->busy++;
-    cg_reactor_unwatch(&connection->watch);
     cg_reactor_undefer(&connection->work);
-    if (connection->fd != CG_DIRECT_FD) {
-        close(connection->fd);
-    }
-    connection->fd = -1;
+    connection->stream.ops->close(&connection->stream);
+    connection->open = false;
     connection->receiver.closed = true;
     cg_direct_closed(connection);
     cg_list_remove(&connection->node);
@@ -277,7 +272,7 @@ void cg_connection_close(struct cg_connection *connection) {
 }
 
 void cg_connection_put(struct cg_connection *connection) {
-    if (connection->fd >= 0 || connection->busy > 0 || connection->inflight > 0) {
+    if (connection->open || connection->busy > 0 || connection->inflight > 0) {
         return;
     }
     struct cg_server *server = connection->server;

@@ -2,11 +2,9 @@
 //
 // What the parts of the server share: its life (server.c), listeners (server_listen.c), connections
 // (server_connection.c), their admission (server_admit.c), requests and replies (server_request.c),
-// GET /health (server_http.c).
+// GET /health (server_http.c), offers of RDMA (server_rdma.c).
 #ifndef CG_RPC_SERVER_INTERNAL_H
 #define CG_RPC_SERVER_INTERNAL_H
-
-#include <limits.h>
 
 #include "rpc/receiver.h"
 #include "rpc/sender.h"
@@ -15,7 +13,6 @@
 #define CG_SERVER_MESSAGE_MAX  (1U << 20)
 #define CG_REQUEST_HEAD_INLINE 256U
 #define CG_REQUEST_IOV_INLINE  4
-#define CG_DIRECT_FD           INT_MAX
 
 // A request, which becomes its own reply.
 struct cg_server_exchange {
@@ -43,9 +40,9 @@ enum cg_connection_stage {
 
 struct cg_connection {
     struct cg_server *server;
-    int fd;                     // -1: closed; CG_DIRECT_FD: there is no socket
-    struct cg_channel *channel; // in its place, see direct.c; NULL: a socket's
-    struct cg_watch watch;
+    bool open;
+    struct cg_stream stream;
+    struct cg_channel *channel; // in place of the stream, see direct.c; may be NULL
     struct cg_list node; // of server->strangers, or once it has asked for something, ->connections
     bool asked;
     uint64_t heard_ns; // when it came, or the last bytes of one that has asked
@@ -136,9 +133,9 @@ void cg_admit_make_room(struct cg_server *server);
 void cg_listener_close(struct cg_listener *listener);
 
 // ---- server_connection.c
-// Takes over `fd`, also when it fails.
-int cg_connection_create(struct cg_server *server, int fd, const struct cg_endpoint *from,
-                         bool pending);
+// Takes over `stream`, which is not watched yet, also when it fails.
+int cg_connection_create(struct cg_server *server, struct cg_stream *stream,
+                         const struct cg_endpoint *from, bool pending);
 // A connection to `channel`, which is on the same reactor. 0 or -errno.
 int cg_connection_create_direct(struct cg_server *server, struct cg_channel *channel,
                                 struct cg_connection **out);
@@ -173,6 +170,11 @@ void cg_idle_room(struct cg_server *server);
 extern const struct cg_receiver_ops cg_server_receiver_ops;
 // The reply is sent, or will never be.
 void cg_server_end_exchange(struct cg_server_exchange *exchange);
+
+// ---- server_rdma.c
+// The method that `meta` names, or NULL. It needs no authorization, and takes no attachment.
+const struct cg_server_method *cg_server_rdma_method(const struct cg_server *server,
+                                                     const struct cg_frame_view *meta);
 
 // ---- server_http.c
 int cg_server_other_protocol(struct cg_receiver *receiver, const uint8_t *bytes, uint32_t length);

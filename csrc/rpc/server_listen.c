@@ -12,6 +12,7 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "rpc/server_internal.h"
+#include "rpc/socket.h"
 
 #define BACKLOG         1024
 #define ACCEPTS_AT_ONCE 64 // before other descriptors get their turn
@@ -36,7 +37,10 @@ static void add_connection(struct cg_listener *listener, int fd, const struct cg
         close(fd);
         return;
     }
-    int rc = cg_connection_create(server, fd, from, pending);
+    struct cg_stream stream;
+    cg_socket_tune(fd, from->address.ss_family);
+    cg_stream_from_socket(&stream, fd);
+    int rc = cg_connection_create(server, &stream, from, pending);
     if (rc < 0) {
         cg_log(CG_LOG_WARNING, "a connection was dropped: %s", strerrorname_np(-rc));
     }

@@ -99,7 +99,10 @@ static int begin_request(struct cg_receiver *receiver, struct cg_receiver_frame 
     server->stats.requests++;
     connection->asked = true;
     if (request->method == NULL) {
-        refuse(exchange, CG_RPC_ENOMETHOD, "unknown service or method");
+        request->method = cg_server_rdma_method(server, &frame->meta);
+        if (request->method == NULL) {
+            refuse(exchange, CG_RPC_ENOMETHOD, "unknown service or method");
+        }
         return 0;
     }
     if (server->options.authorize != NULL) {
@@ -111,7 +114,7 @@ static int begin_request(struct cg_receiver *receiver, struct cg_receiver_frame 
     }
     if (request->method->prepare != NULL) {
         exchange->refusal = request->method->prepare(request);
-        if (connection->fd < 0) {
+        if (!connection->open) {
             return 0; // the method has taken the server down, and this request with it
         }
         if (exchange->refusal != 0) {
@@ -266,7 +269,7 @@ static void leave_handler(struct cg_connection *connection, struct cg_server_exc
     cg_buffer_unref(exchange->request.buffer);
     exchange->request.buffer = NULL;
     connection->inflight--;
-    if (connection->read_more && connection->fd >= 0) {
+    if (connection->read_more && connection->open) {
         cg_reactor_defer(connection->server->reactor, &connection->work);
     }
 }
@@ -306,7 +309,7 @@ static void reply(struct cg_server_request *request, const struct response *resp
     exchange->release = release;
     exchange->release_argument = argument;
     leave_handler(connection, exchange);
-    if (connection->fd < 0) {
+    if (!connection->open) {
         drop(connection, exchange);
         return;
     }
@@ -348,7 +351,7 @@ void cg_server_reply_error(struct cg_server_request *request, int32_t code, cons
     struct cg_server_exchange *exchange = exchange_of(request);
     struct cg_connection *connection = request->connection;
     leave_handler(connection, exchange);
-    if (connection->fd < 0) {
+    if (!connection->open) {
         drop(connection, exchange);
         return;
     }

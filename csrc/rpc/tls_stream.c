@@ -6,7 +6,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/socket.h>
 
 #define ALERT_FIRST_BYTE 0x15
 #define HEADER_SIZE      5U
@@ -152,12 +151,9 @@ static int fill(struct cg_tls *tls) {
     in->begin = 0;
     size_t room = in->capacity - in->end;
     assert(room > 0);
-    ssize_t got;
-    do {
-        got = recv(tls->fd, in->data + in->end, room, MSG_DONTWAIT);
-    } while (got < 0 && errno == EINTR);
+    ssize_t got = tls->stream->ops->read(tls->stream, &(struct iovec){in->data + in->end, room}, 1);
     if (got <= 0) {
-        return got < 0 && errno == EAGAIN ? 0 : fail_by_socket(tls, got < 0 ? -errno : -ENODATA);
+        return got == 0 ? 0 : fail_by_socket(tls, (int)got);
     }
     in->end += (size_t)got;
     if (!tls->speaks_tls && in->data[0] != CG_TLS_FIRST_BYTE && in->data[0] != ALERT_FIRST_BYTE) {
@@ -171,13 +167,10 @@ static int fill(struct cg_tls *tls) {
 int cg_tls_flush(struct cg_tls *tls) {
     struct cg_tls_buffer *out = &tls->out;
     if (out->begin < out->end) {
-        ssize_t sent;
-        do {
-            sent = send(tls->fd, out->data + out->begin, out->end - out->begin,
-                        MSG_NOSIGNAL | MSG_DONTWAIT);
-        } while (sent < 0 && errno == EINTR);
+        struct iovec records = {out->data + out->begin, out->end - out->begin};
+        ssize_t sent = tls->stream->ops->write(tls->stream, &records, 1);
         if (sent < 0) {
-            return errno == EAGAIN || errno == ENOBUFS ? 0 : -errno;
+            return (int)sent;
         }
         out->begin += (size_t)sent;
         if (out->begin < out->end) {
@@ -200,7 +193,7 @@ static int verify_peer(gnutls_session_t session) {
     return GNUTLS_E_CERTIFICATE_ERROR;
 }
 
-int cg_tls_create(struct cg_identity *identity, int fd, uint32_t server_roles,
+int cg_tls_create(struct cg_identity *identity, struct cg_stream *stream, uint32_t server_roles,
                   struct cg_tls **out) {
     struct cg_tls *tls = calloc(1, sizeof(*tls));
     if (tls == NULL) {
@@ -215,7 +208,7 @@ int cg_tls_create(struct cg_identity *identity, int fd, uint32_t server_roles,
         free(tls);
         return -ENOMEM;
     }
-    tls->fd = fd;
+    tls->stream = stream;
     tls->server_roles = server_roles;
     tls->credentials = cg_identity_credentials(identity);
     if (gnutls_priority_set(tls->session, tls->credentials->priority) < 0 ||

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// One TLS 1.3 session on a non-blocking socket, beneath a sender and a receiver.
+// One TLS 1.3 session on a stream, beneath a sender and a receiver.
 //
 // GnuTLS never touches the socket. It writes records to one buffer and reads whole records from
 // another, so a system call moves many records and GnuTLS is never interrupted inside one. It
@@ -20,6 +20,7 @@
 #include <sys/uio.h>
 
 #include "base/clock.h"
+#include "rpc/stream.h"
 #include "rpc/tls_internal.h"
 
 #define CG_TLS_FIRST_BYTE 0x16 // of a handshake record
@@ -37,7 +38,7 @@ struct cg_tls_buffer {
 struct cg_tls {
     gnutls_session_t session;
     struct cg_credentials *credentials;
-    int fd;
+    struct cg_stream *stream;
     uint32_t server_roles; // 0: this end is the server
     bool established;
     bool speaks_tls;    // the peer's first byte was that of a TLS record
@@ -55,8 +56,9 @@ struct cg_tls {
 };
 
 // Begins a session as a caller that expects one of `server_roles`, or as a server if that is 0.
-// `fd` remains the caller's. Returns 0 or -ENOMEM.
-int cg_tls_create(struct cg_identity *identity, int fd, uint32_t server_roles, struct cg_tls **out);
+// `stream` remains the caller's. Returns 0 or -ENOMEM.
+int cg_tls_create(struct cg_identity *identity, struct cg_stream *stream, uint32_t server_roles,
+                  struct cg_tls **out);
 void cg_tls_destroy(struct cg_tls *tls);
 
 // Continues the handshake. Returns 1 when it is complete, 0 to wait for the socket, or -errno.

@@ -55,6 +55,7 @@ static int take_reactor(struct cg_client *client, const struct cg_home *home) {
 }
 
 static void give_reactor(struct cg_client *client) {
+    cg_rdma_destroy(client->rdma);
     if (!client->at_home) {
         cg_reactor_destroy(client->reactor);
     }
@@ -68,9 +69,12 @@ static int start(struct cg_client *client, const struct cg_client_options *optio
     }
     struct cg_local_mds local;
     const char *servers = cg_local_mds_resolve(options->mds, client->identity, &local);
-    error = cg_mds_create(&client->mds, client->reactor, servers,
-                          options->owner != NULL ? options->owner : OWNER_DEFAULT,
-                          options->root_password, client->identity);
+    error = cg_rdma_create(client->reactor, &vol_rdma_counts, &client->rdma, NULL, 0);
+    if (error == 0) {
+        error = cg_mds_create(&client->mds, client->reactor, servers,
+                              options->owner != NULL ? options->owner : OWNER_DEFAULT,
+                              options->root_password, client->identity);
+    }
     if (error != 0) {
         give_reactor(client);
         return error == -EHOSTUNREACH || error == -ENAMETOOLONG ? -EINVAL : error;
@@ -136,6 +140,9 @@ static int create(const struct cg_client_options *given, const struct cg_home *h
     }
     struct cg_identity *identity;
     char reason[CG_IDENTITY_ERROR_SIZE];
+    if (cg_rdma_setting(reason, sizeof(reason)) < 0) {
+        return fail(&options, -ENOPROTOOPT, reason);
+    }
     if (cg_identity_open(options.identity, &identity, reason) != 0) {
         return fail(&options, -ENOKEY, reason);
     }

@@ -30,6 +30,7 @@ from gateway.chunkserver.engine_api import (
     Refusal,
     Scrub,
     Stats,
+    Transport,
 )
 
 cdef extern from *:
@@ -126,6 +127,14 @@ cdef extern from "chunkserver/peers/peers.h" nogil:
         uint64_t frames_refused
         uint64_t messages_strayed
         uint32_t peers_down
+
+
+cdef extern from "rpc/rdma.h" nogil:
+    struct cg_rdma_report_t "cg_rdma_report":
+        uint32_t rdma
+        uint32_t tcp
+        char reason[24]
+        char detail[128]
 
 
 cdef extern from "chunkserver/store/store.h" nogil:
@@ -263,6 +272,8 @@ cdef extern from "chunkserver/chunkserver.h" nogil:
         uint64_t highest_chunk
         cg_scrub_stats scrub
         cg_peers_stats_t peers
+        bint uses_rdma
+        cg_rdma_report_t transport
         cg_log_set_stats_t log
         cg_recovery_stats_t copy
 
@@ -930,6 +941,10 @@ cdef class Chunkserver:
             copied_bytes=s.copy.received_bytes,
             repaired_blocks=s.copy.repaired_blocks,
             repaired_chunks=s.copy.repaired_chunks,
+            transport=Transport(
+                s.transport.rdma, s.transport.tcp, s.transport.reason.decode(),
+                s.transport.detail.decode(),
+            ) if s.uses_rdma else None,
         )
 
     def scrub(self, request: int) -> None:

@@ -126,6 +126,15 @@ class Copyset(NamedTuple):
         "mended_chunks": "repaired_chunks",
     },
 )
+class Transport(NamedTuple):
+    """The connections of a chunkserver that has RDMA on, as in curve.mds.Transport."""
+
+    rdma: int
+    tcp: int
+    reason: str
+    detail: str
+
+
 class Stats(NamedTuple):
     """Counters since the start, and the state of log and disk; sizes in bytes."""
 
@@ -191,6 +200,8 @@ class Stats(NamedTuple):
     """Bad ones that others had."""
     repaired_chunks: int
     """Whose metadata were bad."""
+    transport: Transport | None = None
+    """None if RDMA is off."""
 
 
 class Refusal(NamedTuple):

@@ -420,6 +420,7 @@ class Host:
             clones=True,
             installation=installation.THIS.describe(),
             unreachable=self._self_check.problem,
+            transport=reports.transport_report(stats),
             descriptions=None if stats.disk_error else self._descriptions.mark,
         )
         self._tell_space(request.space)

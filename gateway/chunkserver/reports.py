@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, cast
 
 from gateway.proto import cluster_pb2 as cl
+from gateway.proto.nameserver2_pb2 import Transport
 
 if TYPE_CHECKING:
     from gateway.chunkserver.engine_api import BadBlock, Copyset, Stats
@@ -98,3 +99,8 @@ def space_report(stats: Stats) -> cl.SpaceReport:
         free_inodes=stats.free_inodes,
         total_inodes=stats.total_inodes,
     )
+
+
+def transport_report(stats: Stats) -> Transport | None:
+    """Which connections use RDMA. None if it is off."""
+    return Transport(**stats.transport._asdict()) if stats.transport else None

@@ -219,6 +219,9 @@ def cli(ctx: click.Context) -> None:
     copygate up --volume vol1:10G
     """
     ctx.ensure_object(App)
+    if "COPYGATE_RDMA" in os.environ:
+        # Otherwise a gateway would start, and then fail to open each volume.
+        importlib.import_module("gateway.core")._check_rdma_setting()
 
 
 def _os_error(error: OSError) -> CopygateError:

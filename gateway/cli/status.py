@@ -79,6 +79,14 @@ def _show(found: Status) -> None:
         for s in found.sessions
     ]
     _section(("open volume", "program", "client", "writer", "since"), sessions)
+    _show_transports(found)
+
+
+def _show_transports(found: Status) -> None:
+    processes = {f"chunkserver {s.id}": s.transport for s in found.chunkservers}
+    processes |= {s.process: s.transport for s in found.sessions if s.transport}
+    rows = [(name, t.rdma, t.tcp, t.detail or "-") for name, t in processes.items() if t]
+    _section(("connections of", ">RDMA", ">TCP", "reason for TCP"), rows)
 
 
 def _show_summary(found: Status) -> None:

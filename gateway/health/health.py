@@ -33,6 +33,7 @@ from gateway.health.status import (
     Pool,
     Space,
     Status,
+    Transport,
 )
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import pools_pb2
@@ -271,7 +272,15 @@ def _chunkserver(
         ),
         unreachable=unreachable.chunkservers.get(server.id) if unreachable else self_check,
         self_check=self_check,
+        transport=_transport(server),
     )
+
+
+def _transport(process: cl.ChunkserverStatus | cl.SessionStatus) -> Transport | None:
+    if not process.HasField("transport"):
+        return None
+    told = process.transport
+    return Transport(told.rdma, told.tcp, told.reason or None, told.detail or None)
 
 
 def _space(space: cl.SpaceReport, capacity: int) -> Space:
@@ -301,6 +310,7 @@ def _session(session: cl.SessionStatus) -> ClientSession:
         writes=session.writes,
         opened=scrub.iso_time(session.opened_s),
         expires_in_ms=session.expires_in_ms,
+        transport=_transport(session),
     )
 
 

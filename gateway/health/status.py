@@ -28,6 +28,20 @@ class Space:
 
 
 @dataclass(frozen=True, slots=True)
+class Transport:
+    """The connections of a process that has RDMA on."""
+
+    rdma: int
+    """Connections on RDMA. For a chunkserver, these include the incoming ones."""
+    tcp: int
+    """Connections to chunkservers that use TCP instead."""
+    reason: str | None
+    """The most common reason for TCP, as a code such as "no_device"."""
+    detail: str | None
+    """The same in words."""
+
+
+@dataclass(frozen=True, slots=True)
 class Chunkserver:
     """A chunkserver as of its last heartbeat."""
 
@@ -59,6 +73,8 @@ class Chunkserver:
     """Why this client cannot connect to the chunkserver, although it is online."""
     self_check: str | None = None
     """Why the chunkserver cannot connect to its own address. It then yields leadership."""
+    transport: Transport | None = field(default=None, metadata=OMIT_IF_NONE)
+    """None if RDMA is off."""
 
     @property
     def needed(self) -> bool:
@@ -102,6 +118,8 @@ class ClientSession:
     writes: bool
     opened: str | None
     expires_in_ms: int
+    transport: Transport | None = field(default=None, metadata=OMIT_IF_NONE)
+    """None if RDMA is off."""
 
     @property
     def process(self) -> str:

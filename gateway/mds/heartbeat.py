@@ -19,6 +19,7 @@ from gateway.mds.schedulers import settings
 from gateway.mds.store import Space, Transaction, get_u64, put_record, u32
 from gateway.mds.store.refusal import ClusterRefusalError
 from gateway.mds.volumes import epochs, prune, reclaim, snapshots
+from gateway.mds.volumes.activity import transport_of
 from gateway.proto import cluster_pb2 as cl
 from gateway.rpc.endpoint import reached_at, written
 from gateway.rpc.service import Handler, Peer, Reply
@@ -271,6 +272,7 @@ class Heartbeats:
             installation=request.installation if request.HasField("installation") else None,
             epoch_revision=request.epoch_revision,
             unreachable=request.unreachable[: chunkservers.TEXT_MAX],
+            transport=transport_of(request),
         )
 
     async def _reclaim_done(self, request: Any, _: bytes, peer: Peer) -> Reply:

@@ -151,6 +151,10 @@ class Operators:
             return response
 
         response = await context.store.run(transaction)
+        transports = context.activity.transports()
+        for session in response.sessions:
+            if transport := transports.get(session.session_id):
+                session.transport.CopyFrom(transport)
         self._since.note(response.copysets, context.now_us() // 1_000_000)
         response.version = self._version
         leader = await context.store.run(file_services.registered)

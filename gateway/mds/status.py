@@ -345,6 +345,8 @@ def status(
                 line.scrub.CopyFrom(presence.scrub)
             if presence.space is not None:
                 line.space.CopyFrom(presence.space)
+            if presence.transport is not None and line.online:
+                line.transport.CopyFrom(presence.transport)
             line.metrics = presence.metrics
             line.unreachable = presence.unreachable
     return response

@@ -180,6 +180,11 @@ void cg_peers_secure(struct cg_peers *peers, struct cg_identity *identity) {
     peers->identity = identity;
 }
 
+void cg_peers_use_rdma(struct cg_peers *peers, struct cg_rdma *rdma) {
+    assert(peers->count == 0);
+    peers->rdma = rdma;
+}
+
 void cg_peers_destroy(struct cg_peers *peers) {
     if (peers == NULL) {
         return;
@@ -295,6 +300,7 @@ bool peers_open_channel(struct peer *peer) {
         .beside = peers->identity == NULL ? &beside : NULL,
         .identity = peers->identity,
         .server_roles = CG_ROLE_CHUNKSERVER,
+        .rdma = peers->rdma,
     };
     if (!cg_timer_armed(&peers->tick) &&
         cg_timer_arm(peers->reactor, &peers->tick, cg_reactor_now(peers->reactor)) < 0) {

@@ -65,6 +65,10 @@ int cg_peers_create(struct cg_reactor *reactor, struct cg_buffer_pool *pool,
 // before cg_peers_set. The identity must outlive `peers`.
 void cg_peers_secure(struct cg_peers *peers, struct cg_identity *identity);
 
+// Channels move to RDMA where they can. Call it before cg_peers_set. `rdma` (may be NULL) must
+// outlive `peers`.
+void cg_peers_use_rdma(struct cg_peers *peers, struct cg_rdma *rdma);
+
 // The server with the methods must be gone. Calls on the channels end with -ECANCELED.
 void cg_peers_destroy(struct cg_peers *peers);
 

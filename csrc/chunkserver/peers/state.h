@@ -69,6 +69,7 @@ struct cg_peers {
     struct cg_buffer_pool *pool;
     struct cg_peers_events events;
     struct cg_identity *identity; // NULL: connections are plain
+    struct cg_rdma *rdma;         // NULL: off
     uint32_t chunkserver;         // this one's id; 0: cg_peers_identify was not called
     struct cg_raft_speaker self;
     bool superseded; // told

@@ -39,7 +39,7 @@ static void send_queued(struct nbd_connection *connection) {
         return;
     }
     uint64_t before = connection->sender.sent_bytes;
-    int rc = cg_sender_flush(&connection->sender, &connection->watch);
+    int rc = cg_sender_flush(&connection->sender, &connection->stream);
     if (connection->sender.sent_bytes != before) {
         connection->progress_ns = cg_reactor_now(connection->server->reactor);
     }
@@ -140,7 +140,7 @@ void nbd_connection_finish(struct nbd_connection *connection) {
 }
 
 static void on_ready(struct cg_watch *watch, uint32_t events) {
-    struct nbd_connection *connection = CG_CONTAINER_OF(watch, struct nbd_connection, watch);
+    struct nbd_connection *connection = CG_CONTAINER_OF(watch, struct nbd_connection, stream.watch);
     connection->busy++;
     if ((events & (EPOLLRDHUP | EPOLLHUP | EPOLLERR)) != 0) {
         connection->hung_up = true;
@@ -182,10 +182,11 @@ static void init(struct nbd_connection *connection, struct nbd_server *server, i
 }
 
 static int start_watching(struct nbd_connection *connection) {
-    connection->watch =
-        (struct cg_watch){.fd = connection->fd, .events = EPOLLIN | EPOLLRDHUP, .ready = on_ready};
-    nbd_coalescer_init(&connection->coalescer, &connection->watch, on_watch_lost);
-    return cg_reactor_watch(connection->server->reactor, &connection->watch);
+    struct cg_stream *stream = &connection->stream;
+    cg_stream_from_socket(stream, connection->fd);
+    stream->watch.ready = on_ready;
+    nbd_coalescer_init(&connection->coalescer, &stream->watch, on_watch_lost);
+    return stream->ops->watch(stream, connection->server->reactor, EPOLLIN | EPOLLRDHUP);
 }
 
 int nbd_connection_inherit(struct nbd_server *server, int fd, struct nbd_connection **out) {
@@ -260,9 +261,8 @@ void nbd_connection_close(struct nbd_connection *connection) {
     }
     connection->busy++;
     nbd_coalescer_stop(&connection->coalescer);
-    cg_reactor_unwatch(&connection->watch);
     cg_reactor_undefer(&connection->work);
-    close(connection->fd);
+    connection->stream.ops->close(&connection->stream);
     connection->fd = -1;
     cg_list_remove(&connection->node);
     cg_list_remove(&connection->starving);

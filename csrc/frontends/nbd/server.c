@@ -330,7 +330,8 @@ void nbd_server_resume(struct nbd_server *server) {
         CG_LIST_FOREACH (node, lists[i]) {
             struct nbd_connection *connection = connection_at(node);
             if (connection->sender.blocked) { // the client may have made room when nothing was sent
-                int result = cg_reactor_rewatch(&connection->watch, connection->watch.events);
+                int result =
+                    cg_stream_rewatch(&connection->stream, connection->stream.watch.events);
                 connection->error = result < 0 ? result : connection->error;
             }
             nbd_connection_work_later(connection);

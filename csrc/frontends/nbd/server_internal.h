@@ -53,8 +53,8 @@ struct nbd_connection {
     struct nbd_server *server;
     struct cg_list node;     // the server's strangers or clients
     struct cg_list starving; // the server's, while it waits for memory
-    int fd;                  // -1: closed
-    struct cg_watch watch;
+    int fd;                  // that of `stream`; -1: closed
+    struct cg_stream stream;
     struct nbd_coalescer coalescer;
     struct cg_deferred work; // send, go on reading, close
     uint64_t progress_ns;    // when bytes last came or went

@@ -52,6 +52,7 @@ struct vol_server *vol_server_get(struct cg_client *client, const char *address,
         .server_roles = source ? CG_ROLE_ADMIN | CG_ROLE_GATEWAY : CG_ROLE_CHUNKSERVER,
         .connected = vol_access_connected,
         .connected_context = server,
+        .rdma = source ? NULL : client->rdma,
     };
     if (client->server != NULL && cg_endpoint_equal(&endpoint, &client->server_at)) {
         options.server = client->server;

@@ -48,6 +48,7 @@ struct cg_client {
     struct cg_endpoint server_at; // where clients that are elsewhere reach it
     enum cg_client_mode mode;
     struct cg_identity *identity; // NULL: plain TCP
+    struct cg_rdma *rdma;         // NULL: off
     bool scoped;                  // the metadata server has issued a ticket to it
     struct cg_mds mds;
     uint64_t trim_delay_ns;  // from the last trim to giving the segment back

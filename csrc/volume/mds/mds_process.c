@@ -68,5 +68,11 @@ bool cg_mds_describe_io(const struct vol_metrics *metrics, curve_mds_IoCounters 
         .readNs = metrics->reads.sum_ns + metrics->direct_reads.sum_ns,
         .writeNs = metrics->writes.sum_ns,
     };
+    struct cg_rdma_report report;
+    out->has_transport = cg_rdma_report(&vol_rdma_counts, &report);
+    out->transport.rdma = report.rdma;
+    out->transport.tcp = report.tcp;
+    snprintf(out->transport.reason, sizeof(out->transport.reason), "%s", report.reason);
+    snprintf(out->transport.detail, sizeof(out->transport.detail), "%s", report.detail);
     return true;
 }

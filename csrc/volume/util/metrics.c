@@ -26,6 +26,8 @@ static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static struct cg_list all = {&all, &all};
 static unsigned count;
 
+struct cg_rdma_counts vol_rdma_counts;
+
 static uint64_t get(const _Atomic uint64_t *counter) {
     return atomic_load_explicit(counter, memory_order_relaxed);
 }
@@ -247,6 +249,7 @@ CG_API char *cg_metrics(void) {
     FILE *out = complete ? open_memstream(&text, &size) : NULL;
     if (out != NULL) {
         write_all(out, totals, length);
+        cg_rdma_write_metrics(out, "copygate_client_", &vol_rdma_counts);
         bool failed = ferror(out) != 0;
         if (fclose(out) != 0 || failed) {
             free(text);

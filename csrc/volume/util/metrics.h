@@ -9,6 +9,7 @@
 
 #include "base/list.h"
 #include "base/metrics.h"
+#include "rpc/rdma.h"
 #include "volume/util/limiter.h"
 
 struct vol_shown;
@@ -44,5 +45,8 @@ void vol_metrics_unserve(void);
 
 // Where they are to be served, if that is an address that others reach; else NULL.
 const char *vol_metrics_address(void);
+
+// Of all clients of this process.
+extern struct cg_rdma_counts vol_rdma_counts;
 
 #endif

@@ -14,6 +14,7 @@ from gateway.mds.copysets.changes import FAR_BEHIND
 from gateway.mds.copysets.identity import Match, Replica
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto.daemons_pb2 import Installation
+from gateway.proto.nameserver2_pb2 import Transport
 
 CopysetKey = tuple[int, int]
 """Pool and copyset."""
@@ -59,6 +60,7 @@ class Presence:
     installation: Installation | None = None
     unreachable: str = ""
     """Why its own new connections to its address fail."""
+    transport: Transport | None = None
     _by_copyset: dict[CopysetKey, cl.CopysetReport] | None = field(default=None, init=False)
 
     @property

@@ -7,7 +7,7 @@ from collections import OrderedDict
 from dataclasses import dataclass
 
 from gateway.proto import nameserver2_pb2 as ns
-from gateway.proto.cluster_pb2 import ActivityReport
+from gateway.proto.cluster_pb2 import ActivityReport, HeartbeatRequest
 
 STEP_S = 5
 STEP_US = STEP_S * 1_000_000
@@ -18,6 +18,7 @@ FORGET_AFTER_US = 1200 * 1_000_000
 """More than a quarter of the longest lease."""
 OPENINGS_MAX = 1 << 16
 ESTIMATES_KEPT = 6
+TEXT_MAX = 127
 
 _FIELDS = ("reads", "writes", "read_bytes", "write_bytes", "read_ns", "write_ns")
 _ZEROS = (0,) * len(_FIELDS)
@@ -33,6 +34,19 @@ class _Opening:
     opened_us: tuple[int, ...] = ()
     """Estimates by this server's clock. The lowest is from the request with the least delay, and
     only recent ones count because clocks drift."""
+    session_id: str = ""
+    transport: ns.Transport | None = None
+
+
+def transport_of(report: ns.IoCounters | HeartbeatRequest) -> ns.Transport | None:
+    """A bounded, printable copy of what a process says of its connections. None if RDMA is off."""
+    if not report.HasField("transport"):
+        return None
+    told = report.transport
+    reason, detail = (
+        "".join(filter(str.isprintable, text[:TEXT_MAX])) for text in (told.reason, told.detail)
+    )
+    return ns.Transport(rdma=told.rdma, tcp=told.tcp, reason=reason, detail=detail)
 
 
 class ActivityLog:
@@ -60,7 +74,9 @@ class ActivityLog:
         if totals != last.totals and (last.age_us or opened_us >= self._knows_since_us):
             added = [max(0, new - old) for new, old in zip(totals, last.totals, strict=True)]
             self._spread(added, opened_us + last.age_us, opened_us + io.ageUs, now_us)
-        self._openings[key] = _Opening(now_us, io.ageUs, totals, estimates)
+        self._openings[key] = _Opening(
+            now_us, io.ageUs, totals, estimates, request.sessionID[:TEXT_MAX], transport_of(io)
+        )
         self._openings.move_to_end(key)
         self._forget(now_us)
 
@@ -72,6 +88,10 @@ class ActivityLog:
         for step in shown:
             report.steps.add(**dict(zip(_FIELDS, self._steps.get(step, _ZEROS), strict=True)))
         return report
+
+    def transports(self) -> dict[str, ns.Transport | None]:
+        """The last report of each session, by its ID."""
+        return {opening.session_id: opening.transport for opening in self._openings.values()}
 
     def _shown(self, now_us: int) -> range:
         stop = (now_us - COMPLETE_AFTER_US - self._zero_us) // STEP_US

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// Channel and server together, over unix sockets and TCP, on both backends of the reactor; where a
-// peer has to misbehave, a plain socket plays it. Everything runs on one thread. Times are
-// simulated (simclock.h).
+// Channel and server together, over unix sockets, TCP and simulated RDMA, on both backends of the
+// reactor; where a peer has to misbehave, a plain socket plays it. Everything runs on one thread.
+// Times are simulated (simclock.h).
 #include <errno.h>
 #include <fcntl.h>
 #include <netinet/in.h>
@@ -29,14 +29,17 @@
 #include "gateway/proto/chunk.pb.h"
 #include "pki.h"
 #include "rpc/channel.h"
+#include "rpc/channel_internal.h"
 #include "rpc/chunk_status.h"
 #include "rpc/frame.h"
 #include "rpc/server_internal.h"
+#include "verbs/verbs.h"
 
 #define MIB (1U << 20)
 
 static enum cg_reactor_backend backend_under_test;
 static bool over_tcp;
+static bool over_rdma;
 static struct cg_identity *identity; // of both ends; NULL: no TLS
 static bool direct;                  // no socket between channel and server
 
@@ -45,6 +48,8 @@ struct fixture {
     struct cg_buffer_pool *pool;
     struct cg_server *server;
     struct cg_channel *channel;
+    struct cg_rdma *rdma; // of both ends
+    struct cg_rdma_counts rdma_counts;
     struct cg_endpoint endpoint;
     char path[64];
     // What the echo method does with the requests it gets.
@@ -170,6 +175,7 @@ static void start_server(struct fixture *f, const struct cg_server_options *with
     methods[2].pool = f->other_pool;
     options.pool = f->pool;
     options.identity = identity;
+    options.rdma = f->rdma;
     assert_int_equal(cg_server_create(f->reactor, &options, &f->server), 0);
     assert_int_equal(cg_server_listen(f->server, &f->endpoint, &f->endpoint), 0);
 }
@@ -178,6 +184,8 @@ static void restart_server(struct fixture *f, const struct cg_server_options *wi
     cg_server_destroy(f->server);
     start_server(f, with);
 }
+
+static void move_to_rdma(struct fixture *f);
 
 static int set_up(void **state) {
     static unsigned number;
@@ -191,13 +199,17 @@ static int set_up(void **state) {
     char text[80];
     snprintf(text, sizeof(text), "unix:%s", f->path);
     assert_int_equal(cg_endpoint_parse(over_tcp ? "127.0.0.1:0" : text, &f->endpoint), 0);
+    setenv(CG_RDMA_VARIABLE, over_rdma ? "on" : "off", 1);
+    assert_int_equal(cg_rdma_create(f->reactor, &f->rdma_counts, &f->rdma, NULL, 0), 0);
     start_server(f, NULL);
     struct cg_channel_options channel_options = {.server = direct ? f->server : NULL,
                                                  .identity = identity,
+                                                 .rdma = f->rdma,
                                                  .server_roles = CG_ROLE_CHUNKSERVER};
     assert_int_equal(cg_channel_create(f->reactor, &f->endpoint, &channel_options, &f->channel), 0);
     current = f;
     *state = f;
+    move_to_rdma(f);
     return 0;
 }
 
@@ -205,6 +217,8 @@ static int tear_down(void **state) {
     struct fixture *f = *state;
     cg_channel_destroy(f->channel);
     cg_server_destroy(f->server);
+    cg_rdma_destroy(f->rdma);
+    assert_int_equal(verbs.objects, 0);
     assert_int_equal(cg_buffer_pool_in_use(f->pool), 0);
     assert_int_equal(cg_buffer_pool_in_use(f->other_pool), 0);
     cg_buffer_pool_destroy(f->pool);
@@ -324,6 +338,19 @@ static void assert_working(struct fixture *f) {
     finish(f, c);
     assert_echoed(c);
     free_call(c);
+}
+
+// A channel begins on TCP. The test then starts with its counters at zero.
+static void move_to_rdma(struct fixture *f) {
+    if (over_rdma) {
+        idle(f, CG_NS_PER_MS);
+        assert_working(f);
+        AWAIT_WITH(f->channel->stream.rdma != NULL, step(f));
+        uint64_t before = f->rdma_counts.received_bytes;
+        assert_working(f);
+        assert_true(f->rdma_counts.received_bytes >= before + 2 * 5000);
+        f->handled = f->prepared = f->released = 0;
+    }
 }
 
 // ---- What should work
@@ -708,6 +735,7 @@ static void a_lost_connection_ends_calls_and_the_next_one_reconnects(void **stat
 static void nobody_there_is_told_at_once(void **state) {
     struct fixture *f = *state;
     cg_server_destroy(f->server);
+    AWAIT_WITH(f->channel->state == CHANNEL_IDLE, step(f));
     for (int i = 0; i < 3; i++) {
         struct test_call *c = make_call(&echo, 100);
         cg_channel_call(f->channel, &c->call);
@@ -726,6 +754,7 @@ static void reading_pauses_at_the_bound_of_requests_in_flight(void **state) {
     struct fixture *f = *state;
     struct cg_server_options options = {.inflight_max = 4};
     restart_server(f, &options);
+    move_to_rdma(f);
     f->hold = true;
     enum { COUNT = 50 };
     struct test_call *calls[COUNT];
@@ -1247,7 +1276,8 @@ static int run_direct(void) {
     return cmocka_run_group_tests_name("rpc on one reactor", tests, NULL, NULL);
 }
 
-static int run_tls(void) {
+// Without the tests in which a plain socket plays the peer.
+static int run_channels(bool over_tls) {
     const struct CMUnitTest tests[] = {
         COMMON WITH(a_lost_connection_ends_calls_and_the_next_one_reconnects),
         WITH(nobody_there_is_told_at_once),
@@ -1255,8 +1285,8 @@ static int run_tls(void) {
     };
     struct pki pki;
     pki_create(&pki);
-    identity = pki_identity(&pki, "node", &PKI_NODE);
-    int failed = cmocka_run_group_tests_name("rpc over TLS", tests, NULL, NULL);
+    identity = over_tls ? pki_identity(&pki, "node", &PKI_NODE) : NULL;
+    int failed = cmocka_run_group_tests_name("rpc over TLS or RDMA", tests, NULL, NULL);
     cg_identity_close(identity);
     pki_destroy(&pki);
     return failed;
@@ -1284,12 +1314,14 @@ static int run_suite(const char *name) {
     return cmocka_run_group_tests_name(name, tests, NULL, NULL);
 }
 
-// Usage: test_rpc uring|epoll unix|tcp|tls|direct. Where io_uring is refused its run is skipped.
+// Usage: test_rpc uring|epoll unix|tcp|tls|rdma|rdma-tls|direct. Where io_uring is refused its run
+// is skipped.
 int main(int argc, char **argv) {
     backend_under_test =
         argc > 1 && strcmp(argv[1], "epoll") == 0 ? CG_REACTOR_EPOLL : CG_REACTOR_URING;
-    bool over_tls = argc > 2 && strcmp(argv[2], "tls") == 0;
-    over_tcp = over_tls || (argc > 2 && strcmp(argv[2], "tcp") == 0);
+    bool over_tls = argc > 2 && strstr(argv[2], "tls") != NULL;
+    over_rdma = argc > 2 && strstr(argv[2], "rdma") != NULL;
+    over_tcp = over_tls || over_rdma || (argc > 2 && strcmp(argv[2], "tcp") == 0);
     direct = argc > 2 && strcmp(argv[2], "direct") == 0;
     struct cg_reactor_options options = {.backend = backend_under_test};
     struct cg_reactor *probe;
@@ -1304,8 +1336,8 @@ int main(int argc, char **argv) {
     if (direct) {
         return run_direct();
     }
-    if (over_tls) {
-        return run_tls();
+    if (over_tls || over_rdma) {
+        return run_channels(over_tls);
     }
     return run_suite(over_tcp ? "rpc over TCP" : "rpc over a unix socket");
 }

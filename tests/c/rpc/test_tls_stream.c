@@ -79,8 +79,11 @@ static void full_socket_delays_records_without_loss(void **state) {
     (void)state;
     assert_works();
     int bytes = 64 << 10;
-    assert_int_equal(setsockopt(t.channel->fd, SOL_SOCKET, SO_SNDBUF, &bytes, sizeof(bytes)), 0);
-    assert_int_equal(setsockopt(server_tls()->fd, SOL_SOCKET, SO_SNDBUF, &bytes, sizeof(bytes)), 0);
+    assert_int_equal(
+        setsockopt(t.channel->stream.watch.fd, SOL_SOCKET, SO_SNDBUF, &bytes, sizeof(bytes)), 0);
+    assert_int_equal(
+        setsockopt(server_tls()->stream->watch.fd, SOL_SOCKET, SO_SNDBUF, &bytes, sizeof(bytes)),
+        0);
     struct echo *echo = begin_echo(8 * MIB + 1);
     cg_channel_flush(t.channel);
     assert_true(t.channel->sender.blocked);
@@ -210,7 +213,9 @@ static size_t client_hello(uint8_t *out, size_t size) {
     int fds[2];
     struct cg_tls *tls;
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM, 0, fds), 0);
-    assert_int_equal(cg_tls_create(t.user, fds[0], CG_ROLE_CHUNKSERVER, &tls), 0);
+    struct cg_stream stream;
+    cg_stream_from_socket(&stream, fds[0]);
+    assert_int_equal(cg_tls_create(t.user, &stream, CG_ROLE_CHUNKSERVER, &tls), 0);
     assert_int_equal(cg_tls_handshake(tls), 0);
     ssize_t length = read(fds[1], out, size);
     assert_true(length > 100);

@@ -31,6 +31,7 @@ static struct {
     struct cg_server *server;
     struct cg_channel *channel;
     struct cg_endpoint endpoint;
+    struct cg_rdma *server_rdma; // may be NULL
 
     const char *admit_answer, *authorize_answer;
     unsigned admitted, handled, refusals, states_freed;
@@ -38,6 +39,7 @@ static struct {
     struct cg_caller caller; // of the last request
     struct cg_caller refused;
     char reason[256];
+    void (*observe)(const struct cg_server_request *request); // may be NULL
     bool hold;
     struct cg_server_request *held;
 } t;
@@ -57,6 +59,9 @@ static inline void handle_echo(struct cg_server_request *request) {
         t.lengths[t.handled] = request->attachment_length;
     }
     t.handled++;
+    if (t.observe != NULL) {
+        t.observe(request);
+    }
     t.caller = *cg_server_caller(request);
     if (t.hold) {
         t.held = request;
@@ -97,6 +102,7 @@ static inline void start_server(struct cg_identity *identity, unsigned connectio
         .pool = t.pool,
         .connections_max = connections_max,
         .identity = identity,
+        .rdma = t.server_rdma,
         .admit = on_admit,
         .authorize = on_authorize,
         .refused = on_refused,
@@ -193,8 +199,12 @@ static inline struct echo *begin_echo(uint32_t length) {
     static const struct cg_rpc_method method = {"test.Echo", "Echo"};
     struct echo *echo = calloc(1, sizeof(*echo));
     uint8_t *data = malloc(length);
-    for (uint32_t i = 0; i < length; i++) {
-        data[i] = i % 32 < 16 ? (uint8_t)PATTERN[i % 16] : (uint8_t)rand();
+    uint64_t noise = (uint64_t)rand();
+    for (uint32_t at = 0; at < length; at += 32) {
+        uint64_t block[4];
+        memcpy(block, PATTERN, 16);
+        block[2] = block[3] = noise = noise * 6364136223846793005U + 1;
+        memcpy(data + at, block, length - at < 32 ? length - at : 32);
     }
     echo->out = (struct iovec){data, length};
     echo->in = (struct iovec){calloc(1, length), length};
