@@ -110,22 +110,6 @@ class Copyset(NamedTuple):
     """Its state is being copied here: what its log had does not count."""
 
 
-@fixed_length(
-    attributes={
-        "log_position": 0,
-        "room_bytes": 0,
-        "free_inodes": 0,
-        "total_inodes": 0,
-        "shortage": 0,
-        "highest_chunk": 0,
-    },
-    aliases={
-        "copies_receiving": "snapshots_receiving",
-        "copies_sending": "snapshots_sending",
-        "mended_blocks": "repaired_blocks",
-        "mended_chunks": "repaired_chunks",
-    },
-)
 class Transport(NamedTuple):
     """The connections of a chunkserver that has RDMA on, as in curve.mds.Transport."""
 
@@ -135,6 +119,23 @@ class Transport(NamedTuple):
     detail: str
 
 
+@fixed_length(
+    attributes={
+        "log_position": 0,
+        "room_bytes": 0,
+        "free_inodes": 0,
+        "total_inodes": 0,
+        "shortage": 0,
+        "highest_chunk": 0,
+        "transport": None,
+    },
+    aliases={
+        "copies_receiving": "snapshots_receiving",
+        "copies_sending": "snapshots_sending",
+        "mended_blocks": "repaired_blocks",
+        "mended_chunks": "repaired_chunks",
+    },
+)
 class Stats(NamedTuple):
     """Counters since the start, and the state of log and disk; sizes in bytes."""
 
