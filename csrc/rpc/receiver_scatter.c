@@ -287,7 +287,7 @@ int cg_receiver_read(struct cg_receiver *receiver, struct cg_stream *stream) {
     if (rc < 0) {
         return rc;
     }
-    ssize_t n = stream->ops->read(stream, s.iov, s.count);
+    ssize_t n = cg_stream_read(stream, s.iov, s.count);
     if (n <= 0) {
         return (int)n;
     }

@@ -91,7 +91,7 @@ static int send_queued(struct cg_sender *sender, struct cg_stream *stream) {
     while (!cg_list_empty(&sender->queue)) {
         size_t bytes = 0;
         int count = gather_queue(sender, iov, &bytes);
-        ssize_t n = stream->ops->write(stream, iov, count);
+        ssize_t n = cg_stream_write(stream, iov, count);
         if (n < 0) {
             return (int)n;
         }

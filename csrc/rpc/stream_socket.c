@@ -1,43 +1,20 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // The stream of a TCP or Unix socket.
-#include <errno.h>
-#include <sys/socket.h>
 #include <unistd.h>
 
 #include "rpc/stream.h"
 
-static inline ssize_t socket_receive(struct cg_stream *stream, struct iovec *iov, int count,
-                                     int flags) {
-    struct msghdr message = {.msg_iov = iov, .msg_iovlen = (size_t)count};
-    ssize_t got;
-    do {
-        got = recvmsg(stream->watch.fd, &message, flags | MSG_DONTWAIT);
-    } while (got < 0 && errno == EINTR);
-    if (got > 0) {
-        return got;
-    }
-    return got == 0 ? -ENODATA : errno == EAGAIN ? 0 : -errno;
-}
-
 static ssize_t socket_read(struct cg_stream *stream, struct iovec *iov, int count) {
-    return socket_receive(stream, iov, count, 0);
+    return cg_socket_receive(stream->watch.fd, iov, count, 0);
 }
 
 static ssize_t socket_peek(struct cg_stream *stream, uint8_t *byte) {
-    return socket_receive(stream, &(struct iovec){byte, 1}, 1, MSG_PEEK);
+    return cg_socket_receive(stream->watch.fd, &(struct iovec){byte, 1}, 1, MSG_PEEK);
 }
 
 static ssize_t socket_write(struct cg_stream *stream, struct iovec *iov, int count) {
-    struct msghdr message = {.msg_iov = iov, .msg_iovlen = (size_t)count};
-    ssize_t sent;
-    do {
-        sent = sendmsg(stream->watch.fd, &message, MSG_NOSIGNAL | MSG_DONTWAIT);
-    } while (sent < 0 && errno == EINTR);
-    if (sent >= 0) {
-        return sent;
-    }
-    return errno == EAGAIN || errno == ENOBUFS ? 0 : -errno;
+    return cg_socket_send(stream->watch.fd, iov, count);
 }
 
 static int socket_watch(struct cg_stream *stream, struct cg_reactor *reactor, uint32_t events) {
