@@ -38,6 +38,7 @@ from machine import describe_machine
 from measure import split_nanoseconds
 from pauses import measure_failover, measure_idle, measure_pauses, measure_rejoin, measure_start
 from replica_report import EVENTS, judge_replicas, print_replicas
+from rpc_instructions import measure_instructions
 from snapshots import SnapshotLoads, judge_snapshots
 from status import measure_status
 from steady import measure_steady
@@ -50,6 +51,7 @@ _PARTS = (*block_loads.PARTS, "random", "sequential", "up", "split", "windows", 
 _PARTS += ("csi", "ceph", "web", "status", "steady", "iscsi-copy", "iscsi-portal")
 _PARTS += ("fs", "fs-large", "fs-names", "fs-s3")
 _PARTS += ("replica-pauses", "replica-failover", "replica-idle", "replica-tls")  # parts of replicas
+_PARTS += ("rpc",)
 
 
 def sustained_bytes(quick: bool) -> int:
@@ -95,6 +97,8 @@ def measure_ratios(
 ) -> list[Target]:
     """The parts that have targets and no table of details."""
     found = []
+    if not only or "rpc" in only:
+        found += measure_instructions(folder)
     if not only or "csi" in only:
         found += measure_csi(folder, rounds)
     if not only or only & {"fs", "fs-large"}:

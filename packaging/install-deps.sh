@@ -28,7 +28,7 @@ declare -A packages=(
     [deb]="debhelper build-essential"
     [image]="buildah mmdebstrap"
     [packages]="buildah curl mmdebstrap runc systemd-container"
-    [bench]="zstd strace tgt libiscsi-dev iproute2 moosefs-master moosefs-chunkserver moosefs-client
+    [bench]="zstd strace valgrind tgt libiscsi-dev iproute2 moosefs-master moosefs-chunkserver moosefs-client
              ceph-common ceph-base ceph-mon ceph-osd tgt-rbd chromium"
 )
 
