@@ -46,6 +46,7 @@ struct cg_rdma_stream {
     struct cg_stream *owner; // NULL before it is watched, and after it is closed
     bool closed;             // it lives until its sends have completed
     bool accepts;
+    bool counted; // in cg_rdma_counts.connections
     enum stream_stage stage;
     enum cg_rdma_reason failure; // the pair is closed, but what was received can still be read
     struct cg_deferred notify;
@@ -129,7 +130,6 @@ static enum cg_rdma_reason stream_take_probe(struct cg_rdma_stream *stream,
         reason = stream_send_data(stream, CG_RDMA_SLOT_BYTES);
     }
     stream->stage = STREAM_READY;
-    stream->pair.rdma->counts->connections++;
     return reason;
 }
 
@@ -181,7 +181,6 @@ static void stream_disconnect(struct cg_rdma_stream *stream, enum cg_rdma_reason
     if (stream->failure == 0) {
         stream->failure =
             reason == CG_RDMA_LOST && stream->stage == STREAM_PROBING ? CG_RDMA_MTU : reason;
-        stream->pair.rdma->counts->connections -= stream->stage == STREAM_READY;
         cg_timer_disarm(&stream->timer);
         cg_queue_pair_close(&stream->pair);
     }
@@ -200,6 +199,11 @@ static void stream_free(struct cg_rdma_stream *stream) {
 static void stream_settle(struct cg_rdma_stream *stream, enum cg_rdma_reason reason) {
     if (reason != 0) {
         stream_disconnect(stream, reason);
+    }
+    bool in_use = stream->stage == STREAM_READY && stream->failure == 0 && !stream->closed;
+    if (in_use != stream->counted) {
+        stream->counted = in_use;
+        stream->pair.rdma->counts->connections += in_use ? 1 : -1;
     }
     if (!stream->closed) {
         cg_reactor_defer(stream->pair.rdma->reactor, &stream->notify);

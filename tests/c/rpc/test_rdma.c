@@ -301,6 +301,25 @@ static void slow_call_postpones_the_move_and_holds_others_only_briefly(void **st
     assert_moves();
 }
 
+static void unread_one_way_call_postpones_the_move(void **state) {
+    (void)state;
+    assert_works();
+    RUN_UNTIL(verbs.pinned > 0);
+    t.server->options.inflight_max = 1;
+    for (unsigned i = 0; i < 2; i++) { // the server holds the first, and does not read the second
+        t.hold = true;
+        struct echo *one_way = begin_echo(100);
+        one_way->call.one_way = true;
+        RUN_UNTIL(one_way->done && t.held != NULL);
+        collect(&one_way);
+    }
+    RUN_UNTIL(on_rdma() || strcmp(report().reason, "busy") == 0);
+    assert_false(on_rdma());
+    t.hold = false;
+    answer(t.held);
+    assert_moves();
+}
+
 static void held_calls_end_with_their_channel(void **state) {
     (void)state;
     assert_works();
@@ -383,16 +402,25 @@ static void tcp_follows_a_connection_that_its_owner_gave_up(void **state) {
     cg_channel_disconnect(t.channel, -ECONNRESET);
     finish_echo(lost, -ECONNRESET, "");
     assert_falls_back("lost");
+    verbs.silent = false;
+    for (uint64_t backoff_s = 2; backoff_s <= 8; backoff_s *= 2) {
+        assert_moves();
+        uint64_t lost_ns = cg_now_ns();
+        cg_channel_disconnect(t.channel, -ECONNRESET);
+        assert_works();
+        RUN_UNTIL(on_rdma());
+        assert_true(cg_now_ns() - lost_ns >= backoff_s * CG_NS_PER_S);
+    }
 }
 
 static void closing_delivers_what_was_written(void **state) {
     (void)state;
-    for (unsigned round = 0; round < 20; round++) {
+    for (unsigned round = 0; round < 100; round++) {
         start(false);
         assert_moves();
         unsigned handled = t.handled;
         t.hold = true;
-        struct echo *last = begin_echo(200 << 10);
+        struct echo *last = begin_echo(round % 4 == 0 ? 200 << 10 : 100);
         last->call.one_way = true;
         cg_channel_flush(t.channel);
         cg_channel_disconnect(t.channel, -ECONNRESET);
@@ -584,6 +612,7 @@ int main(int argc, char **argv) {
         WITH(attempts_back_off_to_one_a_minute),
         WITH(server_without_rdma_is_asked_once_for_each_connection),
         WITH(slow_call_postpones_the_move_and_holds_others_only_briefly),
+        WITH(unread_one_way_call_postpones_the_move),
         WITH(held_calls_end_with_their_channel),
         WITH(connections_and_pinned_memory_are_bounded),
         WITH(forked_child_opens_no_device),

@@ -245,7 +245,11 @@ int ibv_get_cq_event(struct ibv_comp_channel *base, struct ibv_cq **queue, void 
     if (completions->pair != NULL) {
         progress(completions->pair, true);
     }
-    if (completions->notices == 0) {
+    bool late = completions->notices > 0 && chance(2); // a disconnection may overtake it
+    if (late) {
+        bell_ring(notices->bell);
+    }
+    if (completions->notices == 0 || late) {
         errno = EAGAIN;
         return -1;
     }
