@@ -50,3 +50,14 @@ def test_only_ten_minutes_are_kept(log):
     assert iops(log, 2001) == [100] * 120
     assert len(log._steps) < 125
     assert len(log._openings) == 1
+
+
+def test_transport_of_a_session_is_its_last_report_bounded_and_printable(log):
+    def report(opening, transport):
+        counters = ns.IoCounters(opening=opening, ageUs=S, transport=transport)
+        log.note(ns.WatchFileRequest(fileName="/a", sessionID="s", counters=counters), S)
+        return log.transports()["s"]
+
+    told = ns.Transport(rdma=1, tcp=2, reason="mtu", detail="\x1b[2J" + "x" * 1000)
+    assert report(1, told) == ns.Transport(rdma=1, tcp=2, reason="mtu", detail="[2J" + "x" * 123)
+    assert report(2, None) is None  # a successor with RDMA off has taken the session over
