@@ -9,11 +9,12 @@ import click
 
 from gateway.cli import fs_backup, fs_mount, fs_serve, fs_trash
 from gateway.cli.app import FILE_SYSTEM, PERIOD, SIZE, App, pairs, pass_app, table
-from gateway.cli.fs_options import OrNone, place_options, printable, stage_option
+from gateway.cli.fs_options import OrNone, place_options, printable, service_option, stage_option
 from gateway.cli.progress import progress_bar
-from gateway.errors import StorageError
+from gateway.errors import StorageError, UnavailableError
 from gateway.health import filesystems
 from gateway.units import format_period, format_size
+from gateway.volumes.attributes import FS_DEFAULT
 
 if TYPE_CHECKING:
     from gateway.fs.check import Checked
@@ -54,28 +55,55 @@ for _command in (*fs_mount.COMMANDS, *fs_backup.COMMANDS, fs_serve.serve, fs_tra
 @place_options("--endpoint", "--region")
 @_capacity
 @_trash
+@service_option
 @pass_app
-def create(app: App, *, name: str, place: Place, capacity: int | None, trash: int | None) -> None:
+def create(
+    app: App,
+    *,
+    name: str,
+    place: Place,
+    capacity: int | None,
+    trash: int | None,
+    service: str | None,
+) -> None:
     """Create a file system.
 
     Its root directory belongs to the user who runs the command.
     """
     kept = "1d" if trash is None else trash
-    made = _library(app).create(name, capacity=capacity or 0, trash=kept, **vars(place))
-    app.emit(made, lambda: click.echo(f"created the file system {name} with data in {made.data}"))
+    made = _library(app).create(
+        name, capacity=capacity or 0, trash=kept, service=service, **vars(place)
+    )
+    where = f" on the service {made.service}" * (made.service != FS_DEFAULT)
+    text = f"created the file system {name}{where} with data in {made.data}"
+    app.emit(made, lambda: click.echo(text))
 
 
 @fs.command("list")
 @pass_app
-def list_file_systems(app: App) -> None:
-    """List the file systems."""
+def list_file_systems(app: App) -> int:
+    """List the file systems.
+
+    If a metadata service does not answer, its file systems are listed as unavailable, and the exit
+    status is 8.
+    """
+    from gateway.fs.report import UNAVAILABLE
+
     found = _library(app).list()
-    columns = ["name", "state", ">files", ">live", ">capacity", ">mounts", "data"]
-    rows = (
-        [f.name, f.state, f.files, format_size(f.live_bytes), _limit(f), len(f.mounts), f.data]
-        for f in found
-    )
-    app.emit(found, lambda: table(columns, rows, "no file systems"))
+    is_named = any(one.service != FS_DEFAULT for one in found)
+
+    def row(f: FileSystemInfo) -> list[object]:
+        facts = [f.files, format_size(f.live_bytes), _limit(f), len(f.mounts), f.data]
+        known = ["-"] * len(facts) if f.state == UNAVAILABLE else facts
+        return [f.name, *[f.service] * is_named, f.state, *known]
+
+    columns = ["state", ">files", ">live", ">capacity", ">mounts", "data"]
+    columns = ["name", *["service"] * is_named, *columns]
+    app.emit(found, lambda: table(columns, map(row, found), "no file systems"))
+    silent = sorted({one.service for one in found if one.state == UNAVAILABLE})
+    for name in silent:
+        click.echo(f"copygate: the service {name} does not answer; see `copygate status`", err=True)
+    return UnavailableError.exit_code if silent else 0
 
 
 @fs.command("info")
@@ -109,6 +137,21 @@ def set_options(app: App, *, name: str, force: bool, **settings: Any) -> None:
     with progress_bar(app) as bar:
         found = _library(app).set(name, progress=bar, force=force, **settings)
     app.emit(found, lambda: _show(found))
+
+
+@fs.command("move")
+@click.argument("name", type=FILE_SYSTEM)
+@click.argument("service")
+@pass_app
+def move(app: App, *, name: str, service: str) -> None:
+    """Move a file system to another metadata service.
+
+    It must not be mounted. Only the metadata is copied. After an interruption, the file system is
+    whole on one of the two services; run the command again.
+    """
+    with progress_bar(app) as bar:
+        found = _library(app).move(name, service, progress=bar)
+    app.emit(found, lambda: click.echo(f"the file system {name} is on the service {found.service}"))
 
 
 @fs.command("take-over")
@@ -207,6 +250,7 @@ def _show(found: FileSystemInfo) -> None:
         [
             ("name", found.name),
             ("state", found.state),
+            *([("service", found.service)] if found.service != FS_DEFAULT else []),
             ("created", f"{found.created.astimezone():%Y-%m-%d %H:%M:%S}"),
             ("data", found.data + (f" at {found.endpoint}" if found.endpoint else "")),
             *([("stage", _stage(found))] if found.stage_volume else []),

@@ -11,7 +11,7 @@ import click
 
 from gateway.base.progress import Monitor
 from gateway.cli.app import FILE_SYSTEM, App, pass_app, table
-from gateway.cli.fs_options import Command, place_options, printable
+from gateway.cli.fs_options import Command, place_options, printable, service_option
 from gateway.cli.progress import progress_bar
 from gateway.config.environment import FS_KEY_VARIABLES, check_backup_variables
 from gateway.errors import StorageError
@@ -135,6 +135,7 @@ def list_backups(app: App, *, target: str, name: str | None, **s3: str | None) -
 @click.argument("new_name", metavar="[NEW_NAME]", required=False)
 @_key_file
 @place_options("--data-endpoint", "--data-region")
+@service_option
 @pass_app
 def restore(
     app: App,
@@ -144,6 +145,7 @@ def restore(
     new_name: str | None,
     key_file: Path | None,
     place: Place,
+    service: str | None,
     **s3: str | None,
 ) -> int:
     """Create a file system from a backup.
@@ -155,7 +157,7 @@ def restore(
     backups = _open(app, target, key_file, s3)
     found = backups.find(source)
     with progress_bar(app) as bar:
-        made = backups.restore(found.id, new_name, place, Monitor(bar))
+        made = backups.restore(found.id, new_name, place, Monitor(bar), service)
     text = f"restored {made.name}: {made.files} files, {format_size(made.live_bytes)}"
     hint = "all other files are restored; delete these, or copy them from an earlier backup"
     return _report(app, vars(made), text, backups.damage(found), hint)

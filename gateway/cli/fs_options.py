@@ -35,6 +35,12 @@ stage_option = click.option(
     "uploaded, so that closing a file does not wait for that. A new file system has none.",
 )  # fmt: skip
 
+service_option = click.option(
+    "--service", metavar="NAME",
+    help="Metadata service of the new file system (default: the running service that has the "
+    "fewest).",
+)  # fmt: skip
+
 
 def place_options(endpoint_flag: str, region_flag: str) -> Callable[[Command], Command]:
     """Adds the options that choose where data is stored. The command gets them as `place`."""

@@ -13,6 +13,7 @@ from gateway.cli.app import PERIOD, SIZE, App, pass_app, setup_log
 from gateway.cli.daemons import GROUP, METRICS, REMOTE_HELP, metrics_endpoint
 from gateway.daemon.folder import make_folder
 from gateway.daemon.lifecycle import Stopper, run_daemon, stop_with_parent
+from gateway.volumes.attributes import FS_DEFAULT
 
 LEASE_MIN_S, LEASE_MAX_S = 2, 86_400
 
@@ -21,6 +22,10 @@ LEASE_MIN_S, LEASE_MAX_S = 2, 86_400
 @click.option(
     "--data", type=click.Path(path_type=Path), required=True,
     help="Data directory of the service.",
+)  # fmt: skip
+@click.option(
+    "--service", metavar="NAME", default=FS_DEFAULT, show_default=True,
+    help="Name of the service. Each name has its own leader, standbys and file systems.",
 )  # fmt: skip
 @click.option(
     "--listen", metavar="HOST:PORT",
@@ -38,7 +43,8 @@ LEASE_MIN_S, LEASE_MAX_S = 2, 86_400
 )  # fmt: skip
 @click.option(
     "--etcd-prefix", metavar="TEXT", default="copygate-fs", show_default=True,
-    help="Prefix of the keys in etcd. It must differ from that of the MDS.",
+    help="Prefix of the keys in etcd. It must differ from that of the MDS. A named service "
+    "appends .NAME.",
 )  # fmt: skip
 @click.option(
     "--etcd-quota", type=SIZE, metavar="SIZE",
@@ -69,6 +75,7 @@ def serve(
     app: App,
     *,
     data: Path,
+    service: str,
     listen: str | None,
     advertise: str | None,
     lease: int,
@@ -82,10 +89,11 @@ def serve(
 ) -> None:
     """Run the metadata service of file systems.
 
-    One service holds all file systems of a cluster, and registers its address with the MDS. With
-    --etcd, several can run, and a standby takes over when the leader fails. `copygate up` starts
-    its own service when the first file system is created.
+    The service registers its address with the MDS. With --etcd, several processes can run it, and a
+    standby takes over when the leader fails. With --service, several services share the cluster's
+    file systems. `copygate up` starts its own service when the first file system is created.
     """
+    from gateway.fs import registry  # noqa: PLC0415 - slow import
     from gateway.fs.service import addresses, server  # noqa: PLC0415 - slow import
 
     setup_log(app.log_level)
@@ -93,6 +101,7 @@ def serve(
         raise click.BadParameter("it must be between 2s and 1d", param_hint="--lease")
     port = addresses.choose(listen, advertise, app.identity, allow_remote=allow_remote)
     settings = server.Settings(
+        service=registry.checked_name(service, "service"),
         data=make_folder(data.expanduser().absolute(), "the data directory"),
         listen=port.listen,
         advertise=port.advertise,

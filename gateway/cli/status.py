@@ -18,6 +18,7 @@ from gateway.health.filesystems import WriteQueue
 from gateway.health.scrub import Scrub
 from gateway.health.status import Chunkserver, ClientSession, Daemon, FileService, Status
 from gateway.units import format_period, format_size
+from gateway.volumes.attributes import FS_DEFAULT
 
 FAILING = 1
 DAMAGED_SHOWN = 10
@@ -70,7 +71,9 @@ def _show(found: Status) -> None:
             click.echo(f"\nthe MDS refused to admit chunkserver {server.id}: {server.refused}")
     show_bad_blocks(server.scrub for server in found.chunkservers)
     columns = ("file metadata service", "state", ">file systems", ">mounts", "host", "directory")
-    _section(columns, [*map(_file_service_row, found.file_services)])
+    is_named = any(one.name != FS_DEFAULT for one in found.file_services)
+    services = [(one.name,) * is_named + _file_service_row(one) for one in found.file_services]
+    _section(("name",) * is_named + columns, services)
     queues = [(one.name, *_queue_row(queue)) for one in found.file_systems for queue in one.queues]
     _section(("file system", "write queue", ">size", ">age", "state"), queues)
     _section(("process", "host", "version", "restart"), [*map(_version_row, found.daemons)])

@@ -39,7 +39,7 @@ _KEYS = {
     "reserve inflight_max scrub_rate scrub_period copy_rate backend allow_remote metrics group",
     "nbd": "listen read_only default shared tls tls_certificates tls_psk audit_log plugin "
     "threads timeout allow_remote metrics group",
-    "fs": "data listen advertise etcd etcd_prefix etcd_ca etcd_cert etcd_key etcd_user "
+    "fs": "data service listen advertise etcd etcd_prefix etcd_ca etcd_cert etcd_key etcd_user "
     "etcd_password_file etcd_discovery etcd_quota lease allow_remote metrics group",
     "backup": "target volumes groups all_volumes exclude key_file endpoint region keep "
     "keep_last streams rate metrics_file max_age",

@@ -148,7 +148,12 @@ class Backups:
         return Damage.of(self._head(self._open(), f"{PREFIX}/{backup.file_system}/{backup.id}"))
 
     def restore(
-        self, source: str, name: str | None, place: manage.Place, monitor: Monitor
+        self,
+        source: str,
+        name: str | None,
+        place: manage.Place,
+        monitor: Monitor,
+        service: str | None = None,
     ) -> FileSystemInfo:
         """Creates a file system from the backup that `find` returns. Reading data that the backup
         lacks fails with EIO. After an interruption, the same call starts again."""
@@ -165,7 +170,7 @@ class Backups:
         )
         wanted.next_inode, wanted.next_address = saved.next_inode, saved.next_address
         with (
-            manage.creating(self._cluster, wanted) as (link, system),
+            manage.creating(self._cluster, wanted, service) as (link, system),
             contextlib.closing(Slices.open(self._cluster, system)) as slices,
         ):
             names = [f"{base}/{number:08x}" for number in range(1, head.parts + 1)]

@@ -28,6 +28,7 @@ from gateway.errors import (
     UnsupportedError,
 )
 from gateway.fs import layout, registry
+from gateway.health.filesystems import service_title
 from gateway.proto import fs_pb2 as pb
 from gateway.rpc import tls
 from gateway.rpc.client import BaiduClient
@@ -54,29 +55,35 @@ _ERRORS: dict[int | None, type[CopygateError]] = {
 }
 
 
-class NoServiceError(NotFoundError):
-    """No service has ever run in the cluster, or none that this identity can see."""
-
-
 def error_of(error: OSError) -> CopygateError:
     """A refusal of the service, for a command."""
     return _ERRORS.get(error.errno, InvalidArgumentError)(error.strerror or str(error))
 
 
 class Link:
-    """For one file system, or with an empty `name` for none. Used on one event loop."""
+    """For one file system. Used on one event loop.
 
-    def __init__(self, cluster: Session, name: str) -> None:
+    It begins `at` a service, or finds the file system's. It stays with a service that has answered
+    until that sends it elsewhere, so a mount does not depend on the placement in the MDS.
+    """
+
+    def __init__(self, cluster: Session, name: str, at: pb.Registration | None = None) -> None:
         if name:
             registry.directory_of(name)
         self.name = name
         self._cluster = cluster
-        self._registration: pb.Registration | None = None
-        self._untried: list[Endpoint] = []
+        self._registration = at
+        self._service = registry.name_of(at) if at else ""
+        self._untried: list[Endpoint] = registry.reachable(cluster, at) if at else []
         self._client: BaiduClient | None = None
         self._connecting = asyncio.Lock()
         self._mark = b""
         """The latest state of the service's store that this client has seen."""
+
+    @property
+    def registration(self) -> pb.Registration:
+        """That of the service that was called last."""
+        return self._registration or pb.Registration()
 
     async def close(self) -> None:
         await self._drop(self._client)
@@ -86,20 +93,23 @@ class Link:
     ) -> pb.Response:
         """Raises OSError if the service refuses, FencedError if the session has ended, AccessError,
         and UnavailableError after `patience_s`."""
-        request.file_system, request.format = self.name, layout.FORMAT
+        request.file_system, request.format, request.follows = self.name, layout.FORMAT, True
         deadline, pauses = time.monotonic() + patience_s, Backoff(0.02, 0.5, spread=0.3)
         while True:
             client = None
             try:
                 client = self._client or await self._connect()
-                request.service = self._registration.service if self._registration else ""
-                request.mark = self._mark
+                called = self.registration
+                request.service, request.mark = called.service, self._mark
                 response, _ = await client.call(
                     _SERVICE, "Call", request, pb.Response, timeout_s=try_s
                 )
-                if response.mark:
+                if response.mark and called.service == self.registration.service:
                     self._mark, response.mark = max(self._mark, response.mark), b""
-                if response.condition != pb.Response.NOT_SERVING:
+                if response.condition == pb.Response.ELSEWHERE:
+                    self._service, self._untried = "", []
+                elif response.condition != pb.Response.NOT_SERVING:
+                    self._service = registry.name_of(called)
                     return _checked(response)
                 reason = response.message
             except UnavailableError as error:
@@ -108,9 +118,8 @@ class Link:
                 reason = str(error)
             await self._drop(client)
             if time.monotonic() > deadline:
-                raise UnavailableError(
-                    f"the file metadata service is unavailable: {reason}", hint=START_HINT
-                )
+                title = service_title(registry.name_of(self.registration))
+                raise UnavailableError(f"{title} is unavailable: {reason}", hint=START_HINT)
             await asyncio.sleep(pauses.take())
 
     async def _drop(self, client: BaiduClient | None) -> None:
@@ -137,13 +146,15 @@ class Link:
     async def _discover(self) -> None:
         """While the cluster cannot tell, the last known leader is the best guess."""
         try:
-            found = await asyncio.to_thread(registry.find, self._cluster, self.name)
+            found = await asyncio.to_thread(registry.find, self._cluster, self.name, self._service)
+            if found and registry.name_of(found) != registry.name_of(self.registration):
+                self._mark = b""
             self._registration = found or self._registration
         except UnavailableError:
             if self._registration is None:
                 raise
         if self._registration is None:
-            raise NoServiceError(
+            raise NotFoundError(
                 f"the file system {self.name} does not exist", hint="see: copygate fs list"
             )
         self._untried = registry.reachable(self._cluster, self._registration)
@@ -159,11 +170,34 @@ def _checked(response: pb.Response) -> pb.Response:
     return response
 
 
+async def ask(
+    cluster: Session,
+    name: str,
+    at: pb.Registration,
+    request: pb.Request,
+    patience_s: float = PATIENCE_S,
+    *,
+    try_s: float = TRY_S,
+) -> tuple[pb.Response, pb.Registration]:
+    """One call to a certain service, and who has answered it. Raises only CopygateError."""
+    link = Link(cluster, name, at)
+    try:
+        return await link.call(request, patience_s=patience_s, try_s=try_s), link.registration
+    except OSError as error:
+        raise error_of(error) from error
+    finally:
+        await link.close()
+
+
 class BlockingLink:
     """A Link for commands. Its calls raise only CopygateError."""
 
-    def __init__(self, cluster: Session, name: str) -> None:
-        self._link = Link(cluster, name)
+    def __init__(self, cluster: Session, name: str, at: pb.Registration | None = None) -> None:
+        self._link = Link(cluster, name, at)
+
+    @property
+    def registration(self) -> pb.Registration:
+        return self._link.registration
 
     def call(self, **operation: Any) -> pb.Response:
         """Takes one field of Request."""

@@ -6,7 +6,6 @@ from __future__ import annotations
 import contextlib
 import copy
 import os
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 
@@ -16,14 +15,15 @@ from gateway.base.session import Session
 from gateway.errors import (
     BusyError,
     CopygateError,
+    ExistsError,
     FencedError,
     InvalidArgumentError,
     NotFoundError,
     UnavailableError,
 )
-from gateway.fs import registry, stage
+from gateway.fs import registry, services, stage
 from gateway.fs.data import volume
-from gateway.fs.link import PATIENCE_S, START_HINT, BlockingLink
+from gateway.fs.link import BlockingLink
 from gateway.fs.report import FileSystemInfo, info_of, volume_of
 from gateway.fs.service import ownership
 from gateway.proto import fs_pb2 as pb
@@ -65,14 +65,18 @@ class Place:
 
 @contextlib.contextmanager
 def creating(
-    cluster: Session, wanted: pb.FileSystem
+    cluster: Session, wanted: pb.FileSystem, service: str | None = None
 ) -> Iterator[tuple[BlockingLink, pb.FileSystem]]:
     """Yields a file system that has its place for data, but cannot be mounted yet."""
-    _await_service(cluster, wanted.name)
-    with BlockingLink(cluster, wanted.name) as link:
+    with BlockingLink(cluster, wanted.name, services.choose(cluster, wanted.name, service)) as link:
         request = copy.copy(wanted)
         request.stage_bytes = 0  # until the stage has a volume
         system = link.call(create_file_system=request).descriptions[0].file_system
+        if service not in (None, found := registry.name_of(link.registration)):
+            raise ExistsError(
+                f"an unfinished file system {system.name} exists on the service {found}",
+                hint="remove it with `copygate fs delete`",
+            )
         try:
             if system.data:
                 from gateway.fs.data import objects  # noqa: PLC0415 - slow import
@@ -147,15 +151,6 @@ def open_link(cluster: Session, name: str) -> BlockingLink:
     """A link for a named file system. Raises InvalidArgumentError for a bad or empty name."""
     registry.directory_of(name)
     return BlockingLink(cluster, name)
-
-
-def _await_service(cluster: Session, name: str) -> None:
-    deadline = time.monotonic() + PATIENCE_S
-    while registry.find(cluster, name) is None:
-        if time.monotonic() > deadline:
-            raise UnavailableError("the cluster has no file metadata service", hint=START_HINT)
-        registry.request_service(cluster)
-        time.sleep(0.1)
 
 
 def _mark_deleted(link: BlockingLink, system: pb.FileSystem, *, force: bool) -> None:

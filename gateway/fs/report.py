@@ -3,12 +3,15 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
 from gateway.fs.registry import DIRECTORY
 from gateway.health.filesystems import FileSystemHealth, health_of
 from gateway.proto import fs_pb2 as pb
+from gateway.volumes.attributes import FS_DEFAULT
+
+UNAVAILABLE = "unavailable"
 
 
 @dataclass(frozen=True)
@@ -18,7 +21,8 @@ class FileSystemInfo:
     name: str
     uuid: str
     state: str
-    """"ready", "creating" or "deleting"."""
+    """"ready", "creating", "deleting" or "moving". In a list, "unavailable" means that its service
+    does not answer; then only `name` and `service` are known."""
     created: datetime
     data: str
     """The volume, the bucket or the directory that has the data."""
@@ -54,6 +58,8 @@ class FileSystemInfo:
     endpoint: str | None = None
     """None unless the data is in another S3 store than Amazon's."""
     region: str | None = None
+    service: str = FS_DEFAULT
+    """The name of its metadata service."""
 
 
 def volume_of(system: pb.FileSystem) -> str:
@@ -99,4 +105,12 @@ def info_of(description: pb.Description) -> FileSystemInfo:
         health=health_of(description.health) if description.HasField("health") else None,
         endpoint=system.endpoint or None,
         region=system.region or None,
+        service=description.service or FS_DEFAULT,
     )
+
+
+def unavailable(name: str, placement: pb.Placement) -> FileSystemInfo:
+    """All that is known of a file system whose service does not answer."""
+    system = pb.FileSystem(name=name, uuid=placement.uuid)
+    known = info_of(pb.Description(file_system=system, service=placement.service))
+    return replace(known, state=UNAVAILABLE, data="")

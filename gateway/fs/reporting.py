@@ -10,8 +10,8 @@ from collections.abc import Awaitable, Callable
 
 from gateway.base.session import Session
 from gateway.daemon import installation
-from gateway.errors import CopygateError
-from gateway.proto.daemons_pb2 import FileServiceReport
+from gateway.errors import ConfigError, CopygateError, UnsupportedError
+from gateway.proto.daemons_pb2 import FileServiceReport, ReportFileServiceResponse
 
 log = logging.getLogger("gateway.fs")
 
@@ -52,11 +52,22 @@ class Reporter:
                     await self._sending
                 await self._send()
 
-    async def _send(self) -> None:
+    async def require_names(self) -> None:
+        """Raises ConfigError if the MDS would take a named service for the default one, and so
+        miss the failure of either."""
+        with contextlib.suppress(UnsupportedError):
+            if (await self._call()).knows_names:
+                return
+        raise ConfigError("the MDS is too old for --service", hint="upgrade and restart it first")
+
+    async def _call(self) -> ReportFileServiceResponse:
         report = FileServiceReport()
         report.CopyFrom(self.report)
         report.installation.CopyFrom(installation.THIS.describe())
+        return await asyncio.to_thread(lambda: self._cluster.call(report))
+
+    async def _send(self) -> None:
         try:
-            await asyncio.to_thread(lambda: self._cluster.call(report))
+            await self._call()
         except CopygateError as error:
             log.debug("cannot report to the cluster's metadata server: %s", error)

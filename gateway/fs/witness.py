@@ -17,15 +17,15 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import NamedTuple
 
-from gateway.api.volumes import Volumes
 from gateway.base.session import Session
 from gateway.errors import ConfigError, CopygateError, UnavailableError
 from gateway.fs import layout, registry
 from gateway.fs.marks import Terms, term_of
 from gateway.fs.service import ownership, systems
 from gateway.fs.service.tree import Tree
-from gateway.mds.store import Store, Transaction
+from gateway.mds.store import Space, Store, Transaction
 from gateway.proto import fs_pb2 as pb
+from gateway.volumes.attributes import FS_DEFAULT
 
 log = logging.getLogger("gateway.fs")
 
@@ -50,6 +50,8 @@ AWAITED = frozenset({"open_session", "close_session", "create_file_system", "con
 CHANGES = AWAITED | {"set_stage", "retire_stage", "destroy", "load", "restore", "expire"}
 """The changes that have no sequence number."""
 _CEILING = struct.Struct(">IQQ")
+_NAME = b"fs-service"
+"""In Space.FILES, where it keeps earlier releases from taking a named store for the default one."""
 
 
 class RefusedError(ConfigError):
@@ -65,7 +67,7 @@ def _outdated(source: str) -> RefusedError:
 
 
 class Witness:
-    """For one term. Call `begin`, then `run`, and at the end `finish` or `retract`."""
+    """For one term. Call `begin`, `register` and `run`, and at the end `finish` or `retract`."""
 
     def __init__(
         self, cluster: Session, store: Store, terms: Terms, ours: pb.Registration, lease_s: float
@@ -73,6 +75,8 @@ class Witness:
         self.mark = b""
         """For clients. It is empty until this term has changed something for one of them."""
         self.registration = ours
+        self.altered = asyncio.Event()
+        """Is set when the MDS may have lost what the service has told it."""
         self._cluster = cluster
         self._store = store
         self._terms = terms
@@ -95,8 +99,18 @@ class Witness:
         found = await self._store.run(systems.everything)
         if replace and found:
             raise ConfigError("--replace requires a service without file systems")
-        await self._patiently(partial(self._begin, home, replace=replace, accept=accept))
-        await self._patiently(partial(self._publish, is_first=True))
+        name = await self._store.run(lambda txn: txn.get(Space.FILES, _NAME) or FS_DEFAULT.encode())
+        if self._terms.number and name.decode() != self.registration.name:
+            raise RefusedError(
+                f"this metadata belongs to the service {name.decode()}, not to "
+                f"{self.registration.name}",
+                hint="check --service and --data",
+            )
+        await self.patiently(partial(self._begin, home, replace=replace, accept=accept))
+
+    async def register(self) -> None:
+        """Makes this server the one that clients find."""
+        await self.patiently(self._publish)
         self._began_s = time.monotonic()
 
     async def _begin(
@@ -105,7 +119,12 @@ class Witness:
         stored = await self._load()
         known, superseding = stored.known, None
         is_foreign = known.service != self.registration.service
-        is_free = is_foreign and (replace or not await asyncio.to_thread(self._has_directories))
+        name = self.registration.name
+        is_free = is_foreign and (
+            replace
+            or not await asyncio.to_thread(registry.has_file_systems, self._cluster, name, stored)
+        )
+        self.registration.replaced = replace or (known.replaced and not is_foreign)
         if not is_free and (refusal := await self._refusal(known)) is not None:
             if accept is None or not self._terms.number:
                 raise refusal
@@ -119,6 +138,8 @@ class Witness:
         ceilings = {key: Numbers(*rest) for key, *rest in _CEILING.iter_unpack(packed)}
 
         def transaction(txn: Transaction) -> Terms:
+            if name != FS_DEFAULT:
+                txn.put(Space.FILES, _NAME, name.encode())
             _skip(txn, ceilings, Numbers() if superseding is None else MARGIN)
             Terms(txn).begin(txn, superseding=superseding)
             ownership.begin(txn, systems.everything(txn), home)
@@ -127,19 +148,26 @@ class Witness:
         self._terms, self._stored = await self._store.run(transaction), stored
 
     async def _load(self) -> registry.Stored:
-        return await asyncio.to_thread(registry.load, self._cluster)
+        return await asyncio.to_thread(registry.load, self._cluster, self.registration.name)
 
-    def _has_directories(self) -> bool:
-        return bool(Volumes(self._cluster).list(registry.DIRECTORY))
+    async def _swap(self, old: registry.Stored, new: registry.Stored) -> bool:
+        name = self.registration.name
+        return await asyncio.to_thread(registry.swap, self._cluster, old, new, name)
 
     async def _refusal(self, known: pb.Registration) -> RefusedError | None:
         """Why this store does not continue the registered one."""
         await self._store.run(lambda _: None)  # a former leader must not take this for a refusal
         if known.service and known.service != self.registration.service:
+            name = self.registration.name
+            whose = (
+                "the cluster's file systems"
+                if name == FS_DEFAULT
+                else f"the file systems of {name}"
+            )
             return RefusedError(
-                "the cluster's file systems belong to another metadata service",
+                f"{whose} belong to another metadata service",
                 context={"address": ", ".join(known.addresses)},
-                hint="check --data and --etcd; if the metadata was lost, "
+                hint="check --data, --etcd and --service; if the metadata was lost, "
                 "see `copygate manual filesystem`",
             )
         if known.term > self._terms.number or (known.mark and not self._terms.has(known.mark)):
@@ -179,6 +207,17 @@ class Witness:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._round(), BRIEF_S)
 
+    async def secure(self) -> None:
+        """Returns when the MDS would refuse a copy without the changes so far. Raises
+        UnavailableError."""
+        revision = self._store.history.last.revision
+        try:
+            async with asyncio.timeout(RESERVE_S):
+                while self._published < revision:
+                    await self._round()
+        except TimeoutError:
+            raise UnavailableError("waiting for the cluster's metadata server") from None
+
     async def _round(self) -> None:
         """Waits for an attempt to publish that has not begun yet."""
         self._wake.set()
@@ -214,7 +253,7 @@ class Witness:
         """The MDS may have been restored from a backup, or a copy may have been started."""
         return await self._load() != self._stored
 
-    async def _publish(self, *, is_first: bool = False) -> None:
+    async def _publish(self) -> None:
         found = await self._store.run(systems.everything)
         revision, ceilings = self._store.history.last.revision, {}
         for system in found:
@@ -228,19 +267,13 @@ class Witness:
             self.registration.SerializeToString(),
             b"".join(_CEILING.pack(system.id, *ceilings[system.name]) for system in found),
         )
-        while not await asyncio.to_thread(registry.swap, self._cluster, self._stored, wanted):
+        while not await self._swap(self._stored, wanted):
             stored = await self._load()
             if (refusal := await self._refusal(stored.known)) is not None:
                 raise refusal
-            self._stored, is_first = stored, True
-        for system in found if is_first else ():
-            await self.announce(system.name)
+            self._stored = stored
+            self.altered.set()
         self._stored, self._published, self._ceilings = wanted, revision, ceilings
-
-    async def announce(self, name: str) -> None:
-        """Names the service in the directory of a file system."""
-        value = self.registration.SerializeToString()
-        await asyncio.to_thread(registry.publish, self._cluster, value, name)
 
     async def finish(self) -> None:
         """At a clean stop, publishes the last mark and returns the unused numbers."""
@@ -257,12 +290,13 @@ class Witness:
                 known = stored.known
                 known.term, known.mark = term_of(self._objection), self._objection
                 wanted = stored._replace(registration=known.SerializeToString())
-                await asyncio.to_thread(registry.swap, self._cluster, stored, wanted)
+                await self._swap(stored, wanted)
 
         if self._objection:
-            await self._patiently(attempt)
+            await self.patiently(attempt)
 
-    async def _patiently(self, attempt: Callable[[], Awaitable[None]]) -> None:
+    async def patiently(self, attempt: Callable[[], Awaitable[None]]) -> None:
+        """Repeats it while the MDS is unavailable."""
         while True:
             try:
                 return await attempt()

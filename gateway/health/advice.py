@@ -47,7 +47,9 @@ def headline(status: Status) -> str:
         case "full":
             return "FULL: operations that need new space are refused"
         case "degraded" if status.file_systems_wait:
-            return "DEGRADED: IO to volumes continues, but file systems are not served"
+            waiting = status.unserved_file_services
+            some = "some " * any(s.needed and s.name not in waiting for s in status.file_services)
+            return f"DEGRADED: IO to volumes continues, but {some}file systems are not served"
         case "degraded" if status.ready:
             what = "volumes" if any(faults.of_volumes(status)) else "file systems"
             return f"DEGRADED: the servers work, but some {what} need attention"

@@ -16,6 +16,7 @@ from gateway.base.results import NOT_IN_JSON, json_key
 from gateway.health import filesystems
 from gateway.health.status import Chunkserver, Pool, Status
 from gateway.units import format_size
+from gateway.volumes.attributes import FS_DEFAULT
 
 REFUSES_WRITES = "refuses writes"
 """The beginning of EtcdMember.problem if the member answers but accepts no change."""
@@ -74,8 +75,12 @@ def of_volumes(status: Status) -> Iterator[Problem]:
 
 def of_file_systems(status: Status) -> Iterator[Problem]:
     """Yields the faults of served file systems, which do not keep the cluster from being ready."""
-    for found in filesystems.etcd_faults(status.file_systems_etcd):
-        yield Problem(*found, key=_FILE_SYSTEM)
+    leaders = sorted(status.file_services, key=lambda one: one.needed)  # the latest ones last
+    spaces = {one.name: one.etcd for one in leaders if one.etcd}
+    for name, space in spaces.items():
+        whose = filesystems.of_service(name, [one.name for one in status.file_services])
+        for found in filesystems.etcd_faults(space, whose):
+            yield Problem(*found, key=_FILE_SYSTEM + whose)
     for system in status.file_systems:
         for found in filesystems.faults(system):
             yield Problem(*found, key=_FILE_SYSTEM + system.name)
@@ -252,19 +257,20 @@ def of_disk(server: Chunkserver) -> Iterator[Problem]:
 
 
 def of_file_services(status: Status) -> Iterator[Problem]:
-    """Yields a fault if file systems are not served."""
-    if not status.file_systems_wait:
-        return
-    services = sorted(status.file_services, key=lambda one: (not one.problem, not one.needed))
-    name = f"the file metadata service at {services[0].address}"
-    key = "file service"
-    if services[0].problem:
-        problem, _, hint = services[0].problem.partition("; ")
-        yield Problem(f"{name} has stopped: {problem}", hint or "check its log", key=key)
-    elif services[0].state == "standby":
-        yield Problem(f"{name} runs but does not lead", "check its log, and its etcd", key=key)
-    else:
-        yield Problem(f"{name} is offline", "start `copygate fs serve`, or check its log", key=key)
+    """Yields a fault for each service whose file systems are not served."""
+    for name in status.unserved_file_services:
+        members = (one for one in status.file_services if one.name == name)
+        first = min(members, key=lambda one: (not one.problem, not one.needed))
+        title = f"{filesystems.service_title(name)} at {first.address}"
+        option = f" --service {name}" * (name != FS_DEFAULT)
+        if first.problem:
+            problem, _, hint = first.problem.partition("; ")
+            what, hint = f"has stopped: {problem}", hint or "check its log"
+        elif first.state == "standby":
+            what, hint = "runs but does not lead", "check its log, and its etcd"
+        else:
+            what, hint = "is offline", f"start `copygate fs serve{option}`, or check its log"
+        yield Problem(f"{title} {what}", hint, key=f"file service{option}")
 
 
 def _copysets(status: Status) -> Iterator[Problem]:

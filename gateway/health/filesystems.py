@@ -3,11 +3,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 
 from gateway.proto import daemons_pb2 as pb
 from gateway.units import format_period, format_size
+from gateway.volumes.attributes import FS_DEFAULT
 
 QUEUE_OLD_S = 300
 ETCD_WARNING = 7 / 8
@@ -143,22 +144,35 @@ def warnings(system: FileSystemHealth) -> Iterator[Finding]:
         yield what, "upgrade them, and mount again"
 
 
-def etcd_faults(space: EtcdSpace | None) -> Iterator[Finding]:
+def service_title(name: str) -> str:
+    return "the file metadata service" + f" {name}" * (name != FS_DEFAULT)
+
+
+def of_service(name: str, names: Collection[str]) -> str:
+    """Follows "file systems" in a message, if the cluster has other services than the default."""
+    return f" of the service {name}" if set(names) - {FS_DEFAULT} else ""
+
+
+def etcd_faults(space: EtcdSpace | None, whose: str = "") -> Iterator[Finding]:
     if space is not None and space.full:
-        yield f"file systems cannot grow: their etcd {_usage(space)}", ETCD_HINT
+        yield f"file systems{whose} cannot grow: their etcd {_usage(space)}", ETCD_HINT
 
 
-def all_warnings(systems: Iterable[FileSystemHealth], space: EtcdSpace | None) -> list[str]:
+def all_warnings(systems: Iterable[FileSystemHealth]) -> list[str]:
     """At most SHOWN of them are about single file systems."""
     found = ["; ".join(warning) for system in systems for warning in warnings(system)]
     if len(found) > SHOWN:
         found[SHOWN:] = [f"file systems have {len(found) - SHOWN} more warnings"]
+    return found
+
+
+def etcd_warnings(space: EtcdSpace | None, whose: str = "") -> Iterator[str]:
+    subject = f"the etcd of the file systems{whose}"
     if space is not None and space.problem:
-        found.append(f"the etcd of the file systems may fill up: {space.problem}")
+        yield f"{subject} may fill up: {space.problem}"
     if space is not None and not space.full and space.used >= ETCD_WARNING * space.limit:
         limit = f"they cannot grow beyond {space.limit / space.quota:.0%}"
-        found.append(f"the etcd of the file systems {_usage(space)}, and {limit}; {ETCD_HINT}")
-    return found
+        yield f"{subject} {_usage(space)}, and {limit}; {ETCD_HINT}"
 
 
 def _usage(space: EtcdSpace) -> str:

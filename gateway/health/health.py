@@ -336,39 +336,53 @@ def _file_service(service: FileServiceStatus) -> FileService:
         needed=service.needed,
         file_systems=report.file_systems if is_counted else None,
         mounts=report.mounts if is_counted else None,
+        name=report.name,
+        etcd=filesystems.etcd_of(report.health.etcd) if state == "leads" else None,
     )
 
 
 def _with_file_systems(found: Status, services: Sequence[FileServiceStatus]) -> Status:
     """Just after a failover the former leader can still be listed; the registered one counts."""
-    leaders = [one for one in services if one.online and one.report.leads]
-    leader = max(leaders, key=lambda one: one.needed, default=FileServiceStatus())
-    told, is_needed = leader.report.health, any(one.needed for one in services)
-    systems = tuple(map(filesystems.health_of, told.file_systems))
-    etcd = filesystems.etcd_of(told.etcd)
-    warnings = filesystems.all_warnings(systems, etcd)
-    is_outdated = bool(leaders) and not leader.report.HasField("health")
-    if is_needed and (is_outdated or any(one.earlier_version for one in services)):
-        warnings.append(
-            "the file metadata service is too old to report the errors of mounts; upgrade and "
-            "restart it"
-        )
-    is_unheard = any(one.unknown and not one.earlier_version for one in services)
+    systems: list[filesystems.FileSystemHealth] = []
+    warnings: list[str] = []
+    spaces, is_unchecked = [], False
+    names = sorted({one.report.name for one in services})
+    for name in names:
+        members = [one for one in services if one.report.name == name]
+        leaders = [one for one in members if one.online and one.report.leads]
+        leader = max(leaders, key=lambda one: one.needed, default=FileServiceStatus())
+        told, is_needed = leader.report.health, any(one.needed for one in members)
+        systems += map(filesystems.health_of, told.file_systems)
+        spaces.append(filesystems.etcd_of(told.etcd))
+        warnings += filesystems.etcd_warnings(spaces[-1], filesystems.of_service(name, names))
+        is_outdated = bool(leaders) and not leader.report.HasField("health")
+        if is_needed and (is_outdated or any(one.earlier_version for one in members)):
+            warnings.append(
+                "the file metadata service is too old to report the errors of mounts; upgrade and "
+                "restart it"
+            )
+        is_unheard = any(one.unknown and not one.earlier_version for one in members)
+        is_unchecked |= is_needed and (told.unchecked or is_unheard)
     return replace(
         found,
-        file_systems=systems,
-        file_systems_unchecked=is_needed and (told.unchecked or is_unheard),
-        file_systems_etcd=etcd,
-        warnings=(*found.warnings, *warnings),
+        file_systems=tuple(systems),
+        file_systems_unchecked=is_unchecked,
+        file_systems_etcd=max(
+            filter(None, spaces), key=lambda one: (one.full, one.used / one.quota), default=None
+        ),
+        warnings=(*found.warnings, *filesystems.all_warnings(systems), *warnings),
     )
 
 
 def _file_service_warnings(services: Sequence[FileService]) -> Iterator[str]:
-    is_led = any(service.state == "leads" for service in services)
+    led = {service.name for service in services if service.state == "leads"}
+    needed = {service.name for service in services if service.needed}
     for service in services:
-        name = f"the file metadata service at {service.address}"
-        if service.state == "offline" and is_led:
+        name = f"{filesystems.service_title(service.name)} at {service.address}"
+        if service.state == "offline" and service.name in led:
             yield f"{name} is offline: {service.problem or 'it cannot take over'}"
+        elif service.state == "offline" and service.name not in needed:
+            yield f"{name} is offline: {service.problem or 'it has no file systems'}"
         elif service.open and service.state != "offline":
             yield (
                 f"{name} is open: any process that reaches it can list, change and delete every "

@@ -242,10 +242,14 @@ class FileService:
     open: bool
     """It serves TCP without an identity."""
     needed: bool
-    """It has led last, and the cluster has file systems."""
+    """It has led last, and its service has file systems."""
     file_systems: int | None
     """Only the leader reports this and `mounts`."""
     mounts: int | None
+    name: str = "default"
+    """A leader and its standbys have the same one."""
+    etcd: EtcdSpace | None = None
+    """Only from a leader."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -316,9 +320,15 @@ class Status:
     file_systems_unchecked: bool = False
     """The MDS or the file metadata service has just begun to lead, and does not know them yet."""
     file_systems_etcd: EtcdSpace | None = None
+    """The fullest one, if the services have several."""
+
+    @property
+    def unserved_file_services(self) -> tuple[str, ...]:
+        """The names of the services that have file systems, and no leader."""
+        served = {one.name for one in self.file_services if one.state in {"leads", "unknown"}}
+        return tuple(sorted({one.name for one in self.file_services if one.needed} - served))
 
     @property
     def file_systems_wait(self) -> bool:
-        """Whether the cluster has file systems, and no service that serves them."""
-        is_served = any(one.state in {"leads", "unknown"} for one in self.file_services)
-        return not is_served and any(one.needed for one in self.file_services)
+        """Whether the cluster has file systems that no service serves."""
+        return bool(self.unserved_file_services)

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import builtins
-import contextlib
 from collections.abc import Sequence
 from threading import Event
 
@@ -12,11 +11,10 @@ from gateway import cancellation
 from gateway.base.progress import Monitor, ProgressCallback
 from gateway.base.session import Session
 from gateway.errors import InvalidArgumentError
-from gateway.fs import check, manage
+from gateway.fs import check, manage, move, services
 from gateway.fs import stage as staging
 from gateway.fs import trash as trashed
 from gateway.fs.layout import BLOCK
-from gateway.fs.link import BlockingLink, NoServiceError
 from gateway.fs.report import FileSystemInfo, info_of
 from gateway.proto import fs_pb2 as pb
 from gateway.units import parse_period, parse_size
@@ -41,15 +39,17 @@ class FileSystems:
         endpoint: str | None = None,
         region: str | None = None,
         stage: int | str | None = None,
+        service: str | None = None,
     ) -> FileSystemInfo:
         """Creates a file system whose root belongs to the calling user. Raises ExistsError.
 
         Its data is in a volume of `pool`, or in `data`: a directory or s3://BUCKET/PREFIX. With
-        `data`, up to `stage` bytes wait for their upload in a volume of `pool`.
+        `data`, up to `stage` bytes wait for their upload in a volume of `pool`. Its metadata is on
+        `service`, or else on the running service that has the fewest file systems.
         """
         wanted = manage.Place(data, endpoint, region, pool, stage).record(name)
         wanted.capacity, wanted.trash_s = _bytes(capacity), _seconds(trash)
-        with manage.creating(self._session, wanted) as (link, system):
+        with manage.creating(self._session, wanted, service) as (link, system):
             return manage.activate(link, system)
 
     def get(self, name: str) -> FileSystemInfo:
@@ -58,10 +58,9 @@ class FileSystems:
             return info_of(link.describe())
 
     def list(self) -> builtins.list[FileSystemInfo]:
-        """Lists the file systems that the caller may use."""
-        with contextlib.suppress(NoServiceError), BlockingLink(self._session, "") as link:
-            return [info_of(one) for one in link.call(list_file_systems=pb.Empty()).descriptions]
-        return []
+        """Lists the file systems that the caller may use. Those of a service that does not answer
+        have the state "unavailable". Raises UnavailableError if no service answers."""
+        return services.file_systems(self._session)
 
     @cancellation.operation
     def set(
@@ -100,6 +99,21 @@ class FileSystems:
             elif stage is not None:
                 staging.turn_off(self._session, link, Monitor(progress, cancel))
             return info_of(link.call(configure=change).descriptions[0])
+
+    @cancellation.operation
+    def move(
+        self,
+        name: str,
+        service: str,
+        *,
+        progress: ProgressCallback | None = None,
+        cancel: Event | None = None,
+    ) -> FileSystemInfo:
+        """Moves a file system's metadata to another service. Raises BusyError if it is mounted.
+
+        After an interruption, it is whole on one of the two services. The call can be repeated.
+        """
+        return move.move(self._session, name, service, Monitor(progress, cancel))
 
     def take_over(self, name: str, *, if_uuid: str | None = None) -> FileSystemInfo:
         """Lets this copy of a cluster change the objects, and fences their former owner.

@@ -27,13 +27,13 @@ def handlers(context: Context, shared: Shared) -> dict[str, Handler]:
         for report in sorted(shared.gateways(SILENCE_S), key=lambda one: one.gateway):
             known = report.installation if report.HasField("installation") else None
             add(kind="iscsi", name=report.gateway, installation=known)
-        for service in context.file_services.describe(None):
+        for service in context.file_services.describe({}):
             add(kind="fs", name=service.report.address, installation=service.report.installation)
         return Reply(response)
 
     async def report_file_service(request: Any, _: bytes, peer: Peer) -> Reply:
         request.plain = is_plain(peer)
         context.file_services.note(request)
-        return Reply(ReportFileServiceResponse())
+        return Reply(ReportFileServiceResponse(knows_names=True))
 
     return {"ListDaemons": list_daemons, "ReportFileService": report_file_service}

@@ -116,7 +116,7 @@ def _health(status: Status) -> list[Metric]:
             ),
             (
                 "file_service_available",
-                "0 if the cluster has file systems and no service that serves them.",
+                "0 if a file metadata service has file systems and no leader.",
                 int(not status.file_systems_wait),
             ),
             (

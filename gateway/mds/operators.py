@@ -157,8 +157,8 @@ class Operators:
                 session.transport.CopyFrom(transport)
         self._since.note(response.copysets, context.now_us() // 1_000_000)
         response.version = self._version
-        leader = await context.store.run(file_services.registered)
-        response.file_services.extend(context.file_services.describe(leader))
+        leaders = await context.store.run(file_services.registered)
+        response.file_services.extend(context.file_services.describe(leaders))
         for address, problem in self._members().items():
             response.etcd.add(address=address, problem=problem or None)
         if not context.age.fit:

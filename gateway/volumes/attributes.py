@@ -12,8 +12,17 @@ from gateway.volumes.names import volume_path
 
 FS_WANTED = "fs-service-wanted"
 """A client sets this attribute to ask `copygate up` for a file metadata service."""
+FS_DEFAULT = "default"
+"""The name of the file metadata service that was not given one."""
+FS_SERVICE, FS_CEILINGS, FS_PLACEMENT = "fs-service", "fs-ceilings", "fs-placement/"
+"""Keys in /filesystems. The last one precedes the name of a file system."""
 Values = Mapping[str, bytes | None]
 """None stands for a key that does not exist."""
+
+
+def fs_key(kind: str, service: str) -> str:
+    """The key of FS_SERVICE or FS_CEILINGS for the file metadata service with this name."""
+    return kind if service == FS_DEFAULT else f"{kind}/{service}"
 
 
 class Attributes:

@@ -208,7 +208,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: No file metadata service leads; programs that use file systems wait
+          summary: A file metadata service has no leader; programs that use its file systems wait
           action: "Run `copygate status` to see the cause, and start the service."
       - alert: CopygateFileServiceSlow
         # Other operations, such as those on locks, can wait for another mount.

@@ -19,6 +19,22 @@ def test_history_is_consistent_across_kills(stack):
         assert "killed" in campaign.assert_consistent()
 
 
+def test_histories_on_two_services_are_consistent_while_one_is_dead(stack):
+    class Small(Campaign):
+        mount_options = ((), ())
+
+    workloads = ["overwrite", "append", "names"]
+    with (
+        Small(stack, workloads, service="a") as first,
+        Small(stack, workloads, service="b") as other,
+    ):
+        with first.service_down():
+            other.work(25)
+        first.work(25)
+        first.assert_consistent(move_to="b")
+        other.assert_consistent()
+
+
 def test_failed_writes_do_not_appear_later(stack):
     with Campaign(stack, WRITERS) as campaign:
         for _ in range(2):

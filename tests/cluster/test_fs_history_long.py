@@ -83,6 +83,20 @@ def test_failed_writes_do_not_appear_after_a_restart(stack, seed):
         assert "ENOSPC" in campaign.assert_consistent()
 
 
+def test_histories_on_two_services_are_consistent_across_kills(stack):
+    with (
+        Campaign(stack, EVERYTHING + NEW_FILES, service="a") as first,
+        Campaign(stack, EVERYTHING + NEW_FILES, SEED + 1, service="b") as second,
+    ):
+        for dead, alive in ((first, second), (second, first)):
+            with dead.service_down():
+                alive.work(50)
+            dead.kill_mount()
+            dead.work(50)
+        assert "killed" in first.assert_consistent(move_to="b")
+        assert "killed" in second.assert_consistent()
+
+
 @pytest.mark.parametrize("defect", DEFECTS)
 def test_planted_defect_is_found(stack, defect):
     workload, check, code = DEFECTS[defect]

@@ -110,6 +110,17 @@ def test_the_trash_gives_way_to_volumes_and_other_file_systems(shares):
     shares.assert_clean("old")
 
 
+def test_the_trash_gives_way_to_a_file_system_of_another_service(stack, tmp_path):
+    with small_disk(tmp_path / "small", "40m") as disk, Shares(stack) as shares:
+        for name in ("old", "new"):
+            shares.service("--service", name).start()
+            shares.fs("create", name, "--service", name, "--data", disk / "objects")
+        old, new, data = shares.mount("old"), shares.mount("new"), random.randbytes(32 * MIB)
+        discard(old, 3, 8 * MIB)
+        (new / "large").write_bytes(data)
+        assert same((new / "large").read_bytes(), data)
+
+
 def test_a_write_to_a_full_directory_waits_for_the_trash_only(shares, tmp_path):
     with small_disk(tmp_path / "small", "40m") as disk:
         shares.fs("create", "objects", "--data", disk / "objects")

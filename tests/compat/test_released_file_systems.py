@@ -7,7 +7,7 @@ import pytest
 from compat import file_tree
 from compat.releases import BUILD_TIMEOUT_S, RELEASES, enable_mounts
 from support.fs import Shares, needs_fuse
-from support.process import ProcessError
+from support.process import ProcessError, says
 from support.s3_faults import S3
 
 pytestmark = [
@@ -74,3 +74,31 @@ def test_old_mount_works_on_new_file_system_unless_it_is_staged(release, stack, 
         for options in ((), ("--read-only",)):
             with pytest.raises(ProcessError, match="upgrade Copygate"):
                 old.mount("staged", *options)
+
+
+def test_old_programs_work_on_the_default_service_and_are_refused_elsewhere(release, stack):
+    with Shares(stack, program=release.copygate) as old, Shares(stack) as new:
+        service = old.service().start()
+        old.fs("create", "first")
+        survivor = old.mount("first")
+        new.service("--service", "b", name="b").start()
+        for words in (("create", "first2", "--service", "b"), ("move", "first", "b")):
+            assert "too old" in new.fs(*words, status=None)["error"]["message"]
+
+        assert service.stop() == 0
+        service.argv[0] = new.program
+        service.start()
+        new.fs("create", "first", "--service", "b", status=4)
+        new.fs("create", "second", "--service", "b")
+        assert_mounts_share(survivor, old.mount("first"))
+        with pytest.raises(ProcessError, match="upgrade Copygate"):
+            old.mount("second")
+        for words in (("create", "second"), ("delete", "second", "--yes"), ("list",)):
+            assert "upgrade Copygate" in old.fs(*words, status=None)["error"]["message"]
+
+        for name, reason in ((service.name, "too old"), ("b", "another --etcd-prefix")):
+            for running in (service, *new.services):
+                running.stop()
+            refused = old.service(name=name)
+            refused.launch()
+            assert (refused.wait() != 0, says(refused.log, reason)) == (True, True)

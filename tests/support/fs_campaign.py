@@ -46,12 +46,16 @@ def start_worker(exits, log, module, *arguments):
 
 class Campaign:
     """Each of the `workloads` runs on each mount, but one mount appends without a local reader.
-    `defect` is Python code that the service and the mounts run first."""
+    `defect` is Python code that the service and the mounts run first. Campaigns that each name a
+    `service` can share a stack."""
 
     create_options = ()
     mount_options = ((), (), ())
 
-    def __init__(self, stack, workloads, seed=SEED, defect=None):
+    def __init__(self, stack, workloads, seed=SEED, defect=None, *, service=None):
+        self._name, self._own = service or "shared", ("--service", service) if service else ()
+        self._logs = stack.folder / f"history-{service}" if service else stack.folder
+        self._logs.mkdir(exist_ok=True)
         self._workloads, self._seed, self._defect = workloads, seed, defect
         self._rng, self._start = random.Random(seed), time.monotonic()
         self._exits = contextlib.ExitStack()
@@ -61,10 +65,11 @@ class Campaign:
     def __enter__(self):
         with self._exits:
             self._exits.enter_context(self._shares)
-            self._service = self._shares.service("--lease", f"{LEASE_S}s").start()
-            self._shares.fs("create", "shared", "--trash", "none", *self.create_options)
+            options, name = ("--lease", f"{LEASE_S}s", *self._own), "-".join(self._own[1:])
+            self._service = self._shares.service(*options, name=name).start()
+            self._shares.fs("create", self._name, "--trash=none", *self._own, *self.create_options)
             self._points = [
-                self._shares.mount("shared", "--cache-seconds=1", *options)
+                self._shares.mount(self._name, "--cache-seconds=1", *options)
                 for options in self.mount_options
             ]
             self._daemons = [self._service, *self._shares.mounts.values()]
@@ -108,7 +113,7 @@ class Campaign:
 
     def _launch(self, workload, mount, point):
         number = len(self._workers)
-        log = self._shares.stack.folder / f"{workload}-{number}.history"
+        log = self._logs / f"{workload}-{number}.history"
         arguments = workload, number, self._seed, point, self._start
         self._mount_of[log] = mount
         self._workers[log] = start_worker(self._exits, log, "fs_workloads", *arguments)
@@ -139,6 +144,12 @@ class Campaign:
         self._service.kill()
         self._service.start()
 
+    @contextlib.contextmanager
+    def service_down(self):
+        self._service.kill()
+        yield
+        self._service.start()
+
     def kill_mount(self, *, with_service=False):
         with self._mount_killed() as daemon:
             if with_service:
@@ -164,18 +175,24 @@ class Campaign:
     @contextlib.contextmanager
     def full(self):
         with self._op("fill"):
-            self._shares.fs("set", "shared", "--capacity", "1M")
+            self._shares.fs("set", self._name, "--capacity", "1M")
             yield
-            self._shares.fs("set", "shared", "--capacity", "1T")
+            self._shares.fs("set", self._name, "--capacity", "1T")
 
-    def finish(self):
-        """Stops the workers. Returns the history and its faults."""
+    def finish(self, move_to=None):
+        """Stops the workers. Returns the history and its faults. With `move_to`, the final content
+        is read from that service."""
         for worker in self._workers.values():
             worker.stdin.close()
         for log in self._workers:
             self._collect(log)
         self._settle()
-        fresh = self._shares.mount("shared", "--cache-size=none")
+        if move_to is not None:
+            for point in self._points:
+                assert self._shares.mounts[point].stop() == 0
+            assert self._shares.fs("move", self._name, move_to)["service"] == move_to
+            self._service.kill()
+        fresh = self._shares.mount(self._name, "--cache-size=none")
         log = self._launch("audit", len(self._points), fresh)
         stored = " ".join(op.path for op in of_kind(self._history, "store"))
         self._workers[log].communicate(stored.encode(), LIMIT_S)
@@ -192,11 +209,11 @@ class Campaign:
         """Runs after the workers have ended, and before a new mount reads everything."""
 
     def _assert_clean(self):
-        self._shares.assert_clean("shared")
+        self._shares.assert_clean(self._name)
 
-    def assert_consistent(self):
+    def assert_consistent(self, move_to=None):
         """Returns the errors that the workers have met."""
-        history, faults = self.finish()
+        history, faults = self.finish(move_to)
         print(
             f"seed {self._seed}: {len(history)} operations, {Counter(op.error for op in history)}"
         )

@@ -84,6 +84,7 @@ OTHERWISE = {
     "copyset transfer": ("chaos", '"copyset", "transfer"'),
     "fs check, filesystems.check": ("fs", 'fs("check"'),
     "fs create, filesystems.create": ("fs", 'fs("create"'),
+    "fs move, filesystems.move": ("fs", 'fs("move"'),
     "fs mount": ("fs", '"fs", "mount"'),
     "fs serve": ("fs", '"fs", "serve"'),
     "fs set, filesystems.set": ("fs", 'fs("set"'),

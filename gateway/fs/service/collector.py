@@ -98,6 +98,8 @@ class Collector:
         try:
             await work
             self._problems.pop((name, what), None)
+        except systems.AbsentError:  # it was deleted or has begun to move
+            return
         except (CopygateError, OSError, ValueError) as error:
             if self._problems.get((name, what)) != str(error):
                 log.error("cannot %s %s: %s", what, name, error)

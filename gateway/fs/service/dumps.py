@@ -55,12 +55,12 @@ class Dumps:
         dump.silent_s = 0
         if request.step == pb.Dump.END:
             del self._dumps[request.id]
-        async with dump.lock:
-            if request.step in (pb.Dump.HOLD, pb.Dump.END):
-                _release(dump)
-                return pb.Response()
-            response = await asyncio.to_thread(self._read, dump, request)
         try:
+            async with dump.lock:
+                if request.step in (pb.Dump.HOLD, pb.Dump.END):
+                    _release(dump)
+                    return pb.Response()
+                response = await asyncio.to_thread(self._read, dump, request)
             for described in response.descriptions:
                 staging.admit(described.file_system, caller_format)
         except OSError:
@@ -89,12 +89,13 @@ class Dumps:
                 raise refusal(errno.EINVAL)
             txn = seal.SealedTransaction(ViewTransaction(dump.db), seal.Damage())
             tree = Tree(txn, systems.find(txn, dump.file_system))
-            return systems.describe(tree) if request.step == pb.Dump.BEGIN else _page(tree, request)
+            return systems.describe(tree) if request.step == pb.Dump.BEGIN else page(tree, request)
         except sqlite3.Error as error:
             raise StorageError(f"cannot read the metadata store: {error}") from error
 
 
-def _page(tree: Tree, request: pb.Dump) -> pb.Response:
+def page(tree: Tree, request: pb.Dump) -> pb.Response:
+    """Some records of one space."""
     if request.space not in systems.SPACES:
         raise refusal(errno.EINVAL)
     space, response, size = Space(request.space), pb.Response(), 0

@@ -21,6 +21,8 @@ STORE_BATCH = 1000
 """So many files are purged before it shows whether the metadata store is still short."""
 PATIENCE_MS = 10_000
 """A write waits so long for space of an unknown or insufficient amount."""
+SHARED_PATIENCE_MS = 30_000
+"""And so long for other services, which evict their trash in several rounds of measuring."""
 SETTLE_NS = 2 * 10**9
 """Freed space can take so long to show in the pool."""
 
@@ -44,9 +46,12 @@ def place_of(system: pb.FileSystem) -> str:
     return system.place or system.data or f"pool {system.pool or 'default'}"
 
 
-def make_room(tree: Tree, request: pb.MakeRoom) -> pb.Response:
+def make_room(tree: Tree, request: pb.MakeRoom, *, is_shared: bool = False) -> pb.Response:
     """Evicts trash for writes that have found their place full. `next` is set if the caller should
-    ask again at once; otherwise it tries to write. Raises ENOSPC if that is hopeless."""
+    ask again at once; otherwise it tries to write. Raises ENOSPC if that is hopeless.
+
+    `is_shared`: other services may have trash there, which they evict by themselves.
+    """
     trees = _sharing(tree.txn, place_of(tree.system))
     trashed = sum(one.totals.trashed.stored for one in trees)
     if not request.bytes:
@@ -54,6 +59,8 @@ def make_room(tree: Tree, request: pb.MakeRoom) -> pb.Response:
     if _evict_bytes(trees, max(request.bytes, EVICT_MIN, trashed // 10)):
         return pb.Response(next=b"more")
     is_enough = trashed or sum(map(_coming, trees)) >= request.bytes
+    if is_shared and tree.system.place and request.waited_ms < SHARED_PATIENCE_MS:
+        return pb.Response()
     if not is_enough and not (request.waited_ms < PATIENCE_MS and any(map(_may_free, trees))):
         raise refusal(errno.ENOSPC)
     return pb.Response()

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import errno
 import stat
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any
 
@@ -28,8 +28,10 @@ from gateway.fs.service import (
 from gateway.fs.service.access import Access, Right
 from gateway.fs.service.dumps import Dumps
 from gateway.fs.service.leases import Leases, changed_names
+from gateway.fs.service.moves import Moves
+from gateway.fs.service.placements import Placements
 from gateway.fs.service.sessions import Mount, Sessions, once
-from gateway.fs.service.tree import Tree, refusal
+from gateway.fs.service.tree import Tree, postponement, refusal
 from gateway.mds.store import Transaction
 from gateway.mds.store.sqlite import SqliteStore
 from gateway.proto import fs_pb2 as pb
@@ -66,12 +68,10 @@ WITHOUT_SESSION: dict[str, Operation] = {
     "describe": systems.describe,
     "configure": systems.configure,
     "load": systems.load,
-    "destroy": systems.destroy,
     "list_trash": trash.list_entries,
     "restore": trash.restore,
     "expire": trash.expire,
     "leave_out": trash.leave_out,
-    "make_room": expiry.make_room,
     "reclaimed": reclaim.reclaimed,
     "set_stage": staging.configure,
     "retire_stage": staging.retire,
@@ -83,6 +83,7 @@ _NEED_SESSION = {*_OF_ANY_MOUNT, *CHANGES, "take_turn"}
 _ONLY_READ = {*_OF_ANY_MOUNT, "close_session", "list_trash", "dump"}
 _WITH_STAGE = {"commit", "compact", "move_staged"}
 _AUDITED = {"create_file_system", "configure", "set_stage", "open_session", "restore", "expire"}
+_AUDITED_STEPS = {pb.MoveStep.LEAVE, pb.MoveStep.ARRIVE, pb.MoveStep.HAND_OVER}
 
 
 def _needed(kind: str, argument: Any) -> Right:
@@ -93,7 +94,7 @@ def _needed(kind: str, argument: Any) -> Right:
 
 
 class Requests:
-    """`publish` names the service in the directory of a new file system."""
+    """For one term."""
 
     def __init__(
         self,
@@ -101,13 +102,16 @@ class Requests:
         sessions: Sessions,
         dumps: Dumps,
         access: Access,
-        publish: Callable[[str], Awaitable[None]],
+        *,
+        placements: Placements,
+        moves: Moves,
     ) -> None:
         self._store = store
         self._sessions = sessions
         self._dumps = dumps
         self._access = access
-        self._publish = publish
+        self._placements = placements
+        self.moves = moves
         self._leases = Leases(sessions)
         self._turns = turns.Turns(sessions)
         self._waiters = locks.Waiters()
@@ -117,7 +121,7 @@ class Requests:
         """Raises OSError, and what the store and the MDS raise."""
         name, argument = request.file_system, getattr(request, kind)
         if kind == "list_file_systems":
-            return await self._list(peer)
+            return await self._list(request, peer)
         if await self._access.right(peer, name) < (needed := _needed(kind, argument)):
             access = "write access" if needed is Right.WRITE else "access"
             reason = f"this identity has no {access} to {registry.DIRECTORY}/{name[:64]}"
@@ -127,12 +131,37 @@ class Requests:
         if mount is None or mount.file_system != name:
             if kind in _NEED_SESSION:
                 return pb.Response(condition=pb.Response.SESSION_ENDED)
-            response = await self._without_session(kind, request, argument)
-            health.add(response.descriptions, self._sessions.of(name))
-            if kind in _AUDITED or request.claim.take_over:
+            try:
+                if kind in ("open_session", "describe"):
+                    self._placements.admit(name)
+                response = await self._without_session(kind, request, argument)
+            except systems.AbsentError as error:
+                return await self._redirect(request, error)
+            self._complete(response, self._sessions.of(name))
+            if kind in _AUDITED or request.claim.take_over or request.move.step in _AUDITED_STEPS:
                 self._access.record(peer, f"fs.{kind}", name)
             return response
         return await self._in_session(kind, request, argument, mount)
+
+    async def _redirect(self, request: pb.Request, error: systems.AbsentError) -> pb.Response:
+        if other := await self._placements.elsewhere(request.file_system):
+            where = f"the file system {request.file_system} is on the metadata service {other}"
+            if not request.follows:
+                raise refusal(errno.ENOSYS, f"{where}; upgrade Copygate on this machine")
+            return pb.Response(condition=pb.Response.ELSEWHERE, message=where)
+        if isinstance(error, systems.MovingError):
+            raise postponement(str(error.strerror))
+        raise error
+
+    def _complete(self, response: pb.Response, mounts: Iterable[Mount]) -> None:
+        for described in response.descriptions:
+            described.service = self._placements.service
+            if other := self._placements.hidden.get(described.file_system.name):
+                described.health.problems.add(
+                    cause=f"the service {other} has another file system with this name",
+                    hint="back up that file system, delete it, and restore it with a new name",
+                )
+        health.add(response.descriptions, mounts)
 
     async def _in_session(
         self, kind: str, request: pb.Request, argument: Any, mount: Mount
@@ -220,6 +249,9 @@ class Requests:
             if kind == "configure" and argument.end_sessions:
                 for mount in self._sessions.of(name):
                     await self._sessions.end(mount.record.id)
+        elif kind == "make_room":
+            make_room = partial(expiry.make_room, is_shared=self._placements.is_shared)
+            response = await self._run(request, make_room, argument)
         elif kind == "open_session":
             response = await self._sessions.open(name, argument, request.format)
         elif kind == "move_staged":
@@ -231,12 +263,22 @@ class Requests:
             response = await self._work(request)
         elif kind == "dump":
             response = await self._dumps.serve(name, argument, request.format)
-        elif kind == "create_file_system":
-            registry.directory_of(name)
-            argument.name = name
-            system = await self._store.run(lambda txn: systems.create(txn, argument))
-            await self._publish(name)
-            response.descriptions.add(file_system=system)
+        else:
+            response = await self._about_placement(kind, request, argument)
+        return response
+
+    async def _about_placement(self, kind: str, request: pb.Request, argument: Any) -> pb.Response:
+        name, response = request.file_system, pb.Response()
+        if kind == "create_file_system":
+            argument.name = registry.checked_name(name, "file system")
+            response.descriptions.add(file_system=await self._placements.create(argument))
+        elif kind == "destroy":
+            if not (response := await self._run(request, systems.destroy, argument)).next:
+                await self._placements.update(name)
+        elif kind == "has_room":
+            await self._store.run(systems.require_room)
+        elif kind == "move":
+            response = await self.moves.answer(name, argument)
         return response
 
     async def _run(self, request: pb.Request, operation: Operation, argument: Any) -> pb.Response:
@@ -262,26 +304,31 @@ class Requests:
             del response.garbage[:]
         return response
 
-    async def _list(self, peer: Peer) -> pb.Response:
+    async def _list(self, request: pb.Request, peer: Peer) -> pb.Response:
         def read(txn: Transaction) -> list[pb.Description]:
-            found = systems.everything(txn)
+            found = filter(systems.is_held, systems.everything(txn))
             return [systems.describe(Tree(txn, system)).descriptions[0] for system in found]
 
         if not self._access.admits(peer):
             return pb.Response(condition=pb.Response.DENIED, message="the caller has no identity")
+        if not request.follows and await self._placements.has_others():
+            reason = "the cluster has several file metadata services"
+            raise refusal(errno.ENOSYS, f"{reason}; upgrade Copygate on this machine")
         response = pb.Response()
         for described in await self._store.run(read):
             if await self._access.right(peer, described.file_system.name):
                 response.descriptions.append(described)
-        health.add(response.descriptions, self._sessions.mounts.values())
+        self._complete(response, self._sessions.mounts.values())
         return response
 
 
 def _transaction(
     request: pb.Request, operation: Operation, argument: Any, txn: Transaction
 ) -> pb.Response:
-    tree = Tree(txn, systems.find(txn, request.file_system), request.now_ns, request.session)
-    if not request.HasField("describe"):
+    describes = request.HasField("describe")
+    system = systems.find(txn, request.file_system, to_describe=describes)
+    tree = Tree(txn, system, request.now_ns, request.session)
+    if not describes:
         staging.admit(tree.system, request.format)
     response = operation(tree, argument)
     tree.finish()

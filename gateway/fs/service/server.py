@@ -38,6 +38,8 @@ from gateway.fs.service.collector import Collector
 from gateway.fs.service.dumps import Dumps
 from gateway.fs.service.etcd_meter import Meter
 from gateway.fs.service.etcd_quota import EtcdQuota
+from gateway.fs.service.moves import Moves
+from gateway.fs.service.placements import Placements
 from gateway.fs.service.requests import Requests
 from gateway.fs.service.residence import Residence
 from gateway.fs.service.sessions import Sessions
@@ -57,6 +59,7 @@ from gateway.rpc.etcd import EtcdConfig
 from gateway.rpc.server import BaiduServer, ServerLimits
 from gateway.rpc.service import Peer, Reply, methods_of
 from gateway.security.identity import Identity
+from gateway.volumes.attributes import FS_DEFAULT
 
 log = logging.getLogger("gateway.fs")
 
@@ -88,6 +91,12 @@ class Settings:
     group: str | None = None
     metrics: Endpoint | None = None
     etcd_quota: int = 0
+    service: str = FS_DEFAULT
+
+    @property
+    def own_prefix(self) -> str:
+        """Services with different names never share an election or a store in etcd."""
+        return self.etcd_prefix + f".{self.service}" * (self.service != FS_DEFAULT)
 
 
 class Server:
@@ -101,6 +110,7 @@ class Server:
         self._serving: tuple[SqliteStore, Requests, str, Witness] | None = None
         is_open = settings.listen is not None and settings.identity is None
         report = FileServiceReport(open=is_open, data=bytes(settings.data).decode(errors="replace"))
+        report.name = settings.service
         self.reporter = Reporter(cluster, report)
         self.addresses: list[str] = []
         self.page = Page()
@@ -110,10 +120,10 @@ class Server:
         self._quota: EtcdQuota | None = None
         self.residence: Residence | None = None
         if settings.etcd is not None:
-            config = MdsConfig(store=self._path, etcd_prefix=settings.etcd_prefix)
+            config = MdsConfig(store=self._path, etcd_prefix=settings.own_prefix)
             self.election = EtcdElection(config, settings.etcd, lambda: self.addresses[-1])
             self._quota = EtcdQuota(Meter(self.election, settings.etcd_quota))
-            self.residence = Residence(settings.data, self.election, settings.etcd_prefix)
+            self.residence = Residence(settings.data, self.election, settings.own_prefix)
 
     async def handle(self, request: Any, _attachment: bytes, peer: Peer) -> Reply:
         """The handler of FileService.Call."""
@@ -155,7 +165,7 @@ class Server:
             return await requests.answer(kind, request, peer)
         deadline_s = time.monotonic() + PENDING_S
         while time.monotonic() < deadline_s:
-            if not (quota.is_behind and (request.sequence or kind in _PACED)):
+            if not (quota.is_behind and (request.sequence or _is_paced(kind, request))):
                 try:
                     return await requests.answer(kind, request, peer)
                 except (PendingError, StorageError) as error:
@@ -197,6 +207,7 @@ class Server:
             await self.residence.record()
         ours = pb.Registration(
             service=await store.run(store_identity.cluster_uuid),
+            name=self._settings.service,
             addresses=self.addresses,
             metrics=self.reporter.report.metrics,
             open=self.reporter.report.open,
@@ -234,16 +245,25 @@ class Server:
             if self.residence
             else home.of_directory(self._settings.data)
         )
+        if self._settings.service != FS_DEFAULT:
+            await witness.patiently(self.reporter.require_names)
         await witness.begin(here, replace=self._settings.replace, accept=accept)
+        placements = Placements(self._cluster, store, witness, sessions)
+        await witness.patiently(placements.begin)
+        await witness.register()
         self._settings = replace(self._settings, replace=False, accept_old_copy=False)
         store.quota = quota = self._quota
-        requests = Requests(store, sessions, dumps, self._access, witness.announce)
+        moves = Moves(self._cluster, store, witness, placements, dumps)
+        requests = Requests(
+            store, sessions, dumps, self._access, placements=placements, moves=moves
+        )
         self._serving = store, requests, witness.registration.service, witness
         self.reporter.set_leading(True)
         log.info("serving file systems at %s", " and ".join(self.addresses))
         try:
             collector = Collector(store, sessions, dumps, self._cluster, quota)
-            await _together(witness.run(), *collector.tasks(), *([quota.run()] if quota else []))
+            work = witness.run(), placements.run(), moves.run(quota), *collector.tasks()
+            await _together(*work, *([quota.run()] if quota else []))
         finally:
             sessions.close()
 
@@ -255,6 +275,8 @@ class Server:
                 report.file_systems = len(found)
                 report.mounts = sum(len(one.sessions) for one in found)
                 report.health.CopyFrom(health.summary(found))
+                if self._serving is not None:
+                    report.health.file_systems.extend(self._serving[1].moves.problems())
                 if self._quota is not None and (space := self._quota.describe()) is not None:
                     report.health.etcd.CopyFrom(space)
 
@@ -265,7 +287,7 @@ class Server:
     async def _descriptions(self) -> Sequence[pb.Description] | None:
         if self._serving is None:
             return None
-        request = pb.Request(list_file_systems=pb.Empty())
+        request = pb.Request(list_file_systems=pb.Empty(), follows=True)
         return (await self._serving[1].answer("list_file_systems", request, Peer())).descriptions
 
 
@@ -326,6 +348,10 @@ def _settle(revision: int, residence: Residence | None, txn: Transaction) -> Ter
     if residence is not None:
         residence.lead(txn)
     return Terms(txn)
+
+
+def _is_paced(kind: str, request: pb.Request) -> bool:
+    return kind in _PACED or request.move.step in (pb.MoveStep.LOAD, pb.MoveStep.SETTLE)
 
 
 def _errno_of(error: Exception) -> int:

@@ -176,9 +176,9 @@ def _bounded(health: pb.MountHealth) -> pb.MountHealth:
 
 
 def _remove(txn: Transaction, mount: Mount) -> None:
-    if txn.get(Space.FS_SYSTEMS, mount.file_system.encode()) is None:
+    if (system := systems.record(txn, mount.file_system)) is None:
         return
-    tree, key = Tree(txn, systems.find(txn, mount.file_system)), u64(mount.record.id)
+    tree, key = Tree(txn, system), u64(mount.record.id)
     if (value := tree.get(Space.FS_SESSIONS, key)) is not None:
         tree.abandon(reservations.spans(pb.Session.FromString(value).reserved))
         tree.delete(Space.FS_SESSIONS, key)

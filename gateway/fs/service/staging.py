@@ -38,7 +38,7 @@ def admit(system: pb.FileSystem, caller_format: int) -> None:
 
 def is_foreign(txn: Transaction) -> bool:
     """Whether the store has the volumes of a cluster's metadata server."""
-    return any(not key.startswith(FENCE) for key, _ in txn.scan(Space.FILES, limit=1))
+    return any(not key.startswith(b"fs-") for key, _ in txn.scan(Space.FILES, limit=1))
 
 
 def configure(tree: Tree, request: pb.SetStage) -> pb.Response:
@@ -57,7 +57,7 @@ def configure(tree: Tree, request: pb.SetStage) -> pb.Response:
                 f"a mount of an earlier release is at {', '.join(old[:4])}; unmount it first",
             )
         system.stage_id = request.id
-        tree.txn.put(Space.FILES, FENCE + u32(system.id), b"")
+        put_fence(tree)
     system.stage_bytes = request.bytes
     tree.save_system()
     return pb.Response()
@@ -73,6 +73,11 @@ def retire(tree: Tree, _: object = None) -> pb.Response:
         tree.save_system()
         lift_fence(tree)
     return pb.Response()
+
+
+def put_fence(tree: Tree) -> None:
+    if tree.system.stage_id:
+        tree.txn.put(Space.FILES, FENCE + u32(tree.system.id), b"")
 
 
 def lift_fence(tree: Tree) -> None:

@@ -67,7 +67,7 @@ def _change_file(request: Any) -> Rule:
 
 def _set_attributes(request: Any) -> Rule:
     """The file metadata service records its progress several times a second."""
-    keys = [request.fileName, *(attribute.key for attribute in request.change)]
+    keys = [request.fileName, *(attribute.key.partition("/")[0] for attribute in request.change)]
     is_progress = keys == ["/filesystems", "fs-service", "fs-ceilings"]
     return replace(_change_file(request), audited=not is_progress)
 

@@ -126,7 +126,7 @@ def _narrow_file_services(scope: Scope, status: cl.ClusterStatusResponse) -> Non
         status.ClearField("file_services")
     for report in (service.report for service in status.file_services):
         for field, _ in report.ListFields():
-            if field.name not in {"address", "leads", "health"}:
+            if field.name not in {"name", "address", "leads", "health"}:
                 report.ClearField(field.name)  # type: ignore[arg-type]
         _keep(
             report.health.file_systems, lambda one: allows(scope, f"{top}/{one.name}", write=False)

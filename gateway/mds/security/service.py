@@ -164,8 +164,8 @@ class SecurityService:
                 name = next(iter(state.addresses), "(the leader)")
                 state.not_ready.add(kind="mds", name=name, reason=NO_IDENTITY)
             state.not_ready.extend(self._readiness.not_ready(await self._store.run(Records.read)))
-            leader = await self._store.run(file_services.registered)
-            state.not_ready.extend(file_services_not_ready(self._files.describe(leader)))
+            leaders = await self._store.run(file_services.registered)
+            state.not_ready.extend(file_services_not_ready(self._files.describe(leaders)))
         return state
 
     async def _set_policy(self, request: sec.SetPolicyRequest, _: Peer) -> Message:

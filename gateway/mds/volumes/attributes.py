@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from gateway.mds.store import Space, Transaction, u64
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.store.seal import DamagedRecordError
-from gateway.mds.volumes import tree
+from gateway.mds.volumes import file_services, tree
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import attributes_pb2 as at
 from gateway.proto import nameserver2_pb2 as ns
@@ -49,6 +49,7 @@ def change(txn: Transaction, caller: Caller, request: at.SetAttributesRequest) -
         expected = attribute.value if attribute.HasField("value") else None
         if txn.get(Space.ATTRIBUTES, base + attribute.key.encode()) != expected:
             return False
+    file_services.check_change(txn, request)
     # A change that removes a key is usually a step towards freeing space. One that replaces values
     # by others of their size needs none, and file systems depend on it.
     removes = not all(one.HasField("value") for one in request.change)

@@ -52,7 +52,9 @@ def status_of(scope=None, **fields):
     services = FileServices(lambda: 0)
     if fields:
         services.note(FileServiceReport(address="a:1", data="/secret", leads=True, **fields))
-    report = cl.ClusterStatusResponse(file_services=services.describe(LEADER), serves_links=True)
+    report = cl.ClusterStatusResponse(
+        file_services=services.describe({"default": LEADER}), serves_links=True
+    )
     if scope is not None:
         narrow_status([SimpleNamespace(path=scope, write=False)], report)
     return health.describe(report, "", {})

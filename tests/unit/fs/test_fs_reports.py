@@ -22,7 +22,7 @@ class Mds:
 
     def verdict(self, leader=LEADER):
         """The states, whether there is a fault, and whether `cluster secure` has to wait."""
-        found = self.services.describe(leader)
+        found = self.services.describe({"default": leader} if leader else {})
         status = health.describe(cl.ClusterStatusResponse(file_services=found), "", {})
         states = [one.state for one in status.file_services]
         return states, any(faults.of_file_services(status)), any(file_services_not_ready(found))
@@ -53,3 +53,25 @@ def test_earlier_version_is_no_fault_but_may_be_open():
     mds.now_ms += SILENCE_MS
     assert mds.verdict(Registration(addresses=["a:1"])) == (["unknown"], False, True)
     assert mds.verdict(Registration(addresses=["unix:/a"])) == (["unknown"], False, False)
+
+
+def test_each_named_service_needs_its_own_leader():
+    mds = Mds()
+    leaders = {"default": LEADER, "b": Registration(name="b", addresses=["b:1"], mark=b"mark")}
+
+    def status():
+        found = mds.services.describe(leaders)
+        return health.describe(cl.ClusterStatusResponse(file_services=found), "", {})
+
+    mds.hear("a:1", leads=True, health={"file_systems": [{"name": "x", "stuck_slices": 1}]})
+    assert (status().file_systems_wait, status().file_systems_unchecked) == (False, True)
+    full = {"etcd": {"used": 9, "limit": 8, "quota": 10, "full": True}}
+    mds.hear("b:1", name="b", leads=True, health=full | {"file_systems": [{"name": "y"}]})
+    assert [one.name for one in status().file_systems] == ["y", "x"]
+    what = [one.what for one in faults.of_file_systems(status())]
+    assert ("of the service b cannot grow" in what[0], len(what)) == (True, 2)
+
+    mds.now_ms += SILENCE_MS
+    mds.hear("a:1", leads=True)
+    assert status().unserved_file_services == ("b",)
+    assert "--service b" in next(faults.of_file_services(status())).hint
