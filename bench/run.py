@@ -27,6 +27,7 @@ from csi import measure_csi
 from daily import measure_up
 from filesystem import measure_filesystem, measure_names
 from fs_objects import measure_objects
+from fs_services import measure_services
 from images import judge_images, measure_images
 from iscsi import IscsiLoads
 from iscsi_copy import measure_iscsi_copy
@@ -49,7 +50,7 @@ from windows import judge_windows, measure_windows
 
 _PARTS = (*block_loads.PARTS, "random", "sequential", "up", "split", "windows", "images", "limits")
 _PARTS += ("csi", "ceph", "web", "status", "steady", "iscsi-copy", "iscsi-portal")
-_PARTS += ("fs", "fs-large", "fs-names", "fs-s3")
+_PARTS += ("fs", "fs-large", "fs-names", "fs-s3", "fs-services")
 _PARTS += ("replica-pauses", "replica-failover", "replica-idle", "replica-tls")  # parts of replicas
 _PARTS += ("rpc",)
 
@@ -107,6 +108,8 @@ def measure_ratios(
         found += measure_names(folder, rounds)
     if not only or "fs-s3" in only:
         found += measure_objects(folder, rounds)
+    if not only or "fs-services" in only:
+        found += measure_services(folder, rounds)
     if not only or "iscsi-copy" in only:
         found += measure_iscsi_copy(folder, rounds)
     if not only or "iscsi-portal" in only:
