@@ -91,13 +91,18 @@ class Moves:
     async def run(self, quota: EtcdQuota | None) -> None:
         """Settles the moves that no command attends to. A dead peer delays only its own."""
         tasks: dict[str, asyncio.Task[None]] = {}
-        async with asyncio.TaskGroup() as group:
+        try:
             while True:
-                tasks = {name: task for name, task in tasks.items() if not task.done()}
-                for system in await self._store.run(systems.everything):
+                for name in [name for name, task in tasks.items() if task.done()]:
+                    tasks.pop(name).result()
+                for system in await self._store.read(systems.everything):
                     if system.move.phase and system.name not in tasks:
-                        tasks[system.name] = group.create_task(self._tend(system.name, quota))
+                        tasks[system.name] = asyncio.create_task(self._tend(system.name, quota))
                 await asyncio.sleep(TICK_S)
+        finally:
+            for task in tasks.values():
+                task.cancel()
+            await asyncio.gather(*tasks.values(), return_exceptions=True)
 
     async def _tend(self, name: str, quota: EtcdQuota | None) -> None:
         problem = ""
