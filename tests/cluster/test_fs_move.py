@@ -79,6 +79,7 @@ def start_move(pool, session, target):
     return pool.submit(FileSystems(session).move, "shared", target.name)
 
 
+@pytest.mark.timeout(5 * LIMIT_S)
 @pytest.mark.parametrize(
     "victims", ["command", "source", "target", "source-target", "command-source-target"]
 )
@@ -114,6 +115,7 @@ def test_kill_at_every_step_leaves_it_whole_on_one_service(cluster, monkeypatch,
     assert each_step(cluster, trial) == {True, "command" not in victims}
 
 
+@pytest.mark.timeout(10 * LIMIT_S)
 def test_kill_of_the_mds_at_every_step_leaves_it_whole_on_one_service(cluster):
     def trial(number, _, target):
         killed = at_step(cluster, number, cluster.stack.mds.kill)

@@ -9,6 +9,7 @@ from compat.releases import BUILD_TIMEOUT_S, RELEASES, enable_mounts
 from support.fs import Shares, needs_fuse
 from support.process import ProcessError, says
 from support.s3_faults import S3
+from support.stack import Stack
 
 pytestmark = [
     needs_fuse,
@@ -102,3 +103,16 @@ def test_old_programs_work_on_the_default_service_and_are_refused_elsewhere(rele
             refused = old.service(name=name)
             refused.launch()
             assert (refused.wait() != 0, says(refused.log, reason)) == (True, True)
+
+
+def test_old_mds_serves_the_default_service_and_refuses_a_named_one(release, data_folder):
+    stack = Stack(data_folder)
+    for daemon in (stack.mds, *stack.chunkservers):
+        daemon.argv[0] = str(release.copygate)
+    with stack, Shares(stack) as new:
+        new.service().start()
+        new.fs("create", "shared")
+        assert [one["name"] for one in new.fs("list")] == ["shared"]
+        named = new.service("--service", "b")
+        named.launch()
+        assert (named.wait(), says(named.log, "MDS is too old")) == (2, True)

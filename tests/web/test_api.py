@@ -298,3 +298,10 @@ def test_file_systems_are_narrowed_to_the_scope(api, web, secured, cluster):
         fred = web.api(secured.user("fred", read=["filesystems/mine"]))
         for page in fred.get("/filesystems").text, fred.get("/").text:
             assert ("&lt;i&gt;mine" in page, "theirs" in page) == (True, False)
+
+        other = shares.service("--identity", secured.user("more", ["gateway"]), "--service", "b")
+        other.start()
+        cluster.filesystems.create("far")
+        assert other.stop() == 0
+        page = api.get("/filesystems").text
+        assert all(text in page for text in ("service b", "does not answer", "theirs"))
