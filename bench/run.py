@@ -38,6 +38,7 @@ from loads import Loads
 from machine import describe_machine
 from measure import split_nanoseconds
 from pauses import measure_failover, measure_idle, measure_pauses, measure_rejoin, measure_start
+from rdma_ratio import measure_rdma
 from replica_report import EVENTS, judge_replicas, print_replicas
 from rpc_instructions import measure_instructions
 from snapshots import SnapshotLoads, judge_snapshots
@@ -52,7 +53,7 @@ _PARTS = (*block_loads.PARTS, "random", "sequential", "up", "split", "windows", 
 _PARTS += ("csi", "ceph", "web", "status", "steady", "iscsi-copy", "iscsi-portal")
 _PARTS += ("fs", "fs-large", "fs-names", "fs-s3", "fs-services")
 _PARTS += ("replica-pauses", "replica-failover", "replica-idle", "replica-tls")  # parts of replicas
-_PARTS += ("rpc",)
+_PARTS += ("rpc", "rdma")
 
 
 def sustained_bytes(quick: bool) -> int:
@@ -120,6 +121,8 @@ def measure_ratios(
         found += measure_status(folder)
     if not only or "ceph" in only:
         found += measure_ceph(folder, build, rounds, min(seconds, 5.0))
+    if not only or "rdma" in only:
+        found += measure_rdma(folder, rounds, seconds)
     if not only or "steady" in only:
         found += measure_steady(folder, rounds, seconds)
     return found

@@ -9,7 +9,8 @@
 With replicas=3 there are three chunkservers, in zones of their own; `add_chunkserver` starts more.
 With the addresses of etcd there are three metadata servers.
 With a Ceph cluster there is no chunkserver, and `create_volume` links a new image.
-Everything listens on free ports of 127.0.0.1 and on unix sockets. Usable from scripts.
+By default everything listens on free ports of 127.0.0.1 and on unix sockets.
+Usable from scripts.
 """
 
 import contextlib
@@ -71,7 +72,9 @@ class Stack:
         replicas: int = 1,
         etcd: Sequence[str] = (),
         ceph: Ceph | None = None,
+        chunkserver_host: str = "127.0.0.1",
     ) -> None:
+        self.chunkserver_host = chunkserver_host
         self.folder = folder
         self.folder.mkdir(parents=True, exist_ok=True)
         self.replicas = replicas
@@ -141,11 +144,11 @@ class Stack:
             name,
             [
                 *(COPYGATE, *self._mds_options, "chunkserver", "--data", str(data)),
-                *("--listen", f"127.0.0.1:{port}"),
+                *("--listen", f"{self.chunkserver_host}:{port}"),
                 *(*zone, *self._chunkserver_options, *options),
             ],
             self.folder / f"{name}.log",
-            lambda: tcp_accepts(port),
+            lambda: tcp_accepts(port, self.chunkserver_host),
             env=self.env,
         )
         self.data_folders.append(data)
@@ -230,7 +233,7 @@ class Stack:
 
     def chunkserver_metric(self, name: str, number: int = 0) -> float:
         """`name` without its prefix, with labels if it has some. `number`: in `chunkservers`."""
-        address = f"http://127.0.0.1:{self.chunkserver_ports[number]}/metrics"
+        address = f"http://{self.chunkserver_host}:{self.chunkserver_ports[number]}/metrics"
         with urllib.request.urlopen(address, timeout=LIMIT_S) as page:
             text = page.read().decode()
         [value] = re.findall(rf"^copygate_chunkserver_{re.escape(name)} (.+)$", text, re.M)
