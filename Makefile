@@ -52,7 +52,7 @@ C_ONLY := -Dwerror=true -Dpython=false -Dtests=true
 .DELETE_ON_ERROR:
 .PHONY: help deps venv build demo demo-debian test test-integration test-all test-failed test-seeds test-c \
 	test-python test-lowest test-asan test-tsan lint lint-test-calls \
-	format surface reference man deb image lock test-packages test-kubernetes test-ceph bench bench-mds \
+	format surface reference man deb image lock test-packages test-kubernetes test-ceph test-rdma bench bench-mds \
 	sim fuzz crash chaos operations exports fs-faults power boot check-tgt-abi install-plugin clean
 
 help: ## List the targets
@@ -162,6 +162,9 @@ test-kubernetes: $(VENV)/.built $(addprefix $(VENV)/.deps-,test integration vm) 
 
 test-ceph: $(VENV)/.built $(addprefix $(VENV)/.deps-,test integration) ## Serve linked volumes from a real Ceph cluster
 	$(BIN)/pytest tests/ceph $(PYTEST_ARGS)
+
+test-rdma: $(QUICK_NEEDS) $(VENV)/.deps-vm ## Run RDMA on Soft-RoCE in a virtual machine
+	$(BIN)/python tests/rdma/guest.py $(PYTEST_ARGS)
 
 test-c: $(BUILD)/c/build.ninja ## The C tests of all tiers
 	meson test -C $(BUILD)/c --print-errorlogs --timeout-multiplier 5

@@ -24,7 +24,7 @@ declare -A packages=(
     [fuzz]="clang libclang-rt-dev libcmocka-dev"
     [vm]="qemu-system-x86 qemu-block-extra linux-image-amd64 busybox-static file nbd-client iproute2 kmod
           socat e2fsprogs mmdebstrap ovmf mtools
-          xfsprogs fio open-iscsi multipath-tools sg3-utils nftables librdmacm1 ibverbs-providers"
+          xfsprogs fio open-iscsi multipath-tools sg3-utils nftables librdmacm1 ibverbs-providers systemd procps"
     [deb]="debhelper build-essential"
     [image]="buildah mmdebstrap"
     [packages]="buildah curl mmdebstrap runc systemd-container"

@@ -63,19 +63,32 @@ def write_initramfs(path: Path, modules: Path, names: Sequence[str], init: str) 
 
 
 def command(
-    folder: Path, kernel: Path, start: str, log: Path, *, cpus: int, forward: str = ""
+    folder: Path,
+    kernel: Path,
+    start: str,
+    log: Path,
+    *,
+    cpus: int,
+    forward: str = "",
+    network: bool = True,
+    count_instructions: bool = False,
 ) -> list[str]:
     """qemu's words for a machine that runs the bash script `start` as process 1, and whose console
-    is `log`. `forward` is a rule of qemu's hostfwd. No KVM is needed."""
+    is `log`. `forward` is a rule of qemu's hostfwd. No KVM is needed.
+
+    With `count_instructions`, each instruction takes 1 ns of the machine's time. Its programs then
+    meet their deadlines however slowly they are emulated."""
     modules = kernel.parents[1] / "lib/modules"
     first, initramfs = folder / "start.sh", folder / "initramfs"
     first.write_text(START.format(modules=modules) + start)
     version = kernel.name.removeprefix("vmlinuz-")
     write_initramfs(initramfs, modules / version, MODULES, INIT.format(start=first))
-    words = ["qemu-system-x86_64", "-machine", "q35", "-accel", "tcg,thread=multi", "-cpu", "max"]
+    words = ["qemu-system-x86_64", "-machine", "q35", "-cpu", "max", "-accel"]
+    words += ["tcg", "-icount", "shift=0"] if count_instructions else ["tcg,thread=multi"]
     words += ["-m", "1536M", "-smp", str(cpus), "-display", "none", "-monitor", "none"]
     words += ["-no-reboot", "-serial", f"file:{log}"]
-    words += ["-nic", "user,model=virtio-net-pci" + (forward and f",hostfwd={forward}"), "-virtfs"]
+    card = "user,model=virtio-net-pci" + (forward and f",hostfwd={forward}")
+    words += ["-nic", card if network else "none", "-virtfs"]
     words += ["local,path=/,mount_tag=root,security_model=none,readonly=on,multidevs=remap"]
     return [*words, "-kernel", str(kernel), "-initrd", str(initramfs), "-append", KERNEL_OPTIONS]
 

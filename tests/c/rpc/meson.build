@@ -17,3 +17,4 @@ foreach backend : ['uring', 'epoll']
   endforeach
 endforeach
 bench_rpc = executable('bench_rpc', 'bench_rpc.c', dependencies: [rpc_dep, proto_dep])
+executable('echo_rpc', 'echo_rpc.c', dependencies: [rpc_dep, proto_dep])
