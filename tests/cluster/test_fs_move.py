@@ -4,7 +4,7 @@
 import contextlib
 import itertools
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 from support.fs_services import Cluster, Mount
@@ -22,6 +22,7 @@ from gateway.errors import (
     UnavailableError,
 )
 from gateway.fs import link, manage, moment, registry
+from gateway.fs.backup import Backups
 from gateway.fs.service import moves, systems
 from gateway.fs.service.tree import QuotaError
 from gateway.health import health
@@ -204,6 +205,45 @@ def test_mount_at_every_step_stops_the_move_or_waits_for_it(cluster, monkeypatch
     for earlier, later in itertools.pairwise(given):
         assert earlier.inode_ids.end <= later.inode_ids.start
         assert earlier.addresses.end <= later.addresses.start
+
+
+@pytest.mark.parametrize("rival", ["backup", "check", "delete", "restore", "set"])
+def test_command_at_every_step_stops_the_move_or_follows_it(cluster, monkeypatch, tmp_path, rival):
+    backups, library = Backups(cluster.session, str(tmp_path / "backups")), cluster.systems
+    backups.create("shared", Monitor())
+
+    def restore():
+        with pytest.raises(ExistsError):
+            backups.restore("shared", None, manage.Place(), Monitor())
+
+    commands = {
+        "backup": lambda: backups.create("shared", Monitor()).files == 2,
+        "check": lambda: library.check("shared", deep=True).ok,
+        "delete": lambda: library.delete("shared") is None,
+        "restore": lambda: restore() is None,
+        "set": lambda: library.set("shared", capacity=number << 20),
+    }
+    for number in itertools.count(1):
+        target = cluster.b if cluster.owner() is cluster.a else cluster.a
+        with ThreadPoolExecutor() as pool, monkeypatch.context() as patch:
+
+            def begin():
+                wait([running := pool.submit(commands[rival])], timeout=0.1)
+                return running
+
+            done = before_call(patch, number, begin)
+            with contextlib.suppress(BusyError, NotFoundError):
+                library.move("shared", target.name)
+        if not done:
+            break
+        assert done[0].result()
+        if rival == "delete":
+            wait_until(lambda: not (cluster.a.record() or cluster.b.record()))
+            assert (cluster.a.content(), cluster.b.content(), library.list()) == ([], [], [])
+            cluster.populate()
+        found = library.get("shared")
+        assert (found.files, found.capacity) == (2, number << 20 if rival == "set" else None)
+    assert number > 7
 
 
 def leave(cluster, *, load=True):
