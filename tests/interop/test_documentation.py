@@ -214,6 +214,14 @@ def test_commands_of_the_file_system_manual(stack: Stack, tmp_path: Path) -> Non
         assert (shares.mount("shared") / "greeting").read_text() == "hello\n"
 
 
+def test_commands_for_several_file_services(stack: Stack, tmp_path: Path) -> None:
+    with Shares(stack) as shares:
+        for name in ("default", "fast"):
+            shares.service("--service", name).start()
+        assert len(execute("filesystem-services.md", {}, tmp_path, stack)) >= 4
+        assert [one["service"] for one in shares.fs("list")] == ["fast", "fast"]
+
+
 def test_commands_for_curvebs() -> None:
     """All of them are run elsewhere."""
     assert not list(filter(run_here, commands("curvebs.md")))

@@ -62,6 +62,7 @@ COMMANDS = (
     "fs set files --trash 1h",
     "fs list",
     "fs info files",
+    "fs move files default",
     "fs check files",
     "fs trash list files",
     "fs trash empty files --yes",
