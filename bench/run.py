@@ -107,14 +107,14 @@ def measure_ratios(
         found += measure_filesystem(folder, rounds, large=not only or "fs-large" in only)
     elif "fs-names" in only:
         found += measure_names(folder, rounds)
-    if not only or "fs-s3" in only:
-        found += measure_objects(folder, rounds)
-    if not only or "fs-services" in only:
-        found += measure_services(folder, rounds)
-    if not only or "iscsi-copy" in only:
-        found += measure_iscsi_copy(folder, rounds)
-    if not only or "iscsi-portal" in only:
-        found += measure_iscsi_portal(folder, rounds)
+    for part, measure in (
+        ("fs-s3", measure_objects),
+        ("fs-services", measure_services),
+        ("iscsi-copy", measure_iscsi_copy),
+        ("iscsi-portal", measure_iscsi_portal),
+    ):
+        if not only or part in only:
+            found += measure(folder, rounds)
     if not only or "web" in only:
         found += measure_web(folder)
     if not only or "status" in only:
