@@ -41,7 +41,7 @@ export GRPC_ENABLE_FORK_SUPPORT=false PYTEST_DISABLE_PLUGIN_AUTOLOAD=1
 export HOME=/root LANG=C.UTF-8 PATH={programs}:$PATH
 cd {directory}
 ./network.sh && {{ {line}; }} && echo {done}
-stty drain </dev/ttyS0
+stty drain </dev/ttyS0 >/dev/null
 busybox poweroff -f
 """
 
