@@ -81,7 +81,7 @@ def services(session: Session, name: str) -> dict[str, pb.Registration]:
 
 
 def placement(session: Session, name: str) -> pb.Placement:
-    """It is empty if the file system does not exist, or its service is of an earlier version."""
+    """It has no service if the file system does not exist, or is on an earlier version."""
     with contextlib.suppress(NotFoundError), _within_scope(session):
         key = FS_PLACEMENT + name
         return pb.Placement.FromString(Attributes(session, DIRECTORY).get(key)[key] or b"")
@@ -90,10 +90,8 @@ def placement(session: Session, name: str) -> pb.Placement:
 
 def placements(session: Session) -> dict[str, pb.Placement]:
     """By the name of the file system."""
-    return {
-        key.removeprefix(FS_PLACEMENT): pb.Placement.FromString(value)
-        for key, value in _scan(session, FS_PLACEMENT)
-    }
+    found = ((key, pb.Placement.FromString(value)) for key, value in _scan(session, FS_PLACEMENT))
+    return {key.removeprefix(FS_PLACEMENT): one for key, one in found if one.service}
 
 
 def place(session: Session, name: str, old: pb.Placement, new: pb.Placement) -> bool:

@@ -33,10 +33,11 @@ def named(cluster: Session, name: str, service: str) -> pb.Registration:
     registry.checked_name(service, "service")
     known = registry.services(cluster, registry.checked_name(name, "file system"))
     if service not in known:
+        similar = (f"did you mean {one}?" for one in known if one.lower() == service.lower())
         raise NotFoundError(
             f"the file metadata service {service} does not exist",
             context={"services": ", ".join(sorted(known)) or "none"},
-            hint=f"start it with `copygate fs serve --service {service}`",
+            hint=next(similar, f"start it with `copygate fs serve --service {service}`"),
         )
     return known[service]
 

@@ -120,7 +120,9 @@ class Witness:
         known, superseding = stored.known, None
         is_foreign = known.service != self.registration.service
         name = self.registration.name
-        is_free = is_foreign and (
+        # What was given up may have been recovered, or its data deleted, in the meantime.
+        was_given_up = known.replaced and bool(await self._store.run(systems.everything))
+        is_free = (is_foreign and not was_given_up) and (
             replace
             or not await asyncio.to_thread(registry.has_file_systems, self._cluster, name, stored)
         )
@@ -167,8 +169,9 @@ class Witness:
             return RefusedError(
                 f"{whose} belong to another metadata service",
                 context={"address": ", ".join(known.addresses)},
-                hint="check --data, --etcd and --service; if the metadata was lost, "
-                "see `copygate manual filesystem`",
+                hint="check --data, --etcd and --service; if the metadata was lost"
+                + " or given up with --replace" * known.replaced
+                + ", see `copygate manual filesystem`",
             )
         if known.term > self._terms.number or (known.mark and not self._terms.has(known.mark)):
             return _outdated("the MDS")

@@ -23,7 +23,7 @@ from gateway.errors import (
 )
 from gateway.fs import link, manage, moment, registry
 from gateway.fs.backup import Backups
-from gateway.fs.service import moves, systems
+from gateway.fs.service import moves, placements, systems
 from gateway.fs.service.tree import QuotaError
 from gateway.health import health
 from gateway.library.filesystems import FileSystems
@@ -353,11 +353,60 @@ def test_old_copy_of_the_source_does_not_serve_what_has_left(cluster):
     cluster.systems.move("shared", "b")
     put_back()
     assert "outdated copy" in cluster.a.start()
-    cluster.b.kill()
     assert not cluster.a.start(accept_old_copy=True)
     assert cluster.a.record() is None or not systems.is_held(cluster.a.record())
-    cluster.b.start()
     assert cluster.owner() is cluster.b
+
+
+def lose_the_target(cluster):
+    """Afterwards the source has its store from before the move. Returns the target's."""
+    source, content = cluster.a.copy(), cluster.a.content()
+    cluster.systems.move("shared", "b")
+    cluster.b.stop()
+    target = cluster.b.copy()
+    cluster.b.lose()
+    source()
+    assert cluster.a.content() == content
+    return target
+
+
+def test_old_copy_keeps_what_has_left_until_the_other_service_confirms(
+    cluster, caplog, monkeypatch
+):
+    monkeypatch.setattr(placements, "CONFIRM_S", 0.1)
+    lose_the_target(cluster)
+    content = cluster.a.content()
+    for _ in range(2):
+        assert "shared has moved to the service b" in cluster.a.start(accept_old_copy=True)
+    assert cluster.a.content() == content
+    assert not cluster.b.start(replace=True)
+    assert "lacks the file system shared" in caplog.text
+    assert not cluster.a.start(accept_old_copy=True)
+    assert (cluster.owner(), cluster.a.content()) == (cluster.a, content)
+
+
+@pytest.mark.parametrize("returns", ["store", "mds", "both"])
+def test_what_was_given_up_does_not_displace_the_recovered_file_system(cluster, returns):
+    put_back = lose_the_target(cluster)
+    before = attributes(cluster)
+    assert not cluster.b.start(replace=True)
+    assert cluster.systems.list() == []
+    assert not cluster.a.start(accept_old_copy=True)
+    cluster.systems.take_over("shared")
+    with Mount(cluster.session) as mount:
+        mount.create(b"later")
+    cluster.b.kill()
+    if returns != "store":
+        forget(cluster, before)
+        wait_until(lambda: registry.placement(cluster.session, "shared").service != "b")
+    if returns != "mds":
+        put_back()
+        if returns == "store":
+            assert "--replace" in cluster.b.start()
+        assert not cluster.b.start(accept_old_copy=returns == "store")
+    assert cluster.owner() is cluster.a
+    with Mount(cluster.session) as mount:
+        assert mount.names() == [b"kept", b"later"]
 
 
 def hand_over_and_kill_the_target(cluster):

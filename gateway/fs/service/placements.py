@@ -16,11 +16,11 @@ from functools import partial
 
 from gateway.base.session import Session
 from gateway.errors import CopygateError
-from gateway.fs import registry
+from gateway.fs import link, registry
 from gateway.fs.service import systems
 from gateway.fs.service.sessions import Sessions
 from gateway.fs.service.tree import postponement
-from gateway.fs.witness import Witness
+from gateway.fs.witness import RefusedError, Witness
 from gateway.mds.store import Store
 from gateway.proto import fs_pb2 as pb
 
@@ -28,6 +28,7 @@ log = logging.getLogger("gateway.fs")
 
 PERIOD_S = 10.0
 RETRY_S = 1.0
+CONFIRM_S = 3.0
 
 
 class Placements:
@@ -50,7 +51,8 @@ class Placements:
         self._announced: set[str] = set()
 
     async def begin(self) -> None:
-        """Precedes all work: the store may be an old copy, with a file system that has left."""
+        """Precedes all work: the store may be an old copy, with a file system that has left.
+        Raises RefusedError if that might be its last copy."""
         await self._update_all()
 
     async def run(self) -> None:
@@ -119,7 +121,8 @@ class Placements:
         found = await self._read_all()
         records = {system.name: system for system in await self._store.run(systems.everything)}
         placed = {name for name, one in found.items() if one.service == self.service}
-        for name in sorted(placed | records.keys() | self.hidden.keys()):
+        # Those without a record come first: another old copy may wait for their release.
+        for name in sorted(placed - records.keys()) + sorted(records.keys() | self.hidden.keys()):
             is_due = self._is_registered and name not in self._announced
             if is_due or name not in records or found.get(name) != self._own(records[name]):
                 await self.update(name)
@@ -132,11 +135,14 @@ class Placements:
         if system is None or system.move.phase == pb.Move.OBSOLETE:
             self.hidden.pop(name, None)
             self._announced.discard(name)
-            return found.service != self.service or await self._place(name, found, pb.Placement())
+            return found.service != self.service or await self._release(name, found)
         ours, phase = self._own(system), system.move.phase
         is_same, is_foreign = found.uuid == ours.uuid, found.service not in ("", self.service)
         if is_same and is_foreign and found.moves > ours.moves - (phase == pb.Move.ARRIVING):
             await self._give_up(system, found.service)
+            return False
+        if is_same and not found.service and systems.is_held(system) and found.moves >= ours.moves:
+            await self._store.run(partial(systems.outrank, name=name, moves=found.moves))
             return False
         if phase == pb.Move.ARRIVING or (phase == pb.Move.LEFT and not self._is_registered):
             return True
@@ -145,6 +151,18 @@ class Placements:
             await self._witness.secure()
             return is_taken or await self._place(name, found, ours)
         return await self._hold(name, found, ours, is_taken=is_taken)
+
+    async def _release(self, name: str, found: pb.Placement) -> bool:
+        """A file system that is missing at the start leaves its count of moves behind. A copy that
+        takes its place then outranks the lost store, should that return."""
+        if self._is_registered:
+            return await self._place(name, found, pb.Placement())
+        log.warning(
+            "this metadata lacks the file system %s; unless it was deleted, its data remains, and "
+            "a backup or an old copy of another service can bring it back",
+            name,
+        )
+        return await self._place(name, found, pb.Placement(uuid=found.uuid, moves=found.moves))
 
     async def _hold(
         self, name: str, found: pb.Placement, ours: pb.Placement, *, is_taken: bool
@@ -173,10 +191,30 @@ class Placements:
 
     async def _give_up(self, system: pb.FileSystem, successor: str) -> None:
         """The file system has moved on since this record was current."""
+        is_unconfirmed = systems.is_held(system) and not self._is_registered
+        if is_unconfirmed and not await self._confirms(successor, system):
+            raise RefusedError(
+                f"the file system {system.name} has moved to the service {successor}, which does "
+                "not confirm that it still has it",
+                hint=f"start {successor} first, with --replace if its metadata is lost",
+            )
         log.warning("removing an outdated copy of %s, which is on %s", system.name, successor)
         await self._store.run(partial(systems.advance, seen=system, phase=pb.Move.OBSOLETE))
         for mount in self._sessions.of(system.name):
             await self._sessions.end(mount.record.id)
+
+    async def _confirms(self, service: str, system: pb.FileSystem) -> bool:
+        request = pb.Request(move=pb.MoveStep(step=pb.MoveStep.INQUIRE))
+        with contextlib.suppress(CopygateError):
+            if at := await asyncio.to_thread(registry.find, self._cluster, "", service):
+                answer, _ = await link.ask(
+                    self._cluster, system.name, at, request, CONFIRM_S, try_s=CONFIRM_S
+                )
+                theirs = (one.file_system for one in answer.descriptions)
+                return any(
+                    one.uuid == system.uuid and one.move.phase != pb.Move.OBSOLETE for one in theirs
+                )
+        return False
 
     async def _place(self, name: str, old: pb.Placement, new: pb.Placement) -> bool:
         return await asyncio.to_thread(registry.place, self._cluster, name, old, new)

@@ -86,8 +86,8 @@ def create(txn: Transaction, wanted: pb.FileSystem, new_uuid: str = "") -> pb.Fi
         if system.state == pb.FileSystem.DELETING or not is_same:
             raise refusal(
                 errno.EEXIST,
-                f"an unfinished file system {system.name} exists; remove it with "
-                "`copygate fs delete`",
+                f"an unfinished file system {system.name} exists; unless another command is "
+                "creating it, remove it with `copygate fs delete`",
             )
         system.capacity, system.trash_s = wanted.capacity, wanted.trash_s
         Tree(txn, system).save_system()
@@ -187,4 +187,11 @@ def advance(txn: Transaction, seen: pb.FileSystem, phase: pb.Move.Phase.ValueTyp
         if phase == pb.Move.NONE:
             system.state = pb.FileSystem.READY
             system.ClearField("move")
+        Tree(txn, system).save_system()
+
+
+def outrank(txn: Transaction, name: str, moves: int) -> None:
+    """Makes the record count as newer than a copy with so many moves."""
+    if (system := record(txn, name)) is not None:
+        system.moves = max(system.moves, moves + 1)
         Tree(txn, system).save_system()

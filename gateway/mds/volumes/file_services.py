@@ -56,7 +56,7 @@ def check_change(txn: Transaction, request: at.SetAttributesRequest) -> None:
                 is_refused = is_old and bool(_placed(txn, info.id) - {FS_DEFAULT})
             elif change.key.startswith(FS_PLACEMENT):
                 default = _registrations(txn, info.id).get(FS_DEFAULT)
-                is_named = fs_pb2.Placement.FromString(change.value).service != FS_DEFAULT
+                is_named = fs_pb2.Placement.FromString(change.value).service not in ("", FS_DEFAULT)
                 is_refused = is_named and default is not None and not default.name
             else:
                 continue
@@ -84,7 +84,7 @@ def _registrations(txn: Transaction, directory_id: int) -> Leaders:
 
 def _placed(txn: Transaction, directory_id: int) -> set[str]:
     found = _values(txn, directory_id, FS_PLACEMENT)
-    return {fs_pb2.Placement.FromString(value).service for value in found}
+    return {fs_pb2.Placement.FromString(value).service for value in found} - {""}
 
 
 class _Heard(NamedTuple):
