@@ -199,6 +199,7 @@ class Context:
             started_us=self._started_us,
             hears_us=self._hears_since(now_ms) * 1000,
             renewals=self._renewals,
+            awaited=self.recovery.awaited,
         )
 
     def caller(self, request: Any) -> rules.Caller:

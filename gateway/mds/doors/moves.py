@@ -39,7 +39,6 @@ def _handler(context: Context, name: str) -> Handler:
                 said=lambda _: {},
                 clock=context.clock(),
                 epochs_told=lambda pools: context.liveness.epochs_told(context.table.spread(pools)),
-                awaited=context.recovery.awaited,
             )
             call = moves.Call(
                 context.caller(request), sessions, lambda pool: context.choose(pool) is not None

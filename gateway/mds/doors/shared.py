@@ -37,7 +37,6 @@ class Shared:
             context.clock,
             unable=lambda: context.liveness.without_snapshots(context.now_ms()),
             epochs_told=lambda pools: context.liveness.epochs_told(context.table.spread(pools)),
-            awaited=lambda: context.recovery.awaited,
         )
         self.groups = Groups(context.store.run, context.caller, self.snapshots)
         context.store.listen(Space.SHARED_STATES, self._states.changed)

@@ -450,7 +450,8 @@ class Recovery:
             else:
                 self.age.finish(txn, known.revision + rebuild.SLACK)
                 until_us = 1000 * (self.now_ms() + self.lease_ms)
-                self.awaited = dict.fromkeys(_with_lost_sessions(txn, in_use), until_us)
+                # In place: a request that waits for this transaction has it in its clock already.
+                self.awaited.update(dict.fromkeys(_with_lost_sessions(txn, in_use), until_us))
 
         try:
             await self.store.run(transaction)

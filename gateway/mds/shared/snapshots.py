@@ -49,7 +49,7 @@ class _Volume:
 
 class Snapshots:
     """``run`` runs a transaction, ``caller_of`` tells who makes a request, ``unable`` which
-    chunkservers would write over what a snapshot needs, ``epochs_told`` and ``awaited`` are as
+    chunkservers would write over what a snapshot needs, ``epochs_told`` is as
     in snapshots.Sessions. All on one loop."""
 
     def __init__(
@@ -60,12 +60,10 @@ class Snapshots:
         *,
         unable: Callable[[], list[int]],
         epochs_told: Callable[[set[int]], int],
-        awaited: Callable[[], Mapping[int, int]],
     ) -> None:
         self._run = run
         self._unable = unable
         self._epochs_told = epochs_told
-        self._awaited = awaited
         self._caller_of = caller_of
         self._clock = clock
         self._volumes: dict[int, _Volume] = {}
@@ -269,7 +267,7 @@ class Snapshots:
     def sessions(self) -> snapshots.Sessions:
         """What is known now of those who have volumes open."""
         return snapshots.Sessions(
-            self._said, self._clock(), frozenset(self.groups), self._epochs_told, self._awaited()
+            self._said, self._clock(), frozenset(self.groups), self._epochs_told
         )
 
     def _said(self, file_id: int) -> Mapping[str, ns.WatchFileRequest]:

@@ -14,6 +14,7 @@ from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import (
     epochs,
     exported,
+    in_use,
     leases,
     limits,
     moving,
@@ -220,7 +221,7 @@ def rename(txn: Transaction, caller: Caller, request: Rename, clock: leases.Cloc
     if is_own:
         leases.end_all(txn, source.info.id)  # a reader must not make the operation fail
     else:
-        leases.refuse_open(txn, source, clock)
+        in_use.refuse_open(txn, source, clock)
     if target.info is not None:
         limits.inherit(source.info, target.info)
         _replace(txn, caller, target, request.new_id, clock)
@@ -255,7 +256,7 @@ def change_owner(txn: Transaction, path: str, owner: str, clock: leases.Clock) -
             raise RefusalError(ns.kDirNotEmpty, f"the directory {found.path} is not empty")
     else:
         states.check(txn, found, Operation.CHANGE_OWNER)
-        leases.refuse_open(txn, found, clock)
+        in_use.refuse_open(txn, found, clock)
         epochs.raise_epoch(txn, found.info)  # over for a client whose lease ran out, too
     found.info.owner = owner
     tree.put(txn, found.info)

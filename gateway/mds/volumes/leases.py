@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import re
 import secrets
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from gateway.mds.store import Space, Transaction, get_record, parse, put_record, u64
@@ -52,6 +53,8 @@ class Clock:
     started_us: int = 0
     hears_us: int = 0
     renewals: Renewals = field(default_factory=dict)
+    awaited: Mapping[int, int] = field(default_factory=dict)
+    """As Recovery.awaited."""
 
 
 def expires_us(record: st.SessionRecord, clock: Clock) -> int:
@@ -204,18 +207,6 @@ def opened_before(
         return None  # the client takes its number from the volume's record, so it needs a new one
     keep(txn, record, clock)
     return record
-
-
-def refuse_open(txn: Transaction, found: Found, clock: Clock) -> None:
-    """Refuses (kFileOccupied) while someone has the volume open."""
-    holders = [r for r in of_file(txn, found.info.id) if is_live(r, clock)]
-    if holders:
-        left_s = max(remaining_us(r, clock) for r in holders) / 1e6
-        raise RefusalError(
-            ns.kFileOccupied,
-            f"{found.path} is open at {', '.join(sorted({r.client for r in holders})[:4])}; close "
-            f"it first (if the client has crashed, its lease expires in {left_s:.0f} s)",
-        )
 
 
 def begin(

@@ -8,7 +8,7 @@ import re
 
 from gateway.mds.store import Space, Transaction, get_u64, u64
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import epochs, files, leases, linked, rules, states, tree
+from gateway.mds.volumes import epochs, files, in_use, leases, linked, rules, states, tree
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.volume_rules import Operation
 
@@ -73,7 +73,7 @@ def _replace(
     states.check(txn, found, Operation.CONFIGURE)
     if not info.HasField("link") or info.id != request.fileId:
         raise RefusalError(ns.kFileExists, f"{found.path} is another volume now")
-    leases.refuse_open(txn, found, clock)
+    in_use.refuse_open(txn, found, clock)
     if (info.link.generation, info.link.writer) != (seen.generation, seen.writer):
         raise RefusalError(ns.kFileOccupied, f"{found.path} has changed meanwhile; try again")
     if info.link.HasField("snapshotId") != link.HasField("snapshotId"):

@@ -19,6 +19,7 @@ from gateway.mds.volumes import (
     exported,
     files,
     former_exports,
+    in_use,
     jobs,
     leases,
     limits,
@@ -173,7 +174,7 @@ def copy_snapshot(txn: Transaction, call: Call, request: mv.MoveRequest) -> None
     if record is None or record.number != request.snapshot or record.pending:
         return  # it was deleted meanwhile, or the request is repeated
     _check_only_writer(copy, request)
-    leases.refuse_open(txn, copy, call.sessions.clock)
+    in_use.refuse_open(txn, copy, call.sessions.clock)
     if record.number < copy.info.seqNum:
         raise _unusable(found, "has got snapshots of its own")
     if txn.count(Space.SNAPSHOTS, u64(copy.info.id)) >= snapshots.SNAPSHOTS_MAX:
@@ -198,12 +199,10 @@ def fence(txn: Transaction, call: Call, request: mv.MoveRequest) -> None:
     found, _ = _both(txn, call, request)
     clock, record = call.sessions.clock, moving.record_of(found.info)
     _check_movable(txn, found, Operation.FINISH_MOVE)
-    leases.refuse_open(txn, found, clock)
+    in_use.refuse_open(txn, found, clock)
     if _is_fenced(found.info, clock):
         return
-    if call.sessions.awaited.get(found.info.id, 0) > clock.now_us or any(
-        leases.may_be_live(session, clock) for session in leases.of_file(txn, found.info.id)
-    ):
+    if any(leases.may_be_live(session, clock) for session in leases.of_file(txn, found.info.id)):
         raise RefusalError(
             ns.kFileOccupied,
             f"{found.path} may still be open: its clients could not reach the metadata server",
@@ -236,7 +235,7 @@ def finish(txn: Transaction, call: Call, request: mv.MoveRequest) -> None:
     kept = {u: r for u, r in wanted.items() if r.protected or not r.name.startswith(own)}
     if not _is_fenced(old, clock) or old.epoch != request.epoch or kept.keys() - present.keys():
         raise RefusalError(ns.kFileOccupied, f"{found.path} was used during the final copy")
-    leases.refuse_open(txn, copy, clock)
+    in_use.refuse_open(txn, copy, clock)
     states.check(txn, copy, Operation.FINISH_MOVE)
 
     for record in kept.values():

@@ -12,6 +12,7 @@ from gateway.mds.volumes import (
     attributes,
     epochs,
     former_exports,
+    in_use,
     jobs,
     leases,
     linked,
@@ -142,7 +143,7 @@ def purge_again(txn: Transaction, path: str, info: ns.FileInfo, now_us: int) -> 
 def delete(txn: Transaction, found: tree.Found, clock: leases.Clock) -> None:
     """Moves a closed volume to the recycle bin; its path is remembered. A client whose lease ran
     out may still have it open, cut off from us: its epoch is over."""
-    leases.refuse_open(txn, found, clock)
+    in_use.refuse_open(txn, found, clock)
     states.check(txn, found, Operation.DELETE)
     linked.refuse_unfenced(found)
     moving.release_copy(txn, found.info)

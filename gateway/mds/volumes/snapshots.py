@@ -15,12 +15,13 @@ import logging
 import os
 from collections import defaultdict
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from gateway.mds.store import Space, Transaction, get_record, parse, put_record, u64
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import (
     epochs,
+    in_use,
     leases,
     parents,
     prune,
@@ -55,8 +56,6 @@ class Sessions:
     epochs_told: Callable[[set[int]], int] = lambda _: 0
     """Up to which revision all copysets of these pools have what epochs.py tells. In transactions
     only."""
-    awaited: Mapping[int, int] = field(default_factory=dict)
-    """As Recovery.awaited."""
 
     def told_for(self, txn: Transaction, info: ns.FileInfo) -> int:
         """The same of the pools in which a volume has data, or will."""
@@ -228,13 +227,7 @@ def prepare(
             f"{tree.full_path(txn, info)} has {count} snapshots, and the limit is "
             f"{SNAPSHOTS_MAX}; delete some (a snapshot counts until its deletion completes)",
         )
-    left_us = sessions.awaited.get(info.id, 0) - sessions.clock.now_us
-    if left_us > 0:
-        raise RefusalError(
-            ns.kFileOccupied,
-            "the metadata server has just been recovered and may not know all writers of "
-            f"{tree.full_path(txn, info)} yet; try again in {-(-left_us // 1_000_000)} s",
-        )
+    in_use.refuse_awaited(txn, info, sessions.clock)
     txn.require_space()
     if txn.get(Space.SNAPSHOTS, _key(info.id, info.seqNum)) is not None:
         raise_number(txn, info)  # one was prepared, and writers may have the next number already

@@ -258,7 +258,7 @@ async def test_a_command_that_ends_in_the_middle_stops_nobody_for_good(mds, beat
         await mds.client.create_volume(f"new{restart}", GIB)
 
 
-async def test_no_snapshot_is_taken_before_clients_whose_sessions_were_lost_are_back(mds, beat):
+async def test_volume_counts_as_open_until_clients_whose_sessions_were_lost_are_back(mds, beat):
     await mds.add_chunkserver()
     for name in ("lost", "known", "idle"):
         await mds.client.create_volume(name, GIB)
@@ -270,10 +270,12 @@ async def test_no_snapshot_is_taken_before_clients_whose_sessions_were_lost_are_
             request = ns.ReFreshSessionRequest(fileName=path, sessionID=session)
             await mds.call(request, ns.ReFreshSessionResponse)
     await finish_alone(mds, beat)
-    with pytest.raises(
-        BusyError, match=r"may not know all writers of /lost yet; try again in \d+ s"
-    ):
+    with pytest.raises(BusyError, match=r"may not know all .* of /lost yet; try again in \d+ s"):
         await mds.client.create_snapshot("lost@x")
+    with pytest.raises(BusyError, match="just been recovered"):
+        await mds.client.rename("lost", "renamed")
+    with pytest.raises(BusyError, match="just been recovered"):
+        await mds.client.delete("lost")
     for name in ("known", "idle"):
         await mds.client.create_snapshot(f"{name}@x", wait_s=0)
     mds.clock.move(21)
