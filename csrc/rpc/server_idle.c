@@ -64,9 +64,12 @@ void cg_idle_init(struct cg_server *server) {
 }
 
 void cg_idle_add(struct cg_connection *connection) {
-    connection->heard_ns = cg_reactor_now(connection->server->reactor);
-    cg_list_push_back(&connection->server->strangers, &connection->node);
-    sweep_later(connection->server);
+    struct cg_server *server = connection->server;
+    connection->heard_ns = cg_reactor_now(server->reactor);
+    connection->asked = connection->stream.rdma != NULL; // on the TCP connection that it replaces
+    cg_list_push_back(connection->asked ? &server->connections : &server->strangers,
+                      &connection->node);
+    sweep_later(server);
 }
 
 void cg_idle_heard(struct cg_connection *connection) {

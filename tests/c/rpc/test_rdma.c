@@ -369,7 +369,9 @@ static void forked_child_opens_no_device(void **state) {
 
 static void idle_connection_lasts_and_only_pings(void **state) {
     (void)state;
-    assert_moves();
+    assert_works();
+    RUN_UNTIL(on_rdma()); // and no call follows, so the server has seen none on this connection
+    pass(1);
     unsigned messages = verbs.messages;
     pass(120);
     assert_in_range(verbs.messages - messages, 2 * 11, 4 * 13); // a ping in 10 s, from either end
