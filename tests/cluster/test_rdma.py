@@ -38,7 +38,7 @@ def stack(tmp_path_factory):
 
 
 def serve(stack, name, door="core", **env):
-    """Returns a gateway for a new volume, and a function that reads one of its RDMA metrics."""
+    """Returns a gateway for a new volume, and a function that sums one of its RDMA metrics."""
     Volumes(stack.session).create(name, 1 << 30)
     address = f"127.0.0.1:{free_port()}"
     gateway = stack.gateway_daemon(name, door=door, options=("--metrics", address))
@@ -48,8 +48,9 @@ def serve(stack, name, door="core", **env):
     def metric(suffix):
         with urllib.request.urlopen(f"http://{address}/metrics", timeout=LIMIT_S) as page:
             text = page.read().decode()
-        found = re.search(rf"^copygate_client_rdma_{re.escape(suffix)} (\d+)$", text, re.M)
-        return int(found[1]) if found else None
+        sample = rf"^copygate_client_rdma_{re.escape(suffix)}(?:{{.*}})? (\d+)$"
+        found = re.findall(sample, text, re.M)
+        return sum(map(int, found)) if found else None
 
     return gateway, metric
 
@@ -86,14 +87,15 @@ def test_each_front_end_moves_verified_data_over_rdma(stack, door, tmp_path):
     wait_for_peers(stack)
     verify(gateway, tmp_path)
     wait_until(lambda: metric("connections") > 0, "the move to RDMA")
-    wait_until(lambda: metric('fallback_connections{reason="connecting"}') == 0, "all to move")
+    wait_until(lambda: metric("fallback_connections") == 0, "all to move")
     before = metric("sent_bytes_total"), metric("received_bytes_total")
     stored_before = received_by_chunkservers(stack)
     verify(gateway, tmp_path, "--randseed=2")
     assert metric("sent_bytes_total") - before[0] >= 8 * MIB
     assert metric("received_bytes_total") - before[1] >= 8 * MIB
     wait_until(lambda: received_by_chunkservers(stack) - stored_before >= 24 * MIB, "3 replicas")
-    assert metric("pinned_bytes") == metric("connections") * 1088 * 1024
+    # An attempt that is under way pins memory before it counts as a connection.
+    wait_until(lambda: metric("pinned_bytes") == metric("connections") * 1088 * 1024, "the pins")
     gateway.daemon.stop()
 
 
