@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Appends from several mounts, with readers, truncation, failover and mounts that stop."""
 
+import contextlib
 import ctypes
 import fcntl
 import itertools
@@ -72,6 +73,47 @@ def test_followers_see_the_file_and_not_where_the_kernel_put_an_append(logs):
             expected += line
             seen = os.pread(follower, MIB, 0)
             assert seen == expected if log == first else expected.startswith(seen)
+
+
+@pytest.mark.parametrize("call", ["open", "chmod", "link"])
+def test_followers_see_no_zeros_while_the_file_is_used_here(shares, logs, call):
+    """Replies to these calls have the file's size."""
+    source = """
+        import os, select, sys
+        role, path = sys.argv[1:]
+        file = os.open(path, os.O_WRONLY | os.O_APPEND if role == "append" else os.O_RDONLY)
+
+        def follow():
+            assert 0 not in os.read(file, 1 << 18)
+
+        calls = {
+            "follow": follow,
+            "append": lambda: os.write(file, b"h" * 333),
+            "open": lambda: os.close(os.open(path, os.O_RDONLY)),
+            "chmod": lambda: os.chmod(path, 0o644),
+            "link": lambda: (os.link(path, path + "2"), os.unlink(path + "2")),
+        }
+        print()
+        while not select.select([sys.stdin], [], [], 0.0005)[0]:
+            calls[role]()
+    """
+    here, there = logs
+    changes = shares.metric(here.parents[1], "requests_total", '"setattr"')
+    with contextlib.ExitStack() as stack, opened(there, APPEND) as log:
+        children = []
+        for role in ("follow", "follow", call, call if call == "open" else "follow"):
+            children.append(stack.enter_context(program(source, role, here)))
+            children[-1].stdout.readline()
+        if call == "open":  # readers that opened the file later would bypass the pages
+            children.append(stack.enter_context(program(source, "append", here)))
+        for _ in range(300):
+            os.write(log, b"t" * 777)
+            os.fsync(log)
+        for child in children:
+            child.communicate("")
+        assert [child.returncode for child in children] == [0] * len(children)
+    if call == "open":  # growth is no reason to reload the size
+        assert shares.metric(here.parents[1], "requests_total", '"setattr"') == changes
 
 
 def test_unsynced_appends_follow_a_truncation_by_another_mount(logs):

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 from support.fs import needs_fuse, new_directory, opened, program, raises_errno, two_mounts
+from support.stack import hanging
 from support.tools import run
 from support.waiting import wait_until
 
@@ -21,6 +22,7 @@ from gateway.fs.client.kernel import RAISE_S
 
 pytestmark = needs_fuse
 NOBODY = 65534
+APPEND = os.O_WRONLY | os.O_APPEND
 
 
 @pytest.fixture(scope="module")
@@ -87,6 +89,58 @@ def test_open_gives_the_kernel_the_size_from_another_mount(files):
         with opened(here, os.O_RDONLY) as file:
             assert kernel_size(file) == len(content)
             assert os.read(file, 1 << 20) == content
+
+
+@pytest.mark.parametrize("call", ["setattr", "link"])
+def test_reply_to_a_change_does_not_extend_the_file_over_cached_pages(shares, files, call):
+    here, there = files
+    there.write_bytes(b"old")
+    with (
+        ThreadPoolExecutor(1) as pool,
+        opened(here, os.O_RDONLY) as reader,
+        opened(here.parent, os.O_RDONLY) as parent,
+    ):
+        assert os.read(reader, 100) == b"old"
+        os.fstat(reader)
+        with opened(there, APPEND) as file:
+            os.write(file, b"new")
+        with stopped_invalidator(shares):
+            if call == "setattr":
+                change = pool.submit(os.fchmod, reader, 0o600)
+            else:  # without a lookup of the file
+                change = pool.submit(os.link, f"/proc/self/fd/{reader}", "two", dst_dir_fd=parent)
+            wait([change], timeout=RAISE_S / 4)
+            assert kernel_size(reader) == 3
+        change.result()
+        assert kernel_size(reader) == 6
+        assert os.read(reader, 100) == b"new"
+
+
+def test_append_raises_the_size_although_a_reader_came_before_its_commit(shares, files):
+    """The kernel alone would add the append to the size that it knew."""
+    here, there = files
+    with (
+        ThreadPoolExecutor(1) as pool,
+        opened(here, os.O_RDONLY) as reader,
+        opened(here, APPEND) as log,
+    ):
+        with opened(there, APPEND) as other:
+            os.write(other, b"other")
+        with hanging(shares.stack.chunkserver):
+            append = pool.submit(os.write, log, b"own")
+            wait_until(lambda: shares.metric(here.parents[1], "unwritten_bytes"))
+            os.close(os.open(here, os.O_RDONLY))
+        append.result()
+        assert kernel_size(reader) == len(b"otherown")
+
+
+def test_write_that_bypasses_the_pages_is_committed_before_it_extends_the_file(files):
+    here, there = files
+    with opened(here, os.O_RDONLY) as reader, opened(here, APPEND) as log:
+        os.write(log, b"a")
+        with opened(here, os.O_WRONLY) as file:  # after an append, it bypasses the pages too
+            os.pwrite(file, b"b", 1)
+            assert there.read_bytes() == os.read(reader, 100) == b"ab"
 
 
 @pytest.mark.parametrize("pause_s", [RAISE_S / 4, None], ids=["short pause", "long pause"])

@@ -209,6 +209,8 @@ class Worker:
                     name = f"{next(self._values):x}"
                     op.args["records"][name] = self._rng.randrange(self._rng.choice(LOGS[path]))
                     _write(file, record(name, op.args["records"][name]))
+                    if self._rng.random() < 0.2:  # the reply tells the kernel the size
+                        os.fchmod(file, 0o644)
                     self._pause()
             except OSError:
                 self._close(path)  # the earlier records must not outlast the operation

@@ -25,6 +25,8 @@ class Caller:
     """It will not see the reply."""
     must_end: bool
     """A signal asks it to end. Programs do not expect EINTR from others, such as SIGCHLD."""
+    is_running: bool
+    """It is on a CPU, or waits for one."""
 
 
 def find(pid: int) -> Caller | None:
@@ -39,7 +41,14 @@ def find(pid: int) -> Caller | None:
     # A process that closes its files as it exits has no memory, and keeps the fatal signal.
     is_killed = bool(pending & _KILL) or (must_end and b"VmSize" not in fields)
     groups = frozenset(map(int, fields[b"Groups"].split()))
-    return Caller(fields[b"Name"].strip(), int(fields[b"PPid"]), groups, is_killed, must_end)
+    name, is_running = fields[b"Name"].strip(), fields[b"State"].strip().startswith(b"R")
+    return Caller(name, int(fields[b"PPid"]), groups, is_killed, must_end, is_running)
+
+
+def may_be_running(pid: int) -> bool:
+    """True also for a thread that is hidden from this process."""
+    caller = find(pid)
+    return not is_gone(pid) if caller is None else caller.is_running
 
 
 def is_gone(pid: int) -> bool:

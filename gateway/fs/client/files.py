@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from gateway.fs.client.chunks import ChunkMaps
+from gateway.fs.client.pages import Reply
 from gateway.fs.client.reader import Reader
 from gateway.fs.client.session import now_s
 from gateway.fs.client.writer import Outcome, Shared, Writer
@@ -48,6 +49,8 @@ class File:
         """The handles that can write."""
         self.is_unconfirmed = False
         """The kernel must not learn of the writer's data before it is committed."""
+        self.unapplied: Reply | None = None
+        """The kernel's size must not be raised before it has taken this one."""
         self.maps = ChunkMaps(shared.session, number)
         self.writer = Writer(shared, self.maps)
         self.reader = Reader(shared.storage, self.maps, self.writer)

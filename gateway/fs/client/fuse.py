@@ -57,11 +57,22 @@ class Operations(FileOperations):
         if (file := self._files.open.get(found.inode.id)) is not None and file.readers:
             await self._mount.pages.refresh(file)
 
+    async def _as_result(self, request: Request, found: Stat) -> Stat:
+        """As `_refresh_pages`, for the reply to a change. The kernel takes that even if it has
+        newer attributes."""
+        if (file := self._files.open.get(found.inode.id)) is None or not file.readers:
+            return found
+        inode = pb.Inode()
+        inode.CopyFrom(found.inode)
+        inode.size = await self._mount.pages.prepare_reply(file, found.inode, request.pid)
+        return found if inode.size == found.inode.size else Stat(inode, 0.0)
+
     # Names
 
     async def lookup(self, request: Request, parent: int, name: bytes) -> None:
         if (number := self._mount.pages.kernel.take_reload_name(name)) is not None:
-            request.reply_entry(self._entry(parent, name, await self._mount.stat(number)))
+            await self._refresh_pages(found := await self._mount.stat(number))
+            request.reply_entry(self._entry(parent, name, found))
             return
         found = await self._namespace.lookup(self.nodes.inode(parent), name)
         await self._refresh_pages(found)
@@ -115,6 +126,7 @@ class Operations(FileOperations):
                 self._end_handle(handle)
                 handle = self._new_handle(found.inode.id, flags)
                 found = await self._prepare(request, handle.file, flags, locks_directory=True)
+                found = await self._as_result(request, found)
         except BaseException:
             self._end_handle(handle)
             raise
@@ -130,7 +142,7 @@ class Operations(FileOperations):
     async def link(self, request: Request, parent: int, name: bytes, node: int) -> None:
         await self._publish(self.nodes.inode(node))
         found = await self._namespace.link(self._at(parent, name), self.nodes.inode(node))
-        request.reply_entry(self._entry(parent, name, found))
+        request.reply_entry(self._entry(parent, name, await self._as_result(request, found)))
 
     async def unlink(self, request: Request, parent: int, name: bytes) -> None:
         at = self._at(parent, name)
@@ -218,11 +230,13 @@ class Operations(FileOperations):
     async def setattr(self, request: Request, node: int, values: dict[str, int]) -> None:
         is_reload = not values and self._mount.pages.kernel.is_reloading(node)
         if is_reload or values == {"atime_ns": RELOAD_NS, "mtime_ns": RELOAD_NS}:
-            found = await self._mount.stat(node)
+            found = await self._as_result(request, await self._mount.stat(node))
             request.reply_attributes(_attributes(found.inode), found.valid_s)
             return
         values = {name: max(-TIME_MAX_NS, min(one, TIME_MAX_NS)) for name, one in values.items()}
         found = await self._mount.set_attributes(self.nodes.inode(node), values)
+        if "size" not in values:  # no page can be dropped during a truncation
+            found = await self._as_result(request, found)
         self._mount.pages.note_attributes_set(found.inode)
         request.reply_attributes(_attributes(found.inode), found.valid_s)
 

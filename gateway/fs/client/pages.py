@@ -4,6 +4,10 @@
 Each notification makes the kernel discard the attributes of the requests in flight, and it then
 reads with the size that it had. So there is only one notification for each change, and it is
 followed by the new size.
+
+If a reply changes the size, the kernel zeroes a part of the last page while programs can read it.
+A notification does not. So a file that has readers grows by notification before a reply tells its
+size.
 """
 
 from __future__ import annotations
@@ -11,17 +15,31 @@ from __future__ import annotations
 import asyncio
 import errno
 import stat
+import time
 from collections import OrderedDict
 from dataclasses import dataclass
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
+from gateway.fs.client import callers
 from gateway.fs.client.kernel import Kernel
 from gateway.proto import fs_pb2 as pb
 
 REMEMBERED_MAX = 50_000
+APPLY_S, APPLY_STEP_S = 0.5, 0.002
+"""How long a thread that does not go to sleep is given to take the size from a reply."""
+
+
+class Reply(NamedTuple):
+    """The kernel takes its size when the thread next runs, even if it has a larger one by then."""
+
+    size: int
+    pid: int
+    sent_s: float
 
 
 class OpenFile(Protocol):
+    unapplied: Reply | None
+
     @property
     def inode(self) -> pb.Inode:
         """The newest one that the mount knows."""
@@ -49,6 +67,8 @@ class _Cached:
     """The kernel's size is not larger, apart from uncommitted writes."""
     size_set: int | None = None
     """The size in the last reply to a change of attributes, which the kernel may take late."""
+    size_raised: int = 0
+    """The size in the last notification."""
 
 
 class Pages:
@@ -71,18 +91,28 @@ class Pages:
         """Also drops outdated attributes. `locks_directory` says that the caller holds the
         kernel's lock of a directory. It repeats an open without the lock after ESTALE."""
         inode, size = file.inode, file.size
+        size_max = self._find(inode).size_max  # growth from now on is no reason for a reload
         await self.refresh(file)
         if (cached := self._find(inode)).version < inode.version:
             await self._raise_size(file, cached, size)
             cached.version = max(cached.version, inode.version)
             self.kernel.drop_attributes(inode.id)
-        if size < cached.size_max or cached.size_set not in (None, size):
+        if size < min(size_max, cached.size_max) or cached.size_set not in (None, size):
             if locks_directory:
                 raise OSError(errno.ESTALE, "the kernel must look the name up again")
             if not await self.kernel.reload_size(inode.id) and file.has_other_writer:
                 raise OSError(errno.ESTALE, "the kernel's size cannot be corrected")
             if file.inode.version == inode.version:
                 cached.size_max, cached.size_set = inode.size, None
+
+    async def prepare_reply(self, file: OpenFile, inode: pb.Inode, pid: int) -> int:
+        """For attributes that the kernel never discards. Returns the size that they must have,
+        and that it has already. Send them at once. It waits as `refresh`."""
+        await self.refresh(file)
+        cached = self._find(file.inode)
+        size = max(inode.size, cached.size_raised if cached.version > inode.version else 0)
+        file.unapplied = Reply(size, pid, time.monotonic())
+        return size
 
     def note_attributes_set(self, inode: pb.Inode) -> None:
         """The kernel is about to get the inode as the result of a change of attributes."""
@@ -130,7 +160,13 @@ class Pages:
             newest = max(file.inode, cached.truncated or file.inode, key=lambda one: one.version)
             return min(size, newest.size)
 
+        while (reply := file.unapplied) is not None and reply.size < committed():
+            if time.monotonic() < reply.sent_s + APPLY_S and callers.may_be_running(reply.pid):
+                await asyncio.sleep(APPLY_STEP_S)
+            else:
+                file.unapplied = None
         await self.kernel.raise_size(file.inode.id, committed)
+        cached.size_raised = committed()
 
     def _find(self, inode: pb.Inode) -> _Cached:
         """A file that has never been open has no pages."""

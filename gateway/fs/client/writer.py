@@ -87,6 +87,8 @@ class Writer:
         """Its data must follow the end of the file. Change this only while it holds nothing."""
         self.has_long_append = False
         """Its data includes a write that can be divided elsewhere than between chunks."""
+        self.has_bypassed_pages = False
+        """Its data includes a write that the kernel does not have in its pages."""
         self._lacks_turn = False
         self.is_interrupted = False
         """A program has ended without waiting for the data."""
@@ -251,6 +253,7 @@ class Writer:
         self._shared.held += change
         if not self.held:
             self.end, self.has_long_append, self.is_interrupted = 0, False, False
+            self.has_bypassed_pages = False
             self.outcomes.clear()
 
     def _use(self, change: int) -> None:
@@ -342,7 +345,8 @@ class Writer:
         response = await self._shared.session.change(pb.Request(commit=request))
         self._maps.learn(response.inodes[0], response.chunks)
         self._follow_late(request, response)
-        self._shared.pages.follow(response.inodes[0])
+        if not self.has_bypassed_pages:
+            self._shared.pages.follow(response.inodes[0])
         self.attributes.clear()
         for _ in request.chunks if self._is_first(first) else ():
             self._retire(is_committed=True)

@@ -56,6 +56,7 @@ class Writes:
     async def write(self, handle: Handle, offset: int, data: bytes, flags: int, pid: int) -> None:
         """Reports a failure of earlier writes once."""
         handle.file.writing += 1
+        handle.file.unapplied = None  # the kernel's lock of the file has passed to this request
         try:
             await self._write(handle, offset, data, flags, pid)
         finally:
@@ -74,13 +75,15 @@ class Writes:
             writer.has_shrunk |= position < offset
             if handle.is_direct or position != offset:
                 self._shared.pages.spoil(file.inode)
+                writer.has_bypassed_pages = True
             begun = self._unfinished.get(file.number)
             length = len(data) + (begun.length if begun is not None and begun.pid == pid else 0)
             self.end_append(file.number)
             if is_append and length < ATOMIC_MAX and _may_continue(handle, offset, len(data)):
                 self._unfinished[file.number] = _Unfinished(pid, length)
             writer.has_long_append |= begun is not None
-            if is_append and handle.is_direct and file.cached_readers:
+            extends = is_append or writer.end > file.inode.size
+            if extends and handle.is_direct and file.cached_readers:
                 await self._confirm(handle)
         # The reply extends the kernel's file, which would show the zeros in a cached last page.
         if handle.is_direct and file.readers:
@@ -122,7 +125,7 @@ class Writes:
         return self._shared.memory <= limit and writer.slices < SLICES_MAX
 
     async def _confirm(self, handle: Handle) -> None:
-        """Commits an append before the kernel extends the file. If it failed later, nothing could
+        """Commits a write before the kernel extends the file. If it failed later, nothing could
         shorten the file again for certain, and readers would get zeros."""
         handle.file.is_unconfirmed = True
         try:

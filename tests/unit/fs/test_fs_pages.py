@@ -1,0 +1,73 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The order of notifications and of replies that tell the kernel a size."""
+
+import asyncio
+import subprocess
+import threading
+import time
+from types import SimpleNamespace
+
+import pytest
+from support.waiting import wait_until
+
+from gateway.fs.client import callers, pages
+from gateway.proto import fs_pb2 as pb
+
+
+class Kernel:
+    size = 0
+
+    async def finish_raises(self, number):
+        pass
+
+    async def drop_pages(self, number):
+        pass
+
+    async def raise_size(self, number, size):
+        self.size = size()
+
+
+def grow(file, size):
+    file.inode, file.size = pb.Inode(id=1, size=size, version=size, data_version=size), size
+    return file.inode
+
+
+@pytest.fixture
+def cache():
+    return pages.Pages(Kernel())
+
+
+@pytest.fixture
+def file(cache):
+    made = SimpleNamespace(unapplied=None)
+    cache.assume(grow(made, 10))
+    return made
+
+
+async def test_reply_has_the_size_that_the_kernel_got_after_the_change(cache, file):
+    result = grow(file, 20)
+    grow(file, 30)
+    assert await cache.prepare_reply(file, result, 0) == cache.kernel.size == 30
+
+
+@pytest.mark.parametrize("thread", ["running", "hidden"])
+async def test_size_is_not_raised_while_a_reply_could_lower_it_again(cache, file, thread):
+    began_s, pid = time.monotonic(), threading.get_native_id() if thread == "running" else 0
+    await cache.prepare_reply(file, file.inode, pid)
+    grow(file, 20)
+    await cache.refresh(file)
+    assert time.monotonic() >= began_s + pages.APPLY_S
+    assert cache.kernel.size == 20
+
+
+@pytest.mark.parametrize("thread", ["asleep", "gone"])
+async def test_thread_that_has_run_since_its_reply_delays_nothing(cache, file, thread, monkeypatch):
+    monkeypatch.setattr(pages, "APPLY_S", float("inf"))
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
+        wait_until(lambda: not callers.find(child.pid).is_running)
+        await cache.prepare_reply(file, file.inode, child.pid)
+        if thread == "gone":
+            child.communicate()
+        grow(file, 20)
+        await asyncio.wait_for(cache.refresh(file), 60)
+    assert cache.kernel.size == 20
