@@ -401,9 +401,8 @@ def test_what_was_given_up_does_not_displace_the_recovered_file_system(cluster, 
         wait_until(lambda: registry.placement(cluster.session, "shared").service != "b")
     if returns != "mds":
         put_back()
-        if returns == "store":
-            assert "--replace" in cluster.b.start()
-        assert not cluster.b.start(accept_old_copy=returns == "store")
+        assert "--replace" in cluster.b.start()
+        assert not cluster.b.start(accept_old_copy=True)
     assert cluster.owner() is cluster.a
     with Mount(cluster.session) as mount:
         assert mount.names() == [b"kept", b"later"]
@@ -494,21 +493,42 @@ def test_mds_that_has_lost_the_move_learns_it_again(cluster, is_restored):
     assert cluster.owner() is cluster.b
 
 
-def test_source_that_was_restored_with_the_mds_gives_way(cluster):
+@pytest.mark.parametrize("keeps", ["source", "target"])
+@pytest.mark.parametrize("is_running", [True, False], ids=["running", "stopped"])
+def test_source_that_was_restored_with_the_mds_waits_for_a_decision(cluster, is_running, keeps):
+    """Both copies have changed, because nothing knew of the move while the target was down."""
     cluster.a.stop()
     put_back, before = cluster.a.copy(), attributes(cluster)
     cluster.a.start()
     cluster.systems.move("shared", "b")
     with Mount(cluster.session) as mount:
-        mount.create(b"later")
+        mount.create(b"target")
     cluster.b.kill()
     put_back()
     forget(cluster, before)
     assert not cluster.a.start()
-    cluster.b.start()
-    assert cluster.owner() is cluster.b
+    cluster.systems.take_over("shared")
     with Mount(cluster.session) as mount:
-        assert mount.names() == [b"kept", b"later"]
+        mount.create(b"source")
+    content = cluster.a.content()
+    if is_running:
+        cluster.b.start()
+        wait_until(lambda: "outdated copy" in cluster.a.server.reporter.report.problem)
+        cluster.a.stop()
+    else:
+        cluster.a.stop()
+        cluster.b.start()
+    assert "shared has moved to the service b" in cluster.a.start()
+    assert cluster.a.content() == content
+
+    if keeps == "source":
+        cluster.b.lose()
+        assert not cluster.b.start(replace=True)
+    assert not cluster.a.start(accept_old_copy=keeps == "target")
+    assert cluster.owner() is (cluster.a if keeps == "source" else cluster.b)
+    cluster.systems.take_over("shared")
+    with Mount(cluster.session) as mount:
+        assert mount.names() == [b"kept", keeps.encode()]
 
 
 def test_name_that_two_services_have_is_reported_and_neither_is_lost(cluster):

@@ -47,15 +47,18 @@ class Placements:
         self._witness = witness
         self._sessions = sessions
         self._lock = asyncio.Lock()
-        self._is_registered = False
+        self._is_registered = self._is_accepted = False
         self._announced: set[str] = set()
 
-    async def begin(self) -> None:
+    async def begin(self, *, accept: bool) -> None:
         """Precedes all work: the store may be an old copy, with a file system that has left.
-        Raises RefusedError if that might be its last copy."""
+        Raises RefusedError unless the copy is accepted, or if that might be the last one."""
+        self._is_accepted = accept
         await self._update_all()
+        self._is_accepted = False
 
     async def run(self) -> None:
+        """Raises RefusedError if the store turns out to be an old copy."""
         self._is_registered, altered, problem = True, self._witness.altered, ""
         while True:
             if altered.is_set():
@@ -64,6 +67,8 @@ class Placements:
             try:
                 await self._update_all()
                 problem = ""
+            except RefusedError:
+                raise
             except CopygateError as error:
                 if problem != (problem := str(error)):
                     log.warning("cannot record the file systems in the MDS: %s", error)
@@ -190,9 +195,18 @@ class Placements:
         return placement
 
     async def _give_up(self, system: pb.FileSystem, successor: str) -> None:
-        """The file system has moved on since this record was current."""
-        is_unconfirmed = systems.is_held(system) and not self._is_registered
-        if is_unconfirmed and not await self._confirms(successor, system):
+        """The file system has moved on since this record was current. While the MDS did not know
+        that, a held one may have been changed here, so only the operator can give it up."""
+        if systems.is_held(system) and not self._is_accepted:
+            self._witness.altered.set()  # so that `run` finds it too
+            raise RefusedError(
+                f"the metadata is an outdated copy: the file system {system.name} has moved to the "
+                f"service {successor}",
+                hint="start the service on its latest metadata, or once with --accept-old-copy to "
+                f"drop this copy of {system.name}; to keep it and lose the other, start "
+                f"{successor} with --replace (see `copygate manual filesystem-services`)",
+            )
+        if systems.is_held(system) and not await self._confirms(successor, system):
             raise RefusedError(
                 f"the file system {system.name} has moved to the service {successor}, which does "
                 "not confirm that it still has it",

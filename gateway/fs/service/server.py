@@ -249,7 +249,7 @@ class Server:
             await witness.patiently(self.reporter.require_names)
         await witness.begin(here, replace=self._settings.replace, accept=accept)
         placements = Placements(self._cluster, store, witness, sessions)
-        await witness.patiently(placements.begin)
+        await witness.patiently(partial(placements.begin, accept=accept is not None))
         await witness.register()
         self._settings = replace(self._settings, replace=False, accept_old_copy=False)
         store.quota = quota = self._quota
