@@ -8,7 +8,7 @@ import time
 from types import SimpleNamespace
 
 import pytest
-from support.waiting import wait_until
+from support.waiting import LIMIT_S, wait_until
 
 from gateway.fs.client import callers, pages
 from gateway.proto import fs_pb2 as pb
@@ -60,14 +60,19 @@ async def test_size_is_not_raised_while_a_reply_could_lower_it_again(cache, file
     assert cache.kernel.size == 20
 
 
-@pytest.mark.parametrize("thread", ["asleep", "gone"])
-async def test_thread_that_has_run_since_its_reply_delays_nothing(cache, file, thread, monkeypatch):
-    monkeypatch.setattr(pages, "APPLY_S", float("inf"))
+@pytest.fixture
+def sleeper():
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
         wait_until(lambda: not callers.find(child.pid).is_running)
-        await cache.prepare_reply(file, file.inode, child.pid)
-        if thread == "gone":
-            child.communicate()
-        grow(file, 20)
-        await asyncio.wait_for(cache.refresh(file), 60)
+        yield child
+
+
+@pytest.mark.parametrize("is_gone", [False, True])
+async def test_thread_that_has_run_delays_nothing(cache, file, sleeper, is_gone, monkeypatch):
+    monkeypatch.setattr(pages, "APPLY_S", float("inf"))
+    await cache.prepare_reply(file, file.inode, sleeper.pid)
+    if is_gone:
+        sleeper.communicate()
+    grow(file, 20)
+    await asyncio.wait_for(cache.refresh(file), LIMIT_S)
     assert cache.kernel.size == 20
