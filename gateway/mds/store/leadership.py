@@ -211,6 +211,7 @@ class Leadership:
             self._commits -= not error.final
             raise
         if response.succeeded:
+            self.full = None  # a full etcd refuses every commit
             return response.header.revision
         last = _found(response, 0)
         if last.value != self._last:

@@ -356,6 +356,14 @@ async def test_an_etcd_that_is_full_says_so_and_loses_nothing(tmp_path):
         etcd.stop()
 
 
+async def test_commit_shows_at_once_that_etcd_is_no_longer_full(steady):
+    leadership = steady.leadership(await steady.leader())
+    await steady.pause()
+    leadership.full = NoSpaceError("etcd is out of space")  # as after a failed trial
+    await steady.client.delete("/f0")
+    await steady.client.create_folder("/more")
+
+
 async def test_a_wrong_certificate_is_named_and_the_right_one_helps(tmp_path):
     make_certificates(tmp_path)
     files = (f"--cert-file={tmp_path}/good.crt", f"--key-file={tmp_path}/good.key")
