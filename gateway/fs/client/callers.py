@@ -45,12 +45,6 @@ def find(pid: int) -> Caller | None:
     return Caller(name, int(fields[b"PPid"]), groups, is_killed, must_end, is_running)
 
 
-def may_be_running(pid: int) -> bool:
-    """True also for a thread that is hidden from this process."""
-    caller = find(pid)
-    return not is_gone(pid) if caller is None else caller.is_running
-
-
 def is_gone(pid: int) -> bool:
     """False for a thread that is only hidden from this process."""
     try:

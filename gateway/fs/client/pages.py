@@ -27,6 +27,8 @@ from gateway.proto import fs_pb2 as pb
 REMEMBERED_MAX = 50_000
 APPLY_S, APPLY_STEP_S = 0.5, 0.002
 """How long a thread that does not go to sleep is given to take the size from a reply."""
+APPLY_HIDDEN_S = 0.05
+"""The same for a thread that /proc does not show, which always costs the whole time."""
 
 
 class Reply(NamedTuple):
@@ -35,6 +37,13 @@ class Reply(NamedTuple):
     size: int
     pid: int
     sent_s: float
+
+    @property
+    def may_be_pending(self) -> bool:
+        age_s = time.monotonic() - self.sent_s
+        if (caller := callers.find(self.pid)) is None:
+            return age_s < APPLY_HIDDEN_S and not callers.is_gone(self.pid)
+        return age_s < APPLY_S and caller.is_running
 
 
 class OpenFile(Protocol):
@@ -161,7 +170,7 @@ class Pages:
             return min(size, newest.size)
 
         while (reply := file.unapplied) is not None and reply.size < committed():
-            if time.monotonic() < reply.sent_s + APPLY_S and callers.may_be_running(reply.pid):
+            if reply.may_be_pending:
                 await asyncio.sleep(APPLY_STEP_S)
             else:
                 file.unapplied = None

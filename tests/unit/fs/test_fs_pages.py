@@ -56,7 +56,7 @@ async def test_size_is_not_raised_while_a_reply_could_lower_it_again(cache, file
     await cache.prepare_reply(file, file.inode, pid)
     grow(file, 20)
     await cache.refresh(file)
-    assert time.monotonic() >= began_s + pages.APPLY_S
+    assert time.monotonic() >= began_s + (pages.APPLY_S if pid else pages.APPLY_HIDDEN_S)
     assert cache.kernel.size == 20
 
 
@@ -70,6 +70,7 @@ def sleeper():
 @pytest.mark.parametrize("is_gone", [False, True])
 async def test_thread_that_has_run_delays_nothing(cache, file, sleeper, is_gone, monkeypatch):
     monkeypatch.setattr(pages, "APPLY_S", float("inf"))
+    monkeypatch.setattr(pages, "APPLY_HIDDEN_S", float("inf"))
     await cache.prepare_reply(file, file.inode, sleeper.pid)
     if is_gone:
         sleeper.communicate()
