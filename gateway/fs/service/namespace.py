@@ -111,13 +111,14 @@ def rename(tree: Tree, request: pb.Rename) -> pb.Response:
     _refuse_cycle(tree, moved, target)
     if other is None and len(new.name) > len(old.name):
         tree.require_reserve()
+    if other is not None and not request.exchange:  # first, because it may be the source's parent
+        _check_removable(tree, other, directory=is_directory(moved))
     entries.take(tree, source, old.name, moved)
     if other is not None and request.exchange:
         _refuse_cycle(tree, other, source)
         entries.take(tree, target, new.name, other)
         entries.add(tree, source, old.name, other)
     elif other is not None:
-        _check_removable(tree, other, directory=is_directory(moved))
         entries.drop(tree, target, new, other, replaced=True)
     entries.add(tree, target, new.name, moved)
     return _saved(tree, moved, source, target, *([] if other is None else [other]))
