@@ -24,7 +24,13 @@ def put(owner, name, value):
 """
 DEFECTS = {
     "close does not commit": ("overwrite", "close-to-open", "put(writes.Writes, 'close', nothing)"),
-    "open keeps old pages": ("overwrite", "close-to-open", "put(pages.Pages, 'refresh', nothing)"),
+    "open keeps old pages": (
+        "overwrite",
+        "close-to-open",
+        # After a change of the times, the kernel would mostly drop the pages by itself.
+        "put(pages.Pages, 'refresh', nothing)\n"
+        "put(fuse, '_attributes', lambda inode: (*real(inode)[:-3], 0, 0, 0))",
+    ),
     "appends take no turns": (
         "append",
         "appends",
