@@ -88,6 +88,7 @@ def test_writer_performs_the_tasks_of_its_role(phone, web, secured, cluster, rol
     with dialog(page, "backup") as box:
         box.get_by_label("first backup").check()
     expect(page.locator("#backed-up")).to_contain_text("The last backup")
+    expect(page.locator("#jobs li", has_text="Backup")).to_contain_text("done")  # it has closed it
     cluster.volumes.delete(name, with_snapshots=True)
     page.goto(f"{web.url}/backups/history?search={name}")
     with dialog(page, "restore"):
