@@ -146,8 +146,8 @@ def set_options(app: App, *, name: str, force: bool, **settings: Any) -> None:
 def move(app: App, *, name: str, service: str) -> None:
     """Move a file system to another metadata service.
 
-    It must not be mounted. Only the metadata is copied. After an interruption, the file system is
-    whole on one of the two services; run the command again.
+    It must not be mounted. Only the metadata is copied, but the data must be reachable. After an
+    interruption, the file system is whole on one of the two services; run the command again.
     """
     with progress_bar(app) as bar:
         found = _library(app).move(name, service, progress=bar)
@@ -163,11 +163,11 @@ def take_over(app: App, *, name: str, yes: bool) -> None:
 
     A copy of a cluster may not change the data in S3 or a directory. Use this after a deliberate
     move or a disaster. The former owner is refused from then on, and its changes since the copy
-    are lost.
+    are lost. The command also lets metadata from before `fs move` use its volume again.
     """
     shown = _library(app).get(name)
     if not yes:
-        app.confirm(f"Take {shown.data} from any other cluster that has the file system {name}?")
+        app.confirm(f"Take {shown.data} from any other copy of the file system {name}?")
     found = _library(app).take_over(name, if_uuid=shown.uuid)
     text = f"this cluster owns the data of {name}; run `copygate fs check {name} --deep`"
     app.emit(found, lambda: click.echo(text))

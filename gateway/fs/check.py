@@ -10,14 +10,15 @@ from dataclasses import dataclass
 from gateway.base.progress import Monitor
 from gateway.base.session import Session
 from gateway.base.streams import parallel
-from gateway.errors import NoSpaceError
+from gateway.errors import FencedError, NoSpaceError
 from gateway.fs import layout, stage, structure
 from gateway.fs.data.backend import DamagedError
 from gateway.fs.data.slices import Slices
 from gateway.fs.layout import Span
 from gateway.fs.link import BlockingLink
-from gateway.fs.manage import open_link
+from gateway.fs.manage import claim_volume, open_link
 from gateway.fs.moment import Moment, capture
+from gateway.fs.service import ownership
 from gateway.proto import fs_pb2 as pb
 
 STREAMS = 8
@@ -51,6 +52,8 @@ def check(
     `record` names another endpoint for the data."""
     with open_link(cluster, name) as link:
         system = record or link.describe().file_system
+        if not dry_run and claim_volume(link, system).volume_claim.is_foreign:
+            raise FencedError(ownership.refusal_of(system), hint=ownership.hint_for(system))
         opened = Slices.open(cluster, system, read_only=dry_run)
         with contextlib.closing(opened) as slices:
             is_full = False

@@ -24,6 +24,8 @@ BLOCK = 4096
 BUNDLE = 64 << 20
 """Addresses are reserved in aligned bundles of this size."""
 ADDRESS_MAX = 1 << 50
+CLAIM_AT = ADDRESS_MAX - BLOCK
+"""The last block of a volume has its claim, so the last bundle is not given out."""
 FILE_MAX = 1 << 50
 NAME_MAX = 255
 

@@ -20,6 +20,7 @@ from gateway.errors import (
     InvalidArgumentError,
     NotFoundError,
     UnavailableError,
+    UnsupportedError,
 )
 from gateway.fs import registry, services, stage
 from gateway.fs.data import volume
@@ -124,18 +125,32 @@ def delete(
         # Such as a protected snapshot of its volume.
         if system.stage_id or not (system.data or keep_data):
             permission.check_if_exists(cluster, volume_of(system), Operation.PURGE)
-        if not keep_data and system.ownership.is_copy:
+        if system.data or not keep_data:
+            system = claim_volume(link, system)
+        if not keep_data and (system.ownership.is_copy or system.volume_claim.is_foreign):
             raise FencedError(ownership.refusal_of(system), hint=ownership.hint_for(system))
         if system.data and not keep_data and system.state == pb.FileSystem.READY:
             from gateway.fs.data import objects  # noqa: PLC0415 - slow import
 
             objects.claim(system, cluster)  # before anything is changed
         _mark_deleted(link, system, force=force)
-        if system.data:
+        if system.data and not system.volume_claim.is_foreign:
             stage.destroy(cluster, system)
         if not keep_data:
             _destroy_data(cluster, system)
         _forget(cluster, link, system)
+
+
+def claim_volume(
+    link: BlockingLink, system: pb.FileSystem, *, take_over: bool = False
+) -> pb.FileSystem:
+    """Precedes changes to the volume or the stage. Returns the record with its present claim."""
+    if volume.is_used(system):
+        with contextlib.suppress(UnsupportedError):  # such a service has never moved one
+            reply = link.call(claim_volume=pb.Claim(uuid=system.uuid, take_over=take_over))
+            check_uuid(found := reply.descriptions[0].file_system, system.uuid)
+            system.volume_claim.CopyFrom(found.volume_claim)
+    return system
 
 
 def check_uuid(system: pb.FileSystem, if_uuid: str | None) -> None:

@@ -38,12 +38,33 @@ def move(cluster: Session, name: str, service: str, monitor: Monitor) -> FileSys
                 hint="upgrade and restart it",
             )
         else:
+            _claim(cluster, source, system)
             _transfer(cluster, source, target, monitor)
     with open_link(cluster, name) as finder:
-        found = info_of(finder.describe())
-    if (found.uuid, found.service, found.state) != (system.uuid, service, "ready"):
-        raise BusyError(f"the file system {name} is incomplete, or another command is changing it")
+        described = finder.describe()
+        found = info_of(described)
+        if (found.uuid, found.service, found.state) != (system.uuid, service, "ready"):
+            raise _changing(name)
+        if described.file_system.moves:
+            _claim(cluster, finder, described.file_system)
     return found
+
+
+def _changing(name: str) -> BusyError:
+    return BusyError(f"the file system {name} is incomplete, or another command is changing it")
+
+
+def _claim(cluster: Session, at: BlockingLink, system: pb.FileSystem) -> None:
+    """Outdates the copies of the record so far. The services cannot reach the objects."""
+    if system.data and system.state == pb.FileSystem.READY:
+        from gateway.fs.data import objects  # noqa: PLC0415 - slow import
+
+        try:
+            objects.claim(system, cluster)
+        except CopygateError as error:
+            if at.describe().file_system.state != pb.FileSystem.READY:
+                raise _changing(system.name) from error
+            raise
 
 
 def _transfer(

@@ -25,7 +25,7 @@ from gateway.fs import check, layout
 from gateway.fs.data.objects import ObjectBackend
 from gateway.fs.data.retries import Kind
 from gateway.fs.data.store import MARKER
-from gateway.fs.manage import check_uuid, open_link
+from gateway.fs.manage import check_uuid, claim_volume, open_link
 from gateway.proto import fs_pb2 as pb
 
 FORMER_S = 3.0
@@ -103,11 +103,14 @@ def _is_other_store(backend: ObjectBackend, old: pb.FileSystem) -> bool:
 
 
 def take_over(cluster: Session, name: str, if_uuid: str | None = None) -> None:
-    """Makes this cluster the owner of the objects, unless it is that already."""
+    """Makes this cluster the owner of the objects and the volume, unless it is that already."""
     with open_link(cluster, name) as link:
         system = link.describe().file_system
-    check_uuid(system, if_uuid)
+        check_uuid(system, if_uuid)
+        has_moved = claim_volume(link, system, take_over=True).volume_claim.ByteSize() > 0
     if not system.data:
+        if has_moved:
+            return
         raise InvalidArgumentError(
             f"the data of the file system {name} is in a volume, which only this cluster can use"
         )

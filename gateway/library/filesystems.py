@@ -116,7 +116,8 @@ class FileSystems:
         return move.move(self._session, name, service, Monitor(progress, cancel))
 
     def take_over(self, name: str, *, if_uuid: str | None = None) -> FileSystemInfo:
-        """Lets this copy of a cluster change the objects, and fences their former owner.
+        """Lets this copy of a cluster change the objects, and fences their former owner. It also
+        lets metadata from before a move use its volume again.
 
         `if_uuid` is as in `delete`.
         """

@@ -5,6 +5,7 @@ import contextlib
 import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
+from datetime import timedelta
 
 import pytest
 from support.fs_services import Cluster, Mount
@@ -23,13 +24,13 @@ from gateway.errors import (
 )
 from gateway.fs import link, manage, moment, registry
 from gateway.fs.backup import Backups
+from gateway.fs.data import objects
 from gateway.fs.service import moves, placements, systems
 from gateway.fs.service.tree import QuotaError
 from gateway.health import health
 from gateway.library.filesystems import FileSystems
 from gateway.mds.store import Space
 from gateway.proto import fs_pb2 as pb
-from gateway.volumes.attributes import Attributes
 
 Step = pb.MoveStep
 
@@ -38,6 +39,7 @@ Step = pb.MoveStep
 def cluster(stack, monkeypatch):
     with Cluster(stack, monkeypatch) as made:
         made.populate()
+        made.systems.set("shared", stage="4M")  # so that a move has both kinds of claims
         yield made
 
 
@@ -86,6 +88,8 @@ def start_move(pool, session, target):
 )
 def test_kill_at_every_step_leaves_it_whole_on_one_service(cluster, monkeypatch, victims):
     command = cluster.connect()
+    if "command" in victims:
+        monkeypatch.setattr(objects, "FIRST_PATIENCE", timedelta(0))
 
     def trial(number, source, target):
         services = [
@@ -388,7 +392,7 @@ def test_old_copy_keeps_what_has_left_until_the_other_service_confirms(
 @pytest.mark.parametrize("returns", ["store", "mds", "both"])
 def test_what_was_given_up_does_not_displace_the_recovered_file_system(cluster, returns):
     put_back = lose_the_target(cluster)
-    before = attributes(cluster)
+    before = cluster.attributes()
     assert not cluster.b.start(replace=True)
     assert cluster.systems.list() == []
     assert not cluster.a.start(accept_old_copy=True)
@@ -397,7 +401,7 @@ def test_what_was_given_up_does_not_displace_the_recovered_file_system(cluster, 
         mount.create(b"later")
     cluster.b.kill()
     if returns != "store":
-        forget(cluster, before)
+        cluster.forget(before)
         wait_until(lambda: registry.placement(cluster.session, "shared").service != "b")
     if returns != "mds":
         put_back()
@@ -435,7 +439,7 @@ def test_decided_move_waits_for_the_right_store_of_the_target(cluster):
 
     real, cluster.b.data = cluster.b.data, cluster.b.data.with_name("empty")
     assert "another metadata service" in cluster.b.start()
-    forget(cluster)  # as after `mds recover`, so the empty store is admitted
+    cluster.forget()  # as after `mds recover`, so the empty store is admitted
     assert not cluster.b.start()
     wait_until(lambda: "other metadata" in str(health.status(cluster.session).faults), interval=0.1)
     assert cluster.a.content() == content
@@ -467,25 +471,15 @@ def test_leftovers_are_removed_when_the_peer_was_replaced(cluster):
     assert cluster.systems.create("shared", service="b").service == "b"
 
 
-def attributes(cluster):
-    return dict(Attributes(cluster.session, registry.DIRECTORY).scan(""))
-
-
-def forget(cluster, restored=None):
-    """Gives the MDS earlier attributes, or none."""
-    for key, value in sorted((dict.fromkeys(attributes(cluster)) | (restored or {})).items()):
-        Attributes(cluster.session, registry.DIRECTORY).change({key: value})
-
-
 @pytest.mark.parametrize("is_restored", [True, False])
 def test_mds_that_has_lost_the_move_learns_it_again(cluster, is_restored):
-    before = attributes(cluster) if is_restored else None
+    before = cluster.attributes() if is_restored else None
     cluster.systems.move("shared", "b")
     with Mount(cluster.session) as mount:
         cluster.b.kill()
-        forget(cluster, before)
+        cluster.forget(before)
         cluster.b.start()
-        forget(cluster, before)
+        cluster.forget(before)
         mount.create(b"later")
         wait_until(lambda: registry.placement(cluster.session, "shared").service == "b")
     with pytest.raises(ExistsError):
@@ -498,14 +492,14 @@ def test_mds_that_has_lost_the_move_learns_it_again(cluster, is_restored):
 def test_source_that_was_restored_with_the_mds_waits_for_a_decision(cluster, is_running, keeps):
     """Both copies have changed, because nothing knew of the move while the target was down."""
     cluster.a.stop()
-    put_back, before = cluster.a.copy(), attributes(cluster)
+    put_back, before = cluster.a.copy(), cluster.attributes()
     cluster.a.start()
     cluster.systems.move("shared", "b")
     with Mount(cluster.session) as mount:
         mount.create(b"target")
     cluster.b.kill()
     put_back()
-    forget(cluster, before)
+    cluster.forget(before)
     assert not cluster.a.start()
     cluster.systems.take_over("shared")
     with Mount(cluster.session) as mount:
@@ -535,7 +529,7 @@ def test_name_that_two_services_have_is_reported_and_neither_is_lost(cluster):
     """The MDS has lost the placement while its service was down."""
     first = cluster.systems.get("shared").uuid
     cluster.a.kill()
-    forget(cluster)
+    cluster.forget()
     wait_until(lambda: registry.find(cluster.session, "", "b"))
     second = cluster.systems.create("shared", service="b").uuid
     cluster.a.start()

@@ -87,8 +87,8 @@ class Service:
         with self._reading() as txn:
             return [(s, key[4:], value) for s in systems.SPACES for key, value in txn.scan(s)]
 
-    def copy(self):
-        """Returns a function that puts the present store back."""
+    def copy(self, *, keeps_home=False):
+        """Returns a function that puts the present store back, by default into a new directory."""
         saved = self.data.with_name(f"copy-{os.urandom(4).hex()}")
         with (
             contextlib.closing(sqlite3.connect(self.data / server.STORE)) as source,
@@ -97,8 +97,13 @@ class Service:
             source.backup(target)
 
         def put_back():
-            self.lose()
-            self.data.mkdir()
+            if keeps_home:
+                self.kill()
+                for path in self.data.glob(f"{server.STORE}*"):
+                    path.unlink()
+            else:
+                self.lose()
+                self.data.mkdir()
             shutil.copy(saved, self.data / server.STORE)
 
         return put_back
@@ -193,14 +198,23 @@ class Cluster:
         monkeypatch.setattr(Link, "call", calling)
         monkeypatch.setattr(server.Server, "handle", handling)
 
-    def populate(self, name="shared", service="default"):
+    def populate(self, name="shared", service="default", **options):
         """A file system with records of files, attributes, trash and garbage, but without data."""
-        self.systems.create(name, data=str(self.stack.folder / "objects"), service=service)
+        options = {"data": str(self.stack.folder / "objects"), **options}
+        self.systems.create(name, service=service, **options)
         with Mount(self.session, name) as mount:
             for file in (b"kept", b"deleted"):
                 number = mount.create(file)
             mount.change(set_xattr=pb.Xattr(inode=number, name=b"user.a", value=b"value"))
             mount.change(unlink=pb.Name(parent=layout.ROOT, name=b"deleted"))
+
+    def attributes(self):
+        return dict(Attributes(self.session, registry.DIRECTORY).scan(""))
+
+    def forget(self, restored=None):
+        """Gives the MDS earlier attributes, or none."""
+        for key, value in sorted((dict.fromkeys(self.attributes()) | (restored or {})).items()):
+            Attributes(self.session, registry.DIRECTORY).change({key: value})
 
     def step(self, service, step, name="shared", **fields):
         """One step of `fs move`."""

@@ -9,7 +9,14 @@ from collections.abc import Iterator, Sequence
 
 from gateway.api.volumes import Volumes
 from gateway.base.session import Session
-from gateway.errors import BusyError, CopygateError, ExistsError, NotFoundError, StorageError
+from gateway.errors import (
+    BusyError,
+    CopygateError,
+    ExistsError,
+    NoSpaceError,
+    NotFoundError,
+    StorageError,
+)
 from gateway.fs import layout
 from gateway.fs.data.backend import Bytes, Check, DamagedError, wrong_checksum
 from gateway.fs.layout import Span
@@ -22,6 +29,14 @@ STATUS_STEP = 1 << 30
 OPEN_TIMEOUT_S = 30.0
 RELEASE_TIMEOUT_S = 30.0
 """The volume can stay open for this long after a mount was killed."""
+CLAIM_BYTES = 16
+CLAIM_TIMEOUT_S = 10.0
+_CLAIM = b"copygate fs claim\n"
+
+
+def is_used(system: pb.FileSystem) -> bool:
+    """Whether the file system has a volume, for all its data or as a stage."""
+    return not system.data or bool(system.stage_id)
 
 
 def create(cluster: Session, system: pb.FileSystem) -> None:
@@ -52,6 +67,27 @@ def _destroy(cluster: Session, path: str) -> None:
     for found in Volumes(cluster).list_deleted():
         if found.original_path == path and not found.purging:
             Volumes(cluster).delete(path, permanent=True, volume_id=found.id)
+
+
+def read_claim(cluster: Session, system: pb.FileSystem) -> bytes:
+    """Empty if the volume has none. Then this needs no chunkserver, and works for a held volume."""
+    if Volumes(cluster).locate(volume_of(system), layout.CLAIM_AT).chunk is None:
+        return b""
+    opened = VolumeBackend(cluster, system, read_only=True, timeout_s=CLAIM_TIMEOUT_S)
+    with contextlib.closing(opened), contextlib.suppress(DamagedError):
+        block = bytes(opened.read(layout.CLAIM_AT, 0, layout.BLOCK))
+        return block[len(_CLAIM) :][:CLAIM_BYTES] if block.startswith(_CLAIM) else b""
+    return b"damaged"
+
+
+def write_claim(cluster: Session, system: pb.FileSystem, claim: bytes) -> None:
+    opened = VolumeBackend(cluster, system, read_only=False, timeout_s=CLAIM_TIMEOUT_S)
+    with contextlib.closing(opened):
+        with contextlib.suppress(DamagedError):
+            block = bytes(opened.read(layout.CLAIM_AT, 0, layout.BLOCK))
+            if any(block) and not block.startswith(_CLAIM):  # earlier releases gave that bundle out
+                raise NoSpaceError("the last block of the volume has data")
+        opened.write(layout.CLAIM_AT, _CLAIM + claim)
 
 
 class VolumeBackend:
@@ -96,8 +132,9 @@ class VolumeBackend:
             self._volume.trim(end - start, start)
 
     def stored(self, span: Span) -> Iterator[Span]:
-        for start in range(span[0], span[1], STATUS_STEP):
-            for extent in self._volume.block_status(min(STATUS_STEP, span[1] - start), start):
+        end = min(span[1], layout.CLAIM_AT)
+        for start in range(span[0], end, STATUS_STEP):
+            for extent in self._volume.block_status(min(STATUS_STEP, end - start), start):
                 if not extent.hole:
                     yield extent.offset, extent.offset + extent.length
 

@@ -20,6 +20,7 @@ from gateway.fs.service.etcd_quota import EtcdQuota
 from gateway.fs.service.relief import Relief
 from gateway.fs.service.sessions import Sessions
 from gateway.fs.service.tree import STEP_KEYS, Tree
+from gateway.fs.service.volume_claims import VolumeClaims
 from gateway.mds.store import Space, Store, Transaction
 from gateway.proto import fs_pb2 as pb
 
@@ -46,12 +47,15 @@ class Collector:
         sessions: Sessions,
         dumps: Dumps,
         cluster: Session,
+        *,
+        claims: VolumeClaims,
         etcd: EtcdQuota | None = None,
     ) -> None:
         self._store = store
         self._sessions = sessions
         self._dumps = dumps
         self._cluster = cluster
+        self._claims = claims
         self._relief = Relief(store, cluster, etcd)
         self._candidates: dict[str, tuple[int, list[int]]] = {}
         """By file system: a round, and inodes that were unlinked before it began."""
@@ -64,6 +68,7 @@ class Collector:
         duties = {"purge": self._purge, "truncate in": self._sweep, "trim": self._trim}
         duties["watch the space of"] = self._relief.of_place
         duties["watch the pool of the stage of"] = self._watch_stage
+        duties["watch the volume of"] = self._claims.watch
         return [
             self._age(),
             self._relieve("the metadata store", self._relief.of_store, TICK_S),
@@ -160,6 +165,8 @@ class Collector:
 
     async def _trim(self, system: pb.FileSystem) -> None:
         """Mounts delete objects: the service has no credentials for them."""
+        if system.volume_claim.is_foreign:
+            return
         if not system.data:
             await self._trim_volume(system, Space.FS_GARBAGE)
         elif system.stage_id or system.former_stage_id:
@@ -172,7 +179,9 @@ class Collector:
                 garbage = await self._run(system.name, partial(reclaim.due_garbage, space=space))
                 if not garbage or self._dumps.holds(system.name):
                     break
-                slices = slices or await asyncio.to_thread(self._open, system, space)
+                if slices is None:
+                    await self._claims.admit(system.name)
+                    slices = await asyncio.to_thread(self._open, system, space)
                 if slices is not None:
                     await asyncio.to_thread(slices.reclaim, garbage)
                 done = pb.Keys(keys=[one.key for one in garbage])

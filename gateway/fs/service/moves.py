@@ -19,7 +19,7 @@ from typing import TypeAlias
 from gateway.base.session import Session
 from gateway.errors import CopygateError, UnavailableError
 from gateway.fs import link, registry
-from gateway.fs.service import dumps, ownership, staging, systems
+from gateway.fs.service import dumps, ownership, staging, systems, volume_claims
 from gateway.fs.service.etcd_quota import EtcdQuota
 from gateway.fs.service.placements import Placements
 from gateway.fs.service.tree import Tree, refusal
@@ -51,13 +51,16 @@ class Moves:
         store: Store,
         witness: Witness,
         placements: Placements,
+        *,
         readers: dumps.Dumps,
+        claims: volume_claims.VolumeClaims,
     ) -> None:
         self._cluster = cluster
         self._store = store
         self._witness = witness
         self._placements = placements
         self._readers = readers
+        self._claims = claims
         self._heard_s: dict[str, float] = {}
         self._stranded: dict[str, str] = {}
         """File systems that have left for a store that their target no longer runs."""
@@ -132,6 +135,7 @@ class Moves:
             tree = _movable(txn, name)
             tree.system.state = pb.FileSystem.MOVING
             tree.system.move.CopyFrom(move)
+            volume_claims.issue(tree.system)
             tree.save_system()
             response = systems.describe(tree)
             response.offset, response.lease_ms = _count(tree), int(1000 * SILENCE_S)
@@ -139,10 +143,17 @@ class Moves:
 
         self._heard_s[name] = time.monotonic()
         response = await self._store.run(freeze)
-        # Only now can no other dump begin. The target would delete the data that one still needs.
-        if self._readers.holds(name):
+        try:
+            # Only now can no other dump begin. The target would delete data that one still needs.
+            if self._readers.holds(name):
+                raise refusal(errno.EBUSY, f"a check or a backup of {name} is running")
+            ownership.admit(system := await self._claims.compare(name))
+            if system.volume_claim.issued:
+                raise refusal(errno.ENOSPC, f"the volume of {name} is missing, or its pool is full")
+        except (OSError, CopygateError):
             await self._advance(response.descriptions[0].file_system, pb.Move.NONE)
-            raise refusal(errno.EBUSY, f"a check or a backup of {name} is running")
+            raise
+        self._heard_s[name] = time.monotonic()
         return response
 
     async def _read(self, name: str, request: pb.MoveStep) -> pb.Response:
@@ -208,7 +219,8 @@ class Moves:
             system.moves += 1
             system.move.CopyFrom(move)
             if system.data:
-                system.ownership.home.CopyFrom(ownership.first(txn).home)
+                ownership.adopt(txn, system)
+            volume_claims.issue(system)
             systems.add(txn, system)
             staging.put_fence(Tree(txn, system))
 
@@ -232,9 +244,10 @@ class Moves:
             if _phase(answer, move) == pb.Move.LEAVING:
                 return False
             decided = answer.descriptions[0].file_system.move if answer.descriptions else pb.Move()
+        if is_ours := (decided.id, decided.phase) == (move.id, pb.Move.LEFT):
+            await self._claims.compare(name, arrival=move.id)
 
         def conclude(txn: Transaction) -> None:
-            is_ours = (decided.id, decided.phase) == (move.id, pb.Move.LEFT)
             is_whole = is_ours and decided.records == _count(Tree(txn, system))
             systems.advance(txn, system, pb.Move.NONE if is_whole else pb.Move.OBSOLETE)
 

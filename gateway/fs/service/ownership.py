@@ -29,6 +29,11 @@ _NUMBER, _TERM = slice(8), slice(8, 16)
 
 def refusal_of(system: pb.FileSystem) -> str:
     """Why the file system is read-only in this cluster, or "" if it is not."""
+    if system.volume_claim.is_foreign:
+        return (
+            f"the metadata of {system.name} does not match its volume: one of them is from before "
+            "a move to another service"
+        )
     if system.ownership.is_copy:
         return f"the metadata of {system.name} was copied or moved, and its data may be in use"
     if system.ownership.is_contested:
@@ -37,6 +42,11 @@ def refusal_of(system: pb.FileSystem) -> str:
 
 
 def hint_for(system: pb.FileSystem) -> str:
+    if system.volume_claim.is_foreign:
+        return (
+            "start all file metadata services; if no other one has a copy that you want to keep, "
+            f"run `copygate fs take-over {system.name}` (see `copygate manual filesystem-services`)"
+        )
     return (
         "in a copy, use `fs mount --read-only`, `fs check --dry-run` and `fs delete --keep-data`; "
         f"if no other cluster needs the data, run `copygate fs take-over {system.name}`"
@@ -76,6 +86,12 @@ def displace(txn: Transaction, systems: Iterable[pb.FileSystem], service: pb.Hom
 def first(txn: Transaction) -> pb.Ownership:
     """That of a new file system."""
     return pb.Ownership(home=pb.Home.FromString(txn.get(Space.COUNTERS, _HOME) or b""))
+
+
+def adopt(txn: Transaction, system: pb.FileSystem) -> None:
+    """For the record of a file system that arrives from another service."""
+    system.ownership.home.CopyFrom(first(txn).home)
+    _issue(system.ownership, bytes(16))  # so none is shared with the source, whatever its term was
 
 
 def claim(tree: Tree, request: pb.Claim, *, revision: int) -> pb.Response:
@@ -129,5 +145,10 @@ def _take_over(tree: Tree, request: pb.Claim, stamp: bytes) -> None:
     settled = _following([state.confirmed, *state.issued, *request.found], LEAD, stamp)
     state.CopyFrom(first(tree.txn))
     state.confirmed = settled
-    address = max(system.next_address, request.end - request.end % layout.BUNDLE)
+    skip_addresses(system, request.end)
+
+
+def skip_addresses(system: pb.FileSystem, end: int) -> None:
+    """Passes over those that a former owner, which has written up to `end`, may still use."""
+    address = max(system.next_address, end - end % layout.BUNDLE)
     system.next_address = min(address + ADDRESS_LEAD, layout.ADDRESS_MAX)

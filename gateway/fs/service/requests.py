@@ -32,6 +32,7 @@ from gateway.fs.service.moves import Moves
 from gateway.fs.service.placements import Placements
 from gateway.fs.service.sessions import Mount, Sessions, once
 from gateway.fs.service.tree import Tree, postponement, refusal
+from gateway.fs.service.volume_claims import VolumeClaims
 from gateway.mds.store import Transaction
 from gateway.mds.store.sqlite import SqliteStore
 from gateway.proto import fs_pb2 as pb
@@ -93,6 +94,15 @@ def _needed(kind: str, argument: Any) -> Right:
     return Right.READ if reads else Right.WRITE
 
 
+def _opens_volume(kind: str, request: pb.Request) -> bool:
+    """Whether the caller may go on to change the volume or the stage."""
+    if kind == "open_session":
+        return not request.open_session.read_only
+    if kind in ("dump", "configure"):  # commands of earlier releases do not send claim_volume
+        return not request.follows and request.dump.step == pb.Dump.BEGIN
+    return kind in ("set_stage", "retire_stage")
+
+
 class Requests:
     """For one term."""
 
@@ -105,6 +115,7 @@ class Requests:
         *,
         placements: Placements,
         moves: Moves,
+        volumes: VolumeClaims,
     ) -> None:
         self._store = store
         self._sessions = sessions
@@ -112,6 +123,7 @@ class Requests:
         self._access = access
         self._placements = placements
         self.moves = moves
+        self._volumes = volumes
         self._leases = Leases(sessions)
         self._turns = turns.Turns(sessions)
         self._waiters = locks.Waiters()
@@ -134,11 +146,14 @@ class Requests:
             try:
                 if kind in ("open_session", "describe"):
                     self._placements.admit(name)
+                if _opens_volume(kind, request):
+                    await self._volumes.admit(name)
                 response = await self._without_session(kind, request, argument)
             except systems.AbsentError as error:
                 return await self._redirect(request, error)
             self._complete(response, self._sessions.of(name))
-            if kind in _AUDITED or request.claim.take_over or request.move.step in _AUDITED_STEPS:
+            takes_over = request.claim.take_over or request.claim_volume.take_over
+            if kind in _AUDITED or takes_over or request.move.step in _AUDITED_STEPS:
                 self._access.record(peer, f"fs.{kind}", name)
             return response
         return await self._in_session(kind, request, argument, mount)
@@ -279,6 +294,9 @@ class Requests:
             await self._store.run(systems.require_room)
         elif kind == "move":
             response = await self.moves.answer(name, argument)
+        elif kind == "claim_volume":
+            await self._volumes.compare(name, take_over=argument.uuid * argument.take_over)
+            response = await self._run(request, systems.describe, argument)
         return response
 
     async def _run(self, request: pb.Request, operation: Operation, argument: Any) -> pb.Response:

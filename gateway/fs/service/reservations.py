@@ -28,7 +28,7 @@ def reserve(tree: Tree, request: pb.Reserve) -> pb.Response:
         response.inode_ids.start = system.next_inode
         response.inode_ids.end = system.next_inode = system.next_inode + INODE_BUNDLE
     if request.addresses:
-        if system.next_address >= layout.ADDRESS_MAX or len(kept) >= RANGES_MAX:
+        if system.next_address + layout.BUNDLE > layout.CLAIM_AT or len(kept) >= RANGES_MAX:
             raise refusal(errno.ENOSPC, "the file system has no more addresses for data")
         response.addresses.start = system.next_address
         response.addresses.end = system.next_address = system.next_address + layout.BUNDLE

@@ -44,6 +44,7 @@ from gateway.fs.service.requests import Requests
 from gateway.fs.service.residence import Residence
 from gateway.fs.service.sessions import Sessions
 from gateway.fs.service.tree import PendingError
+from gateway.fs.service.volume_claims import VolumeClaims
 from gateway.fs.witness import CHANGES, RefusedError, Witness
 from gateway.mds.config import MdsConfig
 from gateway.mds.copysets import identity as store_identity
@@ -253,15 +254,16 @@ class Server:
         await witness.register()
         self._settings = replace(self._settings, replace=False, accept_old_copy=False)
         store.quota = quota = self._quota
-        moves = Moves(self._cluster, store, witness, placements, dumps)
+        claims = VolumeClaims(self._cluster, store, sessions)
+        moves = Moves(self._cluster, store, witness, placements, readers=dumps, claims=claims)
         requests = Requests(
-            store, sessions, dumps, self._access, placements=placements, moves=moves
+            store, sessions, dumps, self._access, placements=placements, moves=moves, volumes=claims
         )
         self._serving = store, requests, witness.registration.service, witness
         self.reporter.set_leading(True)
         log.info("serving file systems at %s", " and ".join(self.addresses))
         try:
-            collector = Collector(store, sessions, dumps, self._cluster, quota)
+            collector = Collector(store, sessions, dumps, self._cluster, claims=claims, etcd=quota)
             work = witness.run(), placements.run(), moves.run(quota), *collector.tasks()
             await _together(*work, *([quota.run()] if quota else []))
         finally:

@@ -70,6 +70,7 @@ def retire(tree: Tree, _: object = None) -> pb.Response:
     is_used = system.stage_bytes or totals.staged or totals.trims or _sessions(tree)
     if system.stage_id and not is_used:
         system.former_stage_id, system.stage_id, system.stage_short = system.stage_id, 0, False
+        system.ClearField("volume_claim")
         tree.save_system()
         lift_fence(tree)
     return pb.Response()

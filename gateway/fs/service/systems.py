@@ -96,6 +96,7 @@ def create(txn: Transaction, wanted: pb.FileSystem, new_uuid: str = "") -> pb.Fi
     system.CopyFrom(wanted)
     system.stage_bytes = system.stage_id = system.moves = 0
     system.ClearField("move")
+    system.ClearField("volume_claim")
     if system.data:
         system.ownership.CopyFrom(ownership.first(txn))
     system.uuid = new_uuid or str(uuid.uuid4())

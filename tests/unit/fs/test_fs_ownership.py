@@ -101,6 +101,20 @@ async def test_only_one_of_two_clones_goes_on_in_any_order(store, restarts):
     await run_checks(store, checks)
 
 
+async def test_moved_file_system_shares_no_claim_with_its_source(store):
+    """The two services can be in terms with the same number."""
+
+    def checks(txn):
+        source = Cluster(txn, set()).start()
+        source.ask(source.place, renew=True)  # its client was killed
+        target = source.copy()
+        ownership.adopt(txn, target.system)
+        assert target.claim()
+        assert not source.start().claim()
+
+    await run_checks(store, checks)
+
+
 async def test_interrupted_and_late_claims_do_not_refuse_their_owner(store):
     def checks(txn):
         only = Cluster(txn, set()).start()

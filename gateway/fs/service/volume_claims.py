@@ -1,0 +1,114 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Decides whether this store may have a file system's volume or stage changed (decision 87).
+
+Both services leave a new claim in the volume during a move. A record with another claim is from
+before that move, or the volume is. This needs nothing from the MDS that a restore could take back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import secrets
+import weakref
+from functools import partial
+
+from gateway.base.session import Session
+from gateway.errors import CopygateError, NoSpaceError, NotFoundError, UnavailableError
+from gateway.fs.data import volume
+from gateway.fs.data.threads import Threads
+from gateway.fs.service import ownership, systems
+from gateway.fs.service.sessions import Sessions
+from gateway.fs.service.tree import Tree, refusal
+from gateway.mds.store import Store, Transaction
+from gateway.proto import fs_pb2 as pb
+
+
+def issue(system: pb.FileSystem) -> None:
+    """Gives the record a new claim, which the next comparison writes to the volume."""
+    if volume.is_used(system) and not system.volume_claim.issued:
+        system.volume_claim.issued = secrets.token_bytes(volume.CLAIM_BYTES)
+
+
+class VolumeClaims:
+    """For one term. The methods raise OSError or UnavailableError if the volume is unusable."""
+
+    def __init__(self, cluster: Session, store: Store, sessions: Sessions) -> None:
+        self._cluster = cluster
+        self._store = store
+        self._sessions = sessions
+        self._threads = Threads()
+        self._locks = weakref.WeakValueDictionary[str, asyncio.Lock]()
+        self._settled: set[int] = set()
+
+    async def admit(self, name: str) -> None:
+        """Precedes whatever can change the volume."""
+        if (system := await self.compare(name)).volume_claim.is_foreign:
+            ownership.admit(system)
+
+    async def watch(self, system: pb.FileSystem) -> None:
+        """Makes a foreign volume known although nobody tries to use it."""
+        claim = system.volume_claim
+        if system.id not in self._settled or (claim.issued and not claim.is_foreign):
+            await self.compare(system.name)
+
+    async def compare(
+        self, name: str, *, arrival: int | None = None, take_over: str = ""
+    ) -> pb.FileSystem:
+        """Returns the new record. Its claim stays `issued` if the volume is missing or full.
+
+        `arrival` is the ID of a move to this service that is decided. `take_over` is the UUID of a
+        file system whose volume is claimed even if it is foreign.
+        """
+        async with self._locks.setdefault(name, asyncio.Lock()):
+            system = await self._store.run(partial(systems.record, name=name)) or pb.FileSystem()
+            is_ours = systems.is_held(system) or system.move.id == arrival
+            if not (system.uuid and is_ours and volume.is_used(system)):
+                return system
+            try:
+                system = await self._exchange(system, is_forced=take_over == system.uuid)
+            except NotFoundError:
+                return await self._store.run(partial(_judge, seen=system, found=None))
+            except CopygateError as error:
+                error.message = f"cannot verify the owner of the volume of {name}: {error.message}"
+                if isinstance(error, UnavailableError):
+                    raise
+                raise refusal(errno.EBUSY, error.message) from error
+        self._settled.add(system.id)
+        if system.volume_claim.is_foreign:
+            for mount in self._sessions.of(name):
+                if not mount.record.read_only:
+                    await self._sessions.end(mount.record.id)
+        return system
+
+    async def _exchange(self, system: pb.FileSystem, *, is_forced: bool) -> pb.FileSystem:
+        found = await self._threads.run(volume.read_claim, self._cluster, system)
+        system = await self._store.run(partial(_judge, seen=system, found=found, force=is_forced))
+        if (claim := system.volume_claim).issued and not claim.is_foreign:
+            with contextlib.suppress(NoSpaceError):  # deleting must work in a full pool
+                await self._threads.run(volume.write_claim, self._cluster, system, claim.issued)
+                return await self._store.run(partial(_judge, seen=system, found=claim.issued))
+        return system
+
+
+def _judge(
+    txn: Transaction, seen: pb.FileSystem, found: bytes | None, *, force: bool = False
+) -> pb.FileSystem:
+    """`found` is the claim in the volume of the record `seen`, or None if there is no volume."""
+    system = systems.record(txn, seen.name)
+    if system is None or (system.id, system.stage_id) != (seen.id, seen.stage_id):
+        return pb.FileSystem()
+    claim, before = system.volume_claim, system.SerializeToString()
+    if found and found == claim.issued:
+        claim.confirmed, claim.issued = found, b""
+    is_foreign = found not in (None, claim.confirmed)
+    if is_foreign and force and found is not None:
+        claim.CopyFrom(pb.VolumeClaim(confirmed=found))
+        issue(system)
+        ownership.skip_addresses(system, 0)
+    elif claim.is_foreign != is_foreign:
+        claim.is_foreign = is_foreign
+    if system.SerializeToString() != before:
+        Tree(txn, system).save_system()
+    return system
