@@ -45,6 +45,14 @@ def find(pid: int) -> Caller | None:
     return Caller(name, int(fields[b"PPid"]), groups, is_killed, must_end, is_running)
 
 
+def cpu_seconds(pid: int) -> float:
+    """How long the thread has run. 0 if that is not known."""
+    try:
+        return int(Path(f"/proc/{pid}/schedstat").read_bytes().split()[0]) / 1e9
+    except (OSError, IndexError):
+        return 0.0
+
+
 def is_gone(pid: int) -> bool:
     """False for a thread that is only hidden from this process."""
     try:

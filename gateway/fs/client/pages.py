@@ -25,10 +25,10 @@ from gateway.fs.client.kernel import Kernel
 from gateway.proto import fs_pb2 as pb
 
 REMEMBERED_MAX = 50_000
-APPLY_S, APPLY_STEP_S = 0.5, 0.002
-"""How long a thread that does not go to sleep is given to take the size from a reply."""
+APPLY_S, APPLY_STEP_S = 0.2, 0.002
+"""The CPU time that a thread which does not go to sleep is given to take the size from a reply."""
 APPLY_HIDDEN_S = 0.05
-"""The same for a thread that /proc does not show, which always costs the whole time."""
+"""The wait for a thread that /proc does not show, which always costs the whole time."""
 
 
 class Reply(NamedTuple):
@@ -37,13 +37,15 @@ class Reply(NamedTuple):
     size: int
     pid: int
     sent_s: float
+    cpu_s: float
 
     @property
     def may_be_pending(self) -> bool:
         age_s = time.monotonic() - self.sent_s
         if (caller := callers.find(self.pid)) is None:
             return age_s < APPLY_HIDDEN_S and not callers.is_gone(self.pid)
-        return age_s < APPLY_S and caller.is_running
+        ran_s = callers.cpu_seconds(self.pid) - self.cpu_s if self.cpu_s else age_s
+        return caller.is_running and 0 <= ran_s < APPLY_S
 
 
 class OpenFile(Protocol):
@@ -120,7 +122,7 @@ class Pages:
         await self.refresh(file)
         cached = self._find(file.inode)
         size = max(inode.size, cached.size_raised if cached.version > inode.version else 0)
-        file.unapplied = Reply(size, pid, time.monotonic())
+        file.unapplied = Reply(size, pid, time.monotonic(), callers.cpu_seconds(pid))
         return size
 
     def note_attributes_set(self, inode: pb.Inode) -> None:

@@ -51,13 +51,36 @@ async def test_reply_has_the_size_that_the_kernel_got_after_the_change(cache, fi
 
 
 @pytest.mark.parametrize("thread", ["running", "hidden"])
-async def test_size_is_not_raised_while_a_reply_could_lower_it_again(cache, file, thread):
-    began_s, pid = time.monotonic(), threading.get_native_id() if thread == "running" else 0
+async def test_size_is_not_raised_while_a_reply_could_lower_it_again(cache, file, busy, thread):
+    began_s, pid = time.monotonic(), busy.pid if thread == "running" else 0
     await cache.prepare_reply(file, file.inode, pid)
     grow(file, 20)
     await cache.refresh(file)
-    assert time.monotonic() >= began_s + (pages.APPLY_S if pid else pages.APPLY_HIDDEN_S)
+    assert time.monotonic() >= began_s + (pages.APPLY_S / 2 if pid else pages.APPLY_HIDDEN_S)
     assert cache.kernel.size == 20
+
+
+async def test_thread_that_gets_no_cpu_is_awaited(cache, file, monkeypatch):
+    """As one whose control group is throttled."""
+    monkeypatch.setattr(pages, "APPLY_S", 0.01)
+    monkeypatch.setattr(callers, "cpu_seconds", lambda _: used_s)
+    used_s = 1.0
+    await cache.prepare_reply(file, file.inode, threading.get_native_id())
+    grow(file, 20)
+    refreshing = asyncio.ensure_future(cache.refresh(file))
+    await asyncio.wait([refreshing], timeout=20 * pages.APPLY_S)
+    assert cache.kernel.size < 20
+    used_s += 1
+    await asyncio.wait_for(refreshing, LIMIT_S)
+    assert cache.kernel.size == 20
+
+
+@pytest.fixture
+def busy():
+    with subprocess.Popen(["sh", "-c", "while :; do :; done"]) as child:
+        wait_until(lambda: callers.cpu_seconds(child.pid))
+        yield child
+        child.kill()
 
 
 @pytest.fixture
