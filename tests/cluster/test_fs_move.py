@@ -449,6 +449,36 @@ def test_decided_move_waits_for_the_right_store_of_the_target(cluster):
     assert (cluster.owner(), cluster.b.content()) == (cluster.b, content)
 
 
+@pytest.mark.parametrize("has_served", [False, True])
+def test_source_keeps_its_copy_if_the_store_of_the_target_is_lost(cluster, has_served):
+    content = cluster.a.content()
+    hand_over_and_kill_the_target(cluster)
+    cluster.a.start()
+    wait_until(lambda: registry.placement(cluster.session, "shared").service == "b")
+    cluster.a.kill()
+    if has_served:
+        cluster.b.start()
+        with Mount(cluster.session) as mount:
+            mount.create(b"lost")
+    put_back = cluster.b.copy()
+    cluster.b.lose()
+    assert not cluster.b.start(replace=True)
+    assert not cluster.a.start()
+    wait_until(lambda: not (record := cluster.a.record()) or not record.move.phase)
+    assert cluster.a.content() == content
+    wait_until(lambda: registry.placement(cluster.session, "shared").service == "default")
+    if has_served:
+        with pytest.raises(FencedError, match="does not match its volume"):
+            cluster.systems.check("shared")
+        cluster.systems.take_over("shared")
+    put_back()
+    assert "--replace" in cluster.b.start()
+    assert not cluster.b.start(accept_old_copy=True)
+    assert cluster.owner() is cluster.a
+    with Mount(cluster.session) as mount:
+        assert mount.names() == [b"kept"]
+
+
 def test_target_takes_over_although_the_source_has_died_since(cluster):
     hand_over_and_kill_the_target(cluster)
     cluster.a.start()

@@ -273,12 +273,16 @@ class Moves:
         elif move.phase == pb.Move.LEFT:
             await self._placements.update(name)
             try:
-                answer, _ = await self._ask(name, move.peer, move.peer_store)
+                answer, at = await self._ask(name, move.peer, move.peer_store)
             except _OtherStoreError:
                 self._stranded[name] = move.peer
                 raise
             self._stranded.pop(name, None)
-            if _phase(answer, move) != pb.Move.ARRIVING:
+            if at.service != move.peer_store:
+                log.warning("keeping %s, because the metadata of %s was lost", name, move.peer)
+                await self._store.run(partial(_take_back, seen=system))
+                await self._placements.update(name)
+            elif _phase(answer, move) != pb.Move.ARRIVING:
                 await self._advance(system, pb.Move.OBSOLETE)
                 return True
         elif move.phase == pb.Move.OBSOLETE:
@@ -361,6 +365,13 @@ def _phase(answer: pb.Response, move: pb.Move) -> _Phase:
 
 def _count(tree: Tree) -> int:
     return sum(tree.txn.count(space, u32(tree.system.id)) for space in systems.LASTING)
+
+
+def _take_back(txn: Transaction, seen: pb.FileSystem) -> None:
+    """This is the last copy. The claims keep it read-only if the target has used the data."""
+    if (system := systems.record(txn, seen.name)) is not None and system.move == seen.move:
+        systems.outrank(txn, seen.name, seen.moves + 1)
+        systems.advance(txn, seen, pb.Move.NONE)
 
 
 def _erase(txn: Transaction, name: str) -> bool:
