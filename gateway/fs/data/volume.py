@@ -7,7 +7,7 @@ import contextlib
 import time
 from collections.abc import Iterator, Sequence
 
-from gateway.api.volumes import Volumes
+from gateway.api.volumes import Volumes, chunk_of
 from gateway.base.session import Session
 from gateway.errors import (
     BusyError,
@@ -23,7 +23,7 @@ from gateway.fs.layout import Span
 from gateway.fs.report import volume_of
 from gateway.proto import fs_pb2 as pb
 from gateway.volume_rules import Operation
-from gateway.volumes import permission, space
+from gateway.volumes import namespace, permission, space
 
 STATUS_STEP = 1 << 30
 OPEN_TIMEOUT_S = 30.0
@@ -71,7 +71,9 @@ def _destroy(cluster: Session, path: str) -> None:
 
 def read_claim(cluster: Session, system: pb.FileSystem) -> bytes:
     """Empty if the volume has none. Then this needs no chunkserver, and works for a held volume."""
-    if Volumes(cluster).locate(volume_of(system), layout.CLAIM_AT).chunk is None:
+    found = namespace.get(cluster, path := volume_of(system))
+    number, _ = chunk_of(layout.CLAIM_AT, found.chunk_size, found.stripe_unit, found.stripe_count)
+    if cluster.run(lambda mds: mds.chunk(path, number, found)) is None:
         return b""
     opened = VolumeBackend(cluster, system, read_only=True, timeout_s=CLAIM_TIMEOUT_S)
     with contextlib.closing(opened), contextlib.suppress(DamagedError):
