@@ -56,7 +56,7 @@ def name_of(registration: pb.Registration) -> str:
 def find(session: Session, name: str, service: str = "") -> pb.Registration | None:
     """The named `service`, or else the one to ask about the file system `name`. None if there is
     none."""
-    own = _read(session, directory_of(name)) if name and _is_scoped(session) else None
+    own = _read(session, directory_of(name)) if name and is_scoped(session) else None
     if own is not None and service in ("", name_of(own)):
         return own
     with _within_scope(session):
@@ -112,7 +112,7 @@ class Share(NamedTuple):
 def survey(session: Session) -> list[Share]:
     """The services that may have file systems that the caller can see."""
     known: dict[str, pb.Registration] = {}
-    if _is_scoped(session):
+    if is_scoped(session):
         placed = {}
         for name in _directories(session):
             own = None
@@ -136,7 +136,7 @@ def _directories(session: Session) -> list[str]:
     return []
 
 
-def _is_scoped(session: Session) -> bool:
+def is_scoped(session: Session) -> bool:
     identity = None if session.mds.startswith("unix:") else identities.find(session.identity)
     return identity is not None and "client" in identity.roles
 
@@ -147,7 +147,7 @@ def _within_scope(session: Session) -> Iterator[None]:
     try:
         yield
     except AccessError:
-        if not _is_scoped(session):
+        if not is_scoped(session):
             raise
 
 

@@ -8,6 +8,7 @@ import contextlib
 import secrets
 from functools import partial
 
+from gateway.api.volumes import Volumes
 from gateway.backup import location, s3_settings
 from gateway.base import loop
 from gateway.base.progress import Monitor
@@ -26,6 +27,7 @@ from gateway.fs.data.objects import ObjectBackend
 from gateway.fs.data.retries import Kind
 from gateway.fs.data.store import MARKER
 from gateway.fs.manage import check_uuid, claim_volume, open_link
+from gateway.fs.report import volume_of
 from gateway.proto import fs_pb2 as pb
 
 FORMER_S = 3.0
@@ -109,6 +111,7 @@ def take_over(cluster: Session, name: str, if_uuid: str | None = None) -> None:
         check_uuid(system, if_uuid)
         has_moved = claim_volume(link, system, take_over=True).volume_claim.ByteSize() > 0
     if not system.data:
+        Volumes(cluster).get(volume_of(system))
         if has_moved:
             return
         raise InvalidArgumentError(

@@ -34,10 +34,13 @@ def named(cluster: Session, name: str, service: str) -> pb.Registration:
     known = registry.services(cluster, registry.checked_name(name, "file system"))
     if service not in known:
         similar = (f"did you mean {one}?" for one in known if one.lower() == service.lower())
+        hint = f"start it with `copygate fs serve --service {service}`"
+        if registry.is_scoped(cluster):
+            hint = f"only a scope that covers {registry.DIRECTORY} shows all services"
         raise NotFoundError(
             f"the file metadata service {service} does not exist",
             context={"services": ", ".join(sorted(known)) or "none"},
-            hint=next(similar, f"start it with `copygate fs serve --service {service}`"),
+            hint=next(similar, hint),
         )
     return known[service]
 

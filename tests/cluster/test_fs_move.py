@@ -385,6 +385,7 @@ def test_old_copy_keeps_what_has_left_until_the_other_service_confirms(
     assert cluster.a.content() == content
     assert not cluster.b.start(replace=True)
     assert "lacks the file system shared" in caplog.text
+    assert "has moved to" in str(health.status(cluster.session).warnings)
     assert not cluster.a.start(accept_old_copy=True)
     assert (cluster.owner(), cluster.a.content()) == (cluster.a, content)
 
@@ -548,6 +549,8 @@ def test_source_that_was_restored_with_the_mds_waits_for_a_decision(cluster, is_
     if keeps == "source":
         cluster.b.lose()
         assert not cluster.b.start(replace=True)
+    else:
+        cluster.systems.take_over("shared")
     assert not cluster.a.start(accept_old_copy=keeps == "target")
     assert cluster.owner() is (cluster.a if keeps == "source" else cluster.b)
     cluster.systems.take_over("shared")

@@ -19,10 +19,10 @@ from gateway.errors import (
     NotFoundError,
     UnavailableError,
 )
-from gateway.fs import layout, link
+from gateway.fs import layout
 from gateway.fs.data import objects, volume
 from gateway.fs.report import volume_of
-from gateway.fs.service import moves, systems, tree
+from gateway.fs.service import moves, systems, tree, volume_claims
 from gateway.health import health
 from gateway.proto import fs_pb2 as pb
 from gateway.rpc.service import Peer
@@ -175,7 +175,7 @@ def before_any_comparison(cluster, monkeypatch, place):
     cluster.populate(**PLACES[place])
     restore = backed_up(cluster)
     cluster.systems.move("shared", "b")
-    monkeypatch.setattr("gateway.fs.service.volume_claims.VolumeClaims.watch", watch)
+    monkeypatch.setattr(volume_claims.VolumeClaims, "watch", watch)
     restore()
     return restore
 
@@ -246,6 +246,52 @@ def test_volume_from_before_the_move_ends_the_mounts_of_the_target(cluster):
     assert can_write(cluster)
 
 
+def test_copy_that_matches_the_volume_is_not_dropped_for_one_that_does_not(cluster):
+    cluster.populate(data=None)
+    restore = backed_up(cluster)
+    cluster.systems.move("shared", "b")
+    with contextlib.closing(opened(cluster)) as backend:
+        backend.delete([(layout.CLAIM_AT, layout.ADDRESS_MAX)])
+    restore()
+    cluster.a.stop()
+    assert not cluster.b.start()
+    assert "does not match the volume" in cluster.a.start(accept_old_copy=True)
+    assert systems.is_held(cluster.a.record())
+    cluster.systems.take_over("shared")
+    assert not cluster.a.start(accept_old_copy=True)
+    assert cluster.owner() is cluster.b
+
+
+def test_volume_that_is_replaced_or_missing_is_a_fault_without_a_mount(cluster, monkeypatch):
+    def faults():
+        return str(health.status(cluster.session).faults)
+
+    monkeypatch.setattr(volume_claims, "PERIOD_S", 0)
+    cluster.populate(data=None)
+    cluster.systems.move("shared", "b")
+    path = volume_of(cluster.b.record())
+    with contextlib.closing(opened(cluster)) as backend:
+        backend.delete([(layout.CLAIM_AT, layout.ADDRESS_MAX)])
+    wait_until(lambda: FOREIGN in faults(), interval=0.1)
+    cluster.systems.take_over("shared")
+    Volumes(cluster.session).rename(path, "/away", force=True)
+    wait_until(lambda: f"{path} does not exist" in faults(), interval=0.1)
+    with pytest.raises(NotFoundError):
+        cluster.systems.take_over("shared")
+    Volumes(cluster.session).rename("/away", path)
+    wait_until(lambda: not cluster.systems.get("shared").health.problems, interval=0.1)
+
+
+def test_lost_stage_is_a_fault_until_it_is_turned_off(cluster, monkeypatch):
+    monkeypatch.setattr(volume_claims, "PERIOD_S", 0)
+    cluster.populate(stage="4M")
+    cluster.systems.move("shared", "b")
+    volume.destroy(cluster.session, cluster.b.record())
+    wait_until(lambda: "--stage none" in str(cluster.systems.get("shared").health), interval=0.1)
+    assert not cluster.systems.set("shared", stage=0).health.problems
+    assert cluster.systems.move("shared", "default").service == "default"
+
+
 def opened(cluster):
     system = cluster.b.record() or cluster.a.record()
     return volume.VolumeBackend(cluster.session, system, read_only=False, timeout_s=LIMIT_S)
@@ -267,9 +313,8 @@ def test_commands_fail_while_the_claim_is_unreachable(cluster, monkeypatch):
     cluster.stack.chunkserver.kill()
     with monkeypatch.context() as patch:
         patch.setattr(volume, "CLAIM_TIMEOUT_S", 0.3)
-        patch.setattr(link, "PATIENCE_S", 0)
         for command in (cluster.systems.check, lambda name: cluster.systems.move(name, "default")):
-            with pytest.raises(UnavailableError, match="owner of the volume"):
+            with pytest.raises(UnavailableError, match=r"^cannot verify the owner of the volume"):
                 command("shared")
     assert cluster.systems.get("shared").state == "ready"
     cluster.stack.chunkserver.start()

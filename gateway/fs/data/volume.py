@@ -30,7 +30,7 @@ OPEN_TIMEOUT_S = 30.0
 RELEASE_TIMEOUT_S = 30.0
 """The volume can stay open for this long after a mount was killed."""
 CLAIM_BYTES = 16
-CLAIM_TIMEOUT_S = 10.0
+CLAIM_TIMEOUT_S = 20.0
 _CLAIM = b"copygate fs claim\n"
 
 

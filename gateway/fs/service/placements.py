@@ -206,29 +206,36 @@ class Placements:
                 f"drop this copy of {system.name}; to keep it and lose the other, start "
                 f"{successor} with --replace (see `copygate manual filesystem-services`)",
             )
-        if systems.is_held(system) and not await self._confirms(successor, system):
-            raise RefusedError(
-                f"the file system {system.name} has moved to the service {successor}, which does "
-                "not confirm that it still has it",
-                hint=f"start {successor} first, with --replace if its metadata is lost",
-            )
+        if systems.is_held(system):
+            await self._require_copy(successor, system)
         log.warning("removing an outdated copy of %s, which is on %s", system.name, successor)
         await self._store.run(partial(systems.advance, seen=system, phase=pb.Move.OBSOLETE))
         for mount in self._sessions.of(system.name):
             await self._sessions.end(mount.record.id)
 
-    async def _confirms(self, service: str, system: pb.FileSystem) -> bool:
-        request = pb.Request(move=pb.MoveStep(step=pb.MoveStep.INQUIRE))
+    async def _require_copy(self, service: str, system: pb.FileSystem) -> None:
+        """Raises RefusedError unless that service has the file system, and can use its volume."""
+        request, theirs = pb.Request(claim_volume=pb.Claim()), pb.FileSystem()
         with contextlib.suppress(CopygateError):
             if at := await asyncio.to_thread(registry.find, self._cluster, "", service):
                 answer, _ = await link.ask(
                     self._cluster, system.name, at, request, CONFIRM_S, try_s=CONFIRM_S
                 )
-                theirs = (one.file_system for one in answer.descriptions)
-                return any(
-                    one.uuid == system.uuid and one.move.phase != pb.Move.OBSOLETE for one in theirs
-                )
-        return False
+                theirs = answer.descriptions[0].file_system
+        moved = f"the file system {system.name} has moved to the service {service}"
+        if theirs.uuid != system.uuid:
+            raise RefusedError(
+                f"{moved}, which does not confirm that it still has it",
+                hint=f"start {service} and the chunkservers first; if the metadata of {service} is "
+                "lost, start it with --replace",
+            )
+        if theirs.volume_claim.is_foreign:
+            raise RefusedError(
+                f"{moved}, whose copy does not match the volume",
+                hint=f"if the chunkservers were restored too, keep this copy: start {service} with "
+                f"--replace; otherwise first run `copygate fs take-over {system.name}` (see "
+                "`copygate manual filesystem-services`)",
+            )
 
     async def _place(self, name: str, old: pb.Placement, new: pb.Placement) -> bool:
         return await asyncio.to_thread(registry.place, self._cluster, name, old, new)

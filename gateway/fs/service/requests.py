@@ -171,6 +171,7 @@ class Requests:
     def _complete(self, response: pb.Response, mounts: Iterable[Mount]) -> None:
         for described in response.descriptions:
             described.service = self._placements.service
+            described.health.problems.extend(self._volumes.problems(described.file_system))
             if other := self._placements.hidden.get(described.file_system.name):
                 described.health.problems.add(
                     cause=f"the service {other} has another file system with this name",

@@ -11,18 +11,24 @@ import asyncio
 import contextlib
 import errno
 import secrets
+import time
 import weakref
+from collections.abc import Iterator
 from functools import partial
 
 from gateway.base.session import Session
 from gateway.errors import CopygateError, NoSpaceError, NotFoundError, UnavailableError
 from gateway.fs.data import volume
 from gateway.fs.data.threads import Threads
+from gateway.fs.report import volume_of
 from gateway.fs.service import ownership, systems
 from gateway.fs.service.sessions import Sessions
 from gateway.fs.service.tree import Tree, refusal
 from gateway.mds.store import Store, Transaction
 from gateway.proto import fs_pb2 as pb
+from gateway.proto.daemons_pb2 import StoreProblem
+
+PERIOD_S = 20.0
 
 
 def issue(system: pb.FileSystem) -> None:
@@ -32,7 +38,7 @@ def issue(system: pb.FileSystem) -> None:
 
 
 class VolumeClaims:
-    """For one term. The methods raise OSError or UnavailableError if the volume is unusable."""
+    """For one term. The methods raise OSError if the volume exists but is unusable."""
 
     def __init__(self, cluster: Session, store: Store, sessions: Sessions) -> None:
         self._cluster = cluster
@@ -40,7 +46,9 @@ class VolumeClaims:
         self._sessions = sessions
         self._threads = Threads()
         self._locks = weakref.WeakValueDictionary[str, asyncio.Lock]()
-        self._settled: set[int] = set()
+        self._due_s: dict[int, float] = {}
+        self._failures: dict[int, tuple[float, CopygateError]] = {}
+        self._missing: set[str] = set()
 
     async def admit(self, name: str) -> None:
         """Precedes whatever can change the volume."""
@@ -48,10 +56,20 @@ class VolumeClaims:
             ownership.admit(system)
 
     async def watch(self, system: pb.FileSystem) -> None:
-        """Makes a foreign volume known although nobody tries to use it."""
-        claim = system.volume_claim
-        if system.id not in self._settled or (claim.issued and not claim.is_foreign):
+        """Makes a foreign or missing volume known although nobody tries to use it."""
+        is_pending = system.volume_claim.issued and not system.volume_claim.is_foreign
+        if volume.is_used(system) and (
+            is_pending or time.monotonic() > self._due_s.get(system.id, 0)
+        ):
             await self.compare(system.name)
+
+    def problems(self, system: pb.FileSystem) -> Iterator[StoreProblem]:
+        if system.state == pb.FileSystem.READY and (path := volume_of(system)) in self._missing:
+            remedy = f"set {system.name} --stage none" if system.data else f"delete {system.name}"
+            yield StoreProblem(
+                cause=f"the volume {path} does not exist",
+                hint=f"recover it or rename it back; if it is lost, run `copygate fs {remedy}`",
+            )
 
     async def compare(
         self, name: str, *, arrival: int | None = None, take_over: str = ""
@@ -61,21 +79,26 @@ class VolumeClaims:
         `arrival` is the ID of a move to this service that is decided. `take_over` is the UUID of a
         file system whose volume is claimed even if it is foreign.
         """
+        asked_s = time.monotonic()
         async with self._locks.setdefault(name, asyncio.Lock()):
-            system = await self._store.run(partial(systems.record, name=name)) or pb.FileSystem()
-            is_ours = systems.is_held(system) or system.move.id == arrival
-            if not (system.uuid and is_ours and volume.is_used(system)):
-                return system
+            seen = await self._store.run(partial(systems.record, name=name)) or pb.FileSystem()
+            is_ours = systems.is_held(seen) or seen.move.id == arrival
+            if not (seen.uuid and is_ours and volume.is_used(seen)):
+                return seen
+            if (failure := self._failures.get(seen.id)) is not None and failure[0] > asked_s:
+                raise _refusal(name, failure[1])  # so that no caller waits for two timeouts
             try:
-                system = await self._exchange(system, is_forced=take_over == system.uuid)
+                system = await self._exchange(seen, is_forced=take_over == seen.uuid)
             except NotFoundError:
-                return await self._store.run(partial(_judge, seen=system, found=None))
+                self._due_s.pop(seen.id, None)
+                if seen.state == pb.FileSystem.READY:
+                    self._missing.add(volume_of(seen))
+                return await self._store.run(partial(_judge, seen=seen, found=None))
             except CopygateError as error:
-                error.message = f"cannot verify the owner of the volume of {name}: {error.message}"
-                if isinstance(error, UnavailableError):
-                    raise
-                raise refusal(errno.EBUSY, error.message) from error
-        self._settled.add(system.id)
+                self._failures[seen.id] = time.monotonic(), error
+                raise _refusal(name, error) from error
+            self._missing.discard(volume_of(seen))
+            self._due_s[seen.id] = time.monotonic() + PERIOD_S
         if system.volume_claim.is_foreign:
             for mount in self._sessions.of(name):
                 if not mount.record.read_only:
@@ -90,6 +113,14 @@ class VolumeClaims:
                 await self._threads.run(volume.write_claim, self._cluster, system, claim.issued)
                 return await self._store.run(partial(_judge, seen=system, found=claim.issued))
         return system
+
+
+def _refusal(name: str, error: CopygateError) -> OSError:
+    """An UnavailableError would send the caller looking for another leader."""
+    text = f"cannot verify the owner of the volume of {name}: {error.message}"
+    if isinstance(error, UnavailableError):
+        return refusal(errno.EAGAIN, f"{text}; see `copygate status`")
+    return refusal(errno.EBUSY, text)
 
 
 def _judge(

@@ -118,7 +118,7 @@ class FileServices:
             is_needed = report.address == addresses.get(report.name)
             is_online = not report.stopped and now_ms - at_ms < SILENCE_MS
             has_failed = (report.problem or not report.stopped) and now_ms - at_ms < FORGET_MS
-            if is_online or is_needed or (has_failed and leaders):
+            if is_online or is_needed or (has_failed and (leaders or report.problem)):
                 found.append(FileServiceStatus(report=report, online=is_online, needed=is_needed))
         for name in leaders.keys() - {one.report.name for one in found if one.needed}:
             leader, is_early = leaders[name], now_ms - self._started_ms < SILENCE_MS
