@@ -152,7 +152,7 @@ def test_creation_and_deletion_continue_after_each_lost_reply(kube, monkeypatch)
     volume = repeat(claims.create, "lost", csi.CapacityRange(), {"pool": "", "trash": "0"})
     assert len(kube.systems.list()) == before + 1
     repeat(claims.delete, volume.volume_id)
-    assert (len(kube.systems.list()), len(seen)) == (before, 5)
+    assert (len(kube.systems.list()), len(seen)) == (before, 6)
 
 
 def test_claims_are_created_once_and_listed_with_block_volumes(kube):

@@ -232,9 +232,9 @@ class Placements:
         if theirs.volume_claim.is_foreign:
             raise RefusedError(
                 f"{moved}, whose copy does not match the volume",
-                hint=f"if the chunkservers were restored too, keep this copy: start {service} with "
-                f"--replace; otherwise first run `copygate fs take-over {system.name}` (see "
-                "`copygate manual filesystem-services`)",
+                hint=f"to keep this copy, start {service} with --replace; to keep that one, first "
+                f"run `copygate fs take-over {system.name}` (see `copygate manual "
+                "filesystem-services`)",
             )
 
     async def _place(self, name: str, old: pb.Placement, new: pb.Placement) -> bool:
