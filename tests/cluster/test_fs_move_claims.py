@@ -150,10 +150,10 @@ def test_restored_source_leaves_the_files_of_the_target_intact(cluster, monkeypa
         with mounted(shares, "--read-only") as point:
             assert same((point / "kept").read_bytes(), b"k" * MIB)
         assert cluster.systems.check("shared", dry_run=True).ok
-        for name in ("shared", "clock"):
-            cluster.systems.set(name, trash=0)
-            wait_until(lambda name=name: cluster.systems.get(name).live_bytes == MIB)
-            wait_until(lambda name=name: not cluster.systems.get(name).trashed_files)
+        cluster.systems.set("shared", trash=0)
+        wait_until(lambda: cluster.systems.get("shared").garbage_bytes == MIB, interval=0.1)
+        cluster.systems.set("clock", trash=0)
+        wait_until(lambda: not cluster.systems.get("clock").trashed_files, interval=0.1)
         wait_until(lambda: not cluster.systems.get("clock").reclaimable_bytes, interval=0.1)
         assert cluster.systems.get("shared").garbage_bytes == MIB
 
@@ -274,7 +274,10 @@ def test_volume_that_is_replaced_or_missing_is_a_fault_without_a_mount(cluster, 
         backend.delete([(layout.CLAIM_AT, layout.ADDRESS_MAX)])
     wait_until(lambda: FOREIGN in faults(), interval=0.1)
     cluster.systems.take_over("shared")
-    Volumes(cluster.session).rename(path, "/away", force=True)
+    cluster.b.stop()  # it opens the volume for each comparison
+    wait_until(lambda: not cluster.session.run(lambda mds: mds.clients(path)), interval=0.1)
+    Volumes(cluster.session).rename(path, "/away")
+    assert not cluster.b.start()
     wait_until(lambda: f"{path} does not exist" in faults(), interval=0.1)
     with pytest.raises(NotFoundError):
         cluster.systems.take_over("shared")
@@ -354,9 +357,11 @@ def test_full_pool_refuses_a_move_but_not_the_deletions_that_make_room(
         stack = stack_factory(data=disk / "disk", chunkserver_options=options)
         with Cluster(stack, monkeypatch) as cluster, Shares(stack) as shares:
             cluster.systems.create("shared", trash=0, service="default")
-            with mounted(shares) as point, raises_errno(errno.ENOSPC):
-                for number in range(100):
-                    (point / str(number)).write_bytes(b"x" * 5 * MIB)
+            with monkeypatch.context() as patch, mounted(shares) as point:
+                patch.setattr(tree, "GARBAGE_DELAY_S", 3600)  # so that the pool stays full
+                with raises_errno(errno.ENOSPC):
+                    for number in range(100):
+                        (point / str(number)).write_bytes(b"x" * 5 * MIB)
             with contextlib.closing(opened(cluster)) as backend, pytest.raises(NoSpaceError):
                 for address in range(1 << 40, 1 << 41, layout.BLOCK):
                     backend.write(address, b"rest")

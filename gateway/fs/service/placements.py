@@ -28,7 +28,7 @@ log = logging.getLogger("gateway.fs")
 
 PERIOD_S = 10.0
 RETRY_S = 1.0
-CONFIRM_S = 3.0
+CONFIRM_S = 10.0
 
 
 class Placements:
