@@ -14,7 +14,7 @@ pytestmark = [needs_fuse, pytest.mark.timeout(10 * LIMIT_S)]
 SEEDS = range(100 * SEED, 100 * SEED + 3)
 
 PRELUDE = """
-from gateway.fs.client import fuse, listing, pages, writer, writes
+from gateway.fs.client import files, fuse, listing, pages, writer, writes
 from gateway.fs.service import leases, locks, turns
 async def nothing(*_): pass
 def put(owner, name, value):
@@ -55,7 +55,8 @@ DEFECTS = {
     "a closed file is not committed": (
         "archive",
         "closed files",
-        "put(writes.Writes, 'close', nothing)",
+        # Otherwise the release commits it a moment later, and few reads fall in between.
+        "put(writes.Writes, 'close', nothing)\nput(files.Files, '_retire', lambda *_: None)",
     ),
     "names are not recalled": ("names", "names", "put(leases.Leases, '_recall', nothing)"),
     "a listing skips entries": (
