@@ -367,6 +367,8 @@ def test_full_pool_refuses_a_move_but_not_the_deletions_that_make_room(
                     backend.write(address, b"rest")
             with pytest.raises(NoSpaceError, match="pool is full"):
                 cluster.systems.move("shared", "b")
+            with Mount(cluster.session) as mount, raises_errno(errno.ENOSPC):
+                mount.create(b"before the claim")
             with mounted(shares) as point:
                 for number in range(8):
                     (point / str(number)).unlink()

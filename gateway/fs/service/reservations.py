@@ -28,6 +28,8 @@ def reserve(tree: Tree, request: pb.Reserve) -> pb.Response:
         response.inode_ids.start = system.next_inode
         response.inode_ids.end = system.next_inode = system.next_inode + INODE_BUNDLE
     if request.addresses:
+        if system.volume_claim.issued and not system.data:  # an older copy could overwrite it
+            raise refusal(errno.ENOSPC, "the pool has no room for the claim on the volume")
         if system.next_address + layout.BUNDLE > layout.CLAIM_AT or len(kept) >= RANGES_MAX:
             raise refusal(errno.ENOSPC, "the file system has no more addresses for data")
         response.addresses.start = system.next_address
