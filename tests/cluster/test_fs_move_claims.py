@@ -13,6 +13,7 @@ from support.waiting import LIMIT_S, wait_until
 
 from gateway.api.volumes import Volumes
 from gateway.errors import (
+    BusyError,
     FencedError,
     InvalidArgumentError,
     NoSpaceError,
@@ -119,8 +120,15 @@ def test_move_claims_the_objects_or_does_not_begin(cluster):
     with pytest.raises(KeyboardInterrupt):
         cluster.systems.move("shared", "b", progress=interrupt)
     assert cluster.owner() is cluster.b
+    with pytest.raises(BusyError, match="fs move"):
+        cluster.systems.restore_files("shared", ["/deleted"])
     restore()
     assert not can_write(cluster)
+    cluster.a.kill()
+    assert not cluster.b.start()
+    cluster.systems.move("shared", "b")
+    cluster.systems.restore_files("shared", ["/deleted"])
+    assert not cluster.systems.get("shared").trashed_files
 
 
 @needs_fuse

@@ -94,6 +94,16 @@ def adopt(txn: Transaction, system: pb.FileSystem) -> None:
     _issue(system.ownership, bytes(16))  # so none is shared with the source, whatever its term was
 
 
+def require_claims(system: pb.FileSystem) -> None:
+    """Precedes a restore from the trash, whose data a copy from during a move could delete."""
+    if system.volume_claim.issued or any(not any(one[_TERM]) for one in system.ownership.issued):
+        raise refusal(
+            errno.EBUSY,
+            f"a move has not claimed the data of {system.name} yet; make room if its store is "
+            "full, and repeat `copygate fs move`",
+        )
+
+
 def claim(tree: Tree, request: pb.Claim, *, revision: int) -> pb.Response:
     """Judges the claims that a client has found. The reply has the reason of a refusal in
     `message`, the claim to write in `value`, and those to delete in `names`."""

@@ -258,6 +258,7 @@ class Requests:
         if kind in ("dump", "configure") and not request.format:  # it would delete without a claim
             await self._store.run(lambda txn: ownership.admit(systems.find(txn, name)))
         if kind == "restore":
+            await self._store.run(lambda txn: ownership.require_claims(systems.find(txn, name)))
             async with self._leases.changing_any(name):
                 response = await self._run(request, WITHOUT_SESSION[kind], argument)
         elif kind in WITHOUT_SESSION:
