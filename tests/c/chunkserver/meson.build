@@ -1,15 +1,24 @@
 # C tests of csrc/chunkserver
 
-# The log against a simulated disk; a reactor with a clock of its own stands in for the real one.
+# What several tests share is compiled once. They link the objects, which replace those of the product.
 simdisk_sources = files('simdisk.c', 'simdisk_failure.c', 'simdisk_medium.c', 'simdisk_refusal.c')
-wal_sim_sources = files('simreactor.c', 'walmodel.c') + simdisk_sources
+common = static_library('test-common', simdisk_sources,
+  'large_buffers.c', 'replicamodel.c', 'simreactor.c', 'simstore.c', 'storemodel.c', 'walmodel.c',
+  dependencies: [recovery_dep, cmocka_dep])
+simdisk = common.extract_objects(simdisk_sources)
+# A simulated disk, and a reactor with a clock of its own.
+sim = [simdisk, common.extract_objects('large_buffers.c', 'simreactor.c')]
+wal_sim = [sim, common.extract_objects('walmodel.c')]
+replicamodel = common.extract_objects('replicamodel.c')
+simstore = common.extract_objects('simstore.c')
+storemodel = common.extract_objects('storemodel.c')
 
-test_wal_power = executable('test_wal_power', 'test_wal_power.c', wal_sim_sources,
-  dependencies: wal_dep)
-test('wal', executable('test_wal', 'test_wal.c', wal_sim_sources,
-  dependencies: [wal_dep, cmocka_dep]), timeout: 60)
-test('wal-fetch', executable('test_wal_fetch', 'test_wal_fetch.c', wal_sim_sources,
-  dependencies: [wal_dep, cmocka_dep]), timeout: 60)
+test_wal_power = executable('test_wal_power', 'test_wal_power.c',
+  objects: wal_sim, dependencies: wal_dep)
+test('wal', executable('test_wal', 'test_wal.c',
+  objects: wal_sim, dependencies: [wal_dep, cmocka_dep]), timeout: 60)
+test('wal-fetch', executable('test_wal_fetch', 'test_wal_fetch.c',
+  objects: wal_sim, dependencies: [wal_dep, cmocka_dep]), timeout: 60)
 # Each opening takes a buffer for the longest batch: filling it with a pattern is all that would be done.
 test('wal-power', test_wal_power, timeout: 300, env: environment({'MALLOC_PERTURB_': '0'}))
 
@@ -21,15 +30,14 @@ test('wal-kill-tmpfs', test_wal_disk, args: ['epoll', '/dev/shm'], timeout: 60)
 
 # Copyset logs of several members in one process, on the same simulated disk.
 test('copyset-log', executable('test_copyset_log', 'test_copyset_log.c', 'logmodel.c',
-  wal_sim_sources,
-  dependencies: [log_dep, cmocka_dep]), timeout: 120)
+  objects: wal_sim, dependencies: [log_dep, cmocka_dep]), timeout: 120)
 
 executable('bench_wal', 'bench_wal.c', dependencies: wal_dep)
 executable('bench_copyset_log', 'bench_copyset_log.c', dependencies: log_dep)
 
 # Small files on the same disk.
-test('sealed-file', executable('test_sealed_file', 'test_sealed_file.c', simdisk_sources,
-  dependencies: [base_dep, cmocka_dep]), timeout: 60)
+test('sealed-file', executable('test_sealed_file', 'test_sealed_file.c',
+  objects: simdisk, dependencies: [base_dep, cmocka_dep]), timeout: 60)
 
 # The store's pure parts.
 test('store-parts', executable('test_store_parts', 'test_store_parts.c',
@@ -41,21 +49,17 @@ test('dedup', executable('test_dedup', 'test_dedup.c',
 test('versions', executable('test_versions', 'test_versions.c', dependencies: store_dep), timeout: 60)
 
 # The whole store on the same simulated disk.
-test_store_power = executable('test_store_power', 'test_store_power.c', 'storemodel.c',
-  'mutated.c', 'dropped_stores.c', 'simreactor.c', simdisk_sources,
-  dependencies: store_dep)
+test_store_power = executable('test_store_power', 'test_store_power.c', 'mutated.c', 'dropped_stores.c',
+  objects: [storemodel, sim], dependencies: store_dep)
 test('store-power', test_store_power, timeout: 180)
 
-test('store-no-space', executable('test_store_no_space', 'test_store_no_space.c', 'storemodel.c',
-  'mutated.c', 'dropped_stores.c', 'simreactor.c', simdisk_sources,
-  dependencies: store_dep), timeout: 300, env: environment({'MALLOC_PERTURB_': '0'}))
+test('store-no-space', executable('test_store_no_space', 'test_store_no_space.c', 'mutated.c', 'dropped_stores.c',
+  objects: [storemodel, sim], dependencies: store_dep), timeout: 300, env: environment({'MALLOC_PERTURB_': '0'}))
 
 test('scrub-plan', executable('test_scrub_plan', 'test_scrub_plan.c',
   dependencies: [store_dep, cmocka_dep]), timeout: 60)
-test('store-scrub', executable('test_store_scrub', 'test_store_scrub.c',
-  'dropped_stores.c', 'simreactor.c',
-  simdisk_sources,
-  dependencies: [store_dep, cmocka_dep]), suite: 'limits', timeout: 60)
+test('store-scrub', executable('test_store_scrub', 'test_store_scrub.c', 'dropped_stores.c',
+  objects: sim, dependencies: [store_dep, cmocka_dep]), suite: 'limits', timeout: 60)
 
 # What a disk and a system refuse. The test decides which allocations of the store fail; its own do
 # not.
@@ -71,83 +75,64 @@ test('store-faults', executable('test_store_faults', 'test_store_faults.c', 'sim
   c_args: real_args, link_args: wrap_args,
   dependencies: [store_dep, cmocka_dep]), suite: 'limits', timeout: 120)
 
-test('store-damage', executable('test_store_damage', 'test_store_damage.c', 'simstore.c',
-  'dropped_stores.c', 'simreactor.c', simdisk_sources,
-  dependencies: [store_dep, cmocka_dep]), timeout: 60)
+test('store-damage', executable('test_store_damage', 'test_store_damage.c', 'dropped_stores.c',
+  objects: [simstore, sim], dependencies: [store_dep, cmocka_dep]), timeout: 60)
 
-test('store-renewal', executable('test_store_renewal', 'test_store_renewal.c', 'simstore.c',
-  'dropped_stores.c', 'simreactor.c', simdisk_sources,
-  dependencies: [store_dep, cmocka_dep]), timeout: 60)
+test('store-renewal', executable('test_store_renewal', 'test_store_renewal.c', 'dropped_stores.c',
+  objects: [simstore, sim], dependencies: [store_dep, cmocka_dep]), timeout: 60)
 
-test('store-salvage', executable('test_store_salvage', 'test_store_salvage.c', 'simstore.c',
-  'dropped_stores.c', 'simreactor.c', simdisk_sources,
-  dependencies: store_dep), timeout: 300, env: environment({'MALLOC_PERTURB_': '0'}))
+test('store-salvage', executable('test_store_salvage', 'test_store_salvage.c', 'dropped_stores.c',
+  objects: [simstore, sim], dependencies: store_dep), timeout: 300, env: environment({'MALLOC_PERTURB_': '0'}))
 
-test('store-apply', executable('test_store_apply', 'test_store_apply.c', 'simstore.c',
-  'dropped_stores.c', 'simreactor.c', simdisk_sources,
-  dependencies: [store_dep, cmocka_dep]), suite: 'limits', timeout: 60)
+test('store-apply', executable('test_store_apply', 'test_store_apply.c', 'dropped_stores.c',
+  objects: [simstore, sim], dependencies: [store_dep, cmocka_dep]), suite: 'limits', timeout: 60)
 
-test('store-bypass', executable('test_store_bypass', 'test_store_bypass.c', 'simstore.c',
-  'dropped_stores.c', 'simreactor.c', simdisk_sources,
-  dependencies: [store_dep, cmocka_dep]), timeout: 60)
+test('store-bypass', executable('test_store_bypass', 'test_store_bypass.c', 'dropped_stores.c',
+  objects: [simstore, sim], dependencies: [store_dep, cmocka_dep]), timeout: 60)
 
-test('store-shadow', executable('test_store_shadow', 'test_store_shadow.c', 'simstore.c',
-  'dropped_stores.c', 'simreactor.c', simdisk_sources,
-  dependencies: [store_dep, cmocka_dep]), timeout: 60)
+test('store-shadow', executable('test_store_shadow', 'test_store_shadow.c', 'dropped_stores.c',
+  objects: [simstore, sim], dependencies: [store_dep, cmocka_dep]), timeout: 60)
 
-test_store_repack = executable('test_store_repack', 'test_store_repack.c', 'simstore.c',
-  'dropped_stores.c', 'simreactor.c', simdisk_sources, 'defects.c', defect_sources,
+test_store_repack = executable('test_store_repack', 'test_store_repack.c', 'dropped_stores.c', 'defects.c', defect_sources,
   c_args: '-DCG_STORE_DEFECTS',
-  dependencies: [store_dep, cmocka_dep])
+  objects: [simstore, sim], dependencies: [store_dep, cmocka_dep])
 test('store-repack', test_store_repack, timeout: 300)
 test('store-repack-defects', test_store_repack, args: ['--defects'], timeout: 300)
 
-test('store-backlog', executable('test_store_backlog', 'test_store_backlog.c', 'simstore.c',
-  'dropped_stores.c', 'simreactor.c', simdisk_sources,
-  dependencies: [store_dep, cmocka_dep]), timeout: 60)
+test('store-backlog', executable('test_store_backlog', 'test_store_backlog.c', 'dropped_stores.c',
+  objects: [simstore, sim], dependencies: [store_dep, cmocka_dep]), timeout: 60)
 
-test('store-patch', executable('test_store_patch', 'test_store_patch.c', 'simstore.c',
-  'dropped_stores.c', 'simreactor.c', simdisk_sources,
-  dependencies: [store_dep, cmocka_dep]), timeout: 60)
+test('store-patch', executable('test_store_patch', 'test_store_patch.c', 'dropped_stores.c',
+  objects: [simstore, sim], dependencies: [store_dep, cmocka_dep]), timeout: 60)
 
-test('store-cache', executable('test_store_cache', 'test_store_cache.c', 'simstore.c',
-  'dropped_stores.c', 'simreactor.c', simdisk_sources,
-  dependencies: [store_dep, cmocka_dep]), timeout: 60)
+test('store-cache', executable('test_store_cache', 'test_store_cache.c', 'dropped_stores.c',
+  objects: [simstore, sim], dependencies: [store_dep, cmocka_dep]), timeout: 60)
 
-test('store-members', executable('test_store_members', 'test_store_members.c',
-  'dropped_stores.c', 'simreactor.c',
-  simdisk_sources,
-  dependencies: [store_dep, cmocka_dep]), suite: 'limits', timeout: 180)
+test('store-members', executable('test_store_members', 'test_store_members.c', 'dropped_stores.c',
+  objects: sim, dependencies: [store_dep, cmocka_dep]), suite: 'limits', timeout: 180)
 
-test('store-log', executable('test_store_log', 'test_store_log.c', 'simreactor.c',
-  simdisk_sources,
-  dependencies: [store_dep, cmocka_dep]), timeout: 60)
+test('store-log', executable('test_store_log', 'test_store_log.c',
+  objects: sim, dependencies: [store_dep, cmocka_dep]), timeout: 60)
 
 # Replicas that copy from each other and mend each other.
 test('recovery-plan', executable('test_recovery_plan', 'test_recovery_plan.c',
   dependencies: [recovery_dep, cmocka_dep]), timeout: 60)
-test('recovery', executable('test_recovery', 'test_recovery.c', 'replicamodel.c',
-  'dropped_stores.c', 'simreactor.c',
-  simdisk_sources,
-  dependencies: recovery_dep), suite: 'limits', timeout: 300)
+test('recovery', executable('test_recovery', 'test_recovery.c', 'dropped_stores.c',
+  objects: [replicamodel, sim], dependencies: recovery_dep), suite: 'limits', timeout: 300)
 
 # Disks without room for new data.
-test('full-disks', executable('test_full_disks', 'test_full_disks.c', 'replicamodel.c',
-  'dropped_stores.c', 'simreactor.c',
-  simdisk_sources,
-  dependencies: recovery_dep), timeout: 120)
+test('full-disks', executable('test_full_disks', 'test_full_disks.c', 'dropped_stores.c',
+  objects: [replicamodel, sim], dependencies: recovery_dep), timeout: 120)
 
 # One of them, whose group is the test.
-test('store-follower', executable('test_store_follower', 'test_store_follower.c', 'simreactor.c',
-  simdisk_sources,
-  dependencies: [store_dep, cmocka_dep]), suite: 'limits', timeout: 180)
+test('store-follower', executable('test_store_follower', 'test_store_follower.c',
+  objects: sim, dependencies: [store_dep, cmocka_dep]), suite: 'limits', timeout: 180)
 
 # Three of them, with a network in between.
 test_store_trio = executable('test_store_trio', 'test_store_trio.c', 'triomodel.c',
-  'trioclient.c', 'triocompare.c', 'triocopy.c', 'trionetwork.c', 'mutated.c', 'dropped_stores.c',
-  'simreactor.c', simdisk_sources, 'defects.c', defect_sources,
+  'trioclient.c', 'triocompare.c', 'triocopy.c', 'trionetwork.c', 'mutated.c', 'dropped_stores.c', 'defects.c', defect_sources,
   c_args: '-DCG_STORE_DEFECTS',
-  dependencies: store_dep)
+  objects: sim, dependencies: store_dep)
 test('store-trio', test_store_trio, timeout: 180)
 test('store-trio-defects', test_store_trio, args: ['--defects'], timeout: 300)
 
