@@ -9,9 +9,12 @@ from support.ceph import Ceph
 from support.tools import CLEAN_ENV
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def ceph(tmp_path_factory):
-    """One OSD in memory. A test that kills daemons starts a cluster of its own."""
+    """One OSD in memory, until the worker leaves this directory. An idle Ceph still uses CPU.
+
+    A test that kills daemons starts a cluster of its own.
+    """
     with Ceph(tmp_path_factory.mktemp("ceph")) as cluster:
         yield cluster
     shutil.rmtree(cluster.folder / "mon")

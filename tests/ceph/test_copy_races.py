@@ -9,15 +9,15 @@ import sys
 import time
 
 import pytest
-from ceph.test_copy_up import DATA, OBJECT, STRIPED, _linked_clone, copies_refused, parent
-from ceph.test_full import _exported, client
-from ceph.test_takeover import pause_library, start
 from support import libnbd
 from support.ceph import POOL
 from support.process import says
 from support.tools import run, same
 from support.waiting import wait_until
 
+from ceph.test_copy_up import DATA, OBJECT, STRIPED, _linked_clone, copies_refused, parent
+from ceph.test_full import _exported, client
+from ceph.test_takeover import pause_library, start
 from gateway import errors
 
 AT = OBJECT + 4096

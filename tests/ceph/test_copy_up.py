@@ -11,13 +11,13 @@ import random
 import sys
 
 import pytest
-from ceph.test_full import MIB, NEW, _exported, _link, client
-from ceph.test_takeover import pause_library, start
 from support.ceph import POOL
 from support.process import says
 from support.tools import run, same
 from support.waiting import wait_until
 
+from ceph.test_full import MIB, NEW, _exported, _link, client
+from ceph.test_takeover import pause_library, start
 from gateway import errors
 
 OBJECT = 8 * MIB

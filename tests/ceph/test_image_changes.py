@@ -9,7 +9,6 @@ import signal
 
 import copygate
 import pytest
-from ceph.test_iscsi import _login, _read, serve
 from interop.conftest import targets
 from interop.test_iscsi_fencing import KEY_A, _good, _reserve_out
 from support import libnbd, scsi
@@ -18,6 +17,7 @@ from support.stack import hanging
 from support.tools import same
 from support.waiting import wait_until
 
+from ceph.test_iscsi import _login, _read, serve
 from gateway import core
 
 MIB = 1 << 20

@@ -5,14 +5,14 @@
 import os
 
 import pytest
-from ceph.test_holes import KIB, MIB, SIZE, _clone, _clone_with_data_in, _content, _write, client
-from ceph.test_takeover import pause_library, start
 from support import libnbd
 from support.ceph import OSD_CAPS, POOL, USER
 from support.process import says
 from support.tools import run, same
 from support.waiting import wait_until
 
+from ceph.test_holes import KIB, MIB, SIZE, _clone, _clone_with_data_in, _content, _write, client
+from ceph.test_takeover import pause_library, start
 from gateway import errors
 
 

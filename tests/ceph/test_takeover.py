@@ -14,14 +14,6 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from ceph.test_fencing import (
-    WRITER,
-    _blocklist_days,
-    _break_lock_for_an_hour,
-    _locks,
-    client,
-    writer,
-)
 from interop.conftest import targets
 from interop.test_iscsi_fencing import KEY_A, KEY_B, NEW, _received, _reserve_out, _statuses, make
 from support import scsi
@@ -31,6 +23,14 @@ from support.stack import hanging
 from support.tools import run
 from support.waiting import LIMIT_S, wait_until
 
+from ceph.test_fencing import (
+    WRITER,
+    _blocklist_days,
+    _break_lock_for_an_hour,
+    _locks,
+    client,
+    writer,
+)
 from gateway import core, errors
 
 MIB = 1 << 20
