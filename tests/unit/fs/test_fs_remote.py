@@ -167,6 +167,7 @@ async def test_idle_mount_reports_that_only_writes_are_denied(s3, monkeypatch):
         await remote.write(address, DATA)
         assert sum(asked) == renewals
 
+    monkeypatch.setattr(ownership, "IDLE_S", 0.05)
     denial = s3.inject("error", on="PUT", code="AccessDenied", times=None)
     watching = asyncio.gather(remote.watch(), backend.objects.ownership.keep())
     await eventually(lambda: remote.problem and "AccessDenied" in remote.problem.cause)
