@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, settings
-from support import forked
+from support import deadlines, forked
 from support.doors import DOORS, PLUGINS
 from support.etcd import Etcd
 from support.shared_stack import SharedStack
@@ -22,6 +22,7 @@ from support.tools import CLEAN_ENV
 # Before any test imports grpc, and for the reason that gateway/__init__.py gives.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "false")
 CLEAN_ENV[forked.VARIABLE] = os.environ.setdefault(forked.VARIABLE, "yes")
+CLEAN_ENV[deadlines.VARIABLE] = os.environ[deadlines.VARIABLE] = "yes"
 
 # Tests copy and compare megabytes. By default, malloc returns each such buffer to the kernel, and
 # the page faults of the next one cost more than the copy. Other processes do not inherit this.
@@ -46,6 +47,10 @@ settings.register_profile("seeded", settings.get_profile("explore"), derandomize
 def pytest_configure(config: pytest.Config) -> None:
     """Applies --hypothesis-profile, also where this file is loaded after Hypothesis has."""
     settings.load_profile(config.getoption("--hypothesis-profile") or "seeded")
+    if hasattr(config, "workerinput"):
+        # With autogroup scheduling, Linux divides the CPU among sessions, and each daemon of a test
+        # has its own. After Ctrl-C, execnet interrupts the worker within five seconds.
+        os.setsid()
 
 
 @pytest.hookimpl(wrapper=True)
@@ -83,6 +88,14 @@ def _unforked(request):
     """Being autouse, it precedes the fixtures that start the test's daemons."""
     if request.node.get_closest_marker("unforked"):
         request.getfixturevalue("monkeypatch").setenv(forked.VARIABLE, "no")
+
+
+@pytest.fixture(autouse=True)
+def _real_deadlines(request):
+    if request.node.get_closest_marker("real_deadlines"):
+        monkeypatch = request.getfixturevalue("monkeypatch")
+        monkeypatch.delenv(deadlines.VARIABLE)
+        monkeypatch.delitem(CLEAN_ENV, deadlines.VARIABLE)
 
 
 @pytest.fixture(scope="session")

@@ -2,7 +2,6 @@
 """IO limits: how they are set and inherited, and how the front ends obey them."""
 
 import itertools
-import json
 import os
 import re
 import signal
@@ -179,14 +178,7 @@ def test_snapshot_and_upgrade_do_not_wait_for_delayed_writes(stack, cluster, nam
     assert handle.pread(4096, 0) == bytes(4096)
     cluster.snapshots.create(f"{name}@s")
     assert not handle.aio_command_completed(delayed)
-    upgrade = ("nbd", "upgrade", "--json", "--listen", f"unix:{gateway.socket}")
-
-    def upgraded():
-        """A server declines if its IO does not drain quickly, as on a slow machine."""
-        answer = stack.copygate(*upgrade, status=None)
-        return answer.returncode == 0 and json.loads(answer.stdout)
-
-    successor = wait_until(upgraded, "an upgrade")["pid"]
+    successor = stack.copygate_json("nbd", "upgrade", "--listen", f"unix:{gateway.socket}")["pid"]
     try:
         wait_until(lambda: handle.poll(10) is not None and not handle.aio_in_flight(), "the write")
         assert handle.aio_command_completed(delayed)

@@ -224,16 +224,9 @@ def test_all_bitmaps_are_answered_for_the_most_snapshots(stack: Stack) -> None:
     lister = negotiate(uri, *names)
     assert listed(lister) == names
     lister.opt_abort()
-
-    def select_all():
-        """The server omits a snapshot that a slow MDS does not open within 10 s."""
-        handle = negotiate(uri, *names)
-        handle.opt_go()
-        if all(map(handle.can_meta_context, names)):
-            return handle
-        return close(handle)
-
-    handle = wait_until(select_all, "all bitmaps are selected")
+    handle = negotiate(uri, *names)
+    handle.opt_go()
+    assert all(map(handle.can_meta_context, names))
     found = status(handle, 8192 * SNAPSHOTS_MAX, 0)
     assert list(found) == names
     for number, name in enumerate(names):

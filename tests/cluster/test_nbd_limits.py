@@ -6,7 +6,6 @@ Most tests first put a volume 512 s into debt, so its next request waits for the
 
 import contextlib
 import itertools
-import json
 import os
 import re
 import signal
@@ -327,14 +326,7 @@ def test_shutdown_completes_waiting_requests(cluster, serve, server, volume):
 
 def upgrade(stack, server):
     """Returns the successor's process ID."""
-    words = ("nbd", "upgrade", "--json", "--listen", f"unix:{server.gateway.socket}")
-
-    def upgraded():
-        """A server declines if its IO does not drain quickly, as on a slow machine."""
-        answer = stack.copygate(*words, status=None)
-        return answer.returncode == 0 and json.loads(answer.stdout)
-
-    return wait_until(upgraded, "an upgrade")["pid"]
+    return stack.copygate_json("nbd", "upgrade", "--listen", f"unix:{server.gateway.socket}")["pid"]
 
 
 def test_upgrade_passes_waiting_requests_on_and_keeps_the_limit(stack, cluster, server, volume):

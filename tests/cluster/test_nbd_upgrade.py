@@ -4,7 +4,7 @@
 import asyncio
 import contextlib
 import errno
-import json
+import fcntl
 import os
 import random
 import re
@@ -12,6 +12,7 @@ import signal
 import socket
 import statistics
 import struct
+import termios
 import threading
 import time
 from collections.abc import Iterator
@@ -24,7 +25,7 @@ from support.cells import default_layout
 from support.libnbd import close, connect, nbd
 from support.process import Daemon, says
 from support.rawnbd import Raw
-from support.stack import Gateway, Stack, processes_of
+from support.stack import Gateway, Stack, hanging, processes_of
 from support.tools import copygate, same
 from support.waiting import LIMIT_S, wait_until
 from support.writer import Writer
@@ -51,23 +52,8 @@ class Upgraded:
         self.pid = gateway.daemon.pid
 
     def upgrade(self) -> None:
-        """`copygate nbd upgrade`, which has to succeed.
-
-        The server declines when its IO does not drain within half a second, as on a slow machine.
-        An operator then repeats the command. Any other failure fails the test.
-        """
-        command = ("nbd", "upgrade", "--json", "--listen", f"unix:{self.gateway.socket}")
-
-        def accepted() -> dict[str, int] | None:
-            answer = self.stack.copygate(*command, status=None)
-            if answer.returncode == 0:
-                return json.loads(answer.stdout)
-            assert f"not upgraded: {os.strerror(errno.EBUSY)}" in answer.stdout + answer.stderr, (
-                answer
-            )
-            return None
-
-        done = wait_until(accepted, "an upgrade")
+        """`copygate nbd upgrade`, which has to succeed."""
+        done = self.stack.copygate_json("nbd", "upgrade", "--listen", f"unix:{self.gateway.socket}")
         assert done["old_pid"] == self.pid
         self.pid = done["pid"]
 
@@ -543,6 +529,27 @@ def test_a_reply_that_was_half_sent_is_finished_if_the_successor_fails(
     server.resume()
     client.receive(left)
     client.close()
+
+
+@pytest.mark.real_deadlines
+def test_upgrade_is_declined_while_requests_do_not_drain(inside, stack):
+    server, path = inside
+    client = Raw(path)
+    client.receive(18)
+    with hanging(stack.mds):
+        client.send(rawnbd.opening("disk"))
+        wait_until(lambda: not _unread(client.socket), "the server to read the request")
+        with pytest.raises(OSError, match=os.strerror(errno.EBUSY)):
+            server.pass_on()
+    while client._option_reply()[:2] != (rawnbd.GO, 1):
+        pass
+    client.send(rawnbd.request(rawnbd.READ, 0, 512))
+    client.receive(16 + 512)
+    client.close()
+
+
+def _unread(connection):
+    return struct.unpack("i", fcntl.ioctl(connection, termios.TIOCOUTQ, bytes(4)))[0]
 
 
 def test_who_is_being_let_in_is_passed_on(inside: tuple[Server, Path], stack: Stack) -> None:

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The procedure "Secure a running cluster" of docs/security.md, under verified IO."""
 
-import json
 import os
 import signal
 
@@ -9,7 +8,7 @@ import pytest
 from support.cells import default_layout
 from support.secured import unix_socket
 from support.stack import Stack
-from support.tools import copygate
+from support.tools import copygate, copygate_json
 from support.waiting import wait_until
 from support.writer import Writer
 
@@ -75,9 +74,7 @@ def test_running_cluster_is_secured_one_daemon_at_a_time_without_an_io_error(tmp
 
         own = tmp_path / "config/copygate/identity"
         copygate("join", "--token-file", token, "--name", "nbd", "--identity", own)
-        upgrade = ("nbd", "upgrade", "--json", "--listen", f"unix:{gateway.socket}")
-        # The server declines if its IO does not drain in time, as on a busy machine.
-        upgraded = wait_until(lambda: _succeeded(copygate(*upgrade, status=None)), "the upgrade")
+        upgraded = copygate_json("nbd", "upgrade", "--listen", f"unix:{gateway.socket}")
         try:
             wait_until(lambda: not not_ready(session), "all daemons to be ready", interval=0.2)
             secured = stack.copygate_json("cluster", "secure")
@@ -91,7 +88,3 @@ def test_running_cluster_is_secured_one_daemon_at_a_time_without_an_io_error(tmp
             session.close()
             os.kill(upgraded["pid"], signal.SIGTERM)
         assert (stats.errors, stats.reconnects, stats.maybe) == ([], 0, 0)
-
-
-def _succeeded(done):
-    return json.loads(done.stdout) if done.returncode == 0 else None

@@ -4,12 +4,10 @@
 The cluster has one copyset. Chunkservers are named by their IDs, 1 to 3.
 """
 
-import contextlib
-
 import pytest
 from compat.releases import BUILD_TIMEOUT_S, CURRENT, RELEASES
 from compat.workload import BLOCK, KIB, MIB, Model
-from support import libnbd
+from support import deadlines, libnbd
 from support.cells import Layout, Region
 from support.stack import Stack
 from support.waiting import wait_until
@@ -18,9 +16,14 @@ from support.writer import Writer
 from gateway.api.copysets import Copysets
 from gateway.api.snapshots import Snapshots
 from gateway.base.session import Session
-from gateway.errors import DeadlineError
 
 pytestmark = pytest.mark.timeout(BUILD_TIMEOUT_S)
+
+
+@pytest.fixture(autouse=True)
+def _long_deadlines(monkeypatch):
+    monkeypatch.setattr("gateway.api.copysets.TRANSFER_TIMEOUT_S", deadlines.LONG_S)
+
 
 LOG = 64 * MIB
 LARGE = 512 * KIB
@@ -114,8 +117,7 @@ def test_rolling_upgrade_keeps_every_byte_under_large_overwrites(release, kind, 
         def leads():
             # The MDS can still have a report from before the chunkserver's restart.
             wait_until_healthy(session, writer)
-            with contextlib.suppress(DeadlineError):  # under load, a handover can time out
-                Copysets(session).transfer_leader("1-1", chunkserver)
+            Copysets(session).transfer_leader("1-1", chunkserver)
             return stack.chunkserver_metric("leaders", chunkserver - 1)
 
         wait_until(leads, f"chunkserver {chunkserver} to lead", interval=0.2)

@@ -276,15 +276,9 @@ def test_upgrade_keeps_tls_clients_and_their_revocation(store, tmp_path):
     negotiating.set_uri_allow_local_file(True)
     negotiating.connect_uri(served.uri())
     pid, first_relay = served.daemon.pid, relay_of(served.daemon.pid)
-
-    def upgraded():
-        done = store.copygate(*command, status=None)
-        assert done.returncode == 0 or "busy" in done.stderr, done  # its IO did not drain in time
-        return done.returncode == 0 and int(done.stdout.split()[1])
-
     try:
         for _ in range(2):
-            pid = wait_until(upgraded, "an upgrade")
+            pid = int(store.copygate(*command).stdout.split()[1])
             writer.advance(50)
         negotiating.opt_go()
         negotiating.shutdown()

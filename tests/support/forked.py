@@ -18,6 +18,8 @@ import sys
 import threading
 from pathlib import Path
 
+from support import deadlines
+
 VARIABLE = "COPYGATE_TEST_FORK"
 # The command of the environment that the tests run in, not one of the same name elsewhere.
 COPYGATE = str(Path(sys.executable).with_name("copygate"))
@@ -98,7 +100,7 @@ class Popen(subprocess.Popen):
         assert not given["pass_fds"] and given["uid"] is None, "use subprocess.Popen"
         request = {
             "argv": argv,
-            "prelude": prelude,
+            "prelude": deadlines.PRELUDE + prelude if deadlines.VARIABLE in env else prelude,
             "env": {name: os.fspath(value) for name, value in env.items()},
             "cwd": str(Path(given["cwd"] or ".").absolute()),
             "umask": int(re.search(r"Umask:\s*(\d+)", Path("/proc/self/status").read_text())[1], 8),

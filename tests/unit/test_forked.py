@@ -7,7 +7,7 @@ import signal
 import subprocess
 
 import pytest
-from support import forked
+from support import deadlines, forked
 from support.shared_stack import SharedStack
 from support.tools import CLEAN_ENV, run
 
@@ -34,6 +34,14 @@ def _forking(monkeypatch):
 def describe(**env):
     done = run(*forked.copygate_after(DESCRIBE), "voluem", status=2, stdin=b"in", env=env)
     return {**json.loads(done.stdout), "error": done.stderr}
+
+
+@pytest.mark.parametrize(
+    "seconds", [deadlines.LONG_S, pytest.param(3, marks=pytest.mark.real_deadlines)]
+)
+def test_deadlines_are_long_unless_they_are_the_subject(seconds):
+    show = "from gateway.daemon import metrics; print(metrics.PART_TIMEOUT_S); raise SystemExit"
+    assert float(run(*forked.copygate_after(show)).stdout) == seconds
 
 
 def test_forked_command_is_like_an_executed_one(monkeypatch, tmp_path):

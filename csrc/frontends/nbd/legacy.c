@@ -17,7 +17,6 @@
 
 #define POLL_NS        (CG_NS_PER_MS / 2)
 #define CLIENT_WAIT_NS (100 * CG_NS_PER_MS)
-#define STORE_WAIT_NS  (500 * CG_NS_PER_MS)
 
 // No request may have it.
 #define REFUSED_FLAG (1U << 15)
@@ -279,7 +278,7 @@ static void look(struct cg_timer *timer) {
         close_idlers(server);
     }
     int result = all_between_requests(server) ? write_legacy(server, &legacy) : -EBUSY;
-    if (result == -EBUSY && now < server->pass_began_ns + STORE_WAIT_NS &&
+    if (result == -EBUSY && now < server->pass_began_ns + server->drain_limit_ns &&
         cg_timer_arm(server->reactor, timer, now + POLL_NS) == 0) {
         return;
     }

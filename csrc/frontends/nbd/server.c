@@ -19,6 +19,7 @@
 #define INFLIGHT_MAX    512U // requests of a connection
 #define ACCEPT_RETRY_NS (100 * CG_NS_PER_MS)
 #define SWEEP_NS        (1 * CG_NS_PER_S)
+#define DRAIN_NS        (500 * CG_NS_PER_MS)
 #define HANDSHAKE_NS    (60 * CG_NS_PER_S)
 // So long somebody may hold memory that others wait for, without taking or sending a byte.
 #define STALL_NS (5 * CG_NS_PER_S)
@@ -270,6 +271,7 @@ int nbd_server_create(const struct nbd_server_options *options, const struct cg_
     server->reactor = home->reactor;
     server->home_pool = home->server != NULL ? home->pool : NULL;
     server->inflight_max = cg_limit(0, INFLIGHT_MAX, 1);
+    server->drain_limit_ns = cg_deadline_ns(DRAIN_NS);
     server->sweep.fire = sweep;
     cg_list_init(&server->strangers);
     cg_list_init(&server->clients);

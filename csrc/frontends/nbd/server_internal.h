@@ -124,6 +124,7 @@ struct nbd_server {
     bool passed;  // what is not sent yet is the successor's to send
     struct cg_timer pass_timer;
     uint64_t pass_began_ns;
+    uint64_t drain_limit_ns; // an upgrade is declined if requests are in flight for longer
     void (*pass_done)(void *user, int result, struct nbd_legacy *legacy);
     void *pass_user;
     bool stopping;
