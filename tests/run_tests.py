@@ -19,10 +19,11 @@ from support.waiting import PATIENCE
 # The prefix of a C test's id, and meson's test setup for it (see tests/c/meson.build).
 C_SETUPS = {"c": None, "c-least": "least"}
 PYTEST = [sys.executable, "-P", "-m", "pytest"]
-# Tests wait more than they compute.
-WORKERS = min(8, 2 * len(os.sched_getaffinity(0)) + 1)
-# Most tests with a cluster use under a third of a core. They wait for timers and for the disk.
-CLUSTER_WORKERS = min(8, 3 * len(os.sched_getaffinity(0)) + 1)
+CORES = len(os.sched_getaffinity(0))
+# By phase. A light test uses about half a core, and a heavy one a whole core or more. With more
+# workers, the daemons miss their deadlines.
+WORKERS = {"light": min(8, 2 * CORES), "heavy": min(4, CORES)}
+NO_TESTS = 5  # pytest's exit status
 
 
 def c_tests(build):
@@ -48,7 +49,7 @@ def run_c(build, tests, reports, results):
         )
         log.unlink(missing_ok=True)
         command = ["meson", "test", "-C", build, "--no-rebuild", "--print-errorlogs"]
-        command += [f"--num-processes={WORKERS}", f"--timeout-multiplier={5 * PATIENCE}"]
+        command += [f"--num-processes={WORKERS['light']}", f"--timeout-multiplier={5 * PATIENCE}"]
         command += [f"--setup={setup}"] if setup else []
         status = subprocess.run([*command, *names], check=False).returncode
         report = reports / f"{prefix}.xml"
@@ -77,12 +78,17 @@ def compiling_python_tests(selection):
     return subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
 
-def run_python(arguments, reports, results, workers=WORKERS):
-    report = reports / "python.xml"
-    command = [*PYTEST, f"--junitxml={report}"]
-    command += [f"-n{workers}", "--dist=worksteal"]
-    status = subprocess.run([*command, *arguments], check=False).returncode
-    results.add_run("pytest", status, report, python_id)
+def run_python(arguments, reports, results, phases):
+    """A phase may be empty, for example because of -k."""
+    empty = 0
+    for phase in phases:
+        report = reports / f"python-{phase}.xml"
+        command = [*PYTEST, f"--junitxml={report}", f"--phase={phase}"]
+        command += [f"-n{WORKERS[phase]}", "--dist=worksteal"]
+        status = subprocess.run([*command, *arguments], check=False).returncode
+        empty += status == NO_TESTS
+        if status != NO_TESTS or empty == len(phases):
+            results.add_run("pytest", status, report, python_id)
 
 
 def run_tiers(options, reports, results):
@@ -96,8 +102,9 @@ def run_tiers(options, reports, results):
     selection = [f"--tier={tier}" for tier in options.tier]
     with compiling_python_tests(selection):
         run_c(options.c, [t for t in known if table.tier_of(t) in options.tier], reports, results)
-    workers = CLUSTER_WORKERS if options.tier == ["integration"] else WORKERS
-    run_python([*selection, *options.pytest], reports, results, workers)
+    has_heavy = any(table.tiers_in(entry) & {*options.tier} for entry in table.heavy)
+    phases = tiers.PHASES if has_heavy else ["light"]
+    run_python([*selection, *options.pytest], reports, results, phases)
 
 
 def run_failed(options, tests, reports, results):
@@ -106,7 +113,8 @@ def run_failed(options, tests, reports, results):
         c_tests(options.c)
         run_c(options.c, in_c, reports, results)
     if in_python := [test for test in tests if test not in in_c]:
-        run_python([*in_python, *options.pytest], reports, results)
+        phases = {tiers.load().phase_of(test) for test in in_python}
+        run_python([*in_python, *options.pytest], reports, results, sorted(phases))
 
 
 def parse_arguments():

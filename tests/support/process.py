@@ -140,11 +140,6 @@ class Daemon:
                 start_new_session=True,
                 preexec_fn=_die_with_parent,
             )
-        if forked.VARIABLE in os.environ:  # not in benchmarks
-            # With autogroup scheduling, each session gets as much CPU as all of pytest's workers
-            # together. The daemons of one campaign would starve the other tests.
-            with contextlib.suppress(OSError):
-                Path(f"/proc/{self.pid}/autogroup").write_text("5")
 
     def start(self) -> "Daemon":
         """Starts it and waits until it is ready to serve."""

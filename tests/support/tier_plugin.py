@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The pytest plugin behind --tier. It also refuses tests that have no tier."""
+"""The pytest plugin behind --tier and --phase. It also refuses tests that have no tier."""
 
 import pytest
 
@@ -14,15 +14,19 @@ def pytest_addoption(parser):
         choices=tiers.TIERS,
         help="run only the tests of this tier (see tests/tiers.toml); can be repeated",
     )
+    parser.addoption("--phase", choices=tiers.PHASES, help="run only the tests of this phase")
 
 
 def pytest_ignore_collect(collection_path, config):
-    """Every worker imports every collected file, so this skips the files of other tiers."""
+    """Every worker imports every collected file, so this skips the files of other runs."""
     wanted = config.getoption("--tier")
     if not wanted or not collection_path.match("test_*.py"):
         return None
     file = str(collection_path.relative_to(config.rootpath))
-    return tiers.load().tiers_in(file).isdisjoint([None, *wanted]) or None
+    table, phase = tiers.load(), config.getoption("--phase")
+    if phase and phase not in table.phases_in(file):
+        return True
+    return table.tiers_in(file).isdisjoint([None, *wanted]) or None
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -34,7 +38,8 @@ def pytest_collection_modifyitems(config, items):
         _extend_timeout(item)
         tier = table.tier_of(item.nodeid)
         # A test without a tier is kept in every run, where it fails.
-        (kept if tier is None or tier in wanted else dropped).append(item)
+        in_phase = config.getoption("--phase") in (None, table.phase_of(item.nodeid))
+        (kept if in_phase and (tier is None or tier in wanted) else dropped).append(item)
     config.hook.pytest_deselected(items=dropped)
     items[:] = kept
 

@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Reads tests/tiers.toml: the tier of each test, and which tests may be skipped in CI."""
+"""Reads tests/tiers.toml: the tier and phase of each test, and which may be skipped in CI."""
 
 import functools
 import tomllib
 from pathlib import Path
 
 TIERS = ("quick", "integration", "slow")
+PHASES = ("light", "heavy")
 TABLE = Path(__file__).resolve().parents[1] / "tiers.toml"
 
 
@@ -20,6 +21,7 @@ class Tiers:
     def __init__(self, text):
         table = tomllib.loads(text)
         self.optional = table.pop("may-skip", {})
+        self.heavy = table.pop("heavy", [])
         self.entries = {}
         for tier, entries in table.items():
             if tier not in TIERS:
@@ -39,13 +41,22 @@ class Tiers:
         inside = {tier for entry, tier in self.entries.items() if covers(file, entry)}
         return {self.tier_of(file), *inside}
 
+    def phase_of(self, test):
+        """The heavy tests keep a core busy each, so fewer of them run at a time."""
+        return "heavy" if any(covers(entry, test) for entry in self.heavy) else "light"
+
+    def phases_in(self, file):
+        """The phases that the tests of a file can have."""
+        inside = {"heavy" for entry in self.heavy if covers(file, entry)}
+        return {self.phase_of(file), *inside}
+
     def may_skip(self, test):
         """Whether a skip of the test is expected on some CI machines."""
         return any(covers(entry, test) for entry in self.optional)
 
     def unused(self, tests):
         """The entries that cover none of `tests`."""
-        entries = [*self.entries, *self.optional]
+        entries = [*self.entries, *self.heavy, *self.optional]
         return [entry for entry in entries if not any(covers(entry, test) for test in tests)]
 
 

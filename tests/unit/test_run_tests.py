@@ -79,7 +79,10 @@ def test_tier_runs_its_own_tests_and_keeps_reports(project):
     status, lines = run(project, "--tier=quick")
     assert (status, lines[-1]) == (0, "3 passed, 0 failed, 2 skipped")
     assert "Slowest tests:" in lines
-    assert sorted(os.listdir(project / "build/reports/quick")) == ["c.xml", "python.xml"]  # noqa: PTH208
+    assert {file.name for file in project.glob("build/reports/quick/*")} == {
+        "c.xml",
+        "python-light.xml",
+    }
 
 
 def test_rerun_covers_exactly_the_failures(project):
@@ -91,6 +94,19 @@ def test_rerun_covers_exactly_the_failures(project):
     status, lines = run(project, "--failed")
     assert (status, lines[-1]) == (0, "2 passed, 0 failed, 0 skipped")
     assert run(project, "--failed")[0] == 1, "nothing ran, which is not a success"
+
+
+def test_heavy_tests_run_once_after_the_others_and_their_failures_count(project):
+    (project / "tests/test_b.py").write_text("def test_heavy(): assert False")
+    heavy = 'heavy = ["tests/test_a.py::test_good", "tests/test_b.py"]'
+    (project / "tests/tiers.toml").write_text(TABLE.replace('"c",', '"c", "tests",') + heavy)
+    status, lines = run(project, "--tier=quick")
+    assert (status, lines[-1]) == (1, "3 passed, 1 failed, 2 skipped")
+    totals = [re.match(r"=+ (\d.*) in ", line) for line in lines]
+    assert [found[1] for found in totals if found] == [
+        "1 skipped, 3 deselected",
+        "1 failed, 1 passed, 3 deselected",
+    ]
 
 
 def test_skip_fails_in_ci_unless_it_is_listed(project):
@@ -146,7 +162,7 @@ def test_table_with_an_unknown_tier_or_a_double_entry_is_refused(text):
 
 def test_table_names_only_python_tests_that_exist():
     table = tiers.load()
-    for entry in (*table.entries, *table.optional):
+    for entry in (*table.entries, *table.heavy, *table.optional):
         path, _, name = entry.partition("[")[0].partition("::")
         if path.startswith("tests"):
             assert (ROOT / path).exists(), entry
