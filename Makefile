@@ -8,6 +8,8 @@ BIN := $(VENV)/bin
 BUILD := build
 # Two compilers at once need about 1 GiB.
 JOBS ?= $(shell nproc)
+# CI treats the package's compiler warnings as errors. A user's compiler may be newer than any that we know.
+WERROR ?= $(if $(CI),true,false)
 # Options of single targets, e.g. make test PYTEST_ARGS="-k wal", make crash ROUNDS=200.
 PYTEST_ARGS ?=
 BENCH_ARGS ?=
@@ -46,7 +48,8 @@ export MESON_NUM_PROCESSES := $(JOBS)
 SOURCES := $(shell find csrc docs gateway packaging/copygate packaging/monitoring systemd udev \
 	-type f ! -name '*.pyc' 2>/dev/null) \
 	meson.build meson_options.txt pyproject.toml packaging/copygate.toml packaging/call_stubs.py
-C_ONLY := -Dwerror=true -Dpython=false -Dtests=true
+# -g1 gives backtraces their line numbers. For variables too: meson configure build/c -Dc_args=-g
+C_ONLY := -Dwerror=true -Dpython=false -Dtests=true -Dc_args=-g1
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
@@ -62,35 +65,45 @@ help: ## List the targets
 deps: ## Install the Debian packages needed to build and run
 	@packaging/install-deps.sh build run
 
-# The packages are looked at only when the script or the list of requirements changed.
-$(VENV)/.deps: packaging/install-deps.sh
-	@packaging/install-deps.sh build run
-	@mkdir -p $(VENV) && touch $@
-
+# A group's packages are checked only when the script has changed.
 $(VENV)/.deps-%: packaging/install-deps.sh
 	@packaging/install-deps.sh $*
 	@mkdir -p $(VENV) && touch $@
 
-$(VENV)/.ready: pyproject.toml packaging/requirements.py | $(VENV)/.deps
+# The Python packages to build and run, plus the extras of pyproject.toml in $(1). pip would compile
+# their bytecode on one core.
+define pip_install
+@$(PYTHON) packaging/requirements.py $(1) > $@.txt
+$(PIP_INSTALL) --no-compile -r $@.txt
+@$(BIN)/python -m compileall -qq -j $(JOBS) $(VENV)/lib || true
+@touch $@
+endef
+PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
+
+$(VENV)/.ready: pyproject.toml packaging/requirements.py | $(VENV)/.deps-build
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	@$(PYTHON) packaging/requirements.py web test lint > $(VENV)/requirements.txt
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check -r $(VENV)/requirements.txt
-	@touch $@
+	$(call pip_install)
 
-venv: $(VENV)/.ready ## Create .venv with the dependencies from PyPI
+$(VENV)/.extra-%: $(VENV)/.ready
+	$(call pip_install,$*)
 
-# --no-build-isolation keeps the build folder, so only what changed is compiled again. Warnings are errors
-# here, and not for users, whose compiler may be newer than any that we know.
+venv: $(addprefix $(VENV)/.extra-,web test integration lint) ## Create .venv with all dependencies from PyPI
+
+# --no-build-isolation keeps the build folder, so only what changed is compiled again.
 $(VENV)/.built: $(SOURCES) $(VENV)/.ready
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-build-isolation --no-deps \
+	$(PIP_INSTALL) --no-build-isolation --no-deps \
 		--force-reinstall --config-settings=build-dir=$(BUILD)/package \
-		--config-settings=setup-args=-Dwerror=true \
+		--config-settings=setup-args=-Dwerror=$(WERROR) \
 		--config-settings=compile-args=-j$(JOBS) .
 	@touch $@
 
-build: $(VENV)/.built ## Build and install copygate into .venv
+BUILD_NEEDS := $(VENV)/.built $(VENV)/.deps-run $(VENV)/.extra-web
+UNIT_NEEDS := $(BUILD_NEEDS) $(VENV)/.deps-test $(VENV)/.extra-test
+TEST_NEEDS := $(UNIT_NEEDS) $(VENV)/.extra-integration
 
-demo: $(VENV)/.built ## Run a demo: cluster, volume, NBD export, ext4 image, fio
+build: $(BUILD_NEEDS) ## Build and install copygate into .venv, with all that its features need
+
+demo: $(VENV)/.built $(VENV)/.deps-demo ## Run a demo: cluster, volume, NBD export, ext4 image, fio
 	@$(BIN)/python -m gateway.cli.demo
 
 demo-debian: ## Run the demo on the other Debian release, or RELEASE=bookworm or trixie; needs root and mmdebstrap
@@ -103,33 +116,37 @@ $(BUILD)/c/build.ninja: $(VENV)/.ready $(VENV)/.deps-test
 # Without cached bytecode, every worker rewrites the assertions of all test files again.
 RUN_TESTS := PYTHONHASHSEED=0 PYTHONDONTWRITEBYTECODE= \
 	$(BIN)/python tests/run_tests.py --c $(BUILD)/c --reports $(BUILD)/reports
-QUICK_NEEDS := $(VENV)/.built $(VENV)/.deps-test $(BUILD)/c/build.ninja
-INTEGRATION_NEEDS := $(QUICK_NEEDS) $(VENV)/.deps-integration
+QUICK_NEEDS := $(UNIT_NEEDS) $(BUILD)/c/build.ninja
+INTEGRATION_NEEDS := $(QUICK_NEEDS) $(TEST_NEEDS) $(VENV)/.deps-integration
+# A build beside running tests would make them miss deadlines.
+BUILD_RELEASES := PYTHONPATH=tests $(BIN)/python -P -m compat.releases
 
 test: $(QUICK_NEEDS) ## Unit and property tests, and end-to-end tests of the main features
 	@$(RUN_TESTS) --tier quick -- $(PYTEST_ARGS)
 
 test-integration: $(INTEGRATION_NEEDS) ## Real clusters, etcd, external clients, short crash and chaos runs
+	@$(BUILD_RELEASES) --latest
 	@$(RUN_TESTS) --tier integration -- $(PYTEST_ARGS)
 
 test-all: $(INTEGRATION_NEEDS) $(if $(filter no,$(VM)),,$(VM_NEEDS)) $(VENV)/.deps-packages ## Both, plus slow tests, virtual machines and the other Debian release
+	@$(BUILD_RELEASES)
 	@$(RUN_TESTS) --tier quick --tier integration --tier slow -- $(PYTEST_ARGS)
 
 test-failed: $(QUICK_NEEDS) ## Only the tests that failed in the last run
 	@$(RUN_TESTS) --failed -- $(PYTEST_ARGS)
 
-test-seeds: $(VENV)/.built $(VENV)/.deps-test ## The property tests with a new seed, or with SEED
+test-seeds: $(TEST_NEEDS) ## The property tests with a new seed, or with SEED
 	@echo "To repeat this run: make test-seeds SEED=$(SEED)"
 	PYTHONHASHSEED=$(SEED) $(BIN)/pytest -m hypothesis --hypothesis-profile=explore \
 		--hypothesis-seed=$(SEED) $(PYTEST_ARGS)
 
-surface: $(VENV)/.built $(VENV)/.deps-test ## Add new commands, keys, functions and metrics to the listing of the public surface
+surface: $(UNIT_NEEDS) ## Add new commands, keys, functions and metrics to the listing of the public surface
 	PYTHONPATH=tests $(BIN)/python -P -m compat.surface $(SURFACE_ARGS)
 
-reference: $(VENV)/.built ## Generate docs/reference from the help texts
+reference: $(BUILD_NEEDS) ## Generate docs/reference from the help texts
 	$(BIN)/python packaging/reference.py markdown docs/reference
 
-man: $(VENV)/.built ## Generate the man pages in build/man
+man: $(BUILD_NEEDS) ## Generate the man pages in build/man
 	rm -rf $(BUILD)/man
 	$(BIN)/python packaging/reference.py man $(BUILD)/man
 
@@ -148,7 +165,7 @@ image: $(PACKAGE) ## Build a container image from the packages, and save it in d
 lock: ## Update the Python dependencies that the packages contain
 	packaging/lock.sh $(BUILD)/lock
 
-test-packages: $(VENV)/.built $(VENV)/.deps-packages ## Install, upgrade and purge the packages on Debian 12 and 13, and run the image
+test-packages: $(TEST_NEEDS) $(VENV)/.deps-packages ## Install, upgrade and purge the packages on Debian 12 and 13, and run the image
 	$(BIN)/pytest tests/packages $(PYTEST_ARGS)
 
 # Debian has no kubelet. Without one in PATH, micromamba installs conda-forge's.
@@ -157,23 +174,23 @@ $(KUBERNETES)/kubelet:
 	micromamba create --yes --quiet --prefix $(dir $(KUBERNETES)) --override-channels --channel conda-forge \
 		$(foreach part,node server client,kubernetes-$(part)=1.34) kubernetes-helm
 
-test-kubernetes: $(VENV)/.built $(addprefix $(VENV)/.deps-,test integration vm) $(KUBERNETES_NEEDS) ## Run the image and the chart under a kubelet in a virtual machine
+test-kubernetes: $(TEST_NEEDS) $(addprefix $(VENV)/.deps-,integration vm) $(KUBERNETES_NEEDS) ## Run the image and the chart under a kubelet in a virtual machine
 	$(BIN)/pytest tests/kubernetes $(PYTEST_ARGS)
 
-test-ceph: $(VENV)/.built $(addprefix $(VENV)/.deps-,test integration) ## Serve linked volumes from a real Ceph cluster
+test-ceph: $(TEST_NEEDS) $(VENV)/.deps-integration ## Serve linked volumes from a real Ceph cluster
 	$(BIN)/pytest tests/ceph $(PYTEST_ARGS)
 
-test-rdma: $(QUICK_NEEDS) $(VENV)/.deps-vm ## Run RDMA on Soft-RoCE in a virtual machine
+test-rdma: $(QUICK_NEEDS) $(TEST_NEEDS) $(VENV)/.deps-vm ## Run RDMA on Soft-RoCE in a virtual machine
 	$(BIN)/python tests/rdma/guest.py $(PYTEST_ARGS)
 
 test-c: $(BUILD)/c/build.ninja ## The C tests of all tiers
 	meson test -C $(BUILD)/c --print-errorlogs --timeout-multiplier 5
 	meson test -C $(BUILD)/c --print-errorlogs --timeout-multiplier 5 --setup least --suite limits
 
-test-python: $(VENV)/.built $(VENV)/.deps-test $(VENV)/.deps-integration ## The Python tests of all tiers
+test-python: $(TEST_NEEDS) $(VENV)/.deps-integration ## The Python tests of all tiers
 	PYTHONHASHSEED=0 $(BIN)/pytest $(PYTEST_ARGS)
 
-test-lowest: $(VENV)/.built ## The demo with the oldest Python packages that pyproject.toml allows
+test-lowest: $(TEST_NEEDS) ## The demo with the oldest Python packages that pyproject.toml allows
 	packaging/test-lowest.sh $(VENV) $(BUILD)/lowest
 
 # The package too is built with the sanitizers, and installed below the build folder: the whole store
@@ -188,11 +205,11 @@ $(BUILD)/tsan/build.ninja: $(VENV)/.ready $(VENV)/.deps-test
 	meson setup $(BUILD)/tsan $(SANITIZED) -Db_sanitize=thread -Dc_args=-Wno-tsan \
 		--prefix=$(abspath $(BUILD))/tsan/root
 
-test-asan: $(VENV)/.built $(BUILD)/asan/build.ninja ## C tests and NBD IO under ASan and UBSan
+test-asan: $(TEST_NEEDS) $(BUILD)/asan/build.ninja ## C tests and NBD IO under ASan and UBSan
 	meson test -C $(BUILD)/asan --print-errorlogs --timeout-multiplier 5
 	packaging/sanitized-io.sh address $(BUILD)/asan $(BIN)
 
-test-tsan: $(VENV)/.built $(BUILD)/tsan/build.ninja ## The C tests that have threads, and NBD IO, under TSan
+test-tsan: $(TEST_NEEDS) $(BUILD)/tsan/build.ninja ## The C tests that have threads, and NBD IO, under TSan
 	meson compile -C $(BUILD)/tsan
 	setarch -R meson test -C $(BUILD)/tsan --print-errorlogs --timeout-multiplier 10 \
 		$$($(BIN)/python tests/threaded_c_tests.py $(BUILD)/tsan)
@@ -200,7 +217,7 @@ test-tsan: $(VENV)/.built $(BUILD)/tsan/build.ninja ## The C tests that have thr
 
 C_FILES = $(shell git ls-files -co --exclude-standard 'csrc/*.[ch]' 'tests/*.[ch]')
 
-lint: $(VENV)/.built $(BUILD)/c/build.ninja ## ruff, clang-format, mypy on gateway, the layer check, compiler warnings
+lint: $(BUILD_NEEDS) $(VENV)/.extra-lint $(BUILD)/c/build.ninja ## ruff, clang-format, mypy on gateway, the layer check, compiler warnings
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	cd $(VENV) && $(abspath $(BIN))/mypy --config-file $(CURDIR)/pyproject.toml -p gateway
@@ -212,19 +229,19 @@ lint: $(VENV)/.built $(BUILD)/c/build.ninja ## ruff, clang-format, mypy on gatew
 	for script in packaging/*.sh packaging/debian/*.pre* packaging/debian/*.post* .ci/run; \
 		do bash -n $$script || exit; done
 
-lint-test-calls: $(VENV)/.built ## Check with mypy that tests and benchmarks call functions correctly
+lint-test-calls: $(TEST_NEEDS) $(VENV)/.extra-lint ## Check with mypy that tests and benchmarks call functions correctly
 	cd $(VENV) && $(abspath $(BIN))/mypy --config-file $(CURDIR)/tests/mypy.ini \
 		$(addprefix $(CURDIR)/,tests bench packaging)
 
-format: $(VENV)/.ready ## Format Python and C
+format: $(VENV)/.extra-lint ## Format Python and C
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 	$(BIN)/clang-format -i $(C_FILES)
 
-bench: $(VENV)/.built $(VENV)/.deps-test $(VENV)/.deps-bench $(BUILD)/c/build.ninja ## Run the benchmarks and compare with this machine's limits
+bench: $(TEST_NEEDS) $(VENV)/.deps-bench $(BUILD)/c/build.ninja ## Run the benchmarks and compare with this machine's limits
 	$(BIN)/python bench/run.py $(BENCH_ARGS)
 
-bench-mds: $(VENV)/.built $(VENV)/.deps-test $(VENV)/.deps-integration ## Benchmark the metadata server of a large cluster and its failover
+bench-mds: $(TEST_NEEDS) $(VENV)/.deps-integration ## Benchmark the metadata server of a large cluster and its failover
 	$(BIN)/python bench/metadata.py
 	$(BIN)/python bench/failover.py
 
@@ -251,10 +268,10 @@ sim: $(BUILD)/c/build.ninja ## Simulate Raft clusters, SIM_ARGS (--seeds 10000);
 	$(BUILD)/c/tests/c/chunkserver/test_store_trio --defects
 	$(BUILD)/c/tests/c/chunkserver/test_store_repack --defects
 
-crash: $(VENV)/.built $(VENV)/.deps-test ## kill -9 at random moments under load, ROUNDS (200) times
+crash: $(TEST_NEEDS) ## kill -9 at random moments under load, ROUNDS (200) times
 	$(BIN)/python tests/cluster/crash_campaign.py --rounds $(ROUNDS)
 
-chaos: $(VENV)/.built $(VENV)/.deps-test $(VENV)/.deps-integration ## Hosts, networks, disks and processes fail under load, CHAOS_ARGS (--rounds 20)
+chaos: $(TEST_NEEDS) $(VENV)/.deps-integration ## Hosts, networks, disks and processes fail under load, CHAOS_ARGS (--rounds 20)
 	$(BIN)/python tests/chaos/campaign.py --snapshots $(CHAOS_ARGS)
 	$(BIN)/python tests/chaos/campaign.py --snapshots --zones $(CHAOS_ARGS)
 	$(BIN)/python tests/chaos/campaign.py --snapshots --secured $(CHAOS_ARGS)
@@ -265,14 +282,14 @@ operations: $(INTEGRATION_NEEDS) ## Administrators run overlapping operations wh
 exports: $(INTEGRATION_NEEDS) ## Random changes of iSCSI exports and faults, compared with a model, EXPORTS_ARGS
 	PYTHONPATH=tests $(BIN)/python -P -m chaos.exports.campaign $(EXPORTS_ARGS)
 
-fs-faults: $(VENV)/.built $(VENV)/.deps-test ## File system histories on an S3 that misbehaves, with a new seed or SEED
+fs-faults: $(TEST_NEEDS) ## File system histories on an S3 that misbehaves, with a new seed or SEED
 	@echo "To repeat this run: make fs-faults SEED=$(SEED)"
 	COPYGATE_FS_SEED=$(SEED) $(BIN)/pytest tests/cluster/test_fs_history_s3_long.py $(PYTEST_ARGS)
 
-power: $(VENV)/.built $(VENV)/.deps-test $(VENV)/.deps-vm ## Power loss of a virtual machine under load, ROUNDS times
+power: $(TEST_NEEDS) $(VENV)/.deps-vm ## Power loss of a virtual machine under load, ROUNDS times
 	$(BIN)/python tests/vm/power_loss.py --rounds $(ROUNDS)
 
-boot: $(VENV)/.built $(VENV)/.deps-test $(VENV)/.deps-vm ## Attach volumes in virtual machines with KERNELS, and boot with a volume in fstab
+boot: $(TEST_NEEDS) $(VENV)/.deps-vm ## Attach volumes in virtual machines with KERNELS, and boot with a volume in fstab
 	@set -e; for version in $(KERNELS); do \
 		kernel=$$(packaging/get-kernel.sh $$version $(BUILD)/kernel); \
 		$(BIN)/python tests/vm/attached_boot.py --kernel $$kernel $(BOOT_ARGS); \
@@ -285,7 +302,7 @@ boot: $(VENV)/.built $(VENV)/.deps-test $(VENV)/.deps-vm ## Attach volumes in vi
 check-tgt-abi: ## Compare the tgtd module's own header with tgt's source (TGT=DIR, default: Debian's package)
 	packaging/check-tgt-abi.sh $(TGT)
 
-install-plugin: $(VENV)/.built ## Copy the C plugin to nbdkit's plugin directory: nbdkit copygate volume=NAME
+install-plugin: $(BUILD_NEEDS) ## Copy the C plugin to nbdkit's plugin directory: nbdkit copygate volume=NAME
 	install -m 0644 $$($(BIN)/python -c 'from gateway.nbd.nbdkit import find_plugin; print(find_plugin("c")[0])') \
 		$$(nbdkit --dump-config | sed -n 's/^plugindir=//p')/nbdkit-copygate-plugin.so
 

@@ -9,8 +9,9 @@ from pathlib import Path
 from typing import Any
 
 from loads import say
+from support.browsing import chromium
 from support.stack import Stack
-from support.web import Web, chromium
+from support.web import Web
 from targets import Target
 
 from gateway.api.volumes import Volumes

@@ -10,8 +10,9 @@ py.install_sources(
   subdir: 'gateway',
   preserve_path: true)
 
-# Generated C is not held to the warnings of ours; -I lets an extension cimport another's .pxd.
-cython_c_args = ['-w']
+# Generated C is not held to the warnings of ours, and needs only line numbers as debug information,
+# which compiles faster. -I lets an extension cimport another's .pxd.
+cython_c_args = ['-w', '-g1']
 cython_flags = ['-3', '-I', meson.project_source_root()]
 
 py.extension_module('core', 'core.pyx',

@@ -6,7 +6,7 @@
 #
 #   packaging/install-deps.sh [--dry-run] [GROUP...]
 #
-# Groups: build (compile), run (nbdkit, tgtd, image tools, the demo), test (make test),
+# Groups: build (compile), demo (make demo), run (nbdkit, tgtd, FUSE, image tools), test (make test),
 # integration (make test-integration), fuzz, deb (make deb), image (make image), packages (make test-packages),
 # vm (the tests in a virtual machine), bench. Default: build run.
 set -euo pipefail
@@ -15,6 +15,7 @@ declare -A packages=(
     [build]="gcc libc6-dev make pkg-config protobuf-compiler protobuf-compiler-grpc nanopb libnanopb-dev liburing-dev
              libgnutls28-dev libisal-dev nettle-dev python3 python3-dev python3-venv nbdkit-plugin-dev libfuse3-dev
              librdmacm-dev"
+    [demo]="libnbd0 libnbd-bin qemu-utils fio e2fsprogs"
     [run]="nbdkit nbdkit-plugin-python libnbd0 libnbd-bin qemu-utils fio e2fsprogs tgt fuse3"
     [test]="libcmocka-dev python3-libnbd libiscsi-dev libiscsi-bin qemu-block-extra iproute2 g++
             groff-base zstd xz-utils bzip2 fdisk"

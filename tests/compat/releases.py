@@ -5,6 +5,7 @@ A release gets a virtual environment that holds only its own package. The depend
 the environment that runs the tests, so a build needs no network.
 """
 
+import argparse
 import fcntl
 import os
 import shutil
@@ -133,3 +134,18 @@ def _install(build: Build, optimization: str) -> None:
         env={"PATH": f"{CURRENT.venv / 'bin'}:{os.environ['PATH']}", "CFLAGS": flags},
         timeout=BUILD_TIMEOUT_S,
     )
+
+
+def main():
+    parser = argparse.ArgumentParser(description="Builds the releases that the tests run.")
+    parser.add_argument("--latest", action="store_true", help="only the one that CI uses")
+    for commit in RELEASES[-1:] if parser.parse_args().latest else RELEASES:
+        print(f"Preparing release {commit}", flush=True)
+        try:
+            build_release(commit)
+        except HistoryMissingError as error:
+            print(f"Its tests will be skipped: {error}")
+
+
+if __name__ == "__main__":
+    main()

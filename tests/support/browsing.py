@@ -3,9 +3,24 @@
 
 import contextlib
 import os
+import shutil
 
 from axe_playwright_python.sync_playwright import Axe
-from playwright.sync_api import expect
+from playwright.sync_api import expect, sync_playwright
+
+from support.waiting import LIMIT_S
+
+
+@contextlib.contextmanager
+def chromium():
+    """Debian's Chromium, which can reach only the loopback address."""
+    expect.set_options(timeout=LIMIT_S * 500)
+    offline = ["--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
+    with (
+        sync_playwright() as playwright,
+        playwright.chromium.launch(executable_path=shutil.which("chromium"), args=offline) as made,
+    ):
+        yield made
 
 
 def log_in(page, link):

@@ -1,11 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""`copygate web` for a stack, and HTTP clients and browsers that use it."""
-
-import contextlib
-import shutil
+"""`copygate web` for a stack, and HTTP clients that use it."""
 
 import requests
-from playwright.sync_api import expect, sync_playwright
 
 from gateway.api.logins import Logins
 from gateway.base.session import Session
@@ -73,15 +69,3 @@ class Web:
 
     def api(self, identity=None, **options):
         return Http(self.url, self.login("token", identity, **options).secret)
-
-
-@contextlib.contextmanager
-def chromium():
-    """Debian's Chromium, which can reach only the loopback address."""
-    expect.set_options(timeout=LIMIT_S * 500)
-    offline = ["--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
-    with (
-        sync_playwright() as playwright,
-        playwright.chromium.launch(executable_path=shutil.which("chromium"), args=offline) as made,
-    ):
-        yield made

@@ -2,12 +2,11 @@
 """A secured cluster with a web server that has only the role gateway, and a browser."""
 
 import pytest
-from support.browsing import log_in
 from support.process import free_address
 from support.secured import SecuredStack
 from support.up import Up
 from support.waiting import LIMIT_S
-from support.web import Web, chromium
+from support.web import Web
 
 from gateway.library.connection import Connection
 
@@ -38,6 +37,8 @@ def api(web):
 
 @pytest.fixture(scope="module")
 def browser():
+    from support.browsing import chromium  # `make test` does not install Playwright
+
     with chromium() as launched:
         yield launched
 
@@ -56,6 +57,8 @@ def page(browser):
 
 @pytest.fixture
 def up(tmp_path, page, tmp_path_factory):
+    from support.browsing import log_in
+
     iscsi = ("--iscsi", free_address(), "--run-dir", str(tmp_path_factory.mktemp("i")))
     with Up(tmp_path, "--web", free_address(), *iscsi, volumes=()) as running:
         log_in(page, running.ready["web_login"])
