@@ -11,11 +11,12 @@ from support.process import ProcessError, says
 from support.s3_faults import S3
 from support.stack import Stack
 
-pytestmark = [
-    needs_fuse,
-    pytest.mark.timeout(BUILD_TIMEOUT_S),
-    pytest.mark.parametrize("release", RELEASES[2:], indirect=True),
-]
+pytestmark = [needs_fuse, pytest.mark.timeout(BUILD_TIMEOUT_S)]
+
+with_file_systems = pytest.mark.parametrize("release", RELEASES[2:], indirect=True)
+# Stages and named services were released together, in a93e1b36.
+before_a93e1b36 = pytest.mark.parametrize("release", RELEASES[2:4], indirect=True)
+since_a93e1b36 = pytest.mark.parametrize("release", RELEASES[4:], indirect=True)
 
 
 @pytest.fixture(autouse=True)
@@ -38,6 +39,7 @@ def assert_mounts_share(first, second):
         assert is_same
 
 
+@with_file_systems
 def test_file_systems_open_whole_and_old_mounts_keep_working(release, stack, s3, tmp_path):
     places = {"volume": (), "directory": ("--data", tmp_path / "data"), "s3": ("--data", s3.url())}
     with Shares(stack, program=release.copygate) as old, Shares(stack) as new:
@@ -64,6 +66,7 @@ def test_file_systems_open_whole_and_old_mounts_keep_working(release, stack, s3,
     assert not s3.overwritten
 
 
+@before_a93e1b36
 def test_old_mount_works_on_new_file_system_unless_it_is_staged(release, stack, s3, tmp_path):
     with Shares(stack) as new, Shares(stack, program=release.copygate) as old:
         new.service().start()
@@ -77,6 +80,7 @@ def test_old_mount_works_on_new_file_system_unless_it_is_staged(release, stack, 
                 old.mount("staged", *options)
 
 
+@before_a93e1b36
 def test_old_programs_work_on_the_default_service_and_are_refused_elsewhere(release, stack):
     with Shares(stack, program=release.copygate) as old, Shares(stack) as new:
         service = old.service().start()
@@ -105,6 +109,7 @@ def test_old_programs_work_on_the_default_service_and_are_refused_elsewhere(rele
             assert (refused.wait() != 0, says(refused.log, reason)) == (True, True)
 
 
+@before_a93e1b36
 def test_old_mds_serves_the_default_service_and_refuses_a_named_one(release, data_folder):
     stack = Stack(data_folder)
     for daemon in (stack.mds, *stack.chunkservers):
@@ -116,3 +121,50 @@ def test_old_mds_serves_the_default_service_and_refuses_a_named_one(release, dat
         named = new.service("--service", "b")
         named.launch()
         assert (named.wait(), says(named.log, "MDS is too old")) == (2, True)
+
+
+@since_a93e1b36
+def test_old_mount_works_on_every_new_file_system(release, stack, s3, tmp_path):
+    places = {
+        "directory": ("--data", tmp_path / "data"),
+        "direct": ("--data", s3.url()),
+        "staged": ("--data", s3.url(), "--stage", "64M"),
+    }
+    with Shares(stack) as new, Shares(stack, program=release.copygate) as old:
+        new.service("--service", "b").start()
+        for name, options in places.items():
+            new.fs("create", name, "--service", "b", *options)
+            assert_mounts_share(old.mount(name), new.mount(name))
+    assert not s3.overwritten
+
+
+@since_a93e1b36
+def test_file_system_moves_between_old_and_new_services(release, stack):
+    with Shares(stack, program=release.copygate) as old, Shares(stack) as new:
+        old.service().start()
+        new.service("--service", "b", name="b").start()
+        old.fs("create", "shared", "--service", "default")
+        point = old.mount("shared")
+        file_tree.write(point)
+        old.fs("unmount", point)
+        assert old.fs("move", "shared", "b")["service"] == "b"
+        new.fs("trash", "restore", "shared", file_tree.DELETED)
+        assert new.fs("move", "shared", "default")["service"] == "default"
+        point = new.mount("shared", "--cache-size=none")
+        file_tree.compare(point)
+        assert_mounts_share(old.mount("shared", "--cache-size=none"), point)
+        new.assert_clean("shared")
+
+
+@since_a93e1b36
+def test_old_mds_serves_the_default_service_and_a_named_one(release, data_folder):
+    stack = Stack(data_folder)
+    for daemon in (stack.mds, *stack.chunkservers):
+        daemon.argv[0] = str(release.copygate)
+    with stack, Shares(stack) as new:
+        new.service().start()
+        new.service("--service", "b").start()
+        expected = {"first": "default", "second": "b"}
+        for name, service in expected.items():
+            new.fs("create", name, "--service", service)
+        assert {one["name"]: one["service"] for one in new.fs("list")} == expected

@@ -141,6 +141,8 @@ def has_parity(chunk: Path) -> bool:
         return any(any(os.pread(file.fileno(), BLOCK, at * KIB)) for at in (20, 52))
 
 
+# Later releases write the parity themselves.
+@pytest.mark.parametrize("release", RELEASES[:4], indirect=True)
 def test_released_chunks_get_parity_without_being_read(release: Build, data_folder: Path) -> None:
     models: dict[str, Model] = {}
     with Cluster(release, data_folder, 1, models) as old:
@@ -184,7 +186,7 @@ def kill_during_migration(cluster: Cluster, moment: str) -> None:
 @pytest.mark.parametrize("moment", ["before_rename", "after_rename"])
 @pytest.mark.parametrize(
     ("release", "old_format"),
-    [("46a71d0", 1), ("f637c743", 2), ("40912317", 3)],
+    [("46a71d0", 1), ("f637c743", 2), ("40912317", 3), ("a93e1b36", 4)],
     indirect=["release"],
 )
 def test_store_takes_large_overwrites_after_killed_migration(

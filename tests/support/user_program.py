@@ -13,6 +13,7 @@ HEADERS = {
     "ae6f73d": ROOT / "tests/compat/headers/ae6f73d.h.txt",
     "f637c743": ROOT / "tests/compat/headers/f637c743.h.txt",
     "40912317": ROOT / "tests/compat/headers/40912317.h.txt",
+    "a93e1b36": ROOT / "tests/compat/headers/a93e1b36.h.txt",
     "current": ROOT / "csrc/include/copygate.h",
 }
 _WARNINGS = ("-Wall", "-Wextra", "-Wpedantic", "-Wconversion", "-Wcast-qual", "-Werror")
