@@ -41,8 +41,7 @@ def write(stack):
 
 
 def assert_in_use(directory):
-    """The data directory has format 3, and only a shadow file holds the last write."""
-    assert int.from_bytes((directory / "format").read_bytes()[8:12], "little") == 3
+    """Only a shadow file holds the last write."""
     last = _data("new", OVERWRITTEN - STEP)[:BLOCK]
     files = (path for path in directory.glob("*/**/*") if path.is_file())
     assert [file.parent.name for file in files if last in file.read_bytes()] == ["shadows"]

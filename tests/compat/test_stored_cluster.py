@@ -2,28 +2,35 @@
 """The current build opens everything in a secured cluster that a release wrote.
 
 Each tests/golden/cluster-COMMIT.tar.xz has identities, CSI records and a file system. From 40912317
-on, it also has shadow files, iSCSI exports, a Ceph link and web tokens.
+on, it also has shadow files, iSCSI exports, a Ceph link and web tokens. From a93e1b36 on, it also
+has patches, volume descriptions, a staged and a moved file system, a password and the daily
+report's history.
 
 To write an archive, copy tests/compat into a built checkout of the release, and run as root:
 
-    PYTHONPATH=tests unshare --uts sh -c \\
-        'hostname stored && .venv/bin/python -P -m compat.test_stored_cluster ARCHIVE'
+    PYTHONPATH=tests unshare --uts --mount sh -c \\
+        'hostname stored && mount -t tmpfs none /sys/dev/block && mount -t tmpfs none /run &&
+        .venv/bin/python -P -m compat.test_stored_cluster ARCHIVE'
+
+The mounts keep the IDs of the machine and its disk out of the archive.
 
 To write an existing archive again, take tests/compat from the commit that added the archive.
 
-The keys in the archives protect nothing else. Their trash expires in July 2036, and their
-certificates and tokens in December 2036.
+The keys in the archives protect nothing else. Their trash expires from July 2036, and their
+certificates, tokens and passwords from December 2036.
 """
 
 import json
+import shutil
 import sys
 import tempfile
 from pathlib import Path
 
 import pytest
-from compat import exports, file_tree, shadows
+from compat import exports, file_tree, patches, report_history, shadows, staged_files
 from gateway.proto.csi_records_pb2 import StagedRecord
 from support.csi import MIB, block, controller, mount, status
+from support.forked import copygate_after
 from support.fs import Shares, needs_fuse
 from support.secured import SecuredStack, unix_socket
 from support.tools import ROOT, run
@@ -36,15 +43,31 @@ from gateway.base.session import Session
 from gateway.csi.catalog import Catalog
 from gateway.csi.publications import Publications
 from gateway.csi.staged import StagedVolumes
-from gateway.errors import AccessError
+from gateway.errors import AccessError, FencedError
+from gateway.fs.data.volume import read_claim, write_claim
+from gateway.fs.manage import open_link
+from gateway.fs.service import home
 from gateway.library.connection import Connection
 from gateway.security.identity import VARIABLE, Identity
 
 # Newest first: pytest groups the tests of a cluster by the index of its parameter.
-ARCHIVES = ("40912317", "f637c743")
-STORED = ("mds", "chunkserver", "fs-0", "identities", "staged", "backups", "key", "answers.json")
+ARCHIVES = ("a93e1b36", "40912317", "f637c743")
+DATA_FORMATS = {"a93e1b36": 4, "40912317": 3, "f637c743": 2}
+STORED = (
+    *("mds", "mds-backup", "chunkserver", "fs-0", "fs-1", "identities", "staged", "backups", "key"),
+    *("answers.json", exports.POOL_FILE, staged_files.BUCKET_FILE),
+)
 SMALL_LOG = ("--wal-size", "64M")
 TEN_YEARS_S = 10 * 365 * 86400
+PASSWORD = "stored in an archive"  # noqa: S105
+# A recovery first waits for clients and further chunkservers, and this cluster has none.
+SHORT_RECOVERY = """
+import functools
+from gateway.mds.config import MdsConfig
+from gateway.mds.rebuild import recover
+MdsConfig.__init__ = functools.partialmethod(MdsConfig.__init__, lease_s=2)
+recover.GATHER_MS = 0
+"""
 
 
 def write(stack, volume, data):
@@ -72,14 +95,24 @@ def staged_record(stack, volume):
     )
 
 
-def start_file_service(shares):
-    service = shares.service()
+def start_file_service(shares, *options):
+    service = shares.service(*options)
     service.environment[VARIABLE] = str(shares.stack.identities / "files")
     service.start()
 
 
 def backup_options(stack, kind):
     return ("--key-file", stack.folder / "key") if kind == "encrypted" else ()
+
+
+def moved_record(stack):
+    with open_link(stack.session, "moved") as link:
+        return link.describe().file_system
+
+
+def volume_list(stack):
+    listed = stack.copygate_json("volume", "list", "--recursive")
+    return {one["path"]: [one["id"], one.get("size")] for one in listed}
 
 
 # ---- What the release does
@@ -132,6 +165,22 @@ def store_file_system(shares):
     return shares.fs("info", "shared")
 
 
+def store_moved_file_system(shares):
+    shares.fs("create", "moved", "--capacity", "1G", "--trash", "500w")
+    point = shares.mount("moved")
+    file_tree.write(point)
+    shares.fs("unmount", point)
+    start_file_service(shares, "--service", "second")
+    shares.fs("move", "moved", "second")
+    claim = moved_record(shares.stack).volume_claim.confirmed
+    return {"info": shares.fs("info", "moved"), "claim": claim.hex()}
+
+
+def store_password(stack):
+    with Web(stack).session(stack.identities / "alice") as session:
+        Logins(session).set_password(PASSWORD)
+
+
 def store_web_tokens(stack):
     with Web(stack).session(stack.identities / "alice") as session:
         logins = Logins(session)
@@ -143,32 +192,53 @@ def store_web_tokens(stack):
 def make(archive):
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
+        found = home.of_directory(folder)
+        assert not (found.machine or found.disk), "use the command in this module's docstring"
         stack = SecuredStack(
             folder, certificate_lifetime_s=TEN_YEARS_S, chunkserver_options=SMALL_LOG
         )
         with stack, Shares(stack) as shares:
-            answers = {"users": store_users(stack), "csi": store_csi_records(stack)}
+            answers = {"users": store_users(stack)}
+            stack.copygate("mds", "--data", folder / "mds", "backup", folder / "mds-backup")
+            answers["csi"] = store_csi_records(stack)
             answers["fs"] = store_file_system(shares)
+            answers["moved"] = store_moved_file_system(shares)
+            answers["staged"] = staged_files.write(shares)
             answers["tokens"] = store_web_tokens(stack)
+            store_password(stack)
             answers["exports"] = exports.write(stack)
+            answers["history"] = report_history.write(stack)
+            patches.write(stack)
             shadows.write(stack)
+            answers["volumes"] = volume_list(stack)
+        patches.assert_in_use(folder / "chunkserver")
+        shadows.assert_in_use(folder / "chunkserver")
         (folder / "answers.json").write_text(json.dumps(answers, indent=1))
-        run("tar", "--sparse", "-C", folder, "-cJf", archive, *STORED, exports.POOL_FILE)
+        run("tar", "--sparse", "-C", folder, "-cJf", archive, *STORED)
 
 
 # ---- What the current build finds
 
 
 since_40912317 = pytest.mark.parametrize("stack", ARCHIVES[:-1], indirect=True)
+since_a93e1b36 = pytest.mark.parametrize("stack", ARCHIVES[:-2], indirect=True)
+
+
+def unpack(commit, folder):
+    archive = ROOT / f"tests/golden/cluster-{commit}.tar.xz"
+    run("tar", "--no-same-owner", "-C", folder, "-xf", archive)
 
 
 @pytest.fixture(scope="module", params=ARCHIVES)
 def stack(request, tmp_path_factory):
-    archive = ROOT / f"tests/golden/cluster-{request.param}.tar.xz"
     folder = tmp_path_factory.mktemp("stored")
-    run("tar", "--no-same-owner", "-C", folder, "-xf", archive)
-    if request.param != "f637c743":
+    unpack(request.param, folder)
+    data_format = int.from_bytes((folder / "chunkserver/format").read_bytes()[8:12], "little")
+    assert data_format == DATA_FORMATS[request.param]
+    if data_format >= 3:
         shadows.assert_in_use(folder / "chunkserver")
+    if data_format >= 4:
+        patches.assert_in_use(folder / "chunkserver")
     with SecuredStack(folder, chunkserver_options=SMALL_LOG) as started:
         yield started
 
@@ -179,9 +249,11 @@ def answers(stack):
 
 
 @pytest.fixture(scope="module")
-def shares(stack):
+def shares(stack, answers):
     with Shares(stack) as made:
         start_file_service(made)
+        if "moved" in answers:
+            start_file_service(made, "--service", "second")
         yield made
 
 
@@ -262,6 +334,26 @@ def test_file_system_backup_restores_every_file(stack, shares, answers, kind):
     check_file_system(shares, kind, answers["fs"])
 
 
+@needs_fuse
+@since_a93e1b36
+def test_staged_data_is_read_from_the_stage_and_uploaded(shares, answers):
+    staged_files.compare(shares, answers["staged"])
+
+
+@needs_fuse
+@since_a93e1b36
+def test_moved_file_system_keeps_its_service_files_and_claim(stack, shares, answers):
+    record = moved_record(stack)
+    claim = read_claim(stack.session, record)
+    assert claim and claim == record.volume_claim.confirmed
+    assert claim.hex() == answers["moved"]["claim"]
+    assert shares.fs("info", "moved")["service"] == "second"
+    check_file_system(shares, "moved", answers["moved"]["info"])
+    write_claim(stack.session, record, claim[::-1])
+    refusal = shares.fs("check", "moved", status=FencedError.exit_code)
+    assert "does not match" in refusal["error"]["message"]
+
+
 @since_40912317
 def test_exports_and_ceph_link_keep_data_logins_and_reservations(stack, answers):
     with exports.serving(stack, answers["exports"]) as portals:
@@ -279,6 +371,31 @@ def test_web_tokens_keep_their_scope_and_revocation(stack, answers):
         Http(web.url, answers["tokens"]["revoked"])("GET /login", 401)
 
 
+@since_a93e1b36
+def test_password_logs_in_with_the_scope_of_its_user(stack):
+    with Web(stack) as web:
+        browser = Http(web.url)
+        for password, expected in ((PASSWORD[::-1], 401), (PASSWORD, 200)):
+            done = browser.post("/login/password", json={"name": "alice", "password": password})
+            assert done.status_code == expected
+        assert {one["path"] for one in browser("GET /volumes")["items"]} == {"/own", "/readable"}
+
+
+@since_a93e1b36
+def test_report_history_keeps_faults_capacity_and_load(stack, answers):
+    report_history.compare(stack, answers["history"])
+
+
+@since_a93e1b36
+def test_patches_are_applied_and_replaced_by_slots(stack):
+    patches.compare(stack)
+    assert stack.chunkserver.stop() == 0
+    found = patches.in_checkpoint(stack.data), patches.in_slots(stack.data)
+    stack.chunkserver.start()
+    assert found == ((), patches.PATCHED)
+    patches.compare(stack)
+
+
 @since_40912317
 def test_data_in_shadow_files_is_read_and_written_back(stack):
     shadows.compare(stack)
@@ -286,6 +403,27 @@ def test_data_in_shadow_files_is_read_and_written_back(stack):
     stack.chunkserver.start()  # it deletes the inherited files that its last checkpoint released
     wait_until(lambda: not any((stack.data / "shadows").iterdir()), "the shadows to be deleted")
     shadows.compare(stack)
+
+
+@pytest.mark.parametrize("commit", ARCHIVES[:-2])
+def test_descriptions_recover_the_volumes_that_a_metadata_backup_lacks(commit, tmp_path):
+    unpack(commit, tmp_path)
+    shutil.rmtree(tmp_path / "mds")
+    assert patches.VOLUME.encode() not in (tmp_path / "mds-backup").read_bytes()
+    stack = SecuredStack(tmp_path, chunkserver_options=SMALL_LOG)
+    stack.mds.argv[:1] = copygate_after(SHORT_RECOVERY)
+    try:
+        stack.copygate("mds", "--data", tmp_path / "mds", "restore", tmp_path / "mds-backup")
+        for daemon in (stack.mds, stack.chunkserver):
+            daemon.environment[VARIABLE] = str(stack.identities / daemon.name)
+            daemon.start()
+        assert stack.copygate_json("mds", "recover")["unknown_volumes"] == []
+        answers = json.loads((tmp_path / "answers.json").read_text())
+        assert volume_list(stack) == answers["volumes"]
+        patches.compare(stack)
+        assert read(stack, answers["csi"]["clone"]) == b"kept"
+    finally:
+        stack.stop(clean=False)
 
 
 if __name__ == "__main__":
