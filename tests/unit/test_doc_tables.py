@@ -66,12 +66,22 @@ def test_readme_table_links_to_each_page_of_the_manual():
     assert {page.name for page in DOCS.glob("*.md")} - linked == set()
 
 
-def test_upgrading_has_one_section_for_each_release():
-    def with_version(page, level):
-        return re.findall(rf"^{level} (.*\d\.\d.*)", (ROOT / page).read_text(), re.M)
+def releases():
+    """Those of the changelog, from the newest."""
+    return re.findall(r"^## (.*)", (ROOT / "CHANGELOG.md").read_text(), re.M)
 
-    releases = with_version("CHANGELOG.md", "##")
-    assert with_version("docs/upgrading.md", "#+") == releases
-    rows = re.findall(r"^\| \[(\d\.\d+\.\d+)\]", (DOCS / "upgrading.md").read_text(), re.M)
-    assert rows == releases[::-1]
-    assert f"version: '{releases[0]}'" in (ROOT / "meson.build").read_text()
+
+def test_each_release_but_the_first_has_upgrade_steps_in_the_changelog():
+    for release in releases()[:-1]:
+        headings = re.findall(r"^### (Upgrading.*)", section("CHANGELOG.md", release), re.M)
+        assert headings == [f"Upgrading to {release}"]
+
+
+def test_upgrading_has_a_row_and_no_section_for_each_release():
+    rows = re.findall(r"^\| (\d\.\d+\.\d+) ", section("docs/upgrading.md", "Releases"), re.M)
+    assert rows == releases()[::-1]
+    assert not re.findall(r"^#+ .*\d\.\d.*", (DOCS / "upgrading.md").read_text(), re.M)
+
+
+def test_changelog_begins_with_the_version_that_is_built():
+    assert f"version: '{releases()[0]}'" in (ROOT / "meson.build").read_text()
