@@ -214,7 +214,7 @@ def test_manual_shows_the_table():
         cells = " | ".join("yes" if cell == YES else "**no**" for cell in row)
         lines.append(f"| {operation.value} | {cells} |")
     table = "\n".join(lines)
-    assert f"\n\n{table}\n\n" in (ROOT / "docs/volume-states.md").read_text(), table
+    assert f"\n\n{table}\n\n" in (ROOT / "docs/reference/volume-states.md").read_text(), table
 
 
 @pytest.mark.parametrize("state", State)
