@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Each `rbd` command that changes an image has the outcome that docs/ceph.md states."""
+"""Each `rbd` command that changes an image has the outcome in docs/reference/ceph.md."""
 
 import contextlib
 import itertools
@@ -37,7 +37,7 @@ def site(ceph, tmp_path_factory):
 
 def _documented():
     """The manual's table: for each command, the text of each state."""
-    text = (ROOT / "docs/ceph.md").read_text().partition("| `rbd` command |")[2]
+    text = (ROOT / "docs/reference/ceph.md").read_text().partition("| `rbd` command |")[2]
     table = {}
     for row in text.partition("\n\n")[0].splitlines()[2:]:
         commands, *cells = (cell.strip() for cell in row.strip("|").split("|"))

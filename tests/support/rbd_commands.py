@@ -12,7 +12,7 @@ class Case:
     """
 
     label: str
-    """As in the table of docs/ceph.md. It begins with the subcommand."""
+    """As in the table of docs/reference/ceph.md. It begins with the subcommand."""
     commands: str
     before: str = ""
     """Runs before the image is linked."""

@@ -87,7 +87,7 @@ class Site:
 
 
 class Trial:
-    """`run` returns the outcome in the words of docs/ceph.md."""
+    """`run` returns the outcome in the words of docs/reference/ceph.md."""
 
     def __init__(self, site, case, layout, state):
         self.site, self.case, self.state = site, case, state
