@@ -40,6 +40,7 @@ ELSEWHERE = {
     "copygate rejoin": "tests/cluster/test_old_folder.py",
     "copygate mds --data /srv/mds restore": "tests/cluster/test_mds_restored.py",
     "copygate mds recover": "tests/cluster/test_mds_restored.py",
+    "copygate volume accept": "tests/cluster/test_mds_restored.py",
     "systemctl": "tests/cluster/test_systemd_boot.py",
     "nbdinfo 'nbd+unix:///vol1?socket=/run/copygate-nbd": "tests/cluster/test_systemd_boot.py",
     "nbdinfo --map=qemu:dirty-bitmap": "tests/cluster/test_nbd_bitmaps.py",
@@ -183,6 +184,14 @@ def test_commands_of_the_operators_manual(page: str, stack: Stack, tmp_path: Pat
         "10.0.0.1:6700,10.0.0.2:6700,10.0.0.3:6700": stack.mds_address,
     }
     assert len(execute(page, replaced, tmp_path, stack)) >= 4
+
+
+def test_commands_of_the_recovery_manual(stack: Stack, tmp_path: Path) -> None:
+    """The recovery of a deleted volume. Other tests run the commands for greater losses."""
+    stack.create_volume("vol1", "1G")
+    stack.copygate("volume", "delete", "vol1")
+    assert len(execute("recovery.md", {}, tmp_path, stack)) >= 2
+    stack.copygate("volume", "info", "vol1")
 
 
 def test_commands_of_the_manual_of_backups(stack: Stack, tmp_path: Path) -> None:
