@@ -23,6 +23,8 @@ CORES = len(os.sched_getaffinity(0))
 # By phase. A light test uses about half a core, and a heavy one a whole core or more. With more
 # workers, the daemons miss their deadlines.
 WORKERS = {"light": min(8, 2 * CORES), "heavy": min(4, CORES)}
+# Without huge pages, page faults take half of the time of the tests with a simulated disk.
+C_ENV = {"GLIBC_TUNABLES": "glibc.malloc.hugetlb=1", **os.environ}
 NO_TESTS = 5  # pytest's exit status
 
 
@@ -51,7 +53,7 @@ def run_c(build, tests, reports, results):
         command = ["meson", "test", "-C", build, "--no-rebuild", "--print-errorlogs"]
         command += [f"--num-processes={WORKERS['light']}", f"--timeout-multiplier={5 * PATIENCE}"]
         command += [f"--setup={setup}"] if setup else []
-        status = subprocess.run([*command, *names], check=False).returncode
+        status = subprocess.run([*command, *names], env=C_ENV, check=False).returncode
         report = reports / f"{prefix}.xml"
         if log.exists():
             shutil.copy(log, report)

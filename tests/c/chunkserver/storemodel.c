@@ -29,8 +29,9 @@ uint64_t storemodel_pick(struct storemodel *model, uint64_t below) {
 }
 
 static void fill(struct storemodel *model, uint8_t *data, size_t length) {
-    for (size_t i = 0; i < length; i++) {
-        data[i] = (uint8_t)simdisk_random(model->sim);
+    for (size_t i = 0; i < length; i += sizeof(uint64_t)) {
+        uint64_t word = simdisk_random(model->sim);
+        memcpy(data + i, &word, length - i < sizeof(word) ? length - i : sizeof(word));
     }
 }
 

@@ -3,8 +3,6 @@
 // Repacking (chunks/repack.h) on the simulated disk. Checksums do not tell any two blocks apart.
 // `--defects`: interrupting it has to reveal the defects that need no second replica.
 #include <errno.h>
-#include <limits.h>
-#include <malloc.h>
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -303,9 +301,6 @@ static void an_interruption_at_any_point_loses_nothing(void **state) {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, simstore_setup, simstore_teardown)
 
 int main(int argc, char **argv) {
-    // Page faults would take most of the time.
-    mallopt(M_MMAP_THRESHOLD, 32 << 20);
-    mallopt(M_TRIM_THRESHOLD, INT_MAX);
     if (argc > 1 && strcmp(argv[1], "--defects") == 0) {
         return defects_are_found(interrupt, DEFECTS_OF_REPACKING, CG_DEFECTS_END) ? 0 : 1;
     }
