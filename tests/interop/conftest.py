@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Targets of Debian's tgtd with our backing store, for the tests of the iSCSI front end."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import pytest
 from support import iscsi, libiscsi
@@ -11,12 +11,12 @@ from support.stack import Stack
 
 
 @pytest.fixture
-def targets(stack_factory: Callable[..., Stack]) -> Iterator[Targets]:
+def targets(stack: Stack) -> Iterator[Targets]:
     """A store without volumes, for targets."""
     reason = iscsi.missing() or libiscsi.missing()
     if reason:
         pytest.skip(reason)
-    made = Targets(stack_factory())
+    made = Targets(stack)
     yield made
     made.close()
 

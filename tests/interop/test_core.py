@@ -15,6 +15,8 @@ from support.waiting import LIMIT_S, wait_until
 
 from gateway import core, errors
 
+pytestmark = pytest.mark.shared_stack
+
 SIZE = 2 << 30
 
 

@@ -7,6 +7,8 @@ from support.iscsi import Target
 from support.iscsi_targets import Targets
 from support.libiscsi import IscsiError, Session
 
+pytestmark = pytest.mark.shared_stack
+
 USER, SECRET = "initiator", "one-way-secret"
 MUTUAL_USER, MUTUAL_SECRET = "target", "other-secret-2"
 FRIEND, STRANGER = "iqn.2026-11.net.copygate:friend", "iqn.2026-11.net.copygate:stranger"

@@ -15,6 +15,8 @@ from support.stack import hanging
 from support.tools import run
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.shared_stack
+
 KIB, MIB = 1 << 10, 1 << 20
 SOURCE, DESTINATION = 1, 2
 BOTH = (SOURCE, DESTINATION)

@@ -9,6 +9,8 @@ from support.iscsi import Lun, Target
 from support.iscsi_targets import Targets
 from support.libiscsi import Answer, Command, Session
 
+pytestmark = pytest.mark.shared_stack
+
 BLOCK = 512
 GRANULE = 8  # blocks of a 4 KiB unit of the store
 

@@ -21,6 +21,8 @@ from support.libiscsi import (
 )
 from support.waiting import PATIENCE, wait_until
 
+pytestmark = pytest.mark.shared_stack
+
 CAPACITY_CHANGED = 0x2A09
 OUT_OF_RANGE = 0x2100
 RESETS = (0x2900, 0x2902, 0x2903)

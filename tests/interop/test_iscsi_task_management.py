@@ -10,6 +10,8 @@ from support.raw_iscsi import RawSession
 from support.stack import hanging
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.shared_stack
+
 NEVER = "3600"
 OLD, NEW = b"o" * 4096, b"n" * 4096
 TAKE_OVER = scsi.set_groups_list([(scsi.ACTIVE_OPTIMIZED, 2)])
