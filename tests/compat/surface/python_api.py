@@ -9,6 +9,7 @@ All other modules implement the daemons and the command, and can change in any r
 import ast
 import dataclasses
 import enum
+import functools
 import importlib
 import inspect
 import re
@@ -68,6 +69,7 @@ def _public_modules() -> set[str]:
     return found
 
 
+@functools.cache
 def _parse(module: str) -> ast.Module:
     """The source of a module, or the stub of a compiled one."""
     path = _PACKAGE.parent / module.replace(".", "/")
