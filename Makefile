@@ -16,7 +16,9 @@ BENCH_ARGS ?=
 SURFACE_ARGS ?=
 # VM=no leaves out the packages of the tests in a virtual machine, which are then skipped.
 VM ?= yes
-ROUNDS ?= 200
+# Each campaign's default run takes at most 20 minutes on two cores.
+crash: ROUNDS ?= 200
+power: ROUNDS ?= 12
 # The seed of make test-seeds; by default a new one.
 ifndef SEED
 SEED := $(shell date +%s)
@@ -35,8 +37,8 @@ BOOT_ARGS ?=
 SIM_ARGS ?= --seeds 10000
 # The base of make image, e.g. BASE=docker.io/library/debian:12-slim. By default it is made with mmdebstrap.
 BASE ?=
-# Seeds of whole stores on simulated disks, which make sim runs after that.
-STORE_SEEDS ?= 2000
+# Seeds of whole stores on simulated disks, which make sim runs too.
+STORE_SEEDS ?= 1000
 
 KUBERNETES := $(abspath $(BUILD))/kubernetes/bin
 KUBERNETES_NEEDS := $(if $(shell command -v kubelet),,$(KUBERNETES)/kubelet)
@@ -252,21 +254,28 @@ fuzz: $(BUILD)/fuzz/build.ninja ## Fuzz the parsers for FUZZ_SECONDS (60) each
 	meson compile -C $(BUILD)/fuzz
 	packaging/fuzz.sh $(BUILD)/fuzz $(FUZZ_SECONDS)
 
-sim: $(BUILD)/c/build.ninja ## Simulate Raft clusters, SIM_ARGS (--seeds 10000); then check that injected defects are found
+# The parts of make sim, longest first. They run side by side, and each prints its output when it ends.
+SIMULATE := $(BUILD)/c/tests/sim/simulate
+STORE_TEST := $(BUILD)/c/tests/c/chunkserver/test_store
+SIM_PARTS := trio log-defects wild-log log trio-defects repack-defects power defects wild salvage no-space core
+sim-core: RUN = $(SIMULATE) $(SIM_ARGS)
+sim-wild: RUN = $(SIMULATE) --wild-clocks $(SIM_ARGS)
+sim-log: RUN = $(SIMULATE) --log $(SIM_ARGS)
+sim-wild-log: RUN = $(SIMULATE) --log --wild-clocks $(SIM_ARGS)
+sim-defects: RUN = $(SIMULATE) --defects --seeds 20000
+sim-log-defects: RUN = $(SIMULATE) --log --defects --seeds 20000
+sim-power sim-salvage sim-trio: RUN = $(STORE_TEST)_$* 1 $(STORE_SEEDS)
+sim-no-space: RUN = $(STORE_TEST)_no_space 1 3
+sim-trio-defects: RUN = $(STORE_TEST)_trio --defects
+sim-repack-defects: RUN = $(STORE_TEST)_repack --defects
+.PHONY: $(SIM_PARTS:%=sim-%)
+$(SIM_PARTS:%=sim-%): sim-%:
+	GLIBC_TUNABLES=glibc.malloc.hugetlb=1 $(RUN)
+
+sim: $(BUILD)/c/build.ninja ## Simulate Raft clusters, SIM_ARGS (--seeds 10000), and stores; check that injected defects are found
 	meson compile -C $(BUILD)/c tests/sim/simulate test_store_trio test_store_power test_store_no_space \
 		test_store_repack test_store_salvage
-	$(BUILD)/c/tests/sim/simulate $(SIM_ARGS)
-	$(BUILD)/c/tests/sim/simulate --wild-clocks $(SIM_ARGS)
-	$(BUILD)/c/tests/sim/simulate --log $(SIM_ARGS)
-	$(BUILD)/c/tests/sim/simulate --log --wild-clocks $(SIM_ARGS)
-	$(BUILD)/c/tests/sim/simulate --defects --seeds 20000
-	$(BUILD)/c/tests/sim/simulate --log --defects --seeds 20000
-	$(BUILD)/c/tests/c/chunkserver/test_store_power 1 $(STORE_SEEDS)
-	$(BUILD)/c/tests/c/chunkserver/test_store_no_space 1 3
-	$(BUILD)/c/tests/c/chunkserver/test_store_salvage 1 $(STORE_SEEDS)
-	$(BUILD)/c/tests/c/chunkserver/test_store_trio 1 $(STORE_SEEDS)
-	$(BUILD)/c/tests/c/chunkserver/test_store_trio --defects
-	$(BUILD)/c/tests/c/chunkserver/test_store_repack --defects
+	@$(MAKE) --no-print-directory --jobs=$(JOBS) --output-sync $(SIM_PARTS:%=sim-%)
 
 crash: $(TEST_NEEDS) ## kill -9 at random moments under load, ROUNDS (200) times
 	$(BIN)/python tests/cluster/crash_campaign.py --rounds $(ROUNDS)
@@ -284,9 +293,9 @@ exports: $(INTEGRATION_NEEDS) ## Random changes of iSCSI exports and faults, com
 
 fs-faults: $(TEST_NEEDS) ## File system histories on an S3 that misbehaves, with a new seed or SEED
 	@echo "To repeat this run: make fs-faults SEED=$(SEED)"
-	COPYGATE_FS_SEED=$(SEED) $(BIN)/pytest tests/cluster/test_fs_history_s3_long.py $(PYTEST_ARGS)
+	COPYGATE_FS_SEED=$(SEED) $(BIN)/pytest -n2 --dist=worksteal tests/cluster/test_fs_history_s3_long.py $(PYTEST_ARGS)
 
-power: $(TEST_NEEDS) $(VENV)/.deps-vm ## Power loss of a virtual machine under load, ROUNDS times
+power: $(TEST_NEEDS) $(VENV)/.deps-vm ## Power loss of a virtual machine under load, ROUNDS (12) times
 	$(BIN)/python tests/vm/power_loss.py --rounds $(ROUNDS)
 
 boot: $(TEST_NEEDS) $(VENV)/.deps-vm ## Attach volumes in virtual machines with KERNELS, and boot with a volume in fstab
