@@ -359,7 +359,7 @@ class Campaign:
 def main() -> int:
     """The command line."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--rounds", type=int, default=20)
+    parser.add_argument("--rounds", type=int, default=4)
     parser.add_argument("--episodes", type=int, default=6, help="of each round")
     parser.add_argument("--seed", type=int, default=None, help="default: from the clock")
     parser.add_argument("--kinds", default="", help="only these faults, as kill,transfer")

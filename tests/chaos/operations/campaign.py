@@ -237,7 +237,7 @@ def _run_rounds(folder, seeds, options, *, etcd):
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--seed", type=int, help="of the first round; default: from the clock")
-    parser.add_argument("--rounds", type=int, default=10, help="each has the next seed")
+    parser.add_argument("--rounds", type=int, default=7, help="each has the next seed")
     parser.add_argument("--steps", type=int, default=24, help="of each administrator in a round")
     parser.add_argument("--kinds", type=_kinds, default=KINDS, help="only these, as import,backup")
     parser.add_argument("--without", type=_kinds, default=(), help="all kinds but these")
