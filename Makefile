@@ -18,7 +18,7 @@ SURFACE_ARGS ?=
 VM ?= yes
 # Each campaign's default run takes at most 20 minutes on two cores.
 crash: ROUNDS ?= 200
-power: ROUNDS ?= 12
+power: ROUNDS ?= 16
 # The seed of make test-seeds; by default a new one.
 ifndef SEED
 SEED := $(shell date +%s)
@@ -47,8 +47,9 @@ VM_NEEDS := $(VENV)/.deps-vm $(if $(shell command -v micromamba),$(KUBERNETES_NE
 export PATH := $(abspath $(BIN)):$(PATH):$(KUBERNETES)
 export MESON_NUM_PROCESSES := $(JOBS)
 
+# The directories are included, because deleting a file changes them.
 SOURCES := $(shell find csrc docs gateway packaging/copygate packaging/monitoring systemd udev \
-	-type f ! -name '*.pyc' 2>/dev/null) \
+	-name __pycache__ -prune -o -print 2>/dev/null) \
 	meson.build meson_options.txt pyproject.toml packaging/copygate.toml packaging/call_stubs.py
 # -g1 gives backtraces their line numbers. For variables too: meson configure build/c -Dc_args=-g
 C_ONLY := -Dwerror=true -Dpython=false -Dtests=true -Dc_args=-g1
@@ -80,10 +81,10 @@ $(PIP_INSTALL) --no-compile -r $@.txt
 @$(BIN)/python -m compileall -qq -j $(JOBS) $(VENV)/lib || true
 @touch $@
 endef
-PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
+PIP_INSTALL := flock $(VENV) $(BIN)/python -m pip install --quiet --disable-pip-version-check
 
 $(VENV)/.ready: pyproject.toml packaging/requirements.py | $(VENV)/.deps-build
-	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
+	@test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
 	$(call pip_install)
 
 $(VENV)/.extra-%: $(VENV)/.ready
@@ -91,13 +92,15 @@ $(VENV)/.extra-%: $(VENV)/.ready
 
 venv: $(addprefix $(VENV)/.extra-,web test integration lint) ## Create .venv with all dependencies from PyPI
 
-# --no-build-isolation keeps the build folder, so only what changed is compiled again.
+# --no-build-isolation keeps the build folder, so only what changed is compiled again. The stamp has
+# the time of the start, so the next build includes what is edited meanwhile.
 $(VENV)/.built: $(SOURCES) $(VENV)/.ready
+	@touch $@.started
 	$(PIP_INSTALL) --no-build-isolation --no-deps \
 		--force-reinstall --config-settings=build-dir=$(BUILD)/package \
 		--config-settings=setup-args=-Dwerror=$(WERROR) \
 		--config-settings=compile-args=-j$(JOBS) .
-	@touch $@
+	@mv $@.started $@
 
 BUILD_NEEDS := $(VENV)/.built $(VENV)/.deps-run $(VENV)/.extra-web
 UNIT_NEEDS := $(BUILD_NEEDS) $(VENV)/.deps-test $(VENV)/.extra-test
@@ -280,7 +283,7 @@ sim: $(BUILD)/c/build.ninja ## Simulate Raft clusters, SIM_ARGS (--seeds 10000),
 crash: $(TEST_NEEDS) ## kill -9 at random moments under load, ROUNDS (200) times
 	$(BIN)/python tests/cluster/crash_campaign.py --rounds $(ROUNDS)
 
-chaos: $(TEST_NEEDS) $(VENV)/.deps-integration ## Hosts, networks, disks and processes fail under load, CHAOS_ARGS (--rounds 20)
+chaos: $(TEST_NEEDS) $(VENV)/.deps-integration ## Hosts, networks, disks and processes fail under load, CHAOS_ARGS (--rounds 4)
 	$(BIN)/python tests/chaos/campaign.py --snapshots $(CHAOS_ARGS)
 	$(BIN)/python tests/chaos/campaign.py --snapshots --zones $(CHAOS_ARGS)
 	$(BIN)/python tests/chaos/campaign.py --snapshots --secured $(CHAOS_ARGS)
@@ -295,7 +298,7 @@ fs-faults: $(TEST_NEEDS) ## File system histories on an S3 that misbehaves, with
 	@echo "To repeat this run: make fs-faults SEED=$(SEED)"
 	COPYGATE_FS_SEED=$(SEED) $(BIN)/pytest -n2 --dist=worksteal tests/cluster/test_fs_history_s3_long.py $(PYTEST_ARGS)
 
-power: $(TEST_NEEDS) $(VENV)/.deps-vm ## Power loss of a virtual machine under load, ROUNDS (12) times
+power: $(TEST_NEEDS) $(VENV)/.deps-vm ## Power loss of a virtual machine under load, ROUNDS (16) times
 	$(BIN)/python tests/vm/power_loss.py --rounds $(ROUNDS)
 
 boot: $(TEST_NEEDS) $(VENV)/.deps-vm ## Attach volumes in virtual machines with KERNELS, and boot with a volume in fstab
