@@ -22,6 +22,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 
 import block_loads
+from availability import measure_availability
 from block import BlockBench
 from csi import measure_csi
 from daily import measure_up
@@ -53,7 +54,7 @@ _PARTS = (*block_loads.PARTS, "random", "sequential", "up", "split", "windows", 
 _PARTS += ("csi", "ceph", "web", "status", "steady", "iscsi-copy", "iscsi-portal")
 _PARTS += ("fs", "fs-large", "fs-names", "fs-s3", "fs-services")
 _PARTS += ("replica-pauses", "replica-failover", "replica-idle", "replica-tls")  # parts of replicas
-_PARTS += ("rpc", "rdma")
+_PARTS += ("rpc", "rdma", "availability")
 
 
 def sustained_bytes(quick: bool) -> int:
@@ -123,6 +124,8 @@ def measure_ratios(
         found += measure_ceph(folder, build, rounds, min(seconds, 5.0))
     if not only or "rdma" in only:
         found += measure_rdma(folder, rounds, seconds)
+    if not only or "availability" in only:
+        found += measure_availability(folder)
     if not only or "steady" in only:
         found += measure_steady(folder, rounds, seconds)
     return found

@@ -65,7 +65,7 @@ class Session:
     """run() keeps the session logged in until it is cancelled."""
 
     def __init__(
-        self, portal: str, target: str, initiator: str, number: int, timers: Timers
+        self, portal: str, target: str, initiator: str, number: int, timers: Timers, *, lun: int = 1
     ) -> None:
         self.portal = portal
         self.name = f"{initiator.rpartition(':')[2]} to {portal}"
@@ -76,6 +76,7 @@ class Session:
         self._initiator = initiator
         self._isid = _ISID + number
         self._timers = timers
+        self._lun = lun
         self._connection: RawSession | None = None
         self._resets = 0
         self._reset_lock = asyncio.Lock()
@@ -125,6 +126,7 @@ class Session:
                     self._target,
                     initiator=self._initiator,
                     isid=self._isid,
+                    lun=self._lun,
                     parameters=LOGIN_PARAMETERS,
                     timeout_s=self._timers.login_s,
                 )

@@ -1,0 +1,200 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""A cluster in which every server has its own network namespace, so that it can fail alone.
+
+A machine is a group of these servers. The clients run in the namespace CLIENTS, and so must the
+thread that uses a Site.
+"""
+
+import asyncio
+import contextlib
+import json
+import shutil
+import tempfile
+from pathlib import Path
+
+import copygate
+from support.forked import copygate_after
+from support.process import Daemon, says, tcp_accepts
+from support.stack import REGISTERED, hanging
+from support.tools import CLEAN_ENV, COPYGATE, run
+from support.waiting import eventually
+
+CLIENTS = "clients"
+NBD_PORTS = {"nbd": 10809, "nbdkit": 10810}
+_MDS, _GRPC, _CHUNKSERVER, _ETCD, _ETCD_PEERS = 6700, 6701, 6710, 2379, 2380
+_LEASE = """
+import functools
+from gateway.mds.config import MdsConfig
+MdsConfig.__init__ = functools.partialmethod(MdsConfig.__init__, lease_s={})
+"""
+
+
+def _numbered(kind, count):
+    return [f"{kind}{number}" for number in range(1, count + 1)]
+
+
+def namespaces(layout):
+    kinds = ("mds", "cs", "etcd") if layout.machines > 1 else ("mds", "cs")
+    servers = [name for kind in kinds for name in _numbered(kind, layout.machines)]
+    return [*servers, *_numbered("gw", layout.gateways), CLIENTS]
+
+
+class Site:
+    """With one gateway, the NBD servers run beside it. With two, they run beside their clients."""
+
+    def __init__(self, folder, network, layout, lease_s):
+        self.folder, self.network, self.lease_s = folder, network, lease_s
+        self.sockets = Path(tempfile.mkdtemp(prefix="cg-", dir="/tmp"))  # a short path
+        self.gateways = _numbered("gw", layout.gateways)
+        self.nbd_host = "gw1" if layout.gateways == 1 else CLIENTS
+        self._machines = layout.machines
+        self._servers = _numbered("mds", layout.machines)
+        self._members = _numbered("etcd", layout.machines) if layout.machines > 1 else []
+        self._mds = self._addresses(self._servers, _MDS)
+        self._daemons = {host: [] for host in namespaces(layout)}
+
+    def close(self):
+        for daemon in self._on(self._daemons):
+            daemon.kill()
+        shutil.rmtree(self.sockets, ignore_errors=True)
+
+    def _on(self, hosts):
+        return [daemon for host in hosts for daemon in self._daemons[host]]
+
+    def _addresses(self, hosts, port, scheme=""):
+        return ",".join(f"{scheme}{self.network.address(host)}:{port}" for host in hosts)
+
+    def add(self, host, name, argv, ready):
+        """Launches a daemon. `ready` is a condition, a text in its log, or its port."""
+        log = self.folder / f"{name}.log"
+
+        def is_ready():
+            if isinstance(ready, int):
+                return tcp_accepts(ready, self.network.address(host))
+            return says(log, ready) if isinstance(ready, str) else ready()
+
+        argv = self.network.argv(host, [str(word) for word in argv])
+        daemon = Daemon(name, argv, log, is_ready, env=CLEAN_ENV)
+        self._daemons[host].append(daemon)
+        daemon.launch()
+        return daemon
+
+    def start(self):
+        """Starts the store, and waits until it is healthy."""
+        for host in self._members:
+            self._start_etcd(host)
+        for host in self._servers:
+            argv = [*copygate_after(_LEASE.format(self.lease_s)), "mds", "--allow-remote"]
+            argv += ["--data", self.folder / host, "--replicas", self._machines]
+            argv += ["--listen", self._addresses([host], _MDS)]
+            argv += ["--grpc-listen", self._addresses([host], _GRPC)]
+            if self._members:
+                argv += ["--etcd", self._addresses(self._members, _ETCD, "http://")]
+            self.add(host, host, argv, _GRPC)
+        for host in _numbered("cs", self._machines):
+            argv = [*self._copygate, "chunkserver", "--data", self.folder / host, "--zone", host]
+            argv += ["--listen", self._addresses([host], _CHUNKSERVER), "--allow-remote"]
+            self.add(host, host, [*argv, "--wal-size", "32M"], REGISTERED)
+        for daemon in self._on(self._daemons):
+            daemon.wait_ready()
+
+    def _start_etcd(self, host):
+        peers = (f"{h}={self._addresses([h], _ETCD_PEERS, 'http://')}" for h in self._members)
+        argv = ["etcd", f"--name={host}", f"--data-dir={self.folder / host}", "--logger=zap"]
+        argv += ["--log-level=warn", f"--initial-cluster={','.join(peers)}"]
+        client, peer = (self._addresses([host], port, "http://") for port in (_ETCD, _ETCD_PEERS))
+        argv += [f"--listen-client-urls={client}", f"--advertise-client-urls={client}"]
+        argv += [f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}"]
+        self.add(host, host, argv, _ETCD)
+
+    def start_gateways(self):
+        started = []
+        for host in self.gateways:
+            argv = ["iscsi", "serve", "--gateway", host, "--run-dir", self.sockets / host]
+            started.append(self.add(host, host, [*self._copygate, *argv], "runs until"))
+        for name, port in NBD_PORTS.items():
+            argv = ["nbd", "serve", "--listen", f"tcp:{self._addresses([self.nbd_host], port)}"]
+            argv += ["--allow-remote", *(["--plugin", "python"] if name == "nbdkit" else [])]
+            started.append(self.add(self.nbd_host, name, [*self._copygate, *argv], port))
+        for daemon in started:
+            daemon.wait_ready()
+
+    @property
+    def _copygate(self):
+        return [COPYGATE, "--mds", self._mds]
+
+    def copygate(self, *words, status=0):
+        return run(*self._copygate, *words, status=status)
+
+    def iscsi(self, gateway, *words):
+        """Runs an `iscsi` command for the gateway's own machine."""
+        return self.copygate("iscsi", *words, "--run-dir", self.sockets / gateway)
+
+    def connect(self):
+        return copygate.connect(self._mds)
+
+    def state(self):
+        """The state that `copygate status` prints, or "fails". The exit status must agree."""
+        done = self.copygate("status", "--check", "--json", status=None)
+        state = json.loads(done.stdout).get("state", "fails")
+        assert (state == "healthy") == (done.returncode == 0), done.stdout
+        return state
+
+    def hosts_of(self, part):
+        """The servers that fail. Of several, that is the one that leads."""
+        if part == "machine":
+            parts = ("MDS", "etcd member", "chunkserver", "gateway")
+            return [host for each in parts for host in self.hosts_of(each)]
+        if part == "MDS":
+            return self._leading_mds()
+        if part == "etcd member":
+            return [host for host in self._members if self._leads_etcd(host)]
+        return [{"chunkserver": "cs1", "gateway": "gw1"}[part]]
+
+    def _etcdctl(self, hosts, *words):
+        endpoints = f"--endpoints={self._addresses(hosts, _ETCD, 'http://')}"
+        return run("etcdctl", endpoints, *words, env={"ETCDCTL_API": "3"}).stdout
+
+    def _leading_mds(self):
+        if not self._members:
+            return self._servers
+        leader = self._etcdctl(self._members, "get", "copygate/leader", "--print-value-only")
+        [host] = [h for h in self._servers if self._addresses([h], _GRPC) in leader]
+        return [host]
+
+    def _leads_etcd(self, host):
+        [member] = json.loads(self._etcdctl([host], "endpoint", "status", "--write-out=json"))
+        return member["Status"]["leader"] == member["Status"]["header"]["member_id"]
+
+    @contextlib.asynccontextmanager
+    async def failure(self, part, hosts, fault):
+        """The servers are away inside the block, and are started again after it.
+
+        A gateway that is cut off loses the cluster, but its hosts still reach it.
+        """
+        daemons = self._on(hosts)
+        if fault == "frozen":
+            with hanging(*daemons):
+                yield
+        elif fault == "cut off":
+            self.network.isolate(*hosts)
+            if part == "gateway":
+                self.network.mend("gw1", CLIENTS)
+            yield
+            self.network.heal()
+        else:
+            for daemon in reversed(daemons):
+                # nbdkit waits for its clients to leave, so its service manager has to kill it.
+                is_clean = fault == "restarted" and daemon.name != "nbdkit"
+                await asyncio.to_thread(daemon.stop if is_clean else daemon.kill)
+            yield
+            for daemon in daemons:
+                daemon.launch()
+
+    async def healthy(self):
+        async def is_healthy():
+            for daemon in self._on(self._daemons):
+                assert daemon.running, f"{daemon.name} has exited; see {daemon.log}"
+            return await asyncio.to_thread(self.state) == "healthy"
+
+        await eventually(is_healthy, "a healthy cluster", interval=0.5)

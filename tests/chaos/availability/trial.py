@@ -1,0 +1,197 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Runs one row of the table: each fault in turn, with all columns of all clients at once."""
+
+import asyncio
+import contextlib
+import dataclasses
+import hashlib
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from support.waiting import LIMIT_S, PATIENCE, eventually
+from support.windows.timers import Timers
+
+from chaos.availability.clients import ORIGIN, Initiator, Qemu, volume_name
+from chaos.availability.site import CLIENTS, Site, namespaces
+from chaos.availability.table import ALL, FAULTS
+from chaos.network import Network
+
+_BLOCK, _SEGMENT = 4096, 1 << 30
+_ZEROS = bytes(_BLOCK)
+# Shorter where Windows only waits, so that a pause is the cluster's own.
+_TIMERS = Timers(link_down_s=1.5, reconnect_s=0.25, retry_s=0.1, login_s=3 * PATIENCE)
+# Only a timeout detects a silent gateway.
+_IMPATIENT = dataclasses.replace(_TIMERS, disk_s=4 * PATIENCE, timeout_delta_s=0, reset_s=PATIENCE)
+
+
+@dataclasses.dataclass(frozen=True)
+class _Places:
+    """Each fault has segments that no gateway has used before. Segment 0 is in constant use."""
+
+    cold: int
+    hole: int
+    fresh: int
+
+    @property
+    def trimmed(self):
+        return self.cold + _BLOCK
+
+
+_PLACES = {
+    fault: _Places(*((3 * number + step) * _SEGMENT for step in (1, 2, 3)))
+    for number, fault in enumerate(FAULTS)
+}
+
+
+def _data(*words):
+    return hashlib.sha256(repr(words).encode()).digest() * (_BLOCK // 32)
+
+
+def _create_volumes(site, clients):
+    with site.connect() as cluster:
+        for name in (ORIGIN, *clients):
+            cluster.volumes.create(name, (3 * len(FAULTS) + 1) * _SEGMENT)
+            with cluster.volumes.open(name, "r+b") as disk:
+                for offset in (0, *(places.cold for places in _PLACES.values())):
+                    disk.seek(offset)
+                    disk.write(2 * _data(name, offset))
+        for name in clients:
+            cluster.snapshots.create(volume_name(name, "snapshot"))
+            cluster.clones.create(volume_name(name, "snapshot"), volume_name(name, "clone"))
+
+
+async def _expect(disk, offset, data):
+    found = await disk.read(offset, len(data))
+    assert found == data, f"wrong data at {offset}: {found[:16].hex()}, not {data[:16].hex()}"
+
+
+async def _probe(client, column, fault):
+    places, volume = _PLACES[fault], client.disks["volume"]
+    if column == "cold":
+        await _expect(volume, places.cold, _data(client.name, places.cold))
+    elif column == "hole":
+        await _expect(volume, places.hole, _ZEROS)
+    elif column in ("clone", "snapshot"):
+        await _expect(client.disks[column], places.cold, _data(ORIGIN, places.cold))
+    elif column == "trim":
+        await volume.trim(places.hole + _BLOCK, _BLOCK)
+        await volume.trim(places.trimmed, _BLOCK)
+        await _expect(volume, places.trimmed, _ZEROS)
+    elif column == "login":
+        await eventually(lambda: asyncio.to_thread(client.log_in), interval=0.5, limits=4)
+    else:
+        offset = places.fresh if column == "allocate" else _BLOCK
+        await volume.write(offset, _data(client.name, fault))
+        await _expect(volume, offset, _data(client.name, fault))
+
+
+class _Writer:
+    """Overwrites and reads one block from before a fault until after it."""
+
+    def __init__(self, disk):
+        self.longest_s, self._rounds = 0.0, 0
+        self._task = asyncio.create_task(self._write(disk))
+
+    async def _write(self, disk):
+        while True:
+            start, data = time.monotonic(), _data(self._rounds)
+            await disk.write(0, data)
+            await _expect(disk, 0, data)
+            self.longest_s = max(self.longest_s, time.monotonic() - start)
+            self._rounds += 1
+            await asyncio.sleep(0.2)
+
+    async def progress(self):
+        goal = self._rounds + 2
+        await eventually(lambda: self._task.done() or self._rounds >= goal, "writes to resume")
+        if self._task.done():
+            self._task.result()
+
+
+async def _finish(probes, what):
+    """Raises the error of a probe, or names those that do not end."""
+    if probes:
+        await asyncio.wait(probes.values(), timeout=LIMIT_S, return_when=asyncio.FIRST_EXCEPTION)
+    for name, probe in probes.items():
+        if probe.done() and (error := probe.exception()):
+            raise AssertionError(f"{name} failed: {error!r}") from error
+    stuck = [name for name, probe in probes.items() if not probe.done()]
+    assert not stuck, f"{stuck} did not {what}"
+
+
+async def _fail(site, row, fault, clients, writers):
+    """Returns the longest pause of the clients for which all IO continues, in seconds."""
+    hosts = await asyncio.to_thread(site.hosts_of, row.part)
+    waits = {c: ALL if set(c.gateways) <= set(hosts) else row.waits for c in clients}
+    cells = [(client, column) for column in sorted(ALL) for client in clients]
+    served = [client for client in clients if not waits[client]]
+    for writer in writers.values():
+        writer.longest_s = 0
+
+    def start(waiting):
+        return {
+            f"{client.name}: {column}": asyncio.create_task(_probe(client, column, fault))
+            for client, column in cells
+            if (column in waits[client]) == waiting
+        }
+
+    async with site.failure(row.part, hosts, fault):
+        # A restart is over before the lease ends, and before the servers have noticed it.
+        if lasts := fault != "restarted":
+            await asyncio.sleep(site.lease_s + 1)
+        waiting = start(waiting=True)
+        await asyncio.sleep(0.5)  # what waits is ahead in every queue
+        await _finish(start(waiting=False), "continue")
+        if lasts:
+            await eventually(
+                lambda: asyncio.to_thread(lambda: site.state() == row.status),
+                f"the status {row.status!r}",
+                interval=0.5,
+            )
+            ended = {name: probe for name, probe in waiting.items() if probe.done()}
+            await _finish(ended, "end")
+            # A host whose only gateway is cut off can still do what needs no other server.
+            if (row.part, fault) != ("gateway", "cut off"):
+                assert not ended, f"{[*ended]} continued, but the table says that they wait"
+    await _finish(waiting, "resume")
+    for client in clients:
+        await writers[client].progress()
+        await client.restore_paths()
+    await site.healthy()
+    return max((writers[client].longest_s for client in served), default=None)
+
+
+async def _run(site, row, faults):
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(64))
+    timers = _IMPATIENT if row.part in ("gateway", "machine") else _TIMERS
+    clients = [Initiator(site, name, timers) for name in ("windows", "one-path")]
+    clients += [Qemu(site, name) for name in ("nbd", "nbdkit")]
+    async with contextlib.AsyncExitStack() as cleanup:
+        cleanup.callback(site.close)  # also ends the calls in which threads wait
+        site.start()
+        await site.healthy()
+        _create_volumes(site, [client.name for client in clients])
+        site.start_gateways()
+        for client in clients:
+            await client.connect(cleanup)
+            await client.disks["clone"].write(0, _data("clone"))
+        writers = {client: _Writer(client.disks["volume"]) for client in clients}
+        for writer in writers.values():
+            await writer.progress()
+        await site.healthy()
+        pauses = {}
+        for fault in faults:
+            try:
+                pauses[fault] = await _fail(site, row, fault, clients, writers)
+            except (AssertionError, TimeoutError) as error:
+                error.add_note(f"{row.part} {fault}; the logs are in {site.folder}")
+                raise
+        return pauses
+
+
+def run_row(folder, row, lease_s, faults=FAULTS):
+    """Raises if the cluster does not behave as the row says. Returns each fault's longest pause."""
+    folder.mkdir(parents=True, exist_ok=True)
+    with Network(namespaces(row.layout), folder) as network:
+        site = Site(folder, network, row.layout, lease_s)
+        return network.on(CLIENTS, lambda: asyncio.run(_run(site, row, faults)))

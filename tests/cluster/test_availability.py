@@ -1,0 +1,21 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Hosts are served during each failure as the table in docs/guarantees.md says."""
+
+import logging
+
+import pytest
+from chaos import network
+from chaos.availability.table import ROWS
+from chaos.availability.trial import run_row
+from support import iscsi
+from support.stack import SHORT_LEASE_S
+
+MISSING = network.missing() or iscsi.missing()
+
+
+@pytest.mark.skipif(MISSING is not None, reason=str(MISSING))
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("name", ROWS)
+def test_hosts_continue_or_resume(name, tmp_path, caplog):
+    caplog.set_level(logging.INFO, "support.windows")
+    print(run_row(tmp_path, ROWS[name], SHORT_LEASE_S))
