@@ -10,4 +10,10 @@
 // Any thread; reentrant.
 uint32_t cg_crc32c(uint32_t crc, const void *data, size_t length);
 
+// The CRC-32C of some data followed by a block of 4096 bytes, from the CRC-32C of each.
+uint32_t cg_crc32c_append_block(uint32_t crc, uint32_t block_crc);
+
+// The CRC-32C of a block of 4096 zeros.
+uint32_t cg_crc32c_zero_block(void);
+
 #endif

@@ -39,6 +39,14 @@ def test_crc32c_of_pieces_is_that_of_the_whole(data: bytes, draw: st.DataObject)
     assert crc.cg_crc32c(head, data[cut:], len(data) - cut) == crc.cg_crc32c(0, data, len(data))
 
 
+@given(st.binary(max_size=100), st.binary(min_size=1, max_size=100))
+def test_crc32c_combined_with_a_block_is_that_of_the_whole(data: bytes, pattern: bytes) -> None:
+    block = (pattern * 4096)[:4096]
+    parts = crc.cg_crc32c(0, data, len(data)), crc.cg_crc32c(0, block, 4096)
+    assert crc.cg_crc32c_append_block(*parts) == crc.cg_crc32c(0, data + block, len(data) + 4096)
+    assert crc.cg_crc32c_zero_block() == crc.cg_crc32c(0, bytes(4096), 4096)
+
+
 @given(
     st.lists(st.integers(0, (1 << 63) - 1) | st.integers(0, 200_000), min_size=1, max_size=200),
     st.floats(0, 100),
