@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// Echoes 4 KiB through a channel and a server over loopback TCP. Both are on one thread, so that
+// Echoes 4 KiB through a channel and a server over a Unix socket. Both are on one thread, so that
 // callgrind counts the same in each run. See rpc_instructions.py.
 //
-// Usage: rpc_calls ROUNDS DEPTH
+// Usage: rpc_calls ROUNDS DEPTH ADDRESS
 #include <assert.h>
 #include <stdlib.h>
 
@@ -51,7 +51,7 @@ __attribute__((noinline)) void measured(struct cg_reactor *reactor, struct cg_ch
 }
 
 int main(int argc, char **argv) {
-    assert(argc == 3 && atoi(argv[2]) <= DEPTH_MAX);
+    assert(argc == 4 && atoi(argv[2]) <= DEPTH_MAX);
     static const struct cg_server_method method = {"bench.Echo", "Echo", .handle = handle};
     const struct cg_reactor_options reactor_options = {.backend = CG_REACTOR_EPOLL};
     struct cg_server_options options = {.methods = &method, .method_count = 1};
@@ -62,7 +62,7 @@ int main(int argc, char **argv) {
     assert(cg_reactor_create(&reactor_options, &reactor) == 0);
     assert(cg_buffer_pool_create(16U << 20, &options.pool) == 0);
     assert(cg_server_create(reactor, &options, &server) == 0);
-    assert(cg_endpoint_parse("127.0.0.1:0", &endpoint) == 0);
+    assert(cg_endpoint_parse(argv[3], &endpoint) == 0);
     assert(cg_server_listen(server, &endpoint, &endpoint) == 0);
     assert(cg_channel_create(reactor, &endpoint, NULL, &channel) == 0);
     measured(reactor, channel, atoi(argv[1]), atoi(argv[2]));

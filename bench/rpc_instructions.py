@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The instructions that a call executes on TCP, against the RPC without a stream interface."""
+"""The instructions of a call on a Unix socket, against the RPC without streams and checksums."""
 
 import re
 import subprocess
@@ -25,7 +25,8 @@ def _build(csrc: Path, program: Path) -> Path:
 def _per_call(program: Path, depth: int) -> float:
     counts = program.with_suffix(".callgrind")
     tool = ("--tool=callgrind", "--toggle-collect=measured*", f"--callgrind-out-file={counts}")
-    run("valgrind", *tool, program, str(_CALLS // depth), str(depth), timeout=600)
+    address = f"unix:{program}.socket"
+    run("valgrind", *tool, program, str(_CALLS // depth), str(depth), address, timeout=600)
     [total] = re.findall(r"^totals: (\d+)$", counts.read_text(), re.MULTILINE)
     return int(total) / _CALLS
 
@@ -38,6 +39,6 @@ def measure_instructions(folder: Path) -> list[Target]:
     found = []
     for depth in (1, 32):
         now, before = (_per_call(program, depth) for program in programs)
-        what = f"instructions of a 4K echo on TCP, depth {depth}, against {_BEFORE}"
+        what = f"instructions of a 4K echo on a Unix socket, depth {depth}, against {_BEFORE}"
         found.append(Target(what, 1.01, now / before, False, "x", f"{now:.0f} / {before:.0f}"))
     return found

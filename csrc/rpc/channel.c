@@ -77,6 +77,7 @@ int cg_channel_create(struct cg_reactor *reactor, const struct cg_endpoint *peer
         channel->server_roles = options->server_roles;
         channel->connected = options->connected;
         channel->connected_context = options->connected_context;
+        channel->checksum_errors = options->checksum_errors;
     }
     channel->generation = 1;
     cg_list_init(&channel->read_more.node);
@@ -185,6 +186,15 @@ struct cg_rpc_call *cg_channel_find(struct cg_channel *channel, int64_t correlat
 
 // ---- The ends of a call
 
+static void free_encoding(struct cg_rpc_call *call) {
+    if (call->head_allocated != NULL || call->copy != NULL) {
+        free(call->head_allocated);
+        free(call->copy);
+        call->head_allocated = NULL;
+        call->copy = NULL;
+    }
+}
+
 // Off all lists, with slot and timer given back. The socket is done with it.
 static void detach(struct cg_channel *channel, struct cg_rpc_call *call) {
     if (call->state == CALL_QUEUED) {
@@ -197,8 +207,7 @@ static void detach(struct cg_channel *channel, struct cg_rpc_call *call) {
         give_slot(channel, call);
         channel->receiving -= call->receive_capacity > 0;
     }
-    free(call->head_allocated);
-    call->head_allocated = NULL;
+    free_encoding(call);
 }
 
 void cg_channel_finish(struct cg_channel *channel, struct cg_rpc_call *call, int status) {
@@ -262,14 +271,19 @@ static int prepare(struct cg_channel *channel, struct cg_rpc_call *call) {
         return rc;
     }
     rc = cg_channel_encode(call);
+    if (rc == 0 && call->copies) {
+        rc = cg_channel_make_copy(call);
+    }
+    if (rc == 0 && channel->checksums) {
+        cg_channel_add_checksums(call);
+    }
     if (rc == 0) {
         call->timer.fire = time_is_up;
         rc = cg_timer_arm(channel->reactor, &call->timer,
                           cg_reactor_now(channel->reactor) + call->timeout_ns);
     }
     if (rc < 0) {
-        free(call->head_allocated);
-        call->head_allocated = NULL;
+        free_encoding(call);
         give_slot(channel, call);
     }
     return rc;
@@ -278,6 +292,7 @@ static int prepare(struct cg_channel *channel, struct cg_rpc_call *call) {
 void cg_channel_call(struct cg_channel *channel, struct cg_rpc_call *call) {
     assert(call->state == CALL_IDLE && call->timeout_ns > 0 && call->done != NULL);
     call->channel = channel;
+    call->copy = NULL;
     call->error_code = 0;
     call->error_text[0] = '\0';
     call->reply = NULL;

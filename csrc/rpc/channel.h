@@ -4,6 +4,8 @@
 // any order, user data sent from and received into the caller's own memory. Connects on the first
 // call and again after a loss; a call is never sent twice (the caller decides what a retry means).
 //
+// On TCP and RDMA without TLS, requests have checksums, and replies too if the server knows them.
+//
 // All functions belong to the reactor's thread.
 #ifndef CG_RPC_CHANNEL_H
 #define CG_RPC_CHANNEL_H
@@ -27,7 +29,7 @@ struct cg_rpc_method {
     const char *name;    // "ReadChunk"
 };
 
-#define CG_RPC_HEAD_INLINE 448U
+#define CG_RPC_HEAD_INLINE 464U
 
 struct cg_rpc_call {
     // The caller's, set before cg_channel_call, unchanged until `done`.
@@ -46,6 +48,10 @@ struct cg_rpc_call {
     uint32_t receive_capacity; // a longer attachment fails the call with -EMSGSIZE
     uint64_t timeout_ns;       // from cg_channel_call to `done`; never 0
     bool one_way;              // no reply is awaited: status 0 once the socket has the request
+    bool skips_attachment_crc; // of the request, for a method with checks_attachment (server.h)
+    // Both attachments pass through a private copy. For a retry after -EBADMSG, whose cause may be
+    // that somebody else writes to the caller's memory during the call.
+    bool copies;
     void (*done)(struct cg_rpc_call *call);
 
     // The result, valid from `done` on.
@@ -54,7 +60,8 @@ struct cg_rpc_call {
     // nothing was sent. -ECONNRESET: the connection broke after sending began; it may have taken
     // effect. -EPROTO: the reply made no sense (the connection is closed). -ECANCELED: cancelled or
     // channel destroyed. -ENOBUFS: CG_CHANNEL_INFLIGHT_MAX calls are under way. -EINVAL: the
-    // request could not be encoded.
+    // request could not be encoded. -EBADMSG: an attachment did not match its checksum. If it was
+    // the request's, nothing took effect.
     // With an identity, three more mean that nothing took effect, and error_text has the reason.
     // -EACCES: our certificate was refused or has expired. -EKEYREJECTED: the server's is from
     // another cluster, has expired or lacks the role. -EPROTONOSUPPORT: the server has no TLS.
@@ -73,7 +80,8 @@ struct cg_rpc_call {
     struct cg_channel *channel;
     uint64_t correlation_id;
     uint32_t state;
-    uint8_t *head_allocated; // when head_inline is too small
+    struct cg_rpc_copy *copy; // with `copies`
+    uint8_t *head_allocated;  // when head_inline is too small
     uint8_t head_inline[CG_RPC_HEAD_INLINE];
 };
 
@@ -104,6 +112,8 @@ struct cg_channel_options {
     // Moves TCP connections to RDMA where it can; NULL: never. It must outlive the channel. The
     // moved connection counts as a new one, for `connected` and cg_channel_generation.
     struct cg_rdma *rdma;
+    // Counts replies that fail their checksums, or report that the request did; may be NULL.
+    _Atomic uint64_t *checksum_errors;
 };
 
 // 0, -ENOMEM, or -EINVAL for an identity without server_roles.

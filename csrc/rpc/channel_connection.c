@@ -33,6 +33,7 @@ static void close_socket(struct cg_channel *channel) {
     channel->state = CHANNEL_IDLE;
     channel->sender.blocked = false;
     channel->hung_up = false;
+    channel->checksums = false;
     if (channel->upgrade != NULL) {
         cg_upgrade_disconnected(channel->upgrade);
     }
@@ -113,8 +114,9 @@ static int watch_for(struct cg_channel *channel, uint32_t events) {
 }
 
 // The calls that the owner makes in its `connected` hook are sent first.
-static void start_sending(struct cg_channel *channel) {
+static void start_sending(struct cg_channel *channel, bool is_remote) {
     channel->state = CHANNEL_CONNECTED;
+    cg_channel_set_checksums(channel, is_remote && channel->sender.tls == NULL);
     cg_receiver_reset(&channel->receiver);
     if (channel->connected != NULL) {
         struct cg_list earlier;
@@ -142,7 +144,7 @@ static void establish(struct cg_channel *channel, bool is_remote) {
     if (channel->upgrade != NULL && is_remote) {
         cg_upgrade_connected(channel->upgrade);
     }
-    start_sending(channel);
+    start_sending(channel, is_remote);
 }
 
 void cg_channel_established(struct cg_channel *channel) {
@@ -269,7 +271,7 @@ static void connect_direct(struct cg_channel *channel) {
         connect_failed(channel, -rc);
         return;
     }
-    start_sending(channel);
+    start_sending(channel, false);
 }
 
 static void connect_to_peer(struct cg_channel *channel, bool wants_tls) {
@@ -352,9 +354,12 @@ static void read_replies(struct cg_channel *channel) {
         if (channel->receiver.closed) {
             return;
         }
+        if (rc == -EILSEQ) {
+            cg_channel_count_damage(channel, "a reply from");
+        }
         if (rc < 0) {
             // A reply that made no sense says so; everything else is a lost connection.
-            bool nonsense = rc == -EPROTO || rc == -EMSGSIZE;
+            bool nonsense = rc == -EPROTO || rc == -EMSGSIZE || rc == -EILSEQ;
             cg_channel_lost(channel, nonsense ? -EPROTO : -ECONNRESET);
             return;
         }

@@ -22,7 +22,10 @@ static int encode_message(const struct cg_rpc_call *call, uint8_t *out, size_t r
                                                                    : -EMSGSIZE;
 }
 
-static int encode_at(const struct cg_rpc_call *call, uint8_t *out, size_t size) {
+// Leaves room for checksums in front of the head.
+static int encode_at(const struct cg_rpc_call *call, uint8_t *memory, size_t capacity) {
+    uint8_t *out = memory + CG_CHECKSUMS_SIZE;
+    size_t size = capacity - CG_CHECKSUMS_SIZE;
     struct cg_frame_view meta = {
         .is_request = true,
         .service = call->method->service,
@@ -46,7 +49,7 @@ static int encode_at(const struct cg_rpc_call *call, uint8_t *out, size_t size) 
         return message_size;
     }
     uint64_t body = (uint64_t)meta_size + (uint64_t)message_size + call->send_length;
-    if (body > CG_FRAME_BODY_MAX) {
+    if (body > CG_FRAME_BODY_MAX - CG_CHECKSUMS_SIZE) {
         return -EINVAL;
     }
     struct cg_frame_header header = {(uint32_t)body, (uint32_t)meta_size};
@@ -64,7 +67,8 @@ static int encode_allocated(struct cg_rpc_call *call) {
     if (size > CG_FRAME_BODY_MAX) {
         return -EINVAL;
     }
-    size += CG_FRAME_HEADER_SIZE + strlen(call->method->service) + strlen(call->method->name) + 64;
+    size += CG_CHECKSUMS_SIZE + CG_FRAME_HEADER_SIZE + strlen(call->method->service) +
+            strlen(call->method->name) + 64;
     call->head_allocated = malloc(size);
     if (call->head_allocated == NULL) {
         return -ENOMEM;
@@ -87,7 +91,8 @@ int cg_channel_encode(struct cg_rpc_call *call) {
     if (length < 0) {
         return length;
     }
-    call->item.head = call->head_allocated != NULL ? call->head_allocated : call->head_inline;
+    uint8_t *memory = call->head_allocated != NULL ? call->head_allocated : call->head_inline;
+    call->item.head = memory + CG_CHECKSUMS_SIZE;
     call->item.head_length = (uint32_t)length;
     call->item.iov = call->send_iov;
     call->item.iovcnt = call->send_length > 0 ? call->send_iovcnt : 0;

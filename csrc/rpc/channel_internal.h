@@ -2,11 +2,12 @@
 //
 // What the parts of the channel share: calls and their life (channel.c), the encoding of requests
 // (channel_encode.c), the connection (channel_connection.c) and its handshake (channel_tls.c),
-// its move to RDMA (channel_rdma.c), replies (channel_reply.c).
+// its move to RDMA (channel_rdma.c), replies (channel_reply.c), checksums (channel_checksum.c).
 #ifndef CG_RPC_CHANNEL_INTERNAL_H
 #define CG_RPC_CHANNEL_INTERNAL_H
 
 #include "rpc/channel.h"
+#include "rpc/checksum.h"
 #include "rpc/host_name.h"
 #include "rpc/receiver.h"
 #include "rpc/sender.h"
@@ -42,6 +43,13 @@ struct reply_shape {
     uint32_t message_length;
 };
 
+// The attachments of a call with `copies`.
+struct cg_rpc_copy {
+    struct iovec send;
+    struct iovec receive;
+    uint8_t bytes[];
+};
+
 struct cg_channel {
     struct cg_reactor *reactor;
     struct cg_endpoint peer;
@@ -64,6 +72,10 @@ struct cg_channel {
 
     struct cg_upgrade *upgrade; // NULL: no RDMA
     struct cg_list *held;       // takes the items of new calls while it moves; else NULL
+
+    bool checksums;                    // the connection is established, and needs them
+    _Atomic uint64_t *checksum_errors; // may be NULL
+    uint64_t checksum_log_ns;          // no error is logged before
 
     enum channel_state state;
     bool hung_up; // the peer has closed its side: read to the end
@@ -122,6 +134,16 @@ void cg_channel_connect_plain(struct cg_channel *channel);
 
 // The function of channel->read_more.
 void cg_channel_read_more(struct cg_deferred *deferred);
+
+// ---- channel_checksum.c
+// The connection is new: gives each queued request checksums if it `needs` them, else none.
+void cg_channel_set_checksums(struct cg_channel *channel, bool needs);
+void cg_channel_add_checksums(struct cg_rpc_call *call);
+void cg_channel_count_damage(struct cg_channel *channel, const char *what);
+// Makes call->copy, and sends the encoded request's attachment from there. 0 or -ENOMEM.
+int cg_channel_make_copy(struct cg_rpc_call *call);
+// The reply's attachment has arrived. Checks it, and returns 0 or -EBADMSG.
+int cg_channel_take_attachment(struct cg_rpc_call *call, const struct cg_receiver_frame *frame);
 
 // ---- channel_tls.c
 void cg_channel_continue_handshake(struct cg_channel *channel);

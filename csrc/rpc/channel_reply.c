@@ -6,6 +6,7 @@
 
 #include "base/varint.h"
 #include "rpc/channel_internal.h"
+#include "rpc/server.h"
 
 static struct cg_channel *channel_of(struct cg_receiver *receiver) {
     return CG_CONTAINER_OF(receiver, struct cg_channel, receiver);
@@ -31,8 +32,8 @@ static int begin_reply(struct cg_receiver *receiver, struct cg_receiver_frame *f
     if (frame->attachment_length > call->receive_capacity) {
         return 0; // thrown away; the call fails when it is through
     }
-    target->iov = call->receive_iov;
-    target->iovcnt = call->receive_iovcnt;
+    target->iov = call->copy != NULL ? &call->copy->receive : call->receive_iov;
+    target->iovcnt = call->copy != NULL ? 1 : call->receive_iovcnt;
     target->in_place = frame->guess == call;
     return 0;
 }
@@ -56,7 +57,10 @@ static int end_reply(struct cg_receiver *receiver, struct cg_receiver_frame *fra
     int status = 0;
     take_text(call, frame);
     call->cluster = frame->meta.cluster;
-    if (frame->meta.error_code != 0) {
+    if (frame->meta.error_code == CG_RPC_ECHECKSUM) {
+        status = -EBADMSG;
+        cg_channel_count_damage(channel, "a request to");
+    } else if (frame->meta.error_code != 0) {
         status = -EREMOTEIO;
         call->error_code = frame->meta.error_code;
     } else if (frame->attachment_length > call->receive_capacity) {
@@ -68,6 +72,9 @@ static int end_reply(struct cg_receiver *receiver, struct cg_receiver_frame *fra
         struct reply_shape *shape = shape_of(channel, call->method);
         shape->method = call->method;
         shape->message_length = frame->message_length;
+        if (frame->has_checksums || call->copy != NULL) {
+            status = cg_channel_take_attachment(call, frame);
+        }
     }
     cg_channel_finish(channel, call, status);
     return 0;
@@ -80,6 +87,9 @@ static uint32_t expected_head(struct cg_channel *channel, const struct cg_rpc_ca
         return 0;
     }
     uint32_t meta = 4 + 2 + 1 + cg_varint_length(call->correlation_id);
+    if (channel->receiver.checksums) {
+        meta += CG_CHECKSUMS_SIZE;
+    }
     if (call->receive_capacity > 0) {
         meta += 1 + cg_varint_length(call->receive_capacity);
     }
@@ -101,7 +111,7 @@ static unsigned guess_replies(struct cg_receiver *receiver, struct cg_receiver_g
             continue;
         }
         uint32_t head = expected_head(channel, call);
-        if (count == max || head == 0) {
+        if (count == max || head == 0 || call->copy != NULL) {
             break;
         }
         out[count++] = (struct cg_receiver_guess){

@@ -108,8 +108,7 @@ int cg_direct_take_request(struct cg_connection *connection) {
     item->sent = item->length;
     // The answer is queued, and comes with cg_direct_give_replies: the call is not over before.
     struct cg_buffer *buffer = call->send_buffer;
-    bool in_place =
-        buffer != NULL && call->send_iovcnt == 1 && call->send_iov->iov_base == buffer->data;
+    bool in_place = buffer != NULL && item->iovcnt == 1 && item->iov->iov_base == buffer->data;
     int result = pass(&connection->receiver, item, in_place ? buffer : NULL);
     sender->sent(sender, item);
     return result == 0 ? 1 : result;

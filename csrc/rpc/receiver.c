@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "rpc/checksum.h"
 #include "rpc/receiver_internal.h"
 
 int cg_receiver_init(struct cg_receiver *receiver, const struct cg_receiver_ops *ops,
@@ -29,6 +30,7 @@ void cg_receiver_reset(struct cg_receiver *receiver) {
     receiver->closed = false;
     receiver->paused = false;
     receiver->any_frame = false;
+    receiver->checksums = false;
     receiver->other_protocol = false;
     receiver->in_attachment = false;
     receiver->begin = 0;
@@ -86,8 +88,8 @@ void cg_receiver_aim(struct cg_receiver *receiver, const struct cg_receiver_targ
 
 // ---- Parsing heads
 
-int cg_receiver_decode_head(const struct cg_receiver *receiver, const uint8_t *in, uint32_t length,
-                            struct cg_receiver_frame *out, uint32_t *needed) {
+static inline int decode_fields(const struct cg_receiver *receiver, const uint8_t *in,
+                                uint32_t length, struct cg_receiver_frame *out, uint32_t *needed) {
     struct cg_frame_header header;
     *needed = CG_FRAME_HEADER_SIZE;
     if (length < CG_FRAME_HEADER_SIZE) {
@@ -119,6 +121,25 @@ int cg_receiver_decode_head(const struct cg_receiver *receiver, const uint8_t *i
     out->head_length = *needed;
     out->guess = NULL;
     return length >= *needed;
+}
+
+int cg_receiver_decode_head(const struct cg_receiver *receiver, const uint8_t *in, uint32_t length,
+                            struct cg_receiver_frame *out, uint32_t *needed) {
+    out->has_checksums = cg_checksums_present(in, length);
+    if (!out->has_checksums && receiver->checksums) {
+        *needed = CG_FRAME_HEADER_SIZE + CG_CHECKSUMS_SIZE;
+        return length < *needed ? 0 : -EILSEQ;
+    }
+    if (out->has_checksums && !cg_checksums_header_intact(in)) {
+        return -EILSEQ;
+    }
+    int rc = decode_fields(receiver, in, length, out, needed);
+    if (!out->has_checksums) {
+        return rc;
+    }
+    out->attachment_crc = cg_checksums_attachment_crc(in);
+    bool damaged = rc == 1 ? !cg_checksums_head_intact(in, *needed) : rc == -EPROTO;
+    return damaged ? -EILSEQ : rc;
 }
 
 static void compact(struct cg_receiver *receiver) {
@@ -171,7 +192,11 @@ int cg_receiver_finish_frame(struct cg_receiver *receiver) {
     return receiver->ops->end(receiver, &receiver->frame);
 }
 
-void cg_receiver_note_shape(struct cg_receiver *receiver) {
+void cg_receiver_note_frame(struct cg_receiver *receiver) {
+    receiver->any_frame = true;
+    receiver->checksums = receiver->frame.has_checksums;
+    // With attachments that are worth it, only heads are staged; the rest goes straight to its
+    // place.
     receiver->tail_wish = receiver->frame.attachment_length > CG_RECEIVER_STAGE_SIZE / 4
                               ? receiver->frame.head_length
                               : 0;
@@ -187,9 +212,11 @@ static int parse_other(struct cg_receiver *receiver) {
 }
 
 static bool is_other(const struct cg_receiver *receiver) {
+    const uint8_t *in = receiver->stage + receiver->begin;
+    uint32_t staged = receiver->end - receiver->begin;
     return receiver->other_protocol ||
-           (!receiver->any_frame && receiver->end - receiver->begin >= 4 &&
-            memcmp(receiver->stage + receiver->begin, "PRPC", 4) != 0);
+           (!receiver->any_frame && staged >= 4 && memcmp(in, "PRPC", 4) != 0 &&
+            !cg_checksums_present(in, staged));
 }
 
 // Takes the frame whose head begins at `begin`. 1: goes on; 0: more bytes are needed; -errno.
@@ -214,8 +241,7 @@ static int parse_one(struct cg_receiver *receiver) {
             return rc < 0 ? rc : 1;
         }
     }
-    receiver->any_frame = true;
-    cg_receiver_note_shape(receiver);
+    cg_receiver_note_frame(receiver);
     struct cg_receiver_target target = {0};
     rc = receiver->ops->begin(receiver, frame, &target);
     if (rc < 0 || receiver->closed) {

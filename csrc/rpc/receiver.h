@@ -31,7 +31,9 @@ struct cg_receiver_frame {
     const uint8_t *message;
     uint32_t message_length;
     uint32_t attachment_length;
-    uint32_t head_length; // header, meta and message
+    uint32_t head_length;    // header, meta and message
+    bool has_checksums;      // the head matches its own; the owner checks the attachment
+    uint32_t attachment_crc; // with has_checksums
     void *guess; // cookie of the guess at whose place the attachment's bytes are; NULL: none
     struct cg_buffer *buffer; // that has the attachment from its start on (direct.c); NULL: none
 };
@@ -76,6 +78,7 @@ struct cg_receiver {
     bool closed;
     bool paused; // complete frames stay unparsed; the owner does not read
     bool any_frame;
+    bool checksums; // a frame has had them, so all later ones must
     bool other_protocol;
 
     uint8_t *stage;
@@ -106,7 +109,7 @@ void cg_receiver_free(struct cg_receiver *receiver);
 void cg_receiver_reset(struct cg_receiver *receiver);
 
 // One read and the callbacks for what it brought. Returns 1 when there may be more, 0 when the
-// stream is empty, -ENODATA at its end, else -errno.
+// stream is empty, -ENODATA at its end, -EILSEQ if a frame's head is damaged, else -errno.
 int cg_receiver_read(struct cg_receiver *receiver, struct cg_stream *stream);
 
 // Fills `iov` from a stream that buffers, such as TLS. Returns the number of bytes, which may be 0,

@@ -10,7 +10,7 @@
 #define CG_RECEIVER_ROOM_MIN 1024U
 
 // Decodes the head in `length` bytes at `in`. 1: it is whole; 0: more is needed (*needed bytes, as
-// far as can be told); -errno.
+// far as can be told); -EILSEQ: it does not match its checksums; else -errno.
 int cg_receiver_decode_head(const struct cg_receiver *receiver, const uint8_t *in, uint32_t length,
                             struct cg_receiver_frame *out, uint32_t *needed);
 
@@ -25,8 +25,8 @@ void cg_receiver_copy_to_target(struct cg_receiver *receiver, const uint8_t *fro
 // The frame under way is whole: calls `end`.
 int cg_receiver_finish_frame(struct cg_receiver *receiver);
 
-// With attachments that are worth it, only heads are staged; the rest goes straight to its place.
-void cg_receiver_note_shape(struct cg_receiver *receiver);
+// receiver->frame begins: notes what that tells of the frames that follow.
+void cg_receiver_note_frame(struct cg_receiver *receiver);
 
 // Takes all whole frames that are staged. 0 or -errno.
 int cg_receiver_parse(struct cg_receiver *receiver);

@@ -163,10 +163,9 @@ static int take_guessed(struct cg_receiver *receiver, struct scatter *s, unsigne
     const struct cg_receiver_guess *guess = &s->guesses[i];
     receiver->frame = s->frames[i];
     receiver->frame.guess = guess->cookie;
-    receiver->any_frame = true;
     receiver->begin = s->slots[i];
     receiver->end = receiver->begin + guess->head_length;
-    cg_receiver_note_shape(receiver);
+    cg_receiver_note_frame(receiver);
     struct cg_receiver_target target = {0};
     int rc = receiver->ops->begin(receiver, &receiver->frame, &target);
     if (rc < 0 || receiver->closed) {

@@ -109,9 +109,12 @@ struct cg_server_exchange *cg_server_take_exchange(struct cg_server *server) {
     request->buffer = NULL;
     request->buffer_offset = 0;
     request->overloaded = false;
+    request->block_crcs = NULL;
+    request->has_reply_crc = false;
     cg_list_init(&request->node);
     exchange->refusal = 0;
     exchange->refusal_text = NULL;
+    exchange->crcs_allocated = NULL;
     exchange->release = NULL;
     exchange->iov_allocated = NULL;
     exchange->head_allocated = NULL;

@@ -11,6 +11,9 @@
 // frame that does not parse closes its connection; an unknown service or method gets RPC error
 // 1002, an unparsable request 1003.
 //
+// If a connection's requests have checksums, its replies get them too. A damaged head closes the
+// connection, and a damaged attachment gets RPC error 1100. `handle` sees neither.
+//
 // A server with an identity admits a TCP connection after a TLS handshake, or if allow-plain covers
 // it. Any other connection is closed within 10 s, never displaces an admitted one, and can only use
 // HTTP. Its first request is answered with RPC error 1004 and a reason, and closes it.
@@ -40,6 +43,7 @@ enum {
     CG_RPC_ENOMETHOD = 1002,
     CG_RPC_EREQUEST = 1003,
     CG_RPC_EAUTH = 1004,
+    CG_RPC_ECHECKSUM = 1100, // ours
     CG_RPC_EINTERNAL = 2001,
     CG_RPC_ERESPONSE = 2002,
 };
@@ -59,6 +63,8 @@ struct cg_server_method {
     void (*handle)(struct cg_server_request *request);
     void *context;
     struct cg_buffer_pool *pool; // for its attachments; NULL: the server's
+    // The message has checksums of the attachment, which `handle` verifies. The frame's is ignored.
+    bool checks_attachment;
 };
 
 #define CG_SERVER_SCRATCH 512U
@@ -72,7 +78,14 @@ struct cg_server_request {
         *buffer; // the attachment's; NULL if there is none. Take a reference to keep it.
     uint32_t buffer_offset;
     uint32_t attachment_length;
-    bool overloaded;      // the pool was exhausted: the attachment was skipped; answer OVERLOAD
+    bool overloaded; // the pool was exhausted: the attachment was skipped; answer OVERLOAD
+    // The CRC-32C of each 4 KiB of the attachment, if verifying it has produced them; else NULL.
+    // Valid until the request is answered.
+    const uint32_t *block_crcs;
+    bool checksums; // the reply will have them
+    // A handler that knows the CRC-32C of the reply's attachment sets these before it answers.
+    bool has_reply_crc;
+    uint32_t reply_crc;
     uint64_t received_ns; // monotonic
     void *connection;     // server's
     int64_t correlation_id;
@@ -182,6 +195,7 @@ void cg_server_end(struct cg_server_request *request);
 struct cg_server_stats {
     uint64_t requests;
     uint64_t bad_frames;
+    uint64_t checksum_errors;
     uint64_t bytes_in;
     uint64_t bytes_out;
     uint64_t refused; // see cg_server_options.refused

@@ -47,6 +47,8 @@ static void note_read_error(struct cg_connection *connection, int rc) {
     connection->error = rc;
     if (rc == -EPROTO || rc == -EMSGSIZE) {
         connection->server->stats.bad_frames++;
+    } else if (rc == -EILSEQ) {
+        cg_server_count_damage(connection);
     }
 }
 

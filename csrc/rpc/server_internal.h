@@ -2,16 +2,18 @@
 //
 // What the parts of the server share: its life (server.c), listeners (server_listen.c), connections
 // (server_connection.c), their admission (server_admit.c), requests and replies (server_request.c),
-// GET /health (server_http.c), offers of RDMA (server_rdma.c).
+// GET /health (server_http.c), offers of RDMA (server_rdma.c), checksums (server_checksum.c).
 #ifndef CG_RPC_SERVER_INTERNAL_H
 #define CG_RPC_SERVER_INTERNAL_H
 
+#include "rpc/checksum.h"
 #include "rpc/receiver.h"
 #include "rpc/sender.h"
 #include "rpc/server.h"
 
 #define CG_SERVER_MESSAGE_MAX  (1U << 20)
-#define CG_REQUEST_HEAD_INLINE 256U
+#define CG_REQUEST_HEAD_INLINE 272U
+#define CG_REQUEST_CRCS_INLINE 16U
 #define CG_REQUEST_IOV_INLINE  4
 
 // A request, which becomes its own reply.
@@ -20,6 +22,8 @@ struct cg_server_exchange {
     struct iovec buffer_iov; // where the request's attachment is received
     int32_t refusal;         // RPC error to answer with when the frame is through; 0: none
     const char *refusal_text;
+    uint32_t *crcs_allocated; // for request.block_crcs
+    uint32_t crcs_inline[CG_REQUEST_CRCS_INLINE];
 
     struct cg_send_item item;
     void (*release)(void *argument);
@@ -100,6 +104,7 @@ struct cg_server {
     struct cg_timer review_timer; // of plain connections against allow-plain
     bool full_told;               // in the log, once until there is room again
     bool refused_told;            // likewise, of what accept said
+    uint64_t checksum_log_ns;     // no checksum error is logged before
     unsigned exchanges;           // requests that exist
     bool destroyed;
     struct cg_server_exchange *spare; // freed ones, linked by request.connection
@@ -170,6 +175,12 @@ void cg_idle_room(struct cg_server *server);
 extern const struct cg_receiver_ops cg_server_receiver_ops;
 // The reply is sent, or will never be.
 void cg_server_end_exchange(struct cg_server_exchange *exchange);
+
+// ---- server_checksum.c
+// Whether the request's attachment, which is in its buffer, has the CRC-32C `expected`.
+bool cg_server_attachment_intact(struct cg_server_exchange *exchange, uint32_t expected);
+void cg_server_add_checksums(struct cg_server_exchange *exchange);
+void cg_server_count_damage(struct cg_connection *connection);
 
 // ---- server_rdma.c
 // The method that `meta` names, or NULL. It needs no authorization, and takes no attachment.

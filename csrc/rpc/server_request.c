@@ -87,6 +87,7 @@ static int begin_request(struct cg_receiver *receiver, struct cg_receiver_frame 
     request->message = frame->message;
     request->message_length = frame->message_length;
     request->attachment_length = frame->attachment_length;
+    request->checksums = frame->has_checksums;
     request->received_ns = cg_reactor_now(server->reactor);
     request->connection = connection;
     request->correlation_id = frame->meta.correlation_id;
@@ -128,13 +129,24 @@ static int begin_request(struct cg_receiver *receiver, struct cg_receiver_frame 
     return 0;
 }
 
+// An attachment that was skipped is not checked.
+static bool is_damaged(struct cg_server_exchange *exchange, const struct cg_receiver_frame *frame) {
+    const struct cg_server_request *request = &exchange->request;
+    return exchange->refusal == 0 && request->buffer != NULL && frame->attachment_length > 0 &&
+           !request->method->checks_attachment &&
+           !cg_server_attachment_intact(exchange, frame->attachment_crc);
+}
+
 static int end_request(struct cg_receiver *receiver, struct cg_receiver_frame *frame) {
-    (void)frame;
     struct cg_connection *connection = connection_of(receiver);
     struct cg_server_exchange *exchange = connection->current;
     const struct cg_server_options *options = &connection->server->options;
     connection->current = NULL;
     connection->inflight++;
+    if (frame->has_checksums && is_damaged(exchange, frame)) {
+        cg_server_count_damage(connection);
+        refuse(exchange, CG_RPC_ECHECKSUM, "the attachment does not match its checksum");
+    }
     if (exchange->refusal != 0) {
         if (connection->stage != CG_STAGE_ADMITTED) {
             cg_connection_stop_reading(connection);
@@ -166,8 +178,12 @@ static struct cg_server_exchange *exchange_of(struct cg_server_request *request)
 
 void cg_server_end_exchange(struct cg_server_exchange *exchange) {
     struct cg_server *server = exchange->request.server;
-    free(exchange->iov_allocated);
-    free(exchange->head_allocated);
+    if (exchange->crcs_allocated != NULL || exchange->iov_allocated != NULL ||
+        exchange->head_allocated != NULL) {
+        free(exchange->crcs_allocated);
+        free(exchange->iov_allocated);
+        free(exchange->head_allocated);
+    }
     cg_buffer_unref(exchange->request.buffer);
     exchange->request.buffer = NULL;
     void (*release)(void *argument) = exchange->release;
@@ -215,7 +231,7 @@ static int encode_reply(const struct cg_frame_view *meta, const struct response 
         return message_size;
     }
     uint64_t body = (uint64_t)meta_size + (uint64_t)message_size + meta->attachment_size;
-    if (body > CG_FRAME_BODY_MAX) {
+    if (body > CG_FRAME_BODY_MAX - CG_CHECKSUMS_SIZE) {
         return -EMSGSIZE;
     }
     struct cg_frame_header header = {(uint32_t)body, (uint32_t)meta_size};
@@ -223,10 +239,12 @@ static int encode_reply(const struct cg_frame_view *meta, const struct response 
     return (int)at + message_size;
 }
 
+// Leaves room for checksums in front of the head.
 static int encode_head(struct cg_server_exchange *exchange, const struct cg_frame_view *meta,
                        const struct response *response) {
-    exchange->item.head = exchange->head_inline;
-    int length = encode_reply(meta, response, exchange->head_inline, sizeof(exchange->head_inline));
+    uint8_t *head = exchange->head_inline + CG_CHECKSUMS_SIZE;
+    exchange->item.head = head;
+    int length = encode_reply(meta, response, head, CG_REQUEST_HEAD_INLINE - CG_CHECKSUMS_SIZE);
     if (length >= 0) {
         return length;
     }
@@ -239,12 +257,13 @@ static int encode_head(struct cg_server_exchange *exchange, const struct cg_fram
     if (size > CG_FRAME_BODY_MAX) {
         return -EMSGSIZE;
     }
-    exchange->head_allocated = malloc(size);
+    exchange->head_allocated = malloc(CG_CHECKSUMS_SIZE + size);
     if (exchange->head_allocated == NULL) {
         return -ENOMEM;
     }
-    exchange->item.head = exchange->head_allocated;
-    return encode_reply(meta, response, exchange->head_allocated, size);
+    head = exchange->head_allocated + CG_CHECKSUMS_SIZE;
+    exchange->item.head = head;
+    return encode_reply(meta, response, head, size);
 }
 
 static int keep_iov(struct cg_server_exchange *exchange, const struct iovec *iov, int iovcnt) {
@@ -294,6 +313,10 @@ static void send_reply(struct cg_connection *connection, struct cg_server_exchan
     }
     exchange->item.head_length = (uint32_t)length;
     exchange->item.length = (uint32_t)length + attachment;
+    // Not request.checksums: after one reply with them, the caller expects them in all.
+    if (connection->receiver.checksums) {
+        cg_server_add_checksums(exchange);
+    }
     cg_connection_queue(connection, exchange);
 }
 

@@ -35,7 +35,8 @@ if get_option('fuzz')
   # Run as: fuzz_frame -max_len=4096 CORPUS_COPY tests/fuzz/corpus/frame
   executable('fuzz_frame', 'fuzz_frame.c', '../../csrc/rpc/receiver.c',
     '../../csrc/rpc/receiver_scatter.c', '../../csrc/rpc/frame.c',
-    include_directories: csrc_inc, dependencies: nanopb_dep,
+    '../../csrc/rpc/checksum.c', '../../csrc/base/crc32c.c',
+    include_directories: csrc_inc, dependencies: [nanopb_dep, isal_dep],
     c_args: ['-fsanitize=fuzzer,address,undefined', '-g'],
     link_args: ['-fsanitize=fuzzer,address,undefined'])
   executable('fuzz_raft', 'fuzz_raft.c', '../../csrc/chunkserver/peers/raft_wire.c',

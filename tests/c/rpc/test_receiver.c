@@ -13,6 +13,7 @@
 #include <cmocka.h>
 
 #include "base/list.h"
+#include "rpc/checksum.h"
 #include "rpc/receiver.h"
 
 #define FRAMES_MAX  400
@@ -322,11 +323,83 @@ static void nonsense_is_refused(void **state) {
     assert_int_equal(feed_hex("50525043000003f1000000081202080018002000"), -EMSGSIZE);
 }
 
+// ---- Checksums
+
+#define CHECKED_ATTACHMENT 20U
+
+struct checker {
+    struct cg_receiver receiver;
+    uint8_t attachment[256];
+    struct iovec iov;
+    unsigned accepted, rejected;
+};
+
+static int checker_begin(struct cg_receiver *receiver, struct cg_receiver_frame *frame,
+                         struct cg_receiver_target *target) {
+    struct checker *checker = CG_CONTAINER_OF(receiver, struct checker, receiver);
+    assert_int_equal(frame->meta.correlation_id, 7);
+    assert_int_equal(frame->message_length, 7);
+    assert_memory_equal(frame->message, "message", 7);
+    assert_int_equal(frame->attachment_length, CHECKED_ATTACHMENT);
+    checker->iov = (struct iovec){checker->attachment, sizeof(checker->attachment)};
+    *target = (struct cg_receiver_target){.iov = &checker->iov, .iovcnt = 1};
+    return 0;
+}
+
+static int checker_end(struct cg_receiver *receiver, struct cg_receiver_frame *frame) {
+    struct checker *checker = CG_CONTAINER_OF(receiver, struct checker, receiver);
+    assert_true(frame->has_checksums);
+    bool intact = cg_checksum_iov(&checker->iov, CHECKED_ATTACHMENT) == frame->attachment_crc;
+    checker->accepted += intact;
+    checker->rejected += !intact;
+    return 0;
+}
+
+static struct cg_send_item make_checked_frame(uint8_t memory[256]) {
+    uint8_t *head = memory + CG_CHECKSUMS_SIZE;
+    struct cg_frame_meta meta = {.correlation_id = 7, .attachment_size = CHECKED_ATTACHMENT};
+    uint32_t meta_size = (uint32_t)cg_frame_meta_encode(&meta, head + CG_FRAME_HEADER_SIZE, 100);
+    cg_frame_header_encode(&(struct cg_frame_header){meta_size + 7 + CHECKED_ATTACHMENT, meta_size},
+                           head);
+    uint32_t length = CG_FRAME_HEADER_SIZE + meta_size + 7;
+    memcpy(head + length - 7, "message", 7);
+    memset(head + length, 'a', CHECKED_ATTACHMENT);
+    struct cg_send_item item = {
+        .head = head, .head_length = length, .length = length + CHECKED_ATTACHMENT};
+    cg_checksums_add(&item, cg_checksum_iov(&(struct iovec){head + length, CHECKED_ATTACHMENT},
+                                            CHECKED_ATTACHMENT));
+    return item;
+}
+
+// Also a damaged length is noticed without more bytes.
+static void every_flipped_bit_is_noticed_at_once(void **state) {
+    (void)state;
+    static const struct cg_receiver_ops checker_ops = {.begin = checker_begin, .end = checker_end};
+    uint8_t memory[256];
+    struct cg_send_item item = make_checked_frame(memory);
+    for (uint32_t bit = 0; bit < 8 * item.length; bit++) {
+        struct checker checker = {0};
+        assert_int_equal(cg_receiver_init(&checker.receiver, &checker_ops, MESSAGE_MAX), 0);
+        for (uint32_t at = 0; at < 2 * item.length; at++) {
+            assert_int_equal(cg_receiver_feed(&checker.receiver, memory + at % item.length, 1), 0);
+        }
+        memory[bit / 8] ^= (uint8_t)(1U << bit % 8);
+        int result = cg_receiver_feed(&checker.receiver, memory, item.length);
+        memory[bit / 8] ^= (uint8_t)(1U << bit % 8);
+        bool in_head = bit / 8 < item.head_length;
+        assert_int_equal(result, in_head ? -EILSEQ : 0);
+        assert_int_equal(checker.rejected, !in_head);
+        assert_int_equal(checker.accepted, 2);
+        cg_receiver_free(&checker.receiver);
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(random_streams_come_out_whole),
         cmocka_unit_test(a_megabyte_message_grows_the_stage_and_it_shrinks_again),
         cmocka_unit_test(nonsense_is_refused),
+        cmocka_unit_test(every_flipped_bit_is_noticed_at_once),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -50,6 +50,7 @@ struct fixture {
     struct cg_channel *channel;
     struct cg_rdma *rdma; // of both ends
     struct cg_rdma_counts rdma_counts;
+    _Atomic uint64_t checksum_errors; // of the channel
     struct cg_endpoint endpoint;
     char path[64];
     // What the echo method does with the requests it gets.
@@ -205,6 +206,7 @@ static int set_up(void **state) {
     struct cg_channel_options channel_options = {.server = direct ? f->server : NULL,
                                                  .identity = identity,
                                                  .rdma = f->rdma,
+                                                 .checksum_errors = &f->checksum_errors,
                                                  .server_roles = CG_ROLE_CHUNKSERVER};
     assert_int_equal(cg_channel_create(f->reactor, &f->endpoint, &channel_options, &f->channel), 0);
     current = f;
@@ -371,6 +373,81 @@ static void attachments_of_every_size_come_back(void **state) {
         }
     }
     assert_int_equal(cg_channel_inflight(f->channel), 0);
+}
+
+static bool has_checksums(void) {
+    return over_tcp && identity == NULL;
+}
+
+static void a_changed_request_is_refused_unless_it_was_copied(void **state) {
+    struct fixture *f = *state;
+    static const uint32_t sizes[] = {100, 4096, MIB};
+    assert_working(f);
+    for (unsigned i = 0; i < 3; i++) {
+        struct test_call *c = make_call(&echo, sizes[i]);
+        unsigned handled = f->handled;
+        cg_channel_call(f->channel, &c->call);
+        c->out[sizes[i] - 1] ^= 1;
+        finish(f, c);
+        assert_int_equal(c->call.status, has_checksums() ? -EBADMSG : 0);
+        assert_int_equal(f->handled - handled, !has_checksums());
+
+        c->done = 0;
+        c->call.copies = true;
+        cg_channel_call(f->channel, &c->call);
+        c->out[0] ^= 1;
+        finish(f, c);
+        c->out[0] ^= 1;
+        assert_echoed(c);
+        free_call(c);
+    }
+    struct cg_server_stats stats;
+    cg_server_stats(f->server, &stats);
+    assert_int_equal(stats.checksum_errors, has_checksums() ? 3 : 0);
+    assert_int_equal(f->checksum_errors, stats.checksum_errors);
+}
+
+static void a_reply_into_overlapping_memory_succeeds_with_a_copy(void **state) {
+    struct fixture *f = *state;
+    struct test_call *c = make_call(&echo, 8192);
+    c->receive[0] = c->receive[1] = (struct iovec){c->in, 4096};
+    for (int copies = 0; copies < 2; copies++) {
+        c->done = 0;
+        c->call.copies = copies;
+        cg_channel_call(f->channel, &c->call);
+        finish(f, c);
+        assert_int_equal(c->call.status, has_checksums() && !copies ? -EBADMSG : 0);
+    }
+    assert_memory_equal(c->in, c->out + 4096, 4096);
+    assert_int_equal(f->checksum_errors, has_checksums());
+    free_call(c);
+}
+
+static void a_damaged_request_closes_the_connection_and_spares_unsent_calls(void **state) {
+    struct fixture *f = *state;
+    assert_working(f);
+    if (!has_checksums()) {
+        assert_false(f->channel->receiver.checksums);
+        return;
+    }
+    struct test_call *c = make_call(&echo, 100);
+    cg_channel_call(f->channel, &c->call);
+    c->call.head_inline[c->call.item.head_length - 1] ^= 1; // another chunk
+    finish(f, c);
+    assert_int_equal(c->call.status, -ECONNRESET);
+    assert_int_equal(f->handled, 1);
+    struct cg_server_stats stats;
+    cg_server_stats(f->server, &stats);
+    assert_int_equal(stats.checksum_errors, 1);
+
+    assert_working(f);
+    c->done = 0;
+    cg_channel_call(f->channel, &c->call);
+    cg_channel_break(f->channel, -ECONNRESET);
+    finish(f, c);
+    assert_echoed(c);
+    assert_int_equal(f->channel->sender.queued_bytes, 0);
+    free_call(c);
 }
 
 static void one_way_calls_end_when_they_are_sent(void **state) {
@@ -1255,6 +1332,9 @@ static void the_socket_beside_is_preferred_and_missed_by_nobody(void **state) {
 // What does not depend on a socket.
 #define COMMON                                                                                     \
     WITH(attachments_of_every_size_come_back), WITH(one_way_calls_end_when_they_are_sent),         \
+        WITH(a_changed_request_is_refused_unless_it_was_copied),                                   \
+        WITH(a_reply_into_overlapping_memory_succeeds_with_a_copy),                                \
+        WITH(a_damaged_request_closes_the_connection_and_spares_unsent_calls),                     \
         WITH(a_method_has_a_pool_of_its_own),                                                      \
         WITH(a_disconnected_channel_ends_its_calls_and_connects_again),                            \
         WITH(many_calls_of_mixed_sizes_are_pipelined), WITH(replies_may_come_in_any_order),        \

@@ -20,6 +20,7 @@
 #include "copygate.h"
 #include "fake_internal.h"
 #include "gateway/proto/rpc.pb.h"
+#include "rpc/checksum.h"
 
 #define MESSAGES_MAX 32
 #define BYTES_MAX    8192
@@ -90,7 +91,7 @@ static bool decode_meta(const uint8_t *bytes, uint32_t length, brpc_policy_RpcMe
 }
 
 // The captured meta with this run's correlation id and without brpc's log id must be ours to the
-// byte.
+// byte, but for the checksums, which are a field that brpc skips.
 static bool same_meta(const struct captured *expected, const struct fake_call *call) {
     brpc_policy_RpcMeta theirs;
     brpc_policy_RpcMeta ours;
@@ -102,9 +103,10 @@ static bool same_meta(const struct captured *expected, const struct fake_call *c
     theirs.request.has_log_id = false;
     uint8_t bytes[256];
     pb_ostream_t stream = pb_ostream_from_buffer(bytes, sizeof(bytes));
+    size_t skip = call->meta[0] == 0xc2 ? CG_CHECKSUMS_SIZE : 0;
     return pb_encode(&stream, brpc_policy_RpcMeta_fields, &theirs) &&
-           stream.bytes_written == call->meta_length &&
-           memcmp(bytes, call->meta, call->meta_length) == 0;
+           stream.bytes_written == call->meta_length - skip &&
+           memcmp(bytes, call->meta + skip, stream.bytes_written) == 0;
 }
 
 // Fields whose values differ from run to run.

@@ -1,0 +1,35 @@
+// SPDX-License-Identifier: BSD-3-Clause
+//
+// The checksums of a frame on TCP or RDMA without TLS (docs/internals/wire.md). They are the first
+// field of RpcMeta, so they are found without trusting any length. Pure functions.
+#ifndef CG_RPC_CHECKSUM_H
+#define CG_RPC_CHECKSUM_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <sys/uio.h>
+
+#include "rpc/sender.h"
+
+#define CG_CHECKSUMS_SIZE 15U // bytes that they add to a frame
+
+// Adds checksums to a frame that has none and is not queued. The CG_CHECKSUMS_SIZE bytes in front
+// of item->head must be writable, like the head.
+void cg_checksums_add(struct cg_send_item *item, uint32_t attachment_crc);
+
+// The reverse. Does nothing if the frame has none.
+void cg_checksums_remove(struct cg_send_item *item);
+
+// Whether the frame, of which `length` bytes have arrived, shows checksums. If so, they all have.
+bool cg_checksums_present(const uint8_t *frame, uint32_t length);
+
+// For a frame with checksums. The head is the header, the meta and the message.
+bool cg_checksums_header_intact(const uint8_t *frame);
+bool cg_checksums_head_intact(const uint8_t *frame, uint32_t head_length);
+uint32_t cg_checksums_attachment_crc(const uint8_t *frame);
+
+// CRC-32C of the first `length` bytes of `iov`, which has at least as many.
+uint32_t cg_checksum_iov(const struct iovec *iov, size_t length);
+
+#endif
