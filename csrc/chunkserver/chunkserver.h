@@ -175,6 +175,7 @@ uint32_t cg_chunkserver_bad_blocks(struct cg_chunkserver *server, struct cg_bad_
 struct cg_chunkserver_stats {
     uint64_t reads, writes, others, overloads, errors;
     uint64_t read_bytes, written_bytes;
+    uint64_t damaged_requests; // that failed the checksums of their frames
     uint64_t wal_batches, wal_records, wal_bytes, wal_used, wal_capacity, wal_throttled_ns;
     uint64_t log_position; // of what is durable: it never becomes less, not by a crash either
     uint64_t checkpoints;

@@ -237,6 +237,7 @@ void cg_collect_stats(struct cg_chunkserver *server, struct cg_chunkserver_stats
         .others = service->others,
         .overloads = service->overloads,
         .errors = service->errors,
+        .damaged_requests = rpc.checksum_errors,
         .read_bytes = service->read_bytes,
         .written_bytes = service->written_bytes,
         .wal_batches = store.wal.batches,

@@ -75,6 +75,18 @@ static bool verify(struct cg_block_read *read) {
     return true;
 }
 
+uint32_t cg_block_read_crc(const struct cg_block_read *read) {
+    uint32_t all = 0;
+    for (uint32_t block = read->first; block < read->first + read->count; block++) {
+        uint32_t crc;
+        if (!read->chunk->exists || is_hole(read, block, &crc)) {
+            crc = cg_crc32c_zero_block();
+        }
+        all = cg_crc32c_append_block(all, crc);
+    }
+    return all;
+}
+
 static void report(const struct cg_block_read *read) {
     struct cg_chunk *chunk = read->chunk;
     for (uint32_t block = read->first; block < read->first + read->count; block++) {

@@ -304,4 +304,8 @@ struct cg_block_read {
 
 void cg_block_read_start(struct cg_block_read *read);
 
+// The CRC-32C of all that was read, combined from the blocks' stored ones. Only inside `done`, with
+// SUCCESS.
+uint32_t cg_block_read_crc(const struct cg_block_read *read);
+
 #endif

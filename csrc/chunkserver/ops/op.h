@@ -58,7 +58,6 @@ struct cg_mutation {
     bool has_epoch;    // check `epoch` of `file_id` when the entry is applied
     bool has_client;   // client_id, sequence and settled_below are set
     bool own_only;     // OTHER_VOLUME also for a chunk whose volume is not known
-    bool has_crc;      // `crc` is the CRC-32C of the data, checked already
     struct cg_copyset *copyset;
     uint64_t chunk_id;
     uint64_t file_id; // 0: not known
@@ -73,7 +72,8 @@ struct cg_mutation {
     uint64_t settled_below;
     uint32_t offset; // bytes, any alignment; offset + size is inside the chunk
     uint32_t size;
-    uint32_t crc;
+    // The CRC-32C of each 4 KiB of the data, the caller's until `done`; NULL: not known.
+    const uint32_t *block_crcs;
     // WRITE: `size` bytes at buffer->data + data_offset, where data_offset % 4096 == offset % 4096
     // and the last block is whole inside the buffer. COMPARE_AND_WRITE: the data to write is there,
     // the data to compare with in the `size` bytes before. The store takes a reference and fills up
@@ -115,6 +115,7 @@ struct cg_read_result {
     uint64_t leader;          // REDIRECTED: its member id; 0 if it is not known
     const uint8_t *data;      // `size` bytes
     struct cg_buffer *buffer; // holds them; take a reference to keep it
+    uint32_t crc;             // of them, if asked for
     // STATUS, and DATA if asked for: a bit for each of the chunk's that is no hole, or differs;
     // those outside of the range mean nothing. Valid in `done`.
     const uint8_t *blocks;
@@ -132,6 +133,7 @@ struct cg_query {
     uint32_t size;
     bool own_only;    // as in struct cg_mutation
     bool tells_holes; // DATA: `blocks` are told, too
+    bool tells_crc;   // DATA, of whole blocks: `crc` is told, too
     bool local; // what is applied here, whoever leads: may be older than what was acknowledged
     // And local: also soon after a start, before all that may have been applied earlier has been
     // applied again. What power loss tore reads as CRC_FAIL, or as it was, until then.

@@ -98,12 +98,12 @@ static cg_status admit(struct cg_op *op) {
     return CG_STATUS(SUCCESS);
 }
 
-// The data's CRC, if that is the block's.
-static const uint32_t *known_crc(const struct cg_op *op) {
+// The CRCs of the request's data, if that is logged as it came.
+static const uint32_t *known_crcs(const struct cg_op *op) {
     const struct cg_mutation *request = &op->request;
-    bool is_block = op->payload_length == CG_BLOCK_SIZE && request->size == CG_BLOCK_SIZE &&
-                    request->offset % CG_BLOCK_SIZE == 0 && request->kind == CG_MUTATE_WRITE;
-    return request->has_crc && is_block ? &request->crc : NULL;
+    bool unchanged = request->kind == CG_MUTATE_WRITE && op->stage != CG_OP_MERGING;
+    assert(!unchanged || op->payload_length == request->size);
+    return unchanged ? request->block_crcs : NULL;
 }
 
 static void proposal_failed(struct cg_log_proposal *proposal, int error) {
@@ -122,7 +122,7 @@ static int log_entry(struct cg_op *op) {
     struct cg_buffer *buffer = op->request.kind == CG_MUTATE_ZERO ? op->scratch : op->buffer;
     struct cg_log_entry *entry =
         cg_log_entry_make(op->change.type, 0, 0, meta, (uint32_t)length, buffer, op->payload,
-                          op->payload_length, known_crc(op));
+                          op->payload_length, known_crcs(op));
     if (entry == NULL) {
         return -ENOMEM;
     }

@@ -111,6 +111,9 @@ static void blocks_done(struct cg_block_read *blocks, cg_status status) {
     if (status == CG_STATUS(SUCCESS)) {
         result.data = read->buffer->data + read->query.offset % CG_BLOCK_SIZE;
         result.buffer = read->buffer;
+        if (read->query.tells_crc) {
+            result.crc = cg_block_read_crc(blocks);
+        }
         if (read->query.tells_holes) {
             result.blocks = set_blocks(read, blocks->first, blocks->count, room);
         }

@@ -301,6 +301,7 @@ bool peers_open_channel(struct peer *peer) {
         .identity = peers->identity,
         .server_roles = CG_ROLE_CHUNKSERVER,
         .rdma = peers->rdma,
+        .checksum_errors = &peers->checksum_errors,
     };
     if (!cg_timer_armed(&peers->tick) &&
         cg_timer_arm(peers->reactor, &peers->tick, cg_reactor_now(peers->reactor)) < 0) {
@@ -316,6 +317,7 @@ struct cg_channel *cg_peers_channel(struct cg_peers *peers, uint32_t chunkserver
 
 void cg_peers_stats(const struct cg_peers *peers, struct cg_peers_stats *out) {
     *out = peers->stats;
+    out->checksum_errors = peers->checksum_errors;
     for (uint32_t i = 0; i < peers->count; i++) {
         out->peers_down += peers->peer[i]->state == PEER_DOWN;
     }

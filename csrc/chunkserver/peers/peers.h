@@ -125,6 +125,7 @@ struct cg_peers_stats {
     uint64_t frames_outdated;  // of another cluster, or of a start that has a successor
     uint64_t frames_misled;    // for another start of this chunkserver
     uint64_t messages_strayed; // for groups that are not here
+    uint64_t checksum_errors;  // in payloads and replies that came over a network without TLS
     uint32_t peers_down;       // chunkservers that do not answer
 };
 void cg_peers_stats(const struct cg_peers *peers, struct cg_peers_stats *out);

@@ -122,6 +122,7 @@ static void handle_step(struct cg_server_request *request) {
     }
     struct cg_buffer *buffer = request->buffer;
     if (buffer != NULL && !payloads_intact(frame, buffer->data)) {
+        peers->checksum_errors += request->checksums;
         refuse(peers, request, "a payload with a wrong checksum");
         return;
     }
@@ -175,6 +176,7 @@ void cg_peers_methods(struct cg_peers *peers, struct cg_server_method out[CG_PEE
         .service = PEERS_SERVICE,
         .name = "Step",
         .handle = handle_step,
+        .checks_attachment = true,
         .context = peers,
         .pool = peers->pool,
     };

@@ -140,6 +140,7 @@ static void send_open(struct peer *peer) {
     call->send_length = frame->payload_length;
     call->timeout_ns = SEND_TIMEOUT_NS;
     call->one_way = true;
+    call->skips_attachment_crc = true;
     call->done = frame_done;
     peers->stats.frames_sent++;
     peers->stats.messages_sent += frame->message_count;

@@ -84,6 +84,7 @@ struct cg_peers {
     struct peers_frame *free_frames;
     unsigned free_count;
     struct cg_peers_stats stats;
+    _Atomic uint64_t checksum_errors;                   // also counted by the channels
     uint64_t log_ns;                                    // when something bad was last told
     uint64_t log_suppressed;                            // not told since
     uint32_t outdated_sender;                           // of the last frame that was not heeded

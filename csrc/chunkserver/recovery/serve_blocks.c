@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/crc32c.h"
 #include "chunkserver/recovery/state.h"
 
 #define WAITING_MAX 256U // requests for blocks; more are to come later
@@ -105,6 +106,16 @@ static void answer_versions(struct cg_server_request *request, const struct cg_c
     cg_serve_answer_bytes(request, &reply, &iov, length > 0, parcel);
 }
 
+// The CRC-32C of an encoded head of `size` bytes and the blocks that follow it.
+static uint32_t answer_crc(const struct cg_blocks_head *head, const uint8_t *encoded,
+                           uint32_t size) {
+    uint32_t crc = cg_crc32c(0, encoded, size);
+    for (uint64_t left = head->mask; left != 0; left &= left - 1) {
+        crc = cg_crc32c_append_block(crc, head->crc[__builtin_ctzll(left)]);
+    }
+    return crc;
+}
+
 // `data` NULL: the block, one alone, is damaged.
 static void answer_blocks(struct cg_server_request *request, const struct cg_chunk *chunk,
                           const uint8_t *data, struct cg_buffer *buffer) {
@@ -133,6 +144,10 @@ static void answer_blocks(struct cg_server_request *request, const struct cg_chu
         }
     }
     cg_blocks_head_encode(&head, blocks->count, parcel->bytes);
+    if (request->checksums && data != NULL) {
+        request->has_reply_crc = true;
+        request->reply_crc = answer_crc(&head, parcel->bytes, size);
+    }
     copygate_CopyReply reply = {
         .status = data != NULL ? CG_REPLY(OK) : CG_REPLY(DAMAGED),
         .has_torn = true,

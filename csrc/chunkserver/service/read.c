@@ -88,6 +88,12 @@ static void answer_runs(struct cg_server_request *request, uint64_t index, struc
 
 // ---- ReadChunk, ReadChunkSnapshot
 
+// Whether the reply needs a checksum that the stored checksums of its blocks can give.
+static bool reuses_crcs(struct cg_server_request *request) {
+    const struct cg_chunk_request *r = &cg_call_of(request)->request;
+    return request->checksums && (r->offset | r->size) % CG_BLOCK_SIZE == 0;
+}
+
 static void read_done(void *user, const struct cg_read_result *result) {
     struct cg_server_request *request = user;
     const struct cg_chunk_call *call = cg_call_of(request);
@@ -98,6 +104,8 @@ static void read_done(void *user, const struct cg_read_result *result) {
         cg_service_answer(request, result->status, result->index);
         return;
     }
+    request->has_reply_crc = reuses_crcs(request);
+    request->reply_crc = result->crc;
     // The bytes are only read from here on.
     struct iovec iov = {(void *)(uintptr_t)result->data, call->request.size};
     if (call->request.clone) {
@@ -157,6 +165,7 @@ static void query(struct cg_server_request *request, enum cg_read_kind kind, boo
         .size = call->request.size,
         .own_only = cg_access_grants(request) != NULL,
         .tells_holes = call->request.clone,
+        .tells_crc = reuses_crcs(request),
         .done = done,
         .user = request,
     };
