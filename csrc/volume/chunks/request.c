@@ -204,6 +204,7 @@ void vol_request_start(struct vol_request *request) {
     request->inherits = request->parent == NULL && vol_inherits(request->segment);
     request->lacks = request->kind == VOL_READ && request->inherits;
     call->method = of_snapshot ? &read_snapshot : &methods[request->kind];
+    call->copies = false;
     call->send_buffer = NULL;
     if (request->transfer->buffered && request->kind == VOL_WRITE) {
         call->send_buffer = ((const struct cg_buffered *)request->transfer->iov)->buffer;
@@ -676,6 +677,14 @@ static void on_refused(struct vol_request *request) {
     }
 }
 
+// The data failed its checksum. Either the network has damaged it, or the caller's memory has
+// changed during the request. That may happen again, so the retries use a private copy.
+static void on_damage(struct vol_request *request) {
+    request->doubts--; // a change was refused before it was logged
+    request->call.copies = true;
+    retry_after(request, failure_delay(request));
+}
+
 // No answer to be understood came.
 static void on_failure(struct vol_request *request, int status) {
     struct cg_volume *volume = request->volume;
@@ -688,6 +697,10 @@ static void on_failure(struct vol_request *request, int status) {
         return;
     }
     vol_local_failed(request);
+    if (status == -EBADMSG) {
+        on_damage(request);
+        return;
+    }
     // If there are other replicas, the search for a leader shows whether they refuse TLS too.
     if (cg_is_refusal(&request->call) ||
         (cg_is_tls_failure(&request->call) && request->copyset->peer_count == 1)) {
@@ -721,7 +734,7 @@ static void on_reply(struct cg_rpc_call *call) {
     }
     struct vol_reply reply;
     int status = call->status;
-    if (status == 0 || status == -EREMOTEIO) {
+    if (status == 0 || status == -EREMOTEIO || status == -EBADMSG) {
         vol_server_heard(request->sent_to);
     }
     vol_server_track_refusal(request->sent_to, call, false);
