@@ -53,6 +53,7 @@ struct vol_server *vol_server_get(struct cg_client *client, const char *address,
         .connected = vol_access_connected,
         .connected_context = server,
         .rdma = source ? NULL : client->rdma,
+        .checksum_errors = &vol_checksum_errors,
     };
     if (client->server != NULL && cg_endpoint_equal(&endpoint, &client->server_at)) {
         options.server = client->server;

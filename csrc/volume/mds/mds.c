@@ -82,6 +82,7 @@ static int add_server(struct cg_mds *mds, const char *text, bool *resolved) {
         .host_name = is_name ? text : NULL,
         .identity = mds->identity,
         .server_roles = CG_ROLE_MDS,
+        .checksum_errors = &vol_checksum_errors,
     };
     error = cg_channel_create(mds->reactor, &endpoint, &options, &mds->channels[mds->count]);
     if (error != 0) {

@@ -27,6 +27,7 @@ static struct cg_list all = {&all, &all};
 static unsigned count;
 
 struct cg_rdma_counts vol_rdma_counts;
+_Atomic uint64_t vol_checksum_errors;
 
 static uint64_t get(const _Atomic uint64_t *counter) {
     return atomic_load_explicit(counter, memory_order_relaxed);
@@ -237,6 +238,12 @@ static void write_all(FILE *out, const struct total *totals, unsigned length) {
     }
 }
 
+static void write_checksum_errors(FILE *out) {
+    const char *name = "copygate_client_network_checksum_errors_total";
+    cg_metrics_head(out, name, "counter", "Replies and written data that arrived damaged.");
+    fprintf(out, "%s %" PRIu64 "\n", name, get(&vol_checksum_errors));
+}
+
 CG_API char *cg_metrics(void) {
     unsigned length;
     struct total *totals = take_totals(&length);
@@ -249,6 +256,7 @@ CG_API char *cg_metrics(void) {
     FILE *out = complete ? open_memstream(&text, &size) : NULL;
     if (out != NULL) {
         write_all(out, totals, length);
+        write_checksum_errors(out);
         cg_rdma_write_metrics(out, "copygate_client_", &vol_rdma_counts);
         bool failed = ferror(out) != 0;
         if (fclose(out) != 0 || failed) {

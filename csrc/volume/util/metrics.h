@@ -48,5 +48,6 @@ const char *vol_metrics_address(void);
 
 // Of all clients of this process.
 extern struct cg_rdma_counts vol_rdma_counts;
+extern _Atomic uint64_t vol_checksum_errors; // see cg_channel_options
 
 #endif
