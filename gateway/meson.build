@@ -23,6 +23,6 @@ py.extension_module('core', 'core.pyx',
   install: true,
   subdir: 'gateway')
 
-foreach folder : ['attach', 'chunkserver', 'cli', 'fs/client', 'nbd']
+foreach folder : ['attach', 'chunkserver', 'cli', 'fs/client', 'nbd', 'rpc']
   subdir(folder)
 endforeach

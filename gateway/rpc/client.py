@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import logging
 import math
 import ssl
 import time
@@ -18,6 +19,8 @@ from gateway.rpc import frame
 from gateway.rpc.endpoint import Endpoint
 from gateway.rpc.service import decode_message
 from gateway.rpc.sockets import socket_reason
+
+log = logging.getLogger(__name__)
 
 M = TypeVar("M", bound=Message)
 _Answer = tuple[frame.Response, bytes, bytes]
@@ -64,7 +67,8 @@ class BaiduClient:
 
     async def connect(self, timeout_s: float = 5.0) -> None:
         """Raises UnavailableError when the server cannot be reached."""
-        loop, connection = asyncio.get_running_loop(), _Connection(self._endpoint, self._body_max)
+        loop, is_plain = asyncio.get_running_loop(), not self._endpoint.is_unix and not self._tls
+        connection = _Connection(self._endpoint, self._body_max, checksums=is_plain)
         try:
             async with asyncio.timeout(timeout_s):
                 if self._endpoint.is_unix:
@@ -109,7 +113,7 @@ class BaiduClient:
         """Calls and returns the response and its attachment.
 
         Raises CallError (the server's RPC error), DeadlineError, UnavailableError (connection
-        lost), ProtocolError (the answer does not parse).
+        lost, or a frame damaged), ProtocolError (the answer does not parse).
         """
         encoded, deadline_s = request.SerializeToString(), time.monotonic() + timeout_s
         try:
@@ -140,7 +144,9 @@ class _Connection(asyncio.Protocol):
 
     _transport: asyncio.Transport
 
-    def __init__(self, endpoint: Endpoint, body_max: int) -> None:
+    def __init__(self, endpoint: Endpoint, body_max: int, *, checksums: bool) -> None:
+        self._sends_checksums = checksums
+        self._expects_checksums = False
         self._endpoint = endpoint
         self._body_max = body_max
         self._loop = asyncio.get_running_loop()
@@ -159,7 +165,9 @@ class _Connection(asyncio.Protocol):
         """Raises TimeoutError when time.monotonic() reaches ``deadline_s``."""
         if self._has_ended or self._transport.is_closing():
             raise self._violation or _lost(self._endpoint)
-        self._transport.write(frame.encode(head, message, attachment))
+        self._transport.write(
+            frame.encode(head, message, attachment, checksums=self._sends_checksums)
+        )
         future: asyncio.Future[_Answer] = self._loop.create_future()
         self._waiting[head.correlation_id] = future, deadline_s
         if deadline_s < self._timer_due_s:
@@ -185,6 +193,9 @@ class _Connection(asyncio.Protocol):
         self._buffer += data
         try:
             self._take_replies()
+        except frame.ChecksumError as error:
+            log.warning("closed the connection to %s: %s", self._endpoint, error)
+            self._transport.abort()  # callers repeat their calls as after any lost connection
         except ProtocolError as error:
             self._violation = error
             self._transport.abort()
@@ -202,7 +213,9 @@ class _Connection(asyncio.Protocol):
             self._header = self._header or frame.take_header(buffer, self._body_max)
             if len(buffer) < self._header.body_size:
                 return
-            head, message, attachment = frame.take_body(buffer, self._header)
+            self._expects_checksums |= frame.has_checksums(buffer)
+            take = frame.take_checked_body if self._expects_checksums else frame.take_body
+            head, message, attachment = take(buffer, self._header)
             self._header = None
             if not isinstance(head, frame.Response):
                 raise ProtocolError("a server sent a request")

@@ -3,7 +3,8 @@
 
 A frame is a 12-byte header ("PRPC", u32 big-endian body size, u32 big-endian meta size), the
 RpcMeta message, the request or response message, and the attachment last; the body size counts
-meta, message and attachment (brpc, baidu_rpc_protocol.cpp).
+meta, message and attachment (brpc, baidu_rpc_protocol.cpp). On TCP without TLS, the meta begins
+with checksums (csrc/rpc/checksum.c).
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from google.protobuf.message import DecodeError
 
 from gateway.errors import ProtocolError
 from gateway.proto import rpc_pb2
+from gateway.rpc.crc32c import crc32c
 
 HEADER_SIZE = 12
 BODY_MAX = 64 << 20
@@ -34,6 +36,17 @@ ELIMIT = 2004
 
 _MAGIC = b"PRPC"
 _HEADER = struct.Struct(">4sII")
+_CHECKSUMS_TAG = b"\xc2\x3e\x0c"
+_CHECKSUMS = struct.Struct("<3sIII")
+"""The tag, and the CRC-32C of the header, of the rest of the head, and of the attachment."""
+_CRC = struct.Struct("<I")
+
+
+class ChecksumError(ProtocolError):
+    """A frame was damaged on its way."""
+
+    def __init__(self) -> None:
+        super().__init__("a frame failed its checksum", hint="if this recurs, check the network")
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,10 +125,36 @@ def decode_meta(data: bytes, header: Header) -> Request | Response:
 
 
 def take_header(buffer: bytearray, body_max: int) -> Header:
-    """Removes a header from the start of ``buffer``. Raises as decode_header does."""
+    """Removes a header from the start of ``buffer``. Raises as decode_header does, and
+    ChecksumError if its checksum has arrived and differs: a damaged length must cause no wait."""
+    if len(buffer) >= HEADER_SIZE + _CHECKSUMS.size:
+        tag, header_crc, _, _ = _CHECKSUMS.unpack_from(buffer, HEADER_SIZE)
+        if tag == _CHECKSUMS_TAG and crc32c(buffer[:HEADER_SIZE]) != header_crc:
+            raise ChecksumError
     header = decode_header(bytes(buffer[:HEADER_SIZE]), body_max)
     del buffer[:HEADER_SIZE]
     return header
+
+
+def has_checksums(buffer: bytearray) -> bool:
+    """Whether the body at the start of ``buffer`` has them."""
+    return buffer.startswith(_CHECKSUMS_TAG)
+
+
+def take_checked_body(buffer: bytearray, header: Header) -> tuple[Request | Response, bytes, bytes]:
+    """As take_body, but raises ChecksumError unless the frame has checksums and matches them."""
+    if header.meta_size < _CHECKSUMS.size or not has_checksums(buffer):
+        raise ChecksumError
+    _, *expected = _CHECKSUMS.unpack_from(buffer)
+    meta_crc = crc32c(buffer[_CHECKSUMS.size - _CRC.size : header.meta_size])
+    try:
+        head, message, attachment = take_body(buffer, header)
+    except ProtocolError as error:
+        raise ChecksumError from error
+    header_crc = crc32c(_HEADER.pack(_MAGIC, header.body_size, header.meta_size))
+    if [header_crc, crc32c(message, meta_crc), crc32c(attachment)] != expected:
+        raise ChecksumError
+    return head, message, attachment
 
 
 def take_body(buffer: bytearray, header: Header) -> tuple[Request | Response, bytes, bytes]:
@@ -129,7 +168,9 @@ def take_body(buffer: bytearray, header: Header) -> tuple[Request | Response, by
     return parts
 
 
-def encode(head: Request | Response, message: bytes, attachment: bytes = b"") -> bytes:
+def encode(
+    head: Request | Response, message: bytes, attachment: bytes = b"", *, checksums: bool = False
+) -> bytes:
     """Builds a whole frame as brpc does: compress_type 0 and error_code 0 are written out,
     attachment_size only if there is one. ``head.attachment_size`` is ignored."""
     meta = rpc_pb2.RpcMeta(compress_type=0, correlation_id=head.correlation_id)
@@ -147,10 +188,16 @@ def encode(head: Request | Response, message: bytes, attachment: bytes = b"") ->
     if attachment:
         meta.attachment_size = len(attachment)
     encoded = meta.SerializeToString()
-    body_size = len(encoded) + len(message) + len(attachment)
-    if body_size > BODY_MAX or len(encoded) > META_MAX:
+    meta_size = len(encoded) + (_CHECKSUMS.size if checksums else 0)
+    body_size = meta_size + len(message) + len(attachment)
+    if body_size > BODY_MAX or meta_size > META_MAX:
         raise ProtocolError("the message exceeds the size limit", context={"body": body_size})
-    return b"".join((_HEADER.pack(_MAGIC, body_size, len(encoded)), encoded, message, attachment))
+    header = _HEADER.pack(_MAGIC, body_size, meta_size)
+    if checksums:
+        attachment_crc = crc32c(attachment)
+        head_crc = crc32c(message, crc32c(_CRC.pack(attachment_crc) + encoded))
+        header += _CHECKSUMS.pack(_CHECKSUMS_TAG, crc32c(header), head_crc, attachment_crc)
+    return b"".join((header, encoded, message, attachment))
 
 
 def _text(value: str | bytes) -> str:

@@ -91,7 +91,8 @@ class BaiduServer:
     closed, and so is one that asks for nothing; an unknown method is answered 1002, a request that
     does not parse 1003. Requests of a connection run concurrently and are answered in the order
     they finish. When there are too many connections, idle ones make way for new ones: first those
-    that never asked for anything.
+    that never asked for anything. If a connection's requests have checksums, its replies get them
+    too, and a damaged frame closes it.
     """
 
     def __init__(
@@ -101,10 +102,12 @@ class BaiduServer:
         cluster: Callable[[], int] = lambda: 0,
         *,
         acceptor: Acceptor | None = None,
+        on_checksum_error: Callable[[], None] = lambda: None,
     ) -> None:
         """``cluster`` is what all replies say of whose server this is. With ``acceptor``, TCP
         connections can use TLS; the handlers must then check each call's Peer."""
         self._acceptor = acceptor
+        self._on_checksum_error = on_checksum_error
         self._cluster = cluster
         self._methods = index_methods(methods)
         self._limits = limits or ServerLimits()
@@ -223,6 +226,8 @@ class _Connection(asyncio.Protocol):
         """Runs while the peer owes its first byte, the rest of a header or the rest of a body."""
         self._calls: set[asyncio.Task[None]] = set()
         self._waiting = 0
+        self._checksums = False
+        """A request has had them, so all later frames must."""
         self._paused = self._at_eof = self._lost = False
         self._writable = asyncio.Event()
         self._writable.set()
@@ -301,6 +306,8 @@ class _Connection(asyncio.Protocol):
                 return False
         except ProtocolError as error:
             log.warning("closed the connection from %s: %s", self._peer, error)
+            if isinstance(error, frame.ChecksumError):
+                self._server._on_checksum_error()
             self._close()
             return False
         if self._paused:
@@ -341,7 +348,9 @@ class _Connection(asyncio.Protocol):
         return False
 
     def _start_call(self, header: frame.Header) -> None:
-        head, message, attachment = frame.take_body(self._buffer, header)
+        self._checksums |= frame.has_checksums(self._buffer)
+        take = frame.take_checked_body if self._checksums else frame.take_body
+        head, message, attachment = take(self._buffer, header)
         if not isinstance(head, frame.Request):
             raise ProtocolError("a client sent a response")
         self.asked = True
@@ -427,13 +436,15 @@ class _Connection(asyncio.Protocol):
                 ),
                 reply.message.SerializeToString(),
                 reply.attachment,
+                checksums=self._checksums,
             )
         except RpcError as failure:
             code, text = failure.code, failure.text
         except Exception:  # a handler's defect must be answered, or the caller waits in vain
             log.exception("%s.%s failed", head.service, head.method)
             code, text = frame.EINTERNAL, "internal server error; see the server's log"
-        return frame.encode(frame.Response(head.correlation_id, code, text), b"")
+        refusal = frame.Response(head.correlation_id, code, text)
+        return frame.encode(refusal, b"", checksums=self._checksums)
 
     async def _handle(self, head: frame.Request, message: bytes, attachment: bytes) -> Reply:
         method = self._server._methods.get((head.service, head.method))

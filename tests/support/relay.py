@@ -2,6 +2,7 @@
 """A TCP relay on the test's event loop, which can be as silent as a network that is cut."""
 
 import asyncio
+from collections.abc import Callable
 
 
 class Relay:
@@ -13,6 +14,8 @@ class Relay:
         self.delay_s = 0.0
         self.capture: list[bytearray] | None = None
         """If it is a list, it gets the bytes of each direction of each new connection."""
+        self.alter: Callable[[bytes, bool], bytes] = lambda data, to_target: data
+        """Returns what is passed on in place of the bytes of one read."""
         self._open = asyncio.Event()
         self._open.set()
         self._pipes: set[asyncio.Task[None]] = set()
@@ -50,11 +53,13 @@ class Relay:
             writer.close()
             return
         for source, sink in ((reader, back), (there, writer)):
-            pipe = asyncio.create_task(self._pipe(source, sink))
+            pipe = asyncio.create_task(self._pipe(source, sink, source is reader))
             self._pipes.add(pipe)
             pipe.add_done_callback(self._pipes.discard)
 
-    async def _pipe(self, source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> None:
+    async def _pipe(
+        self, source: asyncio.StreamReader, sink: asyncio.StreamWriter, to_target: bool
+    ) -> None:
         captured = bytearray()
         if self.capture is not None:
             self.capture.append(captured)
@@ -64,7 +69,7 @@ class Relay:
                     captured += data
                 await asyncio.sleep(self.delay_s)
                 await self._open.wait()
-                sink.write(data)
+                sink.write(self.alter(data, to_target))
                 await sink.drain()
         except ConnectionError:
             pass  # the other direction ends, too

@@ -8,6 +8,7 @@ import struct
 from dataclasses import replace
 
 import pytest
+from support.relay import Relay
 from support.waiting import LIMIT_S, eventually
 
 from gateway.errors import (
@@ -376,3 +377,18 @@ async def test_large_bodies_wait_for_one_another_and_small_ones_do_not():
             for _ in range(20):
                 await size(client, 0, attachment=bytes(1 << 19))
         assert echo.running == 0
+
+
+@pytest.mark.parametrize("in_request", [True, False])
+async def test_damage_loses_the_connection_so_that_the_caller_retries(in_request):
+    def alter(data, to_target):
+        return data.replace(b"MMMM", b"MLMM") if to_target == in_request else data
+
+    async with serving() as (_, endpoint, _):
+        relay = await Relay(endpoint.port).start()
+        relay.alter = alter
+        async with BaiduClient(Endpoint(host="127.0.0.1", port=relay.port)) as client:
+            assert (await size(client, 1, attachment=b"ab"))[1] == b"ba"
+            with pytest.raises(UnavailableError):
+                await size(client, 1, attachment=b"MMMM")
+        await relay.close()

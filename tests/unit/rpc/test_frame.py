@@ -32,6 +32,26 @@ def test_a_reply_says_which_cluster_it_is_of():
     assert head == frame.Response(7, cluster=1 << 63)
 
 
+def take_checked(data):
+    buffer = bytearray(data)
+    return frame.take_checked_body(buffer, frame.take_header(buffer, frame.BODY_MAX))
+
+
+def test_every_flipped_bit_fails_the_checksums():
+    data = frame.encode(frame.Response(7), b"message", b"attachment", checksums=True)
+    whole = frame.Response(7, attachment_size=10), b"message", b"attachment"
+    assert take_checked(data) == whole
+    for bit in range(8 * len(data)):
+        with pytest.raises(frame.ChecksumError):
+            take_checked((int.from_bytes(data) ^ 1 << bit).to_bytes(len(data)))
+
+
+def test_a_peer_without_checksums_skips_them():
+    buffer = bytearray(frame.encode(frame.Response(7), b"message", checksums=True))
+    header = frame.take_header(buffer, frame.BODY_MAX)
+    assert frame.take_body(buffer, header) == (frame.Response(7), b"message", b"")
+
+
 def test_attachment_is_counted_and_comes_last():
     data = frame.encode(frame.Response(7), b"message", b"attachment")
     header = frame.decode_header(data[:12])
