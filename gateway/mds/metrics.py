@@ -16,7 +16,7 @@ from operator import itemgetter
 from time import perf_counter
 
 from google.protobuf.message import Message
-from prometheus_client import CollectorRegistry, Histogram
+from prometheus_client import CollectorRegistry, Counter, Histogram
 from prometheus_client.core import GaugeMetricFamily, Metric
 
 from gateway.daemon.metrics import render
@@ -59,6 +59,12 @@ def commit_duration(registry: CollectorRegistry) -> Histogram:
         buckets=BUCKETS_S,
         registry=registry,
     )
+
+
+def checksum_errors(registry: CollectorRegistry) -> Counter:
+    """For the baidu_std server."""
+    name = "copygate_mds_network_checksum_errors_total"
+    return Counter(name, "Requests that arrived damaged.", registry=registry)
 
 
 def timed(methods: Iterable[Method], duration: Histogram) -> list[Method]:

@@ -91,6 +91,7 @@ class MdsServer:
         self.page.add("cluster", self._describe)
         self._duration = metrics.request_duration(self.page.registry)
         self._commit_duration = metrics.commit_duration(self.page.registry)
+        self._checksum_errors = metrics.checksum_errors(self.page.registry)
 
     @property
     def address(self) -> str:
@@ -177,6 +178,7 @@ class MdsServer:
             replace(LIMITS, connections=connections),
             lambda: self._gate.cluster,
             acceptor=self._acceptors[0],
+            on_checksum_error=self._checksum_errors.inc,
         )
         stack.push_async_callback(baidu.close)
         methods = methods + metrics.timed(self._gate.grpc_methods(), self._duration)
