@@ -56,12 +56,16 @@ void cg_checksums_remove(struct cg_send_item *item) {
     }
 }
 
+// A part of the tag suffices, so that one damaged byte cannot hide them in a connection's first
+// frame. No meta without checksums begins like that.
 bool cg_checksums_present(const uint8_t *frame, uint32_t length) {
-    return length >= AT_REST && memcmp(frame + AT_TAG, tag, sizeof(tag)) == 0;
+    return length >= AT_REST &&
+           (frame[AT_TAG] == tag[0] || memcmp(frame + AT_TAG + 1, tag + 1, 2) == 0);
 }
 
 bool cg_checksums_header_intact(const uint8_t *frame) {
-    return cg_get_u32(frame + AT_HEADER_CRC) == cg_crc32c(0, frame, CG_FRAME_HEADER_SIZE);
+    return memcmp(frame + AT_TAG, tag, sizeof(tag)) == 0 &&
+           cg_get_u32(frame + AT_HEADER_CRC) == cg_crc32c(0, frame, CG_FRAME_HEADER_SIZE);
 }
 
 bool cg_checksums_head_intact(const uint8_t *frame, uint32_t head_length) {

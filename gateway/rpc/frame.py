@@ -137,13 +137,13 @@ def take_header(buffer: bytearray, body_max: int) -> Header:
 
 
 def has_checksums(buffer: bytearray) -> bool:
-    """Whether the body at the start of ``buffer`` has them."""
-    return buffer.startswith(_CHECKSUMS_TAG)
+    """Whether the body at the start of ``buffer`` has them, even with a damaged tag byte."""
+    return buffer[0:1] == _CHECKSUMS_TAG[:1] or buffer[1:3] == _CHECKSUMS_TAG[1:]
 
 
 def take_checked_body(buffer: bytearray, header: Header) -> tuple[Request | Response, bytes, bytes]:
     """As take_body, but raises ChecksumError unless the frame has checksums and matches them."""
-    if header.meta_size < _CHECKSUMS.size or not has_checksums(buffer):
+    if header.meta_size < _CHECKSUMS.size or not buffer.startswith(_CHECKSUMS_TAG):
         raise ChecksumError
     _, *expected = _CHECKSUMS.unpack_from(buffer)
     meta_crc = crc32c(buffer[_CHECKSUMS.size - _CRC.size : header.meta_size])

@@ -377,11 +377,13 @@ static void every_flipped_bit_is_noticed_at_once(void **state) {
     static const struct cg_receiver_ops checker_ops = {.begin = checker_begin, .end = checker_end};
     uint8_t memory[256];
     struct cg_send_item item = make_checked_frame(memory);
-    for (uint32_t bit = 0; bit < 8 * item.length; bit++) {
+    for (uint32_t round = 0; round < 16 * item.length; round++) {
+        uint32_t bit = round / 2;
+        uint32_t earlier = round % 2; // intact frames
         struct checker checker = {0};
         assert_int_equal(cg_receiver_init(&checker.receiver, &checker_ops, MESSAGE_MAX), 0);
-        for (uint32_t at = 0; at < 2 * item.length; at++) {
-            assert_int_equal(cg_receiver_feed(&checker.receiver, memory + at % item.length, 1), 0);
+        for (uint32_t at = 0; at < earlier * item.length; at++) {
+            assert_int_equal(cg_receiver_feed(&checker.receiver, memory + at, 1), 0);
         }
         memory[bit / 8] ^= (uint8_t)(1U << bit % 8);
         int result = cg_receiver_feed(&checker.receiver, memory, item.length);
@@ -389,7 +391,7 @@ static void every_flipped_bit_is_noticed_at_once(void **state) {
         bool in_head = bit / 8 < item.head_length;
         assert_int_equal(result, in_head ? -EILSEQ : 0);
         assert_int_equal(checker.rejected, !in_head);
-        assert_int_equal(checker.accepted, 2);
+        assert_int_equal(checker.accepted, earlier);
         cg_receiver_free(&checker.receiver);
     }
 }

@@ -34,7 +34,9 @@ def test_a_reply_says_which_cluster_it_is_of():
 
 def take_checked(data):
     buffer = bytearray(data)
-    return frame.take_checked_body(buffer, frame.take_header(buffer, frame.BODY_MAX))
+    header = frame.take_header(buffer, frame.BODY_MAX)
+    assert frame.has_checksums(buffer)
+    return frame.take_checked_body(buffer, header)
 
 
 def test_every_flipped_bit_fails_the_checksums():
