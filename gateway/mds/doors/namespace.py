@@ -30,6 +30,7 @@ from gateway.mds.volumes import (
     recycle,
     rules,
     schedule,
+    segment_map,
     segments,
     snapshots,
     states,
@@ -117,6 +118,12 @@ def _get_or_allocate_segment(
     return ns.GetOrAllocateSegmentResponse(
         statusCode=ns.kOK, pageFileSegment=segment, parents=parents
     )
+
+
+def _list_segments(
+    txn: Transaction, call: Call, request: ns.ListSegmentsRequest
+) -> ns.ListSegmentsResponse:
+    return segment_map.page(txn, call.caller(request), request)
 
 
 def _deallocate_segment(
@@ -367,6 +374,7 @@ _NAMESPACE: dict[str, Callable[[Transaction, Call, Any], Message]] = {
     "RecoverFile": _recover_file,
     "GetFileInfo": _get_file_info,
     "GetOrAllocateSegment": _get_or_allocate_segment,
+    "ListSegments": _list_segments,
     "DeAllocateSegment": _deallocate_segment,
     "RenameFile": _rename_file,
     "ExtendFile": _extend_file,

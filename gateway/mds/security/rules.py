@@ -126,6 +126,7 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "CheckSnapShotStatus": _metadata,
         "GetSnapShotFileSegment": _metadata,
         "GetOrAllocateSegment": lambda r: _io(r) if r.allocateIfNotExist else _metadata(r),
+        "ListSegments": _metadata,
         "DeAllocateSegment": _io,
         "OpenFile": _open,
         "RefreshSession": _refresh,

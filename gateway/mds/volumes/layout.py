@@ -34,6 +34,12 @@ def derive(chunk_id: int, index: int, count: int) -> list[tuple[int, int]]:
     return [(spread << SPREAD_SHIFT | first + i, copyset) for i, copyset in enumerate(chosen)]
 
 
+def rotation(record: st.SegmentRecord) -> tuple[int, int]:
+    """For a record without copysets: its first chunk's copyset, and how many are used in turn."""
+    spread = record.first_chunk >> SPREAD_SHIFT
+    return number_of(record.first_chunk) // CHUNKS_PER_SEGMENT % spread + 1, spread
+
+
 def pack(pool_id: int, chunks: Sequence[tuple[int, int]]) -> st.SegmentRecord:
     """A segment of these chunks, ids and copysets: what follows from the first id is left out."""
     first = chunks[0][0]

@@ -131,7 +131,7 @@ def get_or_allocate(
     from_parents = inherited(txn, info, request.offset)
     if segment is not None:
         return segment, from_parents
-    _check_complete(txn, info)
+    check_complete(txn, info)
     if not request.allocateIfNotExist:
         until = 0 if from_parents else _unallocated_until(txn, info, request.offset)
         # What is allocated later is nothing to a snapshot.
@@ -151,7 +151,7 @@ def get_or_allocate(
     return _allocate(txn, info, request.offset, usable), from_parents
 
 
-def _check_complete(txn: Transaction, info: ns.FileInfo) -> None:
+def check_complete(txn: Transaction, info: ns.FileInfo) -> None:
     """A segment whose key has been damaged is not found, and must not count as never allocated."""
     found = txn.count(Space.SEGMENTS, u64(info.id)) * info.segmentSize
     known = sum(tree.allocated(txn, info.id).values())

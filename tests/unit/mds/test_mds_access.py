@@ -30,7 +30,7 @@ TABLE = {
     "admin monitor chunkserver gateway writer reader": "Status",
     "admin monitor gateway writer reader": """
         GetFileInfo ListDir GetAllocatedSize GetFileSize FindFileMountPoint ListSnapShot GetState
-        CheckSnapShotStatus GetSnapShotFileSegment GetOrAllocateSegment ListExports
+        CheckSnapShotStatus GetSnapShotFileSegment GetOrAllocateSegment ListSegments ListExports
         GetChunkServerListInCopySets GetTopology PoolLimits GetAttributes
         CreateLogin GetLogin ListLogins RevokeLogin WebServers FindVolumes GetConditions
         GetPassword SetPassword RemovePassword ListClients""",

@@ -67,6 +67,7 @@ GUARDED = [
         "GetOrAllocateSegment", Op.LOCATE,
         on(ns.GetOrAllocateSegmentRequest, offset=0, allocateIfNotExist=False),
     ),
+    ("ListSegments", Op.LOCATE, on(ns.ListSegmentsRequest, first=0, limit=1)),
     ("DeAllocateSegment", Op.LOCATE, on(ns.DeAllocateSegmentRequest, offset=0)),
     ("ExtendFile", Op.RESIZE, on(ns.ExtendFileRequest, newSize=2 * GIB)),
     (
