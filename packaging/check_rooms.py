@@ -52,7 +52,7 @@ CORE_LEVEL = levels("""
     chunks rbd
     .
 """)
-CORE_INTERFACES = {"claim.h", "home.h", "seen.h"}
+CORE_INTERFACES = {"claim.h", "home.h", "outage.h", "seen.h"}
 """Like copygate.h, these declare functions of several layers for the front ends."""
 
 TGT = Path("csrc/frontends/tgt")
