@@ -84,11 +84,13 @@ bool cg_volume_is_limited(const struct cg_volume *volume);
 // starts immediately, and only its bytes are charged.
 #define CG_IO_CONTINUED (1U << 30)
 
-// Queues a request in the limiter before it has any memory for its data. Only `op`, `flags`,
-// `length` and `done` of `io` are read. `done` comes once, possibly inside this call, when the
-// request has been charged or the volume has failed; it must not call the core. The caller then
-// submits `io` with CG_IO_ADMITTED. The wait does not count towards inflight_max, and must be over
-// before the volume is closed. The reactor's thread.
+// Queues a request in the limiter before it has any memory for its data. While the MDS is down,
+// a request that needs it first waits for it, at most for the volume's IO timeout, and `timeout_ms`
+// is set to the rest. Only `op`, `flags`, `offset`, `length` and `done` of `io` are read. `done`
+// comes once, possibly inside this call, when the request has been charged or the volume has
+// failed; it must not call the core. The caller then submits `io` with CG_IO_ADMITTED. The wait
+// does not count towards inflight_max, and must be over before the volume is closed. The reactor's
+// thread.
 void cg_volume_admit(struct cg_volume *volume, struct cg_io *io);
 
 // Ends the wait of cg_volume_admit without `done` and without a charge.

@@ -4,6 +4,8 @@
 //
 //   transfer.c   cuts a transfer into requests, and waits for segments and slots
 //   segment.c    which chunks a segment has; allocation on the first write
+//   preload.c    loads the whole segment map in the background
+//   witness.c    confirms that a writer's holes are still holes
 //   request.c    sends one request, interprets the reply, and retries
 //   line.c       the order of requests when a chunkserver is overloaded
 //   copyset.c    the servers of a copyset
@@ -286,6 +288,7 @@ struct vol_copyset {
     bool doubting;                  // looking while the leader is still used
     uint64_t doubted_ns;            // when that last began
     uint64_t peers_asked_ns;        // when the metadata server was last asked
+    uint64_t preloaded_ns;          // when preload.c last got the peers; 0: never
     struct cg_timer timer;          // the next step of looking
     struct vol_leader_query *query; // while looking
     struct cg_mds_call peers_call;
@@ -355,6 +358,7 @@ struct vol_segment {
     struct cg_volume *volume;
     uint64_t index;
     enum vol_segment_state state;
+    bool emptied;                // it was trimmed completely, and its deallocation has begun
     uint32_t requests;           // in flight
     struct cg_list waiters;      // transfers
     struct cg_mds_call *call;    // under way, or NULL; part of a vol_segment_call
@@ -381,6 +385,9 @@ enum vol_found {
 // Looks the chunk up; on VOL_FOUND_CHUNK `segment` is set, on VOL_FOUND_HOLE it may be.
 enum vol_found vol_segment_find(struct vol_transfer *transfer, uint64_t chunk_index,
                                 struct vol_segment **segment);
+
+// vol_engine.needs_mds.
+bool vol_segments_need_mds(struct cg_volume *volume, const struct cg_io *io);
 
 // The index of the first segment after this one, which is a hole without parents, that is not known
 // to be such a hole for the transfer.

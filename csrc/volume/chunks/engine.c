@@ -8,11 +8,14 @@
 #include "volume/chunks/chunks.h"
 #include "volume/chunks/clone.h"
 #include "volume/chunks/parents.h"
+#include "volume/chunks/preload.h"
+#include "volume/chunks/witness.h"
 #include "volume/session/opening.h"
 
 int vol_chunks_init(struct cg_volume *volume) {
     volume->engine = &vol_chunks_engine;
     vol_ancestry_init(volume);
+    vol_witness_init(volume);
     for (unsigned i = 0; i < VOL_COPYSET_BUCKETS; i++) {
         cg_list_init(&volume->copysets[i]);
     }
@@ -48,6 +51,9 @@ static void chunks_open(struct vol_opening *opening, const struct cg_mds_call *r
     }
     vol_ancestry_learn(volume, &reply->file);
     vol_local_open(volume);
+    if (!volume->exclusive || opening->session != NULL) {
+        vol_preload_restart(volume); // otherwise the takeover starts it
+    }
     int result = opening->session != NULL
                      ? 0
                      : vol_clone_take(volume, reply, opening->error, opening->error_size);
@@ -69,6 +75,8 @@ static void chunks_open(struct vol_opening *opening, const struct cg_mds_call *r
 
 static void chunks_close(struct cg_volume *volume, void (*done)(struct cg_volume *volume)) {
     vol_local_close(volume);
+    vol_preload_stop(volume);
+    vol_witness_stop(volume);
     vol_segments_stop(volume);
     vol_copysets_stop(volume);
     vol_clone_stop(volume);
@@ -79,6 +87,7 @@ static void chunks_close(struct cg_volume *volume, void (*done)(struct cg_volume
 }
 
 static void chunks_free(struct cg_volume *volume) {
+    vol_witness_free(volume);
     vol_segments_free(volume);
     vol_copysets_free(volume);
     vol_clone_free(volume);
@@ -123,6 +132,8 @@ static void chunks_resume(struct cg_volume *volume) {
     if (volume->clone != NULL && !volume->interrupted) {
         volume->clone->source->interrupted = false;
     }
+    vol_preload_check_session(volume);
+    vol_witness_resume(volume);
     vol_requests_resume(volume);
 }
 
@@ -146,6 +157,8 @@ const struct vol_engine vol_chunks_engine = {
     .learn = chunks_learn,
     .resume = chunks_resume,
     .withdraw = chunks_withdraw,
+    .needs_mds = vol_segments_need_mds,
+    .probe = vol_witness_probe,
     .read_now = vol_local_read,
     .read_start = vol_disk_read,
 };

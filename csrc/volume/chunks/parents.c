@@ -9,6 +9,8 @@
 #include "base/log.h"
 #include "base/varint.h"
 #include "volume/chunks/local_read.h"
+#include "volume/chunks/preload.h"
+#include "volume/chunks/witness.h"
 
 // Blocks of a chunk; larger chunks do not occur in our own store, and are refused.
 #define BLOCKS_MAX  4096U
@@ -50,6 +52,7 @@ void vol_ancestry_learn(struct cg_volume *volume, const struct cg_mds_file *file
         return;
     }
     cg_log(CG_LOG_INFO, "%s no longer depends on its parent", volume->path);
+    vol_preload_restart(volume);
     for (uint32_t i = 0; i < volume->map.slots; i++) {
         struct vol_segment *segment = volume->map.segments[i];
         if (segment != NULL && segment->parents != NULL && segment->state == VOL_SEGMENT_HOLE) {
@@ -155,6 +158,16 @@ static void on_origin(struct vol_transfer *transfer) {
             vol_transfer_advance(waiting);
         }
     }
+    vol_question_end(volume);
+}
+
+void vol_question_begin(struct cg_volume *volume) {
+    volume->end.ios++;
+    volume->ancestry.asking++;
+    cg_count(&volume->metrics.inflight, 1);
+}
+
+void vol_question_end(struct cg_volume *volume) {
     volume->ancestry.ended++;
     cg_reactor_defer(volume->reactor, &volume->ancestry.ending);
 }
@@ -246,9 +259,7 @@ bool vol_parents_known(struct vol_transfer *transfer, struct vol_segment *segmen
     }
     vol_transfer_wait(transfer, &origin->waiters, false);
     if (begins) {
-        volume->end.ios++;
-        volume->ancestry.asking++;
-        cg_count(&volume->metrics.inflight, 1);
+        vol_question_begin(volume);
         vol_transfer_start(&origin->transfer);
     }
     return false;
@@ -366,8 +377,11 @@ bool vol_parents_pass(struct vol_transfer *transfer, const struct cg_piece *piec
     const struct vol_parents *parents = segment->parents;
     uint32_t chunk = (uint32_t)(piece->chunk_index % volume->chunks_per_segment);
     bool asks = transfer->kind == VOL_BLOCK_STATUS;
-    // Without a segment another owner may have one, which only the metadata server knows.
-    if (asks ? !vol_lease_holds(volume) : !vol_parents_stay(volume)) {
+    // Another writer may have allocated the segment.
+    if (asks && !vol_witness_admit(transfer)) {
+        return false;
+    }
+    if (!vol_parents_stay(volume)) {
         vol_transfer_wait(transfer, &transfer->volume->sending.unsure, false);
         return false;
     }
@@ -387,8 +401,7 @@ bool vol_parents_pass(struct vol_transfer *transfer, const struct cg_piece *piec
         part.length =
             same_parent(parents->origins[chunk], piece->chunk_offset, piece->length, true, &parent);
     }
-    if (parent == NOWHERE && !transfer->missing && !vol_lease_holds(volume)) {
-        vol_transfer_wait(transfer, &transfer->volume->sending.unsure, false);
+    if (parent == NOWHERE && !transfer->missing && !vol_witness_admit(transfer)) {
         return false;
     }
     if (parent == NOWHERE) {

@@ -48,6 +48,11 @@ static inline bool vol_inherits_at(const struct cg_volume *volume, uint64_t inde
 }
 
 void vol_ancestry_init(struct cg_volume *volume);
+
+// A transfer of VOL_ORIGIN begins or has ended. It counts as IO of the volume, so closing waits.
+void vol_question_begin(struct cg_volume *volume);
+void vol_question_end(struct cg_volume *volume);
+
 // Whether the parents must be there still.
 static inline bool vol_parents_stay(const struct cg_volume *volume) {
     return volume->exclusive || vol_lease_holds(volume);

@@ -12,12 +12,18 @@
 #include "volume/chunks/chunks.h"
 #include "volume/chunks/clone.h"
 #include "volume/chunks/parents.h"
+#include "volume/chunks/preload.h"
+#include "volume/chunks/witness.h"
 #include "volume/loop/client.h"
 
 // One attempt at the metadata servers; repeated while somebody waits.
 #define FETCH_TIMEOUT_NS (2 * CG_NS_PER_S)
 
+// vol_segments_need_mds looks no further into a long trim or block status.
+#define PREDICTED_MAX 64U
+
 static void fetch(struct vol_segment *segment, bool allocate);
+static int take_chunks(struct vol_segment *segment, const struct cg_mds_call *call);
 
 static struct vol_segment *segment_get(struct cg_volume *volume, uint64_t index) {
     assert(index < VOL_SEGMENTS_MAX);
@@ -82,7 +88,8 @@ static bool is_among_holes(const struct cg_volume *volume, uint64_t index) {
 
 static bool is_known(const struct cg_volume *volume, uint64_t index) {
     struct vol_segment *segment = index < volume->map.slots ? volume->map.segments[index] : NULL;
-    return segment != NULL && (segment->state != VOL_SEGMENT_UNKNOWN || segment->call);
+    return segment != NULL &&
+           (segment->state != VOL_SEGMENT_UNKNOWN || segment->call || segment->emptied);
 }
 
 uint64_t vol_segment_holes_end(struct vol_transfer *transfer, uint64_t index) {
@@ -105,28 +112,65 @@ uint64_t vol_segment_holes_end(struct vol_transfer *transfer, uint64_t index) {
     return end;
 }
 
-enum vol_found vol_segment_find(struct vol_transfer *transfer, uint64_t chunk_index,
-                                struct vol_segment **segment_out) {
-    struct cg_volume *volume = transfer->volume;
-    uint64_t index = chunk_index / volume->chunks_per_segment;
-    struct vol_segment *segment = index < volume->map.slots ? volume->map.segments[index] : NULL;
-    if (!is_known(volume, index) && is_among_holes(volume, index) && !allocates(transfer, index)) {
-        return VOL_FOUND_HOLE;
+static void take_preloaded_holes(struct cg_volume *volume, uint64_t index) {
+    uint64_t end = vol_preload_holes_end(volume, index);
+    if (end > index) {
+        volume->map.holes_first = index;
+        volume->map.holes_end = end;
     }
-    if (segment == NULL) {
-        segment = segment_get(volume, index);
-        if (segment == NULL) {
-            return VOL_FOUND_ERROR;
+}
+
+// A preloaded hole stays true until the segment is ready, because nothing is written before. But
+// chunks are not taken while a call is in flight, whose older answer would replace them.
+static void take_preloaded(struct vol_segment *segment) {
+    struct cg_mds_call answer = {0};
+    if (vol_preload_answer(segment->volume, segment->index, &answer)) {
+        if (answer.chunks == NULL && vol_parents_take(segment, &answer) == 0) {
+            segment->state = VOL_SEGMENT_HOLE;
+        } else if (answer.chunks != NULL && segment->call == NULL &&
+                   take_chunks(segment, &answer) == 0) {
+            segment->state = VOL_SEGMENT_READY;
         }
     }
+    cg_mds_call_free(&answer);
+}
+
+// As vol_segment_find, but only returns VOL_FOUND_WAIT, with the segment, if it takes the MDS.
+static enum vol_found look_up(const struct vol_transfer *transfer, uint64_t index,
+                              struct vol_segment **segment_out) {
+    struct cg_volume *volume = transfer->volume;
+    if (!is_known(volume, index) && !allocates(transfer, index)) {
+        if (!is_among_holes(volume, index)) {
+            take_preloaded_holes(volume, index);
+        }
+        if (is_among_holes(volume, index)) {
+            return VOL_FOUND_HOLE;
+        }
+    }
+    struct vol_segment *segment = segment_get(volume, index);
+    if (segment == NULL) {
+        return VOL_FOUND_ERROR;
+    }
+    *segment_out = segment;
+    if (segment->state == VOL_SEGMENT_UNKNOWN && !segment->emptied) {
+        take_preloaded(segment);
+    }
     if (segment->state == VOL_SEGMENT_READY) {
-        *segment_out = segment;
         return VOL_FOUND_CHUNK;
     }
-    if (is_hole(segment) && !allocates(transfer, segment->index)) {
-        *segment_out = segment;
-        return VOL_FOUND_HOLE;
+    // Whether or not the deallocation took effect, the segment has no data. It may have changes.
+    bool empty = is_hole(segment) || (segment->emptied && !transfer->changes);
+    return empty && !allocates(transfer, index) ? VOL_FOUND_HOLE : VOL_FOUND_WAIT;
+}
+
+enum vol_found vol_segment_find(struct vol_transfer *transfer, uint64_t chunk_index,
+                                struct vol_segment **segment_out) {
+    uint64_t index = chunk_index / transfer->volume->chunks_per_segment;
+    enum vol_found found = look_up(transfer, index, segment_out);
+    if (found != VOL_FOUND_WAIT) {
+        return found;
     }
+    struct vol_segment *segment = *segment_out;
     vol_transfer_wait(transfer, &segment->waiters, false);
     if (!transfer->waiting) {
         return VOL_FOUND_ERROR;
@@ -135,6 +179,36 @@ enum vol_found vol_segment_find(struct vol_transfer *transfer, uint64_t chunk_in
         fetch(segment, allocates(transfer, segment->index));
     }
     return VOL_FOUND_WAIT;
+}
+
+static bool segment_needs_mds(const struct vol_transfer *transfer, uint64_t index) {
+    const struct cg_volume *volume = transfer->volume;
+    struct vol_segment *segment = NULL;
+    enum vol_found found = look_up(transfer, index, &segment);
+    return found == VOL_FOUND_WAIT ||
+           (found == VOL_FOUND_HOLE && !vol_witness_confirms(volume) && !vol_lease_holds(volume));
+}
+
+bool vol_segments_need_mds(struct cg_volume *volume, const struct cg_io *io) {
+    const struct vol_transfer transfer = {
+        .volume = volume,
+        .kind = vol_io_kind(volume, io),
+        .no_hole = (io->flags & CG_IO_NO_HOLE) != 0,
+        .changes = io->op == CG_OP_CHANGES,
+    };
+    // A stripe goes through a whole row of chunks.
+    uint64_t row = volume->layout.stripe_count != 0 ? volume->layout.stripe_count : 1;
+    uint64_t row_bytes = row * volume->layout.chunk_size;
+    uint64_t first = io->offset / row_bytes * row / volume->chunks_per_segment;
+    uint64_t last_chunk = (io->offset + io->length - 1) / row_bytes * row + row - 1;
+    uint64_t last = last_chunk / volume->chunks_per_segment;
+    for (uint64_t index = first;
+         index <= last && index < first + PREDICTED_MAX && index < VOL_SEGMENTS_MAX; index++) {
+        if (segment_needs_mds(&transfer, index)) {
+            return true;
+        }
+    }
+    return false;
 }
 
 void vol_segment_wake(struct vol_segment *segment) {
@@ -381,6 +455,7 @@ void vol_segments_forget(struct cg_volume *volume) {
         }
     }
     volume->map.holes_end = 0;
+    vol_preload_restart(volume);
 }
 
 void vol_segments_stop(struct cg_volume *volume) {

@@ -7,6 +7,7 @@
 #include "volume/chunks/chunks.h"
 #include "volume/chunks/clone.h"
 #include "volume/chunks/parents.h"
+#include "volume/chunks/witness.h"
 
 // The longest piece that one request may carry.
 static uint32_t piece_max(const struct vol_transfer *transfer) {
@@ -118,9 +119,7 @@ static bool pass_unallocated(struct vol_transfer *transfer, const struct cg_piec
     if (segment != NULL && vol_inherits(segment) && !transfer->changes) {
         return vol_parents_pass(transfer, piece, segment);
     }
-    if (!vol_lease_holds(volume)) {
-        // Another owner may have written there since, or the volume may be gone.
-        vol_transfer_wait(transfer, &volume->sending.unsure, false);
+    if (!vol_witness_admit(transfer)) {
         return false;
     }
     vol_transfer_pass_hole(transfer, hole_length(transfer, piece));
@@ -138,7 +137,7 @@ bool vol_chunks_submit(struct vol_transfer *transfer) {
         return false;
     }
     if (transfer->kind == VOL_ORIGIN) {
-        return vol_origin_ask(transfer);
+        return transfer->witness ? vol_witness_submit(transfer) : vol_origin_ask(transfer);
     }
     struct cg_piece piece;
     cg_split_next(&volume->layout, transfer->offset + transfer->cursor,
@@ -238,7 +237,7 @@ void vol_transfer_request_done(struct vol_transfer *transfer, struct vol_request
                                int result) {
     if (transfer->kind == VOL_BLOCK_STATUS && result == 0) {
         result = take_status(transfer, request);
-    } else if (transfer->kind == VOL_ORIGIN && result == 0) {
+    } else if (transfer->kind == VOL_ORIGIN && !transfer->witness && result == 0) {
         result = vol_origin_take(transfer, request);
     }
     transfer->pending--;

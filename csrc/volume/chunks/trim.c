@@ -147,6 +147,7 @@ static bool give_back(struct vol_segment *segment) {
     struct cg_mds_call *call = &holder->mds;
     segment->call = call;
     segment->state = VOL_SEGMENT_RETURNING;
+    segment->emptied = volume->native; // on CurveBS, vol_trim_whole leaves the data in place
     volume->map.returns++;
     vol_local_forget(segment);
     call->mds = &volume->client->mds;

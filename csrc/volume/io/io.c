@@ -97,7 +97,7 @@ static void on_transferred(struct vol_transfer *transfer) {
     vol_io_end(CG_CONTAINER_OF(transfer, struct vol_io, transfer), transfer->error);
 }
 
-static enum vol_kind plain_kind(const struct cg_volume *volume, const struct cg_io *io) {
+enum vol_kind vol_io_kind(const struct cg_volume *volume, const struct cg_io *io) {
     switch (io->op) {
     case CG_OP_WRITE:
         return VOL_WRITE;
@@ -235,7 +235,7 @@ static void vol_io_start(struct vol_io *state) {
     transfer->length = io->length;
     transfer->iov = io->iov;
     transfer->iovcnt = io->iovcnt;
-    transfer->kind = plain_kind(volume, io);
+    transfer->kind = vol_io_kind(volume, io);
     transfer->no_hole = (io->flags & CG_IO_NO_HOLE) != 0;
     transfer->changes = io->op == CG_OP_CHANGES;
     transfer->buffered =

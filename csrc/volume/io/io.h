@@ -10,6 +10,9 @@
 // Begins an IO on the reactor's thread.
 void vol_io_begin(struct cg_volume *volume, struct cg_io *io);
 
+// The kind of transfer that does the IO.
+enum vol_kind vol_io_kind(const struct cg_volume *volume, const struct cg_io *io);
+
 // Fails all IO with vol_io_error, without waiting for any server.
 void vol_io_fail_all(struct cg_volume *volume);
 

@@ -8,6 +8,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "volume/outage.h"
+
 struct cg_mds_call;
 struct cg_mds_file;
 struct cg_volume;
@@ -55,6 +57,10 @@ struct vol_engine {
     void (*resume)(struct cg_volume *volume);
     // Ends those requests of the transfer that cannot take effect, in the next iteration.
     void (*withdraw)(struct vol_transfer *transfer);
+    // Whether the IO would wait for the MDS, as far as the engine knows.
+    bool (*needs_mds)(struct cg_volume *volume, const struct cg_io *io);
+    // cg_volume_probe_storage.
+    enum cg_storage_state (*probe)(struct cg_volume *volume);
     // Reads without a request: 0 or -EAGAIN. `may_wait`: briefly, for a disk. Any thread.
     int (*read_now)(struct cg_volume *volume, void *data, uint64_t length, uint64_t offset,
                     bool may_wait);

@@ -10,7 +10,8 @@
 #include "volume/loop/volume.h"
 
 // At high rates, one wake-up starts several requests.
-#define WAIT_MIN_NS CG_NS_PER_MS
+#define WAIT_MIN_NS   CG_NS_PER_MS
+#define HELD_CHECK_NS (100 * CG_NS_PER_MS)
 
 static struct vol_io *io_at(struct cg_list *node) {
     return CG_CONTAINER_OF(CG_CONTAINER_OF(node, struct vol_transfer, node), struct vol_io,
@@ -120,7 +121,10 @@ static bool curvebs_throttle_enabled(void) {
     return true;
 }
 
-void vol_throttle_init(struct cg_volume *volume, void (*expect_change)(struct cg_volume *volume)) {
+void vol_throttle_init(struct cg_volume *volume, void (*expect_change)(struct cg_volume *volume),
+                       void (*call_mds)(struct cg_volume *volume)) {
+    volume->throttle.call_mds = call_mds;
+    cg_list_init(&volume->throttle.held);
     volume->throttle.expect_change = expect_change;
     volume->throttle.on_curvebs = curvebs_throttle_enabled();
     cg_list_init(&volume->throttle.queues[CG_DIRECTION_READ]);
@@ -194,8 +198,62 @@ void vol_throttle_submit(struct vol_io *io) {
     }
 }
 
-void cg_volume_admit(struct cg_volume *volume, struct cg_io *io) {
+// ---- Admission
+
+static bool must_hold(struct cg_volume *volume, const struct cg_io *io) {
+    return cg_volume_mds_is_down(volume) && !volume->throttle.lifted && cg_io_needs_mds(volume, io);
+}
+
+static void check_held(struct cg_volume *volume);
+
+static void on_held_time(struct cg_timer *timer) {
+    check_held(CG_CONTAINER_OF(timer, struct cg_volume, throttle.held_timer));
+}
+
+static bool watch_held(struct cg_volume *volume) {
+    struct cg_timer *timer = &volume->throttle.held_timer;
+    if (cg_timer_armed(timer)) {
+        return true;
+    }
+    volume->throttle.call_mds(volume);
+    timer->fire = on_held_time;
+    uint64_t at = cg_reactor_now(volume->reactor) + HELD_CHECK_NS;
+    return cg_timer_arm(volume->reactor, timer, at) == 0;
+}
+
+// Passes a held admission on to the limiter. The IO keeps what is left of its timeout.
+static void end_hold(struct cg_volume *volume, struct vol_io *state) {
+    struct cg_io *io = vol_io_public(state);
+    uint64_t now = cg_reactor_now(volume->reactor);
+    uint64_t deadline = state->transfer.deadline_ns;
+    io->timeout_ms = now + CG_NS_PER_MS < deadline ? (deadline - now) / CG_NS_PER_MS : 1;
+    state->began_ns = now; // it has not waited for a limit yet
     if (is_free(io) || vol_io_error(volume) != 0) {
+        release(volume, state, 0);
+    } else {
+        cg_list_remove(&state->transfer.node);
+        enqueue(volume, state);
+    }
+}
+
+static void check_held(struct cg_volume *volume) {
+    struct cg_list *held = &volume->throttle.held;
+    uint64_t now = cg_reactor_now(volume->reactor);
+    cg_timer_disarm(&volume->throttle.held_timer);
+    CG_LIST_FOREACH_SAFE (node, following, held) {
+        struct vol_io *state = io_at(node);
+        if (now >= state->transfer.deadline_ns || !must_hold(volume, vol_io_public(state))) {
+            end_hold(volume, state);
+        }
+    }
+    while (!cg_list_empty(held) && !watch_held(volume)) {
+        end_hold(volume, io_at(held->next));
+    }
+}
+
+void cg_volume_admit(struct cg_volume *volume, struct cg_io *io) {
+    bool held = must_hold(volume, io) && watch_held(volume);
+    if (!held && (is_free(io) || vol_io_error(volume) != 0)) {
         io->done(io);
         return;
     }
@@ -205,7 +263,13 @@ void cg_volume_admit(struct cg_volume *volume, struct cg_io *io) {
     state->transfer.admission = true;
     io->since = state->began_ns = cg_reactor_now(volume->reactor);
     cg_count(&volume->metrics.inflight, 1);
-    enqueue(volume, state);
+    if (held) {
+        state->transfer.delayed = true;
+        state->transfer.deadline_ns = state->began_ns + volume->io_timeout_ns;
+        cg_list_push_back(&volume->throttle.held, &state->transfer.node);
+    } else {
+        enqueue(volume, state);
+    }
 }
 
 void cg_volume_admit_cancel(struct cg_volume *volume, struct cg_io *io) {
@@ -238,6 +302,7 @@ void vol_throttle_fail(struct cg_volume *volume, int error) {
 
 void cg_volume_lift_limits(struct cg_volume *volume) {
     volume->throttle.lifted = true;
+    check_held(volume);
     run(volume);
 }
 

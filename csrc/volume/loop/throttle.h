@@ -3,6 +3,8 @@
 // Holds IO back until the volume's limits (limiter.h) let it start. A waiting IO has no deadline,
 // range lock or sequence number yet, so it delays neither a snapshot nor other IO, and it cannot
 // time out. Only the reactor's thread calls these functions.
+//
+// While the MDS is down, cg_volume_admit first holds back the requests that need it.
 #ifndef CG_VOLUME_THROTTLE_H
 #define CG_VOLUME_THROTTLE_H
 
@@ -27,10 +29,15 @@ struct vol_throttle {
     struct cg_timer timer;
     struct cg_limiter limiter;
     void (*expect_change)(struct cg_volume *volume);
+    struct cg_list held; // vol_transfer: admissions that wait for the MDS
+    struct cg_timer held_timer;
+    void (*call_mds)(struct cg_volume *volume);
 };
 
 // `expect_change` is called when a change begins to wait on a volume that is not yet taken over.
-void vol_throttle_init(struct cg_volume *volume, void (*expect_change)(struct cg_volume *volume));
+// `call_mds` sends any request to the MDS, whose answer shows that it is back.
+void vol_throttle_init(struct cg_volume *volume, void (*expect_change)(struct cg_volume *volume),
+                       void (*call_mds)(struct cg_volume *volume));
 
 // Applies the limits that the metadata server reports, also to IO that is waiting.
 void vol_throttle_learn(struct cg_volume *volume, const struct cg_mds_file *file);

@@ -42,6 +42,7 @@ struct vol_transfer;
 struct vol_request;
 struct vol_segment;
 struct vol_clone;
+struct vol_copyset;
 struct vol_io;
 struct vol_more;
 struct vol_state_call;
@@ -57,7 +58,7 @@ enum vol_kind {
     VOL_TRIM,
     VOL_COMPARE_AND_WRITE,
     VOL_BLOCK_STATUS,
-    VOL_ORIGIN, // a parent's map of a chunk (parents.c)
+    VOL_ORIGIN, // a parent's map of a chunk (parents.c), or a question to the witness
 };
 
 static inline bool vol_kind_changes(enum vol_kind kind) {
@@ -81,16 +82,18 @@ struct vol_transfer {
     uint8_t view;     // the volume's when its IO began
     bool waiting : 1; // on a list
     bool no_hole : 1;
-    bool buffered : 1;     // `iov` is that of a cg_buffered (home.h)
-    bool trims : 1;        // zeros are written where the store has no trim
-    bool only_missing : 1; // WRITE: what the volume has itself stays as it is
-    bool missing : 1;      // READ: what a clone's chunk lacks
-    bool changes : 1;      // BLOCK_STATUS: it is CG_OP_CHANGES
-    bool again : 1;        // READ: from the beginning, when all has ended
-    bool delayed : 1;      // it waits for the volume's limits
-    bool admission : 1;    // it only waits for them (cg_volume_admit)
-    bool withdrawn : 1;    // it changes data, and must make no further request
-    uint64_t segment_kept; // 1 + the index of the one that was not given back to it
+    bool buffered : 1;        // `iov` is that of a cg_buffered (home.h)
+    bool trims : 1;           // zeros are written where the store has no trim
+    bool only_missing : 1;    // WRITE: what the volume has itself stays as it is
+    bool missing : 1;         // READ: what a clone's chunk lacks
+    bool changes : 1;         // BLOCK_STATUS: it is CG_OP_CHANGES
+    bool again : 1;           // READ: from the beginning, when all has ended
+    bool delayed : 1;         // it waits for the volume's limits
+    bool admission : 1;       // it only waits for them (cg_volume_admit)
+    bool withdrawn : 1;       // it changes data, and must make no further request
+    bool witness : 1;         // it asks the witness, and needs no lease
+    bool holes_confirmed : 1; // by a request that was sent after the transfer began
+    uint64_t segment_kept;    // 1 + the index of the one that was not given back to it
     void (*done)(struct vol_transfer *transfer);
     union {
         void *owner; // for `done`
@@ -315,6 +318,37 @@ struct vol_map {
     bool kept;        // none is given back: the session is being passed on
 };
 
+// preload.h. Zeroed at first.
+struct vol_preload {
+    struct cg_mds_listed *segments; // by index
+    uint32_t count;
+    uint32_t end; // all segments below this index are listed
+    size_t bytes;
+    uint32_t sessions; // shared.sessions when loading began
+    bool full;         // the rest does not fit
+    bool rested;       // the pause before the next page is over
+    bool warned;
+    uint32_t *copyset_ids; // of `call`
+    struct cg_mds_call call;
+    struct cg_timer timer;
+};
+
+// witness.h
+struct vol_witness {
+    struct vol_copyset *copyset; // NULL: the MDS has named none
+    struct vol_segment *segment; // holds the chunk that is asked for
+    struct cg_list this_round;   // transfers that the next answer confirms
+    struct cg_list next_round;
+    struct vol_transfer transfer;
+    bool asking;           // `transfer` is in progress
+    bool asked_this_round; // and began in this round
+    bool failed;           // the last one did
+    uint64_t asked_ns;
+    uint64_t answered_ns;
+    struct cg_mds_call call;
+    struct cg_timer timer;
+};
+
 // io.c, merge.c: who has which range.
 struct vol_merging {
     struct cg_range_lock ranges;
@@ -383,6 +417,8 @@ struct cg_volume {
     struct vol_sending sending;
     struct vol_merging merging;
     struct vol_map map;
+    struct vol_preload preload;
+    struct vol_witness witness;
     struct cg_list copysets[VOL_COPYSET_BUCKETS];
     struct vol_lease lease;
     struct vol_access access;
@@ -425,9 +461,10 @@ static inline bool vol_reads_need_lease(const struct cg_volume *volume) {
 
 // Whether IO may go on. Data that is in one of our chunkservers needs no lease: they refuse who is
 // not the owner any more, and a chunk's id never comes again. What is *not* there needs it
-// ("unsure" above), CurveBS needs it, and so does who acts by the shared state without writing the
-// volume: others change that without us when our lease has run out. Who writes it they have to take
-// it from first. See docs/internals/decisions/0021-leases.md.
+// or a confirmation (chunks/witness.h). CurveBS needs it, and so does a client that acts by the
+// shared state without writing the volume: others change the state without that client once its
+// lease has expired, but have to take the volume over from its writer. See
+// docs/internals/decisions/0021-leases.md.
 static inline bool vol_may_go_on(const struct cg_volume *volume) {
     bool needs_lease = !volume->native || vol_reads_need_lease(volume) ||
                        (volume->shared.follows && !volume->exclusive);

@@ -87,7 +87,7 @@ static bool transfer_admit(struct vol_transfer *transfer) {
         transfer->error = -ECANCELED;
         return false;
     }
-    if (!vol_may_go_on(volume)) {
+    if (!vol_may_go_on(volume) && !transfer->witness) {
         vol_transfer_wait(transfer, &volume->sending.queue, true);
         return false;
     }

@@ -252,6 +252,7 @@ static void record_failure(struct cg_mds_call *call, int status) {
 static void after_failure(struct cg_mds_call *call, int status) {
     struct cg_mds *mds = call->mds;
     record_failure(call, status);
+    mds->down = true;
     if (status == -ETIMEDOUT && mds->heard_ns[call->server] < call->sent_ns) {
         // After an outage TCP sends again ever more rarely; a new connection does not wait for it.
         cg_channel_disconnect(mds->channels[call->server], -ECONNRESET);
@@ -303,7 +304,8 @@ static void on_reply(struct cg_rpc_call *rpc) {
     if (status == 0 || status == -EREMOTEIO) {
         call->mds->heard_ns[call->server] = cg_reactor_now(call->mds->reactor);
     }
-    if (status == -EREMOTEIO && (cg_mds_is_state(call->op) || call->op == CG_MDS_WATCH) &&
+    if (status == -EREMOTEIO &&
+        (cg_mds_is_state(call->op) || call->op == CG_MDS_WATCH || call->op == CG_MDS_MAP) &&
         (rpc->error_code == CG_RPC_ENOMETHOD || rpc->error_code == CG_RPC_ENOSERVICE)) {
         finish(call, -ENOTSUP);
         return;
@@ -319,6 +321,7 @@ static void on_reply(struct cg_rpc_call *rpc) {
         status = cg_mds_decode(call, rpc->reply, rpc->reply_length);
         if (status == 0) {
             snprintf(call->last_text, sizeof(call->last_text), "%s", rpc->error_text);
+            call->mds->down = false;
             finish(call, 0);
             return;
         }
@@ -397,6 +400,9 @@ void cg_mds_call_free(struct cg_mds_call *call) {
     free(call->clone_source);
     free(call->source_segments);
     free(call->entries);
+    cg_mds_listed_free(call->page.segments, call->page.count);
+    call->page.segments = NULL;
+    call->page.count = 0;
     free(call->link);
     call->link = NULL;
     free(call->ticket);

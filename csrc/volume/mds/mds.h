@@ -27,6 +27,7 @@
 #define CG_MDS_NAME_MAX     255U       // bytes of a name in a folder
 #define CG_MDS_PARENTS_MAX  120U       // snapshots that a clone's data may be in
 #define CG_MDS_WRITERS_MAX  8U         // FileInfo.writers
+#define CG_MDS_PAGE_MAX     4096U      // segments in a page of the segment map
 #define CG_MDS_TICKET_MAX   2048U      // bytes
 
 // The servers, and who we are to them. One per client.
@@ -38,6 +39,7 @@ struct cg_mds {
     struct cg_identity *identity;                // the client's; NULL: plain TCP
     unsigned count;
     unsigned current;
+    bool down;        // a try has failed since the last answer
     uint64_t cluster; // that the open volumes are of; other clusters' servers are not listened to
     char *owner;
     char *root_password; // NULL: not root
@@ -60,6 +62,7 @@ enum cg_mds_op {
     CG_MDS_RAISE_EPOCH,
     CG_MDS_WATCH,
     CG_MDS_SEGMENT,
+    CG_MDS_MAP,
     CG_MDS_DEALLOCATE,
     CG_MDS_PEERS,
     CG_MDS_LIST,
@@ -152,6 +155,38 @@ struct cg_mds_parent {
     uint32_t chunk_count;
 };
 
+// ListedSegment.
+struct cg_mds_listed {
+    uint32_t index;
+    uint32_t pool;
+    uint64_t first_chunk;
+    uint64_t file_id;
+    uint64_t snapshot; // 0: the segment is the volume's own
+    uint32_t first_copyset;
+    uint32_t spread;
+    uint32_t copyset_count;
+    uint32_t chunk_count;
+    uint32_t *copysets; // NULL: they follow from first_copyset and spread
+    uint64_t *chunks;   // NULL: they count up from first_chunk
+};
+
+// Frees an array and the arrays of its elements.
+void cg_mds_listed_free(struct cg_mds_listed *segments, uint32_t count);
+
+// ListSegmentsRequest and ListSegmentsResponse.
+struct cg_mds_page {
+    uint32_t first;
+    uint32_t limit;
+
+    // The answer.
+    uint32_t end;
+    bool last;
+    uint32_t witness_pool;
+    uint32_t witness_copyset;       // 0: none
+    struct cg_mds_listed *segments; // released by cg_mds_call_free
+    uint32_t count;
+};
+
 // A chunkserver: where replicas name it, and where clients reach it ("ip:port" each).
 struct cg_mds_server {
     uint32_t copyset_id; // PEERS
@@ -176,7 +211,7 @@ struct cg_mds_call {
     uint64_t opened_id;       // with a session, and OPEN after one: the volume's ID; 0: not sent
     const char *session_id;   // all but OPEN, INFO, PEERS; "": none
     uint64_t offset;          // SEGMENT, DEALLOCATE
-    uint64_t epoch;           // SEGMENT, DEALLOCATE, STATE_GET, STATE_SET: sent when not 0; WATCH
+    uint64_t epoch;           // SEGMENT, MAP, DEALLOCATE, STATE_*: sent when not 0; WATCH
     bool reads;               // WATCH: `read_epoch` is sent
     uint64_t read_epoch;      // WATCH: see WatchFileRequest
     bool allocate;            // SEGMENT
@@ -199,12 +234,13 @@ struct cg_mds_call {
     uint32_t copyset_count;
     const char *after;          // LIST: a page behind this name; NULL: from the first one on
     struct cg_mds_state *state; // STATE_*
+    struct cg_mds_page page;    // MAP
 
     const struct vol_metrics *metrics; // REFRESH, WATCH, CLOSE: to report; may be NULL
     struct cg_mds_link_update update;  // UPDATE_LINK
     // 0: answered, see `status`; last_text may say what the server has against it. -ETIMEDOUT: see
-    // last_error and last_text for what went wrong. -ENOTSUP: STATE_* or WATCH, and the server has
-    // no such method. -EACCES: the identity is refused, and last_text says why.
+    // last_error and last_text for what went wrong. -ENOTSUP: STATE_*, WATCH or MAP, and the server
+    // has no such method. -EACCES: the identity is refused, and last_text says why.
     void (*done)(struct cg_mds_call *call, int result);
 
     // The answer.

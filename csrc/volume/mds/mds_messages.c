@@ -287,6 +287,8 @@ int cg_mds_send(struct cg_mds_call *call, struct cg_channel *channel) {
         return send_watch(call, channel, date, signature);
     case CG_MDS_SEGMENT:
         return send_segment(call, channel, date, signature);
+    case CG_MDS_MAP:
+        return cg_mds_send_map(call, channel, date, signature);
     case CG_MDS_DEALLOCATE:
         return send_deallocate(call, channel, date, signature);
     case CG_MDS_PEERS:
@@ -328,13 +330,12 @@ static pb_callback_t bytes_field(struct bytes_target *target) {
     return (pb_callback_t){.funcs.decode = decode_bytes, .arg = target};
 }
 
-// Grows an array to hold one more; NULL when the limit or memory is exhausted.
-static void *append(void *array, uint32_t *count, uint32_t limit, size_t size) {
-    if (*count == limit) {
+void *cg_mds_append(void *array, uint32_t count, uint32_t limit, size_t size) {
+    if (count == limit) {
         return NULL;
     }
-    if ((*count & (*count - 1)) == 0) {
-        size_t capacity = *count == 0 ? 1 : (size_t)*count * 2;
+    if ((count & (count - 1)) == 0) {
+        size_t capacity = count == 0 ? 1 : (size_t)count * 2;
         array = realloc(array, capacity * size);
     }
     return array;
@@ -353,7 +354,7 @@ static bool decode_chunk(pb_istream_t *stream, const pb_field_t *field, void **a
         return false;
     }
     struct cg_mds_chunk *grown =
-        append(*list->chunks, list->count, CG_MDS_CHUNKS_MAX, sizeof(*grown));
+        cg_mds_append(*list->chunks, *list->count, CG_MDS_CHUNKS_MAX, sizeof(*grown));
     if (grown == NULL) {
         return false;
     }
@@ -366,8 +367,8 @@ static bool decode_chunk(pb_istream_t *stream, const pb_field_t *field, void **a
 static bool decode_parent(pb_istream_t *stream, const pb_field_t *field, void **arg) {
     (void)field;
     struct cg_mds_call *call = *arg;
-    void *grown =
-        append(call->parents, &call->parent_count, CG_MDS_PARENTS_MAX, sizeof(*call->parents));
+    void *grown = cg_mds_append(call->parents, call->parent_count, CG_MDS_PARENTS_MAX,
+                                sizeof(*call->parents));
     if (grown == NULL) {
         return false;
     }
@@ -407,8 +408,8 @@ static bool decode_server(pb_istream_t *stream, const pb_field_t *field, void **
     if (!pb_decode(stream, curve_mds_topology_ChunkServerLocation_fields, &m)) {
         return false;
     }
-    void *grown =
-        append(call->servers, &call->server_count, CG_MDS_SERVERS_TOLD, sizeof(*call->servers));
+    void *grown = cg_mds_append(call->servers, call->server_count, CG_MDS_SERVERS_TOLD,
+                                sizeof(*call->servers));
     if (grown == NULL) {
         return false;
     }
@@ -496,8 +497,8 @@ static bool decode_source_segment(pb_istream_t *stream, const pb_field_t *field,
     if (!pb_decode_varint(stream, &offset)) {
         return false;
     }
-    void *grown = append(call->source_segments, &call->source_segment_count, CG_MDS_SOURCE_MAX,
-                         sizeof(*call->source_segments));
+    void *grown = cg_mds_append(call->source_segments, call->source_segment_count,
+                                CG_MDS_SOURCE_MAX, sizeof(*call->source_segments));
     if (grown == NULL) {
         return false;
     }
@@ -674,7 +675,7 @@ static bool decode_entry(pb_istream_t *stream, const pb_field_t *field, void **a
     entry.deleting = m.has_fileStatus && m.fileStatus == curve_mds_FileStatus_kFileDeleting;
     entry.suspect = m.has_suspect && m.suspect;
     void *grown =
-        append(call->entries, &call->entry_count, CG_MDS_ENTRIES_MAX, sizeof(*call->entries));
+        cg_mds_append(call->entries, call->entry_count, CG_MDS_ENTRIES_MAX, sizeof(*call->entries));
     if (grown == NULL) {
         return false;
     }
@@ -742,6 +743,8 @@ int cg_mds_decode(struct cg_mds_call *call, const uint8_t *bytes, size_t length)
         return decode_watch(call, &stream);
     case CG_MDS_SEGMENT:
         return decode_segment(call, &stream);
+    case CG_MDS_MAP:
+        return cg_mds_decode_map(call, &stream);
     case CG_MDS_DEALLOCATE:
         return decode_deallocate(call, &stream);
     case CG_MDS_PEERS:

@@ -13,6 +13,9 @@
 // A string to be encoded; it stays valid until then.
 pb_callback_t cg_mds_text_field(const char *text);
 
+// Grows an array of `count` elements to hold one more. NULL when the limit or memory is exhausted.
+void *cg_mds_append(void *array, uint32_t count, uint32_t limit, size_t size);
+
 // Says which program this is. What it fills in stays valid.
 void cg_mds_describe_process(curve_mds_ClientProcess *out);
 
@@ -28,5 +31,10 @@ int cg_mds_decode_state(struct cg_mds_call *call, pb_istream_t *stream);
 int cg_mds_send_link(struct cg_mds_call *call, struct cg_channel *channel, uint64_t date,
                      const char *signature);
 int cg_mds_decode_link(struct cg_mds_call *call, pb_istream_t *stream);
+
+// mds_map_messages.c: the same for MAP.
+int cg_mds_send_map(struct cg_mds_call *call, struct cg_channel *channel, uint64_t date,
+                    const char *signature);
+int cg_mds_decode_map(struct cg_mds_call *call, pb_istream_t *stream);
 
 #endif

@@ -50,7 +50,7 @@ int vol_create(struct cg_client *client, const struct cg_volume_options *options
     cg_list_init(&volume->sending.unsure);
     cg_list_init(&volume->snapshots.waiting);
     cg_list_init(&volume->first_write.waiting);
-    vol_throttle_init(volume, vol_first_write_expect);
+    vol_throttle_init(volume, vol_first_write_expect, vol_session_refresh_now);
     volume->metrics.size = &volume->size;
     cg_list_init(&volume->shared.calls);
     cg_range_lock_init(&volume->merging.ranges);

@@ -126,6 +126,7 @@ static void take_total(struct total *total, const struct vol_shown *shown) {
     CG_LIST_FOREACH (node, &shown->openings) {
         struct vol_metrics *metrics = CG_CONTAINER_OF(node, struct vol_metrics, node);
         merge(&total->metrics, metrics);
+        cg_count(&total->metrics.map_incomplete, get(&metrics->map_incomplete));
         total->size = atomic_load_explicit(metrics->size, memory_order_relaxed);
         for (unsigned kind = 0; kind < CG_LIMIT_KINDS; kind++) {
             total->limits[kind] = get(&metrics->limits[kind]);
@@ -180,6 +181,8 @@ static const struct metric {
     METRIC("limit_write_bandwidth_bytes", "Limit on bytes written per second; 0: none.",
            limits[CG_LIMIT_WRITE_BYTES]),
     METRIC("delayed_operations_total", "IO operations that waited for a limit.", metrics.delayed),
+    METRIC("incomplete_maps", "Open handles that have not loaded the whole segment map.",
+           metrics.map_incomplete),
 #undef METRIC
 };
 

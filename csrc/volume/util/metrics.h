@@ -23,6 +23,7 @@ struct vol_metrics {
     _Atomic uint64_t requests, retries, redirects, timeouts, overloads, inflight;
     _Atomic uint64_t served_requests;   // by a chunkserver, as it said last: not a count of ours
     _Atomic uint64_t delayed, delay_ns; // IO that has waited for a limit
+    _Atomic uint64_t map_incomplete;    // 1: the segment map is not loaded
     _Atomic uint64_t limits[CG_LIMIT_KINDS]; // per second; 0: none
     // Any thread counts these: reads that a caller did by itself, at once, and all that needed no
     // request.

@@ -1,0 +1,30 @@
+// SPDX-License-Identifier: BSD-3-Clause
+//
+// Loads a volume's whole segment map and the addresses of its copysets in the background, so that
+// IO does not need the MDS to find them. See docs/internals/decisions/0090-mds-outages.md.
+//
+// The map is kept in the compact form of its pages. segment.c expands a segment at its first use,
+// and what it has learned since then takes precedence.
+#ifndef CG_VOLUME_CHUNKS_PRELOAD_H
+#define CG_VOLUME_CHUNKS_PRELOAD_H
+
+#include "volume/chunks/chunks.h"
+
+// Discards what was loaded, and starts again in the next iteration. Does nothing on CurveBS.
+void vol_preload_restart(struct cg_volume *volume);
+
+// Call it when the lease or the session may have changed.
+void vol_preload_check_session(struct cg_volume *volume);
+
+void vol_preload_stop(struct cg_volume *volume);
+
+// If neither the volume nor a parent has the segment `index`, the index of the next segment that
+// may exist. Otherwise, or if that is unknown, `index`. Only the exclusive writer can know it.
+uint64_t vol_preload_holes_end(const struct cg_volume *volume, uint64_t index);
+
+// Fills a zeroed `answer` as the MDS would for CG_MDS_SEGMENT: its chunks, if the volume has the
+// segment, and its parents. False if the map does not say, or memory is short. In either case the
+// caller frees `answer` with cg_mds_call_free.
+bool vol_preload_answer(const struct cg_volume *volume, uint64_t index, struct cg_mds_call *answer);
+
+#endif
