@@ -298,7 +298,8 @@ void vol_request_send(struct vol_request *request) {
     if (is_over(request)) {
         return;
     }
-    if (request->sent_to != NULL && !vol_may_go_on(volume) && !must_settle(request)) {
+    if (request->sent_to != NULL && !vol_may_go_on(volume) && !must_settle(request) &&
+        !request->transfer->witness) {
         request->paused = wait_on(request, &volume->sending.paused);
         return;
     }
@@ -560,7 +561,8 @@ static void on_success(struct vol_request *request) {
         finish(request, -EIO);
         return;
     }
-    if (vol_reads_need_lease(request->volume) && !vol_lease_holds(request->volume)) {
+    if (vol_reads_need_lease(request->volume) && !vol_lease_holds(request->volume) &&
+        !request->transfer->witness) {
         // The data may have been replaced before it was read.
         request->paused = wait_on(request, &request->volume->sending.paused);
         return;
