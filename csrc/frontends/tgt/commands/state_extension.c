@@ -114,7 +114,7 @@ static uint16_t unreachable_code(const struct bs_lun *lun, const uint8_t *cdb) {
     case 0x5f: // PERSISTENT RESERVE OUT
         return bs_lun_has_peer(lun) ? ASC_UNAVAILABLE : 0;
     default:
-        return bs_lun_has_peer(lun) && alua_access(ALUA_STANDBY, cdb).status != SAM_GOOD
+        return bs_lun_peer_may_help(lun) && alua_access(ALUA_STANDBY, cdb).status != SAM_GOOD
                    ? ASC_UNAVAILABLE
                    : 0;
     }

@@ -12,7 +12,9 @@
 #include "frontends/tgt/lun/pursuit.h"
 #include "frontends/tgt/lun/task_set.h"
 #include "frontends/tgt/scsi/arrival.h"
+#include "frontends/tgt/scsi/limits.h"
 #include "volume/home.h"
+#include "volume/outage.h"
 
 int bs_commands_create(struct bs_lun *lun) {
     cg_list_init(&lun->free_commands);
@@ -91,6 +93,34 @@ static void command_queue_once(struct bs_command *command) {
     }
 }
 
+bool bs_command_needs_mds(const struct bs_command *command) {
+    return command->under_way && cg_io_needs_mds(command->volume, &command->io);
+}
+
+bool bs_mds_waiters_add(struct bs_mds_waiters *waiters, const struct cg_io *io) {
+    uint64_t bytes = io->op == CG_OP_READ || io->op == CG_OP_WRITE ? io->length : 0;
+    if (waiters->count == BS_MDS_WAITERS_MAX || waiters->bytes + bytes > BS_LIMITED_MAX) {
+        return false;
+    }
+    waiters->count++;
+    waiters->bytes += bytes;
+    return true;
+}
+
+static bool command_exceeds_mds_share(const struct bs_command *command) {
+    const struct bs_lun *lun = command->lun;
+    if (!lun->lacks_only_mds || command->queued || !cg_io_needs_mds(lun->volume, &command->io)) {
+        return false;
+    }
+    struct bs_mds_waiters waiters = {0};
+    for (unsigned i = 0; i < BS_SLOTS; i++) {
+        if (lun->commands[i].cmd != NULL && bs_command_needs_mds(&lun->commands[i])) {
+            (void)bs_mds_waiters_add(&waiters, &lun->commands[i].io);
+        }
+    }
+    return !bs_mds_waiters_add(&waiters, &command->io);
+}
+
 void bs_command_submit(struct bs_command *command) {
     struct bs_lun *lun = command->lun;
     struct cg_io *io = &command->io;
@@ -110,6 +140,10 @@ void bs_command_submit(struct bs_command *command) {
     if (io->op == CG_OP_COMPARE_AND_WRITE &&
         bs_outcome_take(lun, command->cmd, io->offset, io->length)) {
         bs_command_end(command, BS_GOOD); // it waited: bs_compare_and_write has looked before
+        return;
+    }
+    if (command_exceeds_mds_share(command)) {
+        bs_command_end(command, (struct bs_status){.status = BS_FULL});
         return;
     }
     io->done = on_done;

@@ -10,6 +10,8 @@
 #define BS_PURSUED_MAX   128U        // given up with IO under way; then no further change is begun
 #define BS_PURSUED_BYTES (64U << 20) // of their data; then neither
 
+#define BS_MDS_WAITERS_MAX (BS_COMMANDS_MAX * 3 / 4) // of them, that wait for an MDS that is down
+
 // All that were running when the pursued ones reached their limit may be given up too.
 #define BS_SLOTS (2 * BS_COMMANDS_MAX + BS_PURSUED_MAX)
 
@@ -68,6 +70,18 @@ static inline bool bs_command_does_io(const struct bs_command *command) {
 // Prevents further IO of a command that does IO. It ends with `status`, possibly inside this call.
 // If all its IO has already been sent, it ends with the result of that IO instead.
 void bs_command_stop(struct bs_command *command, struct bs_status status);
+
+// Whether the command has IO under way that cannot complete without the MDS.
+bool bs_command_needs_mds(const struct bs_command *command);
+
+// Commands that wait for the MDS must leave slots and the target's memory to other commands.
+struct bs_mds_waiters {
+    unsigned count;
+    uint64_t bytes;
+};
+
+// Adds a command's IO to `waiters`, unless their share is used up.
+bool bs_mds_waiters_add(struct bs_mds_waiters *waiters, const struct cg_io *io);
 
 // Whether it changes data.
 static inline bool bs_op_changes(enum cg_op op) {

@@ -121,6 +121,7 @@ static void on_event(void *user, struct cg_volume *volume, enum cg_event event) 
     struct bs_lun *lun = bs_client_lun_of(volume);
     if (lun != NULL && (event == CG_EVENT_PAUSED || event == CG_EVENT_RESUMED)) {
         lun->paused = event == CG_EVENT_PAUSED;
+        lun->paused_ns = cg_now_ns();
         bs_client_watch(lun->client);
     }
 }

@@ -63,6 +63,8 @@ struct bs_lun {
     uint64_t resets_shared;
     uint64_t heard_ns;     // when the store last answered, monotonic
     bool paused;           // the core says that IO waits for the lease
+    uint64_t paused_ns;    // since when, monotonic
+    bool lacks_only_mds;   // the MDS does not respond, but the volume's storage does
     bool out_of_reach;     // the store, as initiators are told
     bool served_elsewhere; // another gateway could serve the volume; an extension says so
     bool active;           // this gateway is active/optimized; an extension says so
@@ -152,6 +154,12 @@ void bs_lun_read_groups(struct bs_lun *lun);
 static inline bool bs_lun_has_peer(const struct bs_lun *lun) {
     return lun->group_count != 1 &&
            (lun->served_elsewhere || (lun->options.read_only && lun->group_count > 1));
+}
+
+// Whether initiators should leave this gateway while it is out of reach. An MDS that it lacks is
+// probably down for its peers too.
+static inline bool bs_lun_peer_may_help(const struct bs_lun *lun) {
+    return bs_lun_has_peer(lun) && !lun->lacks_only_mds;
 }
 
 // One line to tgtd's log with the volume's name in front. Errors on the IO path: at most a line a

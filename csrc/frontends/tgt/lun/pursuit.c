@@ -95,6 +95,10 @@ void bs_pursuit_end(struct bs_command *command) {
     wake(lun);
 }
 
+static bool waits_only_for_mds(const struct bs_command *command) {
+    return command->lun->lacks_only_mds && bs_command_needs_mds(command);
+}
+
 void bs_pursuit_give_up(struct bs_command *command, struct bs_status status) {
     struct bs_lun *lun = command->lun;
     struct scsi_cmd *cmd = command->cmd;
@@ -104,7 +108,9 @@ void bs_pursuit_give_up(struct bs_command *command, struct bs_status status) {
         return;
     }
     // After a timeout, IO that waits for the cluster stays: it shows when the cluster is back.
-    if (status.status == SAM_TASK_ABORTED || cg_io_is_delayed(&command->io)) {
+    // IO that waits only for the MDS would block its range, and in the end all changes.
+    if (status.status == SAM_TASK_ABORTED || cg_io_is_delayed(&command->io) ||
+        waits_only_for_mds(command)) {
         bs_command_stop(command, status);
     }
     command->outcome = bs_outcome_expect(command);
@@ -138,16 +144,21 @@ bool bs_pursuit_check(struct bs_lun *lun) {
         return lun->pursued_count > 0;
     }
     uint64_t now = cg_now_ns();
+    struct bs_mds_waiters waiters = {0};
     for (unsigned i = 0; i < BS_SLOTS; i++) {
         struct bs_command *command = &lun->commands[i];
         if (command->cmd == NULL || command->next == NULL) {
             continue; // free, given up, or without IO
         }
-        if (lun->out_of_reach && bs_lun_has_peer(lun)) {
+        if (lun->out_of_reach && bs_lun_peer_may_help(lun)) {
             bs_pursuit_give_up(command, BS_CHECK(KEY_NOT_READY, ASC_UNAVAILABLE));
         } else if (now >= command->deadline_ns) {
             bs_lun_log(lun, true, "a command failed: the cluster did not respond within %u s",
                        lun->options.timeout_s);
+            bs_pursuit_give_up(command, (struct bs_status){.status = SAM_BUSY});
+        } else if (changes(command) && waits_only_for_mds(command) &&
+                   !bs_mds_waiters_add(&waiters, &command->io)) {
+            // It began before the outage was noticed.
             bs_pursuit_give_up(command, (struct bs_status){.status = SAM_BUSY});
         }
     }

@@ -21,7 +21,8 @@ static inline bool bs_pursuit_none(const struct bs_lun *lun) {
 void bs_pursuit_end(struct bs_command *command);
 
 // Ends a command that does IO with `status` now. IO that is in flight is tracked until it
-// completes. IO that was not sent yet is dropped if the command is aborted or waits for a limit.
+// completes. IO that was not sent yet is dropped if the command is aborted, or waits for a limit or
+// only for the MDS.
 void bs_pursuit_give_up(struct bs_command *command, struct bs_status status);
 
 // Drops the unsent IO of all pursued changes. Their sessions may have ended, so they are not told

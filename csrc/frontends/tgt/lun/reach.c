@@ -5,6 +5,7 @@
 
 #include "base/clock.h"
 #include "frontends/tgt/lun/command.h"
+#include "volume/outage.h"
 
 // The cluster is unreachable after SILENCE_NS without any reply while IO is in flight, or when one
 // request has had no reply for PATIENCE_NS. Leader elections are shorter, and a busy cluster still
@@ -12,18 +13,44 @@
 // the requests of extensions, which the MDS has left unanswered too.
 #define SILENCE_NS  (5 * CG_NS_PER_S)
 #define PATIENCE_NS (15 * CG_NS_PER_S)
+// Time for the first probe of the storage, before a pause makes the LUN unreachable.
+#define PROBE_NS CG_NS_PER_S
 // Time to deliver the NOT READY responses, which are enough for Linux, before the sessions close.
 #define OFFLINE_AFTER_NS CG_NS_PER_S
 // A REGISTER that arrived this long before the loss was detected has failed because of it.
 #define REGISTER_WINDOW_NS (SILENCE_NS + CG_NS_PER_S)
 
+static bool target_serves_another_lun(const struct bs_lun *lun) {
+    for (const struct bs_lun *other = NULL; (other = host_next_lun(lun, other)) != NULL;) {
+        if (other != lun && other->active && !other->paused && !other->out_of_reach) {
+            return true;
+        }
+    }
+    return false;
+}
+
+// Probes the storage while the MDS may be missing. If the storage cannot be probed, a paused LUN
+// leaves it to the target's working LUNs to detect that the gateway is cut off.
+static bool storage_answers(struct bs_lun *lun) {
+    if (lun->volume == NULL ||
+        !(cg_volume_mds_is_down(lun->volume) || lun->paused || lun->unanswered_ns != 0)) {
+        return false;
+    }
+    enum cg_storage_state state = cg_volume_probe_storage(lun->volume);
+    return state == CG_STORAGE_ANSWERS ||
+           (state == CG_STORAGE_UNKNOWN && lun->paused && target_serves_another_lun(lun));
+}
+
 // Time that a command waits for the volume's limits says nothing about the cluster. It counts
-// neither as silence nor against the command's deadline.
+// neither as silence nor against the command's deadline. Time that it waits only for the MDS is no
+// silence either.
 static void discount_delays(struct bs_lun *lun, uint64_t now) {
     for (unsigned i = 0; i < BS_SLOTS; i++) {
         struct bs_command *command = &lun->commands[i];
         if (command->under_way && cg_io_is_delayed(&command->io)) {
             command->deadline_ns += now - command->sent_ns;
+            command->sent_ns = now;
+        } else if (lun->lacks_only_mds && bs_command_needs_mds(command)) {
             command->sent_ns = now;
         }
     }
@@ -38,11 +65,12 @@ static bool is_silent(const struct bs_lun *lun, uint64_t now) {
         }
     }
     uint64_t quiet_ns = now - lun->heard_ns;
-    if (lun->unanswered_ns != 0 && MIN(now - lun->unanswered_ns, quiet_ns) > SILENCE_NS) {
-        return true;
-    }
     return now - oldest > PATIENCE_NS + lun->grace_ns ||
            MIN(now - oldest, quiet_ns) > SILENCE_NS + lun->grace_ns;
+}
+
+static bool is_unanswered(const struct bs_lun *lun, uint64_t now) {
+    return lun->unanswered_ns != 0 && now - MAX(lun->unanswered_ns, lun->heard_ns) > SILENCE_NS;
 }
 
 // Windows leaves only a path that has failed. A standby path does no harm until a node registers,
@@ -51,7 +79,7 @@ static bool is_silent(const struct bs_lun *lun, uint64_t now) {
 static bool blocks_initiators(const struct bs_lun *lun) {
     bool register_refused =
         lun->register_ns != 0 && lun->register_ns + REGISTER_WINDOW_NS > lun->reach_changed_ns;
-    return bs_lun_has_peer(lun) && (lun->active || register_refused);
+    return bs_lun_peer_may_help(lun) && (lun->active || register_refused);
 }
 
 static bool target_has_failed_path(const struct bs_lun *lun) {
@@ -78,8 +106,12 @@ static void set_path_failed(struct bs_lun *lun, bool failed) {
 
 bool bs_reach_check(struct bs_lun *lun) {
     uint64_t now = cg_now_ns();
+    lun->lacks_only_mds = storage_answers(lun);
     discount_delays(lun, now);
-    bool out_of_reach = lun->paused || is_silent(lun, now);
+    bool silent = is_silent(lun, now);
+    lun->lacks_only_mds &= !silent;
+    bool out_of_reach =
+        silent || is_unanswered(lun, now) || (lun->paused && now - lun->paused_ns >= PROBE_NS);
     if (out_of_reach != lun->out_of_reach) {
         lun->out_of_reach = out_of_reach;
         lun->reach_changed_ns = now;
@@ -95,7 +127,7 @@ bool bs_reach_check(struct bs_lun *lun) {
         // Repeated, because a login that was in progress can still complete.
         host_close_sessions(lun);
     }
-    return out_of_reach || lun->unanswered_ns != 0;
+    return out_of_reach || lun->paused || lun->unanswered_ns != 0;
 }
 
 void bs_reach_stop(struct bs_lun *lun) {
