@@ -265,6 +265,7 @@ static struct nbd_volume *add(struct nbd_volumes *volumes, const char *name) {
     cg_list_init(&volume->asked);
     cg_list_init(&volume->queries);
     cg_list_init(&volume->queue);
+    cg_list_init(&volume->mds_queue);
     cg_list_push_back(&volumes->all, &volume->node);
     volumes->count++;
     return volume;
@@ -424,10 +425,37 @@ static void submit(struct nbd_volume *volume, struct nbd_io *io) {
     cg_submit(volume->handle, &io->io);
 }
 
+// IO that needs the MDS gets only a part of the core's slots, because it may keep them for long.
+static void submit_or_queue(struct nbd_volume *volume, struct nbd_io *io) {
+    io->needs_mds =
+        volume->inflight >= volume->inflight_max / 4 && cg_io_needs_mds(volume->handle, &io->io);
+    if (io->needs_mds && volume->mds_inflight > volume->inflight_max / 2) {
+        cg_list_push_back(&volume->mds_queue, &io->node);
+        return;
+    }
+    volume->mds_inflight += io->needs_mds;
+    if (volume->inflight >= volume->inflight_max) {
+        cg_list_push_back(&volume->queue, &io->node);
+    } else {
+        submit(volume, io);
+    }
+}
+
+static void submit_queued(struct nbd_volume *volume) {
+    if (!cg_list_empty(&volume->queue)) {
+        submit(volume, CG_CONTAINER_OF(cg_list_pop_front(&volume->queue), struct nbd_io, node));
+    }
+    while (!cg_list_empty(&volume->mds_queue) && volume->mds_inflight <= volume->inflight_max / 2) {
+        struct cg_list *node = cg_list_pop_front(&volume->mds_queue);
+        submit_or_queue(volume, CG_CONTAINER_OF(node, struct nbd_io, node));
+    }
+}
+
 static void drop_queue(struct nbd_volume *volume) {
     struct cg_list dropped;
     cg_list_init(&dropped);
     cg_list_splice_back(&dropped, &volume->queue);
+    cg_list_splice_back(&dropped, &volume->mds_queue);
     struct cg_list *node;
     while ((node = cg_list_pop_front(&dropped)) != NULL) {
         struct nbd_io *io = CG_CONTAINER_OF(node, struct nbd_io, node);
@@ -440,6 +468,7 @@ static void on_done(struct cg_io *public) {
     struct nbd_io *io = CG_CONTAINER_OF(public, struct nbd_io, io);
     struct nbd_volume *volume = io->volume;
     volume->inflight--;
+    volume->mds_inflight -= io->needs_mds;
     // Fast zero that would not be fast is no failure: the client wants to know.
     if (public->result != 0 && public->result != -ENOTSUP) {
         volume->fenced |= public->result == -ESTALE;
@@ -449,8 +478,8 @@ static void on_done(struct cg_io *public) {
     if (volume->volumes->abandoning) {
         // The core waits for what it has, and for nothing that comes now.
         drop_queue(volume);
-    } else if (!cg_list_empty(&volume->queue)) {
-        submit(volume, CG_CONTAINER_OF(cg_list_pop_front(&volume->queue), struct nbd_io, node));
+    } else {
+        submit_queued(volume);
     }
     io->done(io); // its visit may end
 }
@@ -462,7 +491,8 @@ static void claim(const struct nbd_visit *visit, const struct cg_io *io) {
 }
 
 bool nbd_volume_is_limited(const struct nbd_volume *volume) {
-    return !volume->lost && cg_volume_is_limited(volume->handle);
+    return !volume->lost &&
+           (cg_volume_is_limited(volume->handle) || cg_volume_mds_is_down(volume->handle));
 }
 
 void nbd_visit_admit(const struct nbd_visit *visit, struct nbd_io *io) {
@@ -484,11 +514,7 @@ void nbd_visit_submit(const struct nbd_visit *visit, struct nbd_io *io) {
     claim(visit, &io->io);
     io->io.done = on_done;
     cg_list_init(&io->node);
-    if (volume->inflight >= volume->inflight_max) {
-        cg_list_push_back(&volume->queue, &io->node);
-    } else {
-        submit(volume, io);
-    }
+    submit_or_queue(volume, io);
 }
 
 void nbd_volumes_abandon(struct nbd_volumes *volumes) {

@@ -11,6 +11,7 @@
 #include "frontends/failure.h"
 #include "frontends/nbd/message.h"
 #include "volume/home.h"
+#include "volume/outage.h"
 
 #define NBD_VOLUMES_MAX 4096U
 
@@ -47,8 +48,10 @@ struct nbd_volume {
     uint64_t position; // in the open order, of the visits in `asked`
     unsigned inflight; // IOs with the core
     unsigned inflight_max;
-    struct cg_list queue; // IOs beyond what it takes at once
-    size_t parked_bytes;  // of its requests that wait for a limit (waiting.c)
+    struct cg_list queue;     // IOs beyond what it takes at once
+    unsigned mds_inflight;    // IOs in `queue` or with the core that have `needs_mds`
+    struct cg_list mds_queue; // further IOs that need the MDS
+    size_t parked_bytes;      // of its requests that wait for a limit (waiting.c)
     struct cg_failures failures;
 };
 
@@ -86,9 +89,11 @@ struct nbd_io {
     struct cg_io io; // all but `done` and `user`
     struct nbd_volume *volume;
     struct cg_list node;
+    bool needs_mds;
     void (*done)(struct nbd_io *io);
 };
 
+// Whether requests must pass nbd_visit_admit: the volume has limits, or the MDS is down.
 bool nbd_volume_is_limited(const struct nbd_volume *volume);
 
 // cg_volume_admit, for a visitor of a limited volume.
