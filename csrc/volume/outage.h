@@ -8,7 +8,7 @@
 #include "copygate.h"
 
 // Whether a request to the MDS has failed since its last answer.
-bool cg_volume_mds_is_down(const struct cg_volume *volume);
+bool cg_client_mds_is_down(const struct cg_client *client);
 
 // Whether `io` cannot complete without the MDS, as far as the client knows. Reads only `op`,
 // `flags`, `offset` and `length`, so `io` may be submitted or not.

@@ -492,7 +492,7 @@ static void claim(const struct nbd_visit *visit, const struct cg_io *io) {
 
 bool nbd_volume_is_limited(const struct nbd_volume *volume) {
     return !volume->lost &&
-           (cg_volume_is_limited(volume->handle) || cg_volume_mds_is_down(volume->handle));
+           (cg_volume_is_limited(volume->handle) || cg_client_mds_is_down(volume->volumes->client));
 }
 
 void nbd_visit_admit(const struct nbd_visit *visit, struct nbd_io *io) {

@@ -4,8 +4,8 @@
 #include "volume/loop/client.h"
 #include "volume/loop/volume.h"
 
-bool cg_volume_mds_is_down(const struct cg_volume *volume) {
-    return volume->client->mds.down;
+bool cg_client_mds_is_down(const struct cg_client *client) {
+    return client->mds.down;
 }
 
 bool cg_io_needs_mds(struct cg_volume *volume, const struct cg_io *io) {

@@ -201,7 +201,8 @@ void vol_throttle_submit(struct vol_io *io) {
 // ---- Admission
 
 static bool must_hold(struct cg_volume *volume, const struct cg_io *io) {
-    return cg_volume_mds_is_down(volume) && !volume->throttle.lifted && cg_io_needs_mds(volume, io);
+    return cg_client_mds_is_down(volume->client) && !volume->throttle.lifted &&
+           cg_io_needs_mds(volume, io);
 }
 
 static void check_held(struct cg_volume *volume);

@@ -215,6 +215,12 @@ struct cg_volume *bs_lun_adopt(struct bs_lun *lun, struct cg_volume *volume) {
     lun->volume = volume;
     lun->adoptions++;
     lun->paused = false;
+    if (volume != NULL) {
+        lun->lost_ns = 0;
+    } else if (before != NULL && lun->active) {
+        lun->lost_ns = cg_now_ns();
+        bs_client_watch(lun->client);
+    }
     bs_outcome_forget(lun, 0, UINT64_MAX); // others may have changed it meanwhile
     bs_lun_refresh(lun);
     return before;

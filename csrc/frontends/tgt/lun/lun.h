@@ -61,11 +61,12 @@ struct bs_lun {
     struct cg_list resets;
     uint64_t resets_received;
     uint64_t resets_shared;
-    uint64_t heard_ns;     // when the store last answered, monotonic
-    bool paused;           // the core says that IO waits for the lease
-    uint64_t paused_ns;    // since when, monotonic
-    bool lacks_only_mds;   // the MDS does not respond, but the volume's storage does
-    bool out_of_reach;     // the store, as initiators are told
+    uint64_t heard_ns;   // when the store last answered, monotonic
+    bool paused;         // the core says that IO waits for the lease
+    uint64_t paused_ns;  // since when, monotonic
+    uint64_t lost_ns;    // when it lost its active volume, unless the MDS has answered since; or 0
+    bool lacks_only_mds; // the MDS does not respond, but the volume's storage does
+    bool out_of_reach;   // the store, as initiators are told
     bool served_elsewhere; // another gateway could serve the volume; an extension says so
     bool active;           // this gateway is active/optimized; an extension says so
     // Set by an extension, monotonic: since when its own requests have had no reply (0: they have),

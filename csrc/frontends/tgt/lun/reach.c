@@ -4,6 +4,7 @@
 #include <sys/param.h>
 
 #include "base/clock.h"
+#include "frontends/tgt/lun/client.h"
 #include "frontends/tgt/lun/command.h"
 #include "volume/outage.h"
 
@@ -20,6 +21,10 @@
 // A REGISTER that arrived this long before the loss was detected has failed because of it.
 #define REGISTER_WINDOW_NS (SILENCE_NS + CG_NS_PER_S)
 
+static bool mds_is_down(const struct bs_lun *lun) {
+    return cg_client_mds_is_down(bs_client_core(lun->client));
+}
+
 static bool target_serves_another_lun(const struct bs_lun *lun) {
     for (const struct bs_lun *other = NULL; (other = host_next_lun(lun, other)) != NULL;) {
         if (other != lun && other->active && !other->paused && !other->out_of_reach) {
@@ -32,8 +37,7 @@ static bool target_serves_another_lun(const struct bs_lun *lun) {
 // Probes the storage while the MDS may be missing. If the storage cannot be probed, a paused LUN
 // leaves it to the target's working LUNs to detect that the gateway is cut off.
 static bool storage_answers(struct bs_lun *lun) {
-    if (lun->volume == NULL ||
-        !(cg_volume_mds_is_down(lun->volume) || lun->paused || lun->unanswered_ns != 0)) {
+    if (lun->volume == NULL || !(mds_is_down(lun) || lun->paused || lun->unanswered_ns != 0)) {
         return false;
     }
     enum cg_storage_state state = cg_volume_probe_storage(lun->volume);
@@ -73,13 +77,18 @@ static bool is_unanswered(const struct bs_lun *lun, uint64_t now) {
     return lun->unanswered_ns != 0 && now - MAX(lun->unanswered_ns, lun->heard_ns) > SILENCE_NS;
 }
 
+// Another client has reached the MDS to take the volume over, so only this gateway lacks the MDS.
+static bool is_stranded(const struct bs_lun *lun, uint64_t now) {
+    return lun->lost_ns != 0 && now - lun->lost_ns > SILENCE_NS;
+}
+
 // Windows leaves only a path that has failed. A standby path does no harm until a node registers,
 // which must succeed on every path. Until then it keeps the disk present during an outage of the
 // whole cluster.
 static bool blocks_initiators(const struct bs_lun *lun) {
     bool register_refused =
         lun->register_ns != 0 && lun->register_ns + REGISTER_WINDOW_NS > lun->reach_changed_ns;
-    return bs_lun_peer_may_help(lun) && (lun->active || register_refused);
+    return bs_lun_peer_may_help(lun) && (lun->active || lun->lost_ns != 0 || register_refused);
 }
 
 static bool target_has_failed_path(const struct bs_lun *lun) {
@@ -106,12 +115,15 @@ static void set_path_failed(struct bs_lun *lun, bool failed) {
 
 bool bs_reach_check(struct bs_lun *lun) {
     uint64_t now = cg_now_ns();
+    if (lun->retired || !mds_is_down(lun)) {
+        lun->lost_ns = 0;
+    }
     lun->lacks_only_mds = storage_answers(lun);
     discount_delays(lun, now);
     bool silent = is_silent(lun, now);
     lun->lacks_only_mds &= !silent;
-    bool out_of_reach =
-        silent || is_unanswered(lun, now) || (lun->paused && now - lun->paused_ns >= PROBE_NS);
+    bool out_of_reach = silent || is_unanswered(lun, now) || is_stranded(lun, now) ||
+                        (lun->paused && now - lun->paused_ns >= PROBE_NS);
     if (out_of_reach != lun->out_of_reach) {
         lun->out_of_reach = out_of_reach;
         lun->reach_changed_ns = now;
