@@ -139,3 +139,16 @@ def operations(clients: Sequence[Sequence[Record]], *, fencing: bool) -> dict[in
         for cell, op in _of_client(records, settled):
             found[cell].append(op)
     return dict(found)
+
+
+def served_after_fence(clients: Sequence[Sequence[Record]]) -> list[tuple[int, Op]]:
+    """The operations, by cell, that a writer began and completed after a later one had opened the
+    volume. There must be none, not even a read of a hole."""
+    opened = sorted(r.time for records in clients for r in records if r.event == OPENED)
+    served = []
+    for records in clients:
+        if own := [r.time for r in records if r.event == OPENED]:
+            fenced = next((t for t in opened if t > own[-1]), FOREVER)
+            ops = _of_client(records, fenced)
+            served += [(c, op) for c, op in ops if op.invoked > fenced and op.returned is not None]
+    return served
