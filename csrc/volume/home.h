@@ -65,6 +65,16 @@ struct cg_volume_seen cg_volume_seen(const struct cg_volume *volume);
 // over. The reactor's thread.
 int cg_volume_reconnect(struct cg_volume *volume, const struct cg_volume_seen *seen);
 
+// Whether no other client is known to have written since `seen`. Changes nothing.
+bool cg_volume_is_unchanged(const struct cg_volume *volume, const struct cg_volume_seen *seen);
+
+// Whether the handle has taken the volume over. It may have been fenced since.
+bool cg_volume_is_writer(const struct cg_volume *volume);
+
+// For a client that may be a fenced one: the handle's first write takes the volume over only if its
+// last writer has closed it. The write waits a few seconds for that, and then fences the handle.
+void cg_volume_yield(struct cg_volume *volume);
+
 // As cg_volume_open_start, for a client that may have written; `seen` NULL: it has not. An
 // exclusive opening takes the volume over only if nobody else has written since; `done` gets
 // -ESTALE if somebody has.

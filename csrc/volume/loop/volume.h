@@ -247,6 +247,8 @@ struct vol_first_write {
     bool goes_on;        // for clients that have written before; refused unless the epoch
     uint64_t since;      // is still this one
 
+    uint64_t yields_until_ns; // not 0: see cg_volume_yield
+
     uint64_t number;        // of the session in the open order; 0: unknown
     bool renumbered;        // the session was replaced, and the new one has a higher number
     _Atomic uint64_t claim; // the highest position of a connection that has sent a change (claim.h)

@@ -219,6 +219,7 @@ struct cg_mds_call {
     uint64_t opening;         // RAISE_EPOCH: see IncreaseFileEpochRequest
     bool has_since;           // likewise
     uint64_t since;           // likewise
+    bool or_closed;           // likewise
     bool never_writes;        // OPEN, REFRESH: snapshots need not wait for it
     bool allows_mixed;        // OPEN, REFRESH, RAISE_EPOCH: see OpenFileRequest
     bool only_writer;         // OPEN: see OpenFileRequest

@@ -168,6 +168,7 @@ static int send_raise_epoch(struct cg_mds_call *call, struct cg_channel *channel
     m.opening = call->opening;
     m.has_since = call->has_since;
     m.since = call->since;
+    m.has_orClosed = m.orClosed = call->or_closed;
     return send_message(call, channel, curve_mds_IncreaseFileEpochRequest_fields, &m);
 }
 

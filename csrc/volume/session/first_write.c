@@ -15,8 +15,10 @@
 
 #define TAKEOVER_TIMEOUT_NS (10 * CG_NS_PER_S)
 #define SESSION_PAUSE_NS    (100 * CG_NS_PER_MS) // for a new session
+#define YIELD_NS            (5 * CG_NS_PER_S) // for the source of a live migration to exit
 
 static void begin(struct cg_volume *volume);
+static bool has_written(const struct vol_writers *writers, uint64_t opening);
 
 static struct vol_io *next_waiting(struct cg_volume *volume) {
     struct cg_list *node = cg_list_pop_front(&volume->first_write.waiting);
@@ -73,10 +75,19 @@ static void on_taken_over(struct vol_takeover *takeover, int result) {
         become_owner(volume);
         return;
     }
-    cg_log(CG_LOG_ERROR, "%s", takeover->error);
+    // A linked image can be busy too, but only after the epoch was raised.
+    bool yields = result == -EBUSY && volume->first_write.yields_until_ns != 0 &&
+                  !has_written(&volume->writers, volume->writers.own);
+    if (!yields) {
+        cg_log(CG_LOG_ERROR, "%s", takeover->error);
+    }
     if (result == -ESTALE || result == -ENOENT) {
         vol_fence(volume, result, "another client has taken it over, or deleted it");
-    } else if (result == -EAGAIN) {
+    } else if (yields && cg_reactor_now(volume->reactor) >= volume->first_write.yields_until_ns) {
+        vol_fence(volume, -ESTALE,
+                  "a client may have reconnected after another one took the volume over, and that "
+                  "writer has not closed it");
+    } else if (result == -EAGAIN || yields) {
         vol_session_refresh_now(volume);
         volume->first_write.timer.fire = on_session_time;
         uint64_t at = cg_reactor_now(volume->reactor) + SESSION_PAUSE_NS;
@@ -202,10 +213,25 @@ static bool has_written(const struct vol_writers *writers, uint64_t opening) {
     return false;
 }
 
+bool cg_volume_is_unchanged(const struct cg_volume *volume, const struct cg_volume_seen *seen) {
+    const struct vol_writers *writers = &volume->writers;
+    return seen->file_id == volume->file_id &&
+           (seen->epoch == writers->epoch || has_written(writers, seen->opening));
+}
+
+bool cg_volume_is_writer(const struct cg_volume *volume) {
+    return volume->exclusive;
+}
+
+void cg_volume_yield(struct cg_volume *volume) {
+    if (volume->reads_only && volume->first_write.yields_until_ns == 0) {
+        volume->first_write.yields_until_ns = cg_reactor_now(volume->reactor) + YIELD_NS;
+    }
+}
+
 bool vol_writers_continue(struct cg_volume *volume, const struct cg_volume_seen *seen) {
     const struct vol_writers *writers = &volume->writers;
-    if (seen->file_id != volume->file_id ||
-        (seen->epoch != writers->epoch && !has_written(writers, seen->opening))) {
+    if (!cg_volume_is_unchanged(volume, seen)) {
         return false;
     }
     volume->first_write.goes_on = volume->native;

@@ -115,8 +115,10 @@ static void start_call(struct vol_takeover *takeover, enum cg_mds_op op,
     call->numbered = takeover->numbered;
     call->allows_mixed = volume->allows_mixed;
     call->opening = volume->writers.own;
-    call->has_since = volume->first_write.goes_on;
-    call->since = volume->first_write.since;
+    // No volume has the epoch UINT64_MAX, so a server that does not know `or_closed` refuses.
+    call->or_closed = volume->first_write.yields_until_ns != 0 && !volume->first_write.goes_on;
+    call->has_since = volume->first_write.goes_on || call->or_closed;
+    call->since = call->or_closed ? UINT64_MAX : volume->first_write.since;
     call->deadline_ns = takeover->deadline_ns;
     call->done = done;
     cg_mds_call_start(call);

@@ -357,11 +357,14 @@ def take_over(txn: Transaction, info: ns.FileInfo, request: ns.IncreaseFileEpoch
     before if somebody else has since."""
     session_id = request.sessionID
     record = lookup(txn, info.id, session_id) if session_id else None
-    goes_on = request.HasField("since")
+    goes_on = request.HasField("since") and not request.orClosed
     writers = [*(info.writers if goes_on else ()), request.opening]
     has_it = record is not None and bool(record.epoch) and record.epoch == info.epoch
     if has_it and (request.numbered or goes_on):
         return  # the answer was lost
+    others = of_file(txn, info.id) if request.orClosed else []
+    if any(0 < other.epoch == info.epoch and not other.closed for other in others):
+        raise RefusalError(ns.kFileOccupied, f"the writer of {full_path(txn, info)} has it open")
     if goes_on and request.since != info.epoch:
         raise RefusalError(
             ns.kEpochTooOld, f"another client has written to {full_path(txn, info)} in the meantime"
