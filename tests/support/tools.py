@@ -25,6 +25,7 @@ RUN_FOLDER = Path(tempfile.mkdtemp(prefix="cg-run-", dir="/tmp"))
 atexit.register(shutil.rmtree, RUN_FOLDER, ignore_errors=True)
 CLEAN_ENV = {k: v for k, v in os.environ.items() if not k.startswith("COPYGATE_")}
 CLEAN_ENV["COPYGATE_RUN_FOLDER"] = str(RUN_FOLDER)
+CLEAN_ENV["XDG_STATE_HOME"] = str(RUN_FOLDER / "state")
 
 
 def same(found: bytes | bytearray, expected: bytes | bytearray) -> bool:
