@@ -14,6 +14,7 @@ from gateway.base.session import Session
 from gateway.daemon import background
 from gateway.daemon.child import IO_METRICS
 from gateway.daemon.lifecycle import Stopper
+from gateway.nbd import state
 from gateway.nbd.nbdkit import BACKLOG, Export
 from gateway.nbd.relay_process import RelayProcess, Sockets
 from gateway.nbd.server import Server, set_log
@@ -31,9 +32,12 @@ def start_server(
     log_level: str,
     home: object = None,
     legacy: Legacy | None = None,
+    clients_file: Path | None = None,
+    relayed: bool = False,
 ) -> Server:
     """Serves at `sock` from now on. `home`: a chunkserver's of this process, for the server to live
-    with; it has to stop first. `legacy`: what a predecessor has passed on."""
+    with; it has to stop first. `legacy`: what a predecessor has passed on. `clients_file`: where
+    the server records its clients for a restart. `relayed`: `sock` is behind the TLS relay."""
     set_log(log_level)
     if export.metrics is not None:
         os.environ[IO_METRICS] = str(export.metrics)  # the core serves them
@@ -51,6 +55,8 @@ def start_server(
         timeout_s=None if forever else int(str(export.timeout)),
         home=home,
         legacy=legacy,
+        clients_file=clients_file,
+        relayed=relayed,
     )
 
 
@@ -131,7 +137,15 @@ async def serve(
         if sock is None:
             sock, legacy = inherit()
         public, own = (sock, sock) if sockets is None else (sockets.public, sockets.private)
-        server = start_server(session, export, own, log_level=log_level, legacy=legacy)
+        server = start_server(
+            session,
+            export,
+            own,
+            log_level=log_level,
+            legacy=legacy,
+            clients_file=state.clients_file(endpoint, public),
+            relayed=sockets is not None,
+        )
         for descriptor in legacy[1] if legacy is not None else ():
             os.close(descriptor)
         public.listen(

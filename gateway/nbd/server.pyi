@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 from collections.abc import Sequence
+from pathlib import Path
 
 FORMAT: int
 
@@ -21,6 +22,8 @@ class Server:
         timeout_s: int | None = None,
         home: object = None,
         legacy: tuple[bytes, list[int]] | None = None,
+        clients_file: Path | None = None,
+        relayed: bool = False,
     ) -> None: ...
     def metrics(self) -> str: ...
     def pass_on(self) -> tuple[bytes, list[int]]: ...

@@ -67,6 +67,8 @@ cdef extern from "frontends/nbd/host.h" nogil:
         uint64_t timeout_ms
         const int *listeners
         unsigned listener_count
+        const char *clients_file
+        bint relayed
 
     int cg_nbd_start(const nbd_server_options *options, const cg_home *home,
                      const nbd_legacy *legacy, cg_nbd_host **out)
@@ -113,6 +115,8 @@ cdef class Server:
         timeout_s: int | None = None,
         home: object = None,
         legacy: tuple[bytes, list[int]] | None = None,
+        clients_file: object = None,
+        relayed: bool = False,
     ) -> None:
         if self._host != NULL:
             raise RuntimeError("the server is already running")
@@ -125,7 +129,7 @@ cdef class Server:
             descriptors[index] = descriptor
         texts = [
             None if text is None else os.fsencode(text)
-            for text in (mds, owner, root_password, volume, default, identity)
+            for text in (mds, owner, root_password, volume, default, identity, clients_file)
         ]
         cdef nbd_server_options options
         memset(&options, 0, sizeof(options))
@@ -139,6 +143,9 @@ cdef class Server:
             options.fallback = texts[4]
         if texts[5] is not None:
             options.identity = texts[5]
+        if texts[6] is not None:
+            options.clients_file = texts[6]
+        options.relayed = relayed
         options.read_only = read_only
         options.shared = shared
         options.timeout_ms = CG_TIMEOUT_FOREVER_MS if timeout_s is None else timeout_s * 1000

@@ -99,7 +99,15 @@ async def start(session: Session, plan: Plan, stack: contextlib.AsyncExitStack) 
                 local, export, sock, plan.nbd_tls, stack, log_level=plan.log_level
             )
         home = disks[0].home if disks else None
-        server = start_server(local, export, sock, log_level=plan.log_level, home=home)
+        server = start_server(
+            local,
+            export,
+            sock,
+            log_level=plan.log_level,
+            home=home,
+            clients_file=plan.folder / "nbd-clients",
+            relayed=plan.nbd_tls is not None,
+        )
         stack.push_async_callback(asyncio.to_thread, server.stop)
         mds.page.add("nbd", partial(asyncio.to_thread, server.metrics))
     elif sock is not None:

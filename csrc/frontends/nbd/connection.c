@@ -260,6 +260,8 @@ void nbd_connection_close(struct nbd_connection *connection) {
         return;
     }
     connection->busy++;
+    bool is_reset = connection->error == -EPIPE || connection->error == -ECONNRESET;
+    nbd_client_leave(connection, is_reset ? NBD_RESET : NBD_DROPPED);
     nbd_coalescer_stop(&connection->coalescer);
     cg_reactor_undefer(&connection->work);
     connection->stream.ops->close(&connection->stream);

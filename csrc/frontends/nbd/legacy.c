@@ -154,6 +154,11 @@ static void put_connection(struct writer *writer, const struct nbd_connection *c
                  (handshake->no_zeroes ? CONNECTION_NO_ZEROES : 0U) |
                  (handshake->allocation ? CONNECTION_CHOSE : 0U);
     }
+    if (connection->client == NULL) {
+        flags |= CONNECTION_UNRECORDED;
+    } else if (connection->client->unverified) {
+        flags |= CONNECTION_UNVERIFIED;
+    }
     put_number(writer, flags);
     put_text(writer, handshake != NULL ? handshake->chosen : connection->visit.volume->name);
     put_number(writer, connection->visit.position);
@@ -239,6 +244,9 @@ static bool is_between_requests(const struct nbd_connection *connection) {
 static bool all_between_requests(const struct nbd_server *server) {
     const struct cg_list *lists[] = {&server->clients, &server->strangers};
     unsigned found = 0;
+    if (server->record.saving) {
+        return false; // the successor reads the file
+    }
     for (int i = 0; i < 2; i++) {
         CG_LIST_FOREACH (node, lists[i]) {
             if (!is_between_requests(CG_CONTAINER_OF(node, struct nbd_connection, node))) {

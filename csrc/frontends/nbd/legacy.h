@@ -18,6 +18,8 @@ enum {
     CONNECTION_CHOSE = 1U << 6,
     CONNECTION_BITMAP = 1U << 7, // format 1 only: the connection has one bitmap
     CONNECTION_READ_ONLY = 1U << 8,
+    CONNECTION_UNRECORDED = 1U << 9,  // it has no nbd_client
+    CONNECTION_UNVERIFIED = 1U << 10, // see nbd_client
 };
 
 #endif

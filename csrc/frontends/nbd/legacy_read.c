@@ -76,6 +76,8 @@ static int restore(struct nbd_connection *connection, uint64_t flags, const char
     };
     if ((flags & CONNECTION_HANDSHAKE) == 0) {
         connection->terms = terms;
+        connection->inherits_client = !terms.read_only && (flags & CONNECTION_UNRECORDED) == 0;
+        connection->inherits_unverified = (flags & CONNECTION_UNVERIFIED) != 0;
         return 0;
     }
     connection->handshake = calloc(1, sizeof(*connection->handshake));
@@ -114,7 +116,11 @@ static void answered(struct nbd_connection *connection, int result) {
 
 static void on_visit(struct nbd_visit *visit, int result, const char *reason) {
     (void)reason;
-    answered(CG_CONTAINER_OF(visit, struct nbd_connection, visit), result);
+    struct nbd_connection *connection = CG_CONTAINER_OF(visit, struct nbd_connection, visit);
+    if (result == 0 && connection->fd >= 0) {
+        nbd_client_inherit(connection);
+    }
+    answered(connection, result);
 }
 
 static void on_base(struct nbd_visit *visit, int result, const char *reason) {

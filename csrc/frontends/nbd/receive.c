@@ -99,9 +99,21 @@ static void refuse_visit(struct nbd_connection *connection, int result, const ch
     nbd_handshake_refuse(handshake, overtaken ? NBD_REP_ERR_OVERTAKEN : refusal_of(result), reason);
 }
 
+// A client that sends NBD_OPT_RECONNECT keeps its own record.
+static bool needs_record(const struct nbd_handshake *handshake) {
+    return !handshake->terms.read_only &&
+           (handshake->option == NBD_OPT_GO || handshake->option == NBD_OPT_EXPORT_NAME);
+}
+
 static void tell_export(struct nbd_connection *connection) {
     struct nbd_handshake *handshake = connection->handshake;
     struct nbd_volume *volume = connection->visit.volume;
+    connection->awaits_record = needs_record(handshake) && !nbd_client_enter(connection);
+    connection->asked = connection->awaits_record;
+    if (connection->awaits_record) {
+        nbd_visit_set_querying(&connection->visit, false);
+        return;
+    }
     // Reconnecting affects which writer the shared handle continues, which a reader must not do.
     int result = handshake->terms.read_only ? 0 : nbd_volume_reconnect(volume, &handshake->seen);
     if (result == 0) {
@@ -120,6 +132,11 @@ static void tell_export(struct nbd_connection *connection) {
              volume->name);
     nbd_server_complain(connection->server, reason);
     refuse_visit(connection, result, reason);
+}
+
+void nbd_connection_recorded(struct nbd_connection *connection) {
+    tell_export(connection);
+    nbd_connection_speak(connection);
 }
 
 static void on_visit(struct nbd_visit *visit, int result, const char *reason) {
@@ -279,6 +296,7 @@ static size_t take_head(struct nbd_connection *connection, const uint8_t *in, si
         return 0;
     }
     if (head.type == NBD_CMD_DISC) {
+        nbd_client_leave(connection, NBD_DISCONNECTED);
         nbd_connection_finish(connection);
         return size;
     }
@@ -410,6 +428,7 @@ void nbd_connection_receive(struct nbd_connection *connection) {
         int result = receive(connection);
         if (result == -ENODATA) {
             nbd_waiting_drop(connection); // the client has left without NBD_CMD_DISC
+            nbd_client_leave(connection, NBD_CLOSED);
             nbd_connection_finish(connection);
         } else if (result < 0) {
             connection->error = result;

@@ -140,7 +140,9 @@ static struct nbd_request *arrive(struct nbd_connection *connection,
     request->error = nbd_request_check(&connection->terms, &export, head);
     if (request->error == 0) {
         describe_io(request);
-        if (nbd_volume_is_limited(connection->visit.volume)) {
+        if (!nbd_client_admit(connection, nbd_io_changes(&request->io))) {
+            request->error = NBD_ESHUTDOWN;
+        } else if (nbd_volume_is_limited(connection->visit.volume)) {
             nbd_waiting_arrive(request);
         }
     }

@@ -62,6 +62,7 @@ static void sweep(struct cg_timer *timer) {
             }
         }
     }
+    nbd_clients_save(server); // after a failure
     nbd_server_feed(server); // whoever was fed last may have gone hungry
     if (server->connections > 0) {
         // Without memory for the timer the next connection tries again.
@@ -194,6 +195,7 @@ static int copy_options(struct nbd_server *server, const struct nbd_server_optio
     server->options.identity = NULL;
     server->options.volume = copy_of(options->volume, &failed);
     server->options.fallback = copy_of(options->fallback, &failed);
+    server->options.clients_file = copy_of(options->clients_file, &failed);
     if (options->connections_max == 0) {
         server->options.connections_max = CONNECTIONS_MAX;
     }
@@ -213,6 +215,8 @@ static void free_server(struct nbd_server *server) {
     free((void *)(uintptr_t)server->options.owner);
     free((void *)(uintptr_t)server->options.volume);
     free((void *)(uintptr_t)server->options.fallback);
+    free((void *)(uintptr_t)server->options.clients_file);
+    nbd_clients_free(&server->record);
     free(server);
 }
 
@@ -255,6 +259,7 @@ static int start(struct nbd_server *server, const struct nbd_server_options *opt
         .timeout_ms = options->timeout_ms,
     };
     cg_list_init(&server->volumes.all);
+    nbd_clients_start(server);
     for (unsigned i = 0; result == 0 && i < options->listener_count; i++) {
         result = listen_at(server, options->listeners[i]);
     }
@@ -276,6 +281,7 @@ int nbd_server_create(const struct nbd_server_options *options, const struct cg_
     cg_list_init(&server->strangers);
     cg_list_init(&server->clients);
     cg_list_init(&server->starving);
+    cg_list_init(&server->record.all);
     int result = start(server, options, home);
     if (result != 0) {
         close_listeners(server);
@@ -301,7 +307,8 @@ static void end(struct cg_task *task) {
 
 // Everything ends with the last connection and the last volume; the caller may be one of them.
 static void end_if_empty(struct nbd_server *server) {
-    if (server->stopping && server->connections == 0 && server->volumes.count == 0) {
+    if (server->stopping && server->connections == 0 && server->volumes.count == 0 &&
+        !server->record.saving) {
         server->stopping = false;
         server->stop_task.run = end;
         cg_reactor_post(server->reactor, &server->stop_task);
@@ -317,6 +324,15 @@ void nbd_server_left(struct nbd_server *server) {
     end_if_empty(server);
 }
 
+void nbd_server_recorded(struct nbd_server *server) {
+    CG_LIST_FOREACH_SAFE (node, next, &server->strangers) {
+        if (connection_at(node)->awaits_record) {
+            nbd_connection_recorded(connection_at(node));
+        }
+    }
+    end_if_empty(server);
+}
+
 static void close_all(struct cg_list *connections) {
     while (!cg_list_empty(connections)) {
         nbd_connection_close(connection_at(connections->next));
@@ -327,6 +343,7 @@ void nbd_server_resume(struct nbd_server *server) {
     server->passing = false;
     server->passed = false;
     nbd_volumes_stay(&server->volumes);
+    nbd_clients_save(server);
     const struct cg_list *lists[] = {&server->clients, &server->strangers};
     for (int i = 0; i < 2; i++) {
         CG_LIST_FOREACH (node, lists[i]) {

@@ -6,6 +6,7 @@
 //   handshake.c   option haggling, without IO
 //   message.c     requests and replies as bytes, without IO
 //   volumes.c     the volumes that are open, shared by connections
+//   clients.c     the clients that may reconnect, which client_file.c stores
 //   bitmaps.c     the dirty bitmaps that a client lists or selects
 //   receive.c     the bytes of a client, into the memory that the store takes
 //   request.c     one request, from its head to its reply
@@ -45,6 +46,8 @@ struct nbd_server_options {
     const int *listeners; // sockets that listen; they stay the caller's
     unsigned listener_count;
     unsigned connections_max; // 0: 1024
+    const char *clients_file; // keeps the record of clients.h across restarts; NULL: nothing does
+    bool relayed;             // all connections come from the TLS relay
 };
 
 // ---- Passing everything on to a successor, a newer version of the program

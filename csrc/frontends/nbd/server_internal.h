@@ -8,6 +8,7 @@
 
 #include "base/buffer.h"
 #include "base/reactor.h"
+#include "frontends/nbd/clients.h"
 #include "frontends/nbd/coalesce.h"
 #include "frontends/nbd/handshake.h"
 #include "frontends/nbd/server.h"
@@ -65,6 +66,11 @@ struct nbd_connection {
     struct nbd_visit visit;
     struct nbd_bitmaps bitmaps;
 
+    struct nbd_client *client; // NULL: it is not recorded
+    bool awaits_record;        // `asked` lasts until the record is saved
+    bool inherits_client;      // for nbd_client_inherit: a predecessor may have recorded it,
+    bool inherits_unverified;  // and had yet to check it
+
     uint8_t *rest; // received and not understood yet
     size_t rest_length;
     size_t rest_capacity;
@@ -102,6 +108,7 @@ struct nbd_server {
     struct cg_reactor *reactor;
     struct cg_client *client;
     struct nbd_volumes volumes;
+    struct nbd_clients record;
     struct cg_buffer_pool *pool;
     struct cg_buffer_pool *home_pool; // of the chunkserver on this reactor, or NULL
     size_t home_held;                 // bytes of its buffers
@@ -139,6 +146,8 @@ struct nbd_server {
 
 // The connection is gone.
 void nbd_server_left(struct nbd_server *server);
+// A save of the record of clients has ended.
+void nbd_server_recorded(struct nbd_server *server);
 // The connection waits for memory.
 void nbd_server_starve(struct nbd_connection *connection);
 // Memory was given back.
@@ -173,6 +182,8 @@ void nbd_connection_receive(struct nbd_connection *connection);
 bool nbd_connection_keep(struct nbd_connection *connection, const uint8_t *in, size_t length);
 // The handshake is over: what comes now are requests.
 void nbd_connection_begin(struct nbd_connection *connection);
+// Continues a handshake that has `awaits_record`.
+void nbd_connection_recorded(struct nbd_connection *connection);
 // Sends what the handshake has to say.
 void nbd_connection_speak(struct nbd_connection *connection);
 // The volume that the handshake's export name refers to, or NULL.

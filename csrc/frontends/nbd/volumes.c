@@ -484,8 +484,8 @@ static void on_done(struct cg_io *public) {
     io->done(io); // its visit may end
 }
 
-static void claim(const struct nbd_visit *visit, const struct cg_io *io) {
-    if (io->op == CG_OP_WRITE || io->op == CG_OP_WRITE_ZEROES || io->op == CG_OP_TRIM) {
+static void claim(const struct nbd_visit *visit, const struct nbd_io *io) {
+    if (nbd_io_changes(io)) {
         cg_volume_claim(visit->volume->handle, visit->position);
     }
 }
@@ -497,7 +497,7 @@ bool nbd_volume_is_limited(const struct nbd_volume *volume) {
 
 void nbd_visit_admit(const struct nbd_visit *visit, struct nbd_io *io) {
     assert(visit->volume->handle != NULL && !visit->querying);
-    claim(visit, &io->io);
+    claim(visit, io);
     cg_volume_admit(visit->volume->handle, &io->io);
 }
 
@@ -511,7 +511,7 @@ void nbd_visit_submit(const struct nbd_visit *visit, struct nbd_io *io) {
         return;
     }
     assert(volume->handle != NULL);
-    claim(visit, &io->io);
+    claim(visit, io);
     io->io.done = on_done;
     cg_list_init(&io->node);
     submit_or_queue(volume, io);

@@ -93,6 +93,10 @@ struct nbd_io {
     void (*done)(struct nbd_io *io);
 };
 
+static inline bool nbd_io_changes(const struct nbd_io *io) {
+    return io->io.op == CG_OP_WRITE || io->io.op == CG_OP_WRITE_ZEROES || io->io.op == CG_OP_TRIM;
+}
+
 // Whether requests must pass nbd_visit_admit: the volume has limits, or the MDS is down.
 bool nbd_volume_is_limited(const struct nbd_volume *volume);
 

@@ -1,0 +1,279 @@
+// SPDX-License-Identifier: BSD-3-Clause
+//
+// Recognizes a client that returns, and decides whether it may still write.
+#include "frontends/nbd/clients.h"
+
+#include <assert.h>
+#include <errno.h>
+#include <netdb.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+
+#include "base/log.h"
+#include "frontends/nbd/server_internal.h"
+
+#define PEER_PROCESS "process:"
+#define PEER_ADDRESS "address:"
+#define PEER_TLS     "tls"
+#define PEER_LOCAL   "local" // a process in another PID namespace
+#define NO_EPOCH     UINT64_MAX
+
+static struct nbd_client *client_at(struct cg_list *node) {
+    return CG_CONTAINER_OF(node, struct nbd_client, node);
+}
+
+// ---- Peers
+
+static bool peer_is(const struct nbd_client *client, const char *kind) {
+    return strncmp(client->peer, kind, strlen(kind)) == 0;
+}
+
+static void peer_of(const struct nbd_connection *connection, char peer[NBD_PEER_SIZE]) {
+    const struct nbd_server *server = connection->server;
+    struct sockaddr_storage address;
+    struct ucred process;
+    socklen_t address_size = sizeof(address), process_size = sizeof(process);
+    char host[NBD_PEER_SIZE - sizeof(PEER_ADDRESS)];
+    if (server->options.relayed) {
+        snprintf(peer, NBD_PEER_SIZE, PEER_TLS);
+    } else if (getpeername(connection->fd, (struct sockaddr *)&address, &address_size) == 0 &&
+               address.ss_family != AF_UNIX &&
+               getnameinfo((struct sockaddr *)&address, address_size, host, sizeof(host), NULL, 0,
+                           NI_NUMERICHOST) == 0) {
+        snprintf(peer, NBD_PEER_SIZE, PEER_ADDRESS "%s", host);
+    } else if (getsockopt(connection->fd, SOL_SOCKET, SO_PEERCRED, &process, &process_size) == 0 &&
+               process.pid > 0) {
+        snprintf(peer, NBD_PEER_SIZE, PEER_PROCESS "%d:%s", process.pid, server->record.boot_id);
+    } else {
+        snprintf(peer, NBD_PEER_SIZE, PEER_LOCAL);
+    }
+}
+
+static bool peer_has_exited(const struct nbd_clients *clients, const struct nbd_client *client) {
+    if (!peer_is(client, PEER_PROCESS)) {
+        return false;
+    }
+    char *end;
+    pid_t pid = (pid_t)strtol(client->peer + strlen(PEER_PROCESS), &end, 10);
+    return pid <= 0 || *end != ':' || strcmp(end + 1, clients->boot_id) != 0 ||
+           (kill(pid, 0) != 0 && errno == ESRCH);
+}
+
+// Whether the client has chosen to leave. A firewall can reset a TCP connection, and the TLS relay
+// closes its socket for any reason.
+static bool peer_has_left(const struct nbd_client *client, enum nbd_departure how) {
+    return how <= (peer_is(client, PEER_TLS)       ? NBD_DISCONNECTED
+                   : peer_is(client, PEER_ADDRESS) ? NBD_CLOSED
+                                                   : NBD_RESET);
+}
+
+// ---- The list
+
+struct nbd_client *nbd_clients_add(struct nbd_clients *clients, const char *peer,
+                                   const char *volume) {
+    size_t size = strlen(volume) + 1;
+    struct nbd_client *client = calloc(1, sizeof(*client) + size);
+    if (client != NULL) {
+        snprintf(client->peer, sizeof(client->peer), "%s", peer);
+        memcpy(client->volume, volume, size);
+        cg_list_push_back(&clients->all, &client->node);
+        clients->count++;
+    }
+    return client;
+}
+
+static void clients_remove(struct nbd_clients *clients, struct nbd_client *client) {
+    assert(client->connections == 0 && clients->count > 0);
+    cg_list_remove(&client->node);
+    clients->count--;
+    clients->version++;
+    free(client);
+}
+
+static void clients_prune(struct nbd_clients *clients) {
+    CG_LIST_FOREACH_SAFE (node, next, &clients->all) {
+        struct nbd_client *client = client_at(node);
+        if (client->connections == 0 &&
+            (clients->count > NBD_CLIENTS_MAX || peer_has_exited(clients, client))) {
+            clients_remove(clients, client);
+        }
+    }
+}
+
+static struct nbd_client *clients_find(struct nbd_clients *clients, const char *peer,
+                                       const char *volume) {
+    CG_LIST_FOREACH (node, &clients->all) {
+        struct nbd_client *client = client_at(node);
+        if (strcmp(client->peer, peer) == 0 && strcmp(client->volume, volume) == 0) {
+            return client;
+        }
+    }
+    return NULL;
+}
+
+void nbd_clients_start(struct nbd_server *server) {
+    struct nbd_clients *clients = &server->record;
+    FILE *file = fopen("/proc/sys/kernel/random/boot_id", "re");
+    if (file != NULL) {
+        (void)!fscanf(file, "%36s", clients->boot_id);
+        fclose(file);
+    }
+    if (server->options.clients_file != NULL) {
+        nbd_clients_load(server);
+        clients_prune(clients);
+    }
+}
+
+void nbd_clients_free(struct nbd_clients *clients) {
+    assert(!clients->saving);
+    CG_LIST_FOREACH_SAFE (node, next, &clients->all) {
+        clients_remove(clients, client_at(node));
+    }
+}
+
+// ---- Connections
+
+static void client_set_seen(struct nbd_clients *clients, struct nbd_client *client,
+                            struct cg_volume_seen seen) {
+    if (memcmp(&client->seen, &seen, sizeof(seen)) != 0) {
+        client->seen = seen;
+        client->version = ++clients->version;
+    }
+}
+
+// Finds or creates the connection's client. NULL: it needs none, or the connection has failed.
+static struct nbd_client *client_attach(struct nbd_connection *connection) {
+    struct nbd_server *server = connection->server;
+    struct nbd_clients *clients = &server->record;
+    const struct nbd_volume *volume = connection->visit.volume;
+    struct cg_volume_seen seen = {.epoch = NO_EPOCH};
+    assert(connection->client == NULL && connection->visit.admitted);
+    if (!volume->lost) {
+        struct cg_volume_info info;
+        cg_volume_info(volume->handle, &info);
+        seen = cg_volume_seen(volume->handle);
+        if (server->options.shared || info.read_only || seen.opening == 0) {
+            return NULL;
+        }
+    }
+    char peer[NBD_PEER_SIZE];
+    peer_of(connection, peer);
+    clients_prune(clients);
+    struct nbd_client *client = clients_find(clients, peer, volume->name);
+    if (client == NULL && (client = nbd_clients_add(clients, peer, volume->name)) != NULL) {
+        client_set_seen(clients, client, seen);
+    }
+    if (client == NULL) {
+        connection->error = -ENOMEM;
+        return NULL;
+    }
+    client->connections++;
+    connection->client = client;
+    return client;
+}
+
+// The client continues with the present handle, whose writes must count as its own after the next
+// restart. A process that another writer has overtaken never writes through that handle.
+static void client_return(struct nbd_clients *clients, struct nbd_client *client,
+                          const struct cg_volume *handle) {
+    struct cg_volume_seen seen = cg_volume_seen(handle);
+    if (cg_volume_is_unchanged(handle, &client->seen)) {
+        client_set_seen(clients, client, seen);
+    } else if (!peer_is(client, PEER_PROCESS)) {
+        seen.epoch = NO_EPOCH;
+        client_set_seen(clients, client, seen);
+    }
+}
+
+bool nbd_client_enter(struct nbd_connection *connection) {
+    struct nbd_server *server = connection->server;
+    struct nbd_clients *clients = &server->record;
+    const struct nbd_volume *volume = connection->visit.volume;
+    if (connection->client == NULL) {
+        struct nbd_client *client = client_attach(connection);
+        if (client == NULL) {
+            return true;
+        }
+        if (client->unverified && !volume->lost) {
+            client_return(clients, client, volume->handle);
+        }
+        nbd_clients_save(server);
+    }
+    return !clients->saving || clients->attempted >= connection->client->version;
+}
+
+void nbd_client_inherit(struct nbd_connection *connection) {
+    struct nbd_client *client = connection->inherits_client ? client_attach(connection) : NULL;
+    const struct nbd_volume *volume = connection->visit.volume;
+    if (client == NULL) {
+        return;
+    }
+    client->unverified = connection->inherits_unverified;
+    client->expected &= client->unverified;
+    // The handle has a new name if its session was replaced.
+    if (!volume->lost && !(client->unverified && peer_is(client, PEER_PROCESS))) {
+        struct cg_volume_seen seen = cg_volume_seen(volume->handle);
+        if (!cg_volume_is_unchanged(volume->handle, &client->seen)) {
+            seen.epoch = NO_EPOCH;
+        }
+        client_set_seen(&connection->server->record, client, seen);
+    }
+    nbd_clients_save(connection->server);
+}
+
+// A process is certain to be the client that was lost. Any other peer may be a new client, and is
+// refused only while another server or program is the writer.
+static void client_verify(struct nbd_client *client, struct cg_volume *handle) {
+    client->expected = false;
+    if (cg_volume_is_unchanged(handle, &client->seen)) {
+        // A takeover that is in progress, or a fenced handle, needs no further condition.
+        (void)cg_volume_reconnect(handle, &client->seen);
+    } else if (peer_is(client, PEER_PROCESS)) {
+        client->fenced = true;
+        cg_log(CG_LOG_ERROR,
+               "volume %s: process %ld has reconnected after another client wrote to the volume; "
+               "its IO fails until it closes all its connections",
+               client->volume, strtol(client->peer + strlen(PEER_PROCESS), NULL, 10));
+        return;
+    } else {
+        cg_volume_yield(handle);
+    }
+    client->unverified = !cg_volume_is_writer(handle);
+}
+
+bool nbd_client_admit(struct nbd_connection *connection, bool changes) {
+    struct nbd_client *client = connection->client;
+    const struct nbd_volume *volume = connection->visit.volume;
+    if (client == NULL || !client->unverified) {
+        return true;
+    }
+    if (changes && volume->lost) {
+        client->expected = false;
+    } else if (changes && !client->fenced) {
+        client_verify(client, volume->handle);
+    }
+    return !client->fenced;
+}
+
+void nbd_client_leave(struct nbd_connection *connection, enum nbd_departure how) {
+    struct nbd_client *client = connection->client;
+    if (client == NULL) {
+        return;
+    }
+    assert(client->connections > 0);
+    connection->client = NULL;
+    client->connections--;
+    bool was_served = connection->handshake == NULL;
+    if (was_served && !peer_has_left(client, how)) {
+        client->expected = client->unverified = true;
+    } else if (was_served && peer_is(client, PEER_PROCESS)) {
+        client->expected = false; // at an address, only a change tells the client from a probe
+    }
+    if (client->connections == 0 && !client->expected) {
+        clients_remove(&connection->server->record, client);
+        nbd_clients_save(connection->server);
+    }
+}
