@@ -29,6 +29,7 @@ ERR_UNKNOWN = ERROR | 6
 ERR_SHUTDOWN = ERROR | 7
 ERR_TOO_BIG = ERROR | 9
 ERR_OVERTAKEN = ERROR | 0x4347
+ERR_UNAVAILABLE = ERROR | 0x4348
 
 
 def pack_option(option: int, data: bytes = b"") -> bytes:

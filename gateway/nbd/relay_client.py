@@ -149,7 +149,7 @@ class Client:
         try:
             await self._access.refresh([self.peer])
         except CopygateError as error:
-            await self._turn_away(nbd.ERR_SHUTDOWN, f"cannot check the client's access: {error}")
+            await self._turn_away(nbd.ERR_UNAVAILABLE, f"cannot check the client's access: {error}")
         if self.peer.refusal:
             await self._turn_away(nbd.ERR_POLICY, self.peer.refusal)
         self.peer.admitted = True

@@ -47,7 +47,7 @@ static void bitmaps_refuse(struct nbd_connection *connection, int error) {
     snprintf(reason, sizeof(reason), "cannot list the dirty bitmaps (mds=%s): %s",
              connection->server->options.mds, strerror(-error));
     nbd_server_complain(connection->server, reason);
-    nbd_handshake_refuse(connection->handshake, NBD_REP_ERR_SHUTDOWN, reason);
+    nbd_handshake_refuse(connection->handshake, NBD_REP_ERR_UNAVAILABLE, reason);
 }
 
 // Grants the bitmaps whose snapshots could be opened, and moves them to the front. The other visits

@@ -55,6 +55,8 @@ enum nbd_option_reply {
     NBD_REP_ERR_TOO_BIG = (int)(NBD_REP_ERROR + 9),
     NBD_REP_ERR_EXT_HEADER_REQD = (int)(NBD_REP_ERROR + 10),
     NBD_REP_ERR_OVERTAKEN = (int)(NBD_REP_ERROR + 0x4347), // our own: somebody else has written
+    // Our own: a failure that may pass. Clients would report each standard code as another cause.
+    NBD_REP_ERR_UNAVAILABLE = (int)(NBD_REP_ERROR + 0x4348),
 };
 
 enum nbd_info {
