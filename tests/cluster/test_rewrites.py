@@ -3,6 +3,8 @@
 
 import contextlib
 import io
+import re
+import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -11,6 +13,7 @@ import pytest
 from gateway.proto.cluster_pb2 import MarkRollbackRequest
 from support.relay import Relay
 from support.tools import copygate
+from support.tools import run as run_tool
 from support.up import Up
 from support.waiting import LIMIT_S, wait_until
 
@@ -28,6 +31,7 @@ from gateway.errors import (
     UnavailableError,
 )
 from gateway.iscsi import export_records
+from gateway.nbd.server import Server
 from gateway.proto import export_pb2 as ex
 from gateway.proto import iscsi_pb2
 from gateway.proto import nameserver2_pb2 as ns
@@ -104,6 +108,22 @@ def test_mixed_volume_is_refused_until_the_rewrite_is_repeated(cluster, name, re
     assert cluster.snapshots.usage(name)
     rewrite()
     assert content(cluster, name) == OLD
+
+
+def test_nbd_client_learns_why_a_mixed_volume_is_refused(mds, cluster, name, tmp_path):
+    interrupt(lambda **options: cluster.snapshots.rollback(f"{name}@old", **options))
+
+    def refusal(mds, timeout_s=None):
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            server = Server([listener.fileno()], mds=mds, owner="copygate", timeout_s=timeout_s)
+            uri = f"nbd://127.0.0.1:{listener.getsockname()[1]}/{name}"
+            said = run_tool("qemu-img", "info", uri, status=1).stderr
+            server.stop()
+        assert "shutting down" not in said
+        return said
+
+    assert re.search("Denied.*rollback", refusal(mds), re.DOTALL)
+    assert "no metadata server responds" in refusal(f"unix:{tmp_path}/absent", timeout_s=1)
 
 
 def test_accepted_content_can_be_used_but_not_while_it_changes(mds, cluster, name):

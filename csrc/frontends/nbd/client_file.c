@@ -143,7 +143,8 @@ static void file_on_saved(struct cg_file_op *op) {
 
 void nbd_clients_save(struct nbd_server *server) {
     struct nbd_clients *clients = &server->record;
-    bool is_ours = server->options.clients_file != NULL && !server->passed && !server->volumes.leaving;
+    bool is_ours =
+        server->options.clients_file != NULL && !server->passed && !server->volumes.leaving;
     if (!is_ours || clients->saving ||
         (clients->attempted == clients->version && !clients->failing)) {
         return;

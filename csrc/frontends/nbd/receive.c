@@ -91,7 +91,8 @@ static enum nbd_option_reply refusal_of(const struct nbd_handshake *handshake, i
     case -ESTALE:
     case -ENOTSUP:
         // The volume's state forbids it. Our own clients take POLICY for a lack of rights.
-        return handshake->option == NBD_OPT_RECONNECT ? NBD_REP_ERR_UNAVAILABLE : NBD_REP_ERR_POLICY;
+        return handshake->option == NBD_OPT_RECONNECT ? NBD_REP_ERR_UNAVAILABLE
+                                                      : NBD_REP_ERR_POLICY;
     case -ESHUTDOWN:
         return NBD_REP_ERR_SHUTDOWN;
     default:
@@ -103,7 +104,8 @@ static enum nbd_option_reply refusal_of(const struct nbd_handshake *handshake, i
 static void refuse_visit(struct nbd_connection *connection, int result, const char *reason) {
     struct nbd_handshake *handshake = connection->handshake;
     bool overtaken = result == -ESTALE && handshake->seen.opening != 0;
-    nbd_handshake_refuse(handshake, overtaken ? NBD_REP_ERR_OVERTAKEN : refusal_of(handshake, result), reason);
+    nbd_handshake_refuse(handshake,
+                         overtaken ? NBD_REP_ERR_OVERTAKEN : refusal_of(handshake, result), reason);
 }
 
 // A client that sends NBD_OPT_RECONNECT keeps its own record.
@@ -188,7 +190,9 @@ static void on_names(void *user, int result, char **names, unsigned count) {
                  connection->server->options.mds, strerror(-result),
                  result == -EACCES ? "; on CurveBS, only the owner root may list them" : "");
         nbd_server_complain(connection->server, reason);
-        nbd_handshake_refuse(connection->handshake, result == -EACCES ? NBD_REP_ERR_POLICY : NBD_REP_ERR_UNAVAILABLE, reason);
+        nbd_handshake_refuse(connection->handshake,
+                             result == -EACCES ? NBD_REP_ERR_POLICY : NBD_REP_ERR_UNAVAILABLE,
+                             reason);
     }
     cg_volume_names_free(names, count);
     if (connection->fd >= 0) {

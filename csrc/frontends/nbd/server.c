@@ -63,7 +63,7 @@ static void sweep(struct cg_timer *timer) {
         }
     }
     nbd_clients_save(server); // after a failure
-    nbd_server_feed(server); // whoever was fed last may have gone hungry
+    nbd_server_feed(server);  // whoever was fed last may have gone hungry
     if (server->connections > 0) {
         // Without memory for the timer the next connection tries again.
         (void)cg_timer_arm(server->reactor, timer, now + SWEEP_NS);

@@ -15,7 +15,7 @@
 
 #define TAKEOVER_TIMEOUT_NS (10 * CG_NS_PER_S)
 #define SESSION_PAUSE_NS    (100 * CG_NS_PER_MS) // for a new session
-#define YIELD_NS            (5 * CG_NS_PER_S) // for the source of a live migration to exit
+#define YIELD_NS            (5 * CG_NS_PER_S)    // for the source of a live migration to exit
 
 static void begin(struct cg_volume *volume);
 static bool has_written(const struct vol_writers *writers, uint64_t opening);

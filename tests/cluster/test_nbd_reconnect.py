@@ -1,0 +1,194 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""An NBD client that reconnects by itself does not take its volume back from a newer writer."""
+
+import contextlib
+import errno
+import os
+import signal
+import socket
+import struct
+import subprocess
+from pathlib import Path
+
+import pytest
+from support.libnbd import close, connect, nbd
+from support.nbd_tls import psk_uri
+from support.process import runs, says
+from support.tools import run
+from support.waiting import wait_until
+
+pytestmark = pytest.mark.shared_stack
+
+
+@pytest.fixture
+def other(stack):
+    """The server of the other machine."""
+    stack.create_volume("disk", "1G")
+    return stack.gateway("disk")
+
+
+@contextlib.contextmanager
+def qemu(server):
+    """Yields write(BYTE), which returns whether a QEMU that reconnects could write it."""
+    address = (
+        f"server.type=inet,server.host=127.0.0.1,server.port={server.port}"
+        if server.port
+        else f"server.type=unix,server.path={server.socket}"
+    )
+    image = f"driver=nbd,{address},export=disk,reconnect-delay=60"
+    argv = ["stdbuf", "-oL", "qemu-io", "--image-opts", image]
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as guest:
+
+        def write(byte):
+            print(f"write -P {byte} 0 4k", file=guest.stdin, flush=True)
+            return "wrote" in next(x for x in guest.stdout if "wrote" in x or "failed" in x)
+
+        try:
+            yield write
+        finally:
+            guest.kill()
+
+
+def writes(handle, data=b"x"):
+    try:
+        handle.pwrite(data, 0)
+    except nbd.Error as error:
+        if error.errnum != errno.ESHUTDOWN:
+            raise
+        return False
+    return True
+
+
+def writer(uri, data=b"x"):
+    handle = connect(uri)
+    handle.pwrite(data, 0)
+    return handle
+
+
+def restart(server, how="kill"):
+    getattr(server.daemon, how)()
+    server.daemon.start()
+
+
+@pytest.mark.parametrize(("tcp", "how"), [(False, "stop"), (True, "kill")])
+def test_fenced_qemu_stays_fenced_and_the_volume_migrates_back(stack, other, tcp, how):
+    server = stack.gateway("disk", tcp=tcp)
+    with contextlib.ExitStack() as guests:
+        with qemu(server) as first:
+            assert first(1)
+            restart(server, how)
+            assert first(2)
+            second = guests.enter_context(qemu(other))
+            assert second(3)
+            assert not first(4)
+            restart(server, how)
+            run("nbdinfo", "--content", server.uri)  # a probe does not stand in for the client
+            assert not first(5)
+            assert second(6)
+        wait_until(lambda: not run("nbdinfo", server.uri, status=None).returncode, "its exit")
+        with qemu(server) as third:
+            assert third(7)
+            assert not second(8)
+
+
+def test_process_stays_fenced_after_the_other_writer_has_closed(stack, other):
+    server = stack.gateway("disk")
+    lost = connect(server.uri)  # it need not have written
+    server.daemon.kill()
+    close(writer(other.uri, b"new"))
+    server.daemon.start()
+    returned = connect(server.uri)
+    assert returned.pread(3, 0) == b"new"
+    with qemu(server) as new_client:
+        assert new_client(1)
+        assert not writes(returned)
+        with pytest.raises(nbd.Error, match="ESHUTDOWN"):
+            returned.pread(3, 0)
+        assert new_client(2)
+    close(returned)
+    close(writer(server.uri))
+    del lost
+
+
+def test_new_client_at_a_lost_address_writes_once_the_writer_has_closed(stack, other):
+    server = stack.gateway("disk", tcp=True)
+    lost = writer(server.uri)
+    server.daemon.kill()
+    source = writer(other.uri)
+    server.daemon.start()
+    destination = connect(server.uri)
+    close(source)
+    assert writes(destination, b"new")
+    restart(server)
+    assert writes(connect(server.uri))  # it is the writer now, although it has not closed
+    del lost
+
+
+def test_writer_continues_through_more_restarts_than_the_mds_remembers(stack, other):
+    handles = [writer(other.uri)]
+    for _ in range(9):
+        restart(other)
+        handles.append(writer(other.uri))
+
+
+def test_client_whose_connection_was_reset_stays_fenced(stack, other):
+    server = stack.gateway("disk", tcp=True)
+    lost = writer(server.uri)
+    with socket.socket(fileno=os.dup(lost.aio_get_fd())) as link:
+        link.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    del lost
+    owner = writer(other.uri, b"new")
+    assert not writes(connect(server.uri))
+    assert owner.pread(3, 0) == b"new"
+    assert writes(owner)
+
+
+def test_tls_client_stays_fenced(stack, other, tmp_path):
+    keys = tmp_path / "keys.psk"
+    keys.write_text(f"alice:{'ab' * 32}\n")
+    keys.chmod(0o600)
+    server = stack.gateway("disk", tcp=True, options=["--tls-psk", str(keys)])
+    uri = psk_uri(server.port, "disk", "alice", keys)
+    lost = writer(uri)
+    owner = writer(other.uri)
+    restart(server, "stop")
+    assert not writes(connect(uri))
+    assert writes(owner)
+    del lost
+
+
+def test_live_upgrade_keeps_the_record(stack, other):
+    server = stack.gateway("disk")
+    lost = writer(server.uri)
+    restart(server)
+    owner = writer(other.uri)
+    returned = connect(server.uri)
+    pid = stack.copygate_json("nbd", "upgrade", "--listen", f"unix:{server.socket}")["pid"]
+    try:
+        assert not writes(returned)
+    finally:
+        os.kill(pid, signal.SIGKILL)
+    wait_until(lambda: not runs(pid), "the successor's end")
+    restart(server)
+    assert not writes(connect(server.uri))
+    assert writes(owner)
+    del lost
+
+
+def test_record_that_cannot_be_kept_is_logged_and_stops_no_client(stack, other, tmp_path):
+    other.daemon.environment["STATE_DIRECTORY"] = str(tmp_path)
+    restart(other)
+    handle = writer(other.uri)
+    [file] = tmp_path.glob("clients-*")
+    close(handle)
+    wait_until(lambda: not file.exists(), "the removal of the empty record")
+
+    file.write_text("address:127.0.0.1 1 2")
+    (blocker := Path(f"{file}.new")).mkdir()
+    restart(other)
+    handle = writer(other.uri)
+    assert says(other.daemon.log, "damaged")
+    assert says(other.daemon.log, "cannot write")
+    blocker.rmdir()
+    wait_until(lambda: "process:" in file.read_text(), "the repeated save")
+    close(handle)
