@@ -78,11 +78,22 @@ static int handover_check_rollback(struct rbd_image *image) {
     return strstr(clients, entry) != NULL ? 0 : -EBUSY;
 }
 
+// As handover_check_rollback, for a release of librbd that may ask no owner.
+static int handover_check_free(struct rbd_image *image) {
+    struct rbd_locker locker;
+    int result = vol_rbd_get_locker(image, RBD_LOCK_NAME, &locker);
+    return result == 0 && locker.address[0] == '\0' ? -ENOENT : -EBUSY;
+}
+
 // librbd asks whichever client has the lock by now. An unsafe request becomes the announcement that
 // we have released the lock, which an owner ignores. librbd then tries again, unless the flag tells
 // our own watch to refuse as an owner would.
 void vol_rbd_handover_send(struct rbd_image *image, const struct rbd_note *note) {
-    int result = note->size > FLAG_AT ? handover_check_rollback(image) : 0;
+    if (note->size <= FLAG_AT) {
+        return;
+    }
+    int result =
+        vol_ceph_spares_locks() ? handover_check_rollback(image) : handover_check_free(image);
     if (result != 0) {
         cg_put_u32(note->bytes + RBD_NOTE_TYPE_AT, RBD_NOTE_RELEASED_LOCK);
         note->bytes[FLAG_AT] = result == -EBUSY;
@@ -158,6 +169,11 @@ static int handover_refuse(struct rbd_image *image, int result, const char *owne
 }
 
 int vol_rbd_ask_for_lock(struct rbd_image *image, const char *owner) {
+    if (image->filter.watcher == NULL || !vol_ceph_spares_locks()) {
+        return handover_refuse(image, -EAGAIN, owner,
+                               "this build of librbd cannot safely ask for it; wait for that "
+                               "client, stop it, or use `rbd lock rm` if it is dead");
+    }
     if (!handover_owner_answers(image)) {
         return handover_refuse(image, -EAGAIN, owner,
                                "does not answer; stop it, or use `rbd lock rm` if it is dead");

@@ -5,6 +5,7 @@
 #include <link.h>
 #include <pthread.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
 #include <unistd.h>
@@ -41,6 +42,24 @@ const char *vol_ceph_load(void) {
     static pthread_once_t once = PTHREAD_ONCE_INIT;
     pthread_once(&once, library_load);
     return failure[0] != '\0' ? failure : NULL;
+}
+
+// A fix can be backported, so each series has its own limit. rbd_version has no point release.
+bool vol_ceph_spares_locks(void) {
+    static const struct {
+        const char *series;
+        unsigned long last;
+    } checked[] = {{"16.2.", 15}, {"18.2.", 7}, {"20.2.", 4}};
+    const char *(*get_version)(void);
+    const char *version =
+        vol_ceph_find("_Z19ceph_version_to_strv", &get_version) ? get_version() : "";
+    for (size_t i = 0; i < sizeof(checked) / sizeof(checked[0]); i++) {
+        size_t length = strlen(checked[i].series);
+        if (strncmp(version, checked[i].series, length) == 0) {
+            return strtoul(version + length, NULL, 10) <= checked[i].last;
+        }
+    }
+    return false;
 }
 
 // ---- Redirecting a call

@@ -61,6 +61,7 @@ struct rbd_snap_spec {
     F(int, rados_conf_read_file, void *, const char *)                                             \
     F(int, rados_conf_parse_env, void *, const char *)                                             \
     F(int, rados_conf_set, void *, const char *, const char *)                                     \
+    F(int, rados_conf_get, void *, const char *, char *, size_t)                                   \
     F(void *, rados_cct, void *)                                                                   \
     F(uint64_t, rados_get_instance_id, void *)                                                     \
     F(uint64_t, rados_get_last_version, void *)                                                    \
@@ -167,6 +168,10 @@ extern struct ceph_library vol_ceph;
 
 // Fills vol_ceph, once. Returns NULL, or the reason why it cannot. Any thread.
 const char *vol_ceph_load(void);
+
+// Whether this release of Ceph is known to spare the lock of a client that it asks for the lock.
+// See `settings` in image.c.
+bool vol_ceph_spares_locks(void);
 
 // Sets a function pointer to a further function of the loaded libraries.
 bool vol_ceph_find(const char *name, void *pointer);

@@ -72,10 +72,11 @@ static int lock_try(struct rbd_image *image) {
 }
 
 int vol_rbd_lock(struct rbd_image *image) {
-    if (image->filter.watcher == NULL) {
+    if (image->filter.watcher == NULL && image->layer_count > 1) {
         return vol_rbd_refuse(image, -ENOTSUP,
-                              "cannot write safely with this build of librbd, because its "
-                              "notifications cannot be filtered; install Debian's package librbd1");
+                              "cannot write to a clone safely with this build of librbd, because "
+                              "its notifications cannot be filtered; run `rbd flatten`, and open "
+                              "the volume again");
     }
     // An OSD serves a request only when its map is as new as the client's. It then knows the
     // blocklist entries of all former writers, also those that another gateway has added.
