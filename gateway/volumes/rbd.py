@@ -51,8 +51,9 @@ def look_up(image: str, user: str) -> ns.CreateLinkRequest:
     )
     if match[4] and not link.HasField("snapshotId"):
         link.snapshotId = _NO_SNAPSHOT  # its ID is unknown: check what it shares with the image
-    # If librbd could not open the image, the engine finds the reason.
-    if found.get("failed", "open") == "open":
+    # If librbd could not read the key or open the image, the engine finds the reason.
+    failed = found.get("failed", "open")
+    if failed == "open" or (failed, found["errno"]) == ("cluster", errno.EIO):
         _refuse_unusable(link)
     if "failed" in found:
         raise _error(found["failed"].replace("open", "image"), found["errno"], image, user)

@@ -72,7 +72,7 @@ _ERASURE_RULE = "rule shards {{\nid 99\ntype erasure\nmin_size 3\nmax_size 3\n{}
 )
 
 
-def _keyring_entry(name, **capabilities):
+def keyring_entry(name, **capabilities):
     # Key type (AES), creation time in seconds and nanoseconds, length, secret.
     key = base64.b64encode(struct.pack("<HIIH", 1, 0, 0, 16) + os.urandom(16)).decode()
     lines = [f'caps {service} = "{granted}"' for service, granted in capabilities.items()]
@@ -172,10 +172,10 @@ class Ceph:
             )
         )
         entries = [
-            _keyring_entry("mon.", mon="allow *"),
-            _keyring_entry("client.admin", mon="allow *", osd="allow *", mgr="allow *"),
-            _keyring_entry(f"client.{USER}", mon=MON_CAPS, osd=OSD_CAPS),
-            *(_keyring_entry(osd.name, mon="profile osd", osd="allow *") for osd in self.osds),
+            keyring_entry("mon.", mon="allow *"),
+            keyring_entry("client.admin", mon="allow *", osd="allow *", mgr="allow *"),
+            keyring_entry(f"client.{USER}", mon=MON_CAPS, osd=OSD_CAPS),
+            *(keyring_entry(osd.name, mon="profile osd", osd="allow *") for osd in self.osds),
         ]
         (self.folder / "keyring").write_text("".join(entries))
 

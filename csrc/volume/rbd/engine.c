@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // Opens and closes a linked volume, and follows its image's name, size and lock.
+#include <assert.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/epoll.h>
@@ -147,6 +148,15 @@ static int engine_watch(struct vol_rbd *rbd) {
     return cg_reactor_watch(rbd->volume->reactor, &rbd->watch);
 }
 
+void vol_rbd_follow(struct vol_rbd *rbd) {
+    cg_reactor_unwatch(&rbd->watch);
+    if (engine_watch(rbd) != 0) {
+        vol_fence(rbd->volume, -ESTALE, "out of memory");
+    }
+    rbd->outdated = true;
+    engine_verify(&rbd->timer);
+}
+
 // On a thread of librados.
 static bool engine_on_note(struct rbd_image *image, const struct rbd_note *note) {
     struct vol_rbd *rbd = CG_CONTAINER_OF(image, struct vol_rbd, image);
@@ -192,6 +202,15 @@ static int engine_run_connect(struct vol_rbd *rbd, struct rbd_job *job) {
     return result != 0 ? result : vol_rbd_verify(&rbd->image, &rbd->size);
 }
 
+int vol_rbd_start(struct vol_rbd *rbd, void (*done)(struct vol_rbd *, struct rbd_job *)) {
+    int result = engine_watch(rbd);
+    if (result == 0) {
+        rbd->asked_boot_ns = cg_boottime_ns();
+        vol_rbd_run(rbd, &rbd->verifying, engine_run_connect, done);
+    }
+    return result;
+}
+
 static void engine_on_connected(struct vol_rbd *rbd, struct rbd_job *job) {
     struct vol_opening *opening = rbd->volume->opening;
     cg_timer_disarm(&rbd->timer);
@@ -201,6 +220,7 @@ static void engine_on_connected(struct vol_rbd *rbd, struct rbd_job *job) {
     }
     rbd->connected = true;
     rbd->volume->size = rbd->size;
+    vol_rbd_rekey_start(rbd);
     engine_on_verified(rbd, job);
     // No request is served while the listings show another name.
     rbd->attaching = rbd->report.active;
@@ -226,22 +246,22 @@ static void engine_open(struct vol_opening *opening, const struct cg_mds_call *r
     }
     volume->can =
         (struct vol_capabilities){.read_unaligned = true, .write_unaligned = true, .zero = true};
-    int result = vol_rbd_create(volume, reply->link);
-    struct vol_rbd *rbd = volume->rbd;
-    result = result != 0 ? result : engine_watch(rbd);
-    result = result != 0 ? result : engine_arm(rbd, opening->deadline_ns, engine_on_open_deadline);
+    struct vol_rbd *rbd;
+    int result = vol_rbd_create(volume, reply->link, &rbd);
+    if (result == 0) {
+        vol_rbd_adopt(rbd);
+        engine_learn(volume, &reply->file);
+        result = engine_arm(rbd, opening->deadline_ns, engine_on_open_deadline);
+    }
+    result = result != 0 ? result : vol_rbd_start(rbd, engine_on_connected);
     if (result != 0) {
         engine_refuse(opening, reply->link->name, result, strerror(-result));
-        return;
     }
-    engine_learn(volume, &reply->file);
-    rbd->asked_boot_ns = cg_boottime_ns();
-    vol_rbd_run(rbd, &rbd->verifying, engine_run_connect, engine_on_connected);
 }
 
 // ---- Closing
 
-static void engine_stop(struct vol_rbd *rbd) {
+void vol_rbd_suspend(struct vol_rbd *rbd) {
     cg_timer_disarm(&rbd->timer);
     cg_reactor_unwatch(&rbd->watch);
     cg_mds_call_cancel(&rbd->report);
@@ -251,7 +271,7 @@ static void engine_stop(struct vol_rbd *rbd) {
 // If Ceph was too slow, the address stays recorded, and the next writer blocklists it.
 static void engine_finish_close(struct cg_timer *timer) {
     struct vol_rbd *rbd = CG_CONTAINER_OF(timer, struct vol_rbd, timer);
-    engine_stop(rbd);
+    vol_rbd_suspend(rbd);
     rbd->closed(rbd->volume);
 }
 
@@ -279,6 +299,14 @@ static void engine_on_disconnected(struct vol_rbd *rbd, struct rbd_job *job) {
     }
 }
 
+void vol_rbd_retire(struct vol_rbd *rbd) {
+    assert(rbd != rbd->volume->rbd && rbd->takeover == NULL);
+    vol_rbd_suspend(rbd);
+    rbd->closing = true;
+    vol_rbd_run(rbd, &rbd->disconnecting, engine_run_disconnect, engine_on_disconnected);
+    vol_rbd_unref(rbd);
+}
+
 static void engine_close(struct cg_volume *volume, void (*done)(struct cg_volume *volume)) {
     struct vol_rbd *rbd = volume->rbd;
     if (rbd == NULL) {
@@ -287,7 +315,8 @@ static void engine_close(struct cg_volume *volume, void (*done)(struct cg_volume
         }
         return;
     }
-    engine_stop(rbd);
+    vol_rbd_rekey_stop(rbd);
+    vol_rbd_suspend(rbd);
     rbd->closed = done;
     if (!rbd->closing) {
         rbd->closing = true;

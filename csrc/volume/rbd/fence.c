@@ -40,8 +40,23 @@ static void fence_on_retracted(struct cg_mds_call *call, int result) {
     fence_fail(CG_CONTAINER_OF(call, struct vol_rbd, claim));
 }
 
+// Another Ceph client may have broken the lock and written while the former connection hung.
+static int fence_check_former(struct vol_rbd *rbd) {
+    struct rbd_locker locker;
+    int result = vol_rbd_get_locker(&rbd->image, RBD_LOCK_NAME, &locker);
+    if (result == -ERANGE || (result == 0 && strcmp(locker.address, rbd->former) != 0)) {
+        return vol_rbd_refuse(&rbd->image, -ESTALE, "the image's lock was broken");
+    }
+    return result == 0 ? 0 : vol_rbd_failed(&rbd->image, result, "cannot read the image's lock");
+}
+
 static int fence_evict(struct vol_rbd *rbd, struct rbd_job *job) {
     (void)job;
+    int result = rbd->continues_lock ? fence_check_former(rbd) : 0;
+    if (result != 0) {
+        return result;
+    }
+    rbd->continues_lock = false;
     rbd->space.sweeps_asked++;
     return vol_rbd_evict(&rbd->image, rbd->former);
 }
@@ -108,14 +123,20 @@ static void fence_on_deadline(struct cg_timer *timer) {
 
 static void fence_stop(struct vol_takeover *takeover) {
     struct vol_rbd *rbd = takeover->volume->rbd;
+    if (takeover == &rbd->rekey.relock) {
+        rbd = rbd->rekey.successor;
+    }
     rbd->takeover = NULL;
     cg_timer_disarm(&rbd->takeover_timer);
     cg_mds_call_cancel(&rbd->claim);
 }
 
 void vol_rbd_fence(struct vol_takeover *takeover) {
+    vol_rbd_fence_with(takeover->volume->rbd, takeover);
+}
+
+void vol_rbd_fence_with(struct vol_rbd *rbd, struct vol_takeover *takeover) {
     struct cg_volume *volume = takeover->volume;
-    struct vol_rbd *rbd = volume->rbd;
     rbd->takeover = takeover;
     takeover->stop_fencing = fence_stop;
     rbd->takeover_timer.fire = fence_on_deadline;

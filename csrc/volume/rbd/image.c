@@ -28,7 +28,8 @@ static const struct setting {
     {"rados_mon_op_timeout", "30", false},
     {"client_mount_timeout", "30", false},
     // librbd breaks the lock of any owner without a watch, unless it fails to blocklist it first.
-    // It does fail with an expiry time, which it sends in a form that the monitors reject.
+    // It does fail with an expiry time, which it sends in a form that the monitors reject. That is
+    // a bug, so only the releases in vol_ceph_spares_locks ask an owner for the lock.
     {"rbd_blocklist_on_break_lock", "true", false},
     {"rbd_blocklist_expire_seconds", "157680000", false},
     {"librados_thread_count", "2", false}, // the filter of notify.h blocks one
@@ -107,7 +108,14 @@ static int image_join_cluster(struct rbd_image *image) {
     if ((result = image_configure(image)) != 0) {
         return result;
     }
+    image->key = vol_rbd_read_key(image);
     result = vol_ceph.rados_connect(image->cluster);
+    if (result == -EIO && image->key.is_aes256k) {
+        return vol_rbd_refuse(image, -ENOTSUP,
+                              "this librbd cannot read the key of client.%s, which has the type "
+                              "aes256k; install the librbd1 of the cluster's Ceph release",
+                              image->link.user);
+    }
     if (result == -ENOENT) {
         return vol_rbd_refuse(
             image, -EACCES,

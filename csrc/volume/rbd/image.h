@@ -23,6 +23,13 @@
 #define RBD_REMOVED (-ENXIO)
 #define RBD_TRASHED (-EIDRM)
 
+// What is kept of a Ceph user's key.
+struct rbd_key {
+    bool exists;
+    bool is_aes256k;
+    uint32_t crc;
+};
+
 struct rbd_image {
     curve_mds_RbdLink link;
     int event_fd;         // signalled by completions and by `changed`
@@ -33,6 +40,7 @@ struct rbd_image {
     struct rbd_filter filter;
 
     // Constant while the image is open.
+    struct rbd_key key;
     void *cluster;
     void *pool;
     void *handle;
@@ -64,6 +72,11 @@ int vol_rbd_failed(struct rbd_image *image, int result, const char *what);
 // Sets `error` and returns `result`.
 int vol_rbd_refuse(struct rbd_image *image, int result, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
+
+// ---- key.c
+
+// Reads the key that the connection's configuration refers to now. Any thread.
+struct rbd_key vol_rbd_read_key(const struct rbd_image *image);
 
 // ---- check.c
 

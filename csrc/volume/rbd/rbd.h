@@ -13,6 +13,7 @@
 
 #include "volume/io/io.h"
 #include "volume/rbd/holes.h"
+#include "volume/session/takeover.h"
 
 #define RBD_HELPERS_MAX 8U
 #define RBD_STALE_MAP   (-EUCLEAN)
@@ -120,6 +121,17 @@ struct rbd_operation {
     uint64_t until_ns;
 };
 
+struct rbd_rekey {
+    struct cg_timer timer;
+    struct rbd_job checking;
+    struct vol_rbd *successor;  // NULL: none is connecting or taking the lock
+    bool suspended;             // the successor is taking the lock
+    struct vol_takeover relock; // the successor's
+    char error[RBD_ERROR_SIZE];
+    char logged[RBD_ERROR_SIZE]; // the last failure
+};
+
+// One connection of a volume.
 struct vol_rbd {
     atomic_uint references;
     struct rbd_image image;
@@ -128,6 +140,7 @@ struct vol_rbd {
     struct rbd_space space;
     struct rbd_flatten flatten;
     struct rbd_operation operation;
+    struct rbd_rekey rekey;
     struct rbd_chain chain; // the worker's
 
     pthread_mutex_t mutex;   // for the members of this paragraph
@@ -162,6 +175,7 @@ struct vol_rbd {
     struct rbd_job fencing;
     char former[CG_MDS_ADDRESS_MAX]; // the writer to evict
     bool claimed;                    // the metadata server may have recorded our address
+    bool continues_lock;             // that writer is this volume, and must still have the lock
     bool locked;
 
     struct rbd_job disconnecting; // the worker's last job
@@ -172,10 +186,33 @@ struct vol_rbd {
     struct rbd_request requests[];
 };
 
+// ---- engine.c
+
+// Connects to Ceph and opens the image. 0 or -errno; after 0, `done` gets the result.
+int vol_rbd_start(struct vol_rbd *rbd, void (*done)(struct vol_rbd *, struct rbd_job *));
+
+// Takes no more results from the connection, until vol_rbd_follow.
+void vol_rbd_suspend(struct vol_rbd *rbd);
+
+// Takes its results, and holds new requests back until the image is verified.
+void vol_rbd_follow(struct vol_rbd *rbd);
+
+// Closes and frees a connection that is not the volume's, in the background.
+void vol_rbd_retire(struct vol_rbd *rbd);
+
+// ---- rekey.c
+
+// Watches for a new key of the Ceph user, and then replaces volume->rbd.
+void vol_rbd_rekey_start(struct vol_rbd *rbd);
+void vol_rbd_rekey_stop(struct vol_rbd *rbd);
+
 // ---- worker.c
 
-// Sets volume->rbd and starts its worker. 0 or -errno.
-int vol_rbd_create(struct cg_volume *volume, const curve_mds_RbdLink *link);
+// Creates a connection's state and starts its worker. 0 or -errno.
+int vol_rbd_create(struct cg_volume *volume, const curve_mds_RbdLink *link, struct vol_rbd **out);
+
+// Makes it volume->rbd, which gets the volume's requests.
+void vol_rbd_adopt(struct vol_rbd *rbd);
 void vol_rbd_unref(struct vol_rbd *rbd);
 
 // Queues a job that is not busy.
@@ -205,6 +242,9 @@ void vol_rbd_reap_jobs(struct vol_rbd *rbd);
 bool vol_rbd_submit(struct vol_transfer *transfer);
 void vol_rbd_cancel(struct cg_volume *volume, int error, bool sent);
 void vol_rbd_reap_requests(struct vol_rbd *rbd);
+
+// Submits the requests of a former connection again. None of its changes may be able to land.
+void vol_rbd_repeat_requests(struct vol_rbd *former);
 
 // Waits for the requests that were given up. On the worker, after `closing` is set.
 void vol_rbd_drain(struct vol_rbd *rbd);
@@ -284,6 +324,9 @@ int vol_rbd_sweep_finish(struct vol_rbd *rbd);
 // ---- fence.c
 
 void vol_rbd_fence(struct vol_takeover *takeover);
+
+// The same with the volume's connection or its successor.
+void vol_rbd_fence_with(struct vol_rbd *rbd, struct vol_takeover *takeover);
 
 // Starts an UpdateLink call whose `update` is filled in.
 void vol_rbd_update(struct vol_rbd *rbd, struct cg_mds_call *call, uint64_t deadline_ns,

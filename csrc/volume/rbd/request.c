@@ -80,6 +80,26 @@ void vol_rbd_cancel(struct cg_volume *volume, int error, bool sent) {
     }
 }
 
+// librbd may still use the completions and buffers, so they are left to vol_rbd_drain.
+void vol_rbd_repeat_requests(struct vol_rbd *former) {
+    struct cg_volume *volume = former->volume;
+    assert(volume->rbd != former);
+    for (uint32_t i = 0; i < former->request_count; i++) {
+        struct rbd_request *request = &former->requests[i];
+        struct vol_transfer *transfer = request->transfer;
+        request->transfer = NULL;
+        cg_timer_disarm(&request->timer);
+        cg_range_release(&request->range);
+        if (transfer != NULL) {
+            transfer->cursor = MIN(transfer->cursor, request->offset - transfer->offset);
+            transfer->pending--;
+            vol_transfer_advance(transfer);
+        }
+    }
+    vol_ranges_grant(volume);
+    vol_queue_run(volume);
+}
+
 void vol_rbd_drain(struct vol_rbd *rbd) {
     for (uint32_t i = 0; i < rbd->request_count; i++) {
         if (rbd->requests[i].completion != NULL) {

@@ -95,7 +95,7 @@ static int thread_start(struct vol_rbd *rbd, void *(*function)(void *)) {
     return -error;
 }
 
-int vol_rbd_create(struct cg_volume *volume, const curve_mds_RbdLink *link) {
+int vol_rbd_create(struct cg_volume *volume, const curve_mds_RbdLink *link, struct vol_rbd **out) {
     uint32_t count = volume->sending.inflight_max;
     struct vol_rbd *rbd = calloc(1, sizeof(*rbd) + count * sizeof(rbd->requests[0]));
     if (rbd == NULL || (rbd->image.event_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK)) < 0) {
@@ -120,11 +120,17 @@ int vol_rbd_create(struct cg_volume *volume, const curve_mds_RbdLink *link) {
         vol_rbd_unref(rbd);
         return error;
     }
-    for (uint32_t i = 0; i < count; i++) {
+    *out = rbd;
+    return 0;
+}
+
+void vol_rbd_adopt(struct vol_rbd *rbd) {
+    struct cg_volume *volume = rbd->volume;
+    cg_list_init(&volume->sending.free);
+    for (uint32_t i = 0; i < rbd->request_count; i++) {
         cg_list_push_back(&volume->sending.free, &rbd->requests[i].node);
     }
     volume->rbd = rbd;
-    return 0;
 }
 
 void vol_rbd_run(struct vol_rbd *rbd, struct rbd_job *job,
@@ -146,12 +152,14 @@ void vol_rbd_run_beside(struct vol_rbd *rbd, struct rbd_job *job,
                         void (*done)(struct vol_rbd *, struct rbd_job *)) {
     assert(!job->busy && done != NULL);
     *job = (struct rbd_job){.run = run, .done = done, .busy = true};
+    bool urgent = job == &rbd->rekey.checking; // all helpers may be waiting for a dead connection
     pthread_mutex_lock(&rbd->mutex);
-    if (!rbd->stopping && rbd->helpers < RBD_HELPERS_MAX && thread_start(rbd, helper_main) == 0) {
+    if (!rbd->stopping && (urgent || rbd->helpers < RBD_HELPERS_MAX) &&
+        thread_start(rbd, helper_main) == 0) {
         rbd->helpers++;
     }
     if (rbd->helpers > 0) {
-        cg_list_push_back(&rbd->queued_beside, &job->node);
+        (urgent ? cg_list_push_front : cg_list_push_back)(&rbd->queued_beside, &job->node);
     } else {
         job->result = -EAGAIN;
         snprintf(job->error, sizeof(job->error), "cannot start a thread");
