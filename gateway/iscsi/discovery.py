@@ -27,7 +27,7 @@ def text(exports: Iterable[ExportRecord], gateway: str) -> str:
         if portals and record.luns:
             lines.append(f"target {record.iqn}")
             lines += [
-                f"{'group' if entry.gateway == gateway else 'peer'} {entry.group}"
+                f"{'group' if entry.gateway == gateway else 'peer'} {entry.group} {entry.gateway}"
                 for entry in record.gateways
             ]
             if record.discovery_chap:

@@ -19,8 +19,8 @@ def test_all_gateways_are_told_by_the_addresses_that_others_reach() -> None:
     empty = ExportRecord(iqn="iqn.2026-11.test:b", gateways=[GatewayPortals(gateway="g1", group=1)])
     assert discovery.text([record, empty], "g1").splitlines() == [
         "target iqn.2026-11.test:a",
-        "group 1",
-        "peer 2",
+        "group 1 g1",
+        "peer 2 g2",
         "allow iqn.2026-11.test:host",
         "any4 3260,1",
         "local 127.0.0.1:3261,1",
@@ -28,8 +28,8 @@ def test_all_gateways_are_told_by_the_addresses_that_others_reach() -> None:
     ]
     assert discovery.text([record], "g2").splitlines() == [
         "target iqn.2026-11.test:a",
-        "peer 1",
-        "group 2",
+        "peer 1 g1",
+        "group 2 g2",
         "allow iqn.2026-11.test:host",
         "any6 3260,2",
         "portal 192.0.2.2:3260,2",

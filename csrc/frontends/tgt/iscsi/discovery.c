@@ -118,7 +118,8 @@ unsigned discovery_group(const char *list, const char *target) {
     return 1;
 }
 
-unsigned discovery_groups(const char *list, const char *target, uint16_t *groups, unsigned size) {
+unsigned discovery_groups(const char *list, const char *target, struct export_group *groups,
+                          unsigned size) {
     unsigned count = 0;
     bool found = false;
     while (*list != '\0') {
@@ -128,11 +129,14 @@ unsigned discovery_groups(const char *list, const char *target, uint16_t *groups
         if (strcmp(line, "target") == 0) {
             found = strcasecmp(value, target) == 0;
         } else if (found && (strcmp(line, "group") == 0 || strcmp(line, "peer") == 0)) {
-            unsigned long group = strtoul(value, NULL, 10);
-            if (count == size || group < 1 || group > UINT16_MAX) {
+            char *name;
+            unsigned long group = strtoul(value, &name, 10);
+            if (count == size || group < 1 || group > UINT16_MAX || *name++ != ' ' ||
+                strlen(name) >= sizeof(groups->gateway)) {
                 return 0;
             }
-            groups[count++] = (uint16_t)group;
+            groups[count].id = (uint16_t)group;
+            strcpy(groups[count++].gateway, name);
         }
     }
     return count;

@@ -6,8 +6,8 @@
 //   target NAME          the lines up to the next are about it
 //   allow INITIATOR      only whom such lines name is told of it; without any, everybody
 //   chap USER            only initiators that have authenticated as USER are told of it
-//   group TAG            the portal group in which this gateway serves it
-//   peer TAG             the portal group of another gateway that serves it
+//   group TAG GATEWAY    the portal group in which this gateway serves it
+//   peer TAG GATEWAY     the portal group of another gateway that serves it
 //   portal ADDRESS:PORT,TAG
 //   local ADDRESS:PORT,TAG
 //                        for initiators on this machine
@@ -21,6 +21,8 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+
+#include "frontends/tgt/scsi/export_group.h"
 
 struct discovery_asker {
     const char *initiator;
@@ -41,6 +43,7 @@ unsigned discovery_group(const char *list, const char *target);
 
 // Stores the groups of all gateways of a target, and returns their number. Returns 0 if the list
 // has none, an invalid one, or more than `size`.
-unsigned discovery_groups(const char *list, const char *target, uint16_t *groups, unsigned size);
+unsigned discovery_groups(const char *list, const char *target, struct export_group *groups,
+                          unsigned size);
 
 #endif

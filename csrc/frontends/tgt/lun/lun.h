@@ -26,6 +26,7 @@
 #include "copygate.h"
 #include "frontends/tgt/lun/host.h"
 #include "frontends/tgt/lun/options.h"
+#include "frontends/tgt/scsi/export_group.h"
 #include "frontends/tgt/scsi/space.h"
 
 #define BS_EXTENSIONS_MAX 4U
@@ -73,9 +74,9 @@ struct bs_lun {
     // and when a REGISTER last arrived.
     uint64_t unanswered_ns;
     uint64_t register_ns;
-    bool path_failed;                   // the LUN keeps its target offline (reach.h)
-    uint64_t reach_changed_ns;          // when out_of_reach last changed, monotonic
-    uint16_t groups[BS_GROUPS_MAX];     // the port groups of the export's gateways
+    bool path_failed;          // the LUN keeps its target offline (reach.h)
+    uint64_t reach_changed_ns; // when out_of_reach last changed, monotonic
+    struct export_group groups[BS_GROUPS_MAX];
     unsigned group_count;               // 0: unknown
     void *extension[BS_EXTENSIONS_MAX]; // private to bs_extensions[i]
     uint64_t logged_at_ns;              // the last failure that was logged

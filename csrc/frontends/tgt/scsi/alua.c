@@ -60,7 +60,7 @@ static uint8_t *put_group(uint8_t *p, uint32_t id, enum alua_state state, const 
 
 static bool is_exported(const struct alua_own *own, uint32_t id) {
     for (unsigned i = 0; i < own->exported_count; i++) {
-        if (own->exported[i] == id)
+        if (own->exported[i].id == id)
             return true;
     }
     return false;
@@ -78,7 +78,7 @@ static bool is_published(const lun_shared_state *shared, uint32_t id) {
 static uint8_t *put_unpublished(uint8_t *p, const lun_shared_state *shared,
                                 const struct alua_own *own) {
     for (unsigned i = 0; i < own->exported_count; i++) {
-        uint32_t id = own->exported[i];
+        uint32_t id = own->exported[i].id;
         if (id != own->group && !is_published(shared, id))
             p = put_group(p, id, ALUA_OPTIMIZED, &id, 1);
     }

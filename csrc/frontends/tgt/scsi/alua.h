@@ -6,6 +6,7 @@
 #ifndef COPYGATE_TGT_ALUA_H
 #define COPYGATE_TGT_ALUA_H
 
+#include "frontends/tgt/scsi/export_group.h"
 #include "frontends/tgt/scsi/shared_state.h"
 
 enum {
@@ -32,7 +33,7 @@ struct alua_own {
     enum alua_state state;
     bool read_only; // every gateway is active
     // The groups of the export's gateways, at most ALUA_GROUPS_MAX; none: unknown.
-    const uint16_t *exported;
+    const struct export_group *exported;
     unsigned exported_count;
 };
 

@@ -53,10 +53,13 @@ static void everybody_is_told_what_they_can_reach(void **state) {
 
 static void groups_of_all_gateways_are_listed(void **state) {
     (void)state;
-    const char *list = "target a\ngroup 1\ntarget b\npeer 3\ngroup 7\ntarget c\npeer 0\n";
-    uint16_t groups[2];
+    const char *list = "target a\ngroup 1 g\ntarget b\npeer 3 east\ngroup 7 g\n"
+                       "target c\npeer 0 east\ntarget e\npeer 2\n";
+    struct export_group groups[2];
+    assert_int_equal(discovery_groups(list, "e", groups, 2), 0);
     assert_int_equal(discovery_groups(list, "B", groups, 2), 2);
-    assert_true(groups[0] == 3 && groups[1] == 7);
+    assert_true(groups[0].id == 3 && groups[1].id == 7);
+    assert_string_equal(groups[0].gateway, "east");
     assert_int_equal(discovery_groups(list, "a", groups, 2), 1);
     assert_int_equal(discovery_groups(list, "b", groups, 1), 0);
     assert_int_equal(discovery_groups(list, "c", groups, 2), 0);
