@@ -99,7 +99,9 @@ static struct bs_status apply(struct lun_state_change *base, lun_shared_state *n
         status = change->simple(reservations, &change->nexus, change->cdb);
     } else {
         static struct reservation_ports ports;
-        alua_ports(next, &ports);
+        bs_lun_read_groups(base->state->lun);
+        struct alua_own own = lun_state_own(base->state);
+        alua_ports(next, &own, &ports);
         status = reservation_out(reservations, &change->nexus, &change->request, &ports);
         made_before = repeated && status.status == SAM_RESERVATION_CONFLICT &&
                       reservation_took_effect(reservations, &change->nexus, &change->request);

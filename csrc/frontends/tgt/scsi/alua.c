@@ -27,13 +27,61 @@ static uint8_t *put16(uint8_t *p, uint32_t value) {
     return p + 2;
 }
 
-static bool is_own(const copygate_iscsi_PortGroup *group, const struct alua_own *own) {
-    return group->id == own->group && strcmp(group->gateway, own->gateway) == 0;
+// A port group as initiators see it.
+struct group {
+    uint32_t id;
+    const char *gateway;
+    const uint32_t *ports; // NULL: one port, with the group's number
+    unsigned ports_count;
+};
+
+struct groups {
+    struct group all[ALUA_GROUPS_MAX + 1];
+    unsigned count;
+};
+
+static const struct group *find_group(const struct groups *groups, uint32_t id) {
+    for (unsigned i = 0; i < groups->count; i++) {
+        if (groups->all[i].id == id)
+            return &groups->all[i];
+    }
+    return NULL;
+}
+
+// Adds a group unless its number is taken. The own number belongs to the own gateway.
+static void add_group(struct groups *groups, const struct alua_own *own, struct group group) {
+    if (find_group(groups, group.id) != NULL ||
+        (group.id == own->group && strcmp(group.gateway, own->gateway) != 0))
+        return;
+    assert(groups->count <= ALUA_GROUPS_MAX);
+    groups->all[groups->count++] = group;
+}
+
+// The export's record decides which groups exist. The shared state also lists gateways that have
+// left, so it is used only by a tgtd that runs without a gateway. The own group is always listed.
+static void list_groups(const lun_shared_state *shared, const struct alua_own *own,
+                        struct groups *out) {
+    out->count = 0;
+    for (unsigned i = 0; i < own->exported_count; i++) {
+        const struct export_group *one = &own->exported[i];
+        // After a change of the own number, the old one applies until tgtd is restarted.
+        uint32_t id = strcmp(one->gateway, own->gateway) == 0 ? own->group : one->id;
+        add_group(out, own, (struct group){id, one->gateway, NULL, 1});
+    }
+    for (unsigned i = 0; i < shared->groups_count && own->exported_count == 0; i++) {
+        const copygate_iscsi_PortGroup *one = &shared->groups[i];
+        add_group(out, own, (struct group){one->id, one->gateway, one->ports, one->ports_count});
+    }
+    add_group(out, own, (struct group){own->group, own->gateway, &own->port, 1});
+}
+
+static uint32_t group_port(const struct group *group, unsigned index) {
+    return group->ports != NULL ? group->ports[index] : group->id;
 }
 
 static enum alua_state group_state(const lun_shared_state *shared, const struct alua_own *own,
-                                   const copygate_iscsi_PortGroup *group) {
-    if (is_own(group, own))
+                                   const struct group *group) {
+    if (group->id == own->group)
         return own->state;
     if (own->read_only)
         return ALUA_OPTIMIZED;
@@ -44,44 +92,16 @@ static enum alua_state group_state(const lun_shared_state *shared, const struct 
     return active ? ALUA_OPTIMIZED : ALUA_STANDBY;
 }
 
-static uint8_t *put_group(uint8_t *p, uint32_t id, enum alua_state state, const uint32_t *ports,
-                          unsigned count) {
+static uint8_t *put_group(uint8_t *p, const struct group *group, enum alua_state state) {
     *p++ = (uint8_t)state;
     *p++ = SUPPORTED_STATES;
-    p = put16(p, id);
+    p = put16(p, group->id);
     *p++ = 0;
     *p++ = state == ALUA_OPTIMIZED ? STATUS_SET : STATUS_NONE;
     *p++ = 0;
-    *p++ = (uint8_t)count;
-    for (unsigned i = 0; i < count; i++)
-        p = put16(put16(p, 0), ports[i]);
-    return p;
-}
-
-static bool is_exported(const struct alua_own *own, uint32_t id) {
-    for (unsigned i = 0; i < own->exported_count; i++) {
-        if (own->exported[i].id == id)
-            return true;
-    }
-    return false;
-}
-
-static bool is_published(const lun_shared_state *shared, uint32_t id) {
-    for (unsigned i = 0; i < shared->groups_count; i++) {
-        if (shared->groups[i].id == id)
-            return true;
-    }
-    return false;
-}
-
-// The gateways of a snapshot have no shared state to publish their groups in.
-static uint8_t *put_unpublished(uint8_t *p, const lun_shared_state *shared,
-                                const struct alua_own *own) {
-    for (unsigned i = 0; i < own->exported_count; i++) {
-        uint32_t id = own->exported[i].id;
-        if (id != own->group && !is_published(shared, id))
-            p = put_group(p, id, ALUA_OPTIMIZED, &id, 1);
-    }
+    *p++ = (uint8_t)group->ports_count;
+    for (unsigned i = 0; i < group->ports_count; i++)
+        p = put16(put16(p, 0), group_port(group, i));
     return p;
 }
 
@@ -98,19 +118,10 @@ struct bs_status alua_report(const lun_shared_state *shared, const struct alua_o
         *p++ = IMPLICIT_TRANSITION_S;
         p = put16(p, 0);
     }
-    bool own_listed = false;
-    for (unsigned i = 0; i < shared->groups_count; i++) {
-        const copygate_iscsi_PortGroup *group = &shared->groups[i];
-        if (own->exported_count > 0 && !is_exported(own, group->id))
-            continue;
-        own_listed |= is_own(group, own);
-        p = put_group(p, group->id, group_state(shared, own, group), group->ports,
-                      group->ports_count);
-    }
-    if (!own_listed)
-        p = put_group(p, own->group, own->state, &own->port, 1);
-    if (own->read_only)
-        p = put_unpublished(p, shared, own);
+    struct groups groups;
+    list_groups(shared, own, &groups);
+    for (unsigned i = 0; i < groups.count; i++)
+        p = put_group(p, &groups.all[i], group_state(shared, own, &groups.all[i]));
     *length = (size_t)(p - out);
     assert(*length <= ALUA_REPORT_MAX);
     put16(put16(out, 0), (uint32_t)*length - 4);
@@ -132,21 +143,15 @@ static struct bs_status parse_descriptor(const lun_shared_state *shared, const s
     uint32_t id = be16(data + 2);
     if (state != ALUA_OPTIMIZED && state != ALUA_STANDBY)
         return illegal(ASC_INVALID_FIELD_IN_PARAMETERS);
-    enum alua_state now = ALUA_STANDBY;
-    bool ours = id == own->group;
-    if (own->read_only && (ours || is_published(shared, id) || is_exported(own, id)))
-        return (struct bs_status){.status = SAM_GOOD}; // all groups stay active
-    bool known = ours;
-    if (ours)
-        now = own->state;
-    for (unsigned i = 0; i < shared->groups_count && !known; i++) {
-        if (shared->groups[i].id == id) {
-            known = true;
-            now = group_state(shared, own, &shared->groups[i]);
-        }
-    }
-    if (!known)
+    struct groups groups;
+    list_groups(shared, own, &groups);
+    const struct group *group = find_group(&groups, id);
+    if (group == NULL)
         return illegal(ASC_INVALID_FIELD_IN_PARAMETERS);
+    if (own->read_only)
+        return (struct bs_status){.status = SAM_GOOD}; // all groups stay active
+    bool ours = id == own->group;
+    enum alua_state now = group_state(shared, own, group);
     if (ours && state == ALUA_OPTIMIZED && now != ALUA_OPTIMIZED) {
         *take_over = true;
         return (struct bs_status){.status = SAM_GOOD};
@@ -301,9 +306,31 @@ static copygate_iscsi_PortGroup *new_group(lun_shared_state *shared) {
     return group;
 }
 
+static bool record_has_own_group(const struct alua_own *own) {
+    for (unsigned i = 0; i < own->exported_count; i++) {
+        if (own->exported[i].id == own->group)
+            return strcmp(own->exported[i].gateway, own->gateway) == 0;
+    }
+    return false;
+}
+
+// Removes the gateway's earlier groups, and earlier holders of its number. Other groups stay: they
+// may belong to a newer record than the one that this gateway has read.
+static bool drop_replaced(lun_shared_state *shared, const struct alua_own *own) {
+    unsigned kept = 0;
+    for (unsigned i = 0; i < shared->groups_count; i++) {
+        const copygate_iscsi_PortGroup *group = &shared->groups[i];
+        if ((strcmp(group->gateway, own->gateway) == 0) == (group->id == own->group))
+            memmove(&shared->groups[kept++], group, sizeof(*group));
+    }
+    bool dropped = kept < shared->groups_count;
+    shared->groups_count = kept;
+    return dropped;
+}
+
 int alua_publish(lun_shared_state *shared, const struct alua_own *own, const char *portal,
                  bool *changed) {
-    *changed = false;
+    *changed = record_has_own_group(own) && drop_replaced(shared, own);
     copygate_iscsi_PortGroup *found = NULL;
     for (unsigned i = 0; i < shared->groups_count; i++) {
         copygate_iscsi_PortGroup *group = &shared->groups[i];
@@ -332,10 +359,15 @@ bool alua_has_others(const lun_shared_state *shared, const char *gateway) {
     return false;
 }
 
-void alua_ports(const lun_shared_state *shared, struct reservation_ports *out) {
+void alua_ports(const lun_shared_state *shared, const struct alua_own *own,
+                struct reservation_ports *out) {
+    struct groups groups;
+    list_groups(shared, own, &groups);
     out->count = 0;
-    for (unsigned i = 0; i < shared->groups_count; i++) {
-        for (unsigned j = 0; j < shared->groups[i].ports_count; j++)
-            out->ids[out->count++] = shared->groups[i].ports[j];
+    for (unsigned i = 0; i < groups.count; i++) {
+        for (unsigned j = 0; j < groups.all[i].ports_count; j++) {
+            if (out->count < sizeof(out->ids) / sizeof(out->ids[0]))
+                out->ids[out->count++] = group_port(&groups.all[i], j);
+        }
     }
 }

@@ -38,9 +38,9 @@ struct alua_own {
 };
 
 // Encodes REPORT TARGET PORT GROUPS for the CDB, either format, into `out`; *length is what it has
-// in full. Groups of the shared state are active if their gateway is its active one; the own group
-// has the own state, and is there even if the shared state does not have it yet. Groups
-// that are no longer exported are left out.
+// in full. It lists each group of the export's record once, or without a record each group of the
+// shared state. The own group is always there and has the own state. Another group is active if its
+// gateway is the active one of the shared state.
 struct bs_status alua_report(const lun_shared_state *shared, const struct alua_own *own,
                              const uint8_t *cdb, uint8_t out[ALUA_REPORT_MAX], size_t *length);
 
@@ -60,7 +60,7 @@ void alua_designators(const struct alua_own *own, uint8_t out[ALUA_DESCRIPTORS_S
 // Puts this gateway's group and port into the shared state, or refreshes it. Where there are
 // ALUA_GROUPS_MAX already, it takes the place of the first that is not the active gateway's.
 // Returns 0 with *changed, -ENOSPC if its group has as many ports as it can have, -EEXIST if
-// another gateway has the group's or the port's number.
+// another gateway has the group's or the port's number and the record does not give it to this one.
 int alua_publish(lun_shared_state *shared, const struct alua_own *own, const char *portal,
                  bool *changed);
 
@@ -68,6 +68,7 @@ int alua_publish(lun_shared_state *shared, const struct alua_own *own, const cha
 bool alua_has_others(const lun_shared_state *shared, const char *gateway);
 
 // The target ports of all groups.
-void alua_ports(const lun_shared_state *shared, struct reservation_ports *out);
+void alua_ports(const lun_shared_state *shared, const struct alua_own *own,
+                struct reservation_ports *out);
 
 #endif

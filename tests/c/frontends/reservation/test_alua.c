@@ -183,7 +183,7 @@ static void publishing_again_changes_nothing(void **unused) {
     assert_int_equal(alua_publish(&shared, &second_target, NULL, &changed), 0);
     assert_true(changed);
     struct reservation_ports ports;
-    alua_ports(&shared, &ports);
+    alua_ports(&shared, &EAST, &ports);
     assert_int_equal(ports.count, 3);
 }
 
@@ -194,6 +194,70 @@ static void numbers_of_another_gateway_are_refused(void **unused) {
     assert_int_equal(alua_publish(&shared, &same_group, NULL, &changed), -EEXIST);
     struct alua_own same_port = {.gateway = "north", .group = 7, .port = 2, .state = ALUA_STANDBY};
     assert_int_equal(alua_publish(&shared, &same_port, NULL, &changed), -EEXIST);
+}
+
+static struct alua_own exported_as(const char *gateway, uint32_t group, enum alua_state state,
+                                   const struct export_group record[2]) {
+    return (struct alua_own){gateway, group, group, state, false, record, 2};
+}
+
+// Checks that the report has exactly these two groups, each with its one port.
+static void expect_groups(const struct alua_own *own, unsigned standby, unsigned active) {
+    static const uint8_t cdb[12] = {0xa3, 0x0a};
+    uint8_t out[ALUA_REPORT_MAX];
+    size_t length;
+    assert_int_equal(alua_report(&shared, own, cdb, out, &length).status, SAM_GOOD);
+    assert_int_equal(length, 4 + 2 * 12);
+    assert_int_not_equal(out[4], out[16]);
+    for (const uint8_t *group = out + 4; group < out + length; group += 12) {
+        assert_int_equal(group[3], group[0] == ALUA_OPTIMIZED ? active : standby);
+        assert_int_equal(group[11], group[3]);
+    }
+}
+
+static void replacement_inherits_the_group_but_not_the_active_state(void **unused) {
+    (void)unused;
+    static const struct export_group record[] = {{2, "west"}, {1, "north"}};
+    struct alua_own west = exported_as("west", 2, ALUA_STANDBY, record);
+    struct alua_own north = exported_as("north", 1, ALUA_STANDBY, record);
+    bool changed;
+    static const uint8_t activate[8] = {0, 0, 0, 0, 0x00, 0, 0, 1};
+    assert_int_equal(set(&west, activate, 8, &changed).code, ASC_SET_GROUPS_FAILED);
+    strcpy(shared.active_gateway, "north");
+    north.state = ALUA_OPTIMIZED;
+    expect_groups(&west, 2, 1);
+    expect_groups(&north, 2, 1);
+    assert_int_equal(alua_publish(&shared, &north, NULL, &changed), 0);
+    assert_int_equal(shared.groups_count, 2);
+    assert_string_equal(shared.groups[1].gateway, "north");
+    struct alua_own removed = exported_as("east", 1, ALUA_STANDBY, record);
+    assert_int_equal(alua_publish(&shared, &removed, NULL, &changed), -EEXIST);
+}
+
+static void gateways_can_exchange_their_groups(void **unused) {
+    (void)unused;
+    static const struct export_group record[] = {{2, "east"}, {1, "west"}};
+    struct alua_own east = exported_as("east", 2, ALUA_OPTIMIZED, record);
+    struct alua_own west = exported_as("west", 1, ALUA_STANDBY, record);
+    expect_groups(&east, 1, 2);
+    expect_groups(&west, 1, 2);
+    bool changed;
+    assert_int_equal(alua_publish(&shared, &east, NULL, &changed), 0);
+    assert_int_equal(alua_publish(&shared, &west, NULL, &changed), 0);
+    assert_int_equal(shared.groups_count, 2);
+}
+
+static void removed_group_has_no_port_and_cannot_be_set(void **unused) {
+    (void)unused;
+    static const struct export_group record[] = {{1, "east"}, {7, "north"}};
+    struct alua_own east = exported_as("east", 1, ALUA_OPTIMIZED, record);
+    expect_groups(&east, 7, 1);
+    struct reservation_ports ports;
+    alua_ports(&shared, &east, &ports);
+    assert_true(ports.count == 2 && ports.ids[0] == 1 && ports.ids[1] == 7);
+    bool take;
+    static const uint8_t standby[8] = {0, 0, 0, 0, 0x02, 0, 0, 2};
+    assert_int_equal(set(&east, standby, 8, &take).code, ASC_INVALID_FIELD_IN_PARAMETERS);
 }
 
 static void publish_more(uint32_t number) {
@@ -255,6 +319,9 @@ int main(void) {
         CASE(designators_name_port_and_group),
         CASE(publishing_again_changes_nothing),
         CASE(numbers_of_another_gateway_are_refused),
+        CASE(replacement_inherits_the_group_but_not_the_active_state),
+        CASE(gateways_can_exchange_their_groups),
+        CASE(removed_group_has_no_port_and_cannot_be_set),
         CASE(a_new_gateway_takes_the_place_of_the_oldest_that_is_not_active),
         CASE(a_group_has_as_many_ports_as_it_can_have),
     };
