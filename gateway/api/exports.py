@@ -15,7 +15,7 @@ from gateway.api.export_connections import ExportConnections, RefusedLogin
 from gateway.api.export_script import ConnectScript
 from gateway.api.export_state import ExportList
 from gateway.api.volumes import Volumes
-from gateway.base.results import OMIT_IF_NONE
+from gateway.base.results import NOT_IN_JSON, OMIT_IF_NONE
 from gateway.base.session import Session
 from gateway.errors import CopygateError, InvalidArgumentError, NotFoundError, UnavailableError
 from gateway.iscsi import control, records, rules
@@ -58,6 +58,8 @@ class Exported:
     unconfirmed: tuple[Unconfirmed, ...] = ()
     detected_block_size: int | None = field(default=None, metadata=OMIT_IF_NONE)
     """The volume had no block size, and got this one from its partition table or file system."""
+    gateway_running: bool = field(default=True, metadata=NOT_IN_JSON)
+    """Whether the gateway runs, on any machine."""
 
     @property
     def urls(self) -> list[str]:
@@ -216,7 +218,7 @@ class Exports:
         targets = here["targets"] if here is not None and here["gateway"] == done.gateway else []
         target = next((target for target in targets if target["iqn"] == done.iqn), None)
         if target is None:
-            return result
+            return replace(result, gateway_running=done.gateway in self.gateways())
         problem = next((u["problem"] for u in target["luns"] if u["volume"] == change.volume), None)
         return replace(
             result,

@@ -199,11 +199,14 @@ def _show_export(result: Exported) -> None:
         for url in result.urls:
             click.echo(f"  serving at {url}")
     elif result.state == "recorded":
-        click.echo(
-            f"  recorded; gateway {result.gateway} is not running on this machine\n"
-            f"  LUN: {result.lun}\n"
-            f"  to start it, run: copygate iscsi serve --gateway {result.gateway}"
-        )
+        if result.gateway_running:
+            state, step = "is running", "to see its state, run: copygate iscsi list"
+        else:
+            state = "is not running"
+            step = (
+                f"to start it, run on its machine: copygate iscsi serve --gateway {result.gateway}"
+            )
+        click.echo(f"  recorded; gateway {result.gateway} {state}\n  LUN: {result.lun}\n  {step}")
     else:
         click.echo(f"  NOT served: {result.reason}")
 
