@@ -148,8 +148,8 @@ void bs_command_submit(struct bs_command *command) {
     }
     io->done = on_done;
     io->user = command;
-    // A read outlasts its command by the grace period, or reach.c would never see a long silence.
-    io->timeout_ms = bs_command_remaining_ms(command) + lun->grace_ns / CG_NS_PER_MS;
+    // A read outlasts its command and is pursued, or reach.c would never see a long silence.
+    io->timeout_ms = bs_command_remaining_ms(command) + 500 + lun->grace_ns / CG_NS_PER_MS;
     if (bs_op_changes(io->op) || io->timeout_ms > CG_TIMEOUT_FOREVER_MS) {
         io->timeout_ms = CG_TIMEOUT_FOREVER_MS; // a change that is given up is pursued
     }

@@ -51,7 +51,8 @@ static void wake(struct bs_lun *lun) {
     }
 }
 
-// Only a reply shows that the cluster is reachable again, so one request stays in flight.
+// Only a reply shows that the cluster is reachable, so one request stays in flight. It keeps
+// `sent_ns`, so reach.c also notices a silence that is longer than the patience of the hosts.
 static void pursuit_probe(struct bs_command *command) {
     struct bs_lun *lun = command->lun;
     struct cg_io *io = &command->io;
@@ -75,8 +76,9 @@ static void pursuit_probe(struct bs_command *command) {
 void bs_pursuit_end(struct bs_command *command) {
     struct bs_lun *lun = command->lun;
     int result = command->io.result;
-    if ((result == -ETIMEDOUT || result == -ECANCELED) && lun->out_of_reach &&
-        lun->pursued_count == 1 && lun->volume != NULL) {
+    bool is_suspect = lun->out_of_reach || cg_now_ns() - command->sent_ns >= CG_NS_PER_S;
+    if ((result == -ETIMEDOUT || result == -ECANCELED) && is_suspect && lun->pursued_count == 1 &&
+        lun->volume != NULL) {
         pursuit_probe(command);
         return;
     }
