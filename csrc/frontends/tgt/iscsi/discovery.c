@@ -60,10 +60,10 @@ static void take_line(struct answer *answer, const char *key, const char *value)
     bool six = asker->address[0] == '[';
     if (strcmp(key, "target") == 0) {
         begin_target(answer, value);
-    } else if (strcmp(key, "allow") == 0) {
+    } else if (strcmp(key, "allow") == 0 && !asker->admitted) {
         answer->has_list = true;
         answer->allowed |= strcasecmp(value, asker->initiator) == 0;
-    } else if (strcmp(key, "chap") == 0) {
+    } else if (strcmp(key, "chap") == 0 && !asker->admitted) {
         answer->has_target &= asker->chap_user != NULL && strcmp(value, asker->chap_user) == 0;
     } else if (strcmp(key, "portal") == 0 || (strcmp(key, "local") == 0 && asker->local)) {
         put_address(answer, value);

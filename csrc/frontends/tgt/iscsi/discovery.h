@@ -30,6 +30,7 @@ struct discovery_asker {
     const char *address;   // where it connected to, without port; IPv6 in brackets
     bool local;            // it is on this machine
     const char *chap_user; // as which it has authenticated; NULL: it has not
+    bool admitted;         // it has a session with `target`, so `allow` and `chap` do not apply
 };
 
 // Writes the text of a SendTargets answer, pairs that each end with a NUL; a target without an

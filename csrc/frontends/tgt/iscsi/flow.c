@@ -12,9 +12,14 @@
 #define FIRST_BURST (256U << 10) // bytes that may come unasked: gateway/iscsi/plan.py
 #define COMMAND     (4U << 10)   // bytes that tgtd has for a write without data
 
+#define TEXTS_MAX 4U // unanswered text requests; RFC 7143 allows one
+
 enum {
+    NOP_OUT = 0x00,
     SCSI_COMMAND = 0x01,
     TASK_MANAGEMENT = 0x02,
+    TEXT = 0x04,
+    NOP_IN = 0x20,
     SCSI_ANSWER = 0x21,
     TASK_MANAGEMENT_ANSWER = 0x22,
     R2T = 0x31,
@@ -52,6 +57,8 @@ struct flow {
     bool closed;     // it stands still
     bool management; // a task management request has arrived
     struct flow_management request;
+    uint8_t texts[TEXTS_MAX][FLOW_HEADER];
+    unsigned text_count;
     struct cg_list waiting;
     struct cg_list buckets[BUCKETS];
 };
@@ -192,6 +199,12 @@ static bool take(struct flow *flow, const uint8_t *header) {
         memcpy(flow->request.lun, header + 8, sizeof(flow->request.lun));
         take_abort(flow, header);
     }
+    if (opcode == TEXT) {
+        if (flow->text_count == TEXTS_MAX || header[4] != 0) { // it has no additional headers
+            return false;
+        }
+        memcpy(flow->texts[flow->text_count++], header, FLOW_HEADER);
+    }
     if (opcode != SCSI_COMMAND) {
         return true;
     }
@@ -205,7 +218,7 @@ static bool take(struct flow *flow, const uint8_t *header) {
     return true;
 }
 
-bool flow_hear(struct flow *flow, const uint8_t *data, size_t length) {
+bool flow_hear(struct flow *flow, uint8_t *data, size_t length) {
     while (length > 0) {
         size_t left = flow->body > 0 ? flow->body : FLOW_HEADER - flow->got;
         size_t run = left < length ? left : length;
@@ -213,6 +226,9 @@ bool flow_hear(struct flow *flow, const uint8_t *data, size_t length) {
             flow->body -= run;
         } else {
             memcpy(flow->header + flow->got, data, run);
+            if (flow->got == 0 && (data[0] & OPCODE) == TEXT) {
+                data[0] = (data[0] & IMMEDIATE) | NOP_OUT;
+            }
             flow->got += run;
         }
         if (flow->got == FLOW_HEADER) {
@@ -236,6 +252,18 @@ bool flow_take_management(struct flow *flow, struct flow_management *out) {
 }
 
 // ---- What it is told
+
+bool flow_take_text(struct flow *flow, const uint8_t header[FLOW_HEADER],
+                    uint8_t request[FLOW_HEADER]) {
+    for (unsigned i = 0; i < flow->text_count && (header[0] & OPCODE) == NOP_IN; i++) {
+        if (memcmp(flow->texts[i] + 16, header + 16, 4) == 0) {
+            memcpy(request, flow->texts[i], FLOW_HEADER);
+            memmove(flow->texts[i], flow->texts[--flow->text_count], FLOW_HEADER);
+            return true;
+        }
+    }
+    return false;
+}
 
 static bool has_room(const struct flow *flow, const struct write *write) {
     uint64_t more = write->length;

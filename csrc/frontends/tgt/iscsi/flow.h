@@ -26,7 +26,12 @@ struct flow *flow_create(const uint8_t login[FLOW_HEADER]);
 void flow_destroy(struct flow *flow);
 
 // The initiator has sent these bytes. False: it does not wait as it was told, so end its session.
-bool flow_hear(struct flow *flow, const uint8_t *data, size_t length);
+// Changes each text request in `data` to a NOP-Out (text.h).
+bool flow_hear(struct flow *flow, uint8_t *data, size_t length);
+
+// Whether tgtd's `header` answers a text request. If so, stores the header of that request.
+bool flow_take_text(struct flow *flow, const uint8_t header[FLOW_HEADER],
+                    uint8_t request[FLOW_HEADER]);
 
 struct flow_management {
     uint16_t session; // TSIH

@@ -39,6 +39,12 @@ struct negotiation {
     unsigned defaulted; // those of them that the initiator did not send
 };
 
+// The longest data segment that may be sent to the initiator.
+static inline size_t negotiation_segment(const struct negotiation *state) {
+    const size_t least = 512, standard = 8192, most = 256U << 10;
+    return state->segment < least ? standard : state->segment > most ? most : state->segment;
+}
+
 // Returns the value of `key`, or NULL.
 const char *negotiation_value(const char *text, size_t length, const char *key);
 

@@ -23,14 +23,11 @@
 #include "frontends/tgt/tgtd/sockets.h"
 #include "frontends/tgt/tgtd/tgt_abi.h"
 
-#define HEADER          FLOW_HEADER
-#define TEXT_MAX        NEGOTIATION_TEXT_MAX
-#define SEGMENT_MIN     512U
-#define SEGMENT_MAX     (256U << 10)
-#define SEGMENT_DEFAULT 8192U
-#define SEND_MS         1000
-#define WAITING_MAX     256U
-#define TID             1 // gateway/iscsi/target.py
+#define HEADER      FLOW_HEADER
+#define TEXT_MAX    NEGOTIATION_TEXT_MAX
+#define SEND_MS     1000
+#define WAITING_MAX 256U
+#define TID         1 // gateway/iscsi/target.py
 
 enum {
     LOGIN = 0x03,
@@ -135,7 +132,6 @@ bool bs_login_watches(int fd) {
 
 static void prepare_answer(int fd, struct login *login, const char *wanted) {
     char address[INET6_ADDRSTRLEN + 2];
-    char peer[INET6_ADDRSTRLEN + 2];
     free(login->answer);
     login->answer = NULL;
     login->answered = 0;
@@ -144,13 +140,12 @@ static void prepare_answer(int fd, struct login *login, const char *wanted) {
     if (list == NULL) {
         return;
     }
-    (void)bs_address_of(fd, false, address, sizeof(address));
     struct discovery_asker asker = {
         .initiator = login->negotiation.initiator,
         .chap_user = login->chap_user[0] != '\0' ? login->chap_user : NULL,
         .target = strcmp(wanted, "All") != 0 ? wanted : NULL,
         .address = address,
-        .local = bs_address_of(fd, true, peer, sizeof(peer)) || strcmp(peer, address) == 0,
+        .local = bs_peer_is_local(fd, address, sizeof(address)),
     };
     login->answer = malloc(BS_TARGET_LIST_MAX);
     if (login->answer != NULL) {
@@ -302,10 +297,7 @@ static bool send_all(int fd, const uint8_t *data, size_t length) {
 // Sends the next part of our answer under tgtd's header, whose numbers are the session's.
 static bool send_targets(int fd, struct login *login, const uint8_t *header) {
     size_t left = login->answer_length - login->answered;
-    size_t segment = login->negotiation.segment;
-    segment = segment < SEGMENT_MIN   ? SEGMENT_DEFAULT
-              : segment > SEGMENT_MAX ? SEGMENT_MAX
-                                      : segment;
+    size_t segment = negotiation_segment(&login->negotiation);
     size_t length = left < segment ? left : segment;
     bool last = length == left;
     uint8_t *pdu = calloc(1, HEADER + length + 3);
@@ -362,7 +354,7 @@ static bool answer_login(int fd, struct login *login, const char *text, size_t l
         return false;
     }
     if (!negotiation->discovery) {
-        bs_session_begin(fd, pdu, negotiation->target);
+        bs_session_begin(fd, pdu, negotiation);
         bs_login_forget(fd);
     }
     return true;

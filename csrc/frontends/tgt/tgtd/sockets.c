@@ -15,6 +15,8 @@
 #include "copygate.h"
 #include "frontends/tgt/iscsi/digest.h"
 #include "frontends/tgt/iscsi/flow.h"
+#include "frontends/tgt/iscsi/target_list.h"
+#include "frontends/tgt/iscsi/text.h"
 #include "frontends/tgt/lun/client.h"
 #include "frontends/tgt/tgtd/cork.h"
 #include "frontends/tgt/tgtd/login.h"
@@ -40,6 +42,12 @@ bool bs_address_of(int fd, bool peer, char *out, size_t size) {
     inet_ntop(AF_INET, four, text, sizeof(text));
     snprintf(out, size, "%s", text);
     return ntohl(four->s_addr) >> 24 == 127;
+}
+
+bool bs_peer_is_local(int fd, char *address, size_t size) {
+    char peer[INET6_ADDRSTRLEN + 2];
+    (void)bs_address_of(fd, false, address, size);
+    return bs_address_of(fd, true, peer, sizeof(peer)) || strcmp(peer, address) == 0;
 }
 
 static struct digests *digests[BS_DESCRIPTORS_MAX];
@@ -83,7 +91,10 @@ struct session {
     uint8_t out[FLOW_SEND_MAX]; // what is sent in place of tgtd's header
     size_t length;
     size_t sent;
-    size_t data; // bytes that tgtd has still to write behind its header
+    size_t data;                // bytes that tgtd has still to write behind its header
+    struct text_exchange *text; // NULL until the first text request
+    bool echoes;                // tgtd is writing the NOP-In that stands for a text response
+    size_t segment;
     char target[];
 };
 
@@ -100,11 +111,13 @@ static void end(int fd) {
         sessions[fd] = NULL;
         bs_cork_destroy(&session->cork);
         flow_destroy(session->flow);
+        free(session->text);
         free(session);
     }
 }
 
-void bs_session_begin(int fd, const uint8_t *login, const char *target) {
+void bs_session_begin(int fd, const uint8_t *login, const struct negotiation *negotiation) {
+    const char *target = negotiation->target;
     end(fd);
     // Without memory it is not looked at.
     struct session *session = calloc(1, sizeof(*session) + strlen(target) + 1);
@@ -114,6 +127,7 @@ void bs_session_begin(int fd, const uint8_t *login, const char *target) {
         return;
     }
     session->flow = flow;
+    session->segment = negotiation_segment(negotiation);
     bs_cork_init(&session->cork, fd);
     strcpy(session->target, target);
     sessions[fd] = session;
@@ -136,21 +150,67 @@ void bs_sessions_close(const char *target) {
     }
 }
 
+// Sends the rest of `pdus`, which have session->length bytes. False: tgtd must try again.
+static bool session_flush(int fd, struct session *session, const uint8_t *pdus) {
+    while (session->sent < session->length) {
+        ssize_t sent = bs_socket_write(fd, pdus + session->sent, session->length - session->sent);
+        if (sent < 0 && errno != EINTR) {
+            return false;
+        }
+        session->sent += sent > 0 ? (size_t)sent : 0;
+    }
+    return true;
+}
+
+// Sends the response to a text request. tgtd passes the whole text of its NOP-In in one call.
+static bool session_send_text(int fd, struct session *session, const char *text, size_t length) {
+    if (session->sent == session->length) {
+        char address[INET6_ADDRSTRLEN + 2];
+        struct discovery_asker asker = {
+            .target = session->target,
+            .address = address,
+            .local = bs_peer_is_local(fd, address, sizeof(address)),
+            .admitted = true,
+        };
+        char *list = bs_target_list_read();
+        session->length = text_respond(session->text, text, length, list != NULL ? list : "",
+                                       &asker, session->segment);
+        session->sent = 0;
+        free(list);
+    }
+    if (!session_flush(fd, session, session->text->response)) {
+        return false;
+    }
+    session->echoes = false;
+    session->data = 0;
+    return true;
+}
+
 // As write, of a whole header. What tgtd sees of it is all or nothing.
 static ssize_t write_header(int fd, struct session *session, const uint8_t *header) {
     if (session->sent == session->length) {
         session->length = flow_send(session->flow, header, session->out);
         session->sent = 0;
-    }
-    while (session->sent < session->length) {
-        ssize_t sent =
-            bs_socket_write(fd, session->out + session->sent, session->length - session->sent);
-        if (sent < 0 && errno != EINTR) {
-            return -1; // tgtd tries again
+        uint8_t request[FLOW_HEADER];
+        if (flow_take_text(session->flow, header, request)) {
+            assert(session->length == FLOW_HEADER);
+            session->length = 0;
+            if (session->text == NULL &&
+                (session->text = calloc(1, sizeof(*session->text))) == NULL) {
+                return -1;
+            }
+            memcpy(session->text->request, request, FLOW_HEADER);
+            memcpy(session->text->echo, session->out, FLOW_HEADER);
+            session->echoes = true;
         }
-        session->sent += sent > 0 ? (size_t)sent : 0;
     }
-    session->data = flow_data_length(header);
+    size_t data = flow_data_length(header);
+    bool is_empty_text = session->echoes && data == 0;
+    if (!(is_empty_text ? session_send_text(fd, session, "", 0)
+                        : session_flush(fd, session, session->out))) {
+        return -1;
+    }
+    session->data = data;
     return FLOW_HEADER;
 }
 
@@ -169,9 +229,9 @@ CG_API ssize_t read(int fd, void *data, size_t length) {
     if (!flow_hear(session->flow, data, (size_t)got)) {
         char peer[INET6_ADDRSTRLEN + 2];
         (void)bs_address_of(fd, true, peer, sizeof(peer));
-        log_warning(
-            "copygate: the initiator at %s sent commands beyond MaxCmdSN: closing its session\n",
-            peer);
+        log_warning("copygate: the initiator at %s sent commands beyond MaxCmdSN or an invalid "
+                    "text request: closing its session\n",
+                    peer);
         return 0; // as if it had closed the connection
     }
     struct flow_management request;
@@ -192,6 +252,9 @@ CG_API ssize_t write(int fd, const void *data, size_t length) {
     }
     if (session->data == 0 && length == FLOW_HEADER) {
         return write_header(fd, session, data);
+    }
+    if (session->echoes) {
+        return session_send_text(fd, session, data, length) ? (ssize_t)length : -1;
     }
     ssize_t written = bs_socket_write(fd, data, length);
     if (written > 0) {

@@ -7,6 +7,7 @@
 //   keepalive.c  ends the connections of dead hosts
 //   login.c      until an initiator has logged in
 //   flow.c       from then on: how much it may send
+//   text.c       from then on: text requests
 //   cork.c       from then on: several replies share a packet
 //   digest.c     from then on, below the others: header and data digests
 //
@@ -20,6 +21,8 @@
 #include <stdint.h>
 #include <sys/types.h>
 
+#include "frontends/tgt/iscsi/negotiation.h"
+
 // Connections beyond are not looked at. This is Linux's default ceiling, because an engine may have
 // a socket for each pair of volume and server.
 #define BS_DESCRIPTORS_MAX (1 << 20)
@@ -32,7 +35,7 @@ ssize_t bs_socket_read(int fd, void *data, size_t length);
 ssize_t bs_socket_write(int fd, const void *data, size_t length);
 
 // The connection has logged in; `login` is the header of tgtd's answer.
-void bs_session_begin(int fd, const uint8_t *login, const char *target);
+void bs_session_begin(int fd, const uint8_t *login, const struct negotiation *negotiation);
 
 // tgtd sets or clears TCP_CORK. False: the socket is no session's, and nothing was done.
 bool bs_session_cork(int fd, bool on);
@@ -42,5 +45,8 @@ void bs_sessions_close(const char *target);
 
 // The peer's address, or our own, without port, IPv6 in brackets. Returns whether it is loopback.
 bool bs_address_of(int fd, bool peer, char *out, size_t size);
+
+// Stores our own address as above. Returns whether the peer is on this machine.
+bool bs_peer_is_local(int fd, char *address, size_t size);
 
 #endif
