@@ -11,6 +11,8 @@ from gateway.proto.iscsi_pb2 import ExportLun, ExportRecord, GatewayPortals
 
 SILENCE_S = 15
 """A running gateway reports every 5 s."""
+LOGIN_S = 10
+"""A multipath host has this long to log in to its other gateways, and they to report it."""
 ACTIVE, STANDBY, DOWN = "active", "standby", "down"
 REPORTS = "reports: "
 """Precedes the error of a gateway that is running."""
@@ -38,7 +40,35 @@ def describe(
                 path.state = STANDBY
             else:
                 path.state, path.problem = DOWN, f"has not reported since {successor} took over"
+    if stranded := _stranded(record.iqn, paths, targets):
+        host, gateway = min(stranded.items())
+        others = f" and {len(stranded) - 1} more" if len(stranded) > 1 else ""
+        for path in (path for path in paths if path.state == ACTIVE):
+            path.state = DOWN
+            path.problem = (
+                f"is active, but has no session of {host} (logged in at {gateway}){others}: "
+                "log each host in to every gateway"
+            )
     return LunFacts(volume="/" + lun.volume.removeprefix("/"), paths=paths)
+
+
+def _stranded(iqn: str, paths: list[LunFacts.Path], targets: Targets) -> dict[str, str]:
+    """The hosts that are logged in, but at no active gateway, each with one of its gateways."""
+    served: set[str] = set()
+    waiting = {}
+    for path in paths:
+        if (target := targets.get(path.gateway, {}).get(iqn)) is None:
+            continue
+        sessions = target.logins.sessions
+        if path.state != ACTIVE:
+            settled = (s for s in sessions if s.age_s >= LOGIN_S or not s.HasField("age_s"))
+            waiting |= {session.initiator: path.gateway for session in settled}
+        elif target.HasField("logins"):
+            # The other gateway may not have reported yet that a host has left it too.
+            served.update((session.initiator for session in sessions), target.logins.departed)
+        else:
+            return {}
+    return {host: gateway for host, gateway in waiting.items() if host not in served}
 
 
 def _path(iqn: str, number: int, entry: GatewayPortals, targets: Targets) -> LunFacts.Path:

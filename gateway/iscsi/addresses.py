@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The IP addresses of this machine, which a gateway reports as possible portals.
+"""The IP addresses of this machine, which a gateway reports as possible portals and watches.
 
 The units forbid netlink sockets, which getifaddrs and pyroute2 need. See netdevice(7).
 """
@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import array
 import contextlib
+import errno
 import fcntl
 import ipaddress
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
+
+from gateway.iscsi import rules
 
 ADDRESSES_MAX = 32
 _SCANNED_MAX = 1024
@@ -28,12 +31,43 @@ def of_this_machine() -> list[tuple[str, str]]:
     """Each address with its interface, if that has a link. IPv4 is first, and loopback last."""
     found = []
     with contextlib.suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
-        for packed, interface in (*_ipv4(sock), *_ipv6()):
+        for packed, interface in (*_ipv4(sock), *_ipv6(_UNSTABLE)):
             address = ipaddress.ip_address(packed)
             if not address.is_link_local and _has_link(sock, interface):
                 found.append((address, interface.decode(errors="replace")))
     found.sort(key=lambda one: (one[0].is_loopback, one[0].version))
     return [(str(address), interface) for address, interface in found[:ADDRESSES_MAX]]
+
+
+def unreachable(portals: Iterable[str]) -> dict[str, str]:
+    """The portals whose address has gone or has no link, each with the reason."""
+    found = {}
+    with contextlib.suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        assigned = [*_ipv4(sock), *_ipv6(0)]
+        for portal in portals:
+            address = ipaddress.ip_address(rules.parse_portal(portal)[0])
+            if address.is_unspecified or address.is_loopback:
+                continue
+            interfaces = [name for packed, name in assigned if packed == address.packed]
+            if not interfaces and not _is_routed_here(address):
+                found[portal] = "this machine does not have its address"
+            elif interfaces and not any(_has_link(sock, name) for name in interfaces):
+                found[portal] = f"interface {interfaces[0].decode(errors='replace')} has no link"
+    return found
+
+
+def _is_routed_here(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> bool:
+    """A local route makes an address usable although no interface has it. A successful bind shows
+    that, unless the machine allows binding to any address, as for keepalived."""
+    with contextlib.suppress(OSError):
+        if Path(f"/proc/sys/net/ipv{address.version}/ip_nonlocal_bind").read_text().strip() != "0":
+            return False
+    try:
+        with socket.socket(socket.AF_INET6 if address.version == 6 else socket.AF_INET) as sock:
+            sock.bind((str(address), 0))
+    except OSError as error:
+        return error.errno != errno.EADDRNOTAVAIL
+    return True
 
 
 def _ipv4(sock: socket.socket) -> Iterator[tuple[bytes, bytes]]:
@@ -45,11 +79,11 @@ def _ipv4(sock: socket.socket) -> Iterator[tuple[bytes, bytes]]:
         yield address, interface.partition(b"\0")[0]
 
 
-def _ipv6() -> Iterator[tuple[bytes, bytes]]:
+def _ipv6(omitted_flags: int) -> Iterator[tuple[bytes, bytes]]:
     with contextlib.suppress(OSError):  # the kernel has no IPv6
         for line in Path("/proc/net/if_inet6").read_bytes().splitlines()[:_SCANNED_MAX]:
             address, *_, flags, interface = line.split()
-            if not int(flags, 16) & _UNSTABLE:
+            if not int(flags, 16) & omitted_flags:
                 yield bytes.fromhex(address.decode()), interface
 
 

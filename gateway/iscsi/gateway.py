@@ -33,6 +33,7 @@ from gateway.errors import (
 from gateway.iscsi import activation, addresses, control, discovery, metrics, records, space
 from gateway.iscsi.launch import metrics_endpoint
 from gateway.iscsi.logins import Logins
+from gateway.iscsi.placement import Placement
 from gateway.iscsi.plan import Wanted
 from gateway.iscsi.portals import Portals
 from gateway.iscsi.records import Access
@@ -100,9 +101,11 @@ class Gateway:
         self._cleanup.callback(server.close)
         self._page.add("gateway", self._describe_targets)
         self._cleanup.push_async_callback(self._logins.stop)
+        placement = Placement(self._client, self.access.gateway, self._targets)
         for work, name in (
             (self._follow(), "the export watcher"),
             (activation.keep_active(self._client, self._targets), "the activation of LUNs"),
+            (placement.run(), "the placement of LUNs"),
             (space.keep_reporting(self._client, self._targets, self._known), "the space reports"),
         ):
             self._cleanup.push_async_callback(background.stop, background.start(work, name))
@@ -274,6 +277,7 @@ class Gateway:
         """Asks for the list; somebody who pokes ends the wait."""
         self._poke.clear()
         await self._logins.refresh()
+        self._check_portals()
         report = self._report()
         # What is only being set up is told soon again.
         is_settled = not self._leaving and all(t.serving or t.reason for t in report.targets)
@@ -290,6 +294,12 @@ class Gateway:
             await asyncio.gather(call, poke, return_exceptions=True)
         return await self._client.list_exports(known, report=self._report())
 
+    def _check_portals(self) -> None:
+        targets = self._targets.values()
+        unreachable = addresses.unreachable({p for t in targets for p in t.wanted.portals})
+        for target in targets:
+            target.set_unreachable(unreachable)
+
     def _report(self) -> GatewayReport:
         """How the targets are served, for those who ask at other gateways."""
         report = GatewayReport(gateway=self.access.gateway, metrics=self._page_address)
@@ -305,6 +315,7 @@ class Gateway:
             if target is not None:
                 entry.serving, entry.changing = target.serves, not target.enforces
                 entry.open_portals = target.open_portals
+                entry.recent_hosts = len(target.hosts.recent())
                 for number, state in target.states().items():
                     entry.luns.add(lun=number, state=state)
         self._logins.add_to(report)

@@ -53,10 +53,12 @@ class Logins:
         except CopygateError:
             self._answers.pop(target, None)
         else:
-            logins = TargetLogins()
+            now_s, connected = time.monotonic(), target.hosts.connected
+            logins = TargetLogins(departed=sorted(target.hosts.recent() - connected.keys()))
             for found in {c.session: c for c in connections}.values():
-                logins.sessions.add(initiator=found.initiator, address=found.address)
-            self._answers[target] = (time.monotonic(), logins)
+                age_s = int(now_s - connected[found.initiator])
+                logins.sessions.add(initiator=found.initiator, address=found.address, age_s=age_s)
+            self._answers[target] = (now_s, logins)
         finally:
             del self._queries[target]
 

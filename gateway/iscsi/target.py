@@ -16,7 +16,7 @@ import secrets
 import shutil
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import datetime
 from pathlib import Path
 
@@ -36,6 +36,7 @@ from gateway.iscsi.launch import environment, launch_command
 from gateway.iscsi.luns import LunStatus
 from gateway.iscsi.plan import Action, Present, Wanted
 from gateway.iscsi.portals import Portals
+from gateway.iscsi.presence import Presence
 from gateway.iscsi.report import Connection
 from gateway.iscsi.tgtd import Tgtd, socket_path
 
@@ -101,6 +102,8 @@ class Target:
         self._said: list[str] = []
         self.refused: deque[dict[str, str]] = deque(maxlen=REFUSED_KEPT)
         """The last logins that were refused: when, by whom, why."""
+        self.hosts = Presence()
+        self._unreachable: Mapping[str, str] = {}
         self._supervisor = Supervisor(
             f"tgtd of {wanted.iqn}",
             launch=self._launch,
@@ -137,6 +140,7 @@ class Target:
             for number, lun in sorted(self._luns.items())
             if lun.state == luns.UNAVAILABLE
         ]
+        reasons += self._lost_portals()
         is_ready = all(lun.is_ready for lun in self._luns.values())
         waiting = None if is_ready and self._wanted.portals <= self._present.portals else "starting"
         return self._failure or self.problem or "; ".join(reasons) or waiting
@@ -153,7 +157,18 @@ class Target:
     @property
     def open_portals(self) -> int:
         """The number of portals at which initiators can connect."""
-        return len(self._present.portals)
+        return len(self._present.portals) - len(self._lost_portals())
+
+    def set_unreachable(self, portals: Mapping[str, str]) -> None:
+        """Takes the portals that no host can reach, with the reasons. They keep listening, so they
+        work again as soon as their addresses return."""
+        before, self._unreachable = self._lost_portals(), portals
+        for problem in set(self._lost_portals()).difference(before):
+            log.error("[%s] %s", self._wanted.iqn, problem)
+
+    def _lost_portals(self) -> list[str]:
+        lost = sorted(portal for portal in self._present.portals if portal in self._unreachable)
+        return [f"portal {portal} is unreachable: {self._unreachable[portal]}" for portal in lost]
 
     def states(self) -> dict[int, str]:
         """The state of each LUN. A tgtd that has exited or hangs has none."""
@@ -215,6 +230,11 @@ class Target:
         if lun := self._lun_of(volume):
             await self._request(lun, "take-if-free")
 
+    async def begin_take(self, volume: str) -> None:
+        """Begins to take a volume over from its writer. Raises a CopygateError."""
+        if lun := self._lun_of(volume):
+            await self._request(lun, "take")
+
     async def update_luns(self, parameters_of: Callable[[str], str]) -> None:
         """Sends each LUN the parameters for its volume. Raises a CopygateError."""
         for lun in self._present.luns:
@@ -248,7 +268,8 @@ class Target:
 
         A tgtd that misses two deadlines in a row is killed. One may be due to a suspend.
         """
-        if not self._set_up.is_set() or not self._present.portals:
+        if not self._set_up.is_set() or not self._has_listened:
+            self.hosts.observe(set())
             return []  # nobody can be; and its thread may wait for the store
         asked_s = time.monotonic()
         try:
@@ -261,6 +282,7 @@ class Target:
                 self._on_change()
             raise
         self._silent_s = None
+        self.hosts.observe({connection.initiator for connection in found})
         return found
 
     async def settled(self, timeout_s: float) -> None:
@@ -354,6 +376,8 @@ class Target:
         if line.startswith(self._mark) and luns.update(self._luns, text):
             self._changed.set()
             self._on_change()
+        elif line.startswith(self._mark) and self.hosts.read(text):
+            noise = True
         elif not noise:
             self._said = [*self._said[-7:], text]
         log.log(logging.DEBUG if noise else logging.INFO, "[%s] %s", self._wanted.iqn, text)

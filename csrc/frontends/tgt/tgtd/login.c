@@ -18,6 +18,7 @@
 #include "frontends/tgt/iscsi/flow.h"
 #include "frontends/tgt/iscsi/negotiation.h"
 #include "frontends/tgt/iscsi/target_list.h"
+#include "frontends/tgt/lun/host.h"
 #include "frontends/tgt/scsi/cdb.h"
 #include "frontends/tgt/tgtd/handover.h"
 #include "frontends/tgt/tgtd/sockets.h"
@@ -354,6 +355,10 @@ static bool answer_login(int fd, struct login *login, const char *text, size_t l
         return false;
     }
     if (!negotiation->discovery) {
+        char peer[INET6_ADDRSTRLEN + 2];
+        (void)bs_address_of(fd, true, peer, sizeof(peer));
+        // gateway/iscsi/presence.py reads this line.
+        host_log_warning("copygate: login of %s at %s", negotiation->initiator, peer);
         bs_session_begin(fd, pdu, negotiation);
         bs_login_forget(fd);
     }

@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Tracks which hosts use a target on this gateway. A host is an initiator name."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Set
+
+RECENT_S = 20.0
+"""A host counts for this long after its session. qemu disconnects as soon as it finds a standby."""
+LOGINS_MAX = 1024
+_LOGIN = re.compile(r"copygate: login of (\S+) at \S+")  # tgtd/login.c in the module
+
+
+class Presence:
+    """Combines the sessions, which are polled, with the logins, which tgtd logs."""
+
+    def __init__(self) -> None:
+        self.connected: dict[str, float] = {}
+        """The hosts with a session, and when each was first seen with one."""
+        self._seen_s: dict[str, float] = {}
+        self._login_s: dict[str, float] = {}
+
+    def observe(self, hosts: Set[str]) -> None:
+        """Takes the hosts that have a session now."""
+        now_s = time.monotonic()
+        self.connected = {host: self.connected.get(host, now_s) for host in hosts}
+        self._seen_s = {host: self._seen_s[host] for host in self.recent() if host in self._seen_s}
+        self._seen_s |= dict.fromkeys(hosts, now_s)
+        self._login_s = {host: s for host, s in self._login_s.items() if host in self._seen_s}
+
+    def read(self, line: str) -> bool:
+        """Takes a line of tgtd's log. Returns whether it reports a login."""
+        found = _LOGIN.fullmatch(line)
+        if found and ((host := found[1].lower()) in self._seen_s or len(self._seen_s) < LOGINS_MAX):
+            self._seen_s[host] = self._login_s[host] = time.monotonic()
+        return found is not None
+
+    def recent(self) -> set[str]:
+        """The hosts that have a session, or had one within RECENT_S."""
+        since_s = time.monotonic() - RECENT_S
+        return {*self.connected, *(host for host, s in self._seen_s.items() if s > since_s)}
+
+    def connected_after(self, since_s: float) -> set[str]:
+        """The hosts with a session whose last login came after a monotonic time."""
+        return {
+            h for h, first_s in self.connected.items() if self._login_s.get(h, first_s) > since_s
+        }
