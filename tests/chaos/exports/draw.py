@@ -27,7 +27,7 @@ SETUP = (
 KINDS = {
     "export": 24, "join": 8, "add-gateway": 8, "unexport": 9, "take": 5, "activate": 2,
     "resize": 2, "list": 4, "sessions": 2, "connect-script": 2,
-    "up": 3, "stop": 3, "serve": 20, "replace": 1, "crash": 2,
+    "up": 3, "stop": 3, "serve": 20, "replace": 2, "crash": 2,
     "outage": 3, "recover": 20, "blocklist": 1, "nbd": 5,
     "create": 1, "copy": 3, "rename": 2, "delete": 1,
 }  # fmt: skip
@@ -212,9 +212,14 @@ class _Drawer:
         old = self.state.installed["two"]
         yield f"two install g{len(self.state.gateways) + 1}"
         for target in [t for t in self.state.targets.values() if old in t.paths]:
-            yield from self.add_gateway(target)
             volume = self.state.volumes[self._pick(target.luns.values()).uid]
-            yield self._command(f"unexport {volume.name} --gateway {old}")
+            removal = self._command(f"unexport {volume.name} --gateway {old}")
+            if len(target.paths) > 1 and self._chance(0.8):  # its group's number is used again
+                yield removal
+                yield from self.add_gateway(self.state.targets[target.iqn])
+            else:
+                yield from self.add_gateway(target)
+                yield removal
 
     def crash(self):
         yield f"{self._pick(('one', 'two'))} crash"

@@ -176,7 +176,7 @@ class Hosts:
         seen = f"{what}: reads give { {name: str(answer) for name, answer in answers.items()} }"
         active = [name for name, answer in answers.items() if answer.status == scsi.GOOD]
         for name in active:
-            _check_identity(sessions[name], number, volume, target.paths[name].group, what)
+            _check_identity(sessions[name], number, volume, what)
             data = answers[name].data
             assert data in self._contents[lun.uid], f"{what} has other data on {name}: {data[:32]}"
         assert all(answer.code != NOT_SUPPORTED for answer in answers.values()), seen
@@ -188,6 +188,8 @@ class Hosts:
                 all(a.key == scsi.NOT_READY for n, a in answers.items() if n not in active), seen
             )
         for name, session in sessions.items():
+            optimized = target.paths if lun.read_only else active
+            _check_groups(session, number, target, optimized, f"{what} on {name}")
             self.states[target.iqn, name, number] = "active" if name in active else "standby"
             if lun.read_only or name not in active:
                 answer = write(session, number, volume, _FORBIDDEN)
@@ -217,13 +219,23 @@ def _check_inventory(session, target, where):
     expect(numbers == {0, *target.luns}, f"{where} has the LUNs {sorted(numbers)}")
 
 
-def _check_identity(session, number, volume, group, what):
+def _check_identity(session, number, volume, what):
     answer = execute(session, number, scsi.read_capacity16(), in_length=32)
     expect(answer.status == scsi.GOOD, f"{what}: READ CAPACITY gives {answer}")
     last, block_size = struct.unpack_from(">QI", answer.data)
     assert block_size == volume.block_size, f"{what} has blocks of {block_size} bytes"
     expect((last + 1) * block_size == volume.size, f"{what} has {last + 1} blocks")
+
+
+def _check_groups(session, number, target, active, what):
+    """Every gateway lists each group of the export once, and knows which of them are active."""
     answer = execute(session, number, scsi.report_target_port_groups(), in_length=4096)
     expect(answer.status == scsi.GOOD, f"{what}: REPORT TARGET PORT GROUPS gives {answer}")
-    states = {one.group: one.state for one in scsi.port_groups_of(answer.data)}
-    expect(states.get(group) == scsi.ACTIVE_OPTIMIZED, f"{what} has the port groups {states}")
+    groups = scsi.port_groups_of(answer.data)
+    seen = f"{what} has the port groups {[(one.group, one.state) for one in groups]}"
+    numbers = sorted(one.group for one in groups)
+    assert len(set(numbers)) == len(numbers), seen
+    expect(numbers == sorted(path.group for path in target.paths.values()), seen)
+    if active:  # while an NBD client writes, a standby still names the last active gateway
+        optimized = {one.group for one in groups if one.state == scsi.ACTIVE_OPTIMIZED}
+        expect(optimized == {target.paths[name].group for name in active}, seen)

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The model test of iSCSI exports draws every command and option of `copygate iscsi`."""
 
+from itertools import product
+
 import click
 from chaos.exports.draw import draw
 from chaos.exports.model import predict
@@ -16,6 +18,24 @@ def accepted_steps(seed):
         state, refusal = predict(state, step)
         if refusal is None:
             yield step
+
+
+def reuses_a_group(seed):
+    """Whether a volume's port group passes to another gateway while the volume has two paths."""
+    state, holders = State(), {}
+    for step in draw(seed, 40):
+        state, _ = predict(state, step)
+        for target in state.targets.values():
+            for lun, (name, path) in product(target.luns.values(), target.paths.items()):
+                if holders.setdefault(
+                    (lun.uid, path.group), name
+                ) != name and target.paths.keys() > {name}:
+                    return True
+    return False
+
+
+def test_a_seed_of_the_short_run_gives_a_port_group_to_another_gateway():
+    assert any(map(reuses_a_group, (1, 2)))
 
 
 def test_every_option_of_every_command_is_drawn():
