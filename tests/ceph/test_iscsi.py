@@ -6,6 +6,7 @@ import contextlib
 import json
 import resource
 import struct
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -161,6 +162,24 @@ def test_silent_osd_is_an_outage_only_after_the_grace_period(make, ceph):
         _good(reader, scsi.test_unit_ready())
         _good(reader, scsi.write16(8, 8), NEW)
         assert _read(reader, 0, 16) == OLD + NEW
+
+
+@pytest.mark.timeout(300)
+def test_hanging_lun_is_a_fault_although_its_host_has_given_up(targets, serve, ceph):
+    def is_served():
+        status = json.loads(targets.stack.copygate("status", "--json").stdout)
+        return not status["volume_problems"]["not_served"]
+
+    export = serve().export("disk")
+    wait_until(is_served, "a healthy LUN")
+    with hanging(*ceph.osds):
+        time.sleep(16)  # the lock is no longer trusted, so a write waits and can be withdrawn
+        with _login(export) as session:
+            session.run(scsi.test_unit_ready())
+            assert not session.wait([session.submit(scsi.write16(0, 8), NEW)], 3)
+        time.sleep(30)  # most of the grace period
+        wait_until(lambda: not is_served(), "the fault", interval=2)
+    wait_until(is_served, "the end of the fault", interval=1)
 
 
 def test_write_same_with_unmap_zeroes_exactly_its_range(targets):

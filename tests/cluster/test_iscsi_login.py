@@ -204,6 +204,22 @@ class DigestSession(RawSession):
         return header, data
 
 
+def test_text_requests_between_commands_are_answered_in_a_normal_session(iscsi: Iscsi):
+    (portal,) = iscsi.export("a")["portals"]
+    own = f"TargetName={TARGET}\0TargetAddress={portal},1\0".encode()
+    exchanges = {b"SendTargets=\0": own, b"": b"", b"SendTargets=All\0": b"SendTargets=Reject\0"}
+    for digests in ("None", "CRC32C"):
+        with DigestSession(portal, digests, digests) as session:
+            assert session.run(scsi.write16(0, 8), b"d" * 4096).status == scsi.GOOD
+            for number, (keys, expected) in enumerate([*exchanges.items()] * 2):
+                before = session.submit(scsi.read16(0, 8), in_length=4096)
+                text = session.text(keys, immediate=number % 2 == 1)
+                after = session.submit(scsi.read16(0, 8), in_length=4096)
+                assert session.wait([before, text, after])
+                assert text.answer.data == expected
+                assert before.answer.data == after.answer.data == b"d" * 4096
+
+
 def test_digests_follow_the_initiators_preference(iscsi: Iscsi):
     assert digest(bytes(32)).hex() == "aa36918a"  # RFC 7143, A.4
     (portal,) = iscsi.export("a")["portals"]

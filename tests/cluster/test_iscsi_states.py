@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The states of LUNs on real gateways: opening, takeovers, activation and retirement."""
 
+import contextlib
 import json
 import socket
 import time
@@ -8,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from gateway.proto.nameserver2_pb2 import FindFileMountPointRequest
-from support import scsi
+from support import isolation, scsi
 from support.iscsi import missing
 from support.iscsi_login import Login, options
 from support.iscsi_service import PREFIX, reaches
@@ -16,6 +17,7 @@ from support.libnbd import close, connect
 from support.process import free_port, tcp_accepts
 from support.raw_iscsi import RawSession
 from support.stack import hanging
+from support.tools import run
 from support.waiting import wait_until
 
 from gateway.api import export_confirmation
@@ -39,6 +41,10 @@ def states(service, lun=1):
 
 def write(session, lba=0):
     return session.run(scsi.write16(lba, 8), DATA)
+
+
+def faults(stack):
+    return " ".join(json.loads(stack.copygate("status", "--json", status=None).stdout)["faults"])
 
 
 @pytest.fixture
@@ -90,6 +96,73 @@ def test_last_gateway_becomes_active(pair):
     assert first.tgtds() == []
     wait_until(lambda: states(second) == ["active"], "the takeover", interval=0.3)
     assert reaches(portal)
+
+
+def test_replacement_gateway_reports_each_group_once(stack, gateways, pair):
+    def groups(portal):
+        with RawSession(portal, IQN) as session:
+            report = session.run(scsi.report_target_port_groups(), in_length=4096).data
+        return [(one.group, one.state, one.ports) for one in scsi.port_groups_of(report)]
+
+    (first, portal), (second, _) = pair
+    second.daemon.stop()
+    first.command("unexport", "a", "--gateway", "g2")
+    words = "iscsi", "export", "a", "--gateway"
+    third = gateways("g3")
+    third.daemon.start()
+    assert "iscsi serve" not in stack.copygate(*words, "g1").stdout
+    portals = portal, third.export("a")["portals"][0]
+    third.command("take", "a")
+    expected = [(1, scsi.STANDBY, (1,)), (2, scsi.ACTIVE_OPTIMIZED, (2,))]
+    wait_until(lambda: [*map(groups, portals)] == [expected] * 2, "the groups", interval=0.2)
+    first.daemon.stop()
+    assert "iscsi serve --gateway g1" in stack.copygate(*words, "g1").stdout
+
+
+def test_host_on_a_standby_is_a_fault_until_the_lun_can_follow_it(stack, pair):
+    (first, active), (_, standby) = pair
+    with (
+        RawSession(active, IQN, initiator="iqn.2026-11.test:x") as served,
+        RawSession(standby, IQN, initiator="iqn.2026-11.test:y") as stranded,
+    ):
+        wait_until(lambda: "iqn.2026-11.test:y" in faults(stack), "the fault", interval=2)
+        assert write(served).status == scsi.GOOD
+        with RawSession(standby, IQN, initiator="iqn.2026-11.test:x"):
+            wait_until(lambda: write(stranded, 8).status == scsi.GOOD, "the move", interval=0.3)
+            wait_until(lambda: not faults(stack), "the end of the fault", interval=1)
+            assert stranded.run(scsi.read16(0, 8), in_length=4096).data == DATA
+            assert states(first) == ["standby", "active"]
+
+
+def test_lun_follows_a_host_whose_login_fails_on_the_standby(pair):
+    wait_until(lambda: reaches(pair[1][1]), "the move", interval=1)
+
+
+@pytest.mark.skipif(isolation.missing() is not None, reason=str(isolation.missing()))
+def test_portal_is_a_fault_while_its_address_is_gone_or_has_no_link(stack, gateways):
+    def ip(line):
+        run(*host.wrapper, "ip", *line.split())
+
+    stack.create_volume("a", "64M")
+    service, ports = gateways("g1"), (stack.mds_port, stack.grpc_port, stack.chunkserver_port)
+    with (
+        contextlib.closing(isolation.Host(ports, free_port())) as host,
+        contextlib.closing(service),
+    ):
+        ip("link add san up type veth peer name switch")
+        ip("link set switch up")
+        ip("address add 192.0.2.1/24 dev san")
+        service.daemon.argv[:0] = host.wrapper
+        service.daemon.start()
+        service.export("a", "--portal", "192.0.2.1:3260", "--allow-remote", "--anyone")
+        ip("address del 192.0.2.1/24 dev san")
+        wait_until(lambda: "its address" in faults(stack), "the lost address", interval=1)
+        ip("link set switch down")
+        ip("address add 192.0.2.1/24 dev san")
+        wait_until(lambda: "no link" in faults(stack), "the lost link", interval=1)
+        ip("link set switch up")
+        wait_until(lambda: not faults(stack), "the end of the fault", interval=1)
+        run(*host.wrapper, "iscsi-readcapacity16", f"iscsi://192.0.2.1/{IQN}/1")
 
 
 def test_gateway_waits_for_a_live_nbd_client_and_then_becomes_active(stack, iscsi):

@@ -148,6 +148,19 @@ def test_gateway_that_lost_its_store_is_no_path(targets: Targets) -> None:
         wait_until(lambda: path(session) == (0, scsi.ACTIVE_OPTIMIZED), "the path", interval=0.1)
 
 
+def test_silence_is_noticed_although_the_only_read_times_out_early(targets: Targets) -> None:
+    with _target(targets).session() as session:
+
+        def code() -> int:
+            return session.execute(scsi.test_unit_ready()).code
+
+        _good(session, scsi.write16(0, 8), NEW)  # still in the log, so it is not read locally
+        with hanging(targets.storage):
+            assert session.execute(scsi.read16(0, 8), in_length=4096).status == scsi.BUSY
+            wait_until(lambda: code() == UNAVAILABLE, "the fault", interval=0.2)
+        wait_until(lambda: code() == 0, "the end of the fault", interval=0.1)
+
+
 def test_unit_that_cannot_be_opened_does_not_hold_up_the_others(targets: Targets) -> None:
     """The metadata server hangs while a second volume is exported; the first one goes on."""
     target = _target(targets, timeout=NEVER)

@@ -38,7 +38,7 @@ EXPECTED_FAILURES = {
     ),
     "iSCSIdatasn.iSCSIDataSnInvalid": "tgtd does not check the DataSN of Data-Out PDUs.",
     **_each(
-        "tgtd supports SendTargets only in discovery sessions.",
+        "Bug in the test: it sends SendTargets=All, which RFC 7143 forbids in a normal session.",
         iSCSISendTargets="Simple Invalid",
     ),
 }

@@ -21,8 +21,8 @@ ABORT_TASK, ABORT_TASK_SET, CLEAR_ACA, CLEAR_TASK_SET, LUN_RESET = range(1, 6)
 TARGET_WARM_RESET, TARGET_COLD_RESET = 6, 7
 FUNCTION_COMPLETE, TASK_DOES_NOT_EXIST, FUNCTION_NOT_SUPPORTED, FUNCTION_REJECTED = 0, 1, 5, 255
 
-_COMMAND, _MANAGEMENT, _LOGIN, _DATA_OUT = 0x01, 0x02, 0x03, 0x05
-_RESPONSE, _MANAGEMENT_RESPONSE, _DATA_IN, _R2T = 0x21, 0x22, 0x25, 0x31
+_COMMAND, _MANAGEMENT, _LOGIN, _TEXT, _DATA_OUT = 0x01, 0x02, 0x03, 0x04, 0x05
+_RESPONSE, _MANAGEMENT_RESPONSE, _TEXT_RESPONSE, _DATA_IN, _R2T = 0x21, 0x22, 0x24, 0x25, 0x31
 _IMMEDIATE, _FINAL, _READS, _WRITES = 0x40, 0x80, 0x40, 0x20
 _HEADER = 48
 _NO_TAG = 0xFFFFFFFF
@@ -170,6 +170,12 @@ class RawSession:
         referenced = task.tag if task is not None else _NO_TAG
         return self._request(_IMMEDIATE | _MANAGEMENT, function, referenced, b"")
 
+    def text(self, keys: bytes, *, immediate: bool = False) -> Task:
+        """Sends a text request and returns without waiting for its response."""
+        task = self._request(_TEXT | _IMMEDIATE * immediate, 0, _NO_TAG, b"", keys)
+        self._command_sn += not immediate
+        return task
+
     def _send_requested_data(self, task: Task, r2t: bytes) -> None:
         offset, length = struct.unpack(">II", r2t[40:48])
         for number, start in enumerate(range(offset, offset + length, self._segment)):
@@ -191,6 +197,8 @@ class RawSession:
             task.data += data
             if not header[1] & 1:
                 return
+        if opcode == _TEXT_RESPONSE:
+            task.data += data
         status = header[2] if opcode == _MANAGEMENT_RESPONSE else header[3]
         task.answer = Answer(status, bytes(task.data), data[2:] if opcode == _RESPONSE else b"")
         self._status_sn = int.from_bytes(header[24:28], "big") + 1

@@ -150,6 +150,25 @@ async def test_report_of_the_only_gateway_decides(cluster, mds, state, target, e
     assert await summary(mds) == expected
 
 
+async def test_host_without_a_session_at_the_active_gateway_is_a_fault(cluster, mds):
+    def logins(hosts, age_s=paths.LOGIN_S, departed=""):
+        sessions = [{"initiator": host, "address": "::1", "age_s": age_s} for host in hosts]
+        return {"sessions": sessions, "departed": list(departed)}
+
+    await export(mds, "g1", "g2")
+    for at_active, at_standby, expected in (
+        (logins(""), logins("a"), "not served"),
+        (logins("a"), logins("a"), "ok"),
+        (logins("a"), logins("ab"), "not served"),
+        (logins("a"), logins("ab", age_s=0), "ok"),
+        (logins("", departed="a"), logins("a"), "ok"),
+        (None, logins("a"), "ok"),
+    ):
+        await report(mds, "g1", "active", logins=at_active)
+        await report(mds, "g2", "standby", logins=at_standby)
+        assert await summary(mds) == expected
+
+
 async def test_filter_tells_volumes_of_one_pool_apart(cluster, mds):
     for name in ("a", "late", "z"):
         await mds.client.create_volume(name, GIB)
