@@ -55,7 +55,7 @@ def describe(
 def _stranded(iqn: str, paths: list[LunFacts.Path], targets: Targets) -> dict[str, str]:
     """The hosts that are logged in, but at no active gateway, each with one of its gateways."""
     served: set[str] = set()
-    waiting = {}
+    waiting: dict[str, str] = {}
     for path in paths:
         if (target := targets.get(path.gateway, {}).get(iqn)) is None:
             continue
