@@ -6,16 +6,14 @@
 
 #include "base/bytes.h"
 #include "base/crc32c.h"
-#include "rpc/frame.h"
 
-// RpcMeta.checksums: field 1000, of 12 bytes.
-static const uint8_t tag[3] = {0xc2, 0x3e, 12};
+#define TAG_SIZE (sizeof(CG_CHECKSUMS_TAG) - 1)
 
 // Offsets in the frame.
 enum {
     AT_TAG = CG_FRAME_HEADER_SIZE,
     // A checksum of its own, so that a damaged length does not make the receiver wait.
-    AT_HEADER_CRC = AT_TAG + sizeof(tag),
+    AT_HEADER_CRC = AT_TAG + TAG_SIZE,
     AT_HEAD_CRC = AT_HEADER_CRC + 4, // of all that follows it, up to the attachment
     AT_ATTACHMENT_CRC = AT_HEAD_CRC + 4,
     AT_REST = AT_ATTACHMENT_CRC + 4,
@@ -44,7 +42,7 @@ static uint8_t *resize_meta(struct cg_send_item *item, int growth) {
 
 void cg_checksums_add(struct cg_send_item *item, uint32_t attachment_crc) {
     uint8_t *frame = resize_meta(item, (int)CG_CHECKSUMS_SIZE);
-    memcpy(frame + AT_TAG, tag, sizeof(tag));
+    memcpy(frame + AT_TAG, CG_CHECKSUMS_TAG, TAG_SIZE);
     cg_put_u32(frame + AT_HEADER_CRC, cg_crc32c(0, frame, CG_FRAME_HEADER_SIZE));
     cg_put_u32(frame + AT_ATTACHMENT_CRC, attachment_crc);
     cg_put_u32(frame + AT_HEAD_CRC, head_crc(frame, item->head_length));
@@ -56,15 +54,8 @@ void cg_checksums_remove(struct cg_send_item *item) {
     }
 }
 
-// A part of the tag suffices, so that one damaged byte cannot hide them in a connection's first
-// frame. No meta without checksums begins like that.
-bool cg_checksums_present(const uint8_t *frame, uint32_t length) {
-    return length >= AT_REST &&
-           (frame[AT_TAG] == tag[0] || memcmp(frame + AT_TAG + 1, tag + 1, 2) == 0);
-}
-
 bool cg_checksums_header_intact(const uint8_t *frame) {
-    return memcmp(frame + AT_TAG, tag, sizeof(tag)) == 0 &&
+    return memcmp(frame + AT_TAG, CG_CHECKSUMS_TAG, TAG_SIZE) == 0 &&
            cg_get_u32(frame + AT_HEADER_CRC) == cg_crc32c(0, frame, CG_FRAME_HEADER_SIZE);
 }
 

@@ -10,9 +10,11 @@
 #include <stdint.h>
 #include <sys/uio.h>
 
+#include "rpc/frame.h"
 #include "rpc/sender.h"
 
-#define CG_CHECKSUMS_SIZE 15U // bytes that they add to a frame
+#define CG_CHECKSUMS_SIZE 15U            // bytes that they add to a frame
+#define CG_CHECKSUMS_TAG  "\xc2\x3e\x0c" // field 1000, of 12 bytes
 
 // Adds checksums to a frame that has none and is not queued. The CG_CHECKSUMS_SIZE bytes in front
 // of item->head must be writable, like the head.
@@ -22,7 +24,14 @@ void cg_checksums_add(struct cg_send_item *item, uint32_t attachment_crc);
 void cg_checksums_remove(struct cg_send_item *item);
 
 // Whether the frame, of which `length` bytes have arrived, shows checksums. If so, they all have.
-bool cg_checksums_present(const uint8_t *frame, uint32_t length);
+// A part of the tag suffices, so that one damaged byte cannot hide them in a connection's first
+// frame. No meta without checksums begins like that.
+static inline bool cg_checksums_present(const uint8_t *frame, uint32_t length) {
+    const uint8_t *tag = (const uint8_t *)CG_CHECKSUMS_TAG;
+    const uint8_t *meta = frame + CG_FRAME_HEADER_SIZE;
+    return length >= CG_FRAME_HEADER_SIZE + CG_CHECKSUMS_SIZE &&
+           (meta[0] == tag[0] || (meta[2] == tag[2] && meta[1] == tag[1]));
+}
 
 // For a frame with checksums. The head is the header, the meta and the message.
 bool cg_checksums_header_intact(const uint8_t *frame);

@@ -88,8 +88,8 @@ void cg_receiver_aim(struct cg_receiver *receiver, const struct cg_receiver_targ
 
 // ---- Parsing heads
 
-static inline int decode_fields(const struct cg_receiver *receiver, const uint8_t *in,
-                                uint32_t length, struct cg_receiver_frame *out, uint32_t *needed) {
+static int decode_fields(const struct cg_receiver *receiver, const uint8_t *in, uint32_t length,
+                         struct cg_receiver_frame *out, uint32_t *needed) {
     struct cg_frame_header header;
     *needed = CG_FRAME_HEADER_SIZE;
     if (length < CG_FRAME_HEADER_SIZE) {
@@ -123,23 +123,29 @@ static inline int decode_fields(const struct cg_receiver *receiver, const uint8_
     return length >= *needed;
 }
 
-int cg_receiver_decode_head(const struct cg_receiver *receiver, const uint8_t *in, uint32_t length,
-                            struct cg_receiver_frame *out, uint32_t *needed) {
-    out->has_checksums = cg_checksums_present(in, length);
-    if (!out->has_checksums && receiver->checksums) {
-        *needed = CG_FRAME_HEADER_SIZE + CG_CHECKSUMS_SIZE;
-        return length < *needed ? 0 : -EILSEQ;
+// Not inlined, so that frames without checksums do not pay for its stack frame.
+__attribute__((noinline)) static int decode_checked(const struct cg_receiver *receiver,
+                                                    const uint8_t *in, uint32_t length,
+                                                    struct cg_receiver_frame *out,
+                                                    uint32_t *needed) {
+    *needed = CG_FRAME_HEADER_SIZE + CG_CHECKSUMS_SIZE;
+    if (length < *needed) {
+        return 0;
     }
-    if (out->has_checksums && !cg_checksums_header_intact(in)) {
+    if (!cg_checksums_header_intact(in)) {
         return -EILSEQ;
     }
-    int rc = decode_fields(receiver, in, length, out, needed);
-    if (!out->has_checksums) {
-        return rc;
-    }
     out->attachment_crc = cg_checksums_attachment_crc(in);
+    int rc = decode_fields(receiver, in, length, out, needed);
     bool damaged = rc == 1 ? !cg_checksums_head_intact(in, *needed) : rc == -EPROTO;
     return damaged ? -EILSEQ : rc;
+}
+
+int cg_receiver_decode_head(const struct cg_receiver *receiver, const uint8_t *in, uint32_t length,
+                            struct cg_receiver_frame *out, uint32_t *needed) {
+    out->has_checksums = receiver->checksums || cg_checksums_present(in, length);
+    return out->has_checksums ? decode_checked(receiver, in, length, out, needed)
+                              : decode_fields(receiver, in, length, out, needed);
 }
 
 static void compact(struct cg_receiver *receiver) {
