@@ -240,6 +240,7 @@ def test_replicas_are_identical_after_damaged_replication_and_copies(network):
     for daemon in stack.chunkservers:
         daemon.stop()
         daemon.start()
+    stack.copygate("cluster", "balance", "--pause")
     stack.add_chunkserver()
 
     def block_mask(found, is_request):
