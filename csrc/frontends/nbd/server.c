@@ -41,6 +41,34 @@ static bool is_stalled(const struct nbd_connection *connection) {
     return waits_for_client && connection->held > 0 && silence_of(connection) > STALL_NS;
 }
 
+#define DESERTED_S 15U // counted in sweeps
+
+// IO can wait for ever, as for an interrupted restore. Once all its clients have left, it must not
+// keep the volume open. A client that waits to connect needs the IO to complete first.
+static void close_deserted(struct nbd_server *server) {
+    CG_LIST_FOREACH (node, &server->clients) {
+        if (connection_at(node)->hung_up) { // a paused connection does not read up to its end
+            nbd_visit_leave(&connection_at(node)->visit);
+        }
+    }
+    CG_LIST_FOREACH (entry, &server->volumes.all) {
+        struct nbd_volume *volume = CG_CONTAINER_OF(entry, struct nbd_volume, node);
+        bool deserted = volume->inflight > 0 && volume->leaving == volume->visitors;
+        volume->deserted_s = deserted && !volume->busy ? volume->deserted_s + 1 : 0;
+        if (volume->deserted_s <= DESERTED_S || !cg_list_empty(&volume->waiting)) {
+            continue;
+        }
+        cg_log(CG_LOG_WARNING, "closing volume %s: its clients have left, and their IO is blocked",
+               volume->name);
+        CG_LIST_FOREACH_SAFE (node, next, &server->clients) {
+            if (connection_at(node)->visit.volume == volume) {
+                nbd_connection_close(connection_at(node));
+            }
+        }
+        nbd_volume_abandon(volume);
+    }
+}
+
 static void sweep(struct cg_timer *timer) {
     struct nbd_server *server = CG_CONTAINER_OF(timer, struct nbd_server, sweep);
     uint64_t now = cg_reactor_now(server->reactor);
@@ -63,7 +91,8 @@ static void sweep(struct cg_timer *timer) {
         }
     }
     nbd_clients_save(server); // after a failure
-    nbd_server_feed(server);  // whoever was fed last may have gone hungry
+    close_deserted(server);
+    nbd_server_feed(server); // whoever was fed last may have gone hungry
     if (server->connections > 0) {
         // Without memory for the timer the next connection tries again.
         (void)cg_timer_arm(server->reactor, timer, now + SWEEP_NS);

@@ -188,11 +188,12 @@ static void on_closed(void *user) {
     struct nbd_volume *volume = user;
     volume->busy = false;
     volume->handle = NULL;
+    volume->abandoned = false;
     go_on(volume);
 }
 
 static void close_volume(struct nbd_volume *volume) {
-    bool abandon = volume->volumes->abandoning;
+    bool abandon = volume->volumes->abandoning || volume->abandoned;
     assert(abandon || volume->inflight == 0);
     int result = abandon ? cg_volume_abandon(volume->handle, on_closed, volume)
                  : volume->volumes->leaving
@@ -469,13 +470,14 @@ static void on_done(struct cg_io *public) {
     struct nbd_volume *volume = io->volume;
     volume->inflight--;
     volume->mds_inflight -= io->needs_mds;
+    volume->deserted_s = 0;
     // Fast zero that would not be fast is no failure: the client wants to know.
     if (public->result != 0 && public->result != -ENOTSUP) {
         volume->fenced |= public->result == -ESTALE;
         cg_failures_log(&volume->failures, cg_reactor_now(volume->volumes->reactor), volume->name,
                         public);
     }
-    if (volume->volumes->abandoning) {
+    if (volume->volumes->abandoning || volume->abandoned) {
         // The core waits for what it has, and for nothing that comes now.
         drop_queue(volume);
     } else {
@@ -515,6 +517,12 @@ void nbd_visit_submit(const struct nbd_visit *visit, struct nbd_io *io) {
     io->io.done = on_done;
     cg_list_init(&io->node);
     submit_or_queue(volume, io);
+}
+
+void nbd_volume_abandon(struct nbd_volume *volume) {
+    assert(volume->handle != NULL && !volume->busy);
+    volume->busy = volume->abandoned = true;
+    close_volume(volume);
 }
 
 void nbd_volumes_abandon(struct nbd_volumes *volumes) {

@@ -53,6 +53,8 @@ struct nbd_volume {
     struct cg_list mds_queue; // further IOs that need the MDS
     size_t parked_bytes;      // of its requests that wait for a limit (waiting.c)
     struct cg_failures failures;
+    unsigned deserted_s; // no IO has completed for so long, and all visitors are leaving
+    bool abandoned;      // it is being closed without waiting for its IO
 };
 
 // A connection's stay in a volume. Zeroed at first.
@@ -129,6 +131,9 @@ void nbd_volumes_stay(struct nbd_volumes *volumes);
 
 // Requests no longer wait for their volumes' limits.
 void nbd_volumes_lift_limits(struct nbd_volumes *volumes);
+
+// As nbd_volumes_abandon, for one open volume whose connections are closed. It can be opened again.
+void nbd_volume_abandon(struct nbd_volume *volume);
 
 // IO under way ends with -ESHUTDOWN; volumes are closed without waiting for the store.
 void nbd_volumes_abandon(struct nbd_volumes *volumes);
