@@ -284,6 +284,7 @@ struct vol_copyset {
     unsigned outstanding;            // requests in flight
     unsigned rounds;                 // of asking for the leader, without success
     unsigned suspects;               // times in a row that the leader was doubted
+    bool given_up;                   // its data is lost for good, so all requests fail
     bool looking;
     bool doubting;                  // looking while the leader is still used
     uint64_t doubted_ns;            // when that last began

@@ -12,6 +12,7 @@
 
 #define PEERS_TIMEOUT_NS (1 * CG_NS_PER_S) // the old ones may come back meanwhile
 #define PEERS_PAUSE_NS   (100 * CG_NS_PER_MS)
+#define COPYSET_GIVEN_UP (-1001) // a status of gateway/mds/doors/topology.py
 
 static struct cg_list *bucket(struct cg_volume *volume, uint32_t pool, uint32_t id) {
     uint32_t hash = (pool * 31 + id) * 2654435761U;
@@ -130,6 +131,12 @@ static void on_peers(struct cg_mds_call *call, int result) {
         // Without memory it is asked for again.
         (void)vol_copyset_take_peers(copyset->volume, copyset->pool, call->servers,
                                      call->server_count);
+    } else if (result == 0 && call->status == COPYSET_GIVEN_UP) {
+        cg_log(CG_LOG_ERROR, "%s: the data in copyset %u-%u is lost", copyset->volume->path,
+               copyset->pool, copyset->id);
+        copyset->given_up = true;
+        copyset->peer_count = 0;
+        copyset->leader = -1;
     } else if (result == 0) {
         cg_log(CG_LOG_WARNING,
                "the metadata server does not know copyset %u of pool %u (status %d)", copyset->id,

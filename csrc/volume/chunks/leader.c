@@ -270,7 +270,10 @@ static void on_time(struct cg_timer *timer) {
     struct vol_copyset *copyset = CG_CONTAINER_OF(timer, struct vol_copyset, timer);
     // Only after a second of questions, so that a peer that accepts the identity again is noticed.
     const struct vol_server *refusing = copyset->rounds >= ROUNDS ? refusing_peer(copyset) : NULL;
-    if (copyset->leader >= 0 && !copyset->doubting) {
+    if (copyset->given_up) {
+        vol_copyset_stop_looking(copyset);
+        vol_requests_fail_leaderless(copyset, -EIO);
+    } else if (copyset->leader >= 0 && !copyset->doubting) {
         settle(copyset);
     } else if (cg_list_empty(&copyset->waiting) && copyset->outstanding == 0) {
         vol_copyset_stop_looking(copyset);
