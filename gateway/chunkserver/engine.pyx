@@ -169,6 +169,8 @@ cdef extern from "chunkserver/chunks/bad_blocks.h" nogil:
         uint64_t chunk_id
         uint64_t file_id
         uint32_t block
+        uint64_t shown_first
+        uint64_t shown_end
 
     bint CG_IS_BAD_SLOT(uint32_t block)
 
@@ -992,6 +994,8 @@ cdef class Chunkserver:
                 offset=None
                 if CG_IS_BAD_SLOT(found[i].block)
                 else <uint64_t>cg_cell_block(found[i].block) * CG_BLOCK_SIZE,
+                shown_first=found[i].shown_first,
+                shown_end=found[i].shown_end,
             )
             for i in range(count)
         ]

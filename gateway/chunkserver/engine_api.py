@@ -46,6 +46,9 @@ class BadBlock(NamedTuple):
     """The volume's; 0 if it is not known."""
     offset: int | None
     """Bytes in the chunk; None: the chunk's metadata."""
+    shown_first: int = 0
+    shown_end: int = 0
+    """These two are as in BadBlock of cluster.proto."""
 
 
 class Chunk(NamedTuple):

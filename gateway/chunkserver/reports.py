@@ -85,6 +85,8 @@ def scrub_report(stats: Stats, bad_blocks: Iterable[BadBlock]) -> cl.ScrubReport
             chunk_id=bad.chunk,
             file_id=bad.file_id,
             offset=bad.offset,
+            shown_first=bad.shown_first,
+            shown_end=bad.shown_end,
         )
     return report
 

@@ -15,7 +15,7 @@ from gateway.cli.pool import show_pools
 from gateway.health import advice, daemons, health
 from gateway.health import scrub as api_scrub
 from gateway.health.filesystems import WriteQueue
-from gateway.health.scrub import Scrub
+from gateway.health.scrub import BadBlock, Scrub
 from gateway.health.status import Chunkserver, ClientSession, Daemon, FileService, Status
 from gateway.units import format_period, format_size
 from gateway.volumes.attributes import FS_DEFAULT
@@ -141,7 +141,7 @@ def show_bad_blocks(reports: Iterable[Scrub | None]) -> None:
     """Prints the known bad blocks, if there are any."""
     rows = [
         (
-            bad.volume or (f"id {bad.volume_id}" if bad.volume_id else "unknown"),
+            _holders(bad),
             "-" if bad.volume_offset is None else bad.volume_offset,
             bad.copyset,
             bad.chunk,
@@ -151,6 +151,13 @@ def show_bad_blocks(reports: Iterable[Scrub | None]) -> None:
         for bad in scrub.bad
     ]
     _section(("bad block in volume", ">offset", "copyset", ">chunk", ">offset in chunk"), rows)
+
+
+def _holders(bad: BadBlock) -> str:
+    volume = bad.volume or (f"id {bad.volume_id}" if bad.volume_id else "unknown")
+    if bad.only_in_snapshots:
+        return " ".join(bad.snapshots) or f"a deleted snapshot of {volume}"
+    return " ".join((volume, *bad.snapshots))
 
 
 def _section(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:

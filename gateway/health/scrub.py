@@ -16,6 +16,7 @@ from gateway.units import format_size
 
 BLOCK = 4096
 POLL_S = 0.5
+SHOWS_PRESENT = 2**64 - 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +30,10 @@ class BadBlock:
     copyset: str
     offset: int | None
     metadata: bool
+    snapshots: tuple[str, ...] = ()
+    """The paths of the snapshots that hold the block."""
+    only_in_snapshots: bool = False
+    """The volume itself has other data at this offset."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +123,8 @@ def _bad_block(bad: cl.BadBlock) -> BadBlock:
         copyset=f"{bad.logical_pool_id}-{bad.copyset_id}",
         offset=bad.offset if bad.HasField("offset") else None,
         metadata=not bad.HasField("offset"),
+        snapshots=tuple(f"{bad.volume}@{name}" for name in bad.snapshots),
+        only_in_snapshots=0 < bad.shown_end < SHOWS_PRESENT,
     )
 
 

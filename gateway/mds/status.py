@@ -390,6 +390,11 @@ def locate_bad_blocks(txn: Transaction, response: cl.ClusterStatusResponse) -> N
             places |= segments.chunk_offsets(txn, file_id, wanted)
     for b in bad:
         if b.file_id in volumes:
-            b.volume = volumes[b.file_id][0]
+            b.volume, info = volumes[b.file_id]
+            b.snapshots.extend(
+                snapshot.name
+                for snapshot in tree.taken(txn, info)
+                if b.shown_first <= snapshot.number < b.shown_end and not snapshot.deleting
+            )
         if b.HasField("offset") and b.chunk_id in places:
             b.volume_offset = places[b.chunk_id] + b.offset

@@ -16,9 +16,11 @@ static void remove_at(struct cg_bad_blocks *table, uint32_t at) {
 
 int cg_bad_blocks_add(struct cg_bad_blocks *table, const struct cg_bad_block *block) {
     for (uint32_t i = 0; i < table->count; i++) {
-        const struct cg_bad_block *known = &table->item[i];
+        struct cg_bad_block *known = &table->item[i];
         if (known->group == block->group && known->chunk_id == block->chunk_id &&
             known->block == block->block) {
+            known->shown_first = block->shown_first;
+            known->shown_end = block->shown_end;
             return -EEXIST;
         }
     }
@@ -83,11 +85,21 @@ static void log_found(const struct cg_copyset *copyset, const struct cg_bad_bloc
            bad->file_id, bad->chunk_id, copyset->pool, copyset->id, where, why);
 }
 
+void cg_damage_locate(const struct cg_copyset *copyset, struct cg_bad_block *bad) {
+    const struct cg_chunk *chunk = cg_chunk_find(copyset, bad->chunk_id);
+    if (chunk != NULL && chunk->state == CG_CHUNK_READY && !CG_IS_BAD_SLOT(bad->block) &&
+        !cg_versions_shown(&chunk->versions, cg_cell_block(bad->block), cg_cell_region(bad->block),
+                           &bad->shown_first, &bad->shown_end)) {
+        bad->shown_first = bad->shown_end = 0;
+    }
+}
+
 // True if it was not known.
 static bool found(struct cg_copyset *copyset, uint64_t chunk_id, uint64_t file_id, uint32_t block,
                   const char *why) {
     struct cg_store *store = copyset->store;
-    struct cg_bad_block bad = {copyset->group, chunk_id, file_id, block, store->bad->round};
+    struct cg_bad_block bad = {copyset->group, chunk_id, file_id, block, store->bad->round, 0, 0};
+    cg_damage_locate(copyset, &bad);
     bool was_full = store->bad->full;
     int result = cg_bad_blocks_add(store->bad, &bad);
     if (result == 0) {

@@ -24,6 +24,8 @@ struct cg_bad_block {
     uint64_t file_id; // the volume's, 0 if not known
     uint32_t block;   // cell, or CG_BAD_SLOT
     uint32_t round;   // of the pass that looked at it last
+    // As of cg_versions_shown, when the chunk was last in memory. Not saved. Both 0: not known.
+    uint64_t shown_first, shown_end;
 };
 
 struct cg_bad_blocks {
@@ -58,6 +60,8 @@ void cg_damage_found(struct cg_copyset *copyset, uint64_t chunk_id, uint64_t fil
 // The same, and the disk gives an error for it.
 void cg_damage_unreadable(struct cg_copyset *copyset, uint64_t chunk_id, uint64_t file_id,
                           uint32_t cell);
+// Updates which snapshots show a bad block, if its chunk is in memory.
+void cg_damage_locate(const struct cg_copyset *copyset, struct cg_bad_block *bad);
 // The metadata that was read, CG_CHUNK_SLOTS_SIZE bytes, cannot be used.
 void cg_damage_slots_found(struct cg_chunk *chunk, const uint8_t *slots);
 // The present versions of blocks were written or trimmed.

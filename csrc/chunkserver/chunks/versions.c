@@ -355,6 +355,21 @@ const struct cg_version *cg_versions_old_in(const struct cg_versions *versions, 
     return version;
 }
 
+bool cg_versions_shown(const struct cg_versions *versions, uint32_t block, uint8_t region,
+                       uint64_t *first, uint64_t *end) {
+    const struct cg_version *version = newest_of(versions, block);
+    *first = versions->born;
+    *end = CG_SHOWS_PRESENT;
+    if (version == NULL) {
+        return region == 0;
+    }
+    for (; version != NULL && version->region != region; version = at(versions, version->older)) {
+        *end = version->sn;
+    }
+    *first = version != NULL ? version->sn : 0;
+    return version != NULL;
+}
+
 uint32_t cg_versions_regions(const struct cg_versions *versions) {
     uint32_t regions = 1;
     for (uint32_t block = 0; block < blocks_with_records(versions); block++) {

@@ -174,6 +174,10 @@ struct cg_version *cg_versions_old(const struct cg_versions *versions, uint32_t 
 // The block's older version in this region, or NULL.
 const struct cg_version *cg_versions_old_in(const struct cg_versions *versions, uint32_t block,
                                             uint8_t region);
+// The snapshots that show the block's version in this region: those from `first` on and below
+// `end`, which is CG_SHOWS_PRESENT for the present version. False: there is no such version.
+bool cg_versions_shown(const struct cg_versions *versions, uint32_t block, uint8_t region,
+                       uint64_t *first, uint64_t *end);
 // How many regions there are: one more than the highest one that a version has.
 uint32_t cg_versions_regions(const struct cg_versions *versions);
 

@@ -48,6 +48,11 @@ static struct cg_store *read_over(struct cg_file_op *op) {
     struct cg_scrub *scrub = CG_CONTAINER_OF(read, struct cg_scrub, read);
     struct cg_store *store = scrub->store;
     scrub->active = false;
+    // An open descriptor would keep taking writes for the deleted file. Opening replaces the file.
+    if (op->result == -ENOENT && scrub->chunk != NULL && scrub->chunk->file != NULL) {
+        cg_chunk_close(scrub->chunk);
+        (void)cg_chunk_open(scrub->chunk, false); // or else the next access does
+    }
     uint64_t bytes = read->count > 0 ? (uint64_t)read->count * CG_BLOCK_SIZE : CG_CHUNK_SLOTS_SIZE;
     cg_scrub_charge(&scrub->pace, bytes, read->began_ns, cg_reactor_now(store->reactor));
     if (read->cached && !scrub->direct_told) {
@@ -74,6 +79,7 @@ static void try_again(struct cg_store *store) {
 // What was read last is damaged.
 static void report(struct cg_store *store, struct cg_chunk *chunk, uint32_t cell) {
     const struct cg_scrub_read *read = &store->scrub->read;
+    cg_chunk_close(chunk); // another process may have replaced the file that is open
     // A block that a client meets has to find a place in the list, too, or nobody repairs it.
     bool crowded = store->bad->count >= CG_BAD_BLOCKS_MAX / 4 * 3;
     if (crowded && cg_copyset_has_others(chunk->copyset)) {

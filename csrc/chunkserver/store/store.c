@@ -294,12 +294,16 @@ int cg_store_disk_error(const struct cg_store *store) {
     return store->disk_error;
 }
 
-uint32_t cg_store_bad_blocks(const struct cg_store *store, uint32_t from, struct cg_bad_block *out,
+uint32_t cg_store_bad_blocks(struct cg_store *store, uint32_t from, struct cg_bad_block *out,
                              uint32_t max) {
     uint32_t count = 0;
     while (count < max && from + count < store->bad->count) {
-        out[count] = store->bad->item[from + count];
-        count++;
+        struct cg_bad_block *bad = &store->bad->item[from + count];
+        const struct cg_copyset *copyset = cg_copyset_of_group(store, bad->group);
+        if (copyset != NULL) {
+            cg_damage_locate(copyset, bad); // a write can leave the block to the snapshots
+        }
+        out[count++] = *bad;
     }
     return count;
 }

@@ -88,7 +88,7 @@ void cg_store_peer(struct cg_store *store, uint32_t chunkserver, bool up);
 uint32_t cg_store_chunks_in(uint64_t bytes);
 
 // The known bad blocks from position `from` on, at most `max`; returns how many were copied.
-uint32_t cg_store_bad_blocks(const struct cg_store *store, uint32_t from, struct cg_bad_block *out,
+uint32_t cg_store_bad_blocks(struct cg_store *store, uint32_t from, struct cg_bad_block *out,
                              uint32_t max);
 
 struct cg_store_stats {
