@@ -6,7 +6,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from typing import TypeAlias
 
@@ -136,14 +136,16 @@ class Loss:
 
     copyset: str
     survivor: int
-    """0: no replica is left, and the copyset is created again without data."""
+    """0: no replica is left, and the copyset's data is given up."""
     lost: tuple[int, ...]
     missing_entries: int | None
     """Log entries that the survivor is known to lack. None: not known."""
+    volumes: tuple[str, ...] = ()
+    """Without a survivor: the volumes that lose data, with their snapshots."""
 
     def __str__(self) -> str:
         if not self.survivor:
-            return f"copyset {self.copyset}: no replica is left; it is created again without data"
+            return f"copyset {self.copyset}: no replica is left; its data is given up"
         if self.missing_entries is None:
             lacks = "the number of missing writes is unknown"
         elif self.missing_entries:
@@ -323,16 +325,24 @@ class Copysets:
                 )
             time.sleep(POLL_S)
 
-    def losses(self, copysets: Iterable[CopysetId] | None = None) -> Sequence[Loss]:
+    def losses(
+        self, copysets: Iterable[CopysetId] | None = None, *, give_up: bool = False
+    ) -> Sequence[Loss]:
         """Returns what force() would give up, by default for all copysets without a majority."""
         if copysets is None:
             copysets = [c.copyset for c in self.list() if c.state == "no majority"]
-        found = []
+        found = {}
         for pool, number in map(parse_id, listed(copysets)):
-            reply = self._force((pool, number), look=True)
+            reply = self._force((pool, number), look=True, give_up=give_up)
             missing = reply.missing if reply.HasField("missing") else None
-            found.append(Loss(f"{pool}-{number}", reply.survivor, tuple(reply.lost), missing))
-        return found
+            loss = Loss(f"{pool}-{number}", reply.survivor, tuple(reply.lost), missing)
+            found[pool << 32 | number] = loss
+        if gone := [group for group, loss in found.items() if not loss.survivor]:
+            volumes = self._session.call(cl.ListLossesRequest(copysets=gone)).volumes
+            for position, group in enumerate(gone):
+                paths = tuple(one.path for one in volumes if position in one.copysets)
+                found[group] = replace(found[group], volumes=paths)
+        return [*found.values()]
 
     @cancellation.operation
     def force(
@@ -340,6 +350,7 @@ class Copysets:
         copysets: Iterable[CopysetId],
         *,
         if_losses: Sequence[Loss] | None = None,
+        give_up: bool = False,
         wait: bool = False,
         progress: ProgressCallback | None = None,
         cancel: threading.Event | None = None,
@@ -349,25 +360,29 @@ class Copysets:
 
         This can lose acknowledged writes; see losses(). All copysets are checked before the first
         one is forced. Raises BusyError if a loss is not among `if_losses`, which the caller saw.
+
+        A copyset without an online replica is given up, so that IO to its chunks fails for good.
+        That needs `give_up`, unless all its chunkservers are retired and were replaced.
         """
         monitor = Monitor(progress, cancel, notice)
-        found = self.losses(listed(copysets))
+        found = self.losses(listed(copysets), give_up=give_up)
         for loss in found:
             if if_losses is not None and loss not in if_losses:
                 raise BusyError(f"the loss has changed: {loss}", hint="run the command again")
         monitor.check()
         for loss in found:
-            self._force(parse_id(loss.copyset), look=False, if_survivor=loss.survivor)
+            key = parse_id(loss.copyset)
+            self._force(key, look=False, give_up=give_up, if_survivor=loss.survivor)
         if wait:
             names = {loss.copyset for loss in found}
             _follow(monitor, lambda: [c for c in self.list(changing=True) if c.copyset in names])
         return found
 
     def _force(
-        self, key: tuple[int, int], *, look: bool, if_survivor: int | None = None
+        self, key: tuple[int, int], *, look: bool, give_up: bool, if_survivor: int | None = None
     ) -> cl.ForceCopysetResponse:
         return self._session.run(
-            lambda mds: mds.force_copyset(key, look=look, if_survivor=if_survivor)
+            lambda mds: mds.force_copyset(key, look=look, if_survivor=if_survivor, give_up=give_up)
         )
 
     @cancellation.operation

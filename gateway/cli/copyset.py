@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import click
@@ -166,10 +167,23 @@ def transfer(app: App, copyset: Copyset, *, target: int) -> None:
 @copyset.command("force")
 @click.argument("copysets", type=COPYSET, nargs=-1, metavar="[COPYSET]...")
 @click.option("--all", "every", is_flag=True, help="Select all copysets that have no majority.")
+@click.option(
+    "--give-up", is_flag=True, help="Give up the data of copysets that have no replica online."
+)
+@click.option("--dry-run", is_flag=True, help="Show what would be lost, and change nothing.")
 @click.option("--yes", is_flag=True, help="Do not prompt for confirmation.")
 @WAIT
 @pass_app
-def force(app: App, copysets: tuple[Copyset, ...], *, every: bool, yes: bool, wait: bool) -> None:
+def force(
+    app: App,
+    copysets: tuple[Copyset, ...],
+    *,
+    every: bool,
+    give_up: bool,
+    dry_run: bool,
+    yes: bool,
+    wait: bool,
+) -> None:
     """Force copysets back into service without a majority.
 
     Use this command only if the other replicas are permanently lost. A copyset that has lost the
@@ -177,25 +191,39 @@ def force(app: App, copysets: tuple[Copyset, ...], *, every: bool, yes: bool, wa
     replicas acknowledged. This command accepts that loss and makes the remaining replica the only
     member. New replicas are then copied from it.
 
+    A copyset that has no replica left is given up. The command names the volumes that lose data,
+    and IO to their lost ranges fails from then on, also in snapshots. This needs --give-up, unless
+    the chunkservers are retired and other disks have taken their addresses.
+
     Lost replicas that return later are deleted. First make sure that the lost chunkservers stay
     off.
     """
     if every == bool(copysets):
         raise click.UsageError("specify either copysets or --all")
-    losses = Copysets(app).losses(None if every else copysets)
-    for loss in losses:
-        app.note(str(loss))
-    if losses and not yes:
+    losses = Copysets(app).losses(None if every else copysets, give_up=give_up)
+    lines = [*map(str, losses)]
+    volumes = sorted({path for loss in losses for path in loss.volumes})
+    lines += (f"{path} loses data" for path in volumes)
+    if dry_run or not losses:
+        app.emit(losses, lambda: click.echo("\n".join(lines) or "every copyset has a majority"))
+        return
+    for line in lines:
+        app.note(line)
+    if not yes:
         app.confirm("Continue without the lost replicas?")
     names = [loss.copyset for loss in losses]
     losses = Copysets(app).force(
-        names, if_losses=None if yes else losses, wait=wait, notice=app.note
+        names, if_losses=None if yes else losses, give_up=give_up, wait=wait, notice=app.note
     )
-    text = (
-        f"{len(losses)} copysets continue with one replica until new replicas are created\n"
-        "see: copygate copyset list"
-    )
-    app.emit(losses, lambda: click.echo(text if losses else "every copyset has a majority"))
+    app.emit(losses, lambda: _show_forced(losses))
+
+
+def _show_forced(losses: Sequence[api.Loss]) -> None:
+    if forced := sum(1 for loss in losses if loss.survivor):
+        click.echo(f"{forced} copysets continue with one replica until new replicas are created")
+        click.echo("see: copygate copyset list")
+    if forced < len(losses):
+        click.echo(f"{len(losses) - forced} copysets were given up; see: copygate status")
 
 
 @click.command()

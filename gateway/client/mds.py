@@ -612,12 +612,21 @@ class MdsClient:
         return (await self.call(request)).done
 
     async def force_copyset(
-        self, copyset: tuple[int, int], *, look: bool = False, if_survivor: int | None = None
+        self,
+        copyset: tuple[int, int],
+        *,
+        look: bool = False,
+        if_survivor: int | None = None,
+        give_up: bool = False,
     ) -> cl.ForceCopysetResponse:
         """Lets a copyset whose majority is lost go on with the replica that is left; with ``look``
         only tells which that is."""
         request = cl.ForceCopysetRequest(
-            logical_pool_id=copyset[0], copyset_id=copyset[1], look=look, if_survivor=if_survivor
+            logical_pool_id=copyset[0],
+            copyset_id=copyset[1],
+            look=look,
+            if_survivor=if_survivor,
+            give_up=give_up or None,
         )
         return await self.call(request)
 

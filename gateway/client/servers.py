@@ -62,6 +62,7 @@ REPEATABLE = {
     *("CreateSnapShot", "ListSnapShot", "ProtectSnapShot", "UnprotectSnapShot"),
     *("FetchAuthority", "Reissue", "SetBlockSize", "GetTimeline"),
     *("GetLogin", "ListLogins", "AuthorizeIo", "WebServers", "FindVolumes", "GetPassword"),
+    "ListLosses",
     *("ListClients", "ListAuditEvents"),
 }
 """Methods that may be called again when it is not known what became of a call."""

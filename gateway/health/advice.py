@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import shlex
+from collections import Counter
 from collections.abc import Iterator
 
 from gateway.health import faults
@@ -171,11 +172,24 @@ def _disks(status: Status) -> Iterator[str]:
         yield f"if the empty chunkserver {server.id} is gone: copygate retire {server.id} --forget"
     if lost and status.copysets.without_majority:
         yield "only if they are permanently lost: copygate copyset force --all"
-    if any(s.scrub and s.scrub.bad_blocks for s in status.chunkservers):
+    gone = Counter(server.pool for server in [*away, *failed] if server.copysets)
+    if status.copysets.without_majority and any(
+        count >= replicas.get(pool or "", status.replicas) for pool, count in gone.items()
+    ):
         yield (
-            "read the bad blocks below: restore or overwrite those that fail; the others may be "
-            "damaged only in a snapshot"
+            "only if every replica is permanently lost, give the data up: "
+            "copygate copyset force --all --give-up"
         )
+    yield from _bad_blocks(status)
+
+
+def _bad_blocks(status: Status) -> Iterator[str]:
+    scrubs = [s.scrub for s in status.chunkservers if s.scrub and s.scrub.bad_blocks]
+    bad = [block for scrub in scrubs for block in scrub.bad]
+    if scrubs and not (bad and all(block.only_in_snapshots for block in bad)):
+        yield "restore the volumes with the bad blocks below, or overwrite or trim those blocks"
+    for path in [*dict.fromkeys(path for block in bad for path in block.snapshots)][:SHOWN]:
+        yield f"delete the damaged snapshot: copygate snapshot delete {shlex.quote(path)}"
 
 
 def _space(status: Status) -> Iterator[str]:

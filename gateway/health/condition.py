@@ -27,6 +27,7 @@ PROBLEMS = {
     "interrupted": "interrupted rewrite",
     "held": "held",
     "restore_interrupted": "interrupted restore",
+    "data_lost": "data lost",
     "not_served": "not served",
     CEPH_FULL: "Ceph pool full",
     "path_lost": "path lost",
@@ -99,6 +100,14 @@ class VolumeCondition:
 def assess(facts: VolumeFacts) -> Condition:
     """The only place that decides a volume's condition."""
     problems = [*_of_rewrite(facts)] or [*_of_unfinished(facts)]
+    if facts.data_lost:
+        volume = facts.volume.partition("@")[0]
+        hint = (
+            f"restore {volume} from a backup or copy out what is left, then delete it: "
+            f"copygate volume delete {shlex.quote(volume)} --with-snapshots --permanent"
+        )
+        what = f"volume {volume} has lost data: IO to the lost ranges fails"
+        problems.append(VolumeProblem("data_lost", what, hint, serious=True))
     if facts.ceph_full:
         what = f"volume {facts.volume} cannot be written: its Ceph pool is full"
         hint = "free space in Ceph, or raise the pool's quota; see: ceph df detail"
@@ -146,7 +155,7 @@ def _redundancy(facts: VolumeFacts) -> Redundancy:
     pools = [facts.pool, *facts.parent_pools]
     states = {pool.state for pool in pools}
     lacks_data = facts.lacks_parent or (facts.unfinished == LAZY_RESTORE and facts.is_idle)
-    if lacks_data or not states <= {"healthy", "degraded", "full"}:
+    if lacks_data or facts.data_lost or not states <= {"healthy", "degraded", "full"}:
         return "unavailable"
     if facts.backup or any(pool.replicas == 1 for pool in pools):
         return "none"
@@ -186,7 +195,8 @@ def describe_restore(volume: str, backup: str) -> tuple[str, str]:
     arguments = name if part_path(name) == volume else f"{volume} --lazy"
     return (
         f"volume {volume} is waiting for an interrupted restore",
-        f"run: copygate backup restore TARGET {backup} {arguments}",
+        f"run: copygate backup restore TARGET {backup} {arguments}; to abandon the restore, run: "
+        f"copygate volume delete {shlex.quote(volume)}",
     )
 
 

@@ -22,7 +22,7 @@ from gateway.health import (
     scrub,
     volumes,
 )
-from gateway.health.space import describe_space
+from gateway.health.space import CRITICAL_FRACTION, describe_space, is_critical
 from gateway.health.status import (
     Chunkserver,
     ClientSession,
@@ -46,9 +46,6 @@ from gateway.units import format_size
 __all__ = ["MISSED_SHOWN", "Status", "describe", "describe_pools", "status"]
 
 MISSED_SHOWN = 5
-CRITICAL_BYTES = 16 << 20
-CRITICAL_FRACTION = 0.01
-"""A disk with less than one chunk, or less than this part of its space or inodes, is a fault."""
 
 
 def status(session: Session) -> Status:
@@ -286,7 +283,7 @@ def _transport(process: cl.ChunkserverStatus | cl.SessionStatus) -> Transport | 
 def _space(space: cl.SpaceReport, capacity: int) -> Space:
     shortage = cl.SpaceReport.Shortage.Name(space.shortage).lower()
     critical = (
-        space.room_bytes < max(CRITICAL_BYTES, CRITICAL_FRACTION * capacity)
+        is_critical(space.room_bytes, capacity)
         or space.free_inodes < CRITICAL_FRACTION * space.total_inodes
     )
     return Space(

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -21,7 +22,7 @@ from gateway.mds.doors.shared import Shared
 from gateway.mds.store import Space, Transaction, get_record, parse, u64
 from gateway.mds.store.refusal import ClusterRefusalError, RefusalError
 from gateway.mds.store.seal import DamagedRecordError
-from gateway.mds.volumes import exported, jobs, leases, parents, sources, tree
+from gateway.mds.volumes import exported, jobs, leases, losses, parents, sources, tree
 from gateway.mds.volumes.files import PAGE_MAX
 from gateway.mds.volumes.search import Entry, Selector
 from gateway.mds.volumes.watchlist import Watchlist
@@ -48,6 +49,10 @@ class Conditions:
         self._context = context
         self._shared = shared
         self._watchlist = Watchlist(context.store)
+        self._given_up: frozenset[tuple[int, int]] = frozenset()
+        self._losers: losses.Owners = {}
+        """The volumes with chunks in those copysets, which get no new chunks."""
+        self._finding = asyncio.Lock()
 
     def handlers(self) -> dict[str, Handler]:
         """By method name."""
@@ -57,10 +62,17 @@ class Conditions:
             "ForgetJobs": partial(self._serve, "ForgetJobs", self._forget, co.ForgetJobsResponse),
         }
 
+    async def _find_losses(self) -> None:
+        async with self._finding:
+            if (given_up := self._context.table.given_up) != self._given_up:
+                self._losers = await losses.owners(self._context.store, given_up)
+                self._given_up = given_up
+
     async def report(
         self, cluster: cl.ClusterStatusResponse, scope: Sequence[str]
     ) -> co.ConditionReport:
         """The volumes that may have a problem: all, or those at or below a path of `scope`."""
+        await self._find_losses()
         is_complete = await self._watchlist.load(LOAD_S)
         prefixes = tuple(path.rstrip("/") + "/" for path in scope)
         gather = partial(self._report, targets=self._targets(), cluster=cluster, prefixes=prefixes)
@@ -75,7 +87,7 @@ class Conditions:
         cluster: cl.ClusterStatusResponse,
         prefixes: tuple[str, ...],
     ) -> co.ConditionReport:
-        watchlist, gatherer = self._watchlist, _Gatherer(txn, self._context, cluster)
+        watchlist, gatherer = self._watchlist, _Gatherer(txn, self._context, cluster, self._losers)
         luns = _all_luns(txn, targets)
         listed = self._special(luns, gatherer)
         behind = watchlist.behind(txn, gatherer.now_s, None if prefixes else JOBS_LISTED)
@@ -101,6 +113,7 @@ class Conditions:
         """A function that keeps the volumes whose condition has this level."""
         if not await self._watchlist.load(LOAD_S):
             raise ClusterRefusalError("UNAVAILABLE", "the MDS is still reading the volumes")
+        await self._find_losses()
         return partial(self._select, targets=self._targets(), level=level)
 
     def _select(
@@ -131,20 +144,21 @@ class Conditions:
     def _special(self, luns: dict[int, list[co.LunFacts]], gatherer: _Gatherer) -> set[int]:
         """The volumes that may have a problem of their own, other than that of a job."""
         found = {i for i, some in luns.items() if any(any(condition.of_lun(one)) for one in some)}
-        return found.union(self._watchlist.marked.values(), gatherer.full_links)
+        return found.union(self._watchlist.marked.values(), gatherer.full_links, gatherer.losers)
 
     def _gatherer(self, txn: Transaction) -> _Gatherer:
         context = self._context
         cluster = status.status(
             txn, context.liveness, context.now_ms(), context.table, context.used_pools
         )
-        return _Gatherer(txn, context, cluster)
+        return _Gatherer(txn, context, cluster, self._losers)
 
     def _targets(self) -> paths.Targets:
         reports = self._shared.gateways(paths.SILENCE_S)
         return {one.gateway: {target.iqn: target for target in one.targets} for one in reports}
 
     async def _get(self, request: Any, attachment: bytes, peer: Peer) -> Reply:
+        await self._find_losses()
         describe = partial(self._describe, targets=self._targets())
         kind = co.GetConditionsResponse
         return await self._serve("GetConditions", describe, kind, request, attachment, peer)
@@ -190,10 +204,15 @@ class _Gatherer:
     """Reads the facts of volumes in one transaction."""
 
     def __init__(
-        self, txn: Transaction, context: Context, cluster: cl.ClusterStatusResponse
+        self,
+        txn: Transaction,
+        context: Context,
+        cluster: cl.ClusterStatusResponse,
+        losers: losses.Owners,
     ) -> None:
         clock = context.clock()
         self.full_links = context.full_links.ids()
+        self.losers = losses.volumes(txn, losers)
         self.now_s = clock.date_us // 1_000_000
         self._txn, self._clock = txn, clock
         self._pools = {
@@ -207,6 +226,8 @@ class _Gatherer:
         source = None
         if not info.HasField("link"):
             facts.pool.CopyFrom(self._pool(info))
+            if info.id in self.losers:
+                facts.data_lost = True
             try:
                 source = self._add_parents(facts, info)
             except StorageError:  # a record of its lineage is missing or damaged

@@ -163,6 +163,9 @@ class Heartbeats:
                 pending=context.table.pending,
                 now_us=now_us,
             )
+            if given_up := context.table.given_up:
+                self._reclaim.skip(txn, request.chunkserver_id, given_up)
+                self._prune.skip(txn, request.chunkserver_id, given_up)
             response.reclaim.extend(self._reclaim.wanted(txn, request))
             response.prunes.extend(self._prune.wanted(txn, request))
             return response

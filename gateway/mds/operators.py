@@ -19,7 +19,7 @@ from gateway.mds.schedulers.scheduler import ALL_LEADERS, Scheduler
 from gateway.mds.shared.groups import Groups
 from gateway.mds.store import Space, Transaction, seal
 from gateway.mds.store.refusal import ClusterRefusalError
-from gateway.mds.volumes import file_services, leases, restores, snapshots, tree
+from gateway.mds.volumes import file_services, leases, losses, restores, snapshots, tree
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import store_pb2 as st
 from gateway.rpc.service import Handler, Peer, Reply
@@ -67,6 +67,7 @@ class Operators:
             "CancelChange": self._cancel_change,
             "TransferLeader": self._transfer_leader,
             "ForceCopyset": self._force_copyset,
+            "ListLosses": self._list_losses,
             "RetireChunkserver": self._retire_chunkserver,
             "Schedule": self._schedule,
             "GetTopology": self._get_topology,
@@ -246,12 +247,15 @@ class Operators:
         def transaction(txn: Transaction) -> cl.ForceCopysetResponse:
             servers = chunkservers.servers(txn, reporting)
             response = recovery.force(txn, servers, context.liveness, request, now_us)
-            if not request.look:
+            if not request.look and (response.survivor or not response.lost):
                 snapshots.suspect_all(txn)
             return response
 
         response = await context.run(transaction)
-        if not request.look:
+        if not request.look and not response.survivor:
+            name = f"{request.logical_pool_id}-{request.copyset_id}"
+            log.warning("the data of copyset %s was given up, as requested by %s", name, peer)
+        elif not request.look:
             log.warning(
                 "copyset %d-%d continues with only chunkserver %d, as requested by %s; lost "
                 "chunkservers: %s",
@@ -261,6 +265,15 @@ class Operators:
                 peer,
                 list(response.lost),
             )
+        return Reply(response)
+
+    async def _list_losses(self, request: Any, _: bytes, peer: Peer) -> Reply:
+        store = self._context.store
+        positions = {divmod(group, 1 << 32): i for i, group in enumerate(request.copysets)}
+        owners = await losses.owners(store, positions.keys())
+        response = cl.ListLossesResponse()
+        for path, places in await store.run(partial(losses.describe, found=owners)):
+            response.volumes.add(path=path, copysets=sorted(positions[one] for one in places))
         return Reply(response)
 
     async def _retire_chunkserver(self, request: Any, _: bytes, peer: Peer) -> Reply:

@@ -23,22 +23,28 @@ def pools_with_chunkservers(session: Session) -> set[str]:
     return {s.pool or DEFAULT_POOL for s in session.status().chunkservers if not s.retiring}
 
 
-def _space(session: Session, pool: str | None) -> tuple[int | None, int | None]:
+def _space(
+    session: Session, pool: str | None, *, in_place: bool = False
+) -> tuple[int | None, int | None]:
     """The capacity and the free space of a pool, as `capacity_bytes` and `free_bytes`."""
     name = pool or DEFAULT_POOL
     try:
         status = session.status()
     except UnsupportedError:
         return None, None
+    report = next((report for report in status.pools if report.name == name), None)
+    if report is not None and report.full and in_place:
+        return report.usable_bytes, 0
+    if report is not None and report.HasField("free_known"):
+        return report.usable_bytes, report.free_bytes if report.free_known else None
+    # The rest is for an MDS of an earlier release.
     servers = [s for s in status.chunkservers if (s.pool or DEFAULT_POOL) == name]
     online = [server for server in servers if server.online]
     # After a start of the MDS, a chunkserver is unstable until it has reported its space.
     expected = [s for s in servers if s.online or s.state == s.UNSTABLE]
     is_known = all(server.HasField("space") for server in expected)
-    report = next((report for report in status.pools if report.name == name), None)
     if report is not None:
         return report.usable_bytes, report.free_bytes if is_known else None
-    # An MDS of an earlier release does not report pools.
     replicas = pool_replicas(session).get(name) or max(1, status.replicas)
     free = sum(server.space.room_bytes for server in online) // replicas
     return sum(s.capacity_bytes for s in servers) // replicas, free if is_known else None
@@ -50,7 +56,9 @@ def capacity_bytes(session: Session, pool: str | None = None) -> int | None:
     return _space(session, pool)[0]
 
 
-def free_bytes(session: Session, pool: str | None = None) -> int | None:
-    """How much more of volumes the disks of a pool hold that are online; None: not all of them
-    have told, or CurveBS, which does not."""
-    return _space(session, pool)[1]
+def free_bytes(session: Session, pool: str | None = None, *, in_place: bool = False) -> int | None:
+    """How much more volume data a pool can take now. None: not known, as with CurveBS.
+
+    A rewrite `in_place` cannot avoid the copysets that are full, so it has no space if one is.
+    """
+    return _space(session, pool, in_place=in_place)[1]

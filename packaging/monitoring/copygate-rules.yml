@@ -161,17 +161,17 @@ groups:
           summary: "No iSCSI gateway serves the exports of {{ $value }} volumes"
           action: "Run `copygate status` to see the volumes and their gateways."
       - alert: CopygateVolumeInconsistent
-        expr: max(copygate_mds_volume_problems{problem=~"interrupted|restore_interrupted|held"}) > 0
+        expr: max(copygate_mds_volume_problems{problem=~"interrupted|restore_interrupted|held|data_lost"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} volumes cannot be used, because a rollback, import or lazy restore was interrupted, or a recovery holds them"
+          summary: "{{ $value }} volumes cannot be used, because a rollback, import or lazy restore was interrupted, a recovery holds them, or they have lost data"
           action: "Run `copygate status` to see how to resume it, or how to accept the content."
       - alert: CopygateVolumeAtRisk
         # Every problem that has no alert of its own.
         expr: >
           max by (problem) (copygate_mds_volume_problems{
-          problem!~"not_served|ceph_full|interrupted|restore_interrupted|held|backup_late|backup_failed"}) > 0
+          problem!~"not_served|ceph_full|interrupted|restore_interrupted|held|data_lost|backup_late|backup_failed"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -50,7 +50,7 @@ def get(txn: Transaction, pool_id: int, copyset_id: int) -> st.CopysetRecord | N
 def find(txn: Transaction, pool_id: int, copyset_id: int) -> st.CopysetRecord:
     """Refuses (NOT_FOUND) an unknown one."""
     record = get(txn, pool_id, copyset_id)
-    if record is None:
+    if record is None or record.given_up:
         raise ClusterRefusalError("NOT_FOUND", f"there is no copyset {pool_id}-{copyset_id}")
     return record
 
@@ -60,9 +60,16 @@ def put(txn: Transaction, record: st.CopysetRecord) -> None:
 
 
 def scan(txn: Transaction, pool_id: int | None = None) -> Iterator[st.CopysetRecord]:
-    """Those of a pool, or of all."""
+    """Those of a pool, or of all, except those that were given up."""
     for _, value in txn.scan(Space.COPYSETS, b"" if pool_id is None else u32(pool_id)):
-        yield parse(st.CopysetRecord, value)
+        if not (record := parse(st.CopysetRecord, value)).given_up:
+            yield record
+
+
+def given_up(txn: Transaction) -> frozenset[tuple[int, int]]:
+    """The pools and IDs of the copysets that were given up. Reads all copysets."""
+    found = txn.scan(Space.COPYSETS, skip_damaged=True)
+    return frozenset(place(k) for k, value in found if parse(st.CopysetRecord, value).given_up)
 
 
 def name(record: st.CopysetRecord | cl.CopysetReport) -> str:
@@ -263,9 +270,20 @@ def drop_member(txn: Transaction, record: st.CopysetRecord, member_id: int) -> N
     _set_members(txn, record, left)
 
 
+def give_up(txn: Transaction, record: st.CopysetRecord) -> None:
+    """Ends a copyset for good. The record stays, so that its chunks never count as unwritten."""
+    record.given_up = True
+    txn.delete(Space.CHANGES, key(record.logical_pool_id, record.copyset_id))
+    _set_members(txn, record, ())
+
+
 def observe(txn: Transaction, record: st.CopysetRecord, report: cl.CopysetReport) -> bool:
     """Takes over the configuration that a leader reports, if it is committed and newer than the
     one that is known, if any is; returns whether it was."""
+    if record.given_up:  # its members were unknown, and have returned
+        for member in report.members:
+            remove_replica(txn, record, member.member_id)
+        return False
     if not report.members_committed:
         return False
     if record.members and report.members_index <= record.members_index:

@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 
+from gateway.health.space import is_critical
 from gateway.mds.copysets import changes, copysets, pool, survey
 from gateway.mds.copysets.liveness import Liveness, State
 from gateway.mds.copysets.table import CopysetTable
@@ -42,8 +43,10 @@ def reports(
         if stays(record, liveness, now_ms):
             staying[changes.pool_of(record)].append(record)
     for pool_id, report in found.items():
-        _add_space(report, staying[pool_id], liveness)
-        report.used_bytes = liveness.stored.get(pool_id, 0)
+        _add_space(report, staying[pool_id], liveness, now_ms)
+        lost = (liveness.led.get(place) for place in table.given_up if place[0] == pool_id)
+        lost_bytes = sum(last.stored_bytes for last in lost if last is not None)
+        report.used_bytes = max(0, liveness.stored.get(pool_id, 0) - lost_bytes)
     return found
 
 
@@ -69,21 +72,38 @@ def stays(record: st.ChunkserverRecord, liveness: Liveness, now_ms: int) -> bool
 
 
 def _add_space(
-    report: pools_pb2.PoolReport, servers: Iterable[st.ChunkserverRecord], liveness: Liveness
+    report: pools_pb2.PoolReport,
+    servers: Iterable[st.ChunkserverRecord],
+    liveness: Liveness,
+    now_ms: int,
 ) -> None:
+    """The only place that decides how much a pool can take."""
     capacity: Counter[str] = Counter()
     room: Counter[str] = Counter()
+    scarce: Counter[str] = Counter()
+    silence_ms = min(liveness.timeout_ms, liveness.leader_timeout_ms)
+    report.free_known = True
     for record in servers:
         zone, presence = changes.zone_of(record), liveness.seen.get(record.id)
         report.chunkservers += 1
         capacity[zone] += presence.capacity_bytes if presence else record.capacity_bytes
         report.raw_used_bytes += presence.used_bytes if presence else record.used_bytes
-        if presence is not None and presence.has_room:
+        if presence is None:
+            report.free_known &= now_ms - liveness.started_ms >= silence_ms
+        elif presence.has_room and now_ms - presence.seen_ms < silence_ms:
             room[zone] += presence.room_bytes
+            if is_critical(presence.room_bytes, presence.capacity_bytes):
+                scarce[zone] += presence.room_bytes
     report.zones = len(capacity)
     report.raw_bytes = capacity.total()
-    # Existing copysets accept writes in the remaining zones while a majority is left.
-    writable = report.copysets and report.zones > report.replicas // 2
-    replicas = min(report.replicas, report.zones) if writable else report.replicas
-    report.usable_bytes = usable_bytes(capacity.values(), replicas)
-    report.free_bytes = usable_bytes(room.values(), replicas)
+    report.usable_bytes = _fits(report, capacity)
+    # A full disk keeps regaining a little room, which must not limit the other disks.
+    report.free_bytes = max(_fits(report, +room), _fits(report, room - scarce))
+
+
+def _fits(report: pools_pb2.PoolReport, zones: Counter[str]) -> int:
+    """Existing copysets accept writes without the zones that are full or down, while a majority is
+    left."""
+    writable = report.copysets and len(zones) > report.replicas // 2
+    replicas = min(report.replicas, len(zones)) if writable else report.replicas
+    return usable_bytes(zones.values(), replicas)

@@ -5,15 +5,17 @@ Without a majority of its members a copyset stands still. If they are lost for g
 says so (`force`): the most complete replica that is left becomes the only member, and what others
 had acknowledged without it is gone. From then on, as for every copyset that has fewer replicas than
 it should, new ones are made where there is room (gateway/mds/schedulers).
+
+A copyset of which no replica is left is given up: IO to its chunks fails from then on.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-from gateway.mds.copysets import changes, copysets, placement, pool
+from gateway.mds.copysets import changes, copysets
 from gateway.mds.copysets.liveness import Liveness
-from gateway.mds.store import Transaction
+from gateway.mds.store import Space, Transaction, put_record, u32
 from gateway.mds.store.refusal import ClusterRefusalError
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import store_pb2 as st
@@ -60,23 +62,27 @@ def force(
 ) -> cl.ForceCopysetResponse:
     """Lets the survivor of a copyset go on alone; with ``request.look`` only tells who that is.
 
-    Refuses (NOT_FOUND) an unknown copyset, (FAILED_PRECONDITION) one that has a majority or of
-    which nothing is left.
+    Gives the copyset up if no replica is left. Refuses (NOT_FOUND) an unknown copyset,
+    (FAILED_PRECONDITION) one that has a majority or whose replicas may return.
     """
     record = copysets.find(txn, request.logical_pool_id, request.copyset_id)
     name = copysets.name(record)
-    if not record.members:
+    voters = copysets.voters_of(record)
+    if not any(i in servers.reporting and not servers.records[i].disk_error for i in voters):
         _check_survivor(request, name, 0)
-        return _create_again(txn, servers, liveness, record, look=request.look)
+        _check_lost(servers, liveness, record, confirmed=request.give_up)
+        if not request.look:
+            copysets.give_up(txn, record)
+            for i in voters:
+                servers.records[i].retiring = True
+                put_record(txn, Space.CHUNKSERVERS, u32(i), servers.records[i])
+        return cl.ForceCopysetResponse(survivor=0, lost=voters)
     spare = _maybe_removed(txn, servers, liveness, record)
     found = survivor(servers, liveness, record, spare=spare)
     if found is None:
-        present = [i for i in copysets.voters_of(record) if i in servers.reporting]
         raise ClusterRefusalError(
             "FAILED_PRECONDITION",
-            f"copyset {name} has a majority of its members and does not need to be forced"
-            if present
-            else f"no replica of copyset {name} is online: start a chunkserver that has one",
+            f"copyset {name} has a majority of its members and does not need to be forced",
         )
     _check_survivor(request, name, copysets.chunkserver_of(found.member_id))
     if not request.look:
@@ -94,34 +100,28 @@ def _check_survivor(request: cl.ForceCopysetRequest, name: str, chunkserver: int
         )
 
 
-def _create_again(
-    txn: Transaction,
-    servers: changes.Servers,
-    liveness: Liveness,
-    record: st.CopysetRecord,
-    *,
-    look: bool,
-) -> cl.ForceCopysetResponse:
-    """Replaces a copyset of which a metadata recovery found only the ID with an empty one."""
+def _check_lost(
+    servers: changes.Servers, liveness: Liveness, record: st.CopysetRecord, *, confirmed: bool
+) -> None:
+    """Refuses to give up a copyset whose chunkservers may only be switched off."""
     key, name = (record.logical_pool_id, record.copyset_id), copysets.name(record)
+    voters = (servers.records[i] for i in copysets.voters_of(record))
+    if not confirmed and not all(s.retiring and s.port == changes.NO_PORT for s in voters):
+        raise ClusterRefusalError(
+            "FAILED_PRECONDITION",
+            f"no replica of copyset {name} is online: start a chunkserver that has one, or use "
+            "--give-up if all of them are permanently lost",
+        )
+    if record.members:
+        return
+    # A metadata recovery found only its ID, so every known chunkserver has to deny having it.
     own = [i for i, s in servers.records.items() if changes.pool_of(s) == key[0] and not s.retiring]
-    # Two groups with one ID must never meet, so every known chunkserver has to deny having it.
     if doubtful := [i for i in own if i not in servers.reporting or liveness.seen[i].report(key)]:
         raise ClusterRefusalError(
             "FAILED_PRECONDITION",
             f"the members of copyset {name} are unknown, and chunkserver {doubtful[0]} may have a "
             "replica; start its other chunkservers, or retire the lost ones",
         )
-    zones = {i: zone for i, zone in servers.takers().items() if i in own}
-    replicas = pool.replicas(txn, key[0])
-    groups = placement.new_copysets(zones, (), replicas=replicas, wanted=1, seed=key[1], most=1)
-    if not groups:
-        raise ClusterRefusalError(
-            "FAILED_PRECONDITION", f"the pool of copyset {name} has too few zones; add chunkservers"
-        )
-    if not look:
-        copysets.put_new(txn, key, groups[0], copysets.raise_revision(txn))
-    return cl.ForceCopysetResponse(survivor=0)
 
 
 def _maybe_removed(

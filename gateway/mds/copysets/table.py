@@ -73,6 +73,8 @@ class CopysetTable:
         """Copysets with too few voters, or too many."""
         self.misplaced: set[bytes] = set()
         """Copysets with two voters in one zone, or with a member on a disk of another pool."""
+        self.given_up: frozenset[tuple[int, int]] = frozenset()
+        """The pools and IDs of the copysets whose data is lost. The table has no more of them."""
         self._zones: dict[int, str] = {}
         self._pool_ids: dict[int, int] = {}
         """By chunkserver, like the zones."""
@@ -173,8 +175,11 @@ class CopysetTable:
                 self._sizes[pool_id][len(self.voters[pool_id].pop(key))] -= 1
             self.miscounted.discard(key)
             self.misplaced.discard(key)
-            if value is not None:
-                self._add(key, parse(st.CopysetRecord, value))
+            record = parse(st.CopysetRecord, value) if value is not None else None
+            if record is not None and record.given_up:
+                self.given_up |= {copysets.place(key)}
+            elif record is not None:
+                self._add(key, record)
             self._unsure.add(key)
 
     def _add(self, key: bytes, record: st.CopysetRecord) -> None:

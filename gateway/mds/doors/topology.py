@@ -25,6 +25,8 @@ INVALID = -2
 STORE_FAILED = -4
 COPYSET_NOT_FOUND = -11
 """CurveBS's statuses."""
+COPYSET_GIVEN_UP = -1001
+"""Only for a request about one copyset. Among others, such a copyset has no chunkservers."""
 
 
 def methods(context: Context) -> list[Method]:
@@ -64,6 +66,9 @@ def chunkservers_in_copysets(
             record = copysets.get(txn, request.logicalPoolId, copyset_id)
             if record is None:
                 response.statusCode = COPYSET_NOT_FOUND
+                return response
+            if record.given_up and len(request.copysetId) == 1:
+                response.statusCode = COPYSET_GIVEN_UP
                 return response
             voters = copysets.voters_of(record)
             members[copyset_id] = [locations[i] for i in voters if i in locations]

@@ -87,12 +87,13 @@ def rebuild(
     # The descriptions learn of a purge before the copysets do.
     gone = {i for i in known.epochs.keys() | known.parents.keys() if i < next_id}
     gone -= volumes.keys() | chunks.keys()
+    unseen = known.unlisted | copysets.given_up(txn)
     for file_id in sorted(chunks.keys() | volumes.keys() - purged):
         there = chunks.get(file_id, [])
         path, info = volumes.get(file_id) or _new(txn, file_id, owner, now_us)
         if file_id not in volumes and there:
             info.poolset = pool.name_of(pool.get(txn, there[0].pool_id))
-        _Volume(txn, known, left, result, path, info).run(there)
+        _Volume(txn, known, left, unseen, result, path, info).run(there)
         stored = txn.get(Space.FILES, tree.file_key(info.parentId, info.fileName)) is not None
         if known.is_purged(file_id) and stored:
             recycle.purge_again(txn, path, info, now_us)
@@ -318,6 +319,8 @@ class _Volume:
     known: Knowledge
     left: Collection[int]
     """The chunks that there are, whether they know whose they are or not."""
+    unseen: Collection[tuple[int, int]]
+    """The copysets whose chunks were not listed, or are lost."""
     result: Result
     path: str
     info: ns.FileInfo
@@ -412,7 +415,7 @@ class _Volume:
     def _gone(self, segment: st.SegmentRecord) -> bool:
         """Whether nothing is left of it, as far as anybody could look."""
         return not any(
-            chunk_id in self.left or (segment.logical_pool_id, copyset_id) in self.known.unlisted
+            chunk_id in self.left or (segment.logical_pool_id, copyset_id) in self.unseen
             for chunk_id, copyset_id in layout.unpack(segment)
         )
 

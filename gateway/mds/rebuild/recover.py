@@ -386,7 +386,7 @@ class Recovery:
             for presence in list(self.liveness.seen.values())
             for report in presence.reports
         )
-        return frozenset({*stored, *reported, *self.age.absent.copysets()})
+        return frozenset({*stored, *reported, *self.age.absent.copysets()}) - copysets.given_up(txn)
 
     def _replicas(self) -> dict[CopysetKey, dict[int, int]]:
         found: defaultdict[CopysetKey, dict[int, int]] = defaultdict(dict)

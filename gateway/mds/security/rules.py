@@ -192,6 +192,7 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "Schedule": _schedule,
         "Recover": _unless_look,
         "ForceCopyset": _unless_look,
+        "ListLosses": Rule(ADMIN),
         "ApplyTopology": _unless_look,
         "StartScrub": _ADMINISTER,
         "MoveReplica": _ADMINISTER,

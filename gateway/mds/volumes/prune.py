@@ -11,9 +11,10 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
+from collections.abc import Set as AbstractSet
 
 from gateway.mds.store import Space, Transaction, get_record, parse, put_record, u64
-from gateway.mds.volumes import layout, parents, rules, tree
+from gateway.mds.volumes import layout, losses, parents, rules, tree
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
@@ -96,6 +97,17 @@ class Prune:
             if not room:
                 break
         return found
+
+    def skip(
+        self, txn: Transaction, chunkserver_id: int, given_up: AbstractSet[tuple[int, int]]
+    ) -> None:
+        """Counts the lost chunks as done, in the volumes that the chunkserver is told next."""
+        for key, value in self._next(txn, chunkserver_id).items():
+            file_id, record = int.from_bytes(key, "big"), parse(st.PruneRecord, value)
+            done = self._done[file_id, record.seq_num]
+            for offset, segment in _segments(txn, file_id, record.done_below, SEGMENTS_READ):
+                done[offset] = done.get(offset, 0) | losses.chunk_bits(segment, given_up)
+            self._advance(txn, file_id, record.seq_num)
 
     def _next(self, txn: Transaction, chunkserver_id: int) -> dict[bytes, bytes]:
         """Some records; all come in turn, so that none is held up by one that cannot be done."""

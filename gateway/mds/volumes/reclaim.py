@@ -11,11 +11,12 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 
 from gateway.mds.copysets.pool import POOL_ID
 from gateway.mds.store import Space, Transaction, parse, put_record, u64
-from gateway.mds.volumes import layout, rules
+from gateway.mds.volumes import layout, losses, rules
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import store_pb2 as st
 
@@ -92,6 +93,17 @@ class Reclaim:
         if not found or place.times_told > TIMES_TOLD:
             place.after, place.times_told = last, 0
         return found
+
+    def skip(
+        self, txn: Transaction, chunkserver_id: int, given_up: AbstractSet[tuple[int, int]]
+    ) -> None:
+        """Counts the lost chunks as deleted, in the records that the chunkserver is told next."""
+        after = self._places[chunkserver_id].after
+        records = txn.scan(Space.RECLAIM, after=after, limit=RECORDS_READ, skip_damaged=True)
+        for key, value in list(records):
+            segment = parse(st.ReclaimRecord, value).segment
+            if bits := losses.chunk_bits(segment, given_up):
+                self._note(txn, key, bits, (1 << len(layout.unpack(segment))) - 1)
 
     def _look(
         self, txn: Transaction, led: set[tuple[int, int]], after: bytes

@@ -24,6 +24,7 @@ from gateway.mds import metrics
 from gateway.mds.volumes import provisioned
 from gateway.proto import cluster_pb2 as cl
 from gateway.redundancy import usable_bytes
+from gateway.volumes.space import free_bytes
 
 MIB, GIB, TIB = 1 << 20, 1 << 30, 1 << 40
 
@@ -192,6 +193,26 @@ async def test_lost_chunkserver_raises_neither_used_nor_free_space(world, mds):
     [after] = (await verdict(mds)).pools
     assert (before.used, after.used) == (20 * GIB, 20 * GIB)
     assert (before.free, after.free, after.zones_missing) == (TIB // 2, TIB // 2, 1)
+
+
+async def test_free_space_leaves_out_a_full_disk_while_a_majority_has_room(world, mds):
+    for rooms, free in (
+        ((0, 200, 300), 200),
+        ((1, 200, 300), 200),
+        ((0, 1, 300), 1),
+        ((0, 0, 300), 0),
+    ):
+        await report_data(world, GIB, rooms=[room * GIB for room in rooms])
+        assert (await verdict(mds)).pools[0].free == await call(mds, free_bytes) == free * GIB
+
+
+async def test_free_space_is_known_after_a_failover_while_a_machine_is_down(world, mds):
+    await mds.restart()
+    mds.end_start_wait()
+    await report_data(world, GIB, without=[3])
+    mds.clock.move(10)
+    await report_data(world, GIB, without=[3])
+    assert (await verdict(mds)).pools[0].free == await call(mds, free_bytes) == TIB // 2
 
 
 async def test_growth_needs_space_for_the_new_replicas(single, mds):

@@ -57,6 +57,17 @@ def test_record_goes_with_its_last_chunk(store, spread):
     assert left(store) == 0
 
 
+@pytest.mark.parametrize("led", [(), (1, 2)])
+def test_record_goes_without_the_chunks_of_given_up_copysets(store, led):
+    give_up(store, 1)
+    state = reclaim.Reclaim()
+    lost = {(1, number) for number in range(1, COPYSETS + 1) if number not in led}
+    store.run(lambda txn: state.skip(txn, 1, lost))
+    assert left(store) == bool(led)
+    done(store, state, told(store, state, *led))
+    assert left(store) == 0
+
+
 def test_what_was_deleted_before_a_restart_is_named_again(store):
     give_up(store, 1)
     state = reclaim.Reclaim()

@@ -5,8 +5,10 @@ import pytest
 
 from gateway.errors import BusyError, NotFitError
 from gateway.health import health
+from gateway.mds.copysets import copysets
 from gateway.mds.rebuild import absent
 from gateway.mds.security import users
+from gateway.mds.volumes import segments, tree
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import security_pb2 as sec
 
@@ -82,7 +84,7 @@ async def test_refused_chunkserver_is_awaited_with_a_remedy(mds, beat, user, rem
     assert (step.finished, remedy in step.unknown[0]) == (True, True)
 
 
-async def test_copyset_of_a_lost_newer_machine_is_created_again_by_force(mds, beat):
+async def test_copyset_of_a_lost_newer_machine_is_given_up_by_force(mds, beat):
     await mds.add_chunkserver()
     mark = (await mds.client.heartbeat(beat())).mds_mark
     mark.revision += 5
@@ -95,4 +97,26 @@ async def test_copyset_of_a_lost_newer_machine_is_created_again_by_force(mds, be
     await mds.client.heartbeat(beat(copysets=leads(range(1, 9))))
     assert (await mds.client.force_copyset((1, 9))).survivor == 0
     assigned = (await mds.client.heartbeat(beat(copysets=leads(range(1, 9))))).copysets
-    assert [(c.copyset_id, list(c.founders)) for c in assigned if c.create] == [(9, [1])]
+    assert 9 not in [c.copyset_id for c in assigned], "an empty copyset would read as zeros"
+    assert (await mds.client.status()).copysets.leaderless == 0
+
+
+async def test_recovery_keeps_the_segments_of_given_up_copysets(mds, beat):
+    """A released segment would read as zeros."""
+    await mds.add_chunkserver()
+    mark = (await mds.client.heartbeat(beat())).mds_mark
+    context = mds.server.term.service.context
+    await mds.client.create_volume("/v", 1 << 30)
+
+    def lose_chunks(txn):
+        info = tree.find_volume(txn, "/v", None).info
+        segments.put(txn, info, segments.make(info, 0, 1, [(i, 9) for i in range(1, 65)]))
+        copysets.put_new(txn, (1, 9), [1], copysets.raise_revision(txn))
+        copysets.give_up(txn, copysets.find(txn, 1, 9))
+        return info
+
+    info = await context.store.run(lose_chunks)
+    mark.revision += 50
+    await list_known(mds, beat, mark)
+    assert not (await mds.client.recover_metadata()).missing
+    assert await context.store.run(lambda txn: segments.get(txn, info, 0))

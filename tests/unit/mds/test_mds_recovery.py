@@ -7,6 +7,7 @@ import pytest
 from support.waiting import eventually
 
 from gateway.errors import BusyError, NotFoundError
+from gateway.mds.volumes import parents, segments, tree
 from gateway.proto import cluster_pb2 as cl
 
 COPYSETS = [(1, 1), (1, 2)]
@@ -99,6 +100,39 @@ async def test_nothing_is_forced_where_a_majority_is_there(world):
     lose(world, 1, 2, 3)
     with pytest.raises(BusyError, match="no replica of copyset 1-1 is online"):
         await client.force_copyset((1, 1))
+
+
+async def test_given_up_copysets_stay_lost_when_their_replicas_return(world):
+    gone = list(world.servers)
+    lose(world, 1, 2, 3)
+    for key in COPYSETS:
+        assert sorted((await world.mds.client.force_copyset(key, give_up=True)).lost) == [1, 2, 3]
+    await world.mds.restart()
+    world.mds.end_start_wait()
+    world.servers += gone
+    world.groups[1, 1].leader = 1
+    await world.beat(3)
+    assert not await world.mds.client.list_copysets()
+    assert not any(server._reports() for server in gone)
+
+
+async def test_loss_reaches_only_the_earlier_snapshots_of_a_flattened_clone(world):
+    client, store = world.mds.client, world.mds.server.term.service.context.store
+    for name in ("/disk", "/flat", "/grandchild"):
+        await client.create_volume(name, 1 << 30)
+    for name in ("/disk@base", "/flat@early", "/flat@late"):
+        await client.create_snapshot(name)
+
+    def make_clones(txn):
+        disk, flat, last = (info for _, (_, info) in sorted(tree.volumes(txn).items()))
+        segments.put(txn, disk, segments.make(disk, 0, 1, [(i, 2) for i in range(1, 65)]))
+        parents.link(txn, (flat.id, 1), (disk.id, 1))
+        parents.link(txn, (last.id, 0), (flat.id, 1))
+
+    await store.run(make_clones)
+    found = await client.call(cl.ListLossesRequest(copysets=[1 << 32 | 1, 1 << 32 | 2]))
+    assert [one.path for one in found.volumes] == ["/disk", "/flat@early", "/grandchild"]
+    assert all(one.copysets == [1] for one in found.volumes)
 
 
 async def test_nothing_is_forced_before_all_had_the_time_to_report(world):

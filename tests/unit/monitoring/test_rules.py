@@ -188,6 +188,7 @@ def test_each_problem_of_a_volume_fires_one_alert(code: str, tmp_path: Path) -> 
         "interrupted": "CopygateVolumeInconsistent",
         "restore_interrupted": "CopygateVolumeInconsistent",
         "held": "CopygateVolumeInconsistent",
+        "data_lost": "CopygateVolumeInconsistent",
         "ceph_full": "CopygateNotWritable",
         "backup_late": "CopygateBackupLate",
         "backup_failed": "CopygateBackupFailed",
