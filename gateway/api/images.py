@@ -308,6 +308,8 @@ class _Import:
             self._check_fits(disk.size, replace(existing, size=volume.info().size))
             if existing.link is not None:  # a full Ceph pool would allow only the erasure
                 volume.pwrite(volume.pread(512, 0), 0)
+            else:
+                rewriting.check_reachable(volume)
             with rewriting.marked(
                 session, self.path, volume, IMPORT, self.monitor, take_over=self.take_over
             ):
@@ -369,7 +371,7 @@ class _Import:
         if existing is not None and existing.link is not None:
             return 0
         pool = (existing.pool if existing else self.pool) or DEFAULT_POOL
-        free = space.free_bytes(self.session, pool)
+        free = space.free_bytes(self.session, pool, in_place=existing is not None)
         if free is None or disk.data_bytes() <= free:
             return 0
         # A disk without free space first refills its reserve from what the erasure frees.

@@ -12,12 +12,12 @@ from uuid import UUID
 from gateway.backup.layout import Range, intersection, union
 from gateway.base.streams import parallel
 from gateway.base.timeouts import STORE_TIMEOUT
-from gateway.errors import NoSpaceError
+from gateway.errors import NoSpaceError, StorageError, UnsupportedError
 from gateway.images.volume import erase
 from gateway.unfinished import ROLLBACK
 from gateway.units import format_size
 from gateway.volume_rules import Operation
-from gateway.volumes import namespace, permission, rewriting, snapshots, space
+from gateway.volumes import namespace, permission, rewriting, snapshots, space, usage
 from gateway.volumes.names import MARK, torn_warning
 from gateway.volumes.writing import open_for_writing
 
@@ -55,7 +55,7 @@ def roll_back(
     take_over: bool,
 ) -> tuple[int, Snapshot | None]:
     """Returns how many bytes were written; and the snapshot of before, which is taken to ``keep``
-    that. Raises NoSpaceError before anything is changed if there is not enough for both. Once
+    that. Raises NoSpaceError or StorageError before anything is changed if it cannot finish. Once
     writing has begun, any exception carries a note that says how to resume or undo."""
     patience = float(STORE_TIMEOUT)
     if snapshot.may_be_torn:
@@ -74,10 +74,16 @@ def roll_back(
         changed = union(volume.changes(snapshot.number, snapshot.size, 0))
         monitor.check()
         kept, record = None, namespace.get(session, path)
+        rewriting.check_reachable(volume)
+        needed = _data_in(old, changed)
+        if not keep or record.rewrite:
+            needed = _without(needed, usage.unshared_ranges(session, volume, path))
+        free = space.free_bytes(session, record.pool, in_place=True)
+        _check_space(free, old, volume, needed, monitor)
+        _check_readable(session, snapshot, old, changed, monitor)
         if keep and record.rewrite:
             monitor.notify(f"{path} is a mix of two states, so it is not saved as a snapshot")
         elif keep:
-            _check_space(space.free_bytes(session, record.pool), old, changed)
             kept = snapshots.create(session, path)
             monitor.notify(f"current state of {path} saved as {kept.path}")
         has_begun = False
@@ -104,18 +110,57 @@ def _advice(path: str, snapshot: Snapshot, kept: Snapshot | None) -> str:
     )
 
 
-def _check_space(free: int | None, old: Volume, changed: list[Range]) -> None:
-    """What is written while another snapshot has what was there takes space."""
+def _data_in(old: Volume, changed: list[Range]) -> list[Range]:
     extents = old.block_status(old.info().size, 0) if changed else []
     data = ((extent.offset, extent.length) for extent in extents if not extent.zero)
-    needed = sum(length for _, length in intersection(changed, data))
-    if free is not None and free < needed:
-        raise NoSpaceError(
-            f"not enough free space in the cluster: up to {format_size(needed)} needed, "
-            f"{format_size(free)} free in the volume's pool",
-            hint="free up space, or use --no-snapshot, which needs no extra space if the volume "
-            "has no later snapshot",
+    return list(intersection(changed, data))
+
+
+def _without(ranges: list[Range], others: list[Range]) -> list[Range]:
+    starts = [0, *map(sum, others)]
+    ends = [*(offset for offset, _ in others), 1 << 63]
+    gaps = ((start, end - start) for start, end in zip(starts, ends, strict=True) if end > start)
+    return list(intersection(ranges, gaps))
+
+
+def _check_space(
+    free: int | None, old: Volume, volume: Volume, ranges: list[Range], monitor: Monitor
+) -> None:
+    """Writes to `ranges` take space. Blocks that are equal or become zeros take none."""
+    most = sum(length for _, length in ranges)
+    if free is None or most <= free:
+        return
+    needed = 0
+    for offset, length in _pieces(ranges):
+        monitor.check()
+        needed += sum(
+            len(data) for _, data in _differences(old, volume, offset, length) if any(data)
         )
+        if needed > free:
+            raise NoSpaceError(
+                f"not enough free space in the cluster: up to {format_size(most)} needed, "
+                f"{format_size(free)} free in the volume's pool",
+                hint="free up space, or delete the volume's later snapshots and use --no-snapshot",
+            )
+
+
+def _check_readable(
+    session: Session, snapshot: Snapshot, old: Volume, changed: list[Range], monitor: Monitor
+) -> None:
+    """Reads what the rollback needs if any bad block is known: the status lists only some."""
+    try:
+        servers = session.status().chunkservers
+    except UnsupportedError:
+        return
+    for offset, length in _pieces(changed) if any(s.scrub.bad_blocks for s in servers) else ():
+        monitor.check()
+        try:
+            old.pread(length, offset)
+        except StorageError as error:
+            raise StorageError(
+                f"cannot roll back to {snapshot.path}, which is damaged: {error.message}",
+                hint="the volume is unchanged; use another snapshot, or restore a backup",
+            ) from error
 
 
 def _write(old: Volume, volume: Volume, changed: list[Range], monitor: Monitor) -> int:
@@ -142,18 +187,27 @@ def _pieces(ranges: list[Range]) -> Iterator[Range]:
 
 def write_differences(old: Volume, volume: Volume, offset: int, length: int) -> int:
     """Writes what differs in a range, as few times as possible; returns the bytes written."""
-    wanted, present = old.pread(length, offset), volume.pread(length, offset)
-    if wanted == present:
-        return 0
     written = 0
-    for start, end in _different(wanted, present):
-        data = wanted[start:end]
+    for start, data in _differences(old, volume, offset, length):
         if data.count(0) == len(data):
-            volume.write_zeroes(end - start, offset + start)
+            volume.write_zeroes(len(data), start)
         else:
-            volume.pwrite(data, offset + start)
-        written += end - start
+            volume.pwrite(data, start)
+        written += len(data)
     return written
+
+
+def _differences(old: Volume, volume: Volume, offset: int, length: int) -> list[tuple[int, bytes]]:
+    """The offsets and the old data of the runs of blocks that differ."""
+    wanted = old.pread(length, offset)
+    try:
+        present = volume.pread(length, offset)
+    except StorageError as error:
+        if error.context.get("errno") != "EBADMSG":
+            raise
+        return [(offset, wanted)]  # overwriting repairs a bad block
+    runs = _different(wanted, present) if wanted != present else ()
+    return [(offset + start, wanted[start:end]) for start, end in runs]
 
 
 def _different(wanted: bytes, present: bytes) -> Iterator[tuple[int, int]]:

@@ -30,6 +30,12 @@ def check(session: Session, path: str, *, take_over: bool) -> None:
     permission.check(session, path, volume_rules.rewrite(take_over=take_over, resumes=resumes))
 
 
+def check_reachable(volume: Volume) -> None:
+    """Queries every chunk of the volume. Raises if a copyset is lost or does not respond."""
+    for _ in volume.data_extents(volume.info().size, 0):
+        pass
+
+
 @contextlib.contextmanager
 def marked(
     session: Session,

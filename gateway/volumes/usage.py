@@ -86,18 +86,21 @@ def held_alone(session: Session, volume: str, snapshots: Sequence[Snapshot]) -> 
 
 def unshared(session: Session, path: str) -> int:
     """The bytes of one replica that erasing the volume frees: no snapshot or parent holds them."""
-    newest = max((snapshot.number for snapshot in of_volume(session, path)), default=0)
     with (
         session.core(errors_only=True) as client,
         client.open_volume(
             path, read_only=True, io_timeout=float(STORE_TIMEOUT), allow_mixed=True
         ) as volume,
     ):
-        size = volume.info().size
-        own = _data(volume, size)
-        if newest:
-            own = list(_common(own, volume.changes(newest, size, 0)))
-    return sum(length for _, length in own)
+        return sum(length for _, length in unshared_ranges(session, volume, path))
+
+
+def unshared_ranges(session: Session, volume: Volume, path: str) -> Ranges:
+    """Where the open volume has data of its own, which can be overwritten without more space."""
+    newest = max((snapshot.number for snapshot in of_volume(session, path)), default=0)
+    size = volume.info().size
+    own = _data(volume, size)
+    return list(_common(own, volume.changes(newest, size, 0))) if newest else own
 
 
 def _data(volume: Volume, size: int) -> Ranges:

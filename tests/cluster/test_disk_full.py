@@ -278,7 +278,7 @@ def test_import_overwrites_only_what_it_has_room_to_replace(small_disk, tmp_path
         copygate(*overwrite)
 
 
-def test_a_rollback_for_which_there_is_no_room_changes_nothing_or_says_what_it_did(
+def test_a_rollback_for_which_there_is_no_room_changes_nothing(
     small_disk: Path,
 ) -> None:
     size = 60 * BLOCK
@@ -309,7 +309,8 @@ def test_a_rollback_for_which_there_is_no_room_changes_nothing_or_says_what_it_d
 
         copygate(*where, "snapshot", "create", "disk@second")
         on = ("snapshot", "rollback", "disk@first", "--no-snapshot")
-        assert "partially rolled back" in copygate(*where, *on, status=9).stderr
+        assert "not enough free space" in copygate(*where, *on, status=9).stderr
+        assert same(read(), second)
         copygate(*where, "snapshot", "rollback", "disk@second", "--no-snapshot")
         assert same(read(), second)
         copygate(*where, "snapshot", "delete", "disk@second")
