@@ -10,10 +10,12 @@ from threading import Event
 from typing import Any
 
 import pytest
+from support.libnbd import connect, nbd
+from support.next_steps import follow_advice
 from support.process import free_port
 from support.tools import copygate, copygate_json, same
 from support.up import Up
-from support.waiting import LIMIT_S
+from support.waiting import LIMIT_S, wait_until
 
 from gateway.api.backups import Backups
 from gateway.backup.operations import restore_lazy
@@ -181,3 +183,31 @@ def test_a_restore_that_lacks_only_its_last_step_is_resumed_without_an_address(
             assert volume.pread(2 * MIB, 0) == bytes(MIB) + b"x" * MIB
         with pytest.raises(CopygateError, match="remote clients must be able to read"):
             backups.restore("disk", "b")
+
+
+@pytest.mark.timeout(180)
+def test_abandoned_restore_is_deleted_after_its_nbd_client_has_left(
+    stack_factory, tmp_path, monkeypatch
+):
+    def killed(*_):
+        raise CopygateError("as if it had been killed")
+
+    stack = stack_factory()
+    stack.create_volume("disk", "1G")
+    with stack.new_session() as session, Client(stack.mds_address) as client:
+        with client.open_volume("disk") as volume:
+            volume.pwrite(b"x" * MIB, 0)
+        backups = Backups(session, str(tmp_path / "backups"))
+        backups.create("disk")
+        with monkeypatch.context() as patch, pytest.raises(CopygateError, match="killed"):
+            patch.setattr(restore_lazy, "_fill", killed)
+            backups.restore("disk", "lazy", lazy=True)
+        handle = connect(stack.gateway("lazy").uri)
+        handle.aio_pread(nbd.Buffer(4096), 0)
+        handle.aio_pwrite(nbd.Buffer(512), 8192)  # it needs the rest of its block
+        handle.poll(500)
+        assert handle.aio_in_flight() == 2
+        del handle
+        wait_until(lambda: not session.status().sessions, "the volume is closed", interval=0.5)
+        follow_advice(stack, "volume delete")
+        stack.copygate("status", "--check")

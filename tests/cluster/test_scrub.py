@@ -11,10 +11,14 @@ from typing import Any
 import pytest
 from support.cells import default_layout
 from support.libnbd import close, connect, nbd
+from support.next_steps import follow_advice
 from support.stack import Stack
 from support.tools import run, same
 from support.waiting import wait_until
 from support.writer import Writer
+
+from gateway.core import Client
+from gateway.volumes import snapshots
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -153,6 +157,61 @@ def test_what_is_known_outlives_the_chunkserver_until_it_is_trimmed(
     wait_until(lambda: _status(stack)["bad_blocks"] == 0, "a heartbeat")
     assert _scrub(stack)["bad_blocks"] == 0
     close(handle)
+
+
+def _write(stack, data, offset=0):
+    with Client(stack.mds_address) as client, client.open_volume("disk") as volume:
+        volume.pwrite(data, offset)
+
+
+def _read(stack, length):
+    with Client(stack.mds_address) as client, client.open_volume("disk", read_only=True) as volume:
+        return bytes(volume.pread(length, 0))
+
+
+def test_bad_block_is_named_with_its_snapshots_and_stops_a_rollback(stack_factory):
+    stack = stack_factory()
+    stack.create_volume("disk", "1G")
+    blocks = [_content(number) for number in range(3)]
+    with stack.new_session() as session:
+        for block, names in zip(blocks, (["a"], ["b", "c"], []), strict=True):
+            _write(stack, block)
+            for name in names:
+                snapshots.create(session, f"/disk@{name}")
+    _scrub(stack)
+    for block in blocks[1:]:
+        _flip(*_chunk(stack.data, block))
+    found = {(*bad["snapshots"], bad["only_in_snapshots"]) for bad in _scrub(stack, 1)["bad"]}
+    assert found == {("/disk@b", "/disk@c", True), (False,)}
+
+    rollback = ("snapshot", "rollback", "--no-snapshot")
+    refused = stack.copygate(*rollback, "disk@b", status=None)
+    assert refused.returncode and "damaged" in refused.stderr
+    assert stack.copygate_json("volume", "info", "disk")["condition"]["consistent"]
+    stack.copygate(*rollback, "disk@a")  # it overwrites the volume's own bad block
+    assert same(_read(stack, BLOCK), blocks[0])
+    assert len(follow_advice(stack, "snapshot delete")) == 2
+    wait_until(lambda: stack.copygate_json("status")["healthy"], "a healthy cluster", interval=0.5)
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_write_survives_a_restart_after_the_scrub_missed_the_open_file(stack_factory, is_replaced):
+    stack = stack_factory()
+    stack.create_volume("disk", "1G")
+    old, new = _content(1), _content(2)
+    _write(stack, old)
+    _scrub(stack)
+    path, _ = _chunk(stack.data, old)
+    damaged = path.read_bytes().replace(old, bytes(BLOCK))
+    path.unlink()
+    if is_replaced:
+        path.write_bytes(damaged)
+    assert [bad["volume_offset"] for bad in _scrub(stack, status=1)["bad"]] == [0]
+    _write(stack, new)
+    stack.chunkserver.stop()
+    stack.chunkserver.start()
+    assert same(_read(stack, BLOCK), new)
+    wait_until(lambda: stack.copygate_json("status")["healthy"], "a healthy cluster", interval=0.5)
 
 
 def test_io_during_scrubs_is_right_and_no_scrub_calls_good_data_bad(

@@ -1,0 +1,106 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""A cluster becomes healthy again after data is lost, and lost ranges never read as zeros."""
+
+import os
+import re
+
+import pytest
+from support.next_steps import follow_advice
+from support.tools import same
+from support.waiting import wait_until
+
+from gateway.api.backups import Backups
+from gateway.api.clones import Clones
+from gateway.api.copysets import Copysets
+from gateway.api.images import Images
+from gateway.api.snapshots import Snapshots
+from gateway.api.volumes import Volumes
+from gateway.core import Client
+from gateway.errors import BusyError, StorageError
+from gateway.health import health
+
+pytestmark = pytest.mark.timeout(300)
+
+MIB = 1 << 20
+CHUNK = 16 * MIB
+DATA = os.urandom(4096)
+
+
+def readable(volume):
+    """The offsets of the first four chunks that have their data. All IO to the others fails."""
+    found = []
+    for offset in range(0, 4 * CHUNK, CHUNK):
+        try:
+            assert same(volume.pread(len(DATA), offset), DATA)
+            found.append(offset)
+        except StorageError:
+            with pytest.raises(StorageError):
+                volume.block_status(CHUNK, offset)
+    return found
+
+
+def test_copysets_of_a_lost_disk_are_given_up(stack_factory, tmp_path):
+    stack = stack_factory(
+        mds_options=["--copysets", "2", "--unstable-after", "5s"],
+        chunkserver_options=["--wal-size", "32M"],
+    )
+    lost = stack.add_chunkserver()
+    with stack.new_session() as session, Client(stack.mds_address) as client:
+        volumes, snapshots = Volumes(session), Snapshots(session)
+        backups = Backups(session, str(tmp_path / "backups"))
+        wait_until(lambda: health.status(session).healthy, "both chunkservers", interval=0.2)
+        for name in ("disk", "empty"):
+            volumes.create(name, 4 * CHUNK)
+        with client.open_volume("disk") as volume:
+            for offset in range(0, 4 * CHUNK, CHUNK):
+                volume.pwrite(DATA, offset)
+        backups.create("disk")
+        for name in ("old", "base"):
+            snapshots.create(f"disk@{name}")
+        Clones(session).create("disk@base", "copy")
+        opened = client.open_volume("disk", read_only=True)
+        assert len(readable(opened)) == 4
+
+        lost.kill()
+        [dry] = follow_advice(stack, "--give-up", "--dry-run")
+        assert re.findall(r"^/\S+", dry.stdout, re.M) == ["/copy", "/disk"]
+        with pytest.raises(BusyError, match="--give-up"):
+            Copysets(session).losses()
+        unconfirmed = stack.copygate("copyset", "force", "--all", "--give-up", status=2)
+        assert "--yes" in unconfirmed.stderr
+        assert health.status(session).copysets.without_majority == 2
+        follow_advice(stack, "--give-up", "--yes")
+
+        left = readable(opened)
+        assert len(left) == 2
+        opened.close()
+        stack.restart_mds()
+        for name in ("disk", "disk@base", "copy"):
+            with client.open_volume(name, read_only=True) as volume:
+                assert readable(volume) == left
+        [gap, *_] = {*range(0, 4 * CHUNK, CHUNK)} - {*left}
+        with client.open_volume("disk") as volume:
+            volume.pwrite(DATA, left[0])
+            with pytest.raises(StorageError):
+                volume.pwrite(DATA, gap)
+        (tmp_path / "image").write_bytes(DATA)
+        for operation in (
+            lambda: backups.create("disk"),
+            lambda: backups.create("copy"),
+            lambda: Clones(session).flatten("copy"),
+            lambda: snapshots.rollback("disk@base"),
+            lambda: Images(session).import_image(tmp_path / "image", "disk", overwrite=True),
+        ):
+            with pytest.raises(StorageError):
+                operation()
+        status = health.status(session)
+        assert (status.ready, status.volume_problems["data_lost"]) == (True, 2)
+        assert all(one.condition.consistent for one in status.volume_conditions)
+
+        snapshots.delete("disk@old")
+        wait_until(lambda: "old" not in [s.name for s in snapshots.list("disk")], "the deletion")
+        backups.restore("disk", "restored")
+        with client.open_volume("restored") as volume:
+            assert len(readable(volume)) == 4
+        assert len(follow_advice(stack, "volume delete")) == 2
+        assert health.status(session).healthy
