@@ -46,7 +46,7 @@ TABLE = {
     "admin monitor": "ListDaemons ListPools Schedule GetMove GetSecurity ListUsers GetTimeline",
     "admin": """
         ChangeOwner PutExport DeleteExport BeginMove NoteMove CopySnapshot FenceMove FinishMove
-        CancelMove Recover ForceCopyset ApplyTopology StartScrub MoveReplica CancelChange
+        CancelMove Recover ForceCopyset ListLosses ApplyTopology StartScrub MoveReplica CancelChange
         TransferLeader SetPoolReplicas RetireChunkserver InitAuthority SetPolicy CreateToken
         RenewAuthority CreateLink ListAuditEvents
         ListTokens RevokeToken CreateUser ChangeUser RotateUser DeleteUser SetVolumeLimits""",

@@ -123,7 +123,7 @@ UNGUARDED = {
         WatchFile CloseFile GetState AwaitState DeleteExport""",
     "concerns the cluster or a directory": """
         RegisterChunkserver Heartbeat ReclaimDone PruneDone ReportInventory ReportFileService
-        Schedule Recover ForceCopyset ApplyTopology StartScrub MoveReplica CancelChange
+        Schedule Recover ForceCopyset ListLosses ApplyTopology StartScrub MoveReplica CancelChange
         TransferLeader SetPoolReplicas PoolLimits RetireChunkserver SetAttributes FollowDescriptions
         ReportDescriptions""",
     "concerns identities": """
