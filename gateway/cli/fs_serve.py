@@ -54,7 +54,7 @@ LEASE_MIN_S, LEASE_MAX_S = 2, 86_400
 @etcd_options.connection_options
 @click.option(
     "--lease", type=PERIOD, metavar="TIME", default="2min", show_default=True,
-    help="Time without contact after which a mount has to be mounted again.",
+    help="Time without contact after which a mount loses its locks and unwritten data.",
 )  # fmt: skip
 @click.option(
     "--replace", is_flag=True,
