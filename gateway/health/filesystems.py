@@ -67,6 +67,12 @@ class FileSystemHealth:
     """They have stopped renewing their leases."""
     outdated_mounts: int
     """They are of an earlier version, which reports no errors."""
+    full: bool = False
+    """It has reached its capacity, or has less than 1 MiB of it left."""
+    incomplete_files: int = 0
+    """They lack data that a mount had accepted and could not store."""
+    incomplete_paths: tuple[str, ...] = ()
+    """Of some of those files."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +105,9 @@ def health_of(told: pb.FileSystemHealth) -> FileSystemHealth:
         unchecked_mounts=told.unchecked_mounts,
         silent_mounts=told.silent_mounts,
         outdated_mounts=told.outdated_mounts,
+        full=told.full,
+        incomplete_files=told.incomplete_files,
+        incomplete_paths=tuple(told.incomplete_paths),
     )
 
 
@@ -130,6 +139,12 @@ def faults(system: FileSystemHealth) -> Iterator[Finding]:
 
 def warnings(system: FileSystemHealth) -> Iterator[Finding]:
     name = f"file system {system.name}"
+    if system.full:
+        yield f"{name} is full", "delete files, or raise its capacity with `copygate fs set`"
+    if count := system.incomplete_files:
+        paths = [*system.incomplete_paths, *["..."] * (count > len(system.incomplete_paths))]
+        what = f"{count} files of {name} lack data that could not be stored: {', '.join(paths)}"
+        yield what, "write them again, delete them, or replace each with a copy of itself"
     for queue in (one for one in system.queues if one.state != "ok"):
         place, hint = f"at the mount {queue.mount}", "check the data store, and the network to it"
         if queue.mount is None:

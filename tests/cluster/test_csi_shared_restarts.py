@@ -90,7 +90,7 @@ def test_pods_are_deleted_and_recreated_around_a_stop_of_the_mounts(kube):
     node.leave(volume, "third")
 
 
-def test_mount_that_has_lost_its_lease_is_replaced(kube):
+def test_mount_that_has_lost_its_lease_works_again(kube):
     node, volume = kube.b, kube.claim("lease")
     (node.use(volume, "lease") / "file").write_text("x")
     process = next(descendants(node.mounts.pid))

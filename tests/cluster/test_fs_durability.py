@@ -9,9 +9,20 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from support.fs import needs_fuse, new_directory, opened, program, raises_errno, two_mounts
+from support.csi import session_of
+from support.fs import (
+    needs_fuse,
+    new_directory,
+    opened,
+    program,
+    raises_errno,
+    refuses_writes,
+    two_mounts,
+)
 from support.tools import run
 from support.waiting import LIMIT_S, wait_until
+
+from gateway.health import health
 
 pytestmark = needs_fuse
 
@@ -37,6 +48,7 @@ def full(shares, files):
     filler = files[0].with_name("filler")
     filler.write_bytes(bytes(MIB))
     shares.fs("set", "shared", "--capacity", "1M")
+    wait_until(lambda: refuses_writes(files[0].with_name("probe")), interval=0.2)
     yield lambda: shares.fs("set", "shared", "--capacity", "1T")
     shares.fs("set", "shared", "--capacity", "1T")
 
@@ -97,38 +109,45 @@ def test_writes_through_a_mapping_become_durable_without_the_kernels_timer(share
         wait_until(lambda: opened_directories() > before, interval=0.2)
 
 
-@pytest.mark.parametrize("ending", [os.close, os.fsync])
-def test_data_that_failed_is_never_written(files, full, ending):
+@pytest.mark.parametrize("flags", [os.O_WRONLY, os.O_WRONLY | os.O_APPEND, os.O_RDWR | os.O_SYNC])
+def test_write_fails_in_a_full_file_system_and_leaves_nothing(files, full, flags):
     with opened(files[0], CREATE) as viewer:
-        file = os.open(files[0], os.O_WRONLY)
-        os.write(file, b"failed run")
-        with raises_errno(errno.ENOSPC):
-            ending(file)
+        file = os.open(files[0], flags)
+        for _ in range(2):
+            with raises_errno(errno.ENOSPC):
+                os.write(file, b"refused")
         assert os.pread(viewer, 100, 0) == b""
         full()
-        files[1].write_bytes(b"good")
-        if ending is os.fsync:
-            os.close(file)
+        os.write(file, b"good")
+        os.close(file)
     assert [side.read_bytes() for side in files] == [b"good"] * 2
 
 
-def test_a_failure_reaches_each_handle_that_had_data_and_keeps_the_mode(files, full):
-    first, second, idle = (os.open(files[0], CREATE) for _ in range(3))
-    os.pwrite(first, b"1", 0)
-    os.fchmod(first, 0o600)
-    os.pwrite(second, b"2", 1)
-    for closed in os.dup(first), first:  # the first may be a child process, which ignores it
-        with raises_errno(errno.ENOSPC):
-            os.close(closed)
-    full()
-    with raises_errno(errno.ENOSPC):
-        os.pwrite(second, b"3", 0)
-    os.pwrite(second, b"4", 0)
-    with raises_errno(errno.ENOSPC):
-        os.fsync(second)
-    os.close(second)
-    os.close(idle)
-    assert (files[1].read_bytes(), files[1].stat().st_mode & 0o777) == (b"4", 0o600)
+def test_full_file_system_is_a_warning_and_can_be_overwritten(shares, files, full):
+    with opened(files[0].with_name("filler"), os.O_WRONLY) as file:
+        os.write(file, b"new")
+    assert files[1].with_name("filler").read_bytes()[:4] == b"new\0"
+    with session_of(shares.stack) as cluster:
+
+        def is_reported():
+            return any("shared is full" in text for text in health.status(cluster).warnings)
+
+        wait_until(is_reported, interval=0.2)
+        assert health.status(cluster).healthy
+        full()
+        wait_until(lambda: not is_reported(), interval=0.2)
+
+
+def test_mapping_cannot_exceed_the_capacity(files, full):
+    with opened(files[0], CREATE) as file:
+        os.ftruncate(file, 4)
+        with mmap.mmap(file, 4) as mapping, raises_errno(errno.ENOSPC):
+            mapping[:] = b"lost"
+            mapping.flush()
+    with raises_errno(errno.EIO):
+        files[0].rename(files[0].with_name("filler"))
+    assert files[1].read_bytes() == bytes(4)
+    files[0].unlink()
 
 
 def test_attributes_of_a_new_file_arrive_with_its_data(files):

@@ -13,7 +13,7 @@ import threading
 import pytest
 from support.csi import session_of
 from support.etcd import Etcd
-from support.fs import Shares, needs_fuse, raises_errno
+from support.fs import Shares, needs_fuse, raises_errno, refuses_writes
 from support.process import says
 from support.waiting import LIMIT_S, wait_until
 
@@ -69,6 +69,7 @@ def test_growth_is_refused_until_files_are_deleted(shares, etcd):
     assert 0.3 * QUOTA < 40_000 * count < 0.6 * QUOTA
     with raises_errno(errno.ENOSPC):
         (point / "more").mkdir()
+    wait_until(lambda: refuses_writes(point / "0"), interval=0.2)
     with session_of(shares.stack) as cluster:
         wait_until(lambda: "cannot grow" in "".join(health.status(cluster).faults), interval=0.2)
         assert health.status(cluster).ready

@@ -10,11 +10,21 @@ import os
 import random
 import shutil
 import signal
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import pytest
-from support.fs import Shares, needs_fuse, new_directory, opened, program, raises_errno
+from support.fs import (
+    Shares,
+    needs_fuse,
+    new_directory,
+    opened,
+    program,
+    raises_errno,
+    refuses_writes,
+)
 from support.process import says
 from support.s3_faults import S3
 from support.stack import temporary_stack
@@ -244,16 +254,28 @@ def test_late_data_ends_at_a_later_truncation_for_an_open_reader(s3, pair):
     wait_until(lambda: has(pair[1] / "file", b"old"), "the data")
 
 
-def test_data_of_a_running_program_is_not_late_when_another_is_killed(s3, pair):
+def test_waiting_data_of_a_running_program_stays_below_later_writes(s3, pair):
     source = "import os, sys; os.write(os.open(sys.argv[1], 2), b'old'); print(); input()"
     bundle = next_objects(s3, pair[0] / "other")[0].rpartition("/")[0]
     with opened(pair[0] / "file", NEW) as file, outage(s3, name=bundle):
         with program(source, pair[0] / "file") as child:
             assert child.stdout.readline()
-            os.pwrite(file, b"kept", 3)
+            os.pwrite(file, b"waits", 3)
         with opened(pair[1] / "file", os.O_WRONLY) as other:
-            os.pwrite(other, b"lost", 3)
-    assert has(pair[1] / "file", b"oldkept")
+            os.pwrite(other, b"NEW", 3)
+    assert has(pair[1] / "file", b"oldNEWts")
+
+
+def test_data_of_a_killed_program_is_late_although_its_descriptor_stays_open(shares, s3, pair):
+    bundle = next_objects(s3, pair[0] / "other")[0].rpartition("/")[0]
+    source = "import os; os.write(1, b'old data'); os.fsync(1)"
+    with opened(pair[0] / "file", NEW) as file, outage(s3, name=bundle) as puts:
+        with subprocess.Popen([sys.executable, "-Sc", source], stdout=file) as child:
+            wait_until(lambda: puts.hits, "the upload")
+            child.kill()
+        with opened(pair[1] / "file", os.O_WRONLY) as other:
+            os.pwrite(other, b"NEW", 2)
+    assert [(one / "file").read_bytes() for one in pair] == [b"olNEWata"] * 2
 
 
 def test_late_data_follows_a_change_that_its_mount_had_not_seen(shares, s3, pair):
@@ -330,25 +352,66 @@ def test_rename_and_link_publish_written_data(pair):
             assert has(there / public, b"content")
 
 
-def test_rename_keeps_the_target_if_the_data_cannot_be_stored(shares, pair):
-    (pair[0] / "current").write_bytes(NOISE[:MIB])
-    shares.fs("set", "shared", "--capacity", "1M")
+def test_accepted_data_is_stored_beyond_the_capacity(shares, s3, pair):
+    (pair[1] / "ballast").write_bytes(NOISE[:MIB])
     try:
-        with opened(pair[0] / "next", NEW) as file:
-            os.write(file, b"content")
-            for _ in range(2):
-                with raises_errno(errno.ENOSPC):
-                    (pair[0] / "next").rename(pair[0] / "current")
+        with opened(pair[0] / "file", NEW) as file, outage(s3):
+            os.write(file, b"accepted")
+            shares.fs("set", "shared", "--capacity", "1M")
+        assert has(pair[1] / "file", b"accepted")
     finally:
         shares.fs("set", "shared", "--capacity", "1T")
-    assert has(pair[1] / "current", NOISE[:MIB])
+
+
+def test_dropped_data_is_reported_and_its_file_replaces_no_other(shares, s3, tmp_path):
+    def named():
+        return shares.fs("info", "dropping")["health"]["incomplete_paths"]
+
+    shares.fs("create", "dropping", "--data", s3.url("data"), "--endpoint", s3.endpoint)
+    here, there = points = [shares.mount("dropping") for _ in range(2)]
+    (here / "dir").mkdir()
+    (here / "current").write_bytes(b"old")
+    first, second, idle = (os.open(here / "dir/next", NEW) for _ in range(3))
+    try:
+        with outage(s3):  # S3 does not tell that it is about to be full
+            s3.capacity = s3.stored
+            os.pwrite(first, b"1", 0)
+            os.fchmod(first, 0o600)
+            os.pwrite(second, b"2", 1)
+        for closed in os.dup(first), first:  # the first may be a child process, which ignores it
+            with raises_errno(errno.ENOSPC):
+                os.close(closed)
+        assert refuses_writes(here / "probe")
+    finally:
+        s3.capacity = None
+    with raises_errno(errno.ENOSPC):
+        os.pwrite(second, b"3", 0)
+    os.pwrite(second, b"4", 0)
+    with raises_errno(errno.ENOSPC):
+        os.fsync(second)
+    os.close(second)
+    os.close(idle)
+    assert has(there / "dir/next", b"4")
+    assert (there / "dir/next").stat().st_mode & 0o777 == 0o600
+
+    (here / "dir/next").rename(here / "dir/moved")
+    for point in points:
+        with raises_errno(errno.EIO):
+            (point / "dir/moved").rename(point / "current")
+    assert has(there / "current", b"old")
+    assert named() == ["/dir/moved"]
+    wait_until(lambda: "/dir/moved" in shares.stack.copygate("status").stdout, interval=0.5)
+    (there / "dir/moved").write_bytes(b"new")
+    assert named() == []
+    (here / "dir/moved").rename(here / "current")
+    for point in points:
+        assert shares.mounts[point].stop() == 0
 
 
 @pytest.mark.parametrize("ending", ["stored", "refused", "overtaken"])
 def test_unmount_waits_for_the_store_and_reports_loss(shares, s3, pair, monkeypatch, ending):
     point = shares.mount("shared", "--cache-dir", "/proc/no-such-directory")
     daemon, log = shares.mounts[point], point.with_suffix(".log")
-    (pair[1] / "ballast").write_bytes(NOISE[:MIB])
     monkeypatch.setattr(mountpoints, "EXIT_TIMEOUT_S", 0)
     monkeypatch.setenv("COPYGATE_RUN_FOLDER", shares.stack.env["COPYGATE_RUN_FOLDER"])
     with opened(point / pair[0].name / "file", NEW) as file, outage(s3):
@@ -360,11 +423,11 @@ def test_unmount_waits_for_the_store_and_reports_loss(shares, s3, pair, monkeypa
         with pytest.raises(UnavailableError):
             mountpoints.unmount(point)
         if ending == "refused":
-            shares.fs("set", "shared", "--capacity", "1M")
+            s3.capacity = s3.stored
         if ending == "overtaken":
             os.truncate(pair[1] / "file", 2)
     status = daemon.wait()
-    shares.fs("set", "shared", "--capacity", "1T")
+    s3.capacity = None
     if ending == "refused":
         assert status != 0
         assert b"d" not in (pair[1] / "file").read_bytes()

@@ -1,7 +1,10 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The file metadata service: repeated requests, leases, failover, access and lost metadata."""
 
+import contextlib
 import errno
+import fcntl
+import mmap
 import os
 import shutil
 import signal
@@ -10,7 +13,7 @@ import subprocess
 
 import pytest
 from support.csi import session_of
-from support.fs import SERVING, Shares, metric, needs_fuse, raises_errno
+from support.fs import SERVING, Shares, metric, needs_fuse, opened, raises_errno
 from support.process import free_port, says
 from support.secured import SecuredStack
 from support.tools import copygate, run, same
@@ -20,6 +23,8 @@ from gateway.base import loop
 from gateway.base.session import Session
 from gateway.errors import AccessError, FencedError
 from gateway.fs.link import Link
+from gateway.fs.manage import open_link
+from gateway.fs.report import volume_of
 from gateway.library.filesystems import FileSystems
 from gateway.proto import fs_pb2 as pb
 
@@ -84,36 +89,90 @@ def test_an_unlinked_file_stays_until_the_last_mount_closes_it(shares):
     shares.wait_for("shared", reclaimable_bytes=0)
 
 
-def test_a_mount_without_its_lease_returns_errors(shares):
+@contextlib.contextmanager
+def expired(shares, point):
+    """No child process may start meanwhile: it would close descriptors, and wait for the mount."""
+    with session_of(shares.stack) as cluster:
+        systems = FileSystems(cluster)
+        shares.mounts[point].send_signal(signal.SIGSTOP)
+        try:
+            wait_until(
+                lambda: not any(one.endswith(str(point)) for one in systems.get("shared").mounts),
+                interval=0.2,
+            )
+            yield systems
+        finally:
+            shares.mounts[point].send_signal(signal.SIGCONT)
+
+
+def test_mount_recovers_from_a_lost_lease_except_for_locks_and_unwritten_data(shares):
     shares.service("--lease", "5s").start()
     shares.fs("create", "shared", "--trash", "none")
-    here, there = shares.mount("shared"), shares.mount("shared")
-    (here / "file").write_bytes(os.urandom(1 << 20))
-    with session_of(shares.stack) as cluster:
-        held = os.open(there / "file", os.O_RDWR)
-        assert os.read(held, 1 << 20)
-        shares.mounts[there].send_signal(signal.SIGSTOP)
-        try:  # A child process would close the descriptor, and wait for the stopped mount.
-            (here / "file").unlink()
-            wait_until(
-                lambda: not FileSystems(cluster).get("shared").reclaimable_bytes, interval=0.2
-            )
-        finally:
-            shares.mounts[there].send_signal(signal.SIGCONT)
-    for action in (
-        lambda: os.pread(held, 4096, 0),
-        lambda: os.pwrite(held, b"x", 0),
-        lambda: os.close(held),
-        (there / "new").touch,
-    ):
+    here, there = shares.mount("shared"), shares.mount("shared", "--cache-seconds=1")
+    names = ["clean", "flock", "lockf", "written", "mapped", "deleted"]
+    for name in names:
+        (here / name).write_bytes(b"old")
+    with contextlib.ExitStack() as stack:
+        held = {name: stack.enter_context(opened(there / name, os.O_RDWR)) for name in names}
+        assert [os.pread(file, 3, 0) for file in held.values()] == [b"old"] * len(names)
+        fcntl.flock(held["flock"], fcntl.LOCK_EX)
+        fcntl.lockf(held["lockf"], fcntl.LOCK_EX)
+        mapping = stack.enter_context(mmap.mmap(held["mapped"], 3))
+        os.pwrite(held["written"], b"bad", 0)
+        with expired(shares, there) as systems:
+            mapping[:] = b"bad"
+            for name in names:
+                with opened(here / name, os.O_WRONLY) as file:
+                    fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    os.write(file, b"new")
+            (here / "deleted").unlink()
+            wait_until(lambda: not systems.get("shared").unlinked_bytes, interval=0.2)
+
+        assert (there / "clean").read_bytes() == os.pread(held["clean"], 3, 0) == b"new"
+        os.pwrite(held["clean"], b"!", 3)
+        os.fsync(held["clean"])
         with raises_errno(errno.EIO):
-            action()
-    assert shares.metric(there, "lease") == 0
-    try:
-        assert shares.fs("mount", "shared", there)["changed"]
+            mapping.flush()
+        with pytest.raises(OSError):
+            os.pread(held["deleted"], 3, 0)
+        for name in ("flock", "lockf", "written") * 2:
+            assert (there / name).read_bytes() == b"new", name
+            for action, *arguments in (
+                (os.pread, 3, 0),
+                (os.pwrite, b"bad", 0),
+                (os.ftruncate, 0),
+                (os.fsync,),
+                (fcntl.flock, fcntl.LOCK_EX),
+            ):
+                with raises_errno(errno.EIO):
+                    action(held[name], *arguments)
+        with opened(there / "flock", os.O_RDWR) as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            os.pwrite(file, b"!", 3)
+    assert [(here / name).read_bytes() for name in names[:5]] == [b"new!"] * 2 + [b"new"] * 3
+    assert shares.fs("info", "shared")["health"]["incomplete_paths"] == ["/written", "/mapped"]
+    shares.assert_clean("shared")
+
+    assert shares.mounts[here].stop() == 0
+    with expired(shares, there):
+        shares.fs("delete", "shared", "--yes")
+        shares.fs("create", "shared")
+    with raises_errno(errno.EIO):  # its caches are those of another file system
         (there / "new").touch()
-    finally:
-        shares.fs("unmount", there)
+    assert shares.fs("info", "shared")["mounts"] == []
+
+
+def test_mount_opens_its_volume_again_after_losing_it(shares):
+    shares.service().start()
+    shares.fs("create", "shared")
+    point = shares.mount("shared")
+    (point / "before").write_text("before")
+    with session_of(shares.stack) as cluster, open_link(cluster, "shared") as link:
+        path = volume_of(link.describe().file_system)
+        with cluster.core() as client:
+            client.open_volume(path).close()
+    (point / "after").write_text("after")
+    assert says(shares.mounts[point].log, "taken the volume over")
     shares.assert_clean("shared")
 
 
@@ -245,6 +304,9 @@ def test_a_mount_needs_an_identity_with_access(tmp_path):
         wait_until(lambda: shares.metric(here, "lease") == 0, interval=0.2)
         with raises_errno(errno.EIO):
             (here / "file").read_text()
+        stack.users.enable("writer")
+        wait_until(lambda: shares.metric(here, "lease") == 1, interval=0.2)
+        (here / "file").write_text("again")
 
 
 def test_a_service_with_other_or_older_metadata_is_refused(shares):

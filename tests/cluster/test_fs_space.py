@@ -9,7 +9,7 @@ import threading
 
 import pytest
 from support.csi import session_of
-from support.fs import Shares, needs_fuse, raises_errno
+from support.fs import Shares, needs_fuse, opened, raises_errno
 from support.fs_model import snapshot
 from support.tools import run, same
 from support.waiting import wait_until
@@ -48,12 +48,14 @@ def stored_bytes(slices):
 
 
 def fill(point):
-    """Returns the content of the files that were closed before ENOSPC."""
+    """Returns the content of the files that were written before ENOSPC. It ignores `close`."""
     closed = {}
     with raises_errno(errno.ENOSPC):
         for number in range(100):
-            data = random.randbytes(5 * MIB)
-            (point / str(number)).write_bytes(data)
+            data = rest = random.randbytes(5 * MIB)
+            with opened(point / str(number), os.O_CREAT | os.O_WRONLY) as file:
+                while rest:
+                    rest = rest[os.write(file, rest) :]
             closed[point / str(number)] = data
     return closed
 

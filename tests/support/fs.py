@@ -2,6 +2,7 @@
 """File metadata services and mounts on a Stack, each a process of `copygate`."""
 
 import contextlib
+import errno
 import itertools
 import json
 import os
@@ -144,6 +145,16 @@ def opened(path, flags):
     finally:
         with contextlib.suppress(OSError):
             os.close(descriptor)
+
+
+def refuses_writes(path):
+    """Whether an append fails for lack of space. Otherwise it must be stored."""
+    with path.open("ab", buffering=0) as file:
+        try:
+            file.write(b"x")
+        except OSError as error:
+            return error.errno == errno.ENOSPC
+    return False
 
 
 @contextlib.contextmanager

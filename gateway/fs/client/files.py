@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import math
 import os
 import time
@@ -15,7 +14,7 @@ from typing import NamedTuple
 from gateway.fs.client.chunks import ChunkMaps
 from gateway.fs.client.pages import Reply
 from gateway.fs.client.reader import Reader
-from gateway.fs.client.session import now_s
+from gateway.fs.client.session import EndedError, now_s
 from gateway.fs.client.writer import Outcome, Shared, Writer
 from gateway.proto import fs_pb2 as pb
 
@@ -47,6 +46,10 @@ class File:
         """Those of them that do not bypass the pages."""
         self.writers = 0
         """The handles that can write."""
+        self.has_lost_handle = False
+        """The kernel must ask before each read, or such a handle could read its pages."""
+        self.has_old_pages = False
+        """Mappings may have changed its pages during a session that has ended."""
         self.is_unconfirmed = False
         """The kernel must not learn of the writer's data before it is committed."""
         self.unapplied: Reply | None = None
@@ -86,6 +89,10 @@ class Handle(Outcome):
     """It bypasses the kernel's pages, where an append would be put at an outdated offset."""
     opened_s: float
 
+    def check(self) -> None:
+        if self.is_lost:
+            raise EndedError
+
     def count(self, change: int) -> None:
         """Adds it to the readers and writers of its file, or takes it away."""
         if self.access != os.O_RDONLY:
@@ -118,13 +125,12 @@ class Files:
         self._retire(file)
 
     def write_back(self) -> None:
-        """Begins to commit writes that have waited for long."""
-        present_s = time.monotonic()
+        """Begins to commit writes that have waited for long, or whose room is running out."""
+        present_s, is_short = time.monotonic(), not self.shared.fits(0)
         for file in list(self.open.values()):
             writer = file.writer
-            if writer.held and self.shared.session.is_lost:
-                writer.fail(OSError(errno.EIO, "the mount has lost its lease"))
-            if present_s > min(writer.written_s + IDLE_S, writer.open_since_s + UNWRITTEN_S):
+            due_s = min(writer.written_s + IDLE_S, writer.open_since_s + UNWRITTEN_S)
+            if is_short or present_s > due_s:
                 writer.seal_all()
             self._retire(file)
 
@@ -176,6 +182,7 @@ class Files:
         valid_s = max(0.0, asked_s + self.cache_s - now_s())
         if (file := self.open.get(inode.id)) is None:
             return Stat(inode, valid_s)
+        valid_s *= not file.has_lost_handle
         file.maps.learn(inode)
         file.writer.follow_truncations()
         committed, writer = file.maps.inode, file.writer

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import os
 import stat
@@ -24,6 +25,7 @@ THREADS_MAX = 4096
 INODES_FREE = 1 << 30
 TIME_MAX_NS = (1 << 63) - 1
 _RENAME_NOREPLACE, _RENAME_EXCHANGE = 1, 2
+_NOTHING = 0, 0, 0, b""
 
 
 class Operations(FileOperations):
@@ -33,7 +35,7 @@ class Operations(FileOperations):
         super().__init__(mount)
         self.nodes = Nodes()
         self._namespace = mount.namespace
-        self._looked_up: dict[int, tuple[int, int, int]] = {}
+        self._looked_up: dict[int, tuple[int, int, int, bytes]] = {}
         """The inode that each thread has found last, how many names that had lost, and where."""
         self._listings: dict[int, Listing] = {}
         self._listers = Listers()
@@ -76,21 +78,21 @@ class Operations(FileOperations):
             return
         found = await self._namespace.lookup(self.nodes.inode(parent), name)
         await self._refresh_pages(found)
-        if self._hides_rename(request.pid, parent, found.inode):
+        if self._hides_rename(request.pid, parent, name, found.inode):
             alias = self.nodes.directory(-next(self._numbers), found.inode.id)
             request.reply_entry((alias, _attributes(found.inode), 0.0, 0.0))
         else:
             request.reply_entry(self._entry(parent, name, found))
 
-    def _hides_rename(self, pid: int, parent: int, inode: pb.Inode) -> bool:
+    def _hides_rename(self, pid: int, parent: int, name: bytes, inode: pb.Inode) -> bool:
         """If another mount renames a file between the lookups of the source and the target, the
         kernel finds one node twice, and reports success without a request. So the target gets a
         node of its own."""
-        number, lost_names, _ = self._looked_up.get(pid, (0, 0, 0))
+        number, lost_names, *_ = self._looked_up.get(pid, _NOTHING)
         if number == inode.id and lost_names != inode.lost_names and callers.is_renaming(pid):
             return True
         self._looked_up.pop(pid, None)
-        self._looked_up[pid] = inode.id, inode.lost_names, parent
+        self._looked_up[pid] = inode.id, inode.lost_names, parent, name
         if len(self._looked_up) > THREADS_MAX:
             del self._looked_up[next(iter(self._looked_up))]
         return False
@@ -130,14 +132,20 @@ class Operations(FileOperations):
         except BaseException:
             self._end_handle(handle)
             raise
-        handle.file.parent = parent
+        handle.file.parent, handle.file.writer.at = parent, at
         request.reply_create(self._entry(parent, name, found), self._add(handle), handle.is_direct)
 
     async def open(self, request: Request, number: int, flags: int) -> None:
-        found, _, parent = self._looked_up.get(request.pid, (0, 0, 0))
+        found, _, parent, name = self._looked_up.get(request.pid, _NOTHING)
         await super().open(request, number, flags)
         if found == number:
-            self._files.open[number].parent = parent
+            self._locate(number, parent, name)
+
+    def _locate(self, number: int, parent: int, name: bytes) -> None:
+        if (file := self._files.open.get(number)) is not None:
+            file.parent = parent
+            with contextlib.suppress(KeyError):  # the kernel has forgotten the directory
+                file.writer.at = self._at(parent, name)
 
     async def link(self, request: Request, parent: int, name: bytes, node: int) -> None:
         await self._publish(self.nodes.inode(node))
@@ -167,9 +175,8 @@ class Operations(FileOperations):
         for at in (rename.source, rename.target) if rename.exchange else (rename.source,):
             await self._publish_all(at)
         other, moved = await self._namespace.rename(rename)
-        for number, parent in ((moved, new[0]), (other, old[0])):
-            if number in self._files.open:
-                self._files.open[number].parent = parent
+        self._locate(moved, *new)
+        self._locate(other, *old)
         self.nodes.move(moved, old[0], new[0])
         self.nodes.move(other, new[0], old[0])
 
@@ -214,9 +221,11 @@ class Operations(FileOperations):
 
     # Attributes
 
-    async def getattr(self, request: Request, node: int) -> None:
+    async def getattr(self, request: Request, node: int, handle: int) -> None:
         """A deleted inode is stale if it may be the root of a bind mount. ENOENT would tell a
         kubelet that the mount point is gone, and it would never unmount it."""
+        if handle in self._handles:
+            await self._usable(handle)
         try:
             found = await self._mount.stat(self.nodes.inode(node))
         except OSError as error:
@@ -227,7 +236,10 @@ class Operations(FileOperations):
         await self._refresh_pages(found)
         request.reply_attributes(_attributes(found.inode), found.valid_s)
 
-    async def setattr(self, request: Request, node: int, values: dict[str, int]) -> None:
+    async def setattr(
+        self, request: Request, node: int, values: dict[str, int], handle: int
+    ) -> None:
+        await (self._usable(handle) if handle in self._handles else self._mount.session.ensure())
         is_reload = not values and self._mount.pages.kernel.is_reloading(node)
         if is_reload or values == {"atime_ns": RELOAD_NS, "mtime_ns": RELOAD_NS}:
             found = await self._as_result(request, await self._mount.stat(node))

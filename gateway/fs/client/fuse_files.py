@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import fcntl
 import itertools
@@ -16,7 +17,7 @@ from gateway.fs.client.files import File, Handle, Stat
 from gateway.fs.client.locks import END
 from gateway.fs.client.lowlevel import Request
 from gateway.fs.client.mount import Mount
-from gateway.fs.client.session import now_s
+from gateway.fs.client.session import EndedError, now_s
 from gateway.fs.layout import FILE_MAX
 from gateway.proto import fs_pb2 as pb
 
@@ -43,6 +44,32 @@ class FileOperations:
         self._files = mount.files
         self._handles: dict[int, Handle] = {}
         self._numbers = itertools.count(1)
+        self._dropping: set[asyncio.Task[None]] = set()
+        mount.session.on_end.append(self._end_session)
+
+    def _end_session(self) -> None:
+        """Handles without locks and without unwritten data continue to work."""
+        self._mount.locks.end_session()
+        for file in self._files.open.values():
+            file.writer.end_session()
+        for handle in self._handles.values():
+            handle.file.has_lost_handle |= handle.is_lost
+            if handle.is_lost or handle.access == os.O_RDWR:
+                handle.file.has_old_pages = True
+        for file in (one for one in self._files.open.values() if one.has_old_pages):
+            self._dropping.add(task := asyncio.create_task(self._drop_old_pages(file)))
+            task.add_done_callback(self._dropping.discard)
+
+    async def _drop_old_pages(self, file: File) -> None:
+        """The kernel first writes those that mappings have changed, which is refused."""
+        with contextlib.suppress(OSError):
+            await self._mount.pages.kernel.drop_pages(file.number)
+        file.has_old_pages = False
+
+    async def _usable(self, number: int) -> Handle:
+        await self._mount.session.ensure()
+        (handle := self._handles[number]).check()
+        return handle
 
     async def write_mapped_pages(self) -> None:
         """Runs until it is cancelled."""
@@ -124,7 +151,7 @@ class FileOperations:
         handle = self._handles[number]
         if handle.is_direct:  # the kernel does not ask whether the file has changed
             await self._mount.stat(handle.file.number)
-        await self._mount.session.ensure()
+        await self._usable(number)
         data = await handle.file.reader.read(offset, length)
         self.counters.read_bytes += len(data)
         request.reply_data(data)
@@ -158,10 +185,11 @@ class FileOperations:
         handle = self._handles[number]
         self._mount.writes.end_append(handle.file.number, request.pid)
         try:
-            await self._mount.locks.close(handle, owner)
+            with contextlib.suppress(EndedError):  # so have the locks
+                await self._mount.locks.close(handle, owner)
             await self._mount.writes.close(handle)
         except asyncio.CancelledError:
-            handle.file.writer.is_interrupted = bool(handle.file.writer.held)
+            handle.file.writer.interrupt()
             raise
 
     async def fsync(self, request: Request, number: int) -> None:
@@ -184,7 +212,7 @@ class FileOperations:
         self, request: Request, handle: int, mode: int, offset: int, length: int
     ) -> None:
         """Slices are never overwritten, so no space can be set aside for later writes."""
-        file, end = self._handles[handle].file, offset + length
+        file, end = (await self._usable(handle)).file, offset + length
         if mode & ~(_KEEP_SIZE | _PUNCH_HOLE | _ZERO_RANGE):
             raise OSError(errno.EOPNOTSUPP, "the mode is not supported")
         if not mode & _PUNCH_HOLE:
@@ -200,7 +228,7 @@ class FileOperations:
     async def lseek(self, request: Request, handle: int, offset: int, whence: int) -> None:
         if offset < 0:
             raise OSError(errno.ENXIO, "the offset is negative")
-        file = self._handles[handle].file
+        file = (await self._usable(handle)).file
         request.reply_offset(await self._mount.seek(file, offset, hole=whence == os.SEEK_HOLE))
 
     # Locks

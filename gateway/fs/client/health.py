@@ -16,7 +16,7 @@ FULL_S = 5
 def describe(storage: Storage, *, is_full: bool) -> pb.MountHealth:
     """Has durations instead of times, because the clocks of machines can differ. `is_full`:
     the write queue takes no more data."""
-    health = pb.MountHealth()
+    health = pb.MountHealth(lacks_space=storage.lacks_space)
     if (problem := storage.problem) is not None:
         health.problem.cause = _text(problem.cause) or "unknown error"
         health.problem.hint = _text(problem.hint)

@@ -35,9 +35,10 @@ class Housekeeping:
         """Returns when the mount cannot write."""
         deleting = compacting = None
         async with asyncio.TaskGroup() as group:
-            while not (self._session.read_only or self._session.is_lost):
+            while not self._session.read_only:
                 await asyncio.sleep(POLL_S)
                 try:
+                    await self._session.report_losses()
                     await self._session.return_abandoned()
                     work = await self._work()
                 except OSError as error:

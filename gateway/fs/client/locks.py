@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from gateway.fs.client.files import Files, Handle
-from gateway.fs.client.session import now_s
+from gateway.fs.client.session import EndedError, now_s
 from gateway.proto import fs_pb2 as pb
 
 END = 1 << 63
@@ -23,6 +23,8 @@ class _Owner:
     """One that may have locks on a file."""
 
     handle: Handle
+    granted: set[Handle] = field(default_factory=set)
+    """The handles through which it has set them."""
     is_exclusive: bool = False
     """It has an exclusive lock, under which it may write through a mapping."""
 
@@ -58,10 +60,15 @@ class Locks:
         while True:
             retry, asked_s = self._session.expect_retry(number), now_s()
             try:
+                await self._session.ensure()
                 async with locked.order:
+                    handle.check()
                     had_lock = (lock.flock, lock.owner) in locked.owners
                     inode = await self._change(handle, lock, wait=interrupted is not None)
                 break
+            except EndedError:  # so has the lock, if it was granted
+                handle.check()
+                continue
             except BlockingIOError:
                 if interrupted is None:
                     raise
@@ -74,6 +81,8 @@ class Locks:
             self._files.doubt(asked_s)
             self._files.learn(inode, asked_s)
             await self._pages.revalidate(handle.file)
+            await self._session.ensure()  # the mount may have been paused since the reply
+            handle.check()
 
     async def close(self, handle: Handle, owner: int) -> None:
         """Closing any descriptor of a file removes the process's fcntl locks."""
@@ -86,6 +95,13 @@ class Locks:
         if handle.file.number in self._locked:
             with contextlib.suppress(OSError):  # the session has ended, and its locks with it
                 await self._remove(handle, lambda _, owner: owner.handle is handle)
+
+    def end_session(self) -> None:
+        for locked in self._locked.values():
+            for owner in locked.owners.values():
+                for handle in owner.granted:
+                    handle.is_lost = True
+            locked.owners.clear()
 
     def tidy(self) -> None:
         """Forgets the files that are closed."""
@@ -116,15 +132,17 @@ class Locks:
             if known.is_exclusive and may_be_mapped:  # the kernel writes pages before it drops them
                 await self._pages.kernel.drop_pages(file.number)
             await file.writer.flush()
+            handle.check()
         owner = owners.setdefault(key, _Owner(handle))
         locking = pb.Locking(inode=file.number, lock=lock, wait=wait)
         try:
             response = await self._session.change(pb.Request(set_lock=locking))
         except OSError:
             if known is None:
-                del owners[key]
+                owners.pop(key, None)
             raise
         owner.handle = handle
+        owner.granted.add(handle)
         owner.is_exclusive = response.lock.kind == pb.Lock.EXCLUSIVE
         if not response.lock.kind:
             del owners[key]

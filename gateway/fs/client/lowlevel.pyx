@@ -337,7 +337,7 @@ cdef void on_lookup(fuse_req_t r, fuse_ino_t parent, const char *name) noexcept:
     add(r, "lookup", (parent, name))
 
 cdef void on_getattr(fuse_req_t r, fuse_ino_t node, fuse_file_info *f) noexcept:
-    add(r, "getattr", (node,))
+    add(r, "getattr", (node, f.fh if f else 0))
 
 cdef void on_setattr(fuse_req_t r, fuse_ino_t node, stat *s, int asked, fuse_file_info *f) noexcept:
     given = (
@@ -348,7 +348,8 @@ cdef void on_setattr(fuse_req_t r, fuse_ino_t node, stat *s, int asked, fuse_fil
         (FUSE_SET_ATTR_ATIME, "atime_ns", get_time(&s.st_atim)),
         (FUSE_SET_ATTR_MTIME, "mtime_ns", get_time(&s.st_mtim)),
     )
-    add(r, "setattr", (node, {name: value for flag, name, value in given if asked & flag}))
+    values = {name: value for flag, name, value in given if asked & flag}
+    add(r, "setattr", (node, values, f.fh if f else 0))
 
 cdef void on_readlink(fuse_req_t r, fuse_ino_t node) noexcept:
     add(r, "readlink", (node,))

@@ -137,7 +137,7 @@ class Mount:
                 self.locks.tidy()
 
     async def _watch(self, group: asyncio.TaskGroup) -> None:
-        while not self.session.is_lost:
+        while True:
             try:
                 for notice in (await self.call(watch=pb.Empty())).notices:
                     group.create_task(self._answer(notice))

@@ -37,12 +37,13 @@ class Mover:
         """Until their outcomes are reported."""
         self._full = asyncio.Lock()
         self._is_full = False
+        session.on_end.append(self._cancel)
 
     async def run(self) -> None:
-        """Runs until it is cancelled, or the lease is lost."""
+        """Runs until it is cancelled."""
         problem = ""
         try:
-            while not (self._session.read_only or self._session.is_lost):
+            while not self._session.read_only:
                 try:
                     await self._exchange()
                     problem = ""
@@ -51,8 +52,11 @@ class Mover:
                         log.warning("cannot move staged data: %s", problem)
                     await asyncio.sleep(IDLE_S)
         finally:
-            for task in self._uploads:
-                task.cancel()
+            self._cancel()
+
+    def _cancel(self) -> None:
+        while self._uploads:
+            self._uploads.popitem()[0].cancel()
 
     async def finish(self) -> None:
         """Staged data is safe, so an unmount does not wait long, and not through an outage."""
@@ -93,7 +97,7 @@ class Mover:
         request.busy.extend(one.slice.address for one in self._uploads.values())
         response = await self._session.call(pb.Request(move_staged=request))
         for task in reported:
-            del self._uploads[task]
+            self._uploads.pop(task, None)
         small = [one.slice for one in response.staged if one.slice.length <= SMALL]
         reading = asyncio.create_task(self._read_together(small))
         for one in response.staged:

@@ -66,10 +66,11 @@ async def run(
         )
         _start(stack, renewing, "the renewal of the lease")
         lazy = bool(system.stage_id) and system.data.startswith("s3://")  # it works in an outage
-        slices = await asyncio.to_thread(
+        open_data = partial(
             Slices.open, cluster, system, timeout_s=math.inf, read_only=options.read_only, lazy=lazy
         )
-        storage = Storage(Remote(slices.backend), session)
+        slices = await asyncio.to_thread(open_data)
+        storage = Storage(Remote(slices.backend, lambda: open_data().backend), session)
         storage.staging = staging if system.data else None
         stack.push_async_callback(_close, storage)
         if system.data and options.cache_bytes:
@@ -84,6 +85,7 @@ async def run(
             _start(stack, mover.run(), "the upload of staged data")
             stack.push_async_callback(mover.finish)
         _renew_certificate(stack, cluster)
+        stack.push_async_callback(_report_losses, session)
         stack.push_async_callback(_finish, mount, options.path)
         operations = Operations(mount)
         await _serve_metrics(stack, options, mount, operations)
@@ -200,6 +202,11 @@ async def _finish(mount: Mount, path: Path) -> None:
                 f"{lost} bytes that were written to {path} could not be stored",
                 hint="the log above has the cause; files that were closed or synced are complete",
             )
+
+
+async def _report_losses(session: MountSession) -> None:
+    with contextlib.suppress(TimeoutError):
+        await asyncio.wait_for(session.report_losses(), CLOSE_S)
 
 
 async def _close(storage: Storage) -> None:

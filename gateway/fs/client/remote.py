@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
-from gateway.errors import CopygateError, NoSpaceError
+from gateway.errors import CopygateError, FencedError, NoSpaceError, NotFoundError
 from gateway.fs.data import retries
 from gateway.fs.data.backend import Backend, Bytes, Check, DamagedError
 from gateway.fs.data.retries import Kind, Retries
@@ -51,21 +51,35 @@ class _Threaded:
 
     doubts_writes = False
 
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: Backend, reopen: Callable[[], Backend] | None) -> None:
         self._backend = backend
+        self._reopen = reopen
+        self._reopening = asyncio.Lock()
         self._run = Threads().run
 
+    async def _use(self, work: Callable[[Backend], _T]) -> _T:
+        """A handle that has lost its volume fails for good, so the next attempt gets a new one."""
+        backend = self._backend
+        try:
+            return await self._run(work, backend)
+        except (FencedError, NotFoundError):
+            async with self._reopening:
+                if self._reopen is not None and backend is self._backend:
+                    self._backend = await self._run(self._reopen)
+                    await self._run(backend.close)
+            raise
+
     async def write(self, address: int, data: Bytes) -> None:
-        await self._run(self._backend.write, address, data)
+        await self._use(lambda backend: backend.write(address, data))
 
     async def read(self, address: int, start: int, end: int, is_right: Check | None) -> Bytes:
-        return await self._run(self._backend.read, address, start, end, is_right)
+        return await self._use(lambda backend: backend.read(address, start, end, is_right))
 
     async def delete(self, slices: Sequence[Span]) -> None:
-        await self._run(self._backend.delete, slices)
+        await self._use(lambda backend: backend.delete(slices))
 
     async def stored(self, span: Span) -> list[Span]:
-        return await self._run(lambda: [*self._backend.stored(span)])
+        return await self._use(lambda backend: [*backend.stored(span)])
 
     async def free_bytes(self) -> int | None:
         return await self._run(self._backend.free_bytes)
@@ -91,9 +105,9 @@ class Remote:
     They raise only DamagedError, TakenError and OSError(ENOSPC).
     """
 
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: Backend, reopen: Callable[[], Backend] | None = None) -> None:
         objects: Objects | None = getattr(backend, "objects", None)
-        self._place = objects or _Threaded(backend)
+        self._place = objects or _Threaded(backend, reopen)
         self._retries = Retries(can_cancel=objects is not None and objects.become_asynchronous())
         self._problems: dict[Kind, Problem] = {}
         self._failing: dict[Kind, set[object]] = {kind: set() for kind in Kind}

@@ -21,7 +21,7 @@ RETRY_S = 0.3
 WARN_S = 30.0
 DELETE_S = 10.0
 """A write does not wait longer for deletions before it tries again."""
-REPORT_S = 300.0
+REPORT_S, SHORT_S = 300.0, 30.0
 _FULL, _HINT = "it is full, and writes fail", "add space to the data store, or delete files"
 
 
@@ -44,6 +44,11 @@ class Room:
     def problem(self) -> Problem | None:
         """Set from a write that has failed until one succeeds, or for REPORT_S."""
         return self._problem if time.monotonic() < self._refused_s + REPORT_S else None
+
+    @property
+    def is_short(self) -> bool:
+        """Whether writes are likely to fail. One that has succeeded may just have been small."""
+        return self.problem is not None or time.monotonic() < self._refused_s + SHORT_S
 
     async def insist(self, write: Callable[[], Awaitable[None]], length: int) -> None:
         """Repeats a write after ENOSPC for as long as trash or garbage can make room."""

@@ -21,6 +21,13 @@ class Sealed:
     upload: Upload
     after: int | None = None
     """If it is late data, the data version that it follows."""
+    is_awaited: bool = False
+    """It is late, but its program runs. It prevails where the order of the changes is unknown."""
+
+    @property
+    def merged(self) -> bool | None:
+        """Selects the changes that hide it, for the functions of `late`."""
+        return False if self.is_awaited else None
 
     @property
     def start(self) -> int:
@@ -34,7 +41,7 @@ class Sealed:
         chunk, hidden = pb.Chunk(), []
         if self.after is not None and self.after < maps.inode.data_version:
             committed = await maps.get(self.index)
-            hidden = late.changed(maps.inode, committed, self.after)
+            hidden = late.changed(maps.inode, committed, self.after, merged=self.merged)
         layout.overlay(chunk, pb.Slice(pieces=self.upload.pieces), hidden)
         if not (pieces := [piece for _, piece in layout.locate(chunk, start, end)]):
             return []

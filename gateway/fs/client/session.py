@@ -12,7 +12,13 @@ import time
 import weakref
 from collections.abc import Callable, Iterator
 
-from gateway.errors import AccessError, CopygateError, FencedError, UnsupportedError
+from gateway.errors import (
+    AccessError,
+    CopygateError,
+    FencedError,
+    UnavailableError,
+    UnsupportedError,
+)
 from gateway.fs import layout
 from gateway.fs.link import PATIENCE_S, Link, error_of
 from gateway.proto import fs_pb2 as pb
@@ -41,18 +47,35 @@ def _too_old() -> UnsupportedError:
     )
 
 
+class EndedError(OSError):
+    """The session has ended during a change, which may have been made before that."""
+
+    def __init__(self) -> None:
+        super().__init__(errno.EIO, "the mount has lost its lease")
+
+
 class MountSession:
-    """While its lease has run out, calls wait until the service renews it or refuses. After a
-    refusal they raise EIO."""
+    """While its lease has run out, calls wait until the service renews it. If the service has ended
+    the session, they wait for a new one, and raise EIO while that is refused."""
 
     def __init__(self, link: Link, *, read_only: bool) -> None:
         self.read_only = read_only
         self.is_lost = False
+        """The service refuses a new session."""
+        self.on_end: list[Callable[[], None]] = []
+        """They give up what depends on the session, before the next one begins."""
+        self.room: int | None = 0
+        """So many bytes of writes may be uncommitted. None: the service is too old to tell."""
+        self.losses: dict[int, pb.Loss] = {}
+        """By inode. They go along with changes, until one has succeeded."""
         self.on_reply: Callable[[pb.Request, pb.Response], None] = lambda *_: None
         self._link = link
         self.on_address: Callable[[str, str], None] = lambda *_: None
         """Gets the endpoint and the region of the data with each renewal."""
         self._id = 1 + secrets.randbits(63)
+        self._ended = 0
+        """The ID of the former session, until the next one is open."""
+        self._client = self._uuid = ""
         self._lease_s = self._until_s = 0.0
         self._renewed = asyncio.Event()
         self._slots: asyncio.LifoQueue[tuple[int, int]] = asyncio.LifoQueue()
@@ -70,35 +93,67 @@ class MountSession:
 
     async def open(self, client: str) -> pb.Description:
         """`client` describes the mount for people. Raises CopygateError."""
-        session, began_s = (
-            pb.Session(id=self._id, client=client, read_only=self.read_only),
-            now_s(),
-        )
+        self._client = client
         try:
-            response = await self._link.call(
-                pb.Request(open_session=session), patience_s=PATIENCE_S
-            )
+            return await self._open(PATIENCE_S)
         except OSError as error:
             raise error_of(error) from error
+
+    async def _open(self, patience_s: float) -> pb.Description:
+        """The session's ID in the request makes an outdated copy of the service refuse it."""
+        began_s = now_s()
+        session = pb.Session(id=self._id, client=self._client, read_only=self.read_only)
+        request = pb.Request(session=self._id, open_session=session)
+        response = await self._link.call(request, patience_s=patience_s)
+        uuid = response.descriptions[0].file_system.uuid
         if response.protocol < layout.PROTOCOL:
-            await self.close()
+            await self._close(self._id)
             raise _too_old()
-        self.on_reply(pb.Request(), response)
+        if self._uuid not in ("", uuid):
+            await self._close(self._id)
+            raise OSError(errno.ENOENT, "another file system has its name now")
+        self.on_reply(request, response)
+        self._uuid, self._ended, self.is_lost = uuid, 0, False
         self._lease_s = response.lease_ms / 1000
         self._until_s = began_s + TRUSTED * self._lease_s
         return response.descriptions[0]
 
+    async def _reopen(self) -> bool:
+        """Returns False if the file system that this mount has cached no longer exists."""
+        problem = ""
+        while True:
+            await self._close(self._ended)
+            try:
+                await self._open(0)
+            except (FencedError, FileNotFoundError) as error:
+                log.error("%s; all requests fail until the file system is mounted again", error)
+                self._refuse()
+                return False
+            except UnavailableError:
+                await asyncio.sleep(RETRY_S)
+            except (CopygateError, OSError) as error:
+                if problem != (problem := str(error)):
+                    log.error("requests fail while the service refuses a new session: %s", error)
+                self._refuse()
+                await asyncio.sleep(RENEW_TRY_S)
+            else:
+                log.warning("the mount has a new session, and works again")
+                return True
+
     async def close(self) -> None:
         """Otherwise the service waits for the lease before it purges deleted files."""
-        request = pb.Request(session=self._id, close_session=pb.Empty())
-        with contextlib.suppress(CopygateError, OSError):
-            await self._link.call(request, patience_s=RENEW_TRY_S, try_s=RENEW_TRY_S)
+        await self._close(self._id)
         await self._link.close()
 
+    async def _close(self, number: int) -> None:
+        request = pb.Request(session=number, close_session=pb.Empty())
+        with contextlib.suppress(CopygateError, OSError):
+            await self._link.call(request, patience_s=RENEW_TRY_S, try_s=RENEW_TRY_S)
+
     async def keep(self, report: Callable[[], pb.Renew]) -> None:
-        """Renews the lease until it is lost."""
+        """Renews the lease, and replaces a session that has ended."""
         known_round, problem = 0, ""
-        while not self.is_lost:
+        while not self._ended or await self._reopen():
             began_s, renewal = now_s(), report()
             renewal.round = known_round
             request = pb.Request(session=self._id, renew=renewal)
@@ -107,18 +162,20 @@ class MountSession:
                 if response.protocol < layout.PROTOCOL:
                     raise _too_old()
             except (FencedError, AccessError, UnsupportedError) as error:
-                self._lose(error)
+                self._end(request.session, error)
             except (CopygateError, OSError) as error:
                 if not problem:
                     log.warning("requests wait: %s", error)
                 problem = str(error)
                 await asyncio.sleep(0.2)
             else:
+                if self._ended:
+                    continue
                 if problem:
                     log.info("the file metadata service responds again")
                 known_round, problem = response.round, ""
-                self.on_reply(request, response)
-                self._until_s = 0 if self.is_lost else began_s + TRUSTED * self._lease_s
+                self._learn(request, response)
+                self._until_s = began_s + TRUSTED * self._lease_s
                 self._wake()
                 if response.HasField("address"):
                     self.on_address(response.address.endpoint, response.address.region)
@@ -132,29 +189,59 @@ class MountSession:
             await self._renewed.wait()
 
     async def call(self, request: pb.Request) -> pb.Response:
-        """Raises only OSError."""
-        await self.ensure()
-        request.session = self._id
+        """For a request that can be repeated, also in another session. Raises only OSError."""
+        while True:
+            await self.ensure()
+            with contextlib.suppress(EndedError):
+                return await self._send(request, self._id)
+
+    async def change(self, request: pb.Request) -> pb.Response:
+        """For a request that must not be applied twice, or in a later session than the present one:
+        the caller may rely on a lock. Raises only OSError."""
+        if self.read_only and not request.HasField("set_lock"):
+            raise OSError(errno.EROFS, "the mount is read-only")
+        number = self._ended or self._id
+        slot, last = await self._slots.get()
+        try:
+            await self.ensure()
+            request.slot, request.sequence, request.now_ns = slot, last + 1, time.time_ns()
+            if self.losses:
+                request.losses.extend(self.losses.values())
+            response = await self._send(request, number)
+        finally:
+            self._slots.put_nowait((slot, last + 1))
+        for loss in request.losses:
+            if self.losses.get(loss.inode) == loss:
+                del self.losses[loss.inode]
+        return response
+
+    async def report_losses(self) -> None:
+        if self.losses:
+            with contextlib.suppress(OSError):  # they stay for the next change
+                await self.change(pb.Request(reserve=pb.Reserve()))
+
+    async def _send(self, request: pb.Request, number: int) -> pb.Response:
+        if number != self._id:
+            raise EndedError
+        request.session = number
         try:
             response = await self._link.call(request)
         except (FencedError, AccessError) as error:
-            self._lose(error)
-            raise OSError(errno.EIO, str(error)) from error
+            self._end(number, error)
+            raise EndedError from error
         except CopygateError as error:
             raise OSError(errno.EIO, str(error)) from error
-        self.on_reply(request, response)
+        if number != self._id:
+            raise EndedError
+        self._learn(request, response)
         return response
 
-    async def change(self, request: pb.Request) -> pb.Response:
-        """As `call`, for a request that must not be applied twice."""
-        if self.read_only and not request.HasField("set_lock"):
-            raise OSError(errno.EROFS, "the mount is read-only")
-        slot, last = await self._slots.get()
-        try:
-            request.slot, request.sequence, request.now_ns = slot, last + 1, time.time_ns()
-            return await self.call(request)
-        finally:
-            self._slots.put_nowait((slot, last + 1))
+    def _learn(self, request: pb.Request, response: pb.Response) -> None:
+        if response.HasField("room"):
+            self.room = response.room
+        elif request.HasField("renew"):
+            self.room = None
+        self.on_reply(request, response)
 
     def expect_retry(self, number: int) -> asyncio.Event:
         """Is set by the next notice RETRY for an inode. Call it before the attempt."""
@@ -213,10 +300,16 @@ class MountSession:
             await self.change(pb.Request(reserve=pb.Reserve(abandon=ranges)))
             del self._abandoned[: len(some)]
 
-    def _lose(self, error: CopygateError) -> None:
-        if not self.is_lost:
-            log.error("%s; all requests fail until the file system is mounted again", error)
-        self.is_lost, self._until_s = True, 0
+    def _end(self, number: int, error: CopygateError) -> None:
+        if number == self._id:
+            log.error("%s; its locks and unwritten data are lost", error.message)
+            self._ended, self._id, self._until_s = number, 1 + secrets.randbits(63), 0
+            self._inodes, self._addresses = iter(()), pb.Range()
+            for give_up in self.on_end:
+                give_up()
+
+    def _refuse(self) -> None:
+        self.is_lost = True
         self._wake()
 
     def _wake(self) -> None:

@@ -8,6 +8,7 @@ import logging
 import math
 import time
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any
 
 from gateway.base.session import Session
@@ -40,6 +41,7 @@ class Staging:
         self._cluster = cluster
         self._session = session
         self._remote: Remote | None = None
+        self._stage_id = 0
         self._opening: asyncio.Task[Remote] | None = None
         self._closed: Problem | None = None
         self._uncommitted: dict[int, int] = {}
@@ -101,6 +103,11 @@ class Staging:
             await self._remote.close()
 
     def _learn(self, request: pb.Request, response: pb.Response) -> None:
+        if request.HasField("open_session"):  # the stage may have been replaced since the last one
+            self.state.Clear()
+            if self._remote and response.descriptions[0].file_system.stage_id != self._stage_id:
+                self._start(self._remote.close())
+                self._remote = None
         if response.HasField("stage"):
             self.state.CopyFrom(response.stage)
             for chunk in (*request.commit.chunks, request.compact.chunk):
@@ -140,7 +147,8 @@ class Staging:
     async def _open(self) -> Remote:
         """The volume of a stage does not change while the file system has a session."""
         described = await self._session.call(pb.Request(describe=pb.Empty()))
-        stage = stage_of(described.descriptions[0].file_system)
+        system = described.descriptions[0].file_system
+        stage, self._stage_id = stage_of(system), system.stage_id
         while True:
             try:
                 backend = await asyncio.to_thread(self._backend, stage)
@@ -153,7 +161,7 @@ class Staging:
                     raise DamagedError(cause) from error
                 await asyncio.sleep(RETRY_S)
             else:
-                self._remote, self._closed = Remote(backend), None
+                self._remote, self._closed = Remote(backend, partial(self._backend, stage)), None
                 self._start(self._remote.watch())
                 return self._remote
 

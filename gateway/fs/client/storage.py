@@ -89,6 +89,10 @@ class Storage:
         return self.remote.problem or self.staging.problem or self._room.problem
 
     @property
+    def lacks_space(self) -> bool:
+        return self._room.is_short
+
+    @property
     def queued_bytes(self) -> int:
         """The written data that waits for the store, in memory or on the local disk."""
         return self.backlog.bytes

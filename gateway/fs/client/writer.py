@@ -20,7 +20,7 @@ from gateway.fs.client.chunks import ChunkMaps
 from gateway.fs.client.compaction import Compactor
 from gateway.fs.client.pages import Pages
 from gateway.fs.client.sealed import Sealed
-from gateway.fs.client.session import MountSession
+from gateway.fs.client.session import EndedError, MountSession
 from gateway.fs.client.storage import Storage
 from gateway.fs.client.uploads import FILE_MAX, Upload, Uploads
 from gateway.fs.data.backend import Bytes, DamagedError
@@ -53,6 +53,11 @@ class Shared:
     relieved: asyncio.Event = field(default_factory=asyncio.Event)
     """Is set and cleared when a writer frees memory or commits."""
 
+    def fits(self, length: int) -> bool:
+        """Whether the mount may hold so many more bytes."""
+        room = 0 if self.storage.lacks_space else self.session.room
+        return room is None or self.held + length <= room
+
 
 @dataclass(eq=False)
 class Outcome:
@@ -61,6 +66,8 @@ class Outcome:
     error: OSError | None = None
     has_failed_write: bool = False
     """A write has reported the error."""
+    is_lost: bool = False
+    """Its data or its locks have ended with the session, so it fails for good."""
 
 
 class Writer:
@@ -72,7 +79,7 @@ class Writer:
         self._maps = maps
         self._open: dict[int, Buffer] = {}
         self._sealed: deque[Sealed] = deque()
-        self._serial = self._learned = 0
+        self._serial, self._learned = 0, (0, 0)
         self._committing: asyncio.Task[None] | None = None
         self._progress = asyncio.Event()
         self._changing = asyncio.Lock()
@@ -90,6 +97,10 @@ class Writer:
         self.has_bypassed_pages = False
         """Its data includes a write that the kernel does not have in its pages."""
         self._lacks_turn = False
+        self.is_tentative = False
+        """Its data is that of one write, which waits for the commit."""
+        self.at = pb.Name(parent=layout.ROOT)
+        """The name of the file, if that is known."""
         self.is_interrupted = False
         """A program has ended without waiting for the data."""
         self.has_shrunk = False
@@ -178,10 +189,17 @@ class Writer:
         self._lacks_turn = True
         return True
 
+    def interrupt(self) -> None:
+        """A program has ended while it waited. Others may keep its descriptor open."""
+        self.is_interrupted = bool(self.held)
+        for sealed in self._sealed:
+            sealed.is_awaited = False
+
     def abandon(self) -> None:
         """Nobody waits for the data, which makes it late data. Appends overwrite nothing."""
         self.seal_all()
         for sealed in () if self.is_appending else self._sealed:
+            sealed.is_awaited = False
             if sealed.after is None:
                 sealed.after = self._maps.inode.data_version
 
@@ -191,7 +209,9 @@ class Writer:
             return
         ends = [index * CHUNK + buffer.spans()[-1][1] for index, buffer in self._open.items()]
         for one in self._sealed:
-            limit = one.end if one.after is None else late.limit(self._maps.inode, one.after)
+            limit = one.end
+            if one.after is not None:
+                limit = late.limit(self._maps.inode, one.after, merged=one.merged)
             ends.append(min(one.end, limit))
         if max(self._maps.inode.size, *ends) < self.end:
             self.end = max(ends)
@@ -207,11 +227,27 @@ class Writer:
         self._report(error, self.held)
         self._drop()
 
+    def end_session(self) -> None:
+        """Other mounts may have had the file's locks since, so the data cannot be committed."""
+        self.attributes.clear()
+        if self.held:
+            for outcome in self.outcomes:
+                outcome.is_lost = True
+            self.fail(EndedError())
+
+    def note_loss(self, error: OSError) -> None:
+        """Has the service mark the file, because the program may never see the error."""
+        inode = self._maps.inode
+        log.error("dropping unwritten data of inode %d: %s", inode.id, error.strerror)
+        loss = pb.Loss(inode=inode.id, at=self.at, data_version=inode.data_version)
+        self._shared.session.losses[inode.id] = loss
+
     def _report(self, error: OSError, lost: int) -> None:
-        log.error("dropping unwritten data of inode %d: %s", self._maps.inode.id, error.strerror)
         for outcome in self.outcomes:
             outcome.error, outcome.has_failed_write = error, False
-        self._shared.dropped += lost
+        if not self.is_tentative:
+            self.note_loss(error)
+            self._shared.dropped += lost
 
     async def _truncate(self, request: pb.SetAttributes, serial: int) -> pb.Inode:
         async with self._changing:
@@ -281,18 +317,18 @@ class Writer:
     async def _commit_all(self) -> None:
         try:
             while self._sealed:
+                first = self._sealed[0]
                 try:
-                    await self._commit_next()
+                    await self._commit_next(first)
                 except OSError as error:
-                    await self._fail(error)
+                    await self._fail(first, error)
                 except Exception as error:
                     log.exception("cannot write inode %d", self._maps.inode.id)
-                    await self._fail(OSError(errno.EIO, str(error)))
+                    await self._fail(first, OSError(errno.EIO, str(error)))
         finally:
             self._committing = None
 
-    async def _commit_next(self) -> None:
-        first = self._sealed[0]
+    async def _commit_next(self, first: Sealed) -> None:
         while not first.upload.task.done():
             if not (await asyncio.wait([first.upload.task], timeout=SLOW_S))[0]:
                 await self._learn_version()
@@ -311,13 +347,16 @@ class Writer:
             await self._compactor.follow(response.inodes[0], chunk)
 
     async def _learn_version(self) -> None:
-        """Data that waits may become late. It must then follow the changes that preceded it."""
-        if self._learned != self._serial and not self.is_appending:
-            self._learned, wanted = self._serial, pb.OfInode(inode=self._maps.inode.id)
+        """Data that waits becomes late. It follows the changes that preceded it."""
+        state = self._serial, len(self._open)
+        if self._learned != state and not self.is_appending:
+            self._learned, wanted = state, pb.OfInode(inode=self._maps.inode.id)
+            waiting, session = list(self._sealed), self._shared.session
             with contextlib.suppress(OSError):
-                self._maps.learn(
-                    (await self._shared.session.call(pb.Request(get=wanted))).inodes[0]
-                )
+                self._maps.learn((await session.call(pb.Request(get=wanted))).inodes[0])
+                for sealed in waiting if session.room is not None else ():
+                    if sealed.after is None:
+                        sealed.after, sealed.is_awaited = self._maps.inode.data_version, True
 
     def _is_first(self, sealed: Sealed) -> bool:
         return bool(self._sealed) and self._sealed[0] is sealed
@@ -332,12 +371,14 @@ class Writer:
             append=self.is_appending,
             attributes=self._deferred(),
             before_version=0 if first.after is None else first.after + 1,
+            is_awaited=first.is_awaited,
+            is_accepted=not self.is_tentative,
         )
         end = first.start
         for sealed in islice(self._sealed, COMMIT_MAX):
             # The service checks only where the first append begins.
             is_in_place = not self.is_appending or sealed.start == end
-            is_in_place &= sealed.after == first.after
+            is_in_place &= (sealed.after, sealed.is_awaited) == (first.after, first.is_awaited)
             if not is_in_place or not isinstance(part := sealed.upload.result, pb.Slice):
                 break
             request.chunks.add(index=sealed.index, slices=[part])
@@ -360,7 +401,8 @@ class Writer:
             self.follow_truncations()
             chunks = {chunk.index: chunk for chunk in response.chunks}
             parts = ((chunks[given.index], given.slices[0]) for given in request.chunks)
-            if lost := sum(late.doubted(inode, chunk, part, after) for chunk, part in parts):
+            doubted = (late.doubted(inode, chunk, part, after) for chunk, part in parts)
+            if not request.is_awaited and (lost := sum(doubted)):
                 self._report(OSError(errno.EIO, OVERTAKEN), lost)
             return
         for sealed in self._sealed:  # data that has become late meanwhile follows this commit
@@ -416,14 +458,14 @@ class Writer:
         self.has_long_append |= bool(later)
         self._spoil()
 
-    async def _fail(self, error: OSError) -> None:
+    async def _fail(self, first: Sealed, error: OSError) -> None:
         async with self._changing:
             if (attributes := self._deferred()) is not None:
                 with contextlib.suppress(OSError):
                     request = pb.Request(set_attributes=attributes)
                     self._maps.learn((await self._shared.session.change(request)).inodes[0])
                 self.attributes.clear()
-            if self.held:
+            if self._is_first(first):  # otherwise the data is newer than the error
                 self.fail(error)
 
     def _drop(self) -> None:

@@ -59,6 +59,10 @@ class Writes:
         handle.file.unapplied = None  # the kernel's lock of the file has passed to this request
         try:
             await self._write(handle, offset, data, flags, pid)
+        except OSError:  # the kernel has already copied the data into its pages
+            self._shared.pages.spoil(handle.file.inode)
+            self._shared.pages.kernel.drop_attributes(handle.file.number)
+            raise
         finally:
             handle.file.writing -= 1
             handle.file.replied_s = time.monotonic()
@@ -66,7 +70,7 @@ class Writes:
     async def _write(self, handle: Handle, offset: int, data: bytes, flags: int, pid: int) -> None:
         file, writer, is_append = handle.file, handle.file.writer, bool(flags & os.O_APPEND)
         async with file.order:
-            await self._admit(file, is_append=is_append)
+            fits = await self._admit(handle, len(data), is_append=is_append)
             _report(handle)
             position = (writer.end or file.maps.inode.size) if is_append else offset
             if position + len(data) > FILE_MAX:
@@ -83,8 +87,10 @@ class Writes:
                 self._unfinished[file.number] = _Unfinished(pid, length)
             writer.has_long_append |= begun is not None
             extends = is_append or writer.end > file.inode.size
-            if extends and handle.is_direct and file.cached_readers:
-                await self._confirm(handle)
+            if not fits:
+                await self._write_through(handle)
+            elif extends and handle.is_direct and file.cached_readers:
+                await self._confirm(file, handle)
         # The reply extends the kernel's file, which would show the zeros in a cached last page.
         if handle.is_direct and file.readers:
             with contextlib.suppress(asyncio.CancelledError):  # after EINTR it would be repeated
@@ -95,12 +101,23 @@ class Writes:
 
     async def write_back(self, handle: Handle, offset: int, data: bytes) -> None:
         """Takes pages of a mapping. It must not wait for pages to be dropped."""
-        async with handle.file.order:
-            await self._admit(handle.file, is_append=False)
-            handle.file.writer.write(offset, data, handle)
+        file = handle.file
+        try:
+            async with file.order:
+                fits = await self._admit(handle, len(data), is_append=False)
+                handle.is_lost |= file.has_old_pages
+                handle.check()
+                file.writer.write(offset, data, handle)
+                if not fits:
+                    await self._write_through(handle)
+        except OSError as error:
+            file.writer.note_loss(error)
+            raise
 
-    async def _admit(self, file: File, *, is_append: bool) -> None:
-        """Waits for memory, and for the turn to append."""
+    async def _admit(self, handle: Handle, length: int, *, is_append: bool) -> bool:
+        """Waits for memory, and for the turn to append. Returns whether the write may be buffered.
+        If not, the file has no other uncommitted data."""
+        file = handle.file
         await self._shared.session.ensure()
         while not self._has_room(file.writer):
             writers = (one.writer for one in self._files.open.values())
@@ -108,11 +125,14 @@ class Writes:
             if file.writer.memory >= SHARE:
                 file.writer.relieve()
             await self._shared.relieved.wait()
-        if file.writer.is_appending != is_append:
+        length += 0 if file.inode.nlink else file.inode.used  # the room omits deleted files
+        if file.writer.is_appending != is_append or not self._shared.fits(length):
             await file.writer.flush()
             file.writer.is_appending = is_append
         if is_append and not file.writer.held:
             await file.maps.take_turn()
+        handle.check()
+        return bool(file.writer.held) or self._shared.fits(length)
 
     @property
     def is_full(self) -> bool:
@@ -124,16 +144,27 @@ class Writes:
         limit = MEMORY_MAX + (RESERVE if writer.memory < SHARE else 0)
         return self._shared.memory <= limit and writer.slices < SLICES_MAX
 
-    async def _confirm(self, handle: Handle) -> None:
+    async def _write_through(self, handle: Handle) -> None:
+        """Lets the write itself fail for lack of space, because many programs ignore `close`."""
+        writer, trial = handle.file.writer, Outcome()
+        writer.outcomes, writer.is_tentative = {trial}, True
+        try:
+            await self._confirm(handle.file, trial)
+        finally:
+            writer.is_tentative = False
+        if writer.held:  # a signal has ended the wait
+            writer.outcomes.add(handle)
+
+    async def _confirm(self, file: File, outcome: Outcome) -> None:
         """Commits a write before the kernel extends the file. If it failed later, nothing could
         shorten the file again for certain, and readers would get zeros."""
-        handle.file.is_unconfirmed = True
+        file.is_unconfirmed = True
         try:
             with contextlib.suppress(asyncio.CancelledError):  # after EINTR it would be repeated
-                await handle.file.writer.flush()
+                await file.writer.flush()
         finally:
-            handle.file.is_unconfirmed = False
-        _report(handle)
+            file.is_unconfirmed = False
+        _report(outcome)
 
     def appending(self) -> list[int]:
         """The files whose turn this mount still needs."""
@@ -153,7 +184,9 @@ class Writes:
         ignores the result. The error therefore stays."""
         if handle in handle.file.writer.outcomes:
             await handle.file.writer.flush()
+        handle.check()
         if handle.error is not None:
+            await self._shared.session.report_losses()  # the rename may follow on another mount
             raise OSError(handle.error.errno, handle.error.strerror)
         if handle.access != os.O_RDONLY and self._shared.session.is_lost:
             raise OSError(errno.EIO, "the mount has lost its lease")
@@ -172,7 +205,12 @@ class Writes:
         await self._shared.session.ensure()
         if writer.held:
             writer.outcomes.add(others)
-            await writer.flush()
+            try:
+                await writer.flush()
+            except asyncio.CancelledError:
+                writer.interrupt()
+                raise
+        handle.check()
         error, handle.error = handle.error or others.error, None
         if error is not None:
             raise OSError(error.errno, error.strerror)

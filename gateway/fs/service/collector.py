@@ -18,6 +18,7 @@ from gateway.fs.service import expiry, places, reclaim, staging, systems
 from gateway.fs.service.dumps import Dumps
 from gateway.fs.service.etcd_quota import EtcdQuota
 from gateway.fs.service.relief import Relief
+from gateway.fs.service.room import Rooms
 from gateway.fs.service.sessions import Sessions
 from gateway.fs.service.tree import STEP_KEYS, Tree
 from gateway.fs.service.volume_claims import VolumeClaims
@@ -57,6 +58,7 @@ class Collector:
         self._cluster = cluster
         self._claims = claims
         self._relief = Relief(store, cluster, etcd)
+        self.rooms = Rooms(cluster)
         self._candidates: dict[str, tuple[int, list[int]]] = {}
         """By file system: a round, and inodes that were unlinked before it began."""
         self._positions: dict[str, int] = {}
@@ -67,6 +69,7 @@ class Collector:
     def tasks(self) -> list[Awaitable[None]]:
         duties = {"purge": self._purge, "truncate in": self._sweep, "trim": self._trim}
         duties["watch the space of"] = self._relief.of_place
+        duties["measure the space of"] = self._measure
         duties["watch the pool of the stage of"] = self._watch_stage
         duties["watch the volume of"] = self._claims.watch
         return [
@@ -200,6 +203,9 @@ class Collector:
             if space == Space.FS_TRIMS:
                 return None
             raise
+
+    async def _measure(self, system: pb.FileSystem) -> None:
+        await self.rooms.measure(system, is_mounted=bool(self._sessions.of(system.name)))
 
     async def _watch_stage(self, system: pb.FileSystem) -> None:
         if system.stage_bytes and (system.stage_short or self._sessions.of(system.name)):

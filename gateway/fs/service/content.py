@@ -7,6 +7,7 @@ import errno
 import stat
 from functools import partial
 
+from gateway.errors import NoSpaceError
 from gateway.fs import late, layout
 from gateway.fs.layout import CHUNK
 from gateway.fs.service import chunks, expiry, reservations
@@ -63,18 +64,24 @@ def commit(tree: Tree, request: pb.Commit) -> pb.Response:
     used_before = inode.used
     if len(request.chunks) > COMMIT_MAX:
         raise refusal(errno.EINVAL)
-    tree.require_space()
+    try:
+        tree.require_space()
+    except NoSpaceError:
+        if not request.is_accepted:
+            raise
+        tree.require_reserve()
     reservations.consume(tree, [_new_slice(tree, given) for given in request.chunks])
     is_overtaken = 0 < request.before_version <= inode.data_version
     inode.data_version += 1
     version = request.before_version - 1 if request.before_version else inode.data_version
+    merged = False if request.is_awaited else None
 
     def add(chunk: pb.Chunk, new: pb.Slice) -> list[layout.Span]:
         new.version, new.is_merged = version, False
         end = chunk.index * CHUNK + layout.end_of(new)
-        inode.size = max(inode.size, min(end, late.limit(inode, version)))
+        inode.size = max(inode.size, min(end, late.limit(inode, version, merged=merged)))
         return layout.overlay(
-            chunk, new, late.changed(inode, chunk, version) if is_overtaken else ()
+            chunk, new, late.changed(inode, chunk, version, merged=merged) if is_overtaken else ()
         )
 
     for given in request.chunks:
@@ -84,7 +91,7 @@ def commit(tree: Tree, request: pb.Commit) -> pb.Response:
     inode.ctime_ns = max(inode.ctime_ns, request.mtime_ns)
     tree.save(inode)
     if tree.system.capacity and inode.used > used_before:
-        _keep_capacity(tree, inode)
+        _keep_capacity(tree, inode, is_accepted=request.is_accepted)
     return pb.Response(inodes=[inode], chunks=changed.values())
 
 
@@ -127,6 +134,8 @@ def truncate(tree: Tree, inode: pb.Inode, size: int) -> None:
     """Sets the size. The caller saves the inode."""
     _resize(tree, inode, size)
     late.note_erasure(inode, size)
+    if not size:
+        inode.ClearField("incomplete")
 
 
 def grow(tree: Tree, inode: pb.Inode, size: int) -> None:
@@ -153,10 +162,10 @@ def _resize(tree: Tree, inode: pb.Inode, size: int) -> None:
         raise postponement("earlier truncations of the file are unfinished")
 
 
-def _keep_capacity(tree: Tree, grown: pb.Inode) -> None:
+def _keep_capacity(tree: Tree, grown: pb.Inode, *, is_accepted: bool) -> None:
     """The trash gives way. Other deleted files do not count, so that deleting helps immediately."""
     capacity, totals = tree.system.capacity, tree.totals
-    if totals.linked.used + (0 if grown.nlink else grown.used) > capacity:
+    if not is_accepted and totals.linked.used + (0 if grown.nlink else grown.used) > capacity:
         if not tree.is_empty(Space.FS_TRUNCATED):
             raise postponement("the file system is full until a truncation is finished")
         raise refusal(errno.ENOSPC, "the file system has reached its capacity")

@@ -13,6 +13,8 @@ from gateway.proto.daemons_pb2 import FileServiceHealth, FileSystemHealth
 
 SILENT_S = 10.0
 """A mount that works renews its lease within this time, also if it must find a new leader."""
+FULL_BYTES = 1 << 20
+"""The largest request of the kernel, which is refused if it does not fit as a whole."""
 TEXT_BYTES = 400
 LISTED_MAX = 5
 """A report has so many problems of a file system, and so many queues."""
@@ -47,6 +49,7 @@ def summary(descriptions: Iterable[pb.Description]) -> FileServiceHealth:
             short = found.file_systems[-1]
             del short.problems[LISTED_MAX if size < REPORT_BYTES else 0 :]
             del short.queues[LISTED_MAX if size < REPORT_BYTES else 0 :]
+            del short.incomplete_paths[LISTED_MAX if size < REPORT_BYTES else 0 :]
             size += short.ByteSize()
     return found
 
@@ -56,6 +59,10 @@ def _of_cluster(described: pb.Description) -> FileSystemHealth:
     health, limit, totals = described.health, described.file_system.stage_bytes, described.totals
     if reason := ownership.refusal_of(described.file_system):
         health.problems.add(cause=reason, hint=ownership.hint_for(described.file_system))
+    capacity = described.file_system.capacity
+    if capacity - totals.linked.used < min(FULL_BYTES, capacity // 4) and capacity:
+        health.full = True
+    health.incomplete_paths[:] = [_line(path) for path in health.incomplete_paths]
     if limit or totals.staged:
         is_full = totals.staged > 0 and limit > 0 and limit - totals.staged - totals.trims < CHUNK
         health.queues.add(bytes=totals.staged, age_s=described.staged_age_s, full=is_full)

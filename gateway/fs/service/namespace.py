@@ -6,7 +6,7 @@ from __future__ import annotations
 import errno
 import stat
 
-from gateway.fs.service import content, entries
+from gateway.fs.service import content, entries, incomplete
 from gateway.fs.service.tree import Tree, is_directory, refusal
 from gateway.mds.store import Space, u64
 from gateway.proto import fs_pb2 as pb
@@ -109,6 +109,7 @@ def rename(tree: Tree, request: pb.Rename) -> pb.Response:
     if other is moved:
         return pb.Response()
     _refuse_cycle(tree, moved, target)
+    incomplete.follow_rename(moved, new, replaces=other is not None)
     if other is None and len(new.name) > len(old.name):
         tree.require_reserve()
     if other is not None and not request.exchange:  # first, because it may be the source's parent
@@ -116,6 +117,7 @@ def rename(tree: Tree, request: pb.Rename) -> pb.Response:
     entries.take(tree, source, old.name, moved)
     if other is not None and request.exchange:
         _refuse_cycle(tree, other, source)
+        incomplete.follow_rename(other, old, replaces=True)
         entries.take(tree, target, new.name, other)
         entries.add(tree, source, old.name, other)
     elif other is not None:

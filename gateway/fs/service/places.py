@@ -10,6 +10,7 @@ from gateway.api.volumes import Volumes
 from gateway.base.session import Session
 from gateway.fs.report import volume_of
 from gateway.proto import fs_pb2 as pb
+from gateway.volumes import space
 from gateway.volumes.space import DEFAULT_POOL
 
 HEADROOM_BYTES = 1 << 30
@@ -29,6 +30,14 @@ def identify(cluster: Session, system: pb.FileSystem) -> str:
         return f"device {folder.stat().st_dev}" if folder.is_absolute() else ""
     except OSError:
         return ""
+
+
+def free_bytes(cluster: Session, system: pb.FileSystem) -> int | None:
+    """None: not known. The system's `place` is not empty."""
+    if system.data:
+        disk = os.statvfs(Path(system.data, system.uuid))
+        return disk.f_bavail * disk.f_frsize
+    return space.free_bytes(cluster, system.place.removeprefix("pool "))
 
 
 def lacking(cluster: Session, system: pb.FileSystem, times: int = 1) -> int:

@@ -14,11 +14,13 @@ from gateway.fs.service import (
     content,
     expiry,
     health,
+    incomplete,
     locks,
     namespace,
     ownership,
     reclaim,
     reservations,
+    room,
     staging,
     systems,
     trash,
@@ -116,6 +118,7 @@ class Requests:
         placements: Placements,
         moves: Moves,
         volumes: VolumeClaims,
+        rooms: room.Rooms,
     ) -> None:
         self._store = store
         self._sessions = sessions
@@ -124,6 +127,7 @@ class Requests:
         self._placements = placements
         self.moves = moves
         self._volumes = volumes
+        self._rooms = rooms
         self._leases = Leases(sessions)
         self._turns = turns.Turns(sessions)
         self._waiters = locks.Waiters()
@@ -156,7 +160,11 @@ class Requests:
             if kind in _AUDITED or takes_over or request.move.step in _AUDITED_STEPS:
                 self._access.record(peer, f"fs.{kind}", name)
             return response
-        return await self._in_session(kind, request, argument, mount)
+        response = await self._in_session(kind, request, argument, mount)
+        if response.HasField("room"):
+            free = self._rooms.limit(name, response.room, request.commit.chunks)
+            response.room = self._sessions.share(name, free)
+        return response
 
     async def _redirect(self, request: pb.Request, error: systems.AbsentError) -> pb.Response:
         if other := await self._placements.elsewhere(request.file_system):
@@ -354,6 +362,8 @@ def _transaction(
     tree.finish()
     if request.WhichOneof("operation") in _WITH_STAGE and (stage := staging.state(tree)):
         response.stage.CopyFrom(stage)
+    if request.HasField("commit"):
+        response.room = room.left(tree)
     return response
 
 
@@ -363,6 +373,7 @@ def _once(
     """The leases are a part of the stored reply: a repetition must not renew them for old names."""
 
     def change() -> pb.Response:
+        incomplete.mark(tree, request.losses)
         response = operation(tree, argument)
         response.leased.extend(leased)
         return response

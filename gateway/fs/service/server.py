@@ -256,14 +256,21 @@ class Server:
         store.quota = quota = self._quota
         claims = VolumeClaims(self._cluster, store, sessions)
         moves = Moves(self._cluster, store, witness, placements, readers=dumps, claims=claims)
+        collector = Collector(store, sessions, dumps, self._cluster, claims=claims, etcd=quota)
         requests = Requests(
-            store, sessions, dumps, self._access, placements=placements, moves=moves, volumes=claims
+            store,
+            sessions,
+            dumps,
+            self._access,
+            placements=placements,
+            moves=moves,
+            volumes=claims,
+            rooms=collector.rooms,
         )
         self._serving = store, requests, witness.registration.service, witness
         self.reporter.set_leading(True)
         log.info("serving file systems at %s", " and ".join(self.addresses))
         try:
-            collector = Collector(store, sessions, dumps, self._cluster, claims=claims, etcd=quota)
             work = witness.run(), placements.run(), moves.run(quota), *collector.tasks()
             await _together(*work, *([quota.run()] if quota else []))
         finally:

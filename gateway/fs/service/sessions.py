@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from gateway.fs.layout import PROTOCOL
-from gateway.fs.service import locks, ownership, reservations, staging, systems
+from gateway.fs.service import locks, ownership, reservations, room, staging, systems
 from gateway.fs.service.notices import Notices
 from gateway.fs.service.tree import Tree, refusal
 from gateway.mds.store import Space, Store, Transaction, u32, u64
@@ -84,6 +84,13 @@ class Sessions:
         lease, and if possible one that can use the place for data."""
         able = (one for one in self.of(name) if one.is_responsive and not one.record.read_only)
         return max(able, key=lambda one: one.is_healthy, default=None)
+
+    def share(self, name: str, free: int) -> int:
+        """Divides room among the writable mounts. One that has found the place full knows best."""
+        writable = [one for one in self.of(name) if not one.record.read_only]
+        if any(one.health and one.health.lacks_space for one in writable):
+            return 0
+        return free // max(1, len(writable))
 
     def notify(self, number: int, notice: pb.Notice) -> None:
         if (mount := self.mounts.get(number)) is not None:
@@ -163,8 +170,9 @@ class Sessions:
 def _news(name: str, txn: Transaction) -> pb.Response:
     system = pb.FileSystem.FromString(txn.get(Space.FS_SYSTEMS, name.encode()) or b"")
     address = pb.FileSystem(endpoint=system.endpoint, region=system.region)
+    tree = Tree(txn, system)
     return pb.Response(
-        stage=staging.state(Tree(txn, system)), address=address if system.region else None
+        stage=staging.state(tree), address=address if system.region else None, room=room.left(tree)
     )
 
 

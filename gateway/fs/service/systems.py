@@ -10,7 +10,7 @@ import uuid
 from collections.abc import Container, Iterable
 
 from gateway.fs.layout import ROOT
-from gateway.fs.service import namespace, ownership, staging
+from gateway.fs.service import incomplete, namespace, ownership, staging
 from gateway.fs.service.tree import STEP_KEYS, Tree, refusal
 from gateway.mds.store import Space, Transaction, get_record, next_ids, parse
 from gateway.proto import fs_pb2 as pb
@@ -113,6 +113,7 @@ def describe(tree: Tree, _: object = None) -> pb.Response:
         session = pb.Session.FromString(value)
         described.sessions.add(client=session.client, read_only=session.read_only)
     staging.describe(tree, described)
+    incomplete.describe(tree, described)
     return pb.Response(descriptions=[described], stage=staging.state(tree))
 
 
