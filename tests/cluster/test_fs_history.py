@@ -3,7 +3,7 @@
 
 import pytest
 from support.fs import needs_fuse
-from support.fs_campaign import EVERYTHING, WRITERS, Campaign
+from support.fs_campaign import CARELESS, EVERYTHING, WRITERS, Campaign
 from support.waiting import LIMIT_S
 
 pytestmark = [needs_fuse, pytest.mark.timeout(5 * LIMIT_S)]
@@ -33,6 +33,16 @@ def test_histories_on_two_services_are_consistent_while_one_is_dead(stack):
         first.work(25)
         first.assert_consistent(move_to="b")
         other.assert_consistent()
+
+
+def test_careless_programs_lose_nothing_in_a_small_capacity_or_a_long_pause(stack):
+    with Campaign(stack, CARELESS) as campaign:
+        with campaign.full("10M"):  # the logs begin with 8 MiB
+            campaign.work(60)
+        with campaign.mount_expired():
+            campaign.work(10)
+        campaign.work(30)
+        assert "ENOSPC" in campaign.assert_consistent()
 
 
 def test_failed_writes_do_not_appear_later(stack):

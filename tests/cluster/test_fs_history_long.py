@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 from support.fs import needs_fuse
-from support.fs_campaign import EVERYTHING, NEW_FILES, SEED, WRITERS, Campaign
+from support.fs_campaign import CARELESS, EVERYTHING, NEW_FILES, SEED, WRITERS, Campaign
 from support.waiting import LIMIT_S
 
 pytestmark = [needs_fuse, pytest.mark.timeout(10 * LIMIT_S)]
@@ -15,7 +15,7 @@ SEEDS = range(100 * SEED, 100 * SEED + 3)
 
 PRELUDE = """
 from gateway.fs.client import files, fuse, listing, pages, writer, writes
-from gateway.fs.service import leases, locks, turns
+from gateway.fs.service import content, leases, locks, turns
 async def nothing(*_): pass
 def put(owner, name, value):
     global real
@@ -88,6 +88,30 @@ def test_failed_writes_do_not_appear_after_a_restart(stack, seed):
                 campaign.kill_service()
             campaign.work(50)
         assert "ENOSPC" in campaign.assert_consistent()
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_history_is_consistent_across_many_pauses_in_a_small_capacity(stack, seed):
+    with Campaign(stack, [*CARELESS, "follow", "names", "entries"], seed) as campaign:
+        for capacity in ("10M", "14M", "1T", "20M"):
+            with campaign.full(capacity):
+                campaign.work(75)
+                with campaign.mount_expired():
+                    campaign.work(25)
+                campaign.work(50)
+        assert {"ENOSPC", "EIO"} <= campaign.assert_consistent()
+
+
+def test_dropping_of_accepted_data_is_found(stack):
+    code = """
+put(writer.Shared, 'fits', lambda *_: True)
+put(content, '_keep_capacity', lambda *given, **_: real(*given, is_accepted=False))
+"""
+    with Campaign(stack, ["replace"], defect=PRELUDE + code) as campaign:
+        with campaign.full():
+            campaign.work(50)
+        _, faults = campaign.finish()
+    assert list(faults) == ["errors"], faults  # no incomplete file has replaced another
 
 
 def test_histories_on_two_services_are_consistent_across_kills(stack):

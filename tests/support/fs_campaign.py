@@ -8,6 +8,7 @@ import json
 import os
 import random
 import re
+import signal
 import subprocess
 import sys
 import time
@@ -28,6 +29,7 @@ SEED = int(os.environ.get("COPYGATE_FS_SEED", "1"))
 LEASE_S = round(6 * PATIENCE)
 EVERYTHING = ["overwrite", "follow", "entries", "browse", *["append", "lock", "names"] * 2]
 NEW_FILES = ["archive", "publish"]
+CARELESS = ["replace", "replace", "archive", "overwrite", "note", "lock"]
 WRITERS = ["overwrite", "overwrite", "append", "follow"]
 
 
@@ -173,9 +175,29 @@ class Campaign:
             wait_until(lambda: _can_lock(point / "orphan"), "a killed mount's lock", interval=0.1)
 
     @contextlib.contextmanager
-    def full(self):
+    def mount_expired(self):
+        """Pauses a mount until the service has ended its session, and for the block."""
+        mount = self._rng.randrange(len(self._points))
+        point, daemon = self._points[mount], self._daemons[1 + mount]
+
+        def has_ended():
+            mounts = self._shares.fs("info", self._name)["mounts"]
+            return not any(one.endswith(str(point)) for one in mounts)
+
+        with self._op("pause", mount=mount):
+            daemon.send_signal(signal.SIGSTOP)
+            try:
+                time.sleep(LEASE_S)
+                wait_until(has_ended, "the end of the lease", interval=0.5)
+                yield
+            finally:
+                daemon.send_signal(signal.SIGCONT)
+        wait_until(lambda: not has_ended(), "a new session", interval=0.5)
+
+    @contextlib.contextmanager
+    def full(self, capacity="1M"):
         with self._op("fill"):
-            self._shares.fs("set", self._name, "--capacity", "1M")
+            self._shares.fs("set", self._name, "--capacity", capacity)
             yield
             self._shares.fs("set", self._name, "--capacity", "1T")
 

@@ -59,9 +59,16 @@ def settled(history):
 
 def check_errors(history):
     full = min((op.begin for op in of_kind(history, "fill")), default=math.inf)
+    pauses, excused = of_kind(history, "pause"), set()
     for op in history:
         is_full = op.error in ("ENOSPC", "short") and op.end > full
-        if op.error not in (None, "killed") and not is_full:
+        # A worker closes its descriptors after the first EIO, and new ones must work.
+        count = sum(pause.mount == op.mount and pause.begin < op.end for pause in pauses)
+        if op.args.get("close") == "ENOSPC":
+            yield fault("data was accepted and then dropped", op)
+        elif op.error in ("EIO", "short") and count and (op.worker, count) not in excused:
+            excused |= set() if is_full else {(op.worker, count)}
+        elif op.error not in (None, "killed") and not is_full:
             yield fault(f"unexpected {op.error}", op)
 
 
@@ -100,7 +107,11 @@ def check_locks(history):
     """The result of a `lock` is the time in which it was certainly held."""
     held = []
     for op in sorted(
-        (op for op in of_kind(history, "lock") if isinstance(op.result, list)),
+        (
+            op
+            for op in of_kind(history, "lock")
+            if isinstance(op.result, list) and op.error != "EIO"
+        ),
         key=lambda op: op.result,
     ):
         held = [other for other in held if other.result[1] > op.result[0]]

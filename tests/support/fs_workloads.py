@@ -65,7 +65,7 @@ class Worker:
         if op.error or op.end < op.begin:
             op.end = self._now()
         print(json.dumps(vars(op)), flush=True)
-        if op.error == "killed":
+        if op.error in ("killed", "EIO"):
             for kept in list(self._kept):
                 with contextlib.suppress(OSError):
                     self._close(kept)
@@ -174,6 +174,31 @@ class Worker:
             self._path(draft).rename(self._path(path))
             op.end = self._now()
             self._pause()
+
+    def replace(self):
+        """As `program >new && mv new old`, where the program ignores the result of `close`."""
+        path = self._rng.choice(PUBLISHED)
+        if self._rng.random() < 0.4:
+            self._read_published(path)
+            return
+        value = next(self._values)
+        draft = self._path(f"published/{value}")
+        with self._op("publish", path) as op:
+            file = os.open(draft, os.O_WRONLY | os.O_CREAT)
+            try:
+                try:
+                    _write(file, _content(value))
+                    self._pause()
+                finally:
+                    try:
+                        os.close(file)
+                    except OSError as error:
+                        op.args["close"] = errno.errorcode[error.errno]
+                op.writes[path] = value
+                draft.rename(self._path(path))
+            except OSError:
+                draft.unlink(missing_ok=True)
+                raise
 
     def _read_published(self, path):
         with self._op("subscribe", path) as op:
