@@ -154,7 +154,7 @@ def test_the_trash_keeps_files_for_its_time(shares):
     before = snapshot(point / "dir")
     run("rm", "-r", point / "dir", point / "dir2")
     info = shares.fs("info", "shared")
-    assert (info["live_bytes"], info["trashed_files"], info["trashed_bytes"]) == (0, 3, 15)
+    assert (info["live_bytes"], info["trashed_files"], info["trashed_bytes"]) == (0, 5, 15)
 
     older, _ = shares.fs("trash", "list", "shared", "dir")
     shares.fs("trash", "restore", "shared", "/absent", status=3)

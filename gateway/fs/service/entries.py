@@ -71,8 +71,8 @@ def take(tree: Tree, parent: pb.Inode, name: bytes, inode: pb.Inode) -> None:
 def drop(
     tree: Tree, parent: pb.Inode, at: pb.Name, inode: pb.Inode, *, replaced: bool = False
 ) -> None:
-    """Removes a name. That of a file goes to the trash. The caller saves both inodes."""
-    if tree.system.trash_s and not is_directory(inode):
+    """Removes a name. It goes to the trash. The caller saves both inodes."""
+    if tree.system.trash_s and not (replaced and is_directory(inode)):
         entry = _trash_entry(tree, parent, at, inode)
         entry.replaced = replaced
         _keep_in_trash(tree, entry, inode)
@@ -145,6 +145,7 @@ def _trash_entry(tree: Tree, parent: pb.Inode, at: pb.Name, file: pb.Inode) -> p
     written_ns = min(file.mtime_ns, file.ctime_ns) + tree.service_ns - tree.now_ns
     return pb.TrashEntry(
         inode=file.id,
+        is_directory=is_directory(file),
         size=file.size,
         deleted_ns=tree.service_ns,
         named_ns=file.named_ns,

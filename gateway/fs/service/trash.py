@@ -23,11 +23,13 @@ def list_entries(tree: Tree, request: pb.Page) -> pb.Response:
     """A page, oldest first."""
     response, size = pb.Response(), 0
     child = cache(partial(_child_directory, tree))
-    for key, value in tree.scan(Space.FS_TRASH, after=request.after, limit=PAGE):
-        entry = response.trash.add()
-        entry.ParseFromString(value)
-        _complete(tree, entry, child)
-        if (size := size + len(value)) > PAGE_BYTES or len(response.trash) == PAGE:
+    page = tree.scan(Space.FS_TRASH, after=request.after, limit=PAGE)
+    for count, (key, value) in enumerate(page, 1):
+        entry = pb.TrashEntry.FromString(value)
+        if request.with_directories or not entry.is_directory:
+            _complete(tree, entry, child)
+            response.trash.append(entry)
+        if (size := size + len(value)) > PAGE_BYTES or count == PAGE:
             response.next = key
             break
     return response
@@ -66,7 +68,9 @@ def leave_out(tree: Tree, request: pb.TrashEntries) -> pb.Response:
 
 
 def restore(tree: Tree, request: pb.Restore) -> pb.Response:
-    """Gives a file a name again, and creates the directories above it that are missing."""
+    """Gives a file a name again, and creates the directories above it that are missing.
+
+    A directory gets a new inode, because a kernel may still know the former one as removed."""
     key, inode = entries.trash_key(request.entry), tree.find(request.entry.inode)
     *names, last = request.path.split(b"/")
     if len(request.path) > 2 * entries.TRASH_PATH_MAX:
@@ -77,16 +81,19 @@ def restore(tree: Tree, request: pb.Restore) -> pb.Response:
         raise refusal(errno.ENOENT, "the file is no longer in the trash")
     tree.txn.require_space(urgent=True)  # waiting for space could evict this very file
     former = list(pb.TrashEntry.FromString(value).directories)
+    if is_directory(inode):
+        names, former = [*names, last], [*former, inode]
     added = pb.Inode(mode=stat.S_IFDIR | 0o755, uid=inode.uid, gid=inode.gid)
     models = [added] * len(names) + former
     parent = tree.inode(ROOT)
     for name, model in zip(names, models[len(models) - len(names) :], strict=True):
         found = entries.find(tree, parent.id, name) or _make_directory(tree, parent, name, model)
         parent = entries.directory(tree, found.id)
-    if (present := entries.find(tree, parent.id, last)) is None:
-        entries.add(tree, parent, last, inode)
-    elif present is not inode:
-        raise refusal(errno.EEXIST)
+    if not is_directory(inode):
+        if (present := entries.find(tree, parent.id, last)) is None:
+            entries.add(tree, parent, last, inode)
+        elif present is not inode:
+            raise refusal(errno.EEXIST)
     entries.expire(tree, request.entry)
     return pb.Response(inodes=[inode, tree.save(parent)])
 

@@ -80,6 +80,21 @@ async def test_a_file_stays_until_its_last_name_and_its_last_entry_are_gone(stor
     await run_checks(store, run)
 
 
+async def test_removed_directories_are_listed_only_on_request(store, monkeypatch):
+    def run(txn):
+        records = Records(txn, trash_s=DAY)
+        records.create(b"empty", mode=stat.S_IFDIR)
+        records.run(namespace.rmdir, at(b"empty"))
+        monkeypatch.setattr(trash, "PAGE", 1)
+        page = records.run(trash.list_entries, pb.Page())
+        assert (list(page.trash), bool(page.next), records.problems()) == ([], True, [])
+        [entry] = records.run(trash.list_entries, pb.Page(with_directories=True)).trash
+        records.run(trash.restore, pb.Restore(entry=entry, path=b"empty"))
+        assert (records.totals.linked.inodes, records.problems()) == (2, [])
+
+    await run_checks(store, run)
+
+
 async def test_entries_of_earlier_releases_are_restored_and_expired(store):
     def run(txn):
         records = Records(txn, trash_s=DAY)
@@ -206,6 +221,8 @@ async def test_entries_of_an_earlier_version_are_separated_by_the_last_write(sto
         records.run(namespace.rmdir, at(b"top"))
         for key, value in records.run(Tree.scan, Space.FS_TRASH):
             entry = pb.TrashEntry.FromString(value)
+            if entry.is_directory:
+                continue
             entry.named_ns = entry.changed_ns = entry.directories[0].id = 0
             records.run(Tree.put, Space.FS_TRASH, key, entry.SerializeToString())
         entries = list(records.run(trash.list_entries, pb.Page()).trash)
