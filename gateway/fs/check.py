@@ -12,12 +12,12 @@ from gateway.base.session import Session
 from gateway.base.streams import parallel
 from gateway.errors import FencedError, NoSpaceError
 from gateway.fs import layout, stage, structure
-from gateway.fs.data.backend import DamagedError
 from gateway.fs.data.slices import Slices
 from gateway.fs.layout import Span
 from gateway.fs.link import BlockingLink
 from gateway.fs.manage import claim_volume, open_link
 from gateway.fs.moment import Moment, capture
+from gateway.fs.salvage import Salvage
 from gateway.fs.service import ownership
 from gateway.proto import fs_pb2 as pb
 
@@ -31,7 +31,7 @@ class Checked:
     problems: tuple[str, ...]
     """Inconsistencies of the metadata; at most a thousand."""
     damaged_files: tuple[str, ...]
-    """Some of their data is missing or has a wrong checksum."""
+    """Some of their data is missing or unreadable, or has a wrong checksum."""
     files: int
     slices: int
     leaked_bytes: int
@@ -90,7 +90,7 @@ def _compare(
     if slices.stage is not None:
         in_stage = layout.merged(slices.stage.backend.stored(addresses))
         leaks[slices.stage] = _beyond(in_stage, found.staged)
-    stuck = set()
+    stuck, salvage = set(), Salvage(slices)
 
     def suspects() -> Iterator[tuple[int, pb.Slice]]:
         shown = (pair for pair in structure.chunks(moment.records) if not found.is_cut(*pair))
@@ -104,13 +104,10 @@ def _compare(
                 yield number, part
 
     def damaged_inode(suspect: tuple[int, pb.Slice]) -> int | None:
-        try:
-            slices.read(suspect[1], 0, suspect[1].length)
-        except DamagedError:
-            return suspect[0]
-        return None
+        return None if salvage.read_slice(suspect[1]) else suspect[0]
 
     damaged = set(filter(None, parallel(damaged_inode, suspects(), STREAMS)))
+    salvage.rule_out_outage()
     moment.step(pb.Dump.HOLD)  # otherwise missing data may have been deleted rightly
     found.problems += [
         f"data of {path} cannot leave the stage: another object may have its address"

@@ -1,22 +1,26 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Reads the data for a backup, passes over damaged slices, and names their files."""
+"""Reads the data for a backup or a check, passes over damaged slices, and names their files."""
 
 from __future__ import annotations
 
-import contextlib
+import logging
 import os
 from collections.abc import Iterator
 from dataclasses import dataclass
 
 from gateway.fs import structure
-from gateway.fs.data.backend import DamagedError
+from gateway.fs.data.backend import DamagedError, PassingError, UnreadableError
 from gateway.fs.data.slices import Slices
 from gateway.fs.moment import Moment
 from gateway.mds.store import Space
 from gateway.proto import fs_pb2 as pb
 
+log = logging.getLogger("gateway.fs")
+
 ATTEMPTS = 2
 """Data can also be altered on its way."""
+UNANSWERED_MAX = 16
+"""Each such slice takes minutes. If there are more, a part of the store is down."""
 
 Paths = dict[int, bytes]
 """By inode."""
@@ -42,6 +46,10 @@ class Salvage:
     def __init__(self, slices: Slices) -> None:
         self._slices = slices
         self._lost: set[bytes] = set()  # keys of chunks
+        self._failure: BaseException | None = None  # of the last unreadable slice
+        self._reasons: set[str] = set()
+        self._unanswered = 0
+        self._has_read = False
 
     @property
     def is_complete(self) -> bool:
@@ -50,20 +58,43 @@ class Salvage:
     def read(self, record: pb.Record) -> Iterator[bytes]:
         """The data of each slice of a chunk. That of a damaged slice is empty."""
         for part in pb.Chunk.FromString(record.value).slices:
-            if not (data := self._read(part)):
+            if not (data := self.read_slice(part)):
                 self._lost.add(record.key)
             yield data
 
-    def _read(self, part: pb.Slice) -> bytes:
+    def read_slice(self, part: pb.Slice) -> bytes:
+        """Empty if the slice is damaged or unreadable. Call `rule_out_outage` after the last."""
         for _ in range(ATTEMPTS):
-            with contextlib.suppress(DamagedError):
-                return bytes(self._slices.read(part, 0, part.length))
+            try:
+                data = bytes(self._slices.read(part, 0, part.length))
+            except DamagedError:
+                continue
+            except UnreadableError as error:
+                self._pass_over(error)
+                break
+            self._has_read = True
+            return data
         return b""
+
+    def _pass_over(self, error: UnreadableError) -> None:
+        self._failure = error.__cause__ or error
+        self._unanswered += isinstance(self._failure, PassingError)
+        if self._unanswered > UNANSWERED_MAX:
+            raise self._failure
+        if error.message not in self._reasons:
+            self._reasons.add(error.message)
+            log.warning("%s", "; ".join(filter(None, (str(self._failure), error.hint))))
+
+    def rule_out_outage(self) -> None:
+        """Raises the store's error if it has refused slices and given out none."""
+        if self._failure is not None and not self._has_read:
+            raise self._failure
 
     def damaged(self, moment: Moment) -> tuple[Paths, Paths]:
         """The damaged files that have a name, and those that are deleted."""
         if self.is_complete:
             return {}, {}
+        self.rule_out_outage()
         moment.step(pb.Dump.HOLD)  # raises if the service has deleted the data rightly
         found = structure.Structure(moment.records, moment.description)
         lost = (record for record in moment.records(Space.FS_CHUNKS) if record.key in self._lost)

@@ -18,6 +18,10 @@ class DamagedError(StorageError):
     """A slice is missing or does not match its checksums. It may have been replaced."""
 
 
+class UnreadableError(StorageError):
+    """The store works, but does not give out this slice. The cause is the store's error."""
+
+
 class TakenError(StorageError):
     """The address holds other content, which was not overwritten."""
 

@@ -16,9 +16,10 @@ from typing import TypeVar
 
 from gateway.backup import location
 from gateway.backup.s3 import FIRST_PATIENCE, PATIENCE
+from gateway.backup.store import UnansweredError
 from gateway.base import loop
 from gateway.base.session import Session
-from gateway.errors import ConfigError, CopygateError
+from gateway.errors import AccessError, ConfigError, CopygateError, StorageError
 from gateway.fs import layout
 from gateway.fs.data import retries
 from gateway.fs.data.backend import (
@@ -27,6 +28,8 @@ from gateway.fs.data.backend import (
     DamagedError,
     PassingError,
     TakenError,
+    ThrottledError,
+    UnreadableError,
     wrong_checksum,
 )
 from gateway.fs.data.bucket import Bucket, reworded
@@ -272,8 +275,18 @@ class ObjectBackend:
         self.run(Kind.WRITE, partial(self.objects.write, address, data), len(data))
 
     def read(self, address: int, start: int, end: int, is_right: Check | None = None) -> Bytes:
+        """Raises UnreadableError if the read fails twice while the marker can be read."""
         reading = partial(self.objects.read, address, start, end, is_right)
-        return self.run(Kind.READ, reading, end - start)
+        probing = partial(self.objects.probe, Kind.READ)
+        for is_last in (False, True):
+            try:
+                return self.run(Kind.READ, reading, end - start, is_first=is_last)
+            except (DamagedError, ThrottledError):
+                raise
+            except (AccessError, StorageError, UnansweredError) as error:
+                self.run(Kind.READ, probing, is_first=True)
+                failure = error
+        raise UnreadableError(failure.message, hint=failure.hint) from failure
 
     def delete(self, slices: Sequence[Span]) -> None:
         for batch, size in retries.deletions(slices):
