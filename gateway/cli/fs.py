@@ -9,7 +9,14 @@ import click
 
 from gateway.cli import fs_backup, fs_mount, fs_serve, fs_trash
 from gateway.cli.app import FILE_SYSTEM, PERIOD, SIZE, App, pairs, pass_app, table
-from gateway.cli.fs_options import OrNone, place_options, printable, service_option, stage_option
+from gateway.cli.fs_options import (
+    OrNone,
+    place_options,
+    printable,
+    reserving_damage_status,
+    service_option,
+    stage_option,
+)
 from gateway.cli.progress import progress_bar
 from gateway.errors import StorageError, UnavailableError
 from gateway.health import filesystems
@@ -203,6 +210,7 @@ def delete(app: App, *, name: str, yes: bool, dry_run: bool, force: bool, keep_d
 @click.option("--deep", is_flag=True, help="Also read all data and verify its checksums.")
 @click.option("--dry-run", is_flag=True, help="Report leaked space, but do not reclaim it.")
 @pass_app
+@reserving_damage_status()
 def check(app: App, *, name: str, deep: bool, dry_run: bool) -> int:
     """Compare the metadata with the data, and reclaim leaks.
 
@@ -241,6 +249,7 @@ def _stage(found: FileSystemInfo) -> str:
 
 def _show(found: FileSystemInfo) -> None:
     kept = f"kept for {format_period(found.trash_s)}" if found.trash_s else "the trash is off"
+    trashed = f"{found.trashed_files} files and directories"
     parts = (
         f"{format_size(found.unlinked_bytes)} in deleted files, "
         f"{format_size(found.overhead_bytes)} overwritten or padding, "
@@ -256,10 +265,7 @@ def _show(found: FileSystemInfo) -> None:
             *([("stage", _stage(found))] if found.stage_volume else []),
             ("capacity", _limit(found)),
             ("live", f"{format_size(found.live_bytes)} in {found.files} files and directories"),
-            (
-                "trashed",
-                f"{format_size(found.trashed_bytes)} in {found.trashed_files} files, {kept}",
-            ),
+            ("trashed", f"{format_size(found.trashed_bytes)} in {trashed}, {kept}"),
             ("reclaimable", f"{format_size(found.reclaimable_bytes)}: {parts}"),
             ("mounts", ", ".join(map(printable, found.mounts)) or "none"),
         ]

@@ -11,7 +11,14 @@ import click
 
 from gateway.base.progress import Monitor
 from gateway.cli.app import FILE_SYSTEM, App, pass_app, table
-from gateway.cli.fs_options import Command, place_options, printable, service_option
+from gateway.cli.fs_options import (
+    Command,
+    counted,
+    place_options,
+    printable,
+    reserving_damage_status,
+    service_option,
+)
 from gateway.cli.progress import progress_bar
 from gateway.config.environment import FS_KEY_VARIABLES, check_backup_variables
 from gateway.errors import StorageError
@@ -58,7 +65,7 @@ def _report(app: App, result: dict[str, Any], text: str, damage: Damage, hint: s
         for path in damage.damaged_deleted_files:
             click.echo(f"damaged, but deleted: {printable(path)}")
         if count := len(damage.damaged_files):
-            click.echo(f"copygate: the backup lacks data of {count} files\n  {hint}", err=True)
+            click.echo(f"copygate: the backup lacks data of {counted(count)}\n  {hint}", err=True)
 
     app.emit(result | vars(damage), show)
     return StorageError.exit_code if damage.damaged_files else 0
@@ -79,6 +86,7 @@ def _damaged(backup: Backup) -> str:
     "intact backup of each damaged file.",
 )  # fmt: skip
 @pass_app
+@reserving_damage_status()
 def backup(
     app: App,
     *,
@@ -91,8 +99,8 @@ def backup(
     """Back up a file system as it is at one moment.
 
     TARGET is a directory or s3://BUCKET/PREFIX. The file system can stay in use. Each backup is a
-    full copy of the metadata and the data. If files are damaged, they are named, the other files
-    are saved, and the exit status is 10.
+    full copy of the metadata and the data. If files are damaged or unreadable, they are named, the
+    other files are saved, and the exit status is 10. A failed backup has another status.
     """
     if key_file is None:
         for_volumes = [
@@ -104,7 +112,7 @@ def backup(
     with progress_bar(app) as bar:
         made = backups.create(name, Monitor(bar))
     pruned = backups.prune(made, keep_last) if keep_last else ()
-    text = f"backup {made.id} of {name}: {made.files} files, {format_size(made.live_bytes)}"
+    text = f"backup {made.id} of {name}: {counted(made.files)}, {format_size(made.live_bytes)}"
     text += f"; deleted {len(pruned)} older backups" if pruned else ""
     hint = "all other files are saved; delete these, or copy them from an earlier backup"
     return _report(app, {"backup": made, "pruned": pruned}, text, backups.damage(made), hint)
@@ -158,7 +166,7 @@ def restore(
     found = backups.find(source)
     with progress_bar(app) as bar:
         made = backups.restore(found.id, new_name, place, Monitor(bar), service)
-    text = f"restored {made.name}: {made.files} files, {format_size(made.live_bytes)}"
+    text = f"restored {made.name}: {counted(made.files)}, {format_size(made.live_bytes)}"
     hint = "all other files are restored; delete these, or copy them from an earlier backup"
     return _report(app, vars(made), text, backups.damage(found), hint)
 

@@ -3,14 +3,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import click
 
 from gateway.cli.app import SIZE
+from gateway.errors import CopygateError, StorageError, UnavailableError
 
 Command = Callable[..., Any]
 
@@ -71,6 +73,25 @@ def place_options(endpoint_flag: str, region_flag: str) -> Callable[[Command], C
         return wrapper
 
     return decorate
+
+
+@contextlib.contextmanager
+def reserving_damage_status() -> Iterator[None]:
+    """For a command whose status 10 means that it has finished, and has found damaged files."""
+    try:
+        yield
+    except CopygateError as error:
+        from gateway.backup.store import UnansweredError  # noqa: PLC0415 - slow import
+        from gateway.fs.data.backend import PassingError  # noqa: PLC0415
+
+        if error.exit_code == StorageError.exit_code:
+            is_outage = isinstance(error, UnansweredError | PassingError)
+            error.exit_code = (UnavailableError if is_outage else CopygateError).exit_code
+        raise
+
+
+def counted(number: int, singular: str = "file", plural: str = "files") -> str:
+    return f"{number} {singular if number == 1 else plural}"
 
 
 def printable(name: str) -> str:

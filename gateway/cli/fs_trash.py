@@ -10,7 +10,7 @@ import click
 
 from gateway.base.progress import Monitor
 from gateway.cli.app import FILE_SYSTEM, PERIOD, App, pass_app
-from gateway.cli.fs_options import printable
+from gateway.cli.fs_options import counted, printable
 from gateway.cli.progress import progress_bar
 from gateway.errors import ExistsError, NotFoundError
 from gateway.units import format_size
@@ -87,9 +87,12 @@ def restore(
         done = deleted.restore(
             app, name, paths, ids, to=to, since=since, earlier=earlier, monitor=Monitor(bar)
         )
-    text = f"restored {len(done.restored)} files"
+    text = f"restored {counted(len(done.restored))}"
+    if done.directories:
+        text += f" and {counted(done.directories, 'directory', 'directories')}"
     if done.left_out:
-        text += f"\nleft out {done.left_out} files that were replaced or deleted separately"
+        which = counted(done.left_out, "file that was", "files that were")
+        text += f"\nleft out {which} replaced or deleted separately"
         text += "" if earlier else "; restore them by their own paths, or with --all"
     app.emit(done, lambda: click.echo(text))
     for path in done.in_the_way:
@@ -115,14 +118,14 @@ def empty(app: App, *, name: str, paths: tuple[str, ...], yes: bool, dry_run: bo
     if not yes and not dry_run:
         shown = set(deleted.empty(app, name, paths or None, dry_run=True))
         what = ", ".join(map(printable, paths)) or "everything"
-        app.confirm(f"Remove {what} ({len(shown)} files) from the trash of {name}?")
+        app.confirm(f"Remove {what} ({counted(len(shown))}) from the trash of {name}?")
     found = deleted.empty(app, name, paths or None, dry_run=dry_run, only=shown)
     size = format_size(sum({one.id: one.size for one in found}.values()))
 
     def show() -> None:
         if dry_run and found:
             _show(found)
-        click.echo(f"{'would remove' if dry_run else 'removed'} {len(found)} files, {size}")
+        click.echo(f"{'would remove' if dry_run else 'removed'} {counted(len(found))}, {size}")
 
     app.emit({"files": found, "dry_run": dry_run}, show)
 

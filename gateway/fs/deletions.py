@@ -44,6 +44,17 @@ def state_before(top: bytes, below: Sequence[pb.TrashEntry]) -> Entries:
     return sorted(chosen, key=_time)
 
 
+def directories_with(top: bytes, files: Entries, directories: Entries) -> Entries:
+    """Chooses from the removed directories at or below `top` those that existed during the deletion
+    of `files`. Without files, it chooses all that the latest directory `top` has contained."""
+    if not files:
+        own = [entry.inode for entry in directories if entry.path == top][-1:]
+        return [e for e in directories if {e.inode, *(d.id for d in e.directories)} & {*own}]
+    listings = (one for e in files for one in e.listed[: depth_of(e.path) - depth_of(top)])
+    began_ns = min([_time(files[0]), *(one.began_ns for one in listings if one.began_ns)])
+    return [e for e in directories if began_ns <= _time(e) and e.named_ns <= _time(files[-1])]
+
+
 def mark(left_out: Iterable[pb.TrashEntry], chosen: Iterable[pb.TrashEntry]) -> Entries:
     """Records the deepest restored directory above each entry, so that a repeated restore does not
     take the entry for the latest deletion. Returns the entries that have changed."""

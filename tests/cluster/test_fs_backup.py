@@ -3,6 +3,7 @@
 
 import errno
 import json
+from datetime import timedelta
 
 import pytest
 from support.csi import session_of
@@ -13,7 +14,10 @@ from support.stack import temporary_stack
 
 from gateway.base.progress import Monitor
 from gateway.errors import CopygateError
+from gateway.fs import salvage
 from gateway.fs.backup import Backups
+from gateway.fs.data import objects
+from gateway.fs.data.backend import PassingError
 
 pytestmark = needs_fuse
 
@@ -34,9 +38,13 @@ def shares(s3, tmp_path_factory):
         yield made
 
 
-def lose(s3, content):
+def object_with(s3, content):
     [name] = [name for name in s3.objects("data") if s3.get(name) == content]
-    s3.delete(name)
+    return name
+
+
+def lose(s3, content):
+    s3.delete(object_with(s3, content))
 
 
 def test_damaged_files_are_named_and_the_others_are_saved(shares, s3, tmp_path):
@@ -84,6 +92,40 @@ def test_damaged_files_are_named_and_the_others_are_saved(shares, s3, tmp_path):
     assert (copy / "good").read_text() == "good"
     with raises_errno(errno.EIO):
         (copy / "early").read_bytes()
+
+
+def test_unreadable_object_costs_one_file_and_an_outage_the_backup(
+    shares, s3, tmp_path, monkeypatch
+):
+    shares.fs("create", "refused", "--data", s3.url("data"))
+    point, target = shares.mount("refused"), tmp_path / "to"
+    for name in ("intact", "unlucky"):
+        (point / name).write_text(name)
+    unlucky = object_with(s3, b"unlucky")
+    rule = s3.inject("error", on="GET", name=unlucky, times=None, code="InvalidObjectState")
+    assert shares.fs("backup", "refused", target, status=10)["damaged_files"] == ["/unlucky"]
+    checked = shares.stack.copygate("fs", "check", "refused", "--deep", status=10)
+    assert ("damaged: /unlucky" in checked.stdout, "archive" in checked.stderr) == (True, True)
+    rule.remove()
+
+    rule = s3.inject("error", on="GET", name="/000000/", times=None, code="KMS.DisabledException")
+    shares.fs("backup", "refused", target, status=8)
+    shares.fs("check", "refused", "--deep", status=8)
+    rule.remove()
+
+    for name in ("PATIENCE", "FIRST_PATIENCE"):
+        monkeypatch.setattr(objects, name, timedelta(0))
+    with session_of(shares.stack) as cluster:
+        backups = Backups(cluster, str(target))
+        assert len(backups.list()) == 1
+        s3.inject("error", on="GET", name=unlucky, times=2)  # ends when the first read gives up
+        assert not backups.create("refused", Monitor()).damaged
+        s3.inject("error", on="GET", name=unlucky, times=None)
+        assert backups.create("refused", Monitor()).damaged == 1
+        monkeypatch.setattr(salvage, "UNANSWERED_MAX", 0)
+        with pytest.raises(PassingError):
+            backups.create("refused", Monitor())
+    s3.clear()
 
 
 def test_target_with_a_profile_gets_other_keys_than_the_data(shares, s3, tmp_path):

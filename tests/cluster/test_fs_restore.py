@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 import pytest
 from support.csi import session_of
 from support.fs import Shares, needs_fuse, opened
+from support.fs_model import snapshot
 from support.stack import temporary_stack
 from support.tools import run
 from support.waiting import LIMIT_S
@@ -80,11 +81,30 @@ def test_earlier_deletions_are_left_out(shares, top, deletion):
     shell(top, f"{setup}; ls $d; rm -r $d/build $d/.lock $d/empty/y; {deletion}")
     assert restore(shares, top).left_out == 5
     assert files(top) == FILES
+    assert ((top / "empty").is_dir(), (top / "build").exists()) == (True, False)
     with pytest.raises(NotFoundError, match="only 5"):
         restore(shares, top)
     restore(shares, top / "build")
     restore(shares, top / ".lock")
     assert files(top) == FILES | {"build/x", ".lock"}
+
+
+@pytest.mark.parametrize("earlier", [False, True])
+@pytest.mark.parametrize("has_files", [False, True])
+def test_empty_subdirectories_come_back(shares, has_files, earlier):
+    top = shares.point / os.urandom(4).hex()
+    shell(top, "mkdir -p $d/.git/branches $d/.git/refs/heads $d/z; chmod 710 $d/z")
+    if has_files:
+        shell(top, "mkdir -p $d/file/sub; rm -r $d/file; touch $d/file")
+    before = snapshot(top)
+    shell(top, "rm -r $d")
+    assert restore(shares, top, earlier=earlier).directories == 6
+    assert snapshot(top) == before
+
+    shell(top, "rm -r $d")
+    trash.empty(shares.cluster, "shared", [top.name])
+    with pytest.raises(NotFoundError):
+        restore(shares, top, earlier=earlier)
 
 
 def test_process_that_wrote_the_directory_deletes_it(shares, top):
