@@ -164,6 +164,8 @@ def translated(error: Exception, action: str, url: str, name: str) -> CopygateEr
     elif status is not None or code:
         reply = ": ".join(filter(None, (code, _element(text, "Message"))))
         reason, hint = reply or _describe(status), _HINTS.get(code, "")
+        if code == "InvalidRequest" and "Content-MD5" in reply:
+            hint = "a bucket with Object Lock needs AWS_CHECKSUM_ALGORITHM=SHA256"
     else:
         reason, hint = _match(_PERMANENT + _TRANSIENT, error) or ("", "")
     denied = isinstance(error, PermissionDeniedError | UnauthenticatedError)

@@ -58,6 +58,12 @@ class Bucket:
 
     async def prepare(self) -> None:
         await self.create(MARKER, self._system.name.encode())
+        with contextlib.suppress(Exception):  # only for the warning
+            if (await self._call("head", MARKER))["version"] not in (None, "null"):
+                log.warning(
+                    "the bucket has versioning, so deleting files frees no space; add a lifecycle "
+                    "rule that expires old versions and delete markers"
+                )
 
     async def create(self, name: str, data: Bytes) -> bool:
         # A store may ignore the condition, so look first until it has been seen to apply one.

@@ -14,7 +14,7 @@ from support.s3_servers import KEYS, SECRET, Reply
 from support.waiting import eventually
 
 from gateway.backup.target import Target
-from gateway.errors import AccessError, ConfigError, StorageError
+from gateway.errors import AccessError, ConfigError, CopygateError, StorageError
 from gateway.fs.client import remote as remotes
 from gateway.fs.client.remote import Remote
 from gateway.fs.data import objects, ownership, retries
@@ -328,6 +328,26 @@ async def test_key_that_a_bulk_deletion_reports_as_failed_is_deleted_again(s3, r
     assert (replies, list(s3.objects())) == ([], [MARKER])
 
 
+def test_creation_warns_of_versioning_and_names_the_cure_for_object_lock(s3, monkeypatch, caplog):
+    def serve(request, plain=s3._server):
+        if request.kind == "PUT" and "x-amz-checksum-sha256" not in request.headers:
+            text = "Content-MD5 OR x-amz-checksum- HTTP header is required"
+            return Reply(400, f"<Code>InvalidRequest</Code><Message>{text}</Message>".encode())
+        reply = plain(request)
+        return Reply(reply.status, reply.body, reply.headers | {"x-amz-version-id": "1"})
+
+    objects.create(s3.system)
+    assert "versioning" not in caplog.text
+    s3.system.uuid = "other"
+    with monkeypatch.context() as patch:
+        patch.setattr(s3, "_server", serve)
+        with pytest.raises(CopygateError) as caught:
+            objects.create(s3.system)
+        patch.setenv(*caught.value.hint.split()[-1].split("="))
+        objects.create(s3.system)
+    assert "versioning" in caplog.text
+
+
 def test_commands_and_backups_repeat_passing_errors_and_give_up_on_others(s3, monkeypatch):
     backend, target = ObjectBackend(s3.system), Target(s3.url("backups"))
     for code in ("RequestTimeout", "ConditionalRequestConflict", "Throttling"):
@@ -335,7 +355,7 @@ def test_commands_and_backups_repeat_passing_errors_and_give_up_on_others(s3, mo
             rule = s3.inject("error", on="PUT", code=code)
             write("name", DATA)
             assert rule.hits
-    s3.inject("error", on="GET", code="AccessDenied")
+    s3.inject("error", on="GET", code="AccessDenied", times=2)  # the marker too
     with pytest.raises(AccessError, match="data store denied"):
         backend.read(0, 0, 9)
     assert list(backend.stored((0, 1 << 40))) == [(0, 4096)]
