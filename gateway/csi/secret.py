@@ -20,6 +20,7 @@ from gateway.base import renewal
 from gateway.client.security import SecurityClient
 from gateway.errors import ConfigError, CopygateError, reason_of
 from gateway.rpc.endpoint import written
+from gateway.rpc.tls import lenient
 from gateway.security import directory
 from gateway.security.identity import AUTHORITY_FILE, PEM_FILE, Identity
 
@@ -57,7 +58,7 @@ class Secret:
             {"Authorization": f"Bearer {token}", "Content-Type": "application/merge-patch+json"},
             method="PATCH",
         )
-        trust = ssl.create_default_context(cafile=self.account / "ca.crt")
+        trust = lenient(ssl.create_default_context(cafile=self.account / "ca.crt"))
         opener = urllib.request.build_opener(
             urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=trust)
         )

@@ -29,6 +29,13 @@ def client_context(identity: Identity) -> ssl.SSLContext:
     return _context(ssl.PROTOCOL_TLS_CLIENT, identity)
 
 
+def lenient(context: ssl.SSLContext) -> ssl.SSLContext:
+    """For an authority that the user has named. From 3.13 on, Python would reject one without a
+    key usage, which `openssl req` omits and other programs accept."""
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    return context
+
+
 def _context(side: ssl._SSLMethod, identity: Identity) -> ssl.SSLContext:
     context = ssl.SSLContext(side)
     context.minimum_version = ssl.TLSVersion.TLSv1_3

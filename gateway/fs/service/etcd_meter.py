@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import http.client
+import logging
 import math
 import ssl
 import time
@@ -19,7 +20,10 @@ from gateway.proto import etcd_pb2 as et
 from gateway.rpc.etcd import EtcdConfig
 from gateway.rpc.etcd_config import parse_url
 from gateway.rpc.etcd_member import STATUS, Member, is_denial
+from gateway.rpc.tls import lenient
 from gateway.units import format_size
+
+log = logging.getLogger("gateway.fs")
 
 DEFAULT_QUOTA = 2 << 30
 """That of etcd itself."""
@@ -63,6 +67,7 @@ class Meter:
         self._overflows = election.overflows
         self._asked_s = -math.inf
         self._asking: asyncio.Future[None] | None = None
+        self._errors: dict[str, str] = {}
 
     @property
     def quota(self) -> int:
@@ -80,7 +85,7 @@ class Meter:
             return ""
         return (
             f"no member reports its quota at /metrics, so {format_size(self.quota)} is assumed; "
-            "start the file metadata service with --etcd-quota"
+            "see the log of the file metadata service, or start it with --etcd-quota"
         )
 
     async def measure(self) -> Size | None:
@@ -130,9 +135,15 @@ class Meter:
         return status.db_size_in_use or status.db_size, status.db_size
 
     async def _metrics(self, member: Member) -> dict[str, int]:
-        with contextlib.suppress(*_ERRORS):
-            return await asyncio.to_thread(_read_metrics, self._client.config, member.url)
-        return {}
+        try:
+            page = await asyncio.to_thread(_read_metrics, self._client.config, member.url)
+        except _ERRORS as error:
+            if self._errors.get(member.url) != str(error):
+                log.warning("cannot read the metrics of etcd at %s: %s", member.url, error)
+            self._errors[member.url] = str(error)
+            return {}
+        self._errors.pop(member.url, None)
+        return page
 
 
 def _read_metrics(config: EtcdConfig, url: str) -> dict[str, int]:
@@ -141,7 +152,7 @@ def _read_metrics(config: EtcdConfig, url: str) -> dict[str, int]:
     host, port = address.endpoint.host, address.endpoint.port
     connection = http.client.HTTPConnection(host, port, timeout=TIMEOUT_S)
     if address.tls:
-        context = ssl.create_default_context(cafile=config.ca)
+        context = lenient(ssl.create_default_context(cafile=config.ca))
         if config.certificate is not None:
             context.load_cert_chain(config.certificate, config.key)
         connection = http.client.HTTPSConnection(host, port, timeout=TIMEOUT_S, context=context)
