@@ -24,13 +24,14 @@ from gateway.report import wording
 from gateway.report.alerts import NO_REPORT, Alerts
 from gateway.report.document import Document
 from gateway.report.gather import gather_settled
+from gateway.report.refusals import Refusals
 from gateway.report.result import DailyReport, Fault
 from gateway.report.smtp import Smtp
 from gateway.security.identity import replace_file
 
 log = logging.getLogger(__name__)
 
-STATE_FILE = "mail.json"
+STATE_FILE, REFUSALS_FILE = "mail.json", "refusals.json"
 _DIRECTORY = ("the report's state directory", "--state-dir")
 
 
@@ -87,12 +88,13 @@ def mail_due(
     with folder.exclusive(state_dir, *_DIRECTORY):
         state = _State(state_dir / STATE_FILE, recipients)
         query, day = _query(session), str((now - daily_at).date())
+        refusals = Refusals(state_dir / REFUSALS_FILE, smtp, now)
         sent, failures = [], []
         for recipient in recipients:
             try:
                 for document in _due(state.alerts[recipient.addr_spec], query, day, now):
                     state.save(always=True)  # a mail that cannot be recorded would be repeated
-                    smtp.send(document, recipient)
+                    refusals.send(document, recipient)
                     sent.append(Mail(recipient.addr_spec, document.title))
             except CopygateError as error:
                 failures.append(error)

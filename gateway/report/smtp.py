@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import hashlib
 import smtplib
 import ssl
 from dataclasses import dataclass, field
@@ -16,6 +17,7 @@ from email.message import EmailMessage
 from gateway.errors import AccessError, ConfigError, CopygateError, UnavailableError, reason_of
 from gateway.report.document import Document, as_html, as_text, printable
 from gateway.rpc.endpoint import Endpoint, parse_endpoint
+from gateway.rpc.tls import lenient
 from gateway.textfile import read_secret, read_text
 
 STARTTLS, IMPLICIT, NONE = "starttls", "implicit", "none"
@@ -87,8 +89,15 @@ class Smtp:
             read_secret(password_file, "the SMTP password file") if password_file else "",
         )
 
+    @property
+    def fingerprint(self) -> str:
+        """Changes with each setting that the server can object to."""
+        settings = str(self.endpoint), self.tls, str(self.sender), self.user, self.password
+        return hashlib.sha256(repr(settings).encode()).hexdigest()
+
     def send(self, document: Document, recipient: Address) -> None:
-        """Returns when the server has accepted the mail. Raises AccessError or UnavailableError."""
+        """Returns when the server has accepted the mail. Raises UnavailableError, or AccessError
+        for a refused login. Their context has the code of the server's `reply`, or 0."""
         message = compose(document, self.sender, recipient)
         try:
             with contextlib.closing(self._connect()) as client:
@@ -112,19 +121,22 @@ class Smtp:
 
     def _explain(self, error: OSError, recipient: Address) -> CopygateError:
         kind: type[CopygateError] = UnavailableError
+        code = 0
         reason, hint = reason_of(error), "check smtp and smtp_tls, and the mail server's log"
         if isinstance(error, ssl.SSLCertVerificationError):
             reason = f"the server's certificate is not trusted: {error.verify_message}"
             hint = "set smtp to a name in the certificate, and smtp_ca to its authority"
         elif isinstance(error, smtplib.SMTPRecipientsRefused):
-            reason = _reply(*error.recipients[recipient.addr_spec])
+            code, text = error.recipients[recipient.addr_spec]
+            reason = _reply(code, text)
             hint = "check the address, and whether the server needs smtp_user"
         elif isinstance(error, smtplib.SMTPResponseException):
-            reason = _reply(error.smtp_code, error.smtp_error)
+            code, reason = error.smtp_code, _reply(error.smtp_code, error.smtp_error)
         if isinstance(error, smtplib.SMTPAuthenticationError):
             kind, hint = AccessError, "check smtp_user and smtp_password_file"
         message = f"cannot send mail to {recipient.addr_spec}: {printable(reason).rstrip('.')}"
-        return kind(message, context={"server": str(self.endpoint)}, hint=hint)
+        context = {"server": str(self.endpoint)}
+        return kind(message, context=context, hint=hint, details={"reply": code})
 
 
 def compose(document: Document, sender: Address, recipient: Address) -> EmailMessage:
@@ -148,7 +160,7 @@ def _tls_context(ca_file: str | None) -> ssl.SSLContext:
     pem = read_text(ca_file, "the SMTP server's authority").encode("ascii", "ignore").decode()
     with contextlib.suppress(ssl.SSLError):
         if pem:  # without data, the context would trust the system's authorities
-            return ssl.create_default_context(cadata=pem)
+            return lenient(ssl.create_default_context(cadata=pem))
     raise ConfigError("smtp_ca has no certificate in PEM format", context={"file": ca_file})
 
 
@@ -157,10 +169,19 @@ def _log_in(client: smtplib.SMTP, user: str, password: str) -> None:
         client.login(user, password)
         return
     client.ehlo_or_helo_if_needed()  # smtplib encodes only ASCII, but RFC 4616 specifies UTF-8
-    secret = base64.b64encode(f"\0{user}\0{password}".encode()).decode()
-    code, text = client.docmd("AUTH", f"PLAIN {secret}")
+    if "PLAIN" in client.esmtp_features.get("auth", "").upper().split():
+        code, text = client.docmd("AUTH PLAIN", _base64(f"\0{user}\0{password}"))
+    else:
+        code, text = client.docmd("AUTH LOGIN")
+        for answer in (user, password):
+            if code == 334:
+                code, text = client.docmd(_base64(answer))
     if code != 235:
         raise smtplib.SMTPAuthenticationError(code, text)
+
+
+def _base64(text: str) -> str:
+    return base64.b64encode(text.encode()).decode()
 
 
 def _reply(code: int, text: bytes | str) -> str:

@@ -16,8 +16,9 @@ class MailServer:
     """`certificates` is a directory of support.etcd.make_certificates. With `password`, the server
     requires a login as "ann"."""
 
-    def __init__(self, certificates, tls="starttls", password=None):
+    def __init__(self, certificates, tls="starttls", password=None, lacks=()):
         self.mails, self.logins, self.refused = [], [], set()
+        self.refusal = "450 4.2.0 Try again later"
         self.password, self.port = password, free_port()
         self.address = f"127.0.0.1:{self.port}"
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -32,6 +33,7 @@ class MailServer:
             tls_context=context if tls == "starttls" else None,
             require_starttls=tls == "starttls",
             authenticator=self._authenticate,
+            auth_exclude_mechanism=lacks,
             auth_require_tls=tls == "starttls",
         )
 
@@ -55,7 +57,7 @@ class MailServer:
         if self.password and not session.authenticated:
             return "530 5.7.0 Authentication required"
         if address in self.refused:
-            return "450 4.2.0 Try again later"
+            return self.refusal
         envelope.rcpt_tos.append(address)
         return "250 OK"
 

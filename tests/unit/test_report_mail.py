@@ -3,6 +3,7 @@
 # ruff: noqa: S106
 
 import asyncio
+import ssl
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from html.parser import HTMLParser
@@ -287,6 +288,48 @@ def test_refused_mail_is_sent_later_and_only_to_its_recipient(timer):
     timer.server.refused = set()
     assert timer.run() == ["fault ended: disk full"]
     assert timer.mails[0]["To"] == "ann@example.com"
+
+
+def test_unknown_recipient_is_tried_again_after_a_pause(timer):
+    timer.to, timer.server.refused = "ann@example.com, ops@example.com", {"ann@example.com"}
+    timer.server.refusal, timer.faults = "550 5.1.1 No such user", [DISK]
+    for _ in range(2):
+        with pytest.raises(UnavailableError, match="550"):
+            timer.run()
+        timer.server.refused = set()
+    assert [mail["To"] for mail in timer.server.take()] == ["ops@example.com"]
+    assert DAILY in timer.run(30)
+
+
+def test_refused_login_is_not_repeated_until_the_settings_change(timer, client):
+    timer.to, timer.faults = "ann@example.com, ops@example.com", [DISK]
+    timer.server.password, timer.smtp = "right", client(timer.server, password="wrong")
+    for _ in range(3):
+        with pytest.raises(AccessError, match="535"):
+            timer.run()
+    assert len(timer.server.logins) == 2  # one for each mechanism
+    timer.smtp = client(timer.server, password="right")
+    assert timer.run().count("FAULT: disk full") == 2
+
+
+def test_password_that_is_not_ascii_works_without_the_mechanism_plain(certificates, client):
+    with MailServer(certificates, password="sécret", lacks=["PLAIN"]) as server:
+        with pytest.raises(AccessError, match="535"):
+            client(server, password="sécret!").send(HELLO, OPS)
+        client(server, password="sécret").send(HELLO, OPS)
+        assert len(server.mails) == 1
+
+
+def test_authority_without_key_usage_is_trusted_by_python_3_13(certificates, client, monkeypatch):
+    def strict(create=ssl.create_default_context, **options):
+        context = create(**options)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        return context
+
+    with MailServer(certificates) as server:
+        monkeypatch.setattr(ssl, "create_default_context", strict)
+        client(server).send(HELLO, OPS)
+        assert len(server.mails) == 1
 
 
 def test_silent_mds_is_mailed_and_ends_no_fault(timer):
