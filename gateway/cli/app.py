@@ -22,6 +22,7 @@ from click.shell_completion import CompletionItem
 
 from gateway.base.results import to_json
 from gateway.base.session import Session
+from gateway.cli import unused_options
 from gateway.errors import CopygateError, InvalidArgumentError
 from gateway.security.identity import VARIABLE as IDENTITY_VARIABLE
 from gateway.units import parse_period, parse_size
@@ -303,8 +304,8 @@ def pass_app(function: Callable[..., Any]) -> Callable[..., Any]:
     @shared_options
     @functools.wraps(function)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
-        app = click.get_current_context().ensure_object(App)
-        return function(app, *args, **kwargs)
+        unused_options.refuse(ctx := click.get_current_context())
+        return function(ctx.ensure_object(App), *args, **kwargs)
 
     return wrapper
 

@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import click
-from click.core import ParameterSource
 
 from gateway.api.backup_schedule import MAX_AGE, BackupJob
 from gateway.api.backups import Backups
@@ -63,12 +62,6 @@ def web(app: App, *, listen: str, url: str | None, child: bool, **options: Any) 
     """
     ctx = click.get_current_context()
     if ctx.invoked_subcommand is not None:
-        for name in ("listen", "url", *options):
-            if ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE:
-                raise click.UsageError(
-                    f"--{name.replace('_', '-')} before `{ctx.invoked_subcommand}` has no effect; "
-                    "a subcommand's options follow its name"
-                )
         return
     setup_log(app.log_level)
     backup = (ctx.find_root().default_map or {}).get("backup", {}).get("run", {})
