@@ -66,6 +66,11 @@ LEASE_MIN_S, LEASE_MAX_S = 2, 86_400
     help="Start although the metadata is an outdated copy. Later changes are lost, and all mounts "
     "have to be mounted again.",
 )  # fmt: skip
+@click.option(
+    "--restore", type=etcd_options.FILE,
+    help="Start with this backup from `copygate mds backup`, as with --accept-old-copy. The "
+    "directory --data and the prefix in etcd must be empty.",
+)  # fmt: skip
 @click.option("--allow-remote", is_flag=True, help=REMOTE_HELP)
 @click.option("--child", is_flag=True, hidden=True)
 @METRICS
@@ -85,6 +90,7 @@ def serve(
     child: bool,
     metrics: str | None,
     group: str | None,
+    restore: Path | None = None,
     **etcd: Any,
 ) -> None:
     """Run the metadata service of file systems.
@@ -93,12 +99,14 @@ def serve(
     standby takes over when the leader fails. With --service, several services share the cluster's
     file systems. `copygate up` starts its own service when the first file system is created.
     """
-    from gateway.fs import registry  # noqa: PLC0415 - slow import
+    from gateway.fs import metadata, registry  # noqa: PLC0415 - slow import
     from gateway.fs.service import addresses, server  # noqa: PLC0415 - slow import
 
     setup_log(app.log_level)
     if not LEASE_MIN_S <= lease <= LEASE_MAX_S:
         raise click.BadParameter("it must be between 2s and 1d", param_hint="--lease")
+    if replace and restore is not None:
+        raise click.UsageError("--replace cannot be combined with --restore")
     port = addresses.choose(listen, advertise, app.identity, allow_remote=allow_remote)
     settings = server.Settings(
         service=registry.checked_name(service, "service"),
@@ -111,10 +119,12 @@ def serve(
         etcd_quota=etcd.get("etcd_quota") or 0,
         lease_s=lease,
         replace=replace,
-        accept_old_copy=accept_old_copy,
+        accept_old_copy=accept_old_copy or restore is not None,
         group=group,
         metrics=metrics_endpoint(metrics),
     )
+    if restore is not None:
+        metadata.restore(restore, settings)
 
     async def run(stopper: Stopper) -> None:
         if child:

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -15,6 +16,7 @@ from gateway.cli.app import PERIOD, App, pass_app, setup_log
 from gateway.cli.daemons import GROUP, METRICS, REACHED, REMOTE_HELP, REPLICAS, metrics_endpoint
 from gateway.daemon.folder import make_folder
 from gateway.daemon.lifecycle import Stopper, run_daemon
+from gateway.errors import CopygateError
 from gateway.mds.store import directory
 from gateway.rpc.endpoint import parse_listen
 
@@ -199,26 +201,47 @@ def _etcd(ctx: click.Context) -> EtcdConfig | None:
 )  # fmt: skip
 @pass_app
 @click.pass_context
-def backup(ctx: click.Context, app: App, *, target: Path, keep: int | None) -> None:
+def backup(ctx: click.Context, app: App, *, target: Path, keep: int | None) -> int:
     """Back up the metadata to a file or directory.
 
     In a directory (FOLDER), the backup is named after the current time. Run the command on the
     machine of the MDS. The MDS can keep running.
 
+    With FOLDER, the command also backs up the file metadata services whose data directories, fs or
+    fs-NAME, are next to --data. If only some backups fail, the exit status is 1.
+
     With --keep, the command fails and removes nothing if the metadata is outdated or was lost. It
     never removes the backups of another cluster.
 
-    Only the metadata records which chunks belong to a volume, so keep copies on another machine.
-    The backups contain the secrets of iSCSI exports.
+    Keep copies on another machine. `copygate mds recover` can rebuild the records of volumes from
+    the chunkservers, but not the users, the certificate authority or the metadata of file systems.
+    The backups contain the authority's key and the secrets of iSCSI exports.
     """
     if keep is not None and not target.is_dir():
         raise click.UsageError(f"--keep needs a directory, but {target} is not one", ctx)
-    prefix = _group_of(ctx).params["etcd_prefix"]
-    made = directory.back_up(_needed(ctx), target, keep=keep, etcd=_etcd(ctx), prefix=prefix)
-    for warning in made.warnings:
-        click.echo(f"warning: {warning}", err=True)
-    text = f"created and verified {made.file}; removed {len(made.removed)} older backups"
-    app.emit(made, lambda: click.echo(text))
+    from gateway.fs import metadata  # noqa: PLC0415 - slow import
+
+    folder, prefix = _needed(ctx), _group_of(ctx).params["etcd_prefix"]
+    steps = metadata.backups_beside(folder, target, keep) if target.is_dir() else {}
+    if not steps or directory.has_had_store(folder, target):
+        own = partial(directory.back_up, folder, target, keep=keep, etcd=_etcd(ctx), prefix=prefix)
+        steps = {folder: own, **steps}
+    saved, failures = {}, {}
+    for source, step in steps.items():
+        try:
+            saved[source] = made = step()
+        except (CopygateError, OSError) as error:
+            if len(steps) == 1:
+                raise
+            failures[source] = "\n  ".join(filter(None, (str(error), getattr(error, "hint", ""))))
+            click.echo(f"copygate: cannot back up {source}: {failures[source]}", err=True)
+            continue
+        for warning in made.warnings:
+            click.echo(f"warning: {f'{source}: ' * (source != folder)}{warning}", err=True)
+        app.note(f"created and verified {made.file}; removed {len(made.removed)} older backups")
+    result = asdict(saved.pop(folder)) if folder in saved else {}
+    app.emit(result | {"file_metadata": [*saved.values()], "failed": [*failures]}, lambda: None)
+    return 1 if failures else 0
 
 
 @mds.command("restore")
@@ -243,6 +266,7 @@ def restore(ctx: click.Context, app: App, *, file: Path, set_aside: bool) -> Non
     """
     from gateway.api import restored_access  # noqa: PLC0415 - imports protobuf
 
+    directory.require_mds_backup(file)
     folder = _group_of(ctx).params["data"]
     before = restored_access.in_directory(folder) if folder is not None else None
     if (etcd := _etcd(ctx)) is not None:

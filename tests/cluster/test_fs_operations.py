@@ -4,6 +4,7 @@
 import contextlib
 import json
 import os
+import re
 import shutil
 import sqlite3
 import urllib.request
@@ -204,6 +205,54 @@ def test_etcd_from_an_old_snapshot_is_refused(shares, cluster, connect, tmp_path
         assert_refused(shares.service(*options, name="new"))
         shares.service(*options, "--accept-old-copy", name="new").start()
         assert_later(connect().reserve(), lost)
+
+
+@needs_fuse
+@pytest.mark.parametrize("in_etcd", [False, True])
+def test_nightly_backup_brings_back_lost_metadata(shares, request, tmp_path, in_etcd):
+    stack, target, options = shares.stack, tmp_path / "backups", ()
+    if in_etcd:
+        etcd, prefix = request.getfixturevalue("etcd"), f"fs-{os.urandom(4).hex()}"
+        options = ("--etcd", ",".join(etcd.endpoints), "--etcd-prefix", prefix)
+    unit = (ROOT / "systemd/copygate-mds-backup.service").read_text()
+    line = re.search(r"(?m)^ExecStart=\S+ (.*)", unit)[1]
+    line = line.replace("/var/lib/copygate/mds-backups", str(target))
+    nightly = line.replace("/var/lib/copygate", str(stack.folder)).split()
+    target.mkdir()
+    service = shares.service(*options, name="fs").start()
+    shares.fs("create", "shared", "--data", tmp_path / "objects")
+    point = shares.mount("shared")
+    (point / "file").write_text("kept")
+    [saved] = (one["file"] for one in stack.copygate_json(*nightly)["file_metadata"])
+    (point / "later").write_text("lost")
+    shares.mounts[point].kill()
+    service.kill()
+    shutil.rmtree(stack.folder / "fs")
+
+    if in_etcd:
+        assert etcd.ctl("del", "--prefix", f"{prefix}/").returncode == 0
+    else:  # the unit starts again, and leaves an empty store
+        service.launch()
+        assert service.wait() == 2
+        assert "cannot back up" in stack.copygate(*nightly, status=1).stderr
+        assert sorted(path.name[:3] for path in target.iterdir()) == ["fs-", "mds", "mds"]
+        serve = ("fs", "serve", "--data", stack.folder / "fs", "--restore")
+        stack.copygate(*serve, saved, status=4)
+        shutil.rmtree(stack.folder / "fs")
+        stack.copygate(*serve, next(target.glob("mds-*")), status=2)
+        stack.copygate("mds", "--data", tmp_path / "other", "restore", saved, status=2)
+
+    (stack.folder / "fs.log").unlink()
+    restoring = shares.service(*options, "--restore", saved, name="fs").start()
+    wait_until(lambda: says(restoring.log, SERVING))
+    assert restoring.stop() == 0
+    service.start()
+    shares.fs("take-over", "shared", "--yes")
+    point = shares.mount("shared")
+    assert {path.name: path.read_text() for path in point.iterdir()} == {"file": "kept"}
+    (point / "new").write_text("new")
+    assert shares.fs("check", "shared", "--deep")["ok"]
+    stack.copygate(*nightly)
 
 
 def test_status_and_discovery_follow_the_service(stack_factory):

@@ -72,7 +72,8 @@ copygate status
 
 # The backup is for nobody else.
 systemctl start copygate-mds-backup
-test "$(stat -c %a /var/lib/copygate/mds-backups/*)" = 600
+test "$(stat -c %a /var/lib/copygate/mds-backups/mds-*)" = 600
+test "$(stat -c %a /var/lib/copygate/mds-backups/fs-*)" = 600
 
 # Scheduled backups of volumes. Every user can read their metrics.
 install -d -o copygate -g copygate /srv/backups

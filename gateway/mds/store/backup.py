@@ -13,6 +13,7 @@ import sqlite3
 from collections.abc import Collection, Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import NamedTuple
 
 from gateway.errors import CopygateError, ExistsError, InvalidArgumentError, StorageError
 from gateway.mds.store import Space, origin, seal
@@ -29,24 +30,35 @@ SUFFIX = ".sqlite"
 TIME_FORMAT = "%Y%m%dT%H%M%SZ"
 
 
-def save(folder: Path, target: Path) -> Path:
+class Names(NamedTuple):
+    """Of a server's files, and the beginning of those of its backups."""
+
+    store: str = STORE
+    copy: str = COPY
+    prefix: str = PREFIX
+
+
+MDS = Names()
+
+
+def save(folder: Path, target: Path, names: Names = MDS) -> Path:
     """Copies the store of a server's folder to ``target``, or into it, under the time as its name,
     if it is a folder; returns the file. Nothing is left of a copy that fails or is damaged.
 
     Raises InvalidArgumentError if there is no store, StorageError.
     """
-    source = source_of(folder)
+    source = source_of(folder, names)
     if target.is_dir():
-        target /= _next_name(target)
+        target /= _next_name(target, names.prefix)
     copy(source, target)
     return target
 
 
-def source_of(folder: Path) -> Path:
+def source_of(folder: Path, names: Names = MDS) -> Path:
     """The file that has the metadata of a server's folder. Raises as save() does."""
-    source = folder / STORE
-    if not source.is_file() and (folder / COPY).is_file():
-        source = folder / COPY
+    source = folder / names.store
+    if not source.is_file() and (folder / names.copy).is_file():
+        source = folder / names.copy
         with opened(source) as db:
             if not position(db):
                 raise StorageError(
@@ -64,30 +76,32 @@ def source_of(folder: Path) -> Path:
     return source
 
 
-def _next_name(folder: Path) -> str:
+def _next_name(folder: Path, prefix: str) -> str:
     """The time; a second after the newest backup's if the clock was set back since. By their names
     the newest are told."""
     now = datetime.now(UTC)
-    names = [path.name for path in dated(folder)]
-    if names and names[0] >= _name(now):
-        text = names[0].removeprefix(PREFIX).removesuffix(SUFFIX)
+    names = [path.name for path in dated(folder, prefix)]
+    if names and names[0] >= _name(now, prefix):
+        text = names[0].removeprefix(prefix).removesuffix(SUFFIX)
         now = datetime.strptime(text, TIME_FORMAT).replace(tzinfo=UTC) + timedelta(seconds=1)
-    return _name(now)
+    return _name(now, prefix)
 
 
-def _name(moment: datetime) -> str:
-    return f"{PREFIX}{moment:{TIME_FORMAT}}{SUFFIX}"
+def _name(moment: datetime, prefix: str) -> str:
+    return f"{prefix}{moment:{TIME_FORMAT}}{SUFFIX}"
 
 
-def dated(folder: Path) -> list[Path]:
+def dated(folder: Path, prefix: str = PREFIX) -> list[Path]:
     """The backups that have the time as their name, newest first."""
-    return sorted(folder.glob(f"{PREFIX}????????T??????Z{SUFFIX}"), reverse=True)
+    return sorted(folder.glob(f"{prefix}????????T??????Z{SUFFIX}"), reverse=True)
 
 
-def prune(folder: Path, keep: int, spare: Collection[Path] = ()) -> list[Path]:
+def prune(
+    folder: Path, keep: int, spare: Collection[Path] = (), prefix: str = PREFIX
+) -> list[Path]:
     """Removes all but the newest backups that have the time as their name; returns them. Those in
     ``spare`` are neither counted nor removed."""
-    names = [path for path in dated(folder) if path not in spare]
+    names = [path for path in dated(folder, prefix) if path not in spare]
     for path in names[keep:]:
         path.unlink()
     return names[keep:]
@@ -146,6 +160,13 @@ def check(path: Path) -> int:
                 if seal.unseal(Space(number), key, value) is None:
                     raise seal.DamagedRecordError(Space(number), key)
         return int(schema)
+
+
+def is_of_file_service(path: Path) -> bool:
+    """Whether a file metadata service has served from this store; see gateway/fs/marks.py."""
+    with opened(path) as db:
+        query = "SELECT 1 FROM kv WHERE space = ? AND key = ?"
+        return bool(db.execute(query, (int(Space.COUNTERS), b"mark-secret")).fetchone())
 
 
 def _mark_as_backup(db: sqlite3.Connection) -> None:

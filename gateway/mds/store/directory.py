@@ -14,7 +14,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from gateway.daemon.folder import exclusive, make_folder
-from gateway.errors import ConfigError, ExistsError, NotFoundError, OutdatedError
+from gateway.errors import (
+    ConfigError,
+    ExistsError,
+    InvalidArgumentError,
+    NotFoundError,
+    OutdatedError,
+)
 from gateway.mds.store import backup
 from gateway.mds.store.file import SCHEMA
 
@@ -75,6 +81,7 @@ def back_up(
     keep: int | None = None,
     etcd: EtcdConfig | None = None,
     prefix: str = "copygate",
+    names: backup.Names = backup.MDS,
 ) -> Saved:
     """Copies the metadata to a file or into a directory, which keeps the newest `keep` backups.
 
@@ -84,11 +91,11 @@ def back_up(
     """
     from gateway.mds.store import retention  # noqa: PLC0415 - imports protobuf
 
-    source = backup.source_of(folder)
-    is_copy = source.name == backup.COPY
+    source = backup.source_of(folder, names)
+    is_copy = source.name == names.copy
     doubt = retention.doubt_about_copy(source, etcd, prefix) if is_copy else ""
     origin = retention.origin_of(source)
-    older = retention.compare_with_backups(origin, target)
+    older = retention.compare_with_backups(origin, target, names.prefix)
     doubt = doubt or retention.doubt_about_content(source, origin, older)
     if doubt and keep is not None:
         raise OutdatedError(
@@ -100,17 +107,33 @@ def back_up(
     is_stopped = not retention.is_running(folder)
     if is_stopped and not doubt:
         warnings.append("the metadata server is not running")
-    made = backup.save(folder, target)
+    made = backup.save(folder, target, names)
     removed: list[Path] = []
     if keep is not None:
         if is_stopped:  # repeated backups of the same state must not displace earlier states
             removed += older.identical
             for path in removed:
                 path.unlink()
-        removed += backup.prune(target, keep, spare=older.foreign)
+        removed += backup.prune(target, keep, older.foreign, names.prefix)
         if older.foreign:
             warnings.append(f"kept the backups of another cluster, such as {older.foreign[0]}")
     return Saved(made, made.stat().st_size, tuple(removed), tuple(warnings))
+
+
+def has_had_store(folder: Path, backups: Path) -> bool:
+    """False on a machine without an MDS, where a unit has only created the directory."""
+    return not folder.is_dir() or any(folder.iterdir()) or bool(backup.dated(backups))
+
+
+def require_mds_backup(file: Path) -> None:
+    """The backups of file metadata services have the same format and directory."""
+    backup.check(file)
+    if backup.is_of_file_service(file):
+        raise InvalidArgumentError(
+            "the file is a backup of a file metadata service",
+            context={"file": file},
+            hint="restore it with `copygate fs serve --restore`",
+        )
 
 
 def restore(file: Path, folder: Path, *, set_aside: bool = False) -> Restored:

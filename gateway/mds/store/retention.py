@@ -42,10 +42,10 @@ def origin_of(path: Path) -> Origin:
         return Origin.of_database(db)
 
 
-def compare_with_backups(origin: Origin, folder: Path) -> Older:
+def compare_with_backups(origin: Origin, folder: Path, prefix: str = backup.PREFIX) -> Older:
     """Backups that cannot be read are in none of the groups."""
     known: dict[Path, Origin] = {}
-    for path in backup.dated(folder):
+    for path in backup.dated(folder, prefix):
         with contextlib.suppress(StorageError):
             known[path] = origin_of(path)
     ours = {path: other for path, other in known.items() if not other.is_foreign_to(origin)}
@@ -68,14 +68,14 @@ def doubt_about_content(source: Path, origin: Origin, older: Older) -> str:
 
 
 def _is_empty(path: Path) -> bool:
-    """Whether there are no chunkservers and no files other than the recycle bin."""
+    """Whether there are no chunkservers, file systems or files other than the recycle bin."""
     with backup.opened(path) as db:
         query = "SELECT count(*) FROM kv WHERE space = ?"
-        files, chunkservers = (
+        files, chunkservers, systems = (
             db.execute(query, (int(space),)).fetchone()[0]
-            for space in (Space.FILES, Space.CHUNKSERVERS)
+            for space in (Space.FILES, Space.CHUNKSERVERS, Space.FS_SYSTEMS)
         )
-    return bool(files <= 1 and not chunkservers)
+    return bool(files <= 1 and not chunkservers and not systems)
 
 
 def doubt_about_copy(copy: Path, etcd: EtcdConfig | None, prefix: str) -> str:
