@@ -299,6 +299,6 @@ def _of_job(volume: str, job: JobRecord, now_s: int) -> Iterator[VolumeProblem]:
         code,
         f"{name} failed ({history}): {job.error}" if job.error else f"{name} is late ({history})",
         "check the job, or if it was given up, run: "
-        + shlex.join(["copygate", "volume", "forget-jobs", volume, "--target", job.target]),
+        f"copygate volume forget-jobs {shlex.quote(volume)} --target {shlex.quote(job.target)}",
         serious=False,
     )

@@ -191,7 +191,7 @@ def _connection_hint(server: Chunkserver, reason: str) -> str:
     if "certificate" in reason:
         return (
             f"check the clocks and the log of {name}; to replace an expired certificate, run "
-            "`copygate join` with a token from `copygate user rotate`"
+            "`copygate join` with a token from `copygate user rotate NAME`"
         )
     if "identity" in reason:
         return f"give both this client and {name} an enabled identity of this cluster"

@@ -131,7 +131,11 @@ def faults(system: FileSystemHealth) -> Iterator[Finding]:
         yield f"{others} {more}mounts of {name} cannot use its data store", details
     if system.stuck_slices:
         what = f"{system.stuck_slices} staged slices of {name} cannot be uploaded"
-        yield what, f"run: copygate fs check {system.name}"
+        check, empty = (
+            f"`copygate fs check {system.name}`",
+            f"`copygate fs trash empty {system.name}`",
+        )
+        yield what, f"run {check}, replace or delete the files that it names, and run {empty}"
     if system.unchecked_mounts:
         what = f"{system.unchecked_mounts} mounts of {name} have not yet reported to a new leader"
         yield what, "repeat the command"

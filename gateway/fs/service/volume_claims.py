@@ -65,10 +65,12 @@ class VolumeClaims:
 
     def problems(self, system: pb.FileSystem) -> Iterator[StoreProblem]:
         if system.state == pb.FileSystem.READY and (path := volume_of(system)) in self._missing:
-            remedy = f"set {system.name} --stage none" if system.data else f"delete {system.name}"
+            remedy = f"copygate fs delete {system.name}"
+            if system.data:
+                remedy = f"copygate fs set {system.name} --stage none"
             yield StoreProblem(
                 cause=f"the volume {path} does not exist",
-                hint=f"recover it or rename it back; if it is lost, run `copygate fs {remedy}`",
+                hint=f"recover it or rename it back; if it is lost, run `{remedy}`",
             )
 
     async def compare(
