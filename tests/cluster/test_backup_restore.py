@@ -7,6 +7,7 @@ import subprocess
 import threading
 
 import pytest
+from support.advice import await_health, follow_advice
 from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json, run, same, which
 from support.up import Up
 from support.waiting import wait_until
@@ -28,6 +29,7 @@ CONTENT = random.Random(1).randbytes(32 * MIB)
 def session(tmp_path_factory):
     with Up(tmp_path_factory.mktemp("up")) as up:  # noqa: SIM117
         with Session(up.ready["mds"], up.ready["mds_grpc"]) as opened:
+            opened.copygate = up.copygate
             yield opened
 
 
@@ -80,6 +82,18 @@ def test_restore_resumes_from_its_backup_after_prune(session, tmp_path, lazy):
     assert same(read(session, new), CONTENT)
     assert health.status(session).waiting_restores == ()
     assert backups.check().unfinished == ()
+
+
+@pytest.mark.parametrize("lazy", [False, True])
+def test_interrupted_restore_resumes_as_advised(session, tmp_path, lazy):
+    backups, cancel = Backups(session, str(tmp_path)), threading.Event()
+    write(session, "advised", CONTENT)
+    made, new = backups.create("advised"), f"advised-{lazy}"
+    with pytest.raises(OperationCancelledError):
+        backups.restore(made.id, new, lazy=lazy, cancel=cancel, progress=lambda _: cancel.set())
+    follow_advice(session, "backup restore", TARGET=tmp_path)
+    await_health(session)
+    assert same(read(session, new), CONTENT)
 
 
 def test_abandoned_restore_is_released_only_on_request(session, tmp_path):

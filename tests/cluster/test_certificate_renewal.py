@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from support import libnbd, nbdkit
+from support.advice import await_health, follow_advice
 from support.cells import default_layout
 from support.doors import PLUGINS
 from support.etcd import Etcd
@@ -126,6 +127,22 @@ def test_daemons_recover_when_an_expired_authority_is_renewed(tmp_path):
         stack.copygate("cluster", "renew-authority")
         wait_until(lambda: expired not in authorities(stack), "all identities", interval=0.5)
         assert writes(gateway.uri)
+
+
+def test_ending_authority_is_renewed_as_advised(tmp_path):
+    def age(found):
+        name, key = certificates._load(found.certificate).subject, certificates._load_key(found.key)
+        now = datetime.now(UTC)
+        certificate = certificates._self_signed(name, key, now - 3650 * DAY, now + DAY)
+        return replace(found, certificate=certificate)
+
+    with SecuredStack(tmp_path) as stack:
+        stack.mds.stop()
+        stored_authority(stack, age)
+        stack.mds.start()
+        follow_advice(stack, "cluster renew-authority")
+        await_health(stack)
+        assert "renew-authority" not in stack.copygate("status").stdout
 
 
 def test_daemons_start_with_certificates_from_the_future(tmp_path):

@@ -4,6 +4,7 @@
 import threading
 
 import pytest
+from support.advice import await_health, follow_advice
 from support.iscsi import missing
 from support.iscsi_service import Iscsi
 from support.stack import Stack
@@ -12,11 +13,13 @@ from support.up import Up
 from support.waiting import wait_until
 
 from gateway.api.backup_schedule import BackupJob, run_backups
+from gateway.api.images import Images
 from gateway.api.replication import Replication
 from gateway.api.snapshots import Snapshots
 from gateway.api.volumes import Volumes
 from gateway.errors import CopygateError, OperationCancelledError
 from gateway.health import health
+from gateway.volumes import namespace
 
 
 @pytest.fixture(scope="module")
@@ -48,7 +51,14 @@ def test_export_without_a_gateway_fails_the_check_but_not_the_probe(cluster):
         assert "/lun is not served" in cluster.copygate("status", "--check", status=1).stdout
         assert "not served" in cluster.copygate("volume", "list").stdout
         cluster.copygate("status", "--ready")
-        second.command("unexport", "lun")
+        with Volumes(cluster.session).open("lun", "r+b", take_over=True) as other:
+            other.write(bytes(4096))
+            other.flush()
+            second.daemon.start()
+            follow_advice(cluster, "iscsi take", "--run-dir", second.folder)
+            await_health(cluster)
+        second.daemon.stop()
+        follow_advice(cluster, "iscsi unexport", "--run-dir", second.folder)
         assert health.status(cluster.session).healthy
     finally:
         for gateway in gateways:
@@ -71,8 +81,35 @@ def test_rollback_is_a_fault_only_after_its_interruption(cluster):
     assert seen[0] == (True, "being rewritten")
     wait_until(lambda: not health.status(session).healthy, interval=0.2)
     assert condition(cluster, "old").summary == "interrupted rewrite"
-    Snapshots(session).rollback("old@s")
+    follow_advice(cluster, "snapshot rollback")
     assert health.status(session).healthy
+
+
+def test_interrupted_imports_are_resumed_accepted_or_discarded_as_advised(cluster, tmp_path):
+    session, image = cluster.session, tmp_path / "image"
+    image.write_bytes(b"x" * (24 << 20))
+
+    def interrupt():
+        cancel = threading.Event()
+        with pytest.raises(OperationCancelledError):
+            Images(session).import_image(
+                image,
+                "new",
+                overwrite=True,
+                cancel=cancel,
+                progress=lambda s: s.done and cancel.set(),
+            )
+
+    Images(session).import_image(image, "new")
+    interrupt()
+    follow_advice(cluster, "import IMAGE", IMAGE=image)
+    assert health.status(session).healthy
+    interrupt()
+    follow_advice(cluster, "volume accept")
+    assert health.status(session).healthy
+    namespace.create(session, "/killed", 64 << 20, unfinished="import")
+    follow_advice(cluster, "volume delete")
+    assert not health.status(session).volume_conditions
 
 
 def test_backup_run_records_failure_and_success(cluster, tmp_path):
@@ -89,7 +126,7 @@ def test_backup_run_records_failure_and_success(cluster, tmp_path):
     assert run_backups(session, BackupJob(target=f"{target}/", volumes=["db"], max_age=1)).ok
     wait_until(lambda: condition(cluster, "db").summary == "backup late", interval=0.2)
     assert "backup late" in cluster.copygate("volume", "info", "db").stdout
-    assert len(cluster.copygate_json("volume", "forget-jobs", "--target", target)) == 1
+    follow_advice(cluster, "volume forget-jobs")
     assert not condition(cluster, "db").jobs
 
 

@@ -6,6 +6,7 @@ import errno
 import threading
 
 import pytest
+from support.advice import await_health, follow_advice
 from support.fs import Shares, needs_fuse, raises_errno
 from support.fs_services import Cluster, Mount
 from support.tools import run, same
@@ -281,7 +282,8 @@ def test_volume_that_is_replaced_or_missing_is_a_fault_without_a_mount(cluster, 
     with contextlib.closing(opened(cluster)) as backend:
         backend.delete([(layout.CLAIM_AT, layout.ADDRESS_MAX)])
     wait_until(lambda: FOREIGN in faults(), interval=0.1)
-    cluster.systems.take_over("shared")
+    follow_advice(cluster.stack, "fs take-over", "--yes")
+    await_health(cluster.stack)
     cluster.b.stop()  # it opens the volume for each comparison
     wait_until(lambda: not cluster.session.run(lambda mds: mds.clients(path)), interval=0.1)
     Volumes(cluster.session).rename(path, "/away")
@@ -291,6 +293,9 @@ def test_volume_that_is_replaced_or_missing_is_a_fault_without_a_mount(cluster, 
         cluster.systems.take_over("shared")
     Volumes(cluster.session).rename("/away", path)
     wait_until(lambda: not cluster.systems.get("shared").health.problems, interval=0.1)
+    volume.destroy(cluster.session, cluster.b.record())
+    follow_advice(cluster.stack, "fs delete", "--yes")
+    await_health(cluster.stack)
 
 
 def test_lost_stage_is_a_fault_until_it_is_turned_off(cluster, monkeypatch):
@@ -298,8 +303,8 @@ def test_lost_stage_is_a_fault_until_it_is_turned_off(cluster, monkeypatch):
     cluster.populate(stage="4M")
     cluster.systems.move("shared", "b")
     volume.destroy(cluster.session, cluster.b.record())
-    wait_until(lambda: "--stage none" in str(cluster.systems.get("shared").health), interval=0.1)
-    assert not cluster.systems.set("shared", stage=0).health.problems
+    follow_advice(cluster.stack, "--stage none")
+    await_health(cluster.stack)
     assert cluster.systems.move("shared", "default").service == "default"
 
 

@@ -10,6 +10,7 @@ import sqlite3
 import urllib.request
 
 import pytest
+from support.advice import advised, await_health
 from support.csi import session_of
 from support.etcd import Etcd
 from support.fs import SERVING, Shares, metric, needs_fuse
@@ -279,6 +280,10 @@ def test_status_and_discovery_follow_the_service(stack_factory):
         shown = stack.copygate("status", "--check", status=1).stdout
         assert all(word in shown for word in ("file systems are not served", "copygate fs serve"))
         assert (is_available(), discovered()) == (0, [[own_metrics]])
+        [command] = advised(stack, "fs serve")
+        assert " ".join(command) in " ".join(service.argv)  # it does not return
+        service.start()
+        await_health(stack)
     assert (stack.folder / "mds/audit.log").read_text().count("fs-ceilings") == 0
 
 

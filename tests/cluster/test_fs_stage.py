@@ -9,6 +9,7 @@ import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from support.advice import await_health, follow_advice
 from support.csi import session_of
 from support.fs import Shares, needs_fuse, opened, raises_errno
 from support.process import says
@@ -214,6 +215,14 @@ def test_a_mount_passes_over_a_damaged_slice_and_an_address_that_is_taken(site):
     checked = site.library.check("shared")
     assert (checked.damaged_files, site.s3.overwritten) == (("/file-1",), [])
     assert ["/file-2" in problem for problem in checked.problems] == [True]
+
+    stack = site.shares.stack
+    site.library.set("shared", trash="1d")
+    follow_advice(stack, "fs check", status=10)
+    for name in ("file-1", "file-2"):
+        (here / name).unlink()
+    follow_advice(stack, "fs trash empty", "--yes")
+    await_health(stack)
 
 
 def test_writes_go_to_the_objects_while_the_stage_does_not_respond(site):

@@ -2,17 +2,22 @@
 """The metadata server's data are lost and an old backup is restored, under load: what was written,
 made, grown, trimmed and deleted since is found again from the chunkservers."""
 
+import contextlib
+import json
+import sqlite3
 import threading
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from support.advice import await_health, follow_advice
 from support.stack import Stack
 from support.tools import run
 from support.waiting import LIMIT_S, wait_until
 
 from gateway.core import Client
 from gateway.errors import BusyError, FencedError
+from gateway.mds.store import Space
 
 GIB = 1 << 30
 CHUNK = 16 << 20
@@ -84,6 +89,7 @@ def accept_held(stack: Stack, client: Client, lost: str, target: Path) -> None:
     assert "held" in stack.copygate("backup", "create", "copied", target, status=5).stderr
     assert "is held" in stack.copygate("status", "--check", status=1).stdout
     assert "striping" in stack.copygate("volume", "accept", lost).stdout
+    follow_advice(stack, "volume accept /busy")
     accepted = stack.copygate("volume", "accept", "--all").stdout
     assert "/copied is no longer held" in accepted
     assert "/RecycleBin/binned" in accepted
@@ -153,7 +159,7 @@ def test_a_restored_backup_is_brought_up_to_date_under_load(
         assert "older than its chunkservers" in refused.stderr
         stack.copygate("status", "--check", status=1)
         before = len(load.written), len(newer.written)
-        told = stack.copygate_json("mds", "recover")
+        told = json.loads(follow_advice(stack, "mds recover", "--json")[0].stdout)
         if described:
             wait_until(lambda: len(load.written) > before[0], "the load goes on")
             wait_until(lambda: len(newer.written) > before[1], "the newer volume's load goes on")
@@ -195,3 +201,18 @@ def test_a_restored_backup_is_brought_up_to_date_under_load(
         stack.copygate("status", "--check")
         fill(client, "grown", 4, 4 * GIB)
         assert read(client, names["later"], 7 * CHUNK, 0) == [3, 0]
+
+
+def test_damaged_record_is_recovered_as_advised(stack):
+    stack.create_volume("disk", "1G")
+    with Client(stack.mds_address) as client:
+        fill(client, "disk", 1, 0)
+    stack.mds.stop()
+    with contextlib.closing(sqlite3.connect(stack.folder / "mds/metadata.sqlite")) as db, db:
+        db.execute("UPDATE kv SET value = zeroblob(20) WHERE space = ?", (int(Space.SEGMENTS),))
+    stack.mds.start()
+    assert stack.copygate("export", "disk", stack.folder / "image", status=None).returncode
+    follow_advice(stack, "mds recover")
+    await_health(stack)
+    with Client(stack.mds_address) as client:
+        assert read(client, "disk", 0) == [1]

@@ -6,6 +6,7 @@ import subprocess
 from collections.abc import Callable
 
 import pytest
+from support.advice import await_health, follow_advice
 from support.cells import default_layout
 from support.process import says
 from support.stack import Stack
@@ -24,10 +25,6 @@ def trio(stack_factory: Callable[..., Stack]) -> Stack:
     return stack_factory(
         replicas=3, chunkserver_options=("--wal-size", "64M"), mds_options=("--copysets", "2")
     )
-
-
-def _healthy(stack: Stack) -> bool:
-    return bool(stack.copygate_json("status")["healthy"])
 
 
 def test_a_restored_folder_does_not_vote_and_rejoins_by_one_command(trio: Stack) -> None:
@@ -50,9 +47,9 @@ def test_a_restored_folder_does_not_vote_and_rejoins_by_one_command(trio: Stack)
     assert says(restored.log, "outdated copy")
     assert says(restored.log, f"copygate rejoin {folder}")
 
-    trio.copygate("rejoin", str(folder), "--yes")
+    follow_advice(trio, "rejoin", "--yes")
     restored.start()
-    wait_until(lambda: _healthy(trio), "replicas fetched anew", interval=0.3)
+    await_health(trio)
     assert sorted(c["copysets"] for c in trio.copygate_json("status")["chunkservers"])[0] == 0
     trio.chunkservers[1].kill()
     before = writer.stats.acknowledged

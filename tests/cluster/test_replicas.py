@@ -4,6 +4,7 @@ chunkservers that are killed, wiped and replaced, all under a verified load."""
 
 import asyncio
 import contextlib
+import json
 import os
 import shutil
 import signal
@@ -15,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.advice import await_health, follow_advice
 from support.cells import default_layout
 from support.libnbd import close, connect
 from support.process import Daemon, says, tcp_accepts
@@ -285,10 +287,10 @@ def test_a_wiped_chunkserver_comes_back_as_another_and_takes_its_old_place(
         return len(stack.copygate_json("status")["chunkservers"]) == 4
 
     wait_until(registered, "another registration")
-    stack.copygate("retire", "1", "--to", "4", "--wait")
+    follow_advice(stack, "--to NEW-ID", NEW_ID=4)
+    await_health(stack)
     status = stack.copygate_json("status")
     assert [s["copysets"] for s in status["chunkservers"]] == [0, 2, 2, 2]
-    wait_until(lambda: stack.copygate_json("status")["healthy"], "health")
     stack.chunkservers[1].kill()
     _goes_on(writer)
     assert not writer.stats.errors
@@ -320,16 +322,16 @@ def test_the_last_replica_of_three_goes_on_when_told_to(
         seen = [replace(loss, lost=(2,)) for loss in Copysets(session).losses()]
         with pytest.raises(BusyError, match="has changed"):
             Copysets(session).force([loss.copyset for loss in seen], if_losses=seen)
-    [first, second] = stack.copygate_json("copyset", "force", "--all", "--yes")
+    [forced] = follow_advice(stack, "copyset force --all", "--yes", "--json")
+    [first, second] = json.loads(forced.stdout)
     assert first["survivor"] == second["survivor"] == 1
     assert first["lost"] == [2, 3]
     for number in (1, 2):
         stack.chunkservers[number].start()
     for copyset in ("1-1", "1-2"):
         wait_until(lambda c=copyset: _members(stack, c) == {1, 4, 5}, "new replicas")
-    for old in ("2", "3"):
-        stack.copygate("retire", old)
-    wait_until(lambda: stack.copygate_json("status")["healthy"], "health")
+    assert len(follow_advice(stack, "--forget")) == 2
+    await_health(stack)
     writer.resume()
     _goes_on(writer)
     writer.verify()

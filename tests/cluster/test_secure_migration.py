@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The procedure "Secure a running cluster" of docs/security.md, under verified IO."""
 
+import json
 import os
 import signal
 
 import pytest
+from support.advice import follow_advice
 from support.cells import default_layout
 from support.secured import unix_socket
 from support.stack import Stack
@@ -44,8 +46,9 @@ def test_running_cluster_is_secured_one_daemon_at_a_time_without_an_io_error(tmp
         writer = Writer(gateway.uri, default_layout(1 << 30), seed=1, depth=4).start()
         writer.advance(50)
 
-        init = ("cluster", "init", "--name", "node1", "--machine-identity", machine)
-        assert stack.copygate_json(*init, "--identity", admin)["allow_plain"] == ["any"]
+        places = ("--name", "node1", "--machine-identity", machine, "--identity", admin)
+        [begun] = follow_advice(stack, "cluster init", *places, "--json")
+        assert json.loads(begun.stdout)["allow_plain"] == ["any"]
         stack.env[VARIABLE] = str(admin)
         session = Session(stack.mds_address, f"127.0.0.1:{stack.grpc_port}", identity=str(admin))
         local = Session(unix_socket(stack, stack.mds), identity="none")
@@ -77,7 +80,7 @@ def test_running_cluster_is_secured_one_daemon_at_a_time_without_an_io_error(tmp
         upgraded = copygate_json("nbd", "upgrade", "--listen", f"unix:{gateway.socket}")
         try:
             wait_until(lambda: not not_ready(session), "all daemons to be ready", interval=0.2)
-            secured = stack.copygate_json("cluster", "secure")
+            secured = json.loads(follow_advice(stack, "cluster secure", "--json")[0].stdout)
             assert (secured["allow_plain"], secured["pending_chunkservers"]) == ([], [])
             writer.advance(200)
             stack.copygate("--identity", "none", "volume", "list", status=6)

@@ -6,6 +6,7 @@ import contextlib
 
 import copygate
 import pytest
+from support.advice import advised, await_health, follow_advice
 from support.process import free_address
 from support.relay import Relay
 from support.secured import SecuredStack, unix_socket
@@ -126,7 +127,7 @@ async def leaders(stack, keys):
     return [reply[0].leader.address if isinstance(reply, tuple) else None for reply in replies]
 
 
-def test_expired_chunkserver_yields_without_the_mds(relayed):
+def test_expired_chunkserver_yields_without_the_mds(relayed, tmp_path):
     stack, _ = relayed
     lead_everything(stack, 2)
     keys = [
@@ -151,7 +152,11 @@ def test_expired_chunkserver_yields_without_the_mds(relayed):
         stack.copygate("status", "--check", status=1)
         assert_new_client_works(stack, b"b")
     join.call(local, "InitAuthority", sec.InitAuthorityRequest(lifetime_s=86400), sec.SecurityState)
-    join.renew(local, identity)
+    [joining] = advised(stack, "join")
+    *_, rotated = follow_advice(stack, "user rotate", NAME="chunkserver-2")
+    (tmp_path / "token").write_text(rotated.stdout)
+    stack.copygate(*joining, "--token-file", tmp_path / "token", "--identity", identity.directory)
+    await_health(stack)
     lead_everything(stack, 2)  # without a restart
 
 
