@@ -10,11 +10,12 @@
 #include "gateway/proto/nameserver2.pb.h"
 #include "volume/loop/client.h"
 
-#define FIRST_PAGE 16U // segments; the volume's first IO may be queued behind this page
+#define FIRST_PAGE 16U // segments; a small page names the witness sooner
 #define PAGE       512U
 #define PEERS_PAGE 256U               // copysets
 #define BYTES_MAX  ((size_t)64 << 20) // a TiB takes 64 KiB, or 320 KiB if its copysets are listed
 
+#define START_NS   (100 * CG_NS_PER_MS) // the first IO's requests to the MDS go first
 #define CALL_NS    (5 * CG_NS_PER_S)
 #define PAUSE_NS   (20 * CG_NS_PER_MS) // between pages, so that the MDS serves other requests
 #define RETRY_NS   CG_NS_PER_S
@@ -51,7 +52,13 @@ void vol_preload_restart(struct cg_volume *volume) {
     vol_preload_stop(volume);
     volume->preload.sessions = volume->shared.sessions;
     atomic_store_explicit(&volume->metrics.map_incomplete, 1, memory_order_relaxed);
-    preload_after(volume, 0);
+    preload_after(volume, START_NS);
+}
+
+void vol_preload_begin_now(struct cg_volume *volume) {
+    if (volume->preload.end == 0 && !volume->preload.warned) {
+        vol_timer_expire(volume, &volume->preload.timer);
+    }
 }
 
 // The MDS keeps segments for a reader only while it has a record of the reader's session.

@@ -10,8 +10,11 @@
 
 #include "volume/chunks/chunks.h"
 
-// Discards what was loaded, and starts again in the next iteration. Does nothing on CurveBS.
+// Discards what was loaded, and starts again shortly. Does nothing on CurveBS.
 void vol_preload_restart(struct cg_volume *volume);
+
+// The first IO has its segment, so loading no longer delays it.
+void vol_preload_begin_now(struct cg_volume *volume);
 
 // Call it when the lease or the session may have changed.
 void vol_preload_check_session(struct cg_volume *volume);

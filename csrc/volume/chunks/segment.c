@@ -261,6 +261,7 @@ static void ready(struct vol_segment *segment) {
     }
     end_call(segment);
     segment->state = VOL_SEGMENT_READY;
+    vol_preload_begin_now(volume);
     vol_segment_wake(segment);
 }
 
@@ -355,6 +356,7 @@ static void on_hole(struct vol_segment *segment, const struct cg_mds_call *call)
     // Beyond that only the exclusive writer may remember it: for others it changes without their
     // knowing, as it does for everybody where a clone of CurveBS's is being filled.
     segment->state = VOL_SEGMENT_HOLE;
+    vol_preload_begin_now(volume);
     volume->map.answer = &answer;
     vol_segment_wake(segment);
     volume->map.answer = NULL;
