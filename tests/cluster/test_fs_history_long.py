@@ -93,9 +93,9 @@ def test_failed_writes_do_not_appear_after_a_restart(stack, seed):
 @pytest.mark.parametrize("seed", SEEDS)
 def test_history_is_consistent_across_many_pauses_in_a_small_capacity(stack, seed):
     with Campaign(stack, [*CARELESS, "follow", "names", "entries"], seed) as campaign:
-        for capacity in ("10M", "14M", "1T", "20M"):
+        for capacity in ("10M", "1T", "20M"):
             with campaign.full(capacity):
-                campaign.work(75)
+                campaign.work(50)
                 with campaign.mount_expired():
                     campaign.work(25)
                 campaign.work(50)

@@ -20,7 +20,7 @@ from support.fs import Shares
 from support.fs_history import Op, of_kind, record
 from support.fs_linearizability import check_names
 from support.fs_model import CHUNK
-from support.fs_workloads import FILES, LOCKED, LOGS, UNLOCKED
+from support.fs_workloads import FILES, LOCKED, LOGS, PUBLISHED, UNLOCKED, _content
 from support.process import tail
 from support.tools import ROOT
 from support.waiting import LIMIT_S, PATIENCE, wait_until
@@ -108,6 +108,10 @@ class Campaign:
         for name in LOGS:  # even short records soon cross the end of a chunk
             with self._op("append", name, args={"records": {"first": CHUNK - 30_000}}):
                 (root / name).write_bytes(record("first", CHUNK - 30_000))
+        # A file with dropped data can still be renamed to a free name.
+        for value, name in enumerate(PUBLISHED if "replace" in self._workloads else [], 1):
+            with self._op("publish", name, writes={name: value}):
+                (root / name).write_bytes(_content(value))
         # A listing of these takes more than one request.
         for number in range(0, 1000, 3) if "entries" in self._workloads else []:
             with self._op("add", f"{number:03}"):
