@@ -10,9 +10,11 @@ import shutil
 import signal
 import stat
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support.csi import session_of
+from support.forked import copygate_after
 from support.fs import SERVING, Shares, metric, needs_fuse, opened, raises_errno
 from support.process import free_port, says
 from support.secured import SecuredStack
@@ -133,8 +135,15 @@ def test_mount_recovers_from_a_lost_lease_except_for_locks_and_unwritten_data(sh
         os.fsync(held["clean"])
         with raises_errno(errno.EIO):
             mapping.flush()
-        with pytest.raises(OSError):
-            os.pread(held["deleted"], 3, 0)
+        for action, *arguments in (
+            (os.pread, 3, 0),
+            (os.fstat,),
+            (os.fchmod, 0o600),
+            (os.ftruncate, 0),
+            (fcntl.flock, fcntl.LOCK_EX),
+        ):
+            with raises_errno(errno.EIO):
+                action(held["deleted"], *arguments)
         for name in ("flock", "lockf", "written") * 2:
             assert (there / name).read_bytes() == b"new", name
             for action, *arguments in (
@@ -160,6 +169,56 @@ def test_mount_recovers_from_a_lost_lease_except_for_locks_and_unwritten_data(sh
     with raises_errno(errno.EIO):  # its caches are those of another file system
         (there / "new").touch()
     assert shares.fs("info", "shared")["mounts"] == []
+
+
+SLOW_LOOKUPS = """
+import asyncio, contextlib, pathlib
+from gateway.fs.client.namespace import Namespace
+from gateway.proto.fs_pb2 import OfInode, Request
+real = Namespace.lookup
+async def lookup(self, parent, name):
+    found = await real(self, parent, name)
+    if name == b"name" and not (mark := pathlib.Path({marks!r}, str(parent))).exists():
+        mark.touch()
+        with contextlib.suppress(OSError):  # until the inode has been purged
+            while await self._session.call(Request(get=OfInode(inode=found.inode.id))):
+                await asyncio.sleep(0.1)
+    return found
+Namespace.lookup = lookup
+"""
+
+
+def test_path_leads_to_the_new_file_if_the_old_one_is_purged_after_its_lookup(shares, tmp_path):
+    shares.service().start()
+    shares.fs("create", "shared", "--trash", "none")
+    here, there = shares.mount("shared"), shares.mount("shared")
+    (marks := tmp_path / "marks").mkdir()
+    daemon = shares.mounts[there]
+    daemon.stop()
+    daemon.argv[:1] = copygate_after(SLOW_LOOKUPS.format(marks=str(marks)))
+    daemon.start()
+    calls = {
+        "open": lambda path: path.read_text() == "newer",
+        "stat": lambda path: path.stat().st_size == len("newer"),
+        "utime": lambda path: os.utime(path, (1, 1)) or path.stat().st_mtime == 1,
+        "listxattr": lambda path: os.listxattr(path) == [],
+        "symlink": lambda path: path.read_text() == "newer",
+    }
+    for case in calls:
+        (here / case).mkdir()
+        for name, text in (("name", "old"), ("next", "newer")):
+            if case == "symlink":
+                (here / text).write_text(text)
+                (here / case / name).symlink_to(f"../{text}")
+            else:
+                (here / case / name).write_text(text)
+    with ThreadPoolExecutor(len(calls)) as pool:
+        results = {case: pool.submit(call, there / case / "name") for case, call in calls.items()}
+        wait_until(lambda: len(list(marks.iterdir())) == len(calls), "the lookups")
+        for case in calls:
+            (here / case / "next").rename(here / case / "name")
+    outcomes = {case: one.exception() or one.result() for case, one in results.items()}
+    assert outcomes == dict.fromkeys(calls, True)
 
 
 def test_mount_opens_its_volume_again_after_losing_it(shares):

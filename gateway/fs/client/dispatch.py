@@ -9,6 +9,7 @@ import logging
 import os
 import time
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from gateway.fs.client import callers
@@ -33,9 +34,17 @@ class Counters:
 
 class Dispatcher:
     """`operations` has a coroutine method for each operation, which takes the request and its
-    arguments. It replies, or raises OSError, or returns to report plain success."""
+    arguments. It replies, or raises OSError, or returns to report plain success. `if_stale` gives
+    the error number that takes the place of ESTALE."""
 
-    def __init__(self, connection: Connection, operations: object, counters: Counters) -> None:
+    def __init__(
+        self,
+        connection: Connection,
+        operations: object,
+        counters: Counters,
+        if_stale: Callable[[Request], int],
+    ) -> None:
+        self._if_stale = if_stale
         self.initialised = asyncio.Event()
         self._connection = connection
         self._operations = operations
@@ -85,9 +94,8 @@ class Dispatcher:
             await getattr(self._operations, request.operation)(request, *request.arguments)
         except OSError as error:
             number = error.errno or errno.EIO
-            # The inode is gone. After ESTALE the kernel repeats an open, which may create it anew.
-            if number == errno.ESTALE and request.operation not in ("open", "create", "getattr"):
-                number = errno.ENOENT
+            if number == errno.ESTALE:
+                number = self._if_stale(request)
         except asyncio.CancelledError:
             number = errno.EINTR
         except Exception:

@@ -26,6 +26,9 @@ INODES_FREE = 1 << 30
 TIME_MAX_NS = (1 << 63) - 1
 _RENAME_NOREPLACE, _RENAME_EXCHANGE = 1, 2
 _NOTHING = 0, 0, 0, b""
+_ON_HANDLE = {"read", "write", "write_back", "flush", "fsync", "fallocate", "lseek"}
+_ON_HANDLE |= {"getlk", "setlk", "flock"}
+_ON_NODE = {"getattr", "setattr", "readlink", "getxattr", "listxattr", "setxattr", "removexattr"}
 
 
 class Operations(FileOperations):
@@ -39,6 +42,20 @@ class Operations(FileOperations):
         """The inode that each thread has found last, how many names that had lost, and where."""
         self._listings: dict[int, Listing] = {}
         self._listers = Listers()
+
+    def if_stale(self, request: Request) -> int:
+        """The error for a request whose inode is gone. A file's name may belong to another file by
+        now, so ENOENT would be wrong. After ESTALE the kernel resolves the path again."""
+        operation = request.operation
+        if operation in _ON_HANDLE:
+            return errno.EIO
+        if operation not in _ON_NODE or self.nodes.is_directory(node := request.arguments[0]):
+            return errno.ESTALE if operation in ("open", "create", "getattr") else errno.ENOENT
+        if operation in ("getattr", "setattr") and request.arguments[-1] in self._handles:
+            return errno.EIO
+        # Calls such as fstat name no handle, but only a call with a path follows a lookup.
+        has_path = self._looked_up.get(request.pid, _NOTHING)[0] == node
+        return errno.EIO if node in self._files.open and not has_path else errno.ESTALE
 
     def _at(self, parent: int, name: bytes) -> pb.Name:
         return pb.Name(parent=self.nodes.inode(parent), name=name)
@@ -136,7 +153,7 @@ class Operations(FileOperations):
         request.reply_create(self._entry(parent, name, found), self._add(handle), handle.is_direct)
 
     async def open(self, request: Request, number: int, flags: int) -> None:
-        found, _, parent, name = self._looked_up.get(request.pid, _NOTHING)
+        found, _, parent, name = self._looked_up.pop(request.pid, _NOTHING)
         await super().open(request, number, flags)
         if found == number:
             self._locate(number, parent, name)
@@ -222,15 +239,15 @@ class Operations(FileOperations):
     # Attributes
 
     async def getattr(self, request: Request, node: int, handle: int) -> None:
-        """A deleted inode is stale if it may be the root of a bind mount. ENOENT would tell a
+        """A deleted directory is stale if it may be the root of a bind mount. ENOENT would tell a
         kubelet that the mount point is gone, and it would never unmount it."""
         if handle in self._handles:
             await self._usable(handle)
         try:
             found = await self._mount.stat(self.nodes.inode(node))
         except OSError as error:
-            kernel = self._mount.pages.kernel
-            if error.errno != errno.ESTALE or await asyncio.to_thread(kernel.has_bound_parts):
+            is_gone = error.errno == errno.ESTALE and self.nodes.is_directory(node)
+            if not is_gone or await asyncio.to_thread(self._mount.pages.kernel.has_bound_parts):
                 raise
             raise OSError(errno.ENOENT, "it has been deleted") from error
         await self._refresh_pages(found)

@@ -30,6 +30,9 @@ class Nodes:
     def inode(self, node: int) -> int:
         return node if node < _FIRST else self._directories[node].inode
 
+    def is_directory(self, node: int) -> bool:
+        return node >= _FIRST
+
     def directory(self, parent: int, inode: int) -> int:
         """The node for a reply that names the directory in the node `parent`."""
         if (node := self._by_place.get((parent, inode))) is None:

@@ -90,7 +90,7 @@ async def run(
         operations = Operations(mount)
         await _serve_metrics(stack, options, mount, operations)
         connection, kernel = _mount(operations, options), mount.pages.kernel
-        dispatcher = Dispatcher(connection, operations, operations.counters)
+        dispatcher = Dispatcher(connection, operations, operations.counters, operations.if_stale)
         serving = asyncio.ensure_future(dispatcher.serve())
         stack.push_async_callback(_unmount, serving, options.path, mountpoints.find(options.path))
         kernel.attach(connection, options.path)
