@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The hosts. Each uses a volume, a clone and a snapshot, and has no limit on how long it waits.
 
-`disks` has an object with read(), write() and trim() for each of the three. They raise any error
+`disks` has an object with read(), write() and trim() for each entry of USES. They raise any error
 that an application would see.
 """
 
@@ -22,6 +22,9 @@ from chaos.availability.site import CLIENTS, NBD_PORTS
 
 ORIGIN = "origin"
 KINDS = ("volume", "clone", "snapshot")
+USES = {kind: kind for kind in KINDS} | dict.fromkeys(
+    ("cold", "hole", "overwrite", "allocate", "trim"), "volume"
+)
 
 
 def volume_name(client, kind):
@@ -94,7 +97,8 @@ class Initiator:
             ]
             paths = (Multipath if self.name == "windows" else _OnePath)(sessions, self._timers)
             await cleanup.enter_async_context(paths.running())
-            self.disks[kind] = _ScsiDisk(paths, self._timers)
+            disk = _ScsiDisk(paths, self._timers)
+            self.disks |= {use: disk for use in USES if USES[use] == kind}
 
     def _finds_disk(self, gateway):
         portal, timeout_s = self._portal(gateway), self._timers.login_s
@@ -128,7 +132,9 @@ class _QemuDisk:
 
     async def _call(self, method, *arguments):
         def call():
-            handle = libnbd.connect(self._uri)
+            handle = libnbd.nbd.NBD()
+            handle.set_request_structured_replies(False)  # or qemu-nbd would not read holes
+            handle.connect_uri(self._uri)
             try:
                 return getattr(handle, method)(*arguments)
             finally:
@@ -147,15 +153,19 @@ class _QemuDisk:
 
 
 class Qemu:
-    """QEMU on the built-in server ("nbd"), or on the Python plugin ("nbdkit")."""
+    """QEMU on the built-in server ("nbd"), or on the Python plugin ("nbdkit").
+
+    Each use has its own QEMU. Beside a request that waits, QEMU 7.2 can leave another request
+    unfinished although it has received the reply.
+    """
 
     def __init__(self, site, name):
         self.name, self.disks, self.gateways = name, {}, [site.nbd_host]
         self._site, self._address = site, site.network.address(site.nbd_host)
 
     async def connect(self, _cleanup):
-        for kind in KINDS:
-            socket = self._site.sockets / f"{self.name}-{kind}"
+        for use, kind in USES.items():
+            socket = self._site.sockets / f"{self.name}-{use}"
             options = f"driver=nbd,server.type=inet,server.host={self._address}"
             options += f",server.port={NBD_PORTS[self.name]},reconnect-delay={4 * LIMIT_S:.0f}"
             options += f",export={volume_name(self.name, kind)}"
@@ -164,7 +174,7 @@ class Qemu:
             argv += ["--image-opts", options]
             qemu = self._site.add(CLIENTS, socket.name, argv, lambda s=socket: unix_accepts(s))
             await asyncio.to_thread(qemu.wait_ready)
-            self.disks[kind] = _QemuDisk(socket)
+            self.disks[use] = _QemuDisk(socket)
 
     def log_in(self):
         """One attempt, which succeeds if a new connection reads the volume's size."""

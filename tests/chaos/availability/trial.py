@@ -66,13 +66,13 @@ async def _expect(disk, offset, data):
 
 
 async def _probe(client, column, fault):
-    places, volume = _PLACES[fault], client.disks["volume"]
+    places, volume = _PLACES[fault], client.disks.get(column)
     if column == "cold":
         await _expect(volume, places.cold, _data(client.name, places.cold))
     elif column == "hole":
         await _expect(volume, places.hole, _ZEROS)
     elif column in ("clone", "snapshot"):
-        await _expect(client.disks[column], places.cold, _data(ORIGIN, places.cold))
+        await _expect(volume, places.cold, _data(ORIGIN, places.cold))
     elif column == "trim":
         await volume.trim(places.hole + _BLOCK, _BLOCK)
         await volume.trim(places.trimmed, _BLOCK)
