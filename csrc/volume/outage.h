@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // For front ends of this source tree: what an outage of the MDS means for a volume and its IO. Call
-// these functions on the reactor's thread. See docs/internals/decisions/0090-mds-outages.md.
+// these functions on the reactor's thread. See docs/internals/decisions/0089-mds-outages.md.
 #ifndef CG_VOLUME_OUTAGE_H
 #define CG_VOLUME_OUTAGE_H
 

@@ -144,7 +144,8 @@ def faults(system: FileSystemHealth) -> Iterator[Finding]:
 def warnings(system: FileSystemHealth) -> Iterator[Finding]:
     name = f"file system {system.name}"
     if system.full:
-        yield f"{name} is full", "delete files, or raise its capacity with `copygate fs set`"
+        command = f"copygate fs set {system.name} --capacity SIZE"
+        yield f"{name} is full", f"delete files, or run `{command}`"
     if count := system.incomplete_files:
         paths = [*system.incomplete_paths, *["..."] * (count > len(system.incomplete_paths))]
         what = f"{count} files of {name} lack data that could not be stored: {', '.join(paths)}"

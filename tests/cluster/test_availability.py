@@ -18,4 +18,5 @@ MISSING = network.missing() or iscsi.missing()
 @pytest.mark.parametrize("name", ROWS)
 def test_hosts_continue_or_resume(name, tmp_path, caplog):
     caplog.set_level(logging.INFO, "support.windows")
-    print(run_row(tmp_path, ROWS[name], SHORT_LEASE_S))
+    pauses = run_row(tmp_path, ROWS[name], SHORT_LEASE_S)
+    print(pauses)

@@ -8,6 +8,7 @@ import shutil
 import threading
 
 import pytest
+from support.advice import follow_advice
 from support.csi import session_of
 from support.fs import Shares, needs_fuse, opened, raises_errno
 from support.fs_model import snapshot
@@ -70,6 +71,9 @@ def test_the_capacity_gives_enospc_until_files_are_deleted(shares):
     (point / "2").write_bytes(bytes(5 * MIB))
     assert shares.fs("set", "shared", "--capacity", "none")["capacity"] is None
     (point / "3").write_bytes(bytes(20 * MIB))
+    shares.fs("set", "shared", "--capacity", "12M")
+    follow_advice(shares.stack, "fs set", SIZE="1G")
+    wait_until(lambda: "is full" not in shares.stack.copygate("status", "--check").stdout)
     shares.assert_clean("shared")
 
 

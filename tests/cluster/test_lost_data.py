@@ -5,7 +5,7 @@ import os
 import re
 
 import pytest
-from support.next_steps import follow_advice
+from support.advice import follow_advice
 from support.tools import same
 from support.waiting import wait_until
 

@@ -10,8 +10,8 @@ from threading import Event
 from typing import Any
 
 import pytest
+from support.advice import follow_advice
 from support.libnbd import connect, nbd
-from support.next_steps import follow_advice
 from support.process import free_port
 from support.tools import copygate, copygate_json, same
 from support.up import Up

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.advice import follow_advice
 from support.cells import default_layout
 from support.libnbd import close, connect, nbd
-from support.next_steps import follow_advice
 from support.stack import Stack
 from support.tools import run, same
 from support.waiting import wait_until

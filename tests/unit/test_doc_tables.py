@@ -4,6 +4,7 @@
 import re
 
 import pytest
+from chaos.availability import table as availability
 from support.tools import ROOT
 
 from gateway.mds.store import Space
@@ -85,3 +86,7 @@ def test_upgrading_has_a_row_and_no_section_for_each_release():
 
 def test_changelog_begins_with_the_version_that_is_built():
     assert f"version: '{releases()[0]}'" in (ROOT / "meson.build").read_text()
+
+
+def test_the_availability_table_is_the_one_that_is_tested():
+    assert f"\n\n{availability.markdown()}\n" in section("docs/guarantees.md", "Availability")

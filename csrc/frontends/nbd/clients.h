@@ -2,7 +2,7 @@
 //
 // The record of the clients that can write to each volume. It outlasts a lost connection and a
 // restart, so that a client that reconnects by itself cannot take its volume back from a newer
-// writer. See docs/internals/decisions/0089-nbd-client-record.md. The reactor's thread.
+// writer. See docs/internals/decisions/0088-nbd-client-record.md. The reactor's thread.
 #ifndef CG_FRONTENDS_NBD_CLIENTS_H
 #define CG_FRONTENDS_NBD_CLIENTS_H
 

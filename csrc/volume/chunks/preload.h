@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // Loads a volume's whole segment map and the addresses of its copysets in the background, so that
-// IO does not need the MDS to find them. See docs/internals/decisions/0090-mds-outages.md.
+// IO does not need the MDS to find them. See docs/internals/decisions/0089-mds-outages.md.
 //
 // The map is kept in the compact form of its pages. segment.c expands a segment at its first use,
 // and what it has learned since then takes precedence.
