@@ -134,11 +134,11 @@ class Site:
         return copygate.connect(self._mds)
 
     def state(self):
-        """The state that `copygate status` prints, or "fails". The exit status must agree."""
+        """The state that `copygate status` prints, "warns" or "fails". The exit status must agree."""
         done = self.copygate("status", "--check", "--json", status=None)
         state = json.loads(done.stdout).get("state", "fails")
         assert (state == "healthy") == (done.returncode == 0), done.stdout
-        return state
+        return "warns" if state == "healthy" and "has lost a path" in done.stdout else state
 
     def hosts_of(self, part):
         """The servers that fail. Of several, that is the one that leads."""

@@ -35,7 +35,7 @@ class Row:
     layout: Layout
     part: str
     status: str
-    """The state that `copygate status` prints, or "fails" if it reaches no MDS."""
+    """The state that `copygate status` prints, "warns" of a lost path, or "fails" without an MDS."""
     waits: frozenset = frozenset()
     """The columns that wait until the part returns. The others continue."""
 
@@ -47,11 +47,11 @@ ROWS = {
     "single-gateway": Row(SINGLE, "gateway", "degraded", ALL),
     "single-machine": Row(SINGLE, "machine", "fails", ALL),
     "pair-mds": Row(PAIR, "MDS", "fails", _WITHOUT_MDS),
-    "pair-gateway": Row(PAIR, "gateway", "degraded"),
+    "pair-gateway": Row(PAIR, "gateway", "warns"),
     "three-mds": Row(THREE, "MDS", "degraded"),
     "three-etcd": Row(THREE, "etcd member", "degraded"),
     "three-chunkserver": Row(THREE, "chunkserver", "degraded"),
-    "three-gateway": Row(THREE, "gateway", "degraded"),
+    "three-gateway": Row(THREE, "gateway", "warns"),
     "three-machine": Row(THREE, "machine", "degraded"),
 }
 
