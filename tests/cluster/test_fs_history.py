@@ -39,6 +39,7 @@ def test_careless_programs_lose_nothing_in_a_small_capacity_or_a_long_pause(stac
     with Campaign(stack, CARELESS) as campaign:
         with campaign.full("10M"):  # the logs begin with 8 MiB
             campaign.work(60)
+            campaign.work_until("ENOSPC")
         with campaign.mount_expired():
             campaign.work(10)
         campaign.work(30)

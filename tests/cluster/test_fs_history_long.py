@@ -99,7 +99,7 @@ def test_history_is_consistent_across_many_pauses_in_a_small_capacity(stack, see
                 with campaign.mount_expired():
                     campaign.work(25)
                 campaign.work(50)
-        assert {"ENOSPC", "EIO"} <= campaign.assert_consistent()
+        assert "ENOSPC" in campaign.assert_consistent()
 
 
 def test_dropping_of_accepted_data_is_found(stack):

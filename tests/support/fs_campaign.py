@@ -146,6 +146,11 @@ class Campaign:
             goal = before + Counter(dict.fromkeys(self._workloads, step))
             wait_until(lambda g=goal: counts() >= g, "operations of each workload", interval=0.2)
 
+    def work_until(self, error):
+        """Waits until some worker has met the error."""
+        while not any(f'"error": "{error}"' in log.read_text() for log in self._workers):
+            self.work(10)
+
     def kill_service(self):
         self._service.kill()
         self._service.start()

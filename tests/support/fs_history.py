@@ -9,6 +9,8 @@ from dataclasses import dataclass, field, replace
 from itertools import combinations
 
 ANY_SLOT = "*"
+_LOSE_NOTHING = {"read", "tail", "follow", "stat", "list", "browse"}
+"""These change nothing, hold no lock, and open no file that can be deleted."""
 _PLAIN = bytes(range(256)).replace(b"\0", b"0").replace(b"<", b"(")
 
 
@@ -59,17 +61,23 @@ def settled(history):
 
 def check_errors(history):
     full = min((op.begin for op in of_kind(history, "fill")), default=math.inf)
-    pauses, excused = of_kind(history, "pause"), set()
-    for op in history:
+    pauses, excused = of_kind(history, "pause"), Counter()
+    for op in sorted(history, key=lambda op: op.end):
         is_full = op.error in ("ENOSPC", "short") and op.end > full
-        # A worker closes its descriptors after the first EIO, and new ones must work.
-        count = sum(pause.mount == op.mount and pause.begin < op.end for pause in pauses)
+        begun = [pause for pause in pauses if pause.mount == op.mount and pause.begin < op.end]
         if op.args.get("close") == "ENOSPC":
             yield fault("data was accepted and then dropped", op)
-        elif op.error in ("EIO", "short") and count and (op.worker, count) not in excused:
-            excused |= set() if is_full else {(op.worker, count)}
         elif op.error not in (None, "killed") and not is_full:
-            yield fault(f"unexpected {op.error}", op)
+            # A worker closes its descriptors after an EIO, so each pause explains only one.
+            excused[op.worker, op.error] += 1
+            if excused[op.worker, op.error] > len(begun) or not _may_lose(op, begun):
+                yield fault(f"unexpected {op.error}", op)
+
+
+def _may_lose(op, pauses):
+    """Whether the operation, or the descriptor that it uses, is from a session that has ended."""
+    is_old = any(op.args.get("opened", op.begin) < pause.end for pause in pauses)
+    return is_old and op.error in ("EIO", "short") and op.kind not in _LOSE_NOTHING
 
 
 def check_slots(history):

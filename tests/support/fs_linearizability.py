@@ -10,6 +10,7 @@ number. That number is None if a killed mount created the file and it has not be
 
 import functools
 import math
+from dataclasses import replace
 
 from support.fs_history import Op, fault, of_kind
 
@@ -26,6 +27,8 @@ def check_names(history):
     """
     kills = of_kind(history, "kill")
     ops = [op for op in of_kind(history, *KINDS) if not any(_is_void(op, kill) for kill in kills)]
+    # An open that has found its inode has succeeded, even if the write after it has failed.
+    ops = [replace(op, error=None) if isinstance(op.result, int) else op for op in ops]
     first_seen = {}
     for op in ops:
         first_seen[op.result] = min(op.end, first_seen.get(op.result, math.inf))

@@ -40,6 +40,7 @@ class Worker:
         self._values = itertools.count(1_000_000 * (number + 1))
         self._mount = Mount(point)
         self._kept, self._offsets, self._entries, self._archived = {}, {}, [], []
+        self._kept_since, self._since = {}, 0
 
     def _now(self):
         return round(time.monotonic() - self._start, 6)
@@ -54,6 +55,7 @@ class Worker:
     def _op(self, kind, path, answers=(), **args):
         """`answers` are the errors that count as a result, unless there already is one."""
         op = Op(kind, path, self._now(), args=args)
+        self._since = op.begin
         try:
             yield op
         except OSError as error:
@@ -62,6 +64,7 @@ class Worker:
                 op.result, op.writes = name, {}
             else:
                 op.error = name if self._mount.is_alive() else "killed"
+                op.args["opened"] = self._since
         if op.error or op.end < op.begin:
             op.end = self._now()
         print(json.dumps(vars(op)), flush=True)
@@ -82,7 +85,9 @@ class Worker:
 
     def _keep(self, path, flags):
         if path not in self._kept:
+            self._kept_since[path] = self._now()
             self._kept[path] = os.open(self._path(path), flags)
+        self._since = self._kept_since[path]
         return self._kept[path]
 
     def _close(self, path):

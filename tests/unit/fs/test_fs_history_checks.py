@@ -54,6 +54,31 @@ def test_errors(error, filled_at, word):
     assert_verdict(fs_history.check_errors(history), word)
 
 
+def failed(begin, error="EIO", kind="write", mount=0, **args):
+    return Op(kind, "f", begin, begin + 3, mount, error=error, args=args)
+
+
+@pytest.mark.parametrize(
+    ("history", "word"),
+    [
+        ([failed(4)], None),
+        ([failed(4, kind="subscribe")], None),
+        ([failed(9, opened=1)], None),
+        ([failed(4, "short"), failed(9, opened=1)], None),
+        ([failed(0)], "EIO"),
+        ([failed(9)], "EIO"),
+        ([failed(9, opened=8)], "EIO"),
+        ([failed(4, mount=1)], "EIO"),
+        ([failed(4, kind="follow")], "EIO"),
+        ([failed(4), failed(9, opened=1)], "EIO"),
+        ([failed(4, "ENOENT")], "ENOENT"),
+        ([failed(4, "ESTALE")], "ESTALE"),
+    ],
+)
+def test_errors_after_a_pause(history, word):
+    assert_verdict(fs_history.check_errors([*history, Op("pause", begin=5, end=6)]), word)
+
+
 def lock(held, slots, *, shared=False, path="f"):
     return Op("lock", path, args={"slots": slots, "shared": shared}, result=held)
 
@@ -186,3 +211,9 @@ def name_op(line):
 def test_names(lines, is_allowed):
     history = [name_op(line) for line in lines.split(", ")]
     assert_verdict(check_names(history), None if is_allowed else "no order")
+
+
+@pytest.mark.parametrize(("found", "word"), [(7, None), (8, "no order"), ("ENOENT", "no order")])
+def test_file_exists_although_its_first_write_has_failed(found, word):
+    created = Op("open", "x", 1, 2, args={"create": True}, result=7, error="ENOSPC")
+    assert_verdict(check_names([created, Op("open", "x", 3, 4, result=found)]), word)
