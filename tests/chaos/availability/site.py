@@ -134,7 +134,7 @@ class Site:
         return copygate.connect(self._mds)
 
     def state(self):
-        """The state that `copygate status` prints, "warns" or "fails". The exit status must agree."""
+        """As Row.status. The exit status must agree."""
         done = self.copygate("status", "--check", "--json", status=None)
         state = json.loads(done.stdout).get("state", "fails")
         assert (state == "healthy") == (done.returncode == 0), done.stdout

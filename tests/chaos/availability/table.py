@@ -35,7 +35,7 @@ class Row:
     layout: Layout
     part: str
     status: str
-    """The state that `copygate status` prints, "warns" of a lost path, or "fails" without an MDS."""
+    """The state that `copygate status` prints; "warns" of a lost path, "fails" without MDS."""
     waits: frozenset = frozenset()
     """The columns that wait until the part returns. The others continue."""
 
