@@ -9,8 +9,8 @@ from datetime import datetime
 from gateway.api import export_state
 from gateway.api.export_state import Export
 from gateway.base.session import Session
+from gateway.client._requests import logins_request
 from gateway.errors import InvalidArgumentError
-from gateway.proto.export_pb2 import ListExportsRequest
 from gateway.proto.iscsi_pb2 import LunState, ReservationState
 
 _RESERVATION_TYPES = {
@@ -73,7 +73,7 @@ class ExportConnections:
 
 def describe(session: Session, path: str) -> ExportConnections:
     """Asks only the MDS, which applies the caller's role and scope."""
-    reply = session.call(ListExportsRequest(logins_of=path))
+    reply = session.call(logins_request(path))
     entry = export_state.find_export(reply.exports, path)
     export = export_state.describe(session, entry, None, reply.gateways)
     known = {gateway.gateway for gateway in export.gateways if gateway.sessions is not None}

@@ -12,6 +12,7 @@ from gateway.records import PAGE, Volume
 
 if TYPE_CHECKING:
     from gateway.client.mds import MdsClient
+    from gateway.proto.export_pb2 import ListExportsRequest
     from gateway.proto.iscsi_pb2 import ExportRecord
 
 
@@ -62,6 +63,13 @@ async def get_parent_id(mds: MdsClient, path: str) -> int | None:
 
 def clients_request(path: str, *, writers: bool) -> ns.FindFileMountPointRequest:
     return ns.FindFileMountPointRequest(fileName=path, writers=writers or None)
+
+
+def logins_request(path: str) -> ListExportsRequest:
+    """Lists the exports, with the logins of the target that has this volume."""
+    from gateway.proto.export_pb2 import ListExportsRequest  # noqa: PLC0415 - slow import
+
+    return ListExportsRequest(logins_of=path)
 
 
 async def get_former_export(

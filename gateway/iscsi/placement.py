@@ -15,12 +15,12 @@ import math
 import time
 from collections.abc import Iterator, Mapping, Sequence
 
-from gateway.client._requests import clients_request
+from gateway.client._requests import clients_request, logins_request
 from gateway.client.mds import MdsClient
 from gateway.errors import CopygateError
 from gateway.iscsi import luns
 from gateway.iscsi.target import Target
-from gateway.proto.export_pb2 import GatewayReport, ListExportsRequest
+from gateway.proto.export_pb2 import GatewayReport
 
 log = logging.getLogger("gateway.iscsi")
 
@@ -97,7 +97,7 @@ class Placement:
 
     async def _hosts_of(self, peer: str, volume: str) -> set[str]:
         """Empty if they are not known."""
-        reply = await self._client.call(ListExportsRequest(logins_of=volume))
+        reply = await self._client.call(logins_request(volume))
         found = (t.logins for one in reply.gateways if one.gateway == peer for t in one.targets)
         return {h for one in found for h in (*(s.initiator for s in one.sessions), *one.departed)}
 

@@ -18,7 +18,6 @@ BUILDERS = {PACKAGE / "client/mds.py", PACKAGE / "client/_requests.py"}
 # A request class that is called with fields, or chosen by a conditional expression.
 BUILT = re.compile(r"\b(\w+Request)(?=\([^)]| if )")
 OTHER_PURPOSES = {
-    ("api/export_connections.py", "ListExportsRequest"),  # lists logins
     ("client/servers.py", "GetFileInfoRequest"),  # finds the leader
     ("mds/copysets/moves.py", "RetireChunkserverRequest"),  # stays inside the server
 }
