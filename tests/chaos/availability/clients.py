@@ -19,16 +19,12 @@ from support.windows.mpio import Multipath
 from support.windows.session import Command, Session
 
 from chaos.availability.site import CLIENTS, NBD_PORTS
+from chaos.availability.volumes import volume_name
 
-ORIGIN = "origin"
 KINDS = ("volume", "clone", "snapshot")
 USES = {kind: kind for kind in KINDS} | dict.fromkeys(
     ("cold", "hole", "overwrite", "allocate", "trim"), "volume"
 )
-
-
-def volume_name(client, kind):
-    return {"volume": client, "clone": f"{client}-clone", "snapshot": f"{ORIGIN}@{client}"}[kind]
 
 
 class _ScsiDisk(Disk):

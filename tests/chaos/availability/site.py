@@ -9,14 +9,14 @@ import asyncio
 import contextlib
 import json
 import shutil
+import sys
 import tempfile
 from pathlib import Path
 
-import copygate
 from support.forked import copygate_after
 from support.process import Daemon, says, tcp_accepts
 from support.stack import REGISTERED, hanging
-from support.tools import CLEAN_ENV, COPYGATE, run
+from support.tools import CLEAN_ENV, COPYGATE, ROOT, run
 from support.waiting import eventually
 
 CLIENTS = "clients"
@@ -130,8 +130,9 @@ class Site:
         """Runs an `iscsi` command for the gateway's own machine."""
         return self.copygate("iscsi", *words, "--run-dir", self.sockets / gateway)
 
-    def connect(self):
-        return copygate.connect(self._mds)
+    def create_volumes(self, clients):
+        argv = [sys.executable, "-P", "-m", "chaos.availability.volumes", self._mds, *clients]
+        run(*argv, env={"PYTHONPATH": str(ROOT / "tests")})
 
     def state(self):
         """As Row.status. The exit status must agree."""

@@ -4,60 +4,23 @@
 import asyncio
 import contextlib
 import dataclasses
-import hashlib
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 from support.waiting import LIMIT_S, PATIENCE, eventually
 from support.windows.timers import Timers
 
-from chaos.availability.clients import ORIGIN, Initiator, Qemu, volume_name
+from chaos.availability.clients import Initiator, Qemu
 from chaos.availability.site import CLIENTS, Site, namespaces
 from chaos.availability.table import ALL, FAULTS
+from chaos.availability.volumes import BLOCK, ORIGIN, PLACES, content
 from chaos.network import Network
 
-_BLOCK, _SEGMENT = 4096, 1 << 30
-_ZEROS = bytes(_BLOCK)
+_ZEROS = bytes(BLOCK)
 # Shorter where Windows only waits, so that a pause is the cluster's own.
 _TIMERS = Timers(link_down_s=1.5, reconnect_s=0.25, retry_s=0.1, login_s=3 * PATIENCE)
 # Only a timeout detects a silent gateway.
 _IMPATIENT = dataclasses.replace(_TIMERS, disk_s=4 * PATIENCE, timeout_delta_s=0, reset_s=PATIENCE)
-
-
-@dataclasses.dataclass(frozen=True)
-class _Places:
-    """Each fault has segments that no gateway has used before. Segment 0 is in constant use."""
-
-    cold: int
-    hole: int
-    fresh: int
-
-    @property
-    def trimmed(self):
-        return self.cold + _BLOCK
-
-
-_PLACES = {
-    fault: _Places(*((3 * number + step) * _SEGMENT for step in (1, 2, 3)))
-    for number, fault in enumerate(FAULTS)
-}
-
-
-def _data(*words):
-    return hashlib.sha256(repr(words).encode()).digest() * (_BLOCK // 32)
-
-
-def _create_volumes(site, clients):
-    with site.connect() as cluster:
-        for name in (ORIGIN, *clients):
-            cluster.volumes.create(name, (3 * len(FAULTS) + 1) * _SEGMENT)
-            with cluster.volumes.open(name, "r+b") as disk:
-                for offset in (0, *(places.cold for places in _PLACES.values())):
-                    disk.seek(offset)
-                    disk.write(2 * _data(name, offset))
-        for name in clients:
-            cluster.snapshots.create(volume_name(name, "snapshot"))
-            cluster.clones.create(volume_name(name, "snapshot"), volume_name(name, "clone"))
 
 
 async def _expect(disk, offset, data):
@@ -66,23 +29,23 @@ async def _expect(disk, offset, data):
 
 
 async def _probe(client, column, fault):
-    places, volume = _PLACES[fault], client.disks.get(column)
+    places, volume = PLACES[fault], client.disks.get(column)
     if column == "cold":
-        await _expect(volume, places.cold, _data(client.name, places.cold))
+        await _expect(volume, places.cold, content(client.name, places.cold))
     elif column == "hole":
         await _expect(volume, places.hole, _ZEROS)
     elif column in ("clone", "snapshot"):
-        await _expect(volume, places.cold, _data(ORIGIN, places.cold))
+        await _expect(volume, places.cold, content(ORIGIN, places.cold))
     elif column == "trim":
-        await volume.trim(places.hole + _BLOCK, _BLOCK)
-        await volume.trim(places.trimmed, _BLOCK)
+        await volume.trim(places.hole + BLOCK, BLOCK)
+        await volume.trim(places.trimmed, BLOCK)
         await _expect(volume, places.trimmed, _ZEROS)
     elif column == "login":
         await eventually(lambda: asyncio.to_thread(client.log_in), interval=0.5, limits=4)
     else:
-        offset = places.fresh if column == "allocate" else _BLOCK
-        await volume.write(offset, _data(client.name, fault))
-        await _expect(volume, offset, _data(client.name, fault))
+        offset = places.fresh if column == "allocate" else BLOCK
+        await volume.write(offset, content(client.name, fault))
+        await _expect(volume, offset, content(client.name, fault))
 
 
 class _Writer:
@@ -94,7 +57,7 @@ class _Writer:
 
     async def _write(self, disk):
         while True:
-            start, data = time.monotonic(), _data(self._rounds)
+            start, data = time.monotonic(), content(self._rounds)
             await disk.write(0, data)
             await _expect(disk, 0, data)
             self.longest_s = max(self.longest_s, time.monotonic() - start)
@@ -170,11 +133,11 @@ async def _run(site, row, faults):
         cleanup.callback(site.close)  # also ends the calls in which threads wait
         site.start()
         await site.healthy()
-        _create_volumes(site, [client.name for client in clients])
+        site.create_volumes([client.name for client in clients])
         site.start_gateways()
         for client in clients:
             await client.connect(cleanup)
-            await client.disks["clone"].write(0, _data("clone"))
+            await client.disks["clone"].write(0, content("clone"))
         writers = {client: _Writer(client.disks["volume"]) for client in clients}
         for writer in writers.values():
             await writer.progress()
