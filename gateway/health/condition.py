@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Literal
 
-from gateway.health.paths import ACTIVE, REPORTS, STANDBY
+from gateway.health.paths import ACTIVE, REPORTS, STANDBY, STRANDS
 from gateway.proto.conditions_pb2 import JobRecord, LunFacts, VolumeFacts
 from gateway.unfinished import LAZY_RESTORE, RECOVERY, REPLICATION
 from gateway.units import format_period
@@ -240,11 +240,14 @@ def of_lun(lun: LunFacts) -> Iterator[VolumeProblem]:
         remedy = "correct the reported error"
     else:
         remedy = "start or check its gateways"
+    remedy += f", or remove the export with `copygate iscsi unexport {name}`"
+    if any(path.problem.startswith(STRANDS) for path in lun.paths):
+        remedy = "log each host in to every gateway"  # a takeover would cut other hosts off
     yield VolumeProblem(
         "not_served",
         f"the iSCSI export of {lun.volume} is not served: "
         + ("; ".join(lost + waiting) or "it has no gateway"),
-        f"{remedy}, or remove the export with `copygate iscsi unexport {name}`",
+        remedy,
         serious=True,
     )
 

@@ -16,6 +16,7 @@ LOGIN_S = 10
 ACTIVE, STANDBY, DOWN = "active", "standby", "down"
 REPORTS = "reports: "
 """Precedes the error of a gateway that is running."""
+STRANDS = "is active, but has no session of "
 
 Targets = Mapping[str, Mapping[str, GatewayReport.Target]]
 """The targets of each running gateway, by gateway and IQN."""
@@ -45,10 +46,7 @@ def describe(
         others = f" and {len(stranded) - 1} more" if len(stranded) > 1 else ""
         for path in (path for path in paths if path.state == ACTIVE):
             path.state = DOWN
-            path.problem = (
-                f"is active, but has no session of {host} (logged in at {gateway}){others}: "
-                "log each host in to every gateway"
-            )
+            path.problem = f"{STRANDS}{host} (logged in at {gateway}){others}"
     return LunFacts(volume="/" + lun.volume.removeprefix("/"), paths=paths)
 
 
