@@ -73,7 +73,8 @@ bool cg_volume_is_writer(const struct cg_volume *volume);
 
 // For a client that may be a fenced one: the handle's first write takes the volume over only if its
 // last writer has closed it. The write waits a few seconds for that, and then fences the handle.
-void cg_volume_yield(struct cg_volume *volume);
+// `or_expired`: a writer whose lease has expired counts as closed.
+void cg_volume_yield(struct cg_volume *volume, bool or_expired);
 
 // As cg_volume_open_start, for a client that may have written; `seen` NULL: it has not. An
 // exclusive opening takes the volume over only if nobody else has written since; `done` gets

@@ -14,6 +14,7 @@ import pytest
 from support.libnbd import close, connect, nbd
 from support.nbd_tls import psk_uri
 from support.process import runs, says
+from support.stack import SHORT_LEASE_S
 from support.tools import run
 from support.waiting import wait_until
 
@@ -65,6 +66,11 @@ def writer(uri, data=b"x"):
     return handle
 
 
+def sessions_of(stack, server):
+    sessions = stack.copygate_json("status")["sessions"]
+    return [session for session in sessions if session["pid"] == server.daemon.pid]
+
+
 def restart(server, how="kill"):
     getattr(server.daemon, how)()
     server.daemon.start()
@@ -87,8 +93,42 @@ def test_fenced_qemu_stays_fenced_and_the_volume_migrates_back(stack, other, tcp
             assert second(6)
         wait_until(lambda: not run("nbdinfo", server.uri, status=None).returncode, "its exit")
         with qemu(server) as third:
+            if tcp:  # it may be the fenced client, so the source must exit
+                guests.close()
+                wait_until(lambda: not sessions_of(stack, other), "the source's exit")
             assert third(7)
-            assert not second(8)
+            assert tcp or not second(8)
+
+
+def test_refusal_of_another_client_at_its_address_does_not_release_a_fenced_one(stack_factory):
+    stack = stack_factory()
+    stack.restart_mds(lease_s=SHORT_LEASE_S)
+    stack.create_volume("disk", "1G")
+    server, other = stack.gateway("disk", tcp=True), stack.gateway("disk")
+    with qemu(server) as fenced:
+        assert fenced(1)
+        owner = writer(other.uri)
+        restart(server, "stop")
+        bystander = connect(server.uri)
+        assert not writes(bystander)
+        close(bystander)
+        wait_until(lambda: not sessions_of(stack, server), "the refused client's exit")
+        assert not fenced(2)
+        assert writes(owner)
+    other.daemon.kill()  # a writer that has crashed never closes the volume
+    wait_until(lambda: not stack.copygate_json("status")["sessions"], "the end of its lease")
+    assert writes(connect(server.uri))
+
+
+def test_process_does_not_read_another_volume_that_has_taken_the_name(stack, other):
+    lost = writer(other.uri)
+    other.daemon.stop()
+    stack.copygate("volume", "rename", "disk", "old")
+    stack.create_volume("disk", "1G")
+    other.daemon.start()
+    with pytest.raises(nbd.Error, match="ESHUTDOWN"):
+        connect(other.uri).pread(1, 0)
+    del lost
 
 
 def test_process_stays_fenced_after_the_other_writer_has_closed(stack, other):

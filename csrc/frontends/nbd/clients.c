@@ -227,19 +227,21 @@ void nbd_client_inherit(struct nbd_connection *connection) {
 // A process is certain to be the client that was lost. Any other peer may be a new client, and is
 // refused only while another server or program is the writer.
 static void client_verify(struct nbd_client *client, struct cg_volume *handle) {
-    client->expected = false;
     if (cg_volume_is_unchanged(handle, &client->seen)) {
+        client->expected = false;
         // A takeover that is in progress, or a fenced handle, needs no further condition.
         (void)cg_volume_reconnect(handle, &client->seen);
     } else if (peer_is(client, PEER_PROCESS)) {
+        client->expected = false;
         client->fenced = true;
         cg_log(CG_LOG_ERROR,
-               "volume %s: process %ld has reconnected after another client wrote to the volume; "
-               "its IO fails until it closes all its connections",
+               "volume %s: process %ld has reconnected after another client wrote to the volume or "
+               "replaced it; its IO fails until it closes all its connections",
                client->volume, strtol(client->peer + strlen(PEER_PROCESS), NULL, 10));
         return;
     } else {
-        cg_volume_yield(handle);
+        client->yielded = true;
+        cg_volume_yield(handle, client->refused);
     }
     client->unverified = !cg_volume_is_writer(handle);
 }
@@ -250,9 +252,12 @@ bool nbd_client_admit(struct nbd_connection *connection, bool changes) {
     if (client == NULL || !client->unverified) {
         return true;
     }
-    if (changes && volume->lost) {
-        client->expected = false;
-    } else if (changes && !client->fenced) {
+    bool is_process = peer_is(client, PEER_PROCESS);
+    if (volume->lost) {
+        client->expected &= !(changes && is_process);
+    } else if (!client->fenced &&
+               (changes ||
+                (is_process && client->seen.file_id != cg_volume_seen(volume->handle).file_id))) {
         client_verify(client, volume->handle);
     }
     return !client->fenced;
@@ -266,6 +271,13 @@ void nbd_client_leave(struct nbd_connection *connection, enum nbd_departure how)
     assert(client->connections > 0);
     connection->client = NULL;
     client->connections--;
+    const struct nbd_volume *volume = connection->visit.volume;
+    // A client that was refused need not have been the lost one, so that is still expected.
+    if (client->yielded && volume != NULL && volume->handle != NULL) {
+        client->refused = !cg_volume_is_writer(volume->handle);
+        client->expected &= client->refused;
+        client->yielded = client->refused && client->connections > 0;
+    }
     bool was_served = connection->handshake == NULL;
     if (was_served && !peer_has_left(client, how)) {
         client->expected = client->unverified = true;

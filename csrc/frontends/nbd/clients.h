@@ -29,6 +29,8 @@ struct nbd_client {
     bool expected;   // it has lost a connection, and is not known to have returned
     bool unverified; // it has lost a connection, so its next change needs a check
     bool fenced;     // it has failed that check
+    bool yielded;    // the MDS decides that check
+    bool refused;    // the MDS has refused an earlier connection
     char volume[];
 };
 

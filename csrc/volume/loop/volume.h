@@ -248,6 +248,7 @@ struct vol_first_write {
     uint64_t since;      // is still this one
 
     uint64_t yields_until_ns; // not 0: see cg_volume_yield
+    bool or_expired;          // likewise
 
     uint64_t number;        // of the session in the open order; 0: unknown
     bool renumbered;        // the session was replaced, and the new one has a higher number

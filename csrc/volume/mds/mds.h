@@ -220,6 +220,7 @@ struct cg_mds_call {
     bool has_since;           // likewise
     uint64_t since;           // likewise
     bool or_closed;           // likewise
+    bool or_expired;          // likewise
     bool never_writes;        // OPEN, REFRESH: snapshots need not wait for it
     bool allows_mixed;        // OPEN, REFRESH, RAISE_EPOCH: see OpenFileRequest
     bool only_writer;         // OPEN: see OpenFileRequest

@@ -169,6 +169,7 @@ static int send_raise_epoch(struct cg_mds_call *call, struct cg_channel *channel
     m.has_since = call->has_since;
     m.since = call->since;
     m.has_orClosed = m.orClosed = call->or_closed;
+    m.has_orExpired = m.orExpired = call->or_expired;
     return send_message(call, channel, curve_mds_IncreaseFileEpochRequest_fields, &m);
 }
 

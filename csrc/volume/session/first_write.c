@@ -223,8 +223,9 @@ bool cg_volume_is_writer(const struct cg_volume *volume) {
     return volume->exclusive;
 }
 
-void cg_volume_yield(struct cg_volume *volume) {
+void cg_volume_yield(struct cg_volume *volume, bool or_expired) {
     if (volume->reads_only && volume->first_write.yields_until_ns == 0) {
+        volume->first_write.or_expired = or_expired;
         volume->first_write.yields_until_ns = cg_reactor_now(volume->reactor) + YIELD_NS;
     }
 }

@@ -117,6 +117,7 @@ static void start_call(struct vol_takeover *takeover, enum cg_mds_op op,
     call->opening = volume->writers.own;
     // No volume has the epoch UINT64_MAX, so a server that does not know `or_closed` refuses.
     call->or_closed = volume->first_write.yields_until_ns != 0 && !volume->first_write.goes_on;
+    call->or_expired = call->or_closed && volume->first_write.or_expired;
     call->has_since = volume->first_write.goes_on || call->or_closed;
     call->since = call->or_closed ? UINT64_MAX : volume->first_write.since;
     call->deadline_ns = takeover->deadline_ns;

@@ -180,7 +180,7 @@ def _increase_file_epoch(
     found = tree.find_open_to_io(txn, request.fileName, call.caller(request))
     info = found.info
     openings.check_takeover(txn, found, request)
-    leases.take_over(txn, info, request)
+    leases.take_over(txn, info, request, call.clock)
     openings.note_takeover(txn, info, request)
     if info.HasField("link"):
         return ns.IncreaseFileEpochResponse(statusCode=ns.kOK, fileInfo=limits.resolved(txn, info))

@@ -351,7 +351,9 @@ def end(txn: Transaction, record: st.SessionRecord) -> None:
     txn.delete(Space.SESSIONS, session_key(record.file_id, record.session_id))
 
 
-def take_over(txn: Transaction, info: ns.FileInfo, request: ns.IncreaseFileEpochRequest) -> None:
+def take_over(
+    txn: Transaction, info: ns.FileInfo, request: ns.IncreaseFileEpochRequest, clock: Clock
+) -> None:
     """Makes the session the one that writes, and its epoch the volume's. Refused (kEpochTooOld): a
     numbered one if somebody writes who opened the volume later, and one whose clients have written
     before if somebody else has since."""
@@ -363,6 +365,7 @@ def take_over(txn: Transaction, info: ns.FileInfo, request: ns.IncreaseFileEpoch
     if has_it and (request.numbered or goes_on):
         return  # the answer was lost
     others = of_file(txn, info.id) if request.orClosed else []
+    others = [other for other in others if not request.orExpired or may_be_live(other, clock)]
     if any(0 < other.epoch == info.epoch and not other.closed for other in others):
         raise RefusalError(ns.kFileOccupied, f"the writer of {full_path(txn, info)} has it open")
     if goes_on and request.since != info.epoch:
