@@ -181,6 +181,11 @@ def parse_id(copyset: CopysetId) -> tuple[int, int]:
     return found
 
 
+def _lacks_majority(copyset: Copyset) -> bool:
+    online = [member.online for member in copyset.members if member.role != "learner"]
+    return copyset.state == "leaderless" and sum(online) <= len(online) // 2
+
+
 def describe(status: CopysetStatus) -> Copyset:
     """Converts the MDS's report of a copyset."""
     return Copyset(
@@ -328,9 +333,19 @@ class Copysets:
     def losses(
         self, copysets: Iterable[CopysetId] | None = None, *, give_up: bool = False
     ) -> Sequence[Loss]:
-        """Returns what force() would give up, by default for all copysets without a majority."""
+        """Returns what force() would give up, by default for all copysets without a majority.
+
+        Raises BusyError instead of finding none while a majority is silent but not yet lost.
+        """
         if copysets is None:
-            copysets = [c.copyset for c in self.list() if c.state == "no majority"]
+            every = self.list()
+            copysets = [c.copyset for c in every if c.state == "no majority"]
+            if not copysets and (silent := sum(map(_lacks_majority, every))):
+                raise BusyError(
+                    f"{silent} copysets have no majority online, but the metadata server is "
+                    "still waiting for their chunkservers",
+                    hint="try again in 30 s, or after the metadata server's --unstable-after",
+                )
         found = {}
         for pool, number in map(parse_id, listed(copysets)):
             reply = self._force((pool, number), look=True, give_up=give_up)

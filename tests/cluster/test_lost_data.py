@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A cluster becomes healthy again after data is lost, and lost ranges never read as zeros."""
 
+import contextlib
 import os
 import re
 
@@ -62,6 +63,11 @@ def test_copysets_of_a_lost_disk_are_given_up(stack_factory, tmp_path):
         assert len(readable(opened)) == 4
 
         lost.kill()
+        stack.mds.stop()
+        stack.mds.start()  # for 5 s, it counts no chunkserver as lost
+        with contextlib.suppress(BusyError):
+            assert Copysets(session).losses(give_up=True)
+        wait_until(lambda: "no majority" in {one.state for one in Copysets(session).list()})
         [dry] = follow_advice(stack, "--give-up", "--dry-run")
         assert re.findall(r"^/\S+", dry.stdout, re.M) == ["/copy", "/disk"]
         with pytest.raises(BusyError, match="--give-up"):
@@ -70,6 +76,7 @@ def test_copysets_of_a_lost_disk_are_given_up(stack_factory, tmp_path):
         assert "--yes" in unconfirmed.stderr
         assert health.status(session).copysets.without_majority == 2
         follow_advice(stack, "--give-up", "--yes")
+        assert not Copysets(session).losses(give_up=True)
 
         left = readable(opened)
         assert len(left) == 2
