@@ -88,8 +88,20 @@ def explain_rewrite(path: str, info: ns.FileInfo) -> str:
     )
 
 
-def rewrite_remedy(path: str, info: ns.FileInfo) -> str:
-    """How to resume an interrupted rewrite, or to accept its result."""
+def undo_remedy(path: str, newest: str) -> str:
+    """How to undo an interrupted rollback. No snapshot can be taken of a marked volume, so the
+    state that the rollback saved is the newest. Whether it saved one is not recorded."""
+    return (
+        "to return to the newest snapshot, in which a rollback saves the previous state by "
+        f"default, run: copygate snapshot rollback {path}@{newest}"
+    )
+
+
+def rewrite_remedy(
+    path: str, info: ns.FileInfo, *, newest: str = "", can_resume: bool = True
+) -> str:
+    """How to resume an interrupted rewrite, or to accept its result. `newest` is the name of the
+    snapshot that may undo a rollback."""
     if info.held:
         return held.remedy(path, info.held)
     if (operation := rewrite_of(info)) == ROLLBACK:
@@ -100,6 +112,7 @@ def rewrite_remedy(path: str, info: ns.FileInfo) -> str:
     else:
         resume = f"copygate import IMAGE {path} --overwrite"
     return (
-        f"to resume it, run: {resume}; to keep the content as it is, run: "
-        f"copygate volume accept {path}"
+        (f"to resume it, run: {resume}; " if can_resume else "")
+        + (f"{undo_remedy(path, newest)}; " if newest else "")
+        + f"to keep the content as it is, run: copygate volume accept {path}"
     )

@@ -14,6 +14,7 @@ from google.protobuf.message import DecodeError, Message
 
 from gateway.errors import StorageError
 from gateway.health import condition, health, paths
+from gateway.health.scrub import SHOWS_PRESENT
 from gateway.mds import status
 from gateway.mds.copysets import pool
 from gateway.mds.doors.answers import answer
@@ -33,7 +34,7 @@ from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
 from gateway.proto.pools_pb2 import PoolReport
 from gateway.rpc.service import Handler, Peer, Reply
-from gateway.unfinished import CLONE, RECOVERY, operation_of, rewrite_of, rewrite_remedy
+from gateway.unfinished import CLONE, RECOVERY, ROLLBACK, operation_of, rewrite_of, rewrite_remedy
 from gateway.volumes.restore_state import SOURCE
 
 JOBS_LISTED = 10
@@ -215,6 +216,7 @@ class _Gatherer:
         self.losers = losses.volumes(txn, losers)
         self.now_s = clock.date_us // 1_000_000
         self._txn, self._clock = txn, clock
+        self._bad = [block for server in cluster.chunkservers for block in server.scrub.bad]
         self._pools = {
             one.name: PoolReport(name=one.name, replicas=one.replicas, state=one.state)
             for one in health.describe_pools(cluster)
@@ -236,7 +238,7 @@ class _Gatherer:
             facts.ceph_full = True
         if operation := rewrite_of(info):  # a recovery also holds the snapshots of a volume
             volume = path.rpartition("@")[0] if tree.is_snapshot(info) else path
-            facts.rewrite, facts.remedy = operation, rewrite_remedy(volume, info)
+            facts.rewrite, facts.remedy = operation, self._remedy(volume, info)
         if tree.is_snapshot(info):
             facts.luns.extend(lun for lun in luns if lun.volume == path)
             return facts
@@ -247,6 +249,20 @@ class _Gatherer:
         if facts.unfinished not in ("", CLONE):  # CurveBS's tools fill a clone without a session
             facts.is_idle = not any(_may_fill(s, source) for s in self._sessions(info))
         return facts
+
+    def _remedy(self, volume: str, info: ns.FileInfo) -> str:
+        if rewrite_of(info) != ROLLBACK:
+            return rewrite_remedy(volume, info)
+        source = info.rewrite.source.rpartition("@")[2]
+        numbers = {s.name: s.number for s in tree.taken(self._txn, info) if not s.deleting}
+        newest = next(reversed(numbers), "")
+        is_damaged = source in numbers and any(
+            b.file_id == info.id and b.shown_first <= numbers[source] < b.shown_end < SHOWS_PRESENT
+            for b in self._bad
+        )
+        return rewrite_remedy(
+            volume, info, newest="" if newest == source else newest, can_resume=not is_damaged
+        )
 
     def _pool(self, info: ns.FileInfo) -> PoolReport:
         found = self._pools.get(info.poolset) or self._pools.get(pool.DEFAULT)

@@ -14,7 +14,7 @@ from gateway.base.streams import parallel
 from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import NoSpaceError, StorageError, UnsupportedError
 from gateway.images.volume import erase
-from gateway.unfinished import ROLLBACK
+from gateway.unfinished import ROLLBACK, undo_remedy
 from gateway.units import format_size
 from gateway.volume_rules import Operation
 from gateway.volumes import namespace, permission, rewriting, snapshots, space, usage
@@ -159,8 +159,18 @@ def _check_readable(
         except StorageError as error:
             raise StorageError(
                 f"cannot roll back to {snapshot.path}, which is damaged: {error.message}",
-                hint="the volume is unchanged; use another snapshot, or restore a backup",
+                hint=_alternatives(session, snapshot),
             ) from error
+
+
+def _alternatives(session: Session, damaged: Snapshot) -> str:
+    path, others = damaged.path.rpartition(MARK)[0], "use another snapshot, or restore a backup"
+    if not (record := namespace.get(session, path)).rewrite:
+        return f"the volume is unchanged; {others}"
+    names = [s.name for s in snapshots.of_volume(session, path) if not s.is_being_deleted]
+    if record.partial_rollback and names and names[-1] != damaged.name:
+        others = undo_remedy(path, names[-1])
+    return f"the volume is still a mix of two states; {others}"
 
 
 def _write(old: Volume, volume: Volume, changed: list[Range], monitor: Monitor) -> int:
