@@ -141,7 +141,7 @@ def show_bad_blocks(reports: Iterable[Scrub | None]) -> None:
     """Prints the known bad blocks, if there are any."""
     rows = [
         (
-            _holders(bad),
+            _holders(bad) + " (inherited)" * bad.inherited,
             "-" if bad.volume_offset is None else bad.volume_offset,
             bad.copyset,
             bad.chunk,

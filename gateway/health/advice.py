@@ -9,7 +9,9 @@ from collections.abc import Iterator
 
 from gateway.health import faults
 from gateway.health.condition import CEPH_FULL
+from gateway.health.scrub import BadBlock
 from gateway.health.status import Status
+from gateway.rpc.curvebs import RECYCLE_BIN
 
 SHOWN = 5
 """Chunkservers that are named for each kind of trouble."""
@@ -186,9 +188,23 @@ def _disks(status: Status) -> Iterator[str]:
 def _bad_blocks(status: Status) -> Iterator[str]:
     scrubs = [s.scrub for s in status.chunkservers if s.scrub and s.scrub.bad_blocks]
     bad = [block for scrub in scrubs for block in scrub.bad]
-    if scrubs and not (bad and all(block.only_in_snapshots for block in bad)):
+    if scrubs and not (bad and all(block.only_in_snapshots or block.inherited for block in bad)):
         yield "restore the volumes with the bad blocks below, or overwrite or trim those blocks"
-    for path in [*dict.fromkeys(path for block in bad for path in block.snapshots)][:SHOWN]:
+    # Clones are listed after their parents, and must be dealt with before them.
+    yield from [*dict.fromkeys(step for block in reversed(bad) for step in _removal(block))][:SHOWN]
+
+
+def _removal(block: BadBlock) -> Iterator[str]:
+    name = shlex.quote(block.volume or "")
+    if block.inherited and (block.volume or "").startswith(f"/{RECYCLE_BIN}/"):
+        yield f"purge the deleted clone: copygate volume delete {name} --permanent"
+        return
+    if block.inherited and not block.snapshots:
+        yield (
+            f"detach the clone from its damaged parent: copygate flatten {name}; if that fails, "
+            "overwrite or trim the clone's unreadable blocks below, and repeat it"
+        )
+    for path in block.snapshots:
         yield f"delete the damaged snapshot: copygate snapshot delete {shlex.quote(path)}"
 
 

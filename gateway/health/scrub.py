@@ -34,6 +34,9 @@ class BadBlock:
     """The paths of the snapshots that hold the block."""
     only_in_snapshots: bool = False
     """The volume itself has other data at this offset."""
+    inherited: bool = False
+    """This entry repeats a block for a clone, or a clone's snapshot, that depends on a damaged
+    snapshot. The clone may have its own data at this offset."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,6 +128,7 @@ def _bad_block(bad: cl.BadBlock) -> BadBlock:
         metadata=not bad.HasField("offset"),
         snapshots=tuple(f"{bad.volume}@{name}" for name in bad.snapshots),
         only_in_snapshots=0 < bad.shown_end < SHOWS_PRESENT,
+        inherited=bool(bad.volume) and not bad.file_id,
     )
 
 

@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass
+from itertools import islice
 
 from gateway.errors import NoSpaceError
 from gateway.mds.copysets import (
@@ -20,10 +21,13 @@ from gateway.mds.copysets import (
 from gateway.mds.copysets.liveness import Leader, Liveness, State
 from gateway.mds.copysets.table import CopysetTable
 from gateway.mds.store import Space, Transaction, get_record
-from gateway.mds.volumes import provisioned, segments, tree
+from gateway.mds.volumes import parents, provisioned, segments, tree
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import pools_pb2
 from gateway.proto import store_pb2 as st
+
+CLONES_LISTED = 20
+"""Clones and snapshots of clones that a status lists for each bad block."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -379,22 +383,40 @@ def _standing(
 
 def locate_bad_blocks(txn: Transaction, response: cl.ClusterStatusResponse) -> None:
     """Says of bad blocks in which volume they are and where in it."""
-    bad = [b for line in response.chunkservers for b in line.scrub.bad]
+    bad = [(line.scrub, b) for line in response.chunkservers for b in line.scrub.bad]
     if not bad:
         return
-    wanted = {b.chunk_id for b in bad}
-    volumes = tree.by_id(txn, {b.file_id for b in bad})
+    wanted = {b.chunk_id for _, b in bad}
+    volumes = tree.by_id(txn, {b.file_id for _, b in bad})
     places: dict[int, int] = {}
     for file_id, (_, info) in volumes.items():
         if not info.stripeUnit:  # the blocks of a striped chunk lie all over its segment
             places |= segments.chunk_offsets(txn, file_id, wanted)
-    for b in bad:
-        if b.file_id in volumes:
-            b.volume, info = volumes[b.file_id]
-            b.snapshots.extend(
-                snapshot.name
-                for snapshot in tree.taken(txn, info)
-                if b.shown_first <= snapshot.number < b.shown_end and not snapshot.deleting
-            )
+    for scrub, b in bad:
         if b.HasField("offset") and b.chunk_id in places:
             b.volume_offset = places[b.chunk_id] + b.offset
+        if b.file_id in volumes:
+            b.volume, info = volumes[b.file_id]
+            holders = [
+                snapshot
+                for snapshot in tree.taken(txn, info)
+                if b.shown_first <= snapshot.number < b.shown_end and not snapshot.deleting
+            ]
+            b.snapshots.extend(snapshot.name for snapshot in holders)
+            clones = (c for s in holders for c in parents.descendants(txn, (info.id, s.number)))
+            for clone in islice(clones, CLONES_LISTED):
+                _add_inherited(txn, scrub, b, clone)
+
+
+def _add_inherited(
+    txn: Transaction, scrub: cl.ScrubReport, bad: cl.BadBlock, clone: parents.Place
+) -> None:
+    """Lists the block again for a clone or its snapshot: with a path, but with no file ID."""
+    file_id, number = clone
+    for path, info in tree.by_id(txn, [file_id]).values():
+        names = [s.name for s in tree.taken(txn, info) if s.number == number and not s.deleting]
+        if names or not number:
+            entry = scrub.bad.add()
+            entry.CopyFrom(bad)
+            entry.file_id, entry.volume, entry.snapshots[:] = 0, path, names
+            entry.shown_first, entry.shown_end = number, number + 1 if number else 0

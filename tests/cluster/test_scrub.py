@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.advice import follow_advice
+from support.advice import advised, await_health, follow_advice
 from support.cells import default_layout
 from support.libnbd import close, connect, nbd
 from support.stack import Stack
@@ -18,7 +18,7 @@ from support.waiting import wait_until
 from support.writer import Writer
 
 from gateway.core import Client
-from gateway.volumes import snapshots
+from gateway.volumes import namespace, snapshots
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -192,6 +192,43 @@ def test_bad_block_is_named_with_its_snapshots_and_stops_a_rollback(stack_factor
     assert same(_read(stack, BLOCK), blocks[0])
     assert len(follow_advice(stack, "snapshot delete")) == 2
     wait_until(lambda: stack.copygate_json("status")["healthy"], "a healthy cluster", interval=0.5)
+
+
+def test_advice_works_after_a_rollback_finds_a_bad_block_that_clones_inherit(stack_factory):
+    stack = stack_factory()
+    stack.create_volume("disk", "1G")
+    old, new = _content(1), _content(2)
+    with stack.new_session() as session:
+        _write(stack, old)
+        snapshots.create(session, "/disk@a")
+        _write(stack, new)
+        for name in ("copy", "binned"):
+            namespace.clone(session, "/disk@a", name)
+        snapshots.create(session, "/copy@b")
+        namespace.clone(session, "/copy@b", "second")
+    stack.copygate("volume", "delete", "binned")
+    stack.chunkserver.stop()
+    _flip(*_chunk(stack.data, old))
+    stack.chunkserver.start()
+    await_health(stack)
+    assert "to undo" in stack.copygate("snapshot", "rollback", "disk@a", status=10).stderr
+    wait_until(lambda: _status(stack)["bad_blocks"], "a heartbeat")
+
+    refused = stack.copygate("snapshot", "rollback", "disk@a", status=10).stderr
+    assert "unchanged" not in refused and "snapshot rollback /disk@2" in refused
+    assert advised(stack, "snapshot rollback") == [["snapshot", "rollback", "/disk@2"]]
+    follow_advice(stack, "snapshot rollback")
+    assert same(_read(stack, BLOCK), new)
+
+    assert "/second (inherited)" in stack.copygate("status").stdout
+    follow_advice(stack, "flatten", status=10)
+    for name in ("copy", "second"):
+        with Client(stack.mds_address) as client, client.open_volume(name) as volume:
+            volume.pwrite(new, 0)
+    follow_advice(stack, "volume delete")
+    for command in advised(stack, " /"):
+        stack.copygate(*command)
+    await_health(stack)
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])

@@ -28,6 +28,7 @@ TESTS = {
     "cluster secure": "test_secure_migration.py",
     "copyset force --all": "test_replicas.py",
     "copyset force --all --give-up": "test_lost_data.py",
+    "flatten {}": "test_scrub.py",
     "fs check {}": "test_fs_stage.py",
     "fs delete {}": "test_fs_move_claims.py",
     "fs serve{}": "test_fs_operations.py",
@@ -49,6 +50,7 @@ TESTS = {
     "user rotate {}": "test_unreachable_chunkserver.py",
     "volume accept {}": "test_conditions.py",
     "volume delete {}": "test_conditions.py",
+    "volume delete {} --permanent": "test_scrub.py",
     "volume delete {} --with-snapshots --permanent": "test_lost_data.py",
     "volume forget-jobs {} --target {}": "test_conditions.py",
 }

@@ -100,6 +100,15 @@ def has_clones(txn: Transaction, file_id: int, snapshot: int) -> bool:
     return txn.count(Space.CLONES, _key((file_id, snapshot))) > 0
 
 
+def descendants(txn: Transaction, snapshot: Place) -> Iterator[Place]:
+    """The clones and their snapshots that depend on a snapshot, each before its own clones."""
+    for key, _ in list(txn.scan(Space.CLONES, _key(snapshot), skip_damaged=True)):
+        place = int.from_bytes(key[16:24], "big"), int.from_bytes(key[24:], "big")
+        yield place
+        if place[1]:
+            yield from descendants(txn, place)
+
+
 def explain_clones(txn: Transaction, path: str, info: ns.FileInfo) -> str:
     """Names the clones that need the snapshot, or any snapshot of the volume. "" if none does."""
     is_snapshot = tree.is_snapshot(info)
