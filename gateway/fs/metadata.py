@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from gateway.daemon.folder import exclusive
-from gateway.errors import ExistsError, InvalidArgumentError
+from gateway.errors import ExistsError, InvalidArgumentError, NotFoundError
 from gateway.fs.service.server import COPY, STORE, Settings
 from gateway.mds.store import backup, directory
 
@@ -20,13 +20,25 @@ _DIRECTORY = re.compile(r"fs(-[\w.-]+)?")
 def backups_beside(
     mds: Path, target: Path, keep: int | None
 ) -> dict[Path, Callable[[], directory.Saved]]:
-    """For each service next to the MDS's data directory, a call that backs it up into `target`."""
+    """For each service next to the MDS's data directory, a call that backs it up into `target`.
+    The call fails for a service of which only backups are left."""
     found: dict[Path, Callable[[], directory.Saved]] = {}
     for folder in sorted(mds.absolute().parent.glob("fs*")):
         if _DIRECTORY.fullmatch(folder.name) and _may_have_store(folder):
             names = backup.Names(STORE, COPY, f"{folder.name}-")
             found[folder] = partial(directory.back_up, folder, target, keep=keep, names=names)
+    for file in sorted(target.glob("fs-*????????T??????Z.sqlite")):
+        if (folder := mds.absolute().parent / file.name.rpartition("-")[0]) not in found:
+            found[folder] = partial(_report_loss, folder, target)
     return found
+
+
+def _report_loss(folder: Path, target: Path) -> directory.Saved:
+    raise NotFoundError(
+        f"{folder} has no file metadata, although it has earlier backups",
+        hint="restore it with `copygate fs serve --restore` (see `copygate manual recovery`); if "
+        f"the service has left this machine, move {folder.name}-TIME.sqlite out of {target}",
+    )
 
 
 def _may_have_store(folder: Path) -> bool:

@@ -270,6 +270,7 @@ def of_file_services(status: Status) -> Iterator[Problem]:
             what, hint = "runs but does not lead", "check its log, and its etcd"
         else:
             what, hint = "is offline", f"start `copygate fs serve{option}`, or check its log"
+            hint += "; if its data directory is lost, restore it: copygate manual recovery"
         yield Problem(f"{title} {what}", hint, key=f"file service{option}")
 
 

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import sys
 from collections.abc import Mapping
@@ -16,10 +17,12 @@ from gateway.chunkserver.access import option_of
 from gateway.daemon.child import Launch, Supervisor, relay_log
 from gateway.daemon.run_folder import RunFolder
 from gateway.standalone.plan import Plan
-from gateway.volumes.attributes import FS_WANTED
+from gateway.volumes.attributes import FS_DEFAULT, FS_WANTED
 
 if TYPE_CHECKING:
     from gateway.mds.server import MdsServer
+
+log = logging.getLogger(__name__)
 
 NAME = "the file metadata service"
 STOP_TIMEOUT_S = 30.0
@@ -37,14 +40,22 @@ class FileService:
         self._leash, self._hold = os.pipe()
         self._is_stopped = False
 
-    def start(self) -> None:
+    async def start(self) -> None:
         """Returns at once. Clients wait for the service, and repeat their request for it."""
-        from gateway.mds.store import Space  # noqa: PLC0415 - loaded with the MDS
+        from gateway.mds.store import Space  # noqa: PLC0415
+        from gateway.mds.volumes.file_services import registered  # noqa: PLC0415 - loaded with the MDS
 
         assert self._mds.term is not None  # noqa: S101 - without etcd, it leads from its start
-        self._mds.term.service.context.store.listen(Space.ATTRIBUTES, self._on_attributes)
-        if self._plan.fs_listen is not None or (self._plan.folder / "fs").exists():
+        store, folder = self._mds.term.service.context.store, self._plan.folder / "fs"
+        store.listen(Space.ATTRIBUTES, self._on_attributes)
+        if self._plan.fs_listen is not None or folder.exists():
             self._launch()
+        elif FS_DEFAULT in await store.run(registered):
+            log.warning(
+                "the cluster has file systems, but %s is missing; unless their service runs "
+                "elsewhere, restore it (see `copygate manual recovery`)",
+                folder,
+            )
 
     async def stop(self) -> None:
         self._is_stopped = True

@@ -88,7 +88,7 @@ async def start(session: Session, plan: Plan, stack: contextlib.AsyncExitStack) 
     await ensure_volumes(local, plan)
     file_service = FileService(local, plan, sockets, mds)
     stack.push_async_callback(file_service.stop)
-    file_service.start()
+    await file_service.start()
     nbdkit_pid = None
     if sock is not None and plan.plugin is None:
         from gateway.nbd.host import start_relay, start_server  # noqa: PLC0415 - the compiled part
