@@ -97,15 +97,31 @@ class VolumeCondition:
     condition: Condition
 
 
+def _remedy_for_loss(volume: str) -> str:
+    if found := re.fullmatch(r"/filesystems/([\w.-]+)/data-\w{8}(-stage-\w{8})?", volume):
+        # A volume can be left over from an earlier file system of the same name.
+        name, check = found[1], f"if `copygate fs info {found[1]}` shows this volume"
+        if found[2]:
+            return (
+                f"{check}, delete the files that `copygate fs check {name}` names, then run: "
+                f"copygate fs set {name} --stage none"
+            )
+        return (
+            f"{check}, restore the file system from a backup or copy out what is left, then "
+            f"delete it: copygate fs delete {name}"
+        )
+    return (
+        f"restore {volume} from a backup or copy out what is left, then delete it: "
+        f"copygate volume delete {shlex.quote(volume)} --with-snapshots --permanent"
+    )
+
+
 def assess(facts: VolumeFacts) -> Condition:
     """The only place that decides a volume's condition."""
     problems = [*_of_rewrite(facts)] or [*_of_unfinished(facts)]
     if facts.data_lost:
         volume = facts.volume.partition("@")[0]
-        hint = (
-            f"restore {volume} from a backup or copy out what is left, then delete it: "
-            f"copygate volume delete {shlex.quote(volume)} --with-snapshots --permanent"
-        )
+        hint = _remedy_for_loss(volume)
         what = f"volume {volume} has lost data: IO to the lost ranges fails"
         problems.append(VolumeProblem("data_lost", what, hint, serious=True))
     if facts.ceph_full:

@@ -6,7 +6,8 @@ import os
 import re
 
 import pytest
-from support.advice import follow_advice
+from support.advice import await_health, follow_advice
+from support.fs import Shares, needs_fuse
 from support.tools import same
 from support.waiting import wait_until
 
@@ -111,3 +112,27 @@ def test_copysets_of_a_lost_disk_are_given_up(stack_factory, tmp_path):
             assert len(readable(volume)) == 4
         assert len(follow_advice(stack, "volume delete")) == 2
         assert health.status(session).healthy
+
+
+@needs_fuse
+def test_file_system_on_a_lost_disk_is_checked_and_deleted(stack_factory):
+    stack = stack_factory(
+        mds_options=["--copysets", "2", "--unstable-after", "5s"],
+        chunkserver_options=["--wal-size", "32M"],
+    )
+    with Shares(stack) as shares:
+        shares.service().start()
+        shares.fs("create", "shared")
+        point = shares.mount("shared")
+        for name in ("file", "garbage"):
+            (point / name).write_bytes(DATA)
+        lost = stack.chunkservers[0]
+        stack.add_chunkserver()
+        (point / "garbage").write_bytes(b"")
+        assert shares.mounts[point].stop() == 0
+        lost.kill()
+        follow_advice(stack, "--give-up", "--yes")
+        assert shares.fs("check", "shared", status=10)["damaged_files"] == ["/file"]
+        assert "volume delete" not in stack.copygate("status").stdout
+        follow_advice(stack, "fs delete", "--yes")
+        await_health(stack)

@@ -100,6 +100,7 @@ class VolumeBackend:
     ) -> None:
         self._cluster = cluster
         self._path = volume_of(system)
+        self._has_lost_data = False
         self._client = cluster.core(errors_only=True)
         try:
             self._volume = self._client.open_volume(
@@ -122,7 +123,7 @@ class VolumeBackend:
         try:
             data = self._volume.pread(end - start, address + start)
         except StorageError as error:
-            if error.context.get("errno") != "EBADMSG":
+            if error.context.get("errno") != "EBADMSG" and not self._is_lost(error):
                 raise
             raise DamagedError(f"no replica has the slice at {address:#x} intact") from error
         if is_right is not None and not is_right(data):
@@ -131,14 +132,34 @@ class VolumeBackend:
 
     def delete(self, slices: Sequence[Span]) -> None:
         for start, end in layout.merged(slices):
-            self._volume.trim(end - start, start)
+            with self._unless_lost():
+                self._volume.trim(end - start, start)
 
     def stored(self, span: Span) -> Iterator[Span]:
         end = min(span[1], layout.CLAIM_AT)
         for start in range(span[0], end, STATUS_STEP):
-            for extent in self._volume.block_status(min(STATUS_STEP, end - start), start):
-                if not extent.hole:
-                    yield extent.offset, extent.offset + extent.length
+            with self._unless_lost():
+                for extent in self._volume.block_status(min(STATUS_STEP, end - start), start):
+                    if not extent.hole:
+                        yield extent.offset, extent.offset + extent.length
+
+    @contextlib.contextmanager
+    def _unless_lost(self) -> Iterator[None]:
+        try:
+            yield
+        except StorageError as error:
+            if not self._is_lost(error):
+                raise
+
+    def _is_lost(self, error: StorageError) -> bool:
+        """Whether copysets that were given up explain the error."""
+        if error.context.get("errno") != "EIO":
+            return False
+        if not self._has_lost_data:
+            with contextlib.suppress(CopygateError):
+                found = Volumes(self._cluster).conditions(self._path).values()
+                self._has_lost_data = any(p.code == "data_lost" for c in found for p in c.problems)
+        return self._has_lost_data
 
     def free_bytes(self) -> int | None:
         with contextlib.suppress(CopygateError):
