@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import Iterator
 from dataclasses import dataclass
 
@@ -17,12 +18,14 @@ from gateway.fs.layout import Span
 from gateway.fs.link import BlockingLink
 from gateway.fs.manage import claim_volume, open_link
 from gateway.fs.moment import Moment, capture
-from gateway.fs.salvage import Salvage
-from gateway.fs.service import ownership
+from gateway.fs.salvage import Paths, Salvage
+from gateway.fs.service import incomplete, ownership
+from gateway.mds.store import Space
 from gateway.proto import fs_pb2 as pb
 
 STREAMS = 8
 PROBLEMS_MAX = 1000
+PATH_BYTES = 255
 
 
 @dataclass(frozen=True)
@@ -65,7 +68,11 @@ def check(
                 is_full = True
             with capture(link, monitor) as moment:
                 slices.open_stage(cluster, moment.description.file_system, read_only=dry_run)
-                checked, leaks = _compare(moment, slices, monitor, deep=deep, dry_run=dry_run)
+                checked, leaks, damaged = _compare(
+                    moment, slices, monitor, deep=deep, dry_run=dry_run
+                )
+                if not dry_run and (damaged or deep):
+                    _record(link, moment, damaged, deep=deep)
             if not dry_run and not checked.problems:
                 for place, spans in leaks.items():
                     place.backend.delete(spans)
@@ -77,7 +84,7 @@ def check(
 
 def _compare(
     moment: Moment, slices: Slices, monitor: Monitor, *, deep: bool, dry_run: bool
-) -> tuple[Checked, dict[Slices, list[Span]]]:
+) -> tuple[Checked, dict[Slices, list[Span]], Paths]:
     """An address that is reserved, unused and not held by a session can never come into use."""
     found = structure.Structure(moment.records, moment.description)
     monitor.report("listing the data", 0, None)
@@ -114,16 +121,37 @@ def _compare(
         for path in sorted(found.paths(stuck - damaged).values())
     ]
     leaked = sum(map(layout.size_of, leaks.values()))
+    paths = found.paths(damaged)
     checked = Checked(
         ok=not found.problems and not damaged,
         problems=tuple(found.problems[:PROBLEMS_MAX]),
-        damaged_files=tuple(sorted(found.paths(damaged).values())),
+        damaged_files=tuple(sorted(paths.values())),
         files=moment.description.totals.linked.inodes,
         slices=len(found.slices),
         leaked_bytes=leaked,
         reclaimed_bytes=0 if dry_run or found.problems else leaked,
     )
-    return checked, leaks
+    return checked, leaks, {number: os.fsencode(path) for number, path in paths.items()}
+
+
+def _record(link: BlockingLink, moment: Moment, damaged: Paths, *, deep: bool) -> None:
+    """Tells the service, so that the status shows the damage."""
+    records = moment.records(Space.FS_INODES) if damaged else ()
+    inodes = (pb.Inode.FromString(record.value) for record in records)
+    found = sorted((one for one in inodes if one.id in damaged), key=lambda one: not one.nlink)
+    losses = [
+        pb.Loss(
+            inode=one.id,
+            at=pb.Name(name=b"/" + damaged[one.id].removeprefix(b"/")[:PATH_BYTES]),
+            data_version=one.data_version,
+        )
+        for one in found[: incomplete.DAMAGED_MAX]
+    ]
+    if any(one.nlink for one in found[incomplete.DAMAGED_MAX :]):
+        losses.append(pb.Loss(inode=layout.ROOT))
+    values = pb.FileSystem(uuid=moment.description.file_system.uuid)
+    fields = ["damage", "all_damage"] if deep else ["damage"]
+    link.call(configure=pb.Configure(values=values, fields=fields), losses=losses)
 
 
 def _beyond(stored: list[Span], known: list[Span]) -> list[Span]:

@@ -21,7 +21,7 @@ from gateway.base.session import Session
 from gateway.errors import ConfigError, CopygateError, UnavailableError
 from gateway.fs import layout, registry
 from gateway.fs.marks import Terms, term_of
-from gateway.fs.service import ownership, systems
+from gateway.fs.service import incomplete, ownership, systems
 from gateway.fs.service.tree import Tree
 from gateway.mds.store import Space, Store, Transaction
 from gateway.proto import fs_pb2 as pb
@@ -145,6 +145,9 @@ class Witness:
             _skip(txn, ceilings, Numbers() if superseding is None else MARGIN)
             Terms(txn).begin(txn, superseding=superseding)
             ownership.begin(txn, systems.everything(txn), home)
+            # Also without a refusal, because the MDS may have been restored from the same night.
+            for tree in Tree.all_ready(txn) if accept else ():
+                incomplete.require_check(tree)
             return Terms(txn)
 
         self._terms, self._stored = await self._store.run(transaction), stored
@@ -171,7 +174,7 @@ class Witness:
                 context={"address": ", ".join(known.addresses)},
                 hint="check --data, --etcd and --service; if the metadata was lost"
                 + " or given up with --replace" * known.replaced
-                + ", see `copygate manual filesystem`",
+                + ", see `copygate manual recovery` for --restore",
             )
         if known.term > self._terms.number or (known.mark and not self._terms.has(known.mark)):
             return _outdated("the MDS")

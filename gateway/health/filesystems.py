@@ -15,6 +15,8 @@ ETCD_WARNING = 7 / 8
 """The share of the limit from which `status` warns."""
 ETCD_HINT = "delete files, or raise etcd's --quota-backend-bytes"
 SHOWN = 10
+DAMAGED, UNCHECKED = "has damaged files", "needs a deep check"
+"""The causes that begin with these are about files, and not about access to the store."""
 
 Finding = tuple[str, str]
 """What is wrong, and a hint."""
@@ -125,6 +127,8 @@ def faults(system: FileSystemHealth) -> Iterator[Finding]:
         subject = f"the mount {problem.mount} of {name}" if problem.mount else name
         since = f" for {format_period(problem.duration_s)}" if problem.duration_s else ""
         what = f"{subject} has been unable to use its data store{since}: {problem.cause}"
+        if not problem.mount and problem.cause.startswith((DAMAGED, UNCHECKED)):
+            what = f"{name} {problem.cause}"
         yield what, problem.hint or "check the data store, and the log of the mount"
     if (others := system.failing_mounts - sum(bool(one.mount) for one in system.problems)) > 0:
         more = "more " * bool(system.problems)

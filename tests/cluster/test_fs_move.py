@@ -25,11 +25,12 @@ from gateway.errors import (
 from gateway.fs import link, manage, moment, registry
 from gateway.fs.backup import Backups
 from gateway.fs.data import objects
+from gateway.fs.layout import ROOT
 from gateway.fs.service import moves, placements, systems
 from gateway.fs.service.tree import QuotaError
 from gateway.health import health
 from gateway.library.filesystems import FileSystems
-from gateway.mds.store import Space
+from gateway.mds.store import Space, u64
 from gateway.proto import fs_pb2 as pb
 
 Step = pb.MoveStep
@@ -377,17 +378,21 @@ def lose_the_target(cluster):
 def test_old_copy_keeps_what_has_left_until_the_other_service_confirms(
     cluster, caplog, monkeypatch
 ):
+    def records():
+        """The root gets the mark that asks for a deep check."""
+        return [one for one in cluster.a.content() if one[:2] != (Space.FS_INODES, u64(ROOT))]
+
     monkeypatch.setattr(placements, "CONFIRM_S", 0.1)
     lose_the_target(cluster)
-    content = cluster.a.content()
+    content = records()
     for _ in range(2):
         assert "shared has moved to the service b" in cluster.a.start(accept_old_copy=True)
-    assert cluster.a.content() == content
+    assert records() == content
     assert not cluster.b.start(replace=True)
     assert "lacks the file system shared" in caplog.text
     assert "has moved to" in str(health.status(cluster.session).warnings)
     assert not cluster.a.start(accept_old_copy=True)
-    assert (cluster.owner(), cluster.a.content()) == (cluster.a, content)
+    assert (cluster.owner(), records()) == (cluster.a, content)
 
 
 @pytest.mark.parametrize("returns", ["store", "mds", "both"])

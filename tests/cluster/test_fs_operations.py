@@ -8,9 +8,10 @@ import re
 import shutil
 import sqlite3
 import urllib.request
+from unittest import mock
 
 import pytest
-from support.advice import advised, await_health
+from support.advice import advised, await_health, follow_advice
 from support.csi import session_of
 from support.etcd import Etcd
 from support.fs import SERVING, Shares, metric, needs_fuse
@@ -25,6 +26,7 @@ from gateway.base import loop
 from gateway.errors import BusyError, FencedError, UnavailableError
 from gateway.fs import layout, registry, witness
 from gateway.fs.link import Link
+from gateway.fs.service import incomplete
 from gateway.health import health
 from gateway.library.filesystems import FileSystems
 from gateway.proto import fs_pb2 as pb
@@ -85,6 +87,17 @@ def copy(shares, service, name):
         contextlib.closing(sqlite3.connect(folder / name / file)) as target,
     ):
         source.backup(target)
+
+
+@contextlib.contextmanager
+def absent(paths):
+    contents = {path: path.read_bytes() for path in paths}
+    for path in paths:
+        path.unlink()
+    yield
+    for path, content in contents.items():
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(content)
 
 
 def assert_refused(service):
@@ -210,7 +223,10 @@ def test_etcd_from_an_old_snapshot_is_refused(shares, cluster, connect, tmp_path
 
 @needs_fuse
 @pytest.mark.parametrize("in_etcd", [False, True])
-def test_nightly_backup_brings_back_lost_metadata(shares, request, tmp_path, in_etcd):
+def test_nightly_backup_brings_back_lost_metadata(shares, cluster, request, tmp_path, in_etcd):
+    def problems():
+        return str(shares.fs("info", "shared")["health"]["problems"])
+
     stack, target, options = shares.stack, tmp_path / "backups", ()
     if in_etcd:
         etcd, prefix = request.getfixturevalue("etcd"), f"fs-{os.urandom(4).hex()}"
@@ -224,11 +240,16 @@ def test_nightly_backup_brings_back_lost_metadata(shares, request, tmp_path, in_
     shares.fs("create", "shared", "--data", tmp_path / "objects")
     point = shares.mount("shared")
     (point / "file").write_text("kept")
+    objects = set((tmp_path / "objects").rglob("*"))
+    for name in ("deleted", "rewritten"):
+        (point / name).write_text("damaged later")
+    replaced = [one for one in {*(tmp_path / "objects").rglob("*")} - objects if one.is_file()]
     [saved] = (one["file"] for one in stack.copygate_json(*nightly)["file_metadata"])
     (point / "later").write_text("lost")
     shares.mounts[point].kill()
     service.kill()
     shutil.rmtree(stack.folder / "fs")
+    assert "--restore" in stack.copygate(*nightly, status=1).stderr
 
     if in_etcd:
         assert etcd.ctl("del", "--prefix", f"{prefix}/").returncode == 0
@@ -236,7 +257,7 @@ def test_nightly_backup_brings_back_lost_metadata(shares, request, tmp_path, in_
         service.launch()
         assert service.wait() == 2
         assert "cannot back up" in stack.copygate(*nightly, status=1).stderr
-        assert sorted(path.name[:3] for path in target.iterdir()) == ["fs-", "mds", "mds"]
+        assert sorted(path.name[:3] for path in target.iterdir()) == ["fs-", "mds", "mds", "mds"]
         serve = ("fs", "serve", "--data", stack.folder / "fs", "--restore")
         stack.copygate(*serve, saved, status=4)
         shutil.rmtree(stack.folder / "fs")
@@ -249,11 +270,38 @@ def test_nightly_backup_brings_back_lost_metadata(shares, request, tmp_path, in_
     assert restoring.stop() == 0
     service.start()
     shares.fs("take-over", "shared", "--yes")
+    with absent(replaced):
+        shares.fs("check", "shared", status=10)
+        assert ("old copy" in problems(), "/deleted, /rewritten" in problems()) == (True, True)
+        with mock.patch.object(incomplete, "DAMAGED_MAX", 1):
+            FileSystems(cluster).check("shared", deep=True)
+        assert ("many files" in problems(), "/rewritten" in problems()) == (True, False)
+    follow_advice(stack, "--deep")
+    assert problems() == "[]"
+
     point = shares.mount("shared")
+    with absent(replaced):
+        shares.fs("check", "shared", "--deep", status=10)
+        wait_until(lambda: "old copy" not in stack.copygate("status").stdout, interval=0.3)
+        wait_until(lambda: "/deleted, /rewritten" in stack.copygate("status").stdout, interval=0.3)
+        stack.copygate("status", "--check", status=1)
+        (point / "deleted").unlink()
+        (point / "rewritten").write_text("again")
+        await_health(stack)
+    (point / "rewritten").unlink()
     assert {path.name: path.read_text() for path in point.iterdir()} == {"file": "kept"}
     (point / "new").write_text("new")
     assert shares.fs("check", "shared", "--deep")["ok"]
     stack.copygate(*nightly)
+
+
+def test_up_reports_that_the_metadata_is_lost(tmp_path):
+    with Up(tmp_path, volumes=()) as up:
+        up.copygate("fs", "create", "shared")
+        assert up.daemon.stop() == 0
+        shutil.rmtree(tmp_path / "data/fs")
+        up.daemon.start()
+        assert says(up.answer, "data/fs is missing")
 
 
 def test_status_and_discovery_follow_the_service(stack_factory):
@@ -279,6 +327,7 @@ def test_status_and_discovery_follow_the_service(stack_factory):
         assert service.stop() == 0
         shown = stack.copygate("status", "--check", status=1).stdout
         assert all(word in shown for word in ("file systems are not served", "copygate fs serve"))
+        assert "copygate manual recovery" in shown
         assert (is_available(), discovered()) == (0, [[own_metrics]])
         [command] = advised(stack, "fs serve")
         assert " ".join(command) in " ".join(service.argv)  # it does not return

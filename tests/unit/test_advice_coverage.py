@@ -18,6 +18,7 @@ from gateway.cli.main import cli
 SOURCES = (
     *("health/*.py", "cli/status.py", "held.py", "unfinished.py", "mds/rebuild/age.py"),
     *("fs/service/health.py", "fs/service/ownership.py", "fs/service/volume_claims.py"),
+    "fs/service/incomplete.py",
 )
 """The modules that word the faults and warnings."""
 
@@ -30,6 +31,7 @@ TESTS = {
     "copyset force --all --give-up": "test_lost_data.py",
     "flatten {}": "test_scrub.py",
     "fs check {}": "test_fs_stage.py",
+    "fs check {} --deep": "test_fs_operations.py",
     "fs delete {}": "test_fs_move_claims.py",
     "fs serve{}": "test_fs_operations.py",
     "fs set {} --capacity SIZE": "test_fs_space.py",

@@ -57,6 +57,8 @@ def summary(descriptions: Iterable[pb.Description]) -> FileServiceHealth:
 def _of_cluster(described: pb.Description) -> FileSystemHealth:
     """Fills in what the service knows without the mounts."""
     health, limit, totals = described.health, described.file_system.stage_bytes, described.totals
+    for problem in health.problems:
+        problem.cause = _line(problem.cause)
     if reason := ownership.refusal_of(described.file_system):
         health.problems.add(cause=reason, hint=ownership.hint_for(described.file_system))
     capacity = described.file_system.capacity

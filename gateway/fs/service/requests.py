@@ -358,6 +358,8 @@ def _transaction(
     tree = Tree(txn, system, request.now_ns, request.session)
     if not describes:
         staging.admit(tree.system, request.format)
+    if "damage" in (fields := request.configure.fields):
+        incomplete.record_check(tree, request.losses, is_deep="all_damage" in fields)
     response = operation(tree, argument)
     tree.finish()
     if request.WhichOneof("operation") in _WITH_STAGE and (stage := staging.state(tree)):
