@@ -97,7 +97,7 @@ def unshared(session: Session, path: str) -> int:
 
 def unshared_ranges(session: Session, volume: Volume, path: str) -> Ranges:
     """Where the open volume has data of its own, which can be overwritten without more space."""
-    newest = max((snapshot.number for snapshot in of_volume(session, path)), default=0)
+    newest = max((s.number for s in of_volume(session, path) if not s.is_being_deleted), default=0)
     size = volume.info().size
     own = _data(volume, size)
     return list(_common(own, volume.changes(newest, size, 0))) if newest else own
