@@ -374,7 +374,7 @@ def test_dropped_data_is_reported_and_its_file_replaces_no_other(shares, s3, tmp
     first, second, idle = (os.open(here / "dir/next", NEW) for _ in range(3))
     try:
         with outage(s3):  # S3 does not tell that it is about to be full
-            s3.capacity = s3.stored
+            s3.capacity = 0
             os.pwrite(first, b"1", 0)
             os.fchmod(first, 0o600)
             os.pwrite(second, b"2", 1)
@@ -423,7 +423,7 @@ def test_unmount_waits_for_the_store_and_reports_loss(shares, s3, pair, monkeypa
         with pytest.raises(UnavailableError):
             mountpoints.unmount(point)
         if ending == "refused":
-            s3.capacity = s3.stored
+            s3.capacity = 0
         if ending == "overtaken":
             os.truncate(pair[1] / "file", 2)
     status = daemon.wait()

@@ -229,14 +229,16 @@ def test_waiting_commands_cost_no_sessions_and_hold_up_no_others(targets):
         ]
         return targets.target(luns, **more)
 
-    first, second = start(1, env=_metrics(port)), start(2)
+    other_port = free_port()
+    first, second = start(1, env=_metrics(port)), start(2, env=_metrics(other_port))
     with contextlib.ExitStack() as resources:
         grower, impatient, reader = (resources.enter_context(_login(first, n)) for n in (1, 2, 3))
         standby = resources.enter_context(_login(second))
         for session in (grower, impatient, reader):
             _await_groups(session, 2)
-        for name in ("disk", "impatient"):
+        for name in ("disk", "impatient", "golden"):
             await_map(port, name)
+        await_map(other_port, "golden")
         stack.mds.kill()
         writes = [grower.submit(_write(HOLE + 4096 * n), NEW) for n in range(300)]
         timed_out = [impatient.submit(_write(HOLE + 4096 * n), NEW) for n in range(150)]
