@@ -24,6 +24,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 import block_loads
 from availability import measure_availability
 from block import BlockBench
+from checksums import measure_checksums
 from csi import measure_csi
 from daily import measure_up
 from filesystem import measure_filesystem, measure_names
@@ -54,7 +55,7 @@ _PARTS = (*block_loads.PARTS, "random", "sequential", "up", "split", "windows", 
 _PARTS += ("csi", "ceph", "web", "status", "steady", "iscsi-copy", "iscsi-portal")
 _PARTS += ("fs", "fs-large", "fs-names", "fs-s3", "fs-services")
 _PARTS += ("replica-pauses", "replica-failover", "replica-idle", "replica-tls")  # parts of replicas
-_PARTS += ("rpc", "rdma", "availability")
+_PARTS += ("rpc", "checksums", "rdma", "availability")
 
 
 def sustained_bytes(quick: bool) -> int:
@@ -102,6 +103,8 @@ def measure_ratios(
     found = []
     if not only or "rpc" in only:
         found += measure_instructions(folder)
+    if not only or "checksums" in only:
+        found += measure_checksums(folder, rounds)
     if not only or "csi" in only:
         found += measure_csi(folder, rounds)
     if not only or only & {"fs", "fs-large"}:

@@ -29,7 +29,7 @@ _LOADS = {
 
 
 @contextlib.contextmanager
-def _over_tcp(stack: Stack) -> Iterator[None]:
+def over_tcp(stack: Stack) -> Iterator[None]:
     """Runs `stack` as if each process had a machine of its own.
 
     A chunkserver offers a Unix socket to callers on its machine, unless the name is taken.
@@ -43,7 +43,8 @@ def _over_tcp(stack: Stack) -> Iterator[None]:
         yield
 
 
-def _loopback_bytes() -> int:
+def loopback_bytes() -> int:
+    """What the loopback interface has carried."""
     return int(Path("/sys/class/net/lo/statistics/tx_bytes").read_text())
 
 
@@ -60,16 +61,16 @@ def measure_tls(folder: Path, rounds: int, seconds: float) -> dict[str, Any]:
         argv += ["--iodepth", str(depth), "--runtime", str(duration), "--size", _SPAN, "--json"]
         argv += ["--destroy-data"] if "write" in rw else []
         pids = [daemon.pid for s in stacks.values() for daemon in (s.mds, *s.chunkservers)]
-        before = _loopback_bytes()
+        before = loopback_bytes()
         window = watch(argv, bench_report, folder, duration, pids)
-        if _loopback_bytes() - before < 0.9 * window.bytes_per_second * duration:
+        if loopback_bytes() - before < 0.9 * window.bytes_per_second * duration:
             raise RuntimeError(f"{name}: the data of {rw} {block} did not travel over TCP")
         if "write" in rw:
             settle(folder)
         return window
 
     found: dict[str, Any] = {}
-    with _over_tcp(stacks[PLAIN]), _over_tcp(secured):
+    with over_tcp(stacks[PLAIN]), over_tcp(secured):
         for name in stacks:
             say(f"  filling: {name}")
             run(name, "write", "1M", 8, _FILL_S)
