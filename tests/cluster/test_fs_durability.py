@@ -5,6 +5,7 @@ import errno
 import mmap
 import os
 import signal
+import time
 from functools import partial
 from pathlib import Path
 
@@ -22,6 +23,7 @@ from support.fs import (
 from support.tools import run
 from support.waiting import LIMIT_S, wait_until
 
+from gateway.fs.client.compaction import SLICES_MAX
 from gateway.health import health
 
 pytestmark = needs_fuse
@@ -165,6 +167,41 @@ def test_attributes_of_a_new_file_arrive_with_its_data(files):
         os.utime(file, ns=(1, 2))
         os.write(file, b"more")
     assert files[1].with_name("later").stat().st_mtime_ns > 2
+
+
+@pytest.mark.parametrize("case", ["overwritten", "compacted", "truncated"])
+def test_writes_keep_their_order_across_a_short_pause(shares, files, case):
+    """The paused mount has seen neither the change before its write, nor those after it."""
+    daemon, expected = shares.mounts[files[0].parents[1]], bytearray(b"w" * 400)
+    with opened(files[0], CREATE) as here, opened(files[1], os.O_RDWR) as there:
+        os.write(there, b"earlier")
+        os.fsync(there)
+        os.write(here, expected)
+        daemon.send_signal(signal.SIGSTOP)
+        try:
+            time.sleep(1.1)  # the next write is not of the same batch
+            for offset in range(2, 2 * (SLICES_MAX + 9 if case == "compacted" else 9), 2):
+                expected[offset] = ord("N")
+                os.pwrite(there, b"N", offset)
+                os.fsync(there)
+            if case == "truncated":
+                os.ftruncate(there, 100)
+                del expected[100:]
+        finally:
+            daemon.send_signal(signal.SIGCONT)
+        expected[4] = ord("L")
+        os.pwrite(here, b"L", 4)
+        assert files[0].read_bytes() == expected
+        os.fsync(here)
+        assert [side.read_bytes() for side in files] == [expected] * 2
+
+
+def test_mounts_that_write_alternate_bytes_both_win(files):
+    with opened(files[0], CREATE) as here, opened(files[1], os.O_RDWR) as there:
+        for offset in range(0, 5000, 2):
+            os.pwrite(here, b"a", offset)
+            os.pwrite(there, b"b", offset + 1)
+    assert [side.read_bytes() for side in files] == [b"ab" * 2500] * 2
 
 
 def test_waiting_programs_end_on_request_and_not_on_other_signals(shares, files):

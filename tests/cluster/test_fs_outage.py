@@ -12,6 +12,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
@@ -33,6 +34,7 @@ from support.waiting import LIMIT_S, wait_until
 
 from gateway.errors import StorageError, UnavailableError
 from gateway.fs import mountpoints
+from gateway.fs.client.compaction import SLICES_MAX
 
 pytestmark = needs_fuse
 MIB = 1 << 20
@@ -254,7 +256,8 @@ def test_late_data_ends_at_a_later_truncation_for_an_open_reader(s3, pair):
     wait_until(lambda: has(pair[1] / "file", b"old"), "the data")
 
 
-def test_waiting_data_of_a_running_program_stays_below_later_writes(s3, pair):
+@pytest.mark.parametrize("others", [0, SLICES_MAX + 9], ids=["plain", "compacted"])
+def test_waiting_data_of_a_running_program_stays_below_later_writes(s3, pair, others):
     source = "import os, sys; os.write(os.open(sys.argv[1], 2), b'old'); print(); input()"
     bundle = next_objects(s3, pair[0] / "other")[0].rpartition("/")[0]
     with opened(pair[0] / "file", NEW) as file, outage(s3, name=bundle):
@@ -263,7 +266,24 @@ def test_waiting_data_of_a_running_program_stays_below_later_writes(s3, pair):
             os.pwrite(file, b"waits", 3)
         with opened(pair[1] / "file", os.O_WRONLY) as other:
             os.pwrite(other, b"NEW", 3)
-    assert has(pair[1] / "file", b"oldNEWts")
+            for offset in range(8, 8 + others):
+                os.fsync(other)
+                os.pwrite(other, b"+", offset)
+    assert has(pair[1] / "file", b"oldNEWts" + b"+" * others)
+
+
+def test_later_write_wins_if_both_mounts_have_waited_for_the_store(s3, pair):
+    bundles = [next_objects(s3, one / "other")[0].rpartition("/")[0] for one in pair]
+    with opened(pair[0] / "file", NEW) as here, opened(pair[1] / "file", os.O_WRONLY) as there:
+        with outage(s3, name=bundles[0]):
+            with outage(s3, name=bundles[1]) as puts:
+                os.write(here, b"old data")
+                time.sleep(0.1)  # for the error of the clocks
+                os.pwrite(there, b"NEW", 2)
+                wait_until(lambda: puts.hits > 1, "the second attempt")
+            os.fsync(there)
+        os.fsync(here)
+    assert [(one / "file").read_bytes() for one in pair] == [b"olNEWata"] * 2
 
 
 def test_data_of_a_killed_program_is_late_although_its_descriptor_stays_open(shares, s3, pair):

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 from gateway.fs.data.backend import Bytes
 from gateway.fs.layout import BLOCK, CHUNK, Span
+from gateway.proto import fs_pb2 as pb
 
 RUNS_MAX = CHUNK // BLOCK
 RUN_OVERHEAD = 200
@@ -21,6 +22,7 @@ class Buffer:
         self._starts: list[int] = []
         self._runs: list[bytearray] = []
         self.length = 0
+        self.batch = pb.Batch()
 
     @property
     def memory(self) -> int:

@@ -6,8 +6,9 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterable
 
+from gateway.fs import late
 from gateway.fs.client.session import MountSession
-from gateway.fs.layout import CHUNK
+from gateway.fs.layout import CHUNK, Span
 from gateway.proto import fs_pb2 as pb
 
 FETCH = 16
@@ -46,6 +47,13 @@ class ChunkMaps:
     async def get(self, index: int) -> pb.Chunk:
         """A map that has all commits that completed before this call."""
         return self._maps.get(index) or await self.fetch(index)
+
+    async def changed(self, index: int, order: late.Order) -> list[Span]:
+        """As `late.changed`, if the mount knows of such changes."""
+        if order.after >= self.inode.data_version:
+            return []
+        chunk = await self.get(index)
+        return late.changed(self.inode, chunk, order)
 
     async def fetch(self, index: int) -> pb.Chunk:
         """Asks the service, which also tells the present inode."""

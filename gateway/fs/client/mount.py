@@ -43,7 +43,11 @@ class Mount:
     def report(self) -> pb.Renew:
         """What the service keeps only in memory."""
         told = health.describe(self.storage, is_full=self.writes.is_full)
-        return pb.Renew(open=self.files.open, appending=self.writes.appending(), health=told)
+        renewal = pb.Renew(open=self.files.open, appending=self.writes.appending(), health=told)
+        writers = (file.writer for file in self.files.open.values() if file.writer.held)
+        times = (batch.last_ns for writer in writers for batch in writer.batches)
+        renewal.waiting_ns = min(filter(None, times), default=0)
+        return renewal
 
     async def call(self, **operation: Any) -> pb.Response:
         """Takes one field of Request, for an operation that only reads."""

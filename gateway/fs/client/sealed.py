@@ -6,10 +6,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from gateway.fs import late, layout
-from gateway.fs.client.chunks import ChunkMaps
 from gateway.fs.client.uploads import Upload
 from gateway.fs.data.backend import Bytes
-from gateway.fs.layout import CHUNK
+from gateway.fs.layout import CHUNK, Span
 from gateway.proto import fs_pb2 as pb
 
 
@@ -19,15 +18,12 @@ class Sealed:
     index: int
     held: int
     upload: Upload
+    batch: pb.Batch
     after: int | None = None
-    """If it is late data, the data version that it follows."""
-    is_awaited: bool = False
-    """It is late, but its program runs. It prevails where the order of the changes is unknown."""
+    """If nobody waits for it, the data version that it follows."""
 
-    @property
-    def merged(self) -> bool | None:
-        """Selects the changes that hide it, for the functions of `late`."""
-        return False if self.is_awaited else None
+    def order(self, now_ns: int) -> late.Order:
+        return late.order_of(self.batch, self.after, now_ns)
 
     @property
     def start(self) -> int:
@@ -37,11 +33,8 @@ class Sealed:
     def end(self) -> int:
         return self.index * CHUNK + self.upload.pieces[-3] + self.upload.pieces[-2]
 
-    async def read(self, start: int, end: int, maps: ChunkMaps) -> list[tuple[int, Bytes]]:
-        chunk, hidden = pb.Chunk(), []
-        if self.after is not None and self.after < maps.inode.data_version:
-            committed = await maps.get(self.index)
-            hidden = late.changed(maps.inode, committed, self.after, merged=self.merged)
+    async def read(self, start: int, end: int, hidden: list[Span]) -> list[tuple[int, Bytes]]:
+        chunk = pb.Chunk()
         layout.overlay(chunk, pb.Slice(pieces=self.upload.pieces), hidden)
         if not (pieces := [piece for _, piece in layout.locate(chunk, start, end)]):
             return []

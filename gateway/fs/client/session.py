@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import errno
 import logging
+import math
 import secrets
 import time
 import weakref
@@ -77,6 +78,8 @@ class MountSession:
         """The ID of the former session, until the next one is open."""
         self._client = self._uuid = ""
         self._lease_s = self._until_s = 0.0
+        self._offset_s: float | None = None
+        """From `now_s` to the service's clock."""
         self._renewed = asyncio.Event()
         self._slots: asyncio.LifoQueue[tuple[int, int]] = asyncio.LifoQueue()
         for slot in range(SLOTS):
@@ -90,6 +93,17 @@ class MountSession:
     @property
     def has_lease(self) -> bool:
         return now_s() < self._until_s
+
+    def clock_ns(self) -> int:
+        """The service's time, or 0 if it does not tell it."""
+        return 0 if self._offset_s is None else int(1e9 * (now_s() + self._offset_s))
+
+    def _set_clock(self, clock_s: float, asked_s: float) -> None:
+        """The service has read its clock at some time since it was asked. The offset changes only
+        as far as that demands, so a slow reply does no harm."""
+        known_s = math.inf if self._offset_s is None else self._offset_s
+        low_s, high_s = clock_s - now_s(), clock_s - asked_s
+        self._offset_s = min(max(known_s, low_s), high_s) if clock_s else None
 
     async def open(self, client: str) -> pb.Description:
         """`client` describes the mount for people. Raises CopygateError."""
@@ -155,7 +169,7 @@ class MountSession:
         known_round, problem = 0, ""
         while not self._ended or await self._reopen():
             began_s, renewal = now_s(), report()
-            renewal.round = known_round
+            renewal.round, renewal.waiting_ns = known_round, renewal.waiting_ns or self.clock_ns()
             request = pb.Request(session=self._id, renew=renewal)
             try:
                 response = await self._link.call(request, patience_s=0, try_s=RENEW_TRY_S)
@@ -175,6 +189,7 @@ class MountSession:
                     log.info("the file metadata service responds again")
                 known_round, problem = response.round, ""
                 self._learn(request, response)
+                self._set_clock(response.clock_ns / 1e9, began_s)
                 self._until_s = began_s + TRUSTED * self._lease_s
                 self._wake()
                 if response.HasField("address"):

@@ -31,6 +31,8 @@ log = logging.getLogger("gateway.fs")
 
 COMMIT_MAX = 16
 SLOW_S = 0.25
+GAP_NS = 10**9
+"""A write after such a pause begins a new batch, so that the earlier ones keep their time."""
 MOVE_MAX = 4 * CHUNK
 """So many appended bytes are moved to the end of the file at a time."""
 OVERTAKEN = "its program has ended, and another mount has made many changes near it since"
@@ -79,7 +81,11 @@ class Writer:
         self._maps = maps
         self._open: dict[int, Buffer] = {}
         self._sealed: deque[Sealed] = deque()
-        self._serial, self._learned = 0, (0, 0)
+        self._serial = self._learned = 0
+        self._written_ns = 0
+        """The time of the last write by the service's clock, or 0."""
+        self._followed = 0
+        """`end` reflects the truncations up to this data version."""
         self._committing: asyncio.Task[None] | None = None
         self._progress = asyncio.Event()
         self._changing = asyncio.Lock()
@@ -117,7 +123,19 @@ class Writer:
         """How many are not committed."""
         return len(self._sealed)
 
+    @property
+    def batches(self) -> list[pb.Batch]:
+        """Those that are not committed."""
+        return [one.batch for one in self._sealed] + [one.batch for one in self._open.values()]
+
     def write(self, offset: int, data: Bytes, outcome: Outcome) -> None:
+        now_ns = 0 if self.is_appending else self._shared.session.clock_ns()
+        if not self.held:
+            self._written_ns, self._followed = now_ns, self._maps.inode.data_version
+        elif self._written_ns:  # a write must never seem older than the data that is held
+            if now_ns > self._written_ns + GAP_NS:
+                self.seal_all()
+            self._written_ns = now_ns and max(now_ns, self._written_ns)
         self.written_s, self.mtime_ns = time.monotonic(), time.time_ns()
         if not self._open:
             self.open_since_s = self.written_s
@@ -135,12 +153,18 @@ class Writer:
 
     async def read(self, index: int, start: int, end: int) -> list[tuple[int, Bytes]]:
         """What the writes have in a part of a chunk, oldest first."""
+        now_ns = self._shared.session.clock_ns()
+        if index in self._open:
+            order = late.order_of(self._open[index].batch, None, now_ns)
+            if await self._maps.changed(index, order):
+                self.seal_all()  # another write to the batch would bring the hidden data back
         while True:
             found: list[tuple[int, Bytes]] = []
             latest = list(self._open[index].read(start, end)) if index in self._open else []
             for sealed in [one for one in self._sealed if one.index == index]:
                 try:
-                    found += await sealed.read(start, end, self._maps)
+                    hidden = await self._maps.changed(index, sealed.order(now_ns))
+                    found += await sealed.read(start, end, hidden)
                 except (OSError, DamagedError) as error:
                     if sealed in self._sealed:
                         raise OSError(errno.EIO, str(error)) from error
@@ -192,28 +216,23 @@ class Writer:
     def interrupt(self) -> None:
         """A program has ended while it waited. Others may keep its descriptor open."""
         self.is_interrupted = bool(self.held)
-        for sealed in self._sealed:
-            sealed.is_awaited = False
 
     def abandon(self) -> None:
-        """Nobody waits for the data, which makes it late data. Appends overwrite nothing."""
+        """Nobody waits for the data, so it yields in doubt. Appends overwrite nothing."""
         self.seal_all()
         for sealed in () if self.is_appending else self._sealed:
-            sealed.is_awaited = False
             if sealed.after is None:
-                sealed.after = self._maps.inode.data_version
+                sealed.after, self._followed = self._maps.inode.data_version, 0
 
     def follow_truncations(self) -> None:
         """Late data must not extend the file beyond what later truncations leave of it."""
-        if not self._sealed or self._sealed[0].after is None:
+        inode = self._maps.inode
+        if not self.held or not inode.erasures or inode.erasures[-1].version <= self._followed:
             return
-        ends = [index * CHUNK + buffer.spans()[-1][1] for index, buffer in self._open.items()]
-        for one in self._sealed:
-            limit = one.end
-            if one.after is not None:
-                limit = late.limit(self._maps.inode, one.after, merged=one.merged)
-            ends.append(min(one.end, limit))
-        if max(self._maps.inode.size, *ends) < self.end:
+        self._followed, now_ns = inode.data_version, self._shared.session.clock_ns()
+        self.seal_all()
+        ends = [min(one.end, late.limit(inode, one.order(now_ns))) for one in self._sealed]
+        if max(inode.size, *ends) < self.end and not self.is_appending:
             self.end = max(ends)
             self._spoil()
 
@@ -262,6 +281,8 @@ class Writer:
             while self._sealed and self._sealed[0].serial <= serial:
                 self._retire(is_committed=False)
             self.seal_all()
+            for sealed in self._sealed:
+                sealed.batch.seen = inode.data_version
             self.end = max((sealed.end for sealed in self._sealed), default=0)
             self._wake()
             return inode
@@ -272,7 +293,9 @@ class Writer:
             index, position = divmod(offset, CHUNK)
             part, rest = rest[: CHUNK - position], rest[CHUNK - position :]
             buffer = self._open.get(index) or self._open.setdefault(index, Buffer())
-            before = buffer.memory
+            before, batch = buffer.memory, buffer.batch
+            batch.first_ns, batch.last_ns = batch.first_ns or self._written_ns, self._written_ns
+            batch.seen = self._maps.inode.data_version
             buffer.write(position, part)
             self._hold(buffer.memory - before)
             self._use(buffer.memory - before)
@@ -304,7 +327,7 @@ class Writer:
         places = self._places, shared.uploads.places_for(buffer.length)
         pieces, on_freed = layout.pack(buffer.spans()), partial(self._use, -buffer.memory)
         upload = Upload(shared.storage, places, buffer.content(), pieces, on_freed)
-        self._sealed.append(Sealed(self._serial, index, buffer.memory, upload))
+        self._sealed.append(Sealed(self._serial, index, buffer.memory, upload, buffer.batch))
         if self._committing is None:
             self._committing = asyncio.create_task(self._commit_all())
 
@@ -347,16 +370,13 @@ class Writer:
             await self._compactor.follow(response.inodes[0], chunk)
 
     async def _learn_version(self) -> None:
-        """Data that waits becomes late. It follows the changes that preceded it."""
-        state = self._serial, len(self._open)
-        if self._learned != state and not self.is_appending:
-            self._learned, wanted = state, pb.OfInode(inode=self._maps.inode.id)
-            waiting, session = list(self._sealed), self._shared.session
+        """Data without a time may be abandoned. It must then follow the changes before it."""
+        if self._learned != self._serial and not (self.is_appending or self._written_ns):
+            self._learned, wanted = self._serial, pb.OfInode(inode=self._maps.inode.id)
             with contextlib.suppress(OSError):
-                self._maps.learn((await session.call(pb.Request(get=wanted))).inodes[0])
-                for sealed in waiting if session.room is not None else ():
-                    if sealed.after is None:
-                        sealed.after, sealed.is_awaited = self._maps.inode.data_version, True
+                self._maps.learn(
+                    (await self._shared.session.call(pb.Request(get=wanted))).inodes[0]
+                )
 
     def _is_first(self, sealed: Sealed) -> bool:
         return bool(self._sealed) and self._sealed[0] is sealed
@@ -371,17 +391,17 @@ class Writer:
             append=self.is_appending,
             attributes=self._deferred(),
             before_version=0 if first.after is None else first.after + 1,
-            is_awaited=first.is_awaited,
             is_accepted=not self.is_tentative,
         )
         end = first.start
         for sealed in islice(self._sealed, COMMIT_MAX):
             # The service checks only where the first append begins.
             is_in_place = not self.is_appending or sealed.start == end
-            is_in_place &= (sealed.after, sealed.is_awaited) == (first.after, first.is_awaited)
+            is_in_place &= sealed.after == first.after
             if not is_in_place or not isinstance(part := sealed.upload.result, pb.Slice):
                 break
             request.chunks.add(index=sealed.index, slices=[part])
+            request.batches.append(sealed.batch)
             end = sealed.end
         response = await self._shared.session.change(pb.Request(commit=request))
         self._maps.learn(response.inodes[0], response.chunks)
@@ -397,12 +417,13 @@ class Writer:
     def _follow_late(self, request: pb.Commit, response: pb.Response) -> None:
         """Precedes the retirement of the committed slices."""
         inode, after = response.inodes[0], request.before_version - 1
+        self.follow_truncations()
         if request.before_version:
-            self.follow_truncations()
-            chunks = {chunk.index: chunk for chunk in response.chunks}
-            parts = ((chunks[given.index], given.slices[0]) for given in request.chunks)
-            doubted = (late.doubted(inode, chunk, part, after) for chunk, part in parts)
-            if not request.is_awaited and (lost := sum(doubted)):
+            chunks, lost = {chunk.index: chunk for chunk in response.chunks}, 0
+            for given, batch in zip(request.chunks, request.batches, strict=True):
+                order = late.order_of(batch, after, self._shared.session.clock_ns())
+                lost += late.doubted(inode, chunks[given.index], given.slices[0], order)
+            if lost:
                 self._report(OSError(errno.EIO, OVERTAKEN), lost)
             return
         for sealed in self._sealed:  # data that has become late meanwhile follows this commit

@@ -62,7 +62,8 @@ def commit(tree: Tree, request: pb.Commit) -> pb.Response:
     """Makes slices a part of a file. The caller has made them durable."""
     inode, changed = _file(tree, request.inode), {}
     used_before = inode.used
-    if len(request.chunks) > COMMIT_MAX:
+    batches = request.batches or [pb.Batch()] * len(request.chunks)
+    if len(request.chunks) > COMMIT_MAX or len(batches) != len(request.chunks):
         raise refusal(errno.EINVAL)
     try:
         tree.require_space()
@@ -73,20 +74,23 @@ def commit(tree: Tree, request: pb.Commit) -> pb.Response:
     reservations.consume(tree, [_new_slice(tree, given) for given in request.chunks])
     is_overtaken = 0 < request.before_version <= inode.data_version
     inode.data_version += 1
-    version = request.before_version - 1 if request.before_version else inode.data_version
-    merged = False if request.is_awaited else None
+    abandoned = request.before_version - 1 if request.before_version else None
+    estimate_ns = max(1, tree.service_ns - (tree.now_ns - request.mtime_ns))
 
-    def add(chunk: pb.Chunk, new: pb.Slice) -> list[layout.Span]:
-        new.version, new.is_merged = version, False
-        end = chunk.index * CHUNK + layout.end_of(new)
-        inode.size = max(inode.size, min(end, late.limit(inode, version, merged=merged)))
-        return layout.overlay(
-            chunk, new, late.changed(inode, chunk, version, merged=merged) if is_overtaken else ()
-        )
+    def add(chunk: pb.Chunk, new: pb.Slice, batch: pb.Batch) -> list[layout.Span]:
+        nonlocal is_overtaken
+        order = late.order_of(batch, abandoned, tree.service_ns)
+        new.version, new.is_merged = inode.data_version if abandoned is None else abandoned, False
+        new.written_ns = min(batch.first_ns or estimate_ns, tree.service_ns)
+        if (end := chunk.index * CHUNK + layout.end_of(new)) > inode.size:
+            inode.size = max(inode.size, min(end, late.limit(inode, order)))
+        kept = late.changed(inode, chunk, order)
+        is_overtaken |= bool(kept)
+        return layout.overlay(chunk, new, kept)
 
-    for given in request.chunks:
+    for given, batch in zip(request.chunks, batches, strict=True):
         index, new = given.index, given.slices[0]
-        changed[index] = chunks.edit(tree, inode, index, partial(add, new=new), new)
+        changed[index] = chunks.edit(tree, inode, index, partial(add, new=new, batch=batch), new)
     inode.mtime_ns = max(inode.mtime_ns, request.mtime_ns) if is_overtaken else request.mtime_ns
     inode.ctime_ns = max(inode.ctime_ns, request.mtime_ns)
     tree.save(inode)
@@ -95,8 +99,9 @@ def commit(tree: Tree, request: pb.Commit) -> pb.Response:
     return pb.Response(inodes=[inode], chunks=changed.values())
 
 
-def compact(tree: Tree, request: pb.Compact) -> pb.Response:
-    """Replaces slices by their copy. The content, the times and the data version stay."""
+def compact(tree: Tree, request: pb.Compact, waiting_ns: int = 0) -> pb.Response:
+    """Replaces slices by their copy. The content, the times and the data version stay. No mount has
+    uncommitted data from before `waiting_ns`."""
     new, inode = _new_slice(tree, request.chunk), tree.find(request.inode)
     reservations.consume(tree, [new])
     if inode is None or inode.state == pb.Inode.PURGING or inode.truncations != request.truncations:
@@ -104,7 +109,11 @@ def compact(tree: Tree, request: pb.Compact) -> pb.Response:
             tree.enqueue(new, b"")  # only to be released like any other
         chunks.release(tree, [new])
         return pb.Response()
-    substitute = partial(layout.substitute, new=new, addresses=request.replaces)
+
+    def substitute(chunk: pb.Chunk) -> list[layout.Span]:
+        late.note_compaction(chunk, set(request.replaces), waiting_ns)
+        return layout.substitute(chunk, new, request.replaces)
+
     chunk = chunks.edit(tree, inode, request.chunk.index, substitute, new)
     return pb.Response(inodes=[tree.save(inode)], chunks=[chunk])
 
@@ -126,14 +135,14 @@ def punch(tree: Tree, request: pb.Punch) -> pb.Response:
     inode.data_version += 1
     if following is not None and following * CHUNK < inode.size:
         end = min(end, following * CHUNK)
-    late.note_erasure(inode, start, min(end, layout.FILE_MAX - 1))
+    late.note_erasure(inode, tree.service_ns, start, min(end, layout.FILE_MAX - 1))
     return pb.Response(inodes=[tree.save(inode)], offset=end)
 
 
 def truncate(tree: Tree, inode: pb.Inode, size: int) -> None:
     """Sets the size. The caller saves the inode."""
     _resize(tree, inode, size)
-    late.note_erasure(inode, size)
+    late.note_erasure(inode, tree.service_ns, size)
     if not size:
         inode.ClearField("incomplete")
 

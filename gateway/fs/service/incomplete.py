@@ -28,8 +28,8 @@ DAMAGED_MAX = 32
 def mark(tree: Tree, losses: Iterable[pb.Loss]) -> None:
     for loss in losses:
         inode = tree.find(loss.inode)
-        if inode is None or not late.limit(inode, loss.data_version):  # it has been emptied since
-            continue
+        if inode is None or not late.limit(inode, late.Order(loss.data_version)):
+            continue  # it has been emptied since
         inode.incomplete.CopyFrom(loss.at)
         tree.save(inode)
         others = [one.id for one in _listed(tree) if one is not inode]

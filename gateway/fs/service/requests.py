@@ -215,9 +215,12 @@ class Requests:
     async def _change(self, kind: str, request: pb.Request, argument: Any) -> pb.Response:
         name, session = request.file_system, request.session
         if not (changed := changed_names(kind, request)):
+            change = CHANGES[kind]
             if kind == "commit":
                 self._turns.use(name, argument.inode, session)
-            return await self._run(request, partial(_once, request, CHANGES[kind], ()), argument)
+            elif kind == "compact":
+                change = partial(content.compact, waiting_ns=self._sessions.waiting_ns(name))
+            return await self._run(request, partial(_once, request, change, ()), argument)
         async with self._leases.changing(name, changed, session):
             if session not in self._sessions.mounts:
                 return pb.Response(condition=pb.Response.SESSION_ENDED)

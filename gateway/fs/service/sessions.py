@@ -7,6 +7,7 @@ from __future__ import annotations
 import errno
 import logging
 import secrets
+import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
@@ -43,6 +44,8 @@ class Mount:
     """It is from an earlier term, and has not renewed its lease in this one."""
     health: pb.MountHealth | None = field(default_factory=pb.MountHealth)
     """From its last renewal. None if it is of an earlier version."""
+    waiting_ns: int | None = 0
+    """As in its last renewal."""
 
     @property
     def is_responsive(self) -> bool:
@@ -91,6 +94,11 @@ class Sessions:
         if any(one.health and one.health.lacks_space for one in writable):
             return 0
         return free // max(1, len(writable))
+
+    def waiting_ns(self, name: str) -> int:
+        """No mount will commit writes that it has dated before this time."""
+        times = (one.waiting_ns for one in self.of(name) if not one.record.read_only)
+        return min((one for one in times if one is not None), default=time.time_ns())
 
     def notify(self, number: int, notice: pb.Notice) -> None:
         if (mount := self.mounts.get(number)) is not None:
@@ -141,11 +149,12 @@ class Sessions:
     async def renew(self, mount: Mount, request: pb.Renew) -> pb.Response:
         mount.silent_s, mount.is_inherited = 0, False
         mount.health = _bounded(request.health) if request.HasField("health") else None
+        mount.waiting_ns = request.waiting_ns if request.HasField("waiting_ns") else None
         if mount.round <= request.round <= self.round:
             mount.round, mount.open = request.round, frozenset(request.open)
         # This fails if another server may lead.
         response = await self._store.run(partial(_news, mount.file_system))
-        response.round, response.protocol = self.round, PROTOCOL
+        response.round, response.protocol, response.clock_ns = self.round, PROTOCOL, time.time_ns()
         return response
 
     async def end(self, number: int) -> None:

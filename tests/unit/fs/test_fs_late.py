@@ -2,6 +2,7 @@
 """Late data gives the file that committing it at once would have given, or its loss is reported."""
 
 import random
+import time
 
 import pytest
 from support.fs_records import Records, run_checks
@@ -50,7 +51,14 @@ class File:
         return pb.Chunk(index=index, slices=[part])
 
     def write(self, rng):
-        self.records.run(content.commit, pb.Commit(inode=self.number, chunks=[self.prepare(rng)]))
+        """As a mount of an earlier release."""
+        request = pb.Commit(inode=self.number, chunks=[self.prepare(rng)], mtime_ns=time.time_ns())
+        self.records.run(content.commit, request)
+
+    def dated(self, chunk):
+        """The commit of a write that is made now, by a mount that has seen no change."""
+        batch = pb.Batch(first_ns=(now_ns := time.time_ns()), last_ns=now_ns)
+        return pb.Commit(inode=self.number, chunks=[chunk], batches=[batch])
 
     def punch(self, rng):
         start = rng.randrange(SIZE)
@@ -70,7 +78,7 @@ class File:
         self.records.resize(self.number, size, "grow")
         self.size = max(self.size, size)
 
-    def compact(self, rng):
+    def compact(self, rng, waiting_ns=0):
         inode, chunks, found = self.read()
         for chunk in rng.sample(list(chunks), min(1, len(chunks))):
             parts = rng.sample(list(chunk.slices), rng.randint(1, len(chunk.slices)))
@@ -81,7 +89,7 @@ class File:
             request = pb.Compact(inode=self.number, truncations=inode.truncations)
             request.chunk.CopyFrom(pb.Chunk(index=chunk.index, slices=[new]))
             request.replaces.extend(part.address for part in parts)
-            self.records.run(content.compact, request)
+            self.records.run(content.compact, request, waiting_ns)
 
 
 @pytest.mark.parametrize("merges", [False, True])
@@ -101,7 +109,8 @@ async def test_late_data_takes_effect_before_the_changes_that_overtook_it(store,
                     rng.choice(steps)(rng)
                 request = pb.Commit(inode=file.number, chunks=[given], before_version=after + 1)
                 reply = records.run(content.commit, request)
-                doubted += late.doubted(reply.inodes[0], reply.chunks[0], given.slices[0], after)
+                part, order = given.slices[0], late.Order(after)
+                doubted += late.doubted(reply.inodes[0], reply.chunks[0], part, order)
             inode, _, found = file.read()
             wrong = [one for one, shown in zip(file.model, found, strict=True) if one != shown]
             assert len(wrong) <= doubted
@@ -113,3 +122,54 @@ async def test_late_data_takes_effect_before_the_changes_that_overtook_it(store,
         assert not records.problems()
 
     await run_checks(store, checks)
+
+
+async def test_dated_writes_take_effect_in_their_order_whenever_they_are_committed(store):
+    def checks(txn):
+        records, rng = Records(txn), random.Random(2)
+        for number in range(100):
+            file, waiting = File(records, b"%d" % number), []
+            steps = [file.punch, file.truncate, file.grow, file.write] * (late.ERASURES_MAX // 2)
+            for step in rng.sample(steps, rng.randrange(len(steps))):
+                waiting.append(file.dated(file.prepare(rng)))
+                step(rng)
+                if rng.random() < 0.6:
+                    records.run(content.commit, waiting.pop(rng.randrange(len(waiting))))
+                file.compact(rng, waiting[0].batches[0].last_ns if waiting else time.time_ns())
+            for request in rng.sample(waiting, len(waiting)):
+                records.run(content.commit, request)
+            inode, _, found = file.read()
+            assert (found, inode.size) == (file.model, file.size)
+        assert not records.problems()
+
+    await run_checks(store, checks)
+
+
+@pytest.mark.parametrize(
+    ("seen", "last_s", "other_s", "is_hidden"),
+    [(0, 10, 11, True), (0, 10, 9, False), (1, 10, 11, False), (0, 10, 99, False)],
+    ids=["later", "earlier", "seen", "clock set back"],
+)
+def test_only_a_change_that_is_certainly_later_hides_a_batch(seen, last_s, other_s, is_hidden):
+    other = pb.Slice(pieces=[0, 5, 0], version=1, written_ns=other_s * 10**9)
+    order = late.order_of(pb.Batch(first_ns=1, last_ns=last_s * 10**9, seen=seen), None, 20 * 10**9)
+    assert (
+        bool(late.changed(pb.Inode(data_version=1), pb.Chunk(slices=[other]), order)) == is_hidden
+    )
+
+
+def test_history_of_compactions_is_bounded_and_ends_when_nothing_waits():
+    count, chunk = 4000, pb.Chunk()
+    for number in range(1, count + 1):
+        chunk.slices.add(
+            address=number, pieces=[2 * number, 1, 0], version=number, written_ns=number
+        )
+    late.note_compaction(chunk, range(count + 1), 0)
+    del chunk.slices[:]
+    assert chunk.ByteSize() < 1.2 * late.COMPACTED_BYTES
+    inode, batch = pb.Inode(data_version=count), pb.Batch(last_ns=1)
+    running, ended = (late.changed(inode, chunk, late.order_of(batch, one, 0)) for one in (None, 0))
+    assert len(running) > 1024 and running[-1] == (2 * count, 2 * count + 1)
+    assert ended == [(2, running[0][0] - 1), *running]
+    late.note_compaction(chunk, (), count)
+    assert not chunk.compacted
