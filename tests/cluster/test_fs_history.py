@@ -10,8 +10,9 @@ pytestmark = [needs_fuse, pytest.mark.timeout(5 * LIMIT_S)]
 
 
 def test_history_is_consistent_across_kills(stack):
-    with Campaign(stack, EVERYTHING) as campaign:
+    with Campaign(stack, [*EVERYTHING, "linger"]) as campaign:
         campaign.work(100)
+        campaign.pause_mount()
         campaign.kill_service()
         campaign.work(40)
         campaign.kill_mount()

@@ -102,6 +102,24 @@ def test_history_is_consistent_across_many_pauses_in_a_small_capacity(stack, see
         assert "ENOSPC" in campaign.assert_consistent()
 
 
+@pytest.mark.parametrize("seed", SEEDS)
+def test_writes_keep_their_order_across_short_pauses_and_restarts(stack, seed):
+    with Campaign(stack, ["linger", "overwrite"], seed) as campaign:
+        for disturb in [campaign.pause_mount, campaign.pause_mount, campaign.kill_service] * 2:
+            campaign.work(75)
+            disturb()
+        campaign.work(75)
+        assert campaign.assert_consistent() == {None}
+
+
+def test_overwriting_by_buffered_data_is_found(stack):
+    code = "from gateway.fs import late\nput(late, 'changed', lambda *_: [])"
+    with Campaign(stack, ["linger"], defect=PRELUDE + code) as campaign:
+        campaign.work(200)
+        _, faults = campaign.finish()
+    assert list(faults) == ["order of writes"], faults
+
+
 def test_dropping_of_accepted_data_is_found(stack):
     code = """
 put(writer.Shared, 'fits', lambda *_: True)

@@ -20,7 +20,7 @@ from support.fs import Shares
 from support.fs_history import Op, of_kind, record
 from support.fs_linearizability import check_names
 from support.fs_model import CHUNK
-from support.fs_workloads import FILES, LOCKED, LOGS, PUBLISHED, UNLOCKED, _content
+from support.fs_workloads import BUFFERED, FILES, LOCKED, LOGS, PUBLISHED, UNLOCKED, _content
 from support.process import tail
 from support.tools import ROOT
 from support.waiting import LIMIT_S, PATIENCE, wait_until
@@ -183,6 +183,15 @@ class Campaign:
             yield daemon
             wait_until(lambda: _can_lock(point / "orphan"), "a killed mount's lock", interval=0.1)
 
+    def pause_mount(self, seconds=1.5):
+        """For less than its lease, so nothing may fail."""
+        daemon = self._rng.choice(self._daemons[1:])
+        daemon.send_signal(signal.SIGSTOP)
+        try:
+            time.sleep(seconds)
+        finally:
+            daemon.send_signal(signal.SIGCONT)
+
     @contextlib.contextmanager
     def mount_expired(self):
         """Pauses a mount until the service has ended its session, and for the block."""
@@ -259,6 +268,7 @@ def check(history, root):
     checks = {
         "errors": fs_history.check_errors(history),
         "close-to-open": fs_history.check_slots([op for op in history if op.path in UNLOCKED]),
+        "order of writes": fs_history.check_slots([op for op in history if op.path == BUFFERED]),
         "closed files": fs_history.check_slots(of_kind(history, "store", "discard", "fetch")),
         "renames publish": fs_history.check_slots(of_kind(history, "publish", "subscribe")),
         "appends": itertools.chain.from_iterable(logs),

@@ -9,6 +9,8 @@ from dataclasses import dataclass, field, replace
 from itertools import combinations
 
 ANY_SLOT = "*"
+CLOCKS_S = 0.05
+"""Allows for the error with which mounts date their writes."""
 _LOSE_NOTHING = {"read", "tail", "follow", "stat", "list", "browse"}
 """These change nothing, hold no lock, and open no file that can be deleted."""
 _PLAIN = bytes(range(256)).replace(b"\0", b"0").replace(b"<", b"(")
@@ -81,7 +83,8 @@ def _may_lose(op, pauses):
 
 
 def check_slots(history):
-    """A read finds the last write that had ended when it began, or a concurrent one."""
+    """A read finds the last write that had ended when it began, or a concurrent one. A write
+    that tells when it `returned` precedes those that begin later, also if it is synced last."""
     writes, reads, initial = defaultdict(list), defaultdict(list), Op("initially empty")
     for op in history:
         for slot, value in op.writes.items():
@@ -97,10 +100,14 @@ def check_slots(history):
                 sources = [op for put, op in known if put == value and op.begin < read.end]
                 if not sources:
                     yield fault(f"{slot} holds {value}, which was not written", read)
-                elif (source := max(sources, key=lambda op: op.end)).end < last.begin:
+                elif _ordered(source := max(sources, key=_ordered)) < last.begin:
                     yield fault(f"{slot} holds the outdated value {value}", source, last, read)
                 elif value and source.error:
                     yield from _check_failed(slot, source, read, known, readers)
+
+
+def _ordered(op):
+    return min(op.end, op.args.get("returned", math.inf) + CLOCKS_S)
 
 
 def _check_failed(slot, failed, read, known, readers):

@@ -26,7 +26,8 @@ SLOTS = [(0, 64), (64, 4000), (4064, 9000), (CHUNK - 40_000, 140_000)]
 """Offset and size. Slots share pages, and cross the ends of pages and of a chunk."""
 LOGS = {"files/short.log": [8, 100, 9000], "files/long.log": [100, 9000, 300_000] * 5 + [6 << 20]}
 UNLOCKED, LOCKED = ["files/first", "files/second"], ["files/flock", "files/fcntl"]
-FILES = [*UNLOCKED, *LOCKED, *LOGS]
+BUFFERED = "files/buffered"
+FILES = [*UNLOCKED, *LOCKED, BUFFERED, *LOGS]
 DIRECTORIES = ["a", "b", "a/a", "a/b", "b/a"]
 PUBLISHED = ["published/first", "published/second"]
 
@@ -130,6 +131,19 @@ class Worker:
                 op.writes = {f"{path}:{slot}": 0 for slot in range(len(SLOTS))}
                 os.close(os.open(self._path(path), os.O_WRONLY | os.O_TRUNC))
 
+    def linger(self):
+        """Leaves a write in the buffer for a while. With one such worker on a mount, each batch of
+        writes has only that one."""
+        with self._op("write", BUFFERED) as op:
+            file = self._keep(BUFFERED, os.O_RDWR)
+            self._put(op, file, BUFFERED, self._rng.randrange(len(SLOTS)))
+            op.args["returned"] = self._now()
+            time.sleep(self._rng.choice([0, 0, 0, 0.4]))
+            if self._rng.random() < 0.5:
+                self._read_slots(BUFFERED)
+            os.fsync(file)
+        self._read_slots(BUFFERED)
+
     def archive(self):
         """Its files are written once and mostly stay, so reads reach data that has left the caches
         and the stage."""
@@ -223,7 +237,7 @@ class Worker:
                 self._fetch(op, "all")
         for path in PUBLISHED:
             self._read_published(path)
-        for path in UNLOCKED + LOCKED:
+        for path in [*UNLOCKED, *LOCKED, BUFFERED]:
             self._read_slots(path)
 
     def note(self):

@@ -12,8 +12,8 @@ def assert_verdict(faults, word):
     assert any(word in fault for fault in faults) if word else not faults, faults
 
 
-def write(begin, end, value, error=None):
-    return Op("write", "f", begin, end, writes={"f": value}, error=error)
+def write(begin, end, value, error=None, **args):
+    return Op("write", "f", begin, end, writes={"f": value}, error=error, args=args)
 
 
 def read(begin, end, *values):
@@ -29,6 +29,8 @@ def read(begin, end, *values):
         ([write(1, 2, 7, "ENOSPC"), read(3, 4, 0)], None),
         ([write(1, 2, 7, "ENOSPC"), read(3, 4, 7)], None),
         ([write(1, 2, 7), read(3, 4, 0, 7)], "outdated"),
+        ([write(1, 5, 7, returned=2), write(3, 4, 8), read(6, 7, 8)], None),
+        ([write(1, 5, 7, returned=2), write(3, 4, 8), read(6, 7, 7)], "outdated"),
         ([write(1, 2, 7, "ENOSPC"), write(3, 4, 8), read(5, 6, 7)], "outdated"),
         ([write(1, 2, 7, "ENOSPC"), read(3, 4, 0), read(5, 6, 7)], "later"),
         ([read(1, 2, 7), write(3, 4, 7)], "not written"),
