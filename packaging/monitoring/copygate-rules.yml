@@ -239,8 +239,8 @@ groups:
         expr: copygate_fs_store_problem_seconds > 60 or copygate_fs_store_problem_seconds{mount=""}
         labels: {severity: critical}
         annotations:
-          summary: "The file system {{ $labels.filesystem }} cannot use its data store at {{ or $labels.mount `any mount` }}: {{ $labels.cause }}"
-          action: "Run `copygate status`, and follow its advice. Programs wait until the store works again."
+          summary: "File system {{ $labels.filesystem }}{{ if $labels.mount }} cannot use its data store at {{ $labels.mount }}{{ end }}: {{ $labels.cause }}"
+          action: "Run `copygate status`, and follow its advice. Programs wait while a mount cannot use its store."
       - alert: CopygateWriteQueueStalled
         expr: copygate_fs_queue_age_seconds >= 300 or copygate_fs_queue_full == 1 or copygate_fs_stuck_slices > 0
         for: 10m
