@@ -48,7 +48,7 @@ class Room:
     @property
     def is_short(self) -> bool:
         """Whether writes are likely to fail. One that has succeeded may just have been small."""
-        return self.problem is not None or time.monotonic() < self._refused_s + SHORT_S
+        return time.monotonic() < self._refused_s + (REPORT_S if self._problem else SHORT_S)
 
     async def insist(self, write: Callable[[], Awaitable[None]], length: int) -> None:
         """Repeats a write after ENOSPC for as long as trash or garbage can make room."""

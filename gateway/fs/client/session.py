@@ -207,8 +207,10 @@ class MountSession:
         """For a request that can be repeated, also in another session. Raises only OSError."""
         while True:
             await self.ensure()
-            with contextlib.suppress(EndedError):
+            try:
                 return await self._send(request, self._id)
+            except EndedError:
+                continue
 
     async def change(self, request: pb.Request) -> pb.Response:
         """For a request that must not be applied twice, or in a later session than the present one:

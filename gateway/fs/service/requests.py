@@ -163,7 +163,7 @@ class Requests:
         response = await self._in_session(kind, request, argument, mount)
         if response.HasField("room"):
             free = self._rooms.limit(name, response.room, request.commit.chunks)
-            response.room = self._sessions.share(name, free)
+            response.room = free // mount.sharers if mount.sharers else 0
         return response
 
     async def _redirect(self, request: pb.Request, error: systems.AbsentError) -> pb.Response:
@@ -361,13 +361,14 @@ def _transaction(
     tree = Tree(txn, system, request.now_ns, request.session)
     if not describes:
         staging.admit(tree.system, request.format)
-    if "damage" in (fields := request.configure.fields):
+    kind = request.WhichOneof("operation")
+    if kind == "configure" and "damage" in (fields := request.configure.fields):
         incomplete.record_check(tree, request.losses, is_deep="all_damage" in fields)
     response = operation(tree, argument)
     tree.finish()
-    if request.WhichOneof("operation") in _WITH_STAGE and (stage := staging.state(tree)):
+    if kind in _WITH_STAGE and (stage := staging.state(tree)):
         response.stage.CopyFrom(stage)
-    if request.HasField("commit"):
+    if kind == "commit":
         response.room = room.left(tree)
     return response
 
@@ -378,7 +379,8 @@ def _once(
     """The leases are a part of the stored reply: a repetition must not renew them for old names."""
 
     def change() -> pb.Response:
-        incomplete.mark(tree, request.losses)
+        if request.losses:
+            incomplete.mark(tree, request.losses)
         response = operation(tree, argument)
         response.leased.extend(leased)
         return response

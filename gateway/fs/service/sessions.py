@@ -46,6 +46,8 @@ class Mount:
     """From its last renewal. None if it is of an earlier version."""
     waiting_ns: int | None = 0
     """As in its last renewal."""
+    sharers: int = 0
+    """So many mounts shared the room at its last renewal. 0: there is none."""
 
     @property
     def is_responsive(self) -> bool:
@@ -88,12 +90,12 @@ class Sessions:
         able = (one for one in self.of(name) if one.is_responsive and not one.record.read_only)
         return max(able, key=lambda one: one.is_healthy, default=None)
 
-    def share(self, name: str, free: int) -> int:
-        """Divides room among the writable mounts. One that has found the place full knows best."""
+    def _sharers(self, name: str) -> int:
+        """The writable mounts share the room. One that has found the place full knows best."""
         writable = [one for one in self.of(name) if not one.record.read_only]
         if any(one.health and one.health.lacks_space for one in writable):
             return 0
-        return free // max(1, len(writable))
+        return len(writable)
 
     def waiting_ns(self, name: str) -> int:
         """No mount will commit writes that it has dated before this time."""
@@ -150,6 +152,7 @@ class Sessions:
         mount.silent_s, mount.is_inherited = 0, False
         mount.health = _bounded(request.health) if request.HasField("health") else None
         mount.waiting_ns = request.waiting_ns if request.HasField("waiting_ns") else None
+        mount.sharers = self._sharers(mount.file_system)
         if mount.round <= request.round <= self.round:
             mount.round, mount.open = request.round, frozenset(request.open)
         # This fails if another server may lead.
