@@ -67,7 +67,7 @@ def note_compaction(chunk: pb.Chunk, addresses: Container[int], waiting_ns: int)
     ]
     former = pb.Chunk(slices=[one for one in chunk.compacted if one.written_ns > waiting_ns])
     layout.erase(former, layout.covered(new))
-    kept, forgotten, size = [], [], 0
+    kept, forgotten, size = list[pb.Slice](), list[pb.Slice](), 0
     for one in sorted([*former.slices, *new], key=lambda one: -one.written_ns):
         size += one.ByteSize()
         (kept if size <= COMPACTED_BYTES else forgotten).append(one)
