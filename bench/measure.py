@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from support.stack import Stack
-from support.tools import COPYGATE, fio_raw, run, which
+from support.tools import COPYGATE, ROOT, fio_raw, run, which
 
 _TICK = os.sysconf("SC_CLK_TCK")
 _PF_KTHREAD = 0x00200000
@@ -183,6 +183,14 @@ def fio_nbd(uri: str, job: Job, pids: Mapping[str, int], workdir: Path) -> Resul
         "--name=bench", "--ioengine=nbd", f"--uri={uri}", *job.options(), workdir=workdir,
         timeout=900,
     )  # fmt: skip
+    return _result(done, meter)
+
+
+def fio_engine(stack: Stack, name: str, job: Job, pids: Mapping[str, int], workdir: Path) -> Result:
+    """Our own engine on a volume of a store whose processes are `pids`."""
+    options = [f"--ioengine={ROOT}/build/fio/fio-copygate.so", f"--mds={stack.mds_address}"]
+    meter = CpuMeter(pids)
+    done = fio_raw("--name=bench", *options, f"--volume={name}", *job.options(), workdir=workdir)
     return _result(done, meter)
 
 

@@ -28,6 +28,7 @@ from checksums import measure_checksums
 from csi import measure_csi
 from daily import measure_up
 from filesystem import measure_filesystem, measure_names
+from fio_engine import measure_fio_engine
 from fs_objects import measure_objects
 from fs_services import measure_services
 from images import judge_images, measure_images
@@ -52,7 +53,7 @@ from web_pages import measure_web
 from windows import judge_windows, measure_windows
 
 _PARTS = (*block_loads.PARTS, "random", "sequential", "up", "split", "windows", "images", "limits")
-_PARTS += ("csi", "ceph", "web", "status", "steady", "iscsi-copy", "iscsi-portal")
+_PARTS += ("csi", "ceph", "web", "status", "steady", "iscsi-copy", "iscsi-portal", "fio-engine")
 _PARTS += ("fs", "fs-large", "fs-names", "fs-s3", "fs-services")
 _PARTS += ("replica-pauses", "replica-failover", "replica-idle", "replica-tls")  # parts of replicas
 _PARTS += ("rpc", "checksums", "rdma", "availability")
@@ -114,6 +115,7 @@ def measure_ratios(
     for part, measure in (
         ("fs-s3", measure_objects),
         ("fs-services", measure_services),
+        ("fio-engine", measure_fio_engine),
         ("iscsi-copy", measure_iscsi_copy),
         ("iscsi-portal", measure_iscsi_portal),
     ):

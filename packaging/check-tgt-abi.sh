@@ -14,30 +14,8 @@ header=$root/csrc/frontends/tgt/tgtd/tgt_abi.h
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-# Prints the folder of the source that was fetched.
-fetch() {
-    local release apt
-    release=$(. /etc/os-release && echo "$VERSION_CODENAME")
-    mkdir -p "$work/lists/partial" "$work/source"
-    # The mirrors that this machine uses, but for source packages.
-    { grep -hsE '^deb(-src)? ' /etc/apt/sources.list /etc/apt/sources.list.d/*.list || true; } |
-        sed -E 's/^deb(-src)? /deb-src /' >"$work/sources.list"
-    if [[ ! -s "$work/sources.list" ]]; then
-        local uri
-        for uri in $(sed -n 's/^URIs: *//p' /etc/apt/sources.list.d/*.sources 2>/dev/null |
-            tr ' ' '\n' | grep -v security | sort -u); do
-            echo "deb-src [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $uri $release main"
-        done >"$work/sources.list"
-    fi
-    apt=(-o Dir::Etc::SourceList="$work/sources.list" -o Dir::Etc::SourceParts=/dev/null
-         -o Dir::State::Lists="$work/lists" -o Dir::Cache="$work" -o APT::Sandbox::User=)
-    apt-get "${apt[@]}" -qq update >&2
-    (cd "$work/source" && apt-get "${apt[@]}" -qq source --download-only tgt >&2 &&
-        tar -xf tgt_*.orig.tar.* && ls -d "$work"/source/*/)
-}
-
-tgt=${1:-}
-[[ -n "$tgt" ]] || tgt=$(fetch | tail -n 1)
+tgt=${1:-$work/source}
+[[ -n "${1:-}" ]] || "$root/packaging/get-source.sh" tgt "$tgt"
 if [[ ! -f "$tgt/usr/tgtd.h" ]]; then
     echo "check-tgt-abi: $tgt is not tgt's source: it has no usr/tgtd.h" >&2
     exit 2

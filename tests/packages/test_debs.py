@@ -116,6 +116,12 @@ def check_nbdkit(system):
         assert size == str(1 << 30)
 
 
+def check_fio(system):
+    engine = "--ioengine=/usr/lib/copygate/fio-copygate.so"
+    system.sh("ls /usr/share/copygate/fio/verify.fio")
+    assert "err= 0" in system.sh(f"fio {engine} --name=job --volume=one --rw=read --size=1M")
+
+
 def check_web(system, token):
     curl = ["curl", "--fail", "--noproxy", "*", "--oauth2-bearer", token]
     for path, text in (
@@ -152,6 +158,7 @@ def test_install_upgrade_reboot_and_purge(system):
     assert system.sh("ss -Hltun") == ""
     system.sh("systemctl enable --now copygate-nbd@two copygate-iscsi; copygate iscsi export lun")
     check_nbdkit(system)
+    check_fio(system)
     system.sh("systemctl enable --now copygate-web")
     token = system.sh("copygate web token create test")
     over_iscsi(system, "write -P 0x5a 0 1M")
