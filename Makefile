@@ -57,8 +57,8 @@ C_ONLY := -Dwerror=true -Dpython=false -Dtests=true -Dc_args=-g1
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .PHONY: help deps venv build demo demo-debian test test-integration test-all test-failed test-seeds test-c \
-	test-python test-lowest test-asan test-tsan lint lint-test-calls \
-	format surface reference man deb image lock test-packages test-kubernetes test-ceph test-rdma bench bench-mds \
+	test-python test-arm64 test-lowest test-asan test-tsan lint lint-test-calls \
+	format surface reference man fio-engine deb image lock test-packages test-kubernetes test-ceph test-rdma bench bench-mds \
 	sim fuzz crash chaos operations exports fs-faults power boot check-tgt-abi install-plugin clean
 
 help: ## List the targets
@@ -84,6 +84,8 @@ endef
 PIP_INSTALL := flock $(VENV) $(BIN)/python -m pip install --quiet --disable-pip-version-check
 
 $(VENV)/.ready: pyproject.toml packaging/requirements.py | $(VENV)/.deps-build
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
+		{ echo "Copygate needs Python 3.11 or later. Name it with: make PYTHON=/path/to/python3" >&2; exit 1; }
 	@test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
 	$(call pip_install)
 
@@ -129,11 +131,11 @@ BUILD_RELEASES := PYTHONPATH=tests $(BIN)/python -P -m compat.releases
 test: $(QUICK_NEEDS) ## Unit and property tests, and end-to-end tests of the main features
 	@$(RUN_TESTS) --tier quick -- $(PYTEST_ARGS)
 
-test-integration: $(INTEGRATION_NEEDS) ## Real clusters, etcd, external clients, short crash and chaos runs
+test-integration: $(INTEGRATION_NEEDS) fio-engine ## Real clusters, etcd, external clients, short crash and chaos runs
 	@$(BUILD_RELEASES) --latest
 	@$(RUN_TESTS) --tier integration -- $(PYTEST_ARGS)
 
-test-all: $(INTEGRATION_NEEDS) $(if $(filter no,$(VM)),,$(VM_NEEDS)) $(VENV)/.deps-packages ## Both, plus slow tests, virtual machines and the other Debian release
+test-all: $(INTEGRATION_NEEDS) fio-engine $(if $(filter no,$(VM)),,$(VM_NEEDS)) $(VENV)/.deps-packages ## Both, plus slow tests, virtual machines and the other Debian release
 	@$(BUILD_RELEASES)
 	@$(RUN_TESTS) --tier quick --tier integration --tier slow -- $(PYTEST_ARGS)
 
@@ -154,6 +156,11 @@ reference: $(BUILD_NEEDS) ## Generate docs/reference from the help texts
 man: $(BUILD_NEEDS) ## Generate the man pages in build/man
 	rm -rf $(BUILD)/man
 	$(BIN)/python packaging/reference.py man $(BUILD)/man
+
+LIBRARY = $(shell $(BIN)/python -c 'import sysconfig; print(sysconfig.get_path("platlib"))')/gateway
+fio-engine: $(VENV)/.built ## Build build/fio/fio-copygate.so for the installed fio, or for FIO_SOURCE=DIRECTORY
+	@CFLAGS="$(CFLAGS) $(if $(filter true,$(WERROR)),-Werror)" packaging/build-fio-engine.sh $(BUILD)/fio \
+		-L$(LIBRARY) -lcopygate -Wl,-rpath,$(LIBRARY)
 
 deb: ## Build Debian packages for the running release in dist/
 	@packaging/install-deps.sh build deb
@@ -192,8 +199,11 @@ test-c: $(BUILD)/c/build.ninja ## The C tests of all tiers
 	meson test -C $(BUILD)/c --print-errorlogs --timeout-multiplier 5
 	meson test -C $(BUILD)/c --print-errorlogs --timeout-multiplier 5 --setup least --suite limits
 
-test-python: $(TEST_NEEDS) $(VENV)/.deps-integration ## The Python tests of all tiers
+test-python: $(TEST_NEEDS) fio-engine $(VENV)/.deps-integration ## The Python tests of all tiers
 	PYTHONHASHSEED=0 $(BIN)/pytest $(PYTEST_ARGS)
+
+test-arm64: $(VENV)/.ready $(VENV)/.deps-arm64 ## Cross-compile the C code for arm64, and run its tests under qemu-user
+	packaging/test-arm64.sh $(BUILD)/arm64 $(C_ONLY)
 
 test-lowest: $(TEST_NEEDS) ## The demo with the oldest Python packages that pyproject.toml allows
 	packaging/test-lowest.sh $(VENV) $(BUILD)/lowest
@@ -243,7 +253,7 @@ format: $(VENV)/.extra-lint ## Format Python and C
 	$(BIN)/ruff format .
 	$(BIN)/clang-format -i $(C_FILES)
 
-bench: $(TEST_NEEDS) $(VENV)/.deps-bench $(BUILD)/c/build.ninja ## Run the benchmarks and compare with this machine's limits
+bench: $(TEST_NEEDS) fio-engine $(VENV)/.deps-bench $(BUILD)/c/build.ninja ## Run the benchmarks and compare with this machine's limits
 	$(BIN)/python bench/run.py $(BENCH_ARGS)
 
 bench-mds: $(TEST_NEEDS) $(VENV)/.deps-integration ## Benchmark the metadata server of a large cluster and its failover

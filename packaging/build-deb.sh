@@ -12,14 +12,17 @@ set -euo pipefail
 output=$(realpath -m "${1:?usage: packaging/build-deb.sh DIRECTORY}")
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-release=$(. /etc/os-release && echo "$ID ${VERSION_ID:-} ${VERSION_CODENAME:-}")
-read -r system number codename <<<"$release"
-if [[ "$system $number" != debian\ 1[23] ]]; then
-    echo "build-deb: packages are built on Debian 12 or 13, not on $system $number" >&2
+release=$(. /etc/os-release && echo "$ID ${VERSION_ID:-0} ${VERSION_CODENAME:-unstable} ${ID_LIKE:-}")
+read -r system number codename ancestors <<<"$release"
+if [[ " $system $ancestors " != *" debian "* && " $ancestors " != *" ubuntu "* ]]; then
+    echo "build-deb: packages are built on Debian or one of its derivatives, not on $system $number" >&2
     echo "build-deb: as root, run: packaging/in-debian.sh trixie make deb" >&2
     exit 2
 fi
-version=$(sed -n "s/^  version: '\(.*\)',$/\1/p" meson.build)-${REVISION:-1}+deb$number
+[[ "$system $number" == debian\ 1[23] ]] ||
+    echo "build-deb: only Debian 12 and 13 are tested, not $system $number" >&2
+suffix=${system/#debian/deb}$number
+version=$(sed -n "s/^  version: '\(.*\)',$/\1/p" meson.build)-${REVISION:-1}+${suffix//[^a-z0-9.]/}
 maintainer=${DEB_MAINTAINER:-The Copygate authors <copygate@localhost.invalid>}
 date=$(git log -1 --format=%cD 2>/dev/null || date -R)
 
@@ -34,7 +37,7 @@ sed -i "s/^Maintainer:.*/Maintainer: ${maintainer//[\/&]/\\&}/" debian/control
 cat >debian/changelog <<END
 copygate ($version) $codename; urgency=medium
 
-  * Build for Debian $number. The upstream changelog lists the changes.
+  * Build for ${system^} $number. The upstream changelog lists the changes.
 
  -- $maintainer  $date
 END

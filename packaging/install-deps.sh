@@ -2,13 +2,14 @@
 # SPDX-License-Identifier: BSD-3-Clause
 #
 # Installs the Debian packages that Copygate needs and that are missing; says which, and does nothing
-# when nothing is missing. Runs as root or through sudo.
+# when nothing is missing. Without apt, or without root and sudo, it only names the packages: the build
+# reports what it cannot do without.
 #
 #   packaging/install-deps.sh [--dry-run] [GROUP...]
 #
 # Groups: build (compile), demo (make demo), run (nbdkit, tgtd, FUSE, image tools), test (make test),
 # integration (make test-integration), fuzz, deb (make deb), image (make image), packages (make test-packages),
-# vm (the tests in a virtual machine), bench. Default: build run.
+# vm (the tests in a virtual machine), arm64 (make test-arm64), bench. Default: build run.
 set -euo pipefail
 
 declare -A packages=(
@@ -26,7 +27,8 @@ declare -A packages=(
     [vm]="qemu-system-x86 qemu-block-extra linux-image-amd64 busybox-static file nbd-client iproute2 kmod
           socat e2fsprogs mmdebstrap ovmf mtools
           xfsprogs fio open-iscsi multipath-tools sg3-utils nftables librdmacm1 ibverbs-providers systemd procps"
-    [deb]="debhelper build-essential"
+    [arm64]="gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user mmdebstrap"
+    [deb]="debhelper build-essential fio"
     [image]="buildah mmdebstrap"
     [packages]="buildah curl mmdebstrap runc systemd-container"
     [bench]="zstd strace valgrind tgt libiscsi-dev iproute2 moosefs-master moosefs-chunkserver moosefs-client
@@ -63,9 +65,9 @@ done
 [[ ${#groups[@]} -gt 0 ]] || groups=(build run)
 
 if ! command -v dpkg-query >/dev/null || ! command -v apt-get >/dev/null; then
-    echo "install-deps: this is not a Debian system (no apt-get): install these by hand:" >&2
+    echo "install-deps: there is no apt-get; assuming that the equivalents of these Debian packages are installed:" >&2
     for group in "${groups[@]}"; do echo "  $group: "${packages[$group]} >&2; done
-    exit 1
+    exit 0
 fi
 
 missing=()
@@ -85,9 +87,9 @@ echo "install-deps: installing ${missing[*]}"
 
 as_root=()
 if [[ $EUID -ne 0 ]]; then
-    if ! command -v sudo >/dev/null; then
-        echo "install-deps: needs root: run it as root, or install sudo" >&2
-        exit 1
+    if ! command -v sudo >/dev/null || ! sudo true; then
+        echo "install-deps: cannot become root; continuing without these packages: ${missing[*]}" >&2
+        exit 0
     fi
     as_root=(sudo)
 fi

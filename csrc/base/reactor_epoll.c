@@ -5,6 +5,7 @@
 #include <errno.h>
 #include <stdlib.h>
 #include <sys/epoll.h>
+#include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -61,7 +62,9 @@ static int wait_coarsely(struct cg_epoll *state, uint64_t timeout_ns) {
 static int wait_finely(struct cg_epoll *state, uint64_t timeout_ns) {
     struct timespec timeout = {.tv_sec = (time_t)(timeout_ns / CG_NS_PER_S),
                                .tv_nsec = (long)(timeout_ns % CG_NS_PER_S)};
-    return epoll_pwait2(state->fd, state->events, EVENTS_PER_WAIT, &timeout, NULL);
+    // The wrapper needs glibc 2.35.
+    return (int)syscall(SYS_epoll_pwait2, state->fd, state->events, EVENTS_PER_WAIT, &timeout, NULL,
+                        (size_t)0);
 }
 
 int cg_epoll_wait(struct cg_reactor *reactor, uint64_t timeout_ns) {

@@ -7,6 +7,7 @@ environments, so the first thing here is to find the package. docs/nbdkit.md is 
 
 from __future__ import annotations
 
+import importlib.machinery
 import importlib.util
 import os
 import site
@@ -44,7 +45,7 @@ def _find_package() -> None:
     if _is_importable():  # PYTHONPATH, or a package of the system
         return
     for folder in folders:
-        if any((folder / "gateway").glob("core.*.so")):
+        if (folder / "gateway" / f"core{importlib.machinery.EXTENSION_SUFFIXES[0]}").exists():
             sys.path.insert(0, str(folder))
             # Its dependencies are next to it, some of them by way of .pth files.
             site.addsitedir(str(folder))
@@ -54,6 +55,16 @@ def _find_package() -> None:
             site.addsitedir(str(folder))
             if _is_importable():
                 return
+    built = [
+        *root.glob("gateway/core.*.so"),
+        *(core for path in environments for core in path.glob("lib/*/site-*/gateway/core.*.so")),
+    ]
+    if built:
+        sys.exit(
+            f"nbdkit: error: this nbdkit embeds {version}, but {built[0]} was built for another "
+            f"Python: build copygate with {version}, or use the C plugin, "
+            f"{built[0].parent}/nbd/nbdkit-copygate-plugin.so"
+        )
     sys.exit(
         f"nbdkit: error: {__file__}: cannot find the compiled package gateway.core for this "
         f"nbdkit's {version}; searched {', '.join(map(str, folders))}: install copygate with "

@@ -154,3 +154,18 @@ def test_the_python_plugin_without_its_package_says_what_to_do(tmp_path: Path) -
     assert "VIRTUAL_ENV" in done.stderr
     assert "gateway.core" in done.stderr
     assert "Traceback" not in done.stderr
+
+
+@pytest.mark.parametrize("folder", [".", ".venv/lib/python3.99/site-packages"])
+def test_the_python_plugin_explains_a_build_for_another_python(tmp_path, folder):
+    script = tmp_path / "gateway/nbd/plugin.py"
+    core = tmp_path / folder / "gateway/core.cpython-399-x86_64-linux-gnu.so"
+    for path in (script, core):
+        path.parent.mkdir(parents=True, exist_ok=True)
+    shutil.copy(ROOT / "gateway/nbd/plugin.py", script)
+    core.touch()
+    argv = ["nbdkit", "-U", "-", "python", script, "volume=a", "--run", "true"]
+    done = subprocess.run(argv, capture_output=True, text=True, check=False, env=PLAIN_ENV)
+    assert done.returncode != 0
+    assert f"{core} was built for another Python" in done.stderr
+    assert "the C plugin" in done.stderr

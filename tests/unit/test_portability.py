@@ -1,0 +1,47 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""What a system other than Debian needs; see "Other systems" in docs/installation.md."""
+
+import os
+import platform
+import re
+from pathlib import Path
+
+import pytest
+from support.tools import ROOT, run, which
+
+import gateway
+
+INSTALL_DEPS = ROOT / "packaging/install-deps.sh"
+
+
+def path_with(folder, **scripts):
+    for name, text in scripts.items():
+        (script := folder / name.replace("_", "-")).write_text(f"#!/bin/sh\n{text}\n")
+        script.chmod(0o755)
+    return {"PATH": str(folder)}
+
+
+def test_no_symbol_needs_a_glibc_above_2_34():
+    """Newer headers rename calls such as strtol() by themselves, in a build for that system."""
+    renamed = re.compile(r"__isoc23_\w+|fmodf?" if platform.libc_ver()[1] >= "2.38" else "$")
+    libraries = list(Path(gateway.__file__).parent.rglob("*.so"))
+    table = run("objdump", "-T", *libraries).stdout
+    symbols = re.findall(r"GLIBC_2\.(\d+)\S*\s+(\w+)$", table, re.M)
+    assert len(symbols) > 100
+    assert not {name for minor, name in symbols if int(minor) > 34 and not renamed.fullmatch(name)}
+
+
+def test_without_apt_the_packages_are_named_and_the_build_continues(tmp_path):
+    said = run(INSTALL_DEPS, "build", "demo", env=path_with(tmp_path)).stderr
+    assert "liburing-dev" in said
+    assert "qemu-utils" in said
+
+
+@pytest.mark.parametrize("sudo", [{}, {"sudo": "exit 1"}], ids=["no sudo", "sudo refuses"])
+def test_without_root_the_missing_packages_are_named_and_the_build_continues(tmp_path, sudo):
+    query = 'case "$3" in fio) ;; *) printf installed ;; esac'
+    env = path_with(tmp_path, dpkg_query=query, apt_get="exit 100", **sudo)
+    # In a new user namespace, root is nobody but can still read its files.
+    as_user = (which("unshare"), "--user") if os.geteuid() == 0 else ()
+    said = run(*as_user, INSTALL_DEPS, "demo", env=env).stderr
+    assert said.endswith("continuing without these packages: fio\n")
