@@ -41,5 +41,6 @@ def measure_fio_engine(folder: Path, rounds: int) -> list[Target]:
             ours, peer = map(statistics.median, costs)
             say(f"  fio engine, {what}: {costs[0]} to {costs[1]} µs")
             title = f"fio engine, {what}, depth 32: CPU time / NBD"
-            found.append(Target(title, limit, ours / peer, False, "x", f"{ours:.1f} to {peer:.1f} µs"))
+            measured = f"{ours:.1f} to {peer:.1f} µs"
+            found.append(Target(title, limit, ours / peer, False, "x", measured))
         return found

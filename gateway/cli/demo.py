@@ -49,7 +49,7 @@ def run(*command: str | Path, quiet: bool = True) -> str:
         done = subprocess.run(words, capture_output=True, text=True, check=False, timeout=300)
     except FileNotFoundError as error:
         raise DemoError(
-            f"{words[0]} is not installed: install it, on Debian with `packaging/install-deps.sh demo`"
+            f"{words[0]} is not installed; on Debian, run `packaging/install-deps.sh demo`"
         ) from error
     except subprocess.TimeoutExpired as error:
         raise DemoError(f"{words[0]} did not finish within 5 minutes") from error
