@@ -87,6 +87,22 @@ def test_trim_zeroes_its_range_only(disk):
 
 
 @pytest.mark.shared_stack
+def test_completion_latency_includes_reads_that_bypass_the_chunkserver(disk):
+    jobs(disk, "--name=job", "--rw=write", "--size=1M", "--iodepth=16")
+    done = run(*command(disk, "--name=job", "--rw=read", "--size=1M", "--loops=20"))
+    assert "bypassed the chunkserver" in done.stderr
+    reads = json.loads(done.stdout)["jobs"][0]["read"]
+    assert reads["clat_ns"]["min"] > reads["lat_ns"]["min"] / 4
+
+
+@pytest.mark.shared_stack
+def test_unlink_spares_a_file_with_the_name_of_the_volume(disk, tmp_path):
+    (tmp_path / "disk").touch()
+    run("env", "-C", tmp_path, *command(disk, "--name=job", "--size=64k", "--unlink=1"))
+    assert (tmp_path / "disk").exists()
+
+
+@pytest.mark.shared_stack
 def test_a_writer_keeps_its_volume_unless_the_job_takes_it_over(disk):
     writer = libnbd.connect(disk.gateway("disk").uri)
     writer.pwrite(b"first", 0)
@@ -113,6 +129,7 @@ def test_a_writer_keeps_its_volume_unless_the_job_takes_it_over(disk):
         ("disk", "--numjobs=2 --take_over=1", "set shared=1"),
         ("disk", "--shared=1 --take_over=1", "excludes"),
         ("disk", "--nrfiles=2", "one volume"),
+        ("disk", "--create_serialize=0", "create_serialize"),
     ],
 )
 def test_a_bad_job_is_refused_before_it_writes(disk, volume, options, message):

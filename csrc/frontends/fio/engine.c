@@ -155,6 +155,9 @@ static uint32_t open_flags(const struct thread_data *td) {
 }
 
 static int engine_init(struct thread_data *td) {
+    if (!td->o.create_serialize) { // fio has not called engine_setup()
+        return fail(td, EINVAL, "create_serialize=0 is not supported");
+    }
     const struct fio_file *file = td->files[0];
     if (file->file_offset + file->io_size > file->real_file_size) {
         return fail(td, EINVAL, "offset= and size= reach beyond the end of the volume");
@@ -211,6 +214,11 @@ static void on_done(struct cg_io *io) {
 
 static enum fio_q_status engine_queue(struct thread_data *td, struct io_u *io_u) {
     struct job *job = td->io_ops_data;
+    // fio would take the time after this call, and so report no latency for cg_read_now().
+    if (fio_fill_issue_time(td)) {
+        fio_gettime(&io_u->issue_time, NULL);
+        td->last_issue = io_u->issue_time;
+    }
     if (ddir_sync(io_u->ddir)) {
         return FIO_Q_COMPLETED; // every completed write is durable
     }
@@ -265,7 +273,8 @@ static struct io_u *engine_event(struct thread_data *td, int index) {
     return job->completed[(job->reported + (unsigned)index) % job->depth];
 }
 
-static int engine_open_file(struct thread_data *td, struct fio_file *file) {
+// The job's file is only a name. By default, unlink=1 would delete a local file of that name.
+static int engine_ignore_file(struct thread_data *td, struct fio_file *file) {
     (void)td;
     (void)file;
     return 0;
@@ -274,7 +283,8 @@ static int engine_open_file(struct thread_data *td, struct fio_file *file) {
 static struct ioengine_ops engine = {
     .name = "copygate",
     .version = FIO_IOOPS_VERSION,
-    .flags = FIO_DISKLESSIO | FIO_NOEXTEND | FIO_NODISKUTIL | FIO_MEMALIGN | FIO_NO_OFFLOAD,
+    .flags = FIO_DISKLESSIO | FIO_NOEXTEND | FIO_NODISKUTIL | FIO_MEMALIGN | FIO_NO_OFFLOAD |
+             FIO_ASYNCIO_SETS_ISSUE_TIME,
     .setup = engine_setup,
     .init = engine_init,
     .cleanup = engine_cleanup,
@@ -284,7 +294,8 @@ static struct ioengine_ops engine = {
     .commit = engine_commit,
     .getevents = engine_getevents,
     .event = engine_event,
-    .open_file = engine_open_file,
+    .open_file = engine_ignore_file,
+    .unlink_file = engine_ignore_file,
     .options = options,
     .option_struct_size = sizeof(struct engine_options),
 };
