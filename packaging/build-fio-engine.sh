@@ -1,7 +1,7 @@
 #!/bin/bash
 # SPDX-License-Identifier: BSD-3-Clause
 #
-# Builds the fio engine as DIRECTORY/fio-copygate.so. The other arguments link it with libcopygate.
+# Builds the fio engine as DIRECTORY/fio-copygate.so. The other arguments link it with the IO core.
 #
 #   packaging/build-fio-engine.sh DIRECTORY LINKER_ARGUMENT...
 #
@@ -36,6 +36,10 @@ if [[ ! -f "$source/config-host.h" ]]; then
     }
 fi
 version=$(cd "$source" && sh FIO-VERSION-GEN 2>/dev/null && sed 's/^FIO_VERSION = //' FIO-VERSION-FILE)
+if [[ -z "${FIO_SOURCE:-}" && "$version" != "$(fio --version)" ]]; then
+    rm -rf "$source"
+    fail "$(command -v fio) is $(fio --version), but apt has the source of $version; set FIO_SOURCE"
+fi
 
 # shellcheck disable=SC2086
 ${CC:-cc} -std=gnu11 -O2 -g -Wall -Wextra -shared -fPIC -fvisibility=hidden ${CPPFLAGS:-} ${CFLAGS:-} \

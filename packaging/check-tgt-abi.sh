@@ -14,7 +14,7 @@ header=$root/csrc/frontends/tgt/tgtd/tgt_abi.h
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-tgt=${1:-$work/source}
+tgt=${1:-$work/tgt}
 [[ -n "${1:-}" ]] || "$root/packaging/get-source.sh" tgt "$tgt"
 if [[ ! -f "$tgt/usr/tgtd.h" ]]; then
     echo "check-tgt-abi: $tgt is not tgt's source: it has no usr/tgtd.h" >&2

@@ -1,8 +1,8 @@
 #!/bin/bash
 # SPDX-License-Identifier: BSD-3-Clause
 #
-# Unpacks the upstream source of an installed Debian package into DIRECTORY. It uses a private list
-# of sources, so it needs neither root nor a deb-src line.
+# Unpacks the upstream source of a Debian package into DIRECTORY: that of the installed version, if the
+# mirror still has it. It uses a private list of sources, so it needs neither root nor a deb-src line.
 #
 #   packaging/get-source.sh PACKAGE DIRECTORY
 set -euo pipefail
@@ -16,8 +16,8 @@ fail() {
     exit 1
 }
 
-source=$(dpkg-query -W -f='${source:Package}=${source:Version}' "$package" 2>/dev/null) &&
-    [[ "$source" != *= ]] || fail "$package is not installed as a Debian package"
+command -v apt-get >/dev/null || fail "cannot fetch the source of $package without apt"
+installed=$(dpkg-query -W -f='=${source:Version}' "$package" 2>/dev/null || true)
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -31,6 +31,7 @@ apt=(apt-get -qq -o Dir::Etc::SourceList="$work/sources.list" -o Dir::Etc::Sourc
      -o Dir::State::Lists="$work/lists" -o Dir::Cache="$work" -o APT::Sandbox::User=
      -o Acquire::Retries=3)
 "${apt[@]}" update
-(cd "$work" && "${apt[@]}" source --download-only "$source") || fail "cannot fetch the source of $source"
+fetch() { (cd "$work" && "${apt[@]}" source --download-only "$1"); }
+fetch "$package$installed" 2>/dev/null || fetch "$package" || fail "cannot fetch the source of $package"
 mkdir -p "$directory"
 tar -xf "$work"/*.orig.tar.@(gz|xz|bz2) --strip-components=1 -C "$directory"
