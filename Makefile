@@ -68,10 +68,11 @@ help: ## List the targets
 deps: ## Install the Debian packages needed to build and run
 	@packaging/install-deps.sh build run
 
-# A group's packages are checked only when the script has changed.
+# A group's packages are checked only when the script has changed. Without root, make continues
+# with what is installed, and checks again the next time.
 $(VENV)/.deps-%: packaging/install-deps.sh
-	@packaging/install-deps.sh $*
-	@mkdir -p $(VENV) && touch $@
+	@mkdir -p $(VENV)
+	@if packaging/install-deps.sh $*; then touch $@; else test $$? = 3; fi
 
 # The Python packages to build and run, plus the extras of pyproject.toml in $(1). pip would compile
 # their bytecode on one core.
@@ -202,7 +203,7 @@ test-c: $(BUILD)/c/build.ninja ## The C tests of all tiers
 test-python: $(TEST_NEEDS) fio-engine $(VENV)/.deps-integration ## The Python tests of all tiers
 	PYTHONHASHSEED=0 $(BIN)/pytest $(PYTEST_ARGS)
 
-test-arm64: $(VENV)/.ready $(VENV)/.deps-arm64 ## Cross-compile the C code for arm64, and run its tests under qemu-user
+test-arm64: $(VENV)/.ready $(VENV)/.deps-arm64 ## Cross-compile the C code for arm64, and run its quick tests under qemu-user
 	packaging/test-arm64.sh $(BUILD)/arm64 $(C_ONLY)
 
 test-lowest: $(TEST_NEEDS) ## The demo with the oldest Python packages that pyproject.toml allows

@@ -2,8 +2,8 @@
 # SPDX-License-Identifier: BSD-3-Clause
 #
 # Installs the Debian packages that Copygate needs and that are missing; says which, and does nothing
-# when nothing is missing. Without apt, or without root and sudo, it only names the packages: the build
-# reports what it cannot do without.
+# when nothing is missing. Without apt, it only names the packages. So it does without root and sudo, and
+# then exits with status 3.
 #
 #   packaging/install-deps.sh [--dry-run] [GROUP...]
 #
@@ -88,8 +88,8 @@ echo "install-deps: installing ${missing[*]}"
 as_root=()
 if [[ $EUID -ne 0 ]]; then
     if ! command -v sudo >/dev/null || ! sudo true; then
-        echo "install-deps: cannot become root; continuing without these packages: ${missing[*]}" >&2
-        exit 0
+        echo "install-deps: cannot become root; these packages are still missing: ${missing[*]}" >&2
+        exit 3
     fi
     as_root=(sudo)
 fi

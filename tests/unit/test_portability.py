@@ -42,6 +42,10 @@ def test_without_root_the_missing_packages_are_named_and_the_build_continues(tmp
     query = 'case "$3" in fio) ;; *) printf installed ;; esac'
     env = path_with(tmp_path, dpkg_query=query, apt_get="exit 100", **sudo)
     # In a new user namespace, root is nobody but can still read its files.
-    as_user = (which("unshare"), "--user") if os.geteuid() == 0 else ()
-    said = run(*as_user, INSTALL_DEPS, "demo", env=env).stderr
-    assert said.endswith("continuing without these packages: fio\n")
+    as_user = ("unshare", "--map-user=65534", "--map-group=65534") if os.geteuid() == 0 else ()
+    for tool in ("mkdir", "touch", "find", "nproc", "date"):
+        (tmp_path / tool).symlink_to(which(tool))
+    stamp = tmp_path / ".deps-demo"
+    said = run(*as_user, which("make"), "-C", ROOT, f"VENV={tmp_path}", stamp, env=env).stderr
+    assert "still missing: fio\n" in said
+    assert not stamp.exists(), "a later run as root would install nothing"
