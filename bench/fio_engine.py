@@ -39,7 +39,8 @@ def measure_fio_engine(folder: Path, rounds: int) -> list[Target]:
                     way(CACHE_IT)
                     cost.append(sum(way(Job(rw, "4k", 32, CACHED, _SECONDS)).cpu_us.values()))
             ours, peer = map(statistics.median, costs)
-            say(f"  fio engine, {what}: {costs[0]} to {costs[1]} µs")
+            for engine_us, nbd_us in zip(*costs, strict=True):
+                say(f"  fio engine, {what}: {engine_us:.1f} µs (NBD: {nbd_us:.1f} µs)")
             title = f"fio engine, {what}, depth 32: CPU time / NBD"
             measured = f"{ours:.1f} to {peer:.1f} µs"
             found.append(Target(title, limit, ours / peer, False, "x", measured))
