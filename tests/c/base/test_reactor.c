@@ -754,7 +754,9 @@ static void auto_falls_back_where_io_uring_is_refused(void **state) {
     if (child == 0) {
         enum cg_reactor_backend got = CG_REACTOR_AUTO;
         unsetenv("COPYGATE_REACTOR");
-        bool good = refuse_io_uring() && create(CG_REACTOR_URING, &got) == -EPERM &&
+        // qemu-user has no seccomp, and no io_uring either.
+        int refusal = refuse_io_uring() ? -EPERM : -ENOSYS;
+        bool good = create(CG_REACTOR_URING, &got) == refusal &&
                     create(CG_REACTOR_AUTO, &got) == 0 && got == CG_REACTOR_EPOLL;
         _exit(good ? 0 : 1);
     }

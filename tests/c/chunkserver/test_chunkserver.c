@@ -1038,6 +1038,15 @@ int main(int argc, char **argv) {
     if (argc > 1) {
         backend = strcmp(argv[1], "epoll") == 0 ? CG_REACTOR_EPOLL : CG_REACTOR_URING;
     }
+    struct cg_reactor *probe;
+    int result = cg_reactor_create(&(struct cg_reactor_options){.backend = backend}, &probe);
+    if (result == -ENOSYS) {
+        print_message("there is no io_uring here: skipped\n");
+        return 77;
+    }
+    if (result == 0) {
+        cg_reactor_destroy(probe);
+    }
     const struct CMUnitTest tests[] = {
         CASE(unknown_copyset_is_answered_6),
         CASE(a_chunk_never_written_is_answered_7_with_the_applied_index),
