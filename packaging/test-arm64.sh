@@ -1,8 +1,8 @@
 #!/bin/bash
 # SPDX-License-Identifier: BSD-3-Clause
 #
-# Cross-compiles the C code for arm64 in DIRECTORY, and runs its tests under qemu-user. The libraries
-# are unpacked from Debian's packages into DIRECTORY; the system gains no foreign architecture.
+# Cross-compiles the C code for arm64 in DIRECTORY, and runs its quick tests under qemu-user. The
+# libraries are unpacked from Debian's packages into DIRECTORY; the system gains no foreign architecture.
 #
 #   packaging/test-arm64.sh DIRECTORY MESON_OPTION...
 set -euo pipefail
@@ -42,5 +42,11 @@ endian = 'little'
 END
 fi
 [[ -e "$work/c/build.ninja" ]] || meson setup "$work/c" --cross-file "$work/cross.ini" "$@"
-meson compile -C "$work/c"
-meson test -C "$work/c" --print-errorlogs --timeout-multiplier 30
+meson compile -C "$work/c" -j "${MESON_NUM_PROCESSES:-0}"
+quick=$(meson introspect --tests "$work/c" | PYTHONPATH=tests python -c '
+import json, sys
+from support import tiers
+names = {test["name"] for test in json.load(sys.stdin)} - {"sim", "wal-power"}  # long simulations
+print(*(name for name in names if tiers.load().tier_of(f"c::{name}") == "quick"))')
+# shellcheck disable=SC2086
+meson test -C "$work/c" --no-rebuild --print-errorlogs --timeout-multiplier 30 $quick
