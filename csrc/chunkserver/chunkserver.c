@@ -164,6 +164,7 @@ static int open_store(struct cg_chunkserver *server) {
         .backlog = (enum cg_backlog_use)options->backlog,
         .scrub_rate = options->scrub_rate,
         .scrub_period_s = options->scrub_period_s,
+        .no_fair_admission = options->no_fair_admission,
         .silent = true,
         .share_folder = options->folder,
         .send = send_message,

@@ -40,6 +40,7 @@ struct cg_chunkserver_options {
     uint64_t copy_rate;      // bytes per second that replicas are copied with; 0: 100 MiB
     int backlog;             // enum cg_backlog_use
     int reactor_backend;     // enum cg_reactor_backend
+    bool no_fair_admission;  // see ops/fair.h
     bool silent;             // nothing is served, nor said to others, before cg_chunkserver_admit
 };
 

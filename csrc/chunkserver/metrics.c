@@ -39,6 +39,8 @@ static void write_server(FILE *out, const struct cg_chunkserver *server,
     const struct metric metrics[] = {
         {PREFIX "overloads_total", "Requests rejected with OVERLOAD.", s->overloads},
         {PREFIX "errors_total", "Requests that failed.", s->errors},
+        {PREFIX "delayed_writes_total", "Writes of busy volumes that waited for fair admission.",
+         cg_ops_delayed(server->store)},
         {PREFIX "network_checksum_errors_total", "Requests and replies that arrived damaged.",
          s->damaged_requests + s->peers.checksum_errors},
         {PREFIX "read_bytes_total", "Bytes read by requests.", s->read_bytes},

@@ -57,6 +57,7 @@ struct cg_store_options {
     uint64_t checkpoint_interval_ns; // 0: 30 s
     uint64_t scrub_rate;             // bytes per second that the scrub reads at most; 0: no scrub
     uint64_t scrub_period_s;         // from the begin of one pass to the next; 0: a week
+    bool no_fair_admission;          // see ops/fair.h
     // The copysets wait for cg_store_begin: until then the log is read, and nothing is added to it
     // nor said to anybody.
     bool silent;

@@ -102,6 +102,7 @@ void cg_leader_gate_changed(struct cg_copyset *copyset) {
 }
 
 void cg_leader_gate_fail(struct cg_copyset *copyset, cg_status status) {
+    cg_fair_gate_fail(copyset, status);
     struct cg_list waiting;
     cg_list_init(&waiting);
     cg_list_splice_back(&waiting, &copyset->held);

@@ -79,8 +79,7 @@ static void set_range(struct cg_op *op) {
     op->count = (request->offset + request->size - 1) / CG_BLOCK_SIZE - op->first + 1;
 }
 
-// This replica leads.
-static void enter(struct cg_op *op) {
+void cg_op_enter(struct cg_op *op) {
     assert(op->stage == CG_OP_WAITING && op->chunk == NULL);
     const struct cg_mutation *mutation = &op->request;
     cg_status answer;
@@ -120,10 +119,10 @@ static void enter(struct cg_op *op) {
 
 static void go_on(struct cg_wait *wait, cg_status status) {
     struct cg_op *op = CG_CONTAINER_OF(wait, struct cg_op, wait);
-    if (status == CG_STATUS(SUCCESS)) {
-        enter(op);
-    } else {
+    if (status != CG_STATUS(SUCCESS)) {
         cg_op_end(op, status, 0);
+    } else if (cg_fair_gate_enter(op)) {
+        cg_op_enter(op);
     }
 }
 

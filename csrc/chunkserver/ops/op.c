@@ -94,6 +94,7 @@ void cg_op_unclaim(struct cg_op *op) {
 }
 
 void cg_op_free(struct cg_op *op) {
+    cg_fair_gate_leave(op); // a retry that was answered with its original
     cg_op_unclaim(op);
     assert(cg_list_empty(&op->attached) && !op->locked && !op->raising && op->file == NULL);
     cg_buffer_unref(op->buffer);
@@ -126,6 +127,7 @@ void cg_mutation_answer(const struct cg_mutation *request, struct cg_mutation_re
 void cg_op_answer(struct cg_op *op, cg_status status, uint32_t mismatch) {
     assert(!op->answered);
     op->answered = true;
+    cg_fair_gate_leave(op);
     struct cg_mutation_result result = {
         .status = status,
         .index = op->index != 0 ? op->index : cg_copyset_applied(op->request.copyset),

@@ -13,6 +13,7 @@
 // The life of a 4 KiB write on its leader, and where it may wait:
 //   service/write.c     the request is checked, and becomes a struct cg_mutation
 //   ops/leader_gate.c   it waits for a leader, for an election at most
+//   ops/fair_gate.c     a busy volume's write waits while quiet volumes write
 //   ops/mutate.c        a retry is recognised; the write waits for others of the same blocks
 //   ops/propose.c       is there room (admission.c)? The entry is made, and given to the log
 //   log/actions.c       the log gives it to the disk and to the other members
@@ -203,6 +204,8 @@ bool cg_ops_busy(const struct cg_store *store, uint32_t reads);
 bool cg_ops_stalled(const struct cg_store *store);
 // The copyset's oldest entry that is not applied is such a one.
 bool cg_copyset_stalled(const struct cg_copyset *copyset);
+// How many mutations have waited for fair admission.
+uint64_t cg_ops_delayed(const struct cg_store *store);
 
 // See cg_copyset_log_options and cg_copyset_log_events.
 extern const struct cg_log_home cg_ops_home;
@@ -212,8 +215,8 @@ void cg_ops_leader_changed(struct cg_copyset *copyset);
 
 // Ends what waits for a leader, or is to be logged, or waits for its range: the disk is retired.
 void cg_ops_fail(struct cg_store *store);
-// The copyset is being removed: ends what waits for a leader; and, once it is `gone`, lets go of
-// what is committed and waits for its range.
+// The copyset is being removed: ends what waits for a leader or for fair admission; and, once it is
+// `gone`, lets go of what is committed and waits for its range.
 void cg_leader_gate_fail(struct cg_copyset *copyset, cg_status status);
 void cg_copyset_give_up(struct cg_copyset *copyset);
 

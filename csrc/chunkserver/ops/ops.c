@@ -62,6 +62,7 @@ int cg_ops_create(struct cg_store *store) {
         return -ENOMEM;
     }
     ops->store = store;
+    cg_fair_gate_init(ops);
     cg_list_init(&ops->free_ops);
     cg_list_init(&ops->free_reads);
     cg_list_init(&ops->stalled);
@@ -77,6 +78,9 @@ int cg_ops_create(struct cg_store *store) {
 
 void cg_ops_stop(struct cg_store *store) {
     cg_timer_disarm(&store->ops->stall_timer);
+    for (uint32_t i = 0; i < store->copyset_count; i++) {
+        cg_fair_gate_fail(store->copysets[i], CG_STATUS(REDIRECTED));
+    }
 }
 
 // What waits for space stays in the log.
@@ -99,6 +103,7 @@ void cg_ops_destroy(struct cg_store *store) {
     for (uint32_t i = 0; i < store->copyset_count; i++) {
         drop_unapplied(store->copysets[i]);
     }
+    cg_fair_gate_destroy(ops);
     struct cg_list *node;
     while ((node = cg_list_pop_front(&ops->free_ops)) != NULL) {
         free(CG_CONTAINER_OF(node, struct cg_op, node));
@@ -114,6 +119,7 @@ void cg_ops_destroy(struct cg_store *store) {
 }
 
 void cg_ops_tick(struct cg_store *store) {
+    cg_fair_gate_wake(store->ops);
     if (store->ops->stalled_count > 0 || !cg_list_empty(&store->ops->unloadable)) {
         cg_stall_arm(store);
     }
@@ -161,6 +167,7 @@ bool cg_ops_deleting(const struct cg_chunk *chunk) {
 static void turn_away(const struct cg_copyset *copyset) {
     const struct cg_store *store = copyset->store;
     cg_status status = store->disk_error != 0 ? CG_STATUS(DISK_FAIL) : CG_STATUS(REDIRECTED);
+    cg_fair_gate_fail(copyset, status);
     struct cg_chunk *chunk = NULL;
     while ((chunk = cg_chunk_next(copyset, chunk)) != NULL) {
         if (!cg_list_empty(&chunk->waiting)) {

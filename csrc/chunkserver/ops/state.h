@@ -10,6 +10,7 @@
 #include "chunkserver/chunks/backlog.h"
 #include "chunkserver/chunks/shadow.h"
 #include "chunkserver/chunks/space.h"
+#include "chunkserver/ops/fair.h"
 #include "chunkserver/ops/op.h"
 
 #define CG_ZERO_PIECE  65536U
@@ -28,6 +29,10 @@ struct cg_ops {
     uint32_t reads_active;
     struct cg_list to_apply; // answered: applied last, after the answers went
     struct cg_deferred apply_work;
+
+    struct cg_fair fair;
+    struct cg_deferred fair_work;
+    struct cg_timer fair_timer;
 
     struct cg_list unloadable; // chunks: looked at again with the stalled
     struct cg_list stalled;
@@ -61,7 +66,7 @@ struct cg_wait {
 };
 
 enum cg_op_stage {
-    CG_OP_WAITING, // for a leader, or its range
+    CG_OP_WAITING, // for a leader, fair admission, or its range
     CG_OP_MERGING,
     CG_OP_LOGGING,
     CG_OP_DECIDED, // committed, not proposed here: it waits for its range
@@ -76,6 +81,7 @@ struct cg_op {
     struct cg_list stalled;   // on ops->to_apply, ops->stalled, or the chunk's waiting_home
     struct cg_store *store;
     struct cg_mutation request;
+    struct cg_fair_ticket ticket;
     struct cg_chunk *chunk; // NULL for epochs
     enum cg_op_stage stage;
     uint32_t first; // blocks, locked or to be locked
@@ -162,6 +168,18 @@ void cg_leader_gate_changed(struct cg_copyset *copyset);
 // What a client is told: this disk may have failed, those of the other members have not.
 cg_status cg_leader_status(const struct cg_copyset *copyset, cg_status status);
 
+// ---- fair_gate.c
+void cg_fair_gate_init(struct cg_ops *ops);
+void cg_fair_gate_destroy(struct cg_ops *ops);
+// True: the operation may continue. False: it waits, and continues with cg_op_enter.
+bool cg_fair_gate_enter(struct cg_op *op);
+// The operation is answered. May be called again.
+void cg_fair_gate_leave(struct cg_op *op);
+// Admits the waiting operations that have room, at the end of this iteration.
+void cg_fair_gate_wake(struct cg_ops *ops);
+// Ends the copyset's waiting operations.
+void cg_fair_gate_fail(const struct cg_copyset *copyset, cg_status status);
+
 // ---- await_repair.c
 // The request has met damage: of blocks, or of the chunk's metadata. True if it waits now until
 // that is repaired, without its range or chunk; false: it has to end with `status`.
@@ -199,6 +217,8 @@ void cg_op_raise_end(struct cg_op *op);
 void cg_op_end(struct cg_op *op, cg_status status, uint32_t mismatch);
 
 // ---- mutate.c
+// This replica leads, and the operation is admitted: it locks its range, or waits for it.
+void cg_op_enter(struct cg_op *op);
 // Starts waiting operations whose range is free now. The caller has a reference of the chunk.
 void cg_ops_pump(struct cg_chunk *chunk);
 // Ends those that are not committed.
