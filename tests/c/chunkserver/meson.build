@@ -46,6 +46,11 @@ test('store-parts', executable('test_store_parts', 'test_store_parts.c',
 test('dedup', executable('test_dedup', 'test_dedup.c',
   dependencies: [store_dep, cmocka_dep]), timeout: 60)
 
+test('fair', executable('test_fair', 'test_fair.c',
+  dependencies: [store_dep, cmocka_dep]), timeout: 120)
+test('store-fair', executable('test_store_fair', 'test_store_fair.c', 'dropped_stores.c',
+  objects: [simstore, sim], dependencies: [store_dep, cmocka_dep]), timeout: 60)
+
 test('versions', executable('test_versions', 'test_versions.c', dependencies: store_dep), timeout: 60)
 
 # The whole store on the same simulated disk.
@@ -130,7 +135,7 @@ test('store-follower', executable('test_store_follower', 'test_store_follower.c'
 
 # Three of them, with a network in between.
 test_store_trio = executable('test_store_trio', 'test_store_trio.c', 'triomodel.c',
-  'trioclient.c', 'triocompare.c', 'triocopy.c', 'trionetwork.c', 'mutated.c', 'dropped_stores.c', 'defects.c', defect_sources,
+  'trioclient.c', 'triocompare.c', 'triocopy.c', 'trioneighbour.c', 'trionetwork.c', 'mutated.c', 'dropped_stores.c', 'defects.c', defect_sources,
   c_args: '-DCG_STORE_DEFECTS',
   objects: sim, dependencies: store_dep)
 test('store-trio', test_store_trio, timeout: 180)

@@ -24,6 +24,7 @@
 #define TURNS         300U
 
 static struct trio_counts *counts; // shared with the children
+static bool with_neighbour;        // it only slows the search for defects down
 
 // ---- Faults
 
@@ -222,6 +223,7 @@ static void run_seed(uint64_t seed) {
     }
     trio_init(trio, seed, &options);
     trio->streams = streams;
+    trio->neighbour = with_neighbour && seed % 3 == 2;
     restart_due(trio, true);
     for (unsigned turn = 0; turn < TURNS; turn++) {
         switch (trio_pick(trio, 8)) {
@@ -258,6 +260,7 @@ static void run_seed(uint64_t seed) {
         simdisk_hold_reads(slow, false);
         restart_due(trio, false);
     }
+    trio->neighbour = false;
     heal(trio);
     mend_all(trio);
     restart_due(trio, true);
@@ -272,6 +275,7 @@ static void run_seed(uint64_t seed) {
     counts->redirected += trio->counts.redirected;
     counts->retried += trio->counts.retried;
     counts->reads += trio->counts.reads;
+    counts->delayed += trio->counts.delayed;
     counts->deaths += trio->counts.deaths;
     counts->leaders += trio->counts.leaders;
     counts->checkpoints += trio->counts.checkpoints;
@@ -493,6 +497,7 @@ int main(int argc, char **argv) {
     if (argc > 1 && strcmp(argv[1], "--defects") == 0) {
         return defects_are_found(run_seed, CG_DEFECT_NONE + 1, DEFECTS_OF_REPACKING) ? 0 : 1;
     }
+    with_neighbour = true;
     for (uint64_t seed = first; seed < first + seeds; seed += BATCH) {
         uint64_t end = seed + BATCH < first + seeds ? seed + BATCH : first + seeds;
         if (!run_batch(seed, end)) {
@@ -509,5 +514,6 @@ int main(int argc, char **argv) {
            counts->retried, counts->redirected, counts->reads, counts->checkpoints, counts->copies,
            counts->bypassed_bytes >> 10, counts->recalled_bytes >> 10, counts->backlog_blocks,
            counts->backlog_reads, counts->swaps, counts->repacked_bytes >> 10);
-    return 0;
+    printf("%" PRIu64 " mutations waited for fair admission\n", counts->delayed);
+    return seeds < SEEDS_DEFAULT || counts->delayed > 0 ? 0 : 1;
 }

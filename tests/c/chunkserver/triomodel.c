@@ -115,6 +115,7 @@ static void forget(struct trio *trio, unsigned at) {
     trio->counts.repacked_bytes += stats.repacked_bytes;
     trio->counts.swaps += stats.shadows.swaps;
     trio->counts.deaths++;
+    trio->counts.delayed += cg_ops_delayed(node->store);
     node->up = false;
     node->store = NULL;
     node->stands_until_ns = 0;
@@ -202,6 +203,7 @@ void trio_step(struct trio *trio) {
     if (node->up && node->stands_until_ns == 0) {
         busy = simdisk_step(node->sim);
         simreactor_iterate(node->reactor);
+        trio_neighbour_step(node);
     }
     trio_deliver(trio);
     trio_send_mutations(trio);

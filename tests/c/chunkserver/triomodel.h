@@ -34,6 +34,7 @@ struct trio_node {
     uint64_t up_at_ns;
     uint64_t stands_until_ns; // the process is stopped: nothing happens in it, clocks go on
     uint64_t missed_ns;
+    uint64_t neighbour_life; // the life in which the neighbour has a request here, or 0
     struct simdisk *sim;
     struct cg_reactor *reactor;
     struct cg_buffer_pool *pool;
@@ -87,7 +88,8 @@ struct trio {
     // With options.bypass_bytes: the chunk that was emptied last is left alone, so that writes find
     // blocks which nothing has touched since a checkpoint.
     uint32_t fallow[TRIO_COPYSETS];
-    bool streams; // most mutations are sequential overwrites
+    bool streams;   // most mutations are sequential overwrites
+    bool neighbour; // a second volume writes too, so that mutations wait for fair admission
     struct mutation_stream stream[TRIO_COPYSETS];
     uint64_t sequence;
     uint64_t serial;
@@ -103,7 +105,7 @@ struct trio {
     struct trio_counts {
         uint64_t acknowledged, refused, redirected, retried, reads, deaths, leaders, checkpoints,
             copies, bypassed_bytes, recalled_bytes, backlog_blocks, backlog_reads, swaps,
-            repacked_bytes;
+            repacked_bytes, delayed;
     } counts;
 };
 
@@ -155,6 +157,9 @@ void trio_drop_messages(struct trio *trio);
 // ---- trioclient.c
 void trio_send_mutations(struct trio *trio); // those that wait for another try
 void trio_drop_mutations(struct trio *trio);
+
+// ---- trioneighbour.c
+void trio_neighbour_step(struct trio_node *node);
 
 // ---- triocopy.c: state is copied, by the simplest means
 void trio_copy_wanted(struct trio *trio, struct trio_node *leader, uint32_t copyset,
