@@ -16,6 +16,7 @@ def Chunkserver(  # noqa: N802 - a class, whose methods are written down once
     scrub_period_s: int = 0,
     copy_rate: int = 0,
     backlog: str = "auto",
+    fair_admission: bool = True,
     backend: str = "auto",
     silent: bool = False,
     identity: str | None = None,

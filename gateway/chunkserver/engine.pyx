@@ -240,6 +240,7 @@ cdef extern from "chunkserver/chunkserver.h" nogil:
         uint64_t copy_rate
         int backlog
         int reactor_backend
+        bint no_fair_admission
         bint silent
 
     struct cg_epoch:
@@ -495,6 +496,7 @@ cdef class Chunkserver:
         scrub_period_s: int = 0,
         copy_rate: int = 0,
         backlog: str = "auto",
+        fair_admission: bool = True,
         backend: str = "auto",
         silent: bool = False,
         identity: str | None = None,
@@ -523,6 +525,7 @@ cdef class Chunkserver:
         options.scrub_period_s = _in_range("scrub_period_s", scrub_period_s, _SECONDS_MAX)
         options.copy_rate = _in_range("copy_rate", copy_rate, _UINT64_MAX)
         options.backlog = _one_of("backlog", backlog, _BACKLOGS)
+        options.no_fair_admission = not fair_admission
         options.reactor_backend = _one_of("backend", backend, _BACKENDS)
         options.silent = silent
         cdef char text[1024]

@@ -107,6 +107,7 @@ class Settings:
     """Where others find the metrics of its process, if not at `listen`: "ip:port"."""
     identity: security.Identity | None = None
     """With the role chunkserver. None: all connections are plain."""
+    fair_admission: bool = True
 
 
 def open_engine(settings: Settings) -> Engine:
@@ -138,6 +139,7 @@ def open_engine(settings: Settings) -> Engine:
         scrub_period_s=settings.scrub_period_s,
         copy_rate=settings.copy_rate,
         backlog=settings.backlog,
+        fair_admission=settings.fair_admission,
         backend=settings.backend,
         silent=True,
         identity=option_of(settings.identity),

@@ -41,6 +41,10 @@ BACKLOG = click.option(
     "enter the page cache. auto defers 4 KiB overwrites if they are frequent, the disk is "
     "fast and no client reads them.",
 )  # fmt: skip
+FAIR_ADMISSION = click.option(
+    "--fair-admission/--no-fair-admission", default=True,
+    help="Whether to slow busy volumes down while other volumes on the disk write (default: yes).",
+)  # fmt: skip
 
 
 def _enough_for_chunks(_: click.Context, _option: click.Parameter, size: int | None) -> int | None:
@@ -89,6 +93,7 @@ BACKENDS = {"auto": "auto", "io_uring": "uring", "epoll": "epoll"}
 @click.option("--wal-size", type=SIZE, help="Size of the write-ahead log (default: 1G).")
 @BACKLOG
 @CHUNK_CACHE
+@FAIR_ADMISSION
 @click.option("--memory", type=SIZE, help="Buffer memory for requests in flight (default: 64M).")
 @click.option("--reserve", type=SIZE, help="Free disk space to keep in reserve (default: 64M).")
 @click.option(
@@ -144,6 +149,7 @@ def chunkserver(
     group: str | None,
     child: bool,
     pidfile: str | None,
+    fair_admission: bool = True,
 ) -> None:
     """Run a chunkserver for one disk.
 
@@ -182,6 +188,7 @@ def chunkserver(
             pool=pool,
             wal_bytes=wal_size or 0,
             backlog=backlog,
+            fair_admission=fair_admission,
             chunk_cache_bytes=chunk_cache or 0,
             memory_bytes=memory or 0,
             inflight_max=inflight_max or 0,

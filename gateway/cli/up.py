@@ -16,6 +16,7 @@ from gateway.cli.app import SIZE, App, pass_app, quiet_start, setup_log, timeout
 from gateway.cli.daemons import (
     BACKLOG,
     CHUNK_CACHE,
+    FAIR_ADMISSION,
     GROUP,
     METRICS,
     REMOTE_HELP,
@@ -107,6 +108,7 @@ def _switch(
 )  # fmt: skip
 @BACKLOG
 @CHUNK_CACHE
+@FAIR_ADMISSION
 @click.option(
     "--scrub-rate", type=SIZE,
     help="Maximum bytes per second that the scrub reads (default: 16M). 0 disables the scrub.",
@@ -162,6 +164,7 @@ def up(
     nbd_tls_psk: Path | None = None,
     chunkserver: bool | None = None,
     web: str | None = None,
+    fair_admission: bool = True,
 ) -> None:
     """Run a single-machine cluster and serve its volumes.
 
@@ -197,6 +200,7 @@ def up(
         replicas=replicas,
         wal_bytes=wal_size or 0,
         backlog=backlog,
+        fair_admission=fair_admission,
         chunk_cache_bytes=chunk_cache or 0,
         scrub_rate=scrub_rate,
         mds_listen=mds_listen,

@@ -31,12 +31,14 @@ _KEYS = {
     "client": "mds mds_grpc owner root_password_file identity log_level json",
     "up": "data volume nbd nbd_tls nbd_tls_certificates nbd_tls_psk iscsi run_dir read_only "
     "plugin mds_listen grpc_listen chunkserver_listen fs_listen threads timeout replicas "
-    "chunkserver wal_size backlog chunk_cache scrub_rate allow_remote metrics group web",
+    "chunkserver wal_size backlog chunk_cache fair_admission scrub_rate allow_remote metrics "
+    "group web",
     "mds": "data listen grpc_listen advertise replicas copysets keep_deleted etcd etcd_prefix "
     "etcd_ca etcd_cert etcd_key etcd_user etcd_password_file etcd_discovery leader_lease "
     "unstable_after offline_after allow_remote metrics group",
     "chunkserver": "data listen advertise pool server zone wal_size backlog chunk_cache memory "
-    "reserve inflight_max scrub_rate scrub_period copy_rate backend allow_remote metrics group",
+    "reserve inflight_max fair_admission scrub_rate scrub_period copy_rate backend allow_remote "
+    "metrics group",
     "nbd": "listen read_only default shared tls tls_certificates tls_psk audit_log plugin "
     "threads timeout allow_remote metrics group",
     "fs": "data service listen advertise etcd etcd_prefix etcd_ca etcd_cert etcd_key etcd_user "
@@ -52,7 +54,7 @@ _KEYS = {
 _NOT_TEXT = {
     "addresses": "mds mds_grpc etcd to",
     "boolean": "json nbd_tls read_only allow_remote etcd_discovery shared tls all_volumes "
-    "chunkserver behind_proxy",
+    "chunkserver behind_proxy fair_admission",
     "groups": "groups",
     "integer": "threads replicas copysets leader_lease inflight_max keep_last streams",
     "list": "volume volumes exclude",

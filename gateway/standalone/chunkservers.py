@@ -50,6 +50,7 @@ class Settings:
     group: str | None
     identity: str = "none"
     """As for --identity."""
+    fair_admission: bool = True
 
 
 def addresses(listen: str, count: int) -> list[str]:
@@ -165,6 +166,7 @@ class Chunkservers:
         if settings.wal_bytes:
             command += ["--wal-size", str(settings.wal_bytes)]
         command += ["--backlog", settings.backlog]
+        command.append("--fair-admission" if settings.fair_admission else "--no-fair-admission")
         if settings.chunk_cache_bytes:
             command += ["--chunk-cache", str(settings.chunk_cache_bytes)]
         if settings.scrub_rate is not None:

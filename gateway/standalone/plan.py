@@ -53,6 +53,7 @@ class Plan:
     identity: Identity | None = None
     """Of the servers. `claim` finds it if they listen on TCP."""
     fs_listen: str | None = None
+    fair_admission: bool = True
     nbd_tls: Tls | None = None
     chunkserver: bool | None = None
     """False: only linked volumes are served. None: `claim` takes the choice of the last start."""
