@@ -12,7 +12,8 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import iscsi
-from block_loads import FRESH, LOADS, OURS, PEER_S, RELEASE, SMALL, Load, Results, Run
+from block_loads import ALONE, FRESH, LOADS, OURS, PEER_S, RELEASE, SMALL, Load, Results, Run
+from block_neighbours import run_together
 from block_servers import Server, Up, peers
 from compat.releases import HistoryMissingError, build_release
 from loads import say
@@ -25,8 +26,11 @@ _SMALL_GIB = 2
 _LARGE_GIB = 256
 _CACHED_GIB = 0.25
 # By table: the replicas of the volumes, their logs and shadows, and the peers' file.
-_NEEDED_GIB = {"nbd": 26, "iscsi": 26, "replicas": 31, "changing": 31, "aged": 9}
+_NEEDED_GIB = {"nbd": 26, "iscsi": 26, "replicas": 31, "changing": 31, "aged": 9, "neighbours": 10}
 _RAMP_STEP_S = 4
+_NEIGHBOURS_LOG = "256M"  # so that a short run spans checkpoints
+_SELDOM_PER_S = 20
+_PYTHON_LOADS = ("python-against-nbdkit", "python-against-built-in")
 _NIGHTS = 4
 _CHANGED_EACH_NIGHT = 0.05
 _REST_S = 45  # repacking begins with the periodic checkpoint
@@ -66,6 +70,8 @@ class BlockBench:
             self._aged_volume()
         if self._has_table("nbd") or self._has_table("iscsi"):
             self._one_replica()
+        if self._has_table("neighbours"):
+            self._neighbours()
 
     # Runs.
 
@@ -300,10 +306,64 @@ class BlockBench:
                     volume = volumes[LOADS[key].table]
                     if key == "nbd-snapshot":
                         self._after_snapshots(key, up, volume)
+                    elif key in _PYTHON_LOADS:
+                        self._python_plugin(key, up, volume)
                     else:
                         self._compare(key, volume, others)
+
+    def _python_plugin(self, key: str, up: Up, volume: Server) -> None:
+        """Continues the built-in server's load on the same volume, so it needs no second ramp."""
+        if key in self._results:
+            return
+        load = LOADS[key]
+        self._ramp(load, volume)
+        with up.python_plugin("nbd") as plugin:
+            runs = [self._run(key, OURS, plugin) for _ in range(self.rounds)]
+        for name in _PYTHON_LOADS:
+            self._record(name, {OURS: runs})
 
     def _after_snapshots(self, key: str, up: Up, volume: Server) -> None:
         """The last load on its volume, because it ages the volume."""
         runs = self._sustain(key, OURS, volume, lambda n: up.snapshot("create", f"nbd@s{n}"))
         self._record(key, {OURS: runs})
+
+    def _neighbours(self) -> None:
+        """Measures the whole table. Each round runs every load alone and beside its neighbour."""
+        sizes = dict.fromkeys(("quiet", "busy1", "busy2", "busy3"), self._size(_SMALL_GIB))
+        runs: Results = {
+            key: {OURS: [], ALONE: []} for key, load in LOADS.items() if load.table == "neighbours"
+        }
+        with Up(self.folder, 1, sizes, options=("--wal-size", _NEIGHBOURS_LOG)) as up:
+            quiet, *busy = (self._filled(up.nbd(name)) for name in sizes)
+            for _ in range(self.rounds):
+                self._neighbours_round(runs, quiet, busy)
+        for key, sides in runs.items():
+            self._record(key, sides)
+
+    def _neighbours_round(self, runs: Results, quiet: Server, busy: list[Server]) -> None:
+        def add(key: str, name: str, run: Run) -> None:
+            runs[key][name].append(run)
+            self._say(f"{key}: {name}: {run['iops']:,.0f}/s")
+
+        writer = [quiet], self._job(LOADS["quiet-beside-64k"], quiet)
+        reader = [quiet], self._job(LOADS["quiet-reader"], quiet)
+        seldom = [quiet], dataclasses.replace(writer[1], per_second=_SELDOM_PER_S)
+        self._settle()
+        drop_cached(quiet.folder, sync=False)
+        add("quiet-reader", ALONE, *run_together(reader))
+        [writer_alone] = run_together(writer)
+        for quiet_key, key, volumes in (
+            ("quiet-beside-4k", "busy-4k", busy[:1]),
+            ("quiet-beside-three", "busy-three", busy),
+            ("quiet-beside-64k", "busy-64k", busy[:1]),
+        ):
+            load = volumes, self._job(LOADS[key], busy[0])
+            run_together((volumes, self._job(LOADS[key], busy[0], _RAMP_STEP_S / 2)))
+            add(quiet_key, ALONE, writer_alone)
+            add(key, ALONE, *run_together(load))
+            for name, run in zip((quiet_key, key), run_together(writer, load), strict=True):
+                add(name, OURS, run)
+        add("busy-beside-seldom", ALONE, runs["busy-64k"][ALONE][-1])
+        add("busy-beside-seldom", OURS, run_together(load, seldom)[0])
+        drop_cached(quiet.folder, sync=False)
+        add("quiet-reader", OURS, run_together(reader, load)[0])

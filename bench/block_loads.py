@@ -16,7 +16,9 @@ FRESH = "a fresh volume"
 SMALL = "the same over 2 GiB"
 IDLE = "the same from idle"
 USUAL = "the same without a snapshot"
-RELEASE = "40912317"
+ALONE = "the same alone"
+BUILT_IN = "the built-in server"
+RELEASE = "a93e1b36"
 """The commit that the sustained rate and the memory of three replicas are compared with."""
 
 PEER_S = 4
@@ -40,7 +42,7 @@ class Load:
     against: tuple[str, ...]  # the fastest of them counts
     parts: tuple[str, ...]  # for --only
     condition: str = ""
-    base: str = ""  # the load whose runs serve as those of `against`
+    base: str = ""  # the load whose runs serve as those of `against`: that contender's, or ours
     cached: bool = False
 
     @property
@@ -68,6 +70,7 @@ TABLES = {
     "replicas": "NBD, three replicas",
     "aged": "NBD, aged volume",
     "changing": "NBD, three replicas",
+    "neighbours": "NBD, several volumes",
 }
 
 _FILES = (QEMU, NBDKIT)
@@ -75,12 +78,27 @@ _NBD = ("nbd", "sustained", "writes")
 _ISCSI = ("iscsi", "iscsi-direct")
 _THREE = ("replicas", "replica-loads")
 _CHANGING = ("changing-load", "writes")
+_PYTHON = ("nbd", "python-plugin")
+
+
+def _beside(rw: str, kib: int, depth: int, condition: str) -> Load:
+    return Load("neighbours", rw, kib, depth, 5, (ALONE,), ("neighbours",), condition)
+
 
 LOADS = {
     "nbd-write-4k-32": Load("nbd", "randwrite", 4, 32, 15, _FILES, _NBD),
+    "python-against-nbdkit": Load(
+        "nbd", "randwrite", 4, 32, 15, (NBDKIT,), _PYTHON,
+        "through the Python plugin", base="nbd-write-4k-32",
+    ),
+    "python-against-built-in": Load(
+        "nbd", "randwrite", 4, 32, 15, (BUILT_IN,), _PYTHON,
+        "Python plugin against the NBD server", base="nbd-write-4k-32",
+    ),
     "nbd-write-4k-1": Load("nbd", "randwrite", 4, 1, 20, _FILES, (*_NBD, "nbd-4k")),
     "nbd-mixed-8k": Load("nbd", "randrw", 8, 16, 20, _FILES, _NBD),
     "nbd-write-64k": Load("nbd", "randwrite", 64, 8, 12, _FILES, _NBD),
+    "nbd-sequential-4k": Load("nbd", "write", 4, 32, 12, _FILES, ("nbd", "writes")),
     "nbd-overwrite": Load("nbd", "write", 1024, 8, 8, _FILES, ("nbd", "writes", "overwrite-rate")),
     "nbd-read-4k": Load("nbd", "randread", 4, 32, 3, _FILES, ("nbd",)),
     "nbd-read-cached": Load("nbd", "randread", 4, 32, 3, (NBDKIT,), ("nbd",), cached=True),
@@ -123,14 +141,22 @@ LOADS = {
         "changing", "write", 512, 8, 10, (IDLE,), _CHANGING,
         "right after mixed load", base="three-overwrite",
     ),
+    "quiet-beside-64k": _beside("randwrite", 4, 1, "beside 64 KiB writes at depth 32"),
+    "busy-64k": _beside("randwrite", 64, 32, "beside the quiet writer"),
+    "quiet-beside-4k": _beside("randwrite", 4, 1, "beside 4 KiB writes at depth 32"),
+    "busy-4k": _beside("randwrite", 4, 32, "beside the quiet writer"),
+    "quiet-beside-three": _beside("randwrite", 4, 1, "beside three volumes with 64 KiB writes"),
+    "busy-three": _beside("randwrite", 64, 32, "sum of three volumes beside the quiet writer"),
+    "quiet-reader": _beside("randread", 4, 1, "beside 64 KiB writes at depth 32"),
+    "busy-beside-seldom": _beside("randwrite", 64, 32, "beside 20 writes a second"),
 }  # fmt: skip
 
-PARTS = ("block", *dict.fromkeys(part for load in LOADS.values() for part in load.parts))
+PARTS = ("block", *dict.fromkeys(part for load in LOADS.values() for part in load.parts), *LOADS)
 
 
 def select(only: set[str]) -> set[str]:
     """The loads of the parts `only`, and those that they are compared with. No parts means all."""
-    keys = {key for key, load in LOADS.items() if not only or only & {"block", *load.parts}}
+    keys = {key for key, load in LOADS.items() if not only or only & {"block", key, *load.parts}}
     return keys | {LOADS[key].base for key in keys if LOADS[key].base}
 
 
@@ -142,7 +168,10 @@ def median(runs: Iterable[Run], figure: str = "iops") -> float:
 def contenders(results: Results, key: str) -> dict[str, list[Run]]:
     """The runs of a load, with those of its base."""
     load = LOADS[key]
-    return results[key] | ({load.against[0]: results[load.base][OURS]} if load.base else {})
+    if not load.base:
+        return results[key]
+    base, name = results[load.base], load.against[0]
+    return results[key] | {name: base.get(name, base[OURS])}
 
 
 def fastest(results: Results, key: str) -> str:
@@ -177,16 +206,17 @@ GOALS = (
     Goal("rewritten-read", 0.95),
     Goal("after-mixed", 0.7),
     Goal("after-mixed", 3, figure="longest_ms"),
-    Goal("after-writes", 0.7),
+    Goal("after-writes", 0.8),
     Goal("after-writes", 3, figure="longest_ms"),
     Goal("nbd-write-64k", 1.0, QEMU),
     Goal("nbd-write-64k", 1.2, figure="disk_factor"),
-    Goal("iscsi-write-64k", 1.0),
+    Goal("nbd-write-64k", 0.8, NBDKIT),
+    Goal("iscsi-write-64k", 0.8),
     Goal("iscsi-write-64k", 1.2, figure="disk_factor"),
     Goal("three-large", 0.8),
     Goal("nbd-mixed-8k", 1.0, QEMU),
     Goal("nbd-write-4k-1", 1.0, QEMU),
-    Goal("three-write-4k-32", 1.3, RELEASE),
+    Goal("three-write-4k-32", 1.1, RELEASE),
     Goal("three-write-4k-32", 2.2, figure="disk_factor"),
     Goal("three-write-4k-32", 1.1, RELEASE, "memory_mib"),
     Goal("nbd-snapshot", 0.5),
@@ -204,6 +234,17 @@ GOALS = (
     Goal("three-write-4k-1", 0.42),
     Goal("three-overwrite", 1.15, figure="disk_factor"),
     Goal("three-read-512k", 0.95),
+    Goal("python-against-built-in", 0.7),
+    Goal("quiet-beside-64k", 0.25),
+    Goal("busy-64k", 0.4),
+    Goal("quiet-beside-4k", 0.25),
+    Goal("busy-4k", 0.4),
+    Goal("busy-three", 0.4),
+    Goal("busy-beside-seldom", 0.85),
+    Goal("quiet-beside-three", None),
+    Goal("quiet-reader", None),
+    Goal("python-against-nbdkit", None),
+    Goal("nbd-sequential-4k", None),
     Goal("aged-read-4k", None),
     Goal("three-large", None, figure="memory_mib"),
 )

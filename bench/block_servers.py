@@ -8,7 +8,7 @@ import re
 import shutil
 import tempfile
 import urllib.request
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 import iscsi
@@ -59,7 +59,12 @@ class Up(contextlib.ExitStack):
     """`copygate up` in a new directory. Its end deletes the data without writing it back."""
 
     def __init__(
-        self, folder: Path, replicas: int, sizes: Mapping[str, int], command: str = COPYGATE
+        self,
+        folder: Path,
+        replicas: int,
+        sizes: Mapping[str, int],
+        command: str = COPYGATE,
+        options: Sequence[str] = (),
     ) -> None:
         super().__init__()
         self.replicas = replicas
@@ -70,7 +75,7 @@ class Up(contextlib.ExitStack):
         self._metrics = free_address()
         self._command = command
         words = [command, "up", "--data", str(self.folder / "data"), "--replicas", str(replicas)]
-        words += ["--nbd", f"unix:{self._sockets / 'nbd'}", "--metrics", self._metrics]
+        words += ["--nbd", f"unix:{self._sockets / 'nbd'}", "--metrics", self._metrics, *options]
         words += [f"--volume={name}:{size}" for name, size in sizes.items()]
         log = self.folder / "up.log"
         self._daemon = Daemon("up", words, log, lambda: says(log, "is ready"), env=self._env)
@@ -98,6 +103,21 @@ class Up(contextlib.ExitStack):
         uri, pids = unix_uri(self._sockets / "nbd", volume), self._processes()
         size = self._sizes[volume]
         return Server(lambda job: fio_nbd(uri, job, pids, self.folder), self.folder, size, self)
+
+    @contextlib.contextmanager
+    def python_plugin(self, volume: str) -> Iterator[Server]:
+        """The volume through nbdkit and the Python plugin."""
+        socket = self._sockets / "python"
+        words = [self._command, "nbd", "serve", volume, "--plugin", "python"]
+        words += ["--listen", f"unix:{socket}"]
+        log = self.folder / "python.log"
+        daemon = Daemon("python", words, log, lambda: unix_accepts(socket), env=self._env).start()
+        try:
+            uri, size = unix_uri(socket, volume), self._sizes[volume]
+            pids = self._processes() | {f"nbdkit {pid}": pid for pid in processes_of(daemon.pid)}
+            yield Server(lambda job: fio_nbd(uri, job, pids, self.folder), self.folder, size, self)
+        finally:
+            daemon.stop()
 
     def iscsi(self, volume: str, program: Path) -> Server:
         """The volume through a tgtd, which keeps it open. `program` is the initiator."""

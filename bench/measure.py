@@ -134,6 +134,7 @@ class Job:
     same_offsets: bool = True  # in every run of a random load
     read_percent: int | None = None  # of a mixed load
     repeat: bool = True  # False: `seconds` is a limit for one pass over the span
+    per_second: int | None = None  # at most
 
     def options(self) -> list[str]:
         """The options of fio for it."""
@@ -148,6 +149,8 @@ class Job:
             words.append(f"--rwmixread={self.read_percent}")
         if self.io_size is not None:
             words.append(f"--io_size={self.io_size}")
+        if self.per_second is not None:
+            words.append(f"--rate_iops={self.per_second}")
         return words
 
 

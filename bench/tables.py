@@ -23,16 +23,24 @@ from block_loads import LOADS, OURS, PEER_S, TABLES, Results, contenders, fastes
 ROOT = Path(__file__).resolve().parents[1]
 README_LOADS = (
     *("nbd-write-4k-32", "nbd-write-4k-1", "nbd-write-64k", "nbd-overwrite", "nbd-read-4k"),
+    "python-against-nbdkit",
     *("iscsi-write-64k", "iscsi-read-4k", "three-write-4k-32", "three-overwrite", "aged-read"),
 )
 # No other table needs their figures.
 _OPTIONAL = ("iscsi-write-4k-32", "iscsi-write-4k-1", "three-write-4k-1")
 _LEAST_ROUNDS = 3
 _MAY_DIFFER = {"copygate", "date", "load_before"}
+_MISSING = "not measured"
+_KEPT = " †"
+_KEPT_ROW = "Rows with †"
 
 
 class RefusalError(Exception):
     """The reports or the pages are not fit for publication."""
+
+
+def _has_disk_bytes(key: str) -> bool:
+    return LOADS[key].writes and LOADS[key].table != "neighbours"
 
 
 def _check(report: dict[str, Any], first: dict[str, Any]) -> None:
@@ -42,7 +50,7 @@ def _check(report: dict[str, Any], first: dict[str, Any]) -> None:
     if not machine["commit"] or machine["commit"].endswith("-dirty"):
         raise RefusalError("the build is not that of a commit; commit your changes and run again")
     for key, runs in report["block"].items():
-        if LOADS[key].writes and "disk_factor" not in runs[OURS][0]:
+        if _has_disk_bytes(key) and "disk_factor" not in runs[OURS][0]:
             raise RefusalError("the disk has no counters; choose another --folder")
     for part in ("machine", "settings"):
         for name, value in report[part].items():
@@ -84,6 +92,8 @@ def _table(head: Sequence[str], alignment: str, rows: Iterable[Sequence[str]]) -
 
 
 def _comparison(results: Results, key: str) -> list[str]:
+    if key not in results:
+        return [_MISSING, "", "", ""]
     runs, peer = contenders(results, key), fastest(results, key)
     ours, other = median(runs[OURS]), median(runs[peer])
     return [_number(ours), peer, _number(other), f"{ours / other:.2f}"]
@@ -91,7 +101,7 @@ def _comparison(results: Results, key: str) -> list[str]:
 
 def _row(results: Results, key: str) -> list[str]:
     if key not in results:
-        return [LOADS[key].title, "not measured", *[""] * 6]
+        return [LOADS[key].title, _MISSING, *[""] * 6]
     runs = contenders(results, key)
     ours = runs[OURS]
     compared = (ours, runs[fastest(results, key)])
@@ -101,7 +111,7 @@ def _row(results: Results, key: str) -> list[str]:
         *_comparison(results, key),
         f"{spread * 100:.0f} %",
         f"{_number(median(ours, 'p99_ms'))} ms",
-        f"{median(ours, 'disk_factor'):.2f}" if LOADS[key].writes else "",
+        f"{median(ours, 'disk_factor'):.2f}" if _has_disk_bytes(key) else "",
     ]
 
 
@@ -131,7 +141,12 @@ def _method(report: dict[str, Any]) -> str:
 def _memory(results: Results) -> str:
     keys = {"8 GiB": "three-write-4k-32", "256 GiB": "three-large"}
     rows = [
-        (size, f"{_number(median(results[key][OURS], 'memory_mib'))} MiB")
+        (
+            size,
+            f"{_number(median(results[key][OURS], 'memory_mib'))} MiB"
+            if key in results
+            else _MISSING,
+        )
         for size, key in keys.items()
     ]
     return _table(("4 KiB random writes over", "A chunkserver's peak resident memory"), "lr", rows)
@@ -141,6 +156,9 @@ def _background(results: Results) -> str:
     keys = {"The last night": "aged-read", "The deletion of the snapshot": "aged-read-deleted"}
     rows = []
     for event, key in keys.items():
+        if key not in results:
+            rows.append((event, _MISSING, ""))
+            continue
         seconds, mib = (median(results[key][OURS], f"background_{u}") for u in ("s", "mib"))
         rows.append((event, f"{seconds:.0f} s", f"{mib:,.0f} MiB"))
     return _table(("Background work after", "The disk is busy for", "Written"), "lrr", rows)
@@ -162,7 +180,25 @@ def render(report: dict[str, Any]) -> dict[str, dict[str, str]]:
     return {"docs/performance.md": manual, "README.md": {"summary": _table(head, "lrlrr", summary)}}
 
 
-def _filled(page: Path, tables: dict[str, str]) -> str:
+def _with_earlier_rows(table: str, earlier: str) -> str:
+    """Replaces the rows that were not measured by those of the `earlier` table, and marks them."""
+    rows = dict(re.findall(rf"^\| (.+?)(?:{_KEPT})? \| (.*)$", earlier, re.MULTILINE))
+
+    def replace(row: re.Match[str]) -> str:
+        figures = rows.get(row[1], _MISSING)
+        return row[0] if figures.startswith(_MISSING) else f"| {row[1]}{_KEPT} | {figures}"
+
+    return re.sub(rf"^\| ([^|]+) \| {_MISSING} \|.*$", replace, table, flags=re.MULTILINE)
+
+
+def _with_earlier_builds(method: str, earlier: str) -> str:
+    """Adds a row to the method's table that names the builds of the marked rows."""
+    rows = re.findall(rf"^\| (?:Build|{_KEPT_ROW}) \|.*$", earlier, re.MULTILINE)
+    commits = [c for c in re.findall(r"\b[0-9a-f]{8,}\b", " ".join(rows)) if c not in method]
+    return f"{method}\n| {_KEPT_ROW} | Commit {' or '.join(commits)} |" if commits else method
+
+
+def _filled(page: Path, tables: dict[str, str], *, keep: bool) -> str:
     text = page.read_text()
     for name, table in tables.items():
         start, end = f"<!-- bench: {name} -->\n", "<!-- end -->"
@@ -170,7 +206,9 @@ def _filled(page: Path, tables: dict[str, str]) -> str:
         places = list(re.finditer(f"{start}((?:\\|.*\n|\n)*){end}", text))
         if len(places) != 1:
             raise RefusalError(f"{page} needs one table between {start.strip()} and {end}")
-        text = f"{text[: places[0].start(1)]}\n{table}\n\n{text[places[0].end(1) :]}"
+        merge = _with_earlier_builds if name == "method" else _with_earlier_rows
+        merged = merge(table, places[0][1]) if keep else table
+        text = f"{text[: places[0].start(1)]}\n{merged}\n\n{text[places[0].end(1) :]}"
     return text
 
 
@@ -182,10 +220,17 @@ def main() -> None:
     parser.add_argument(
         "--without", action="append", default=[], choices=_OPTIONAL, help="show it as not measured"
     )
+    parser.add_argument(
+        "--keep", action="store_true", help="keep and mark the published rows that the reports lack"
+    )
     arguments = parser.parse_args()
     try:
-        pages = render(read_reports(arguments.report, arguments.without))
-        texts = {name: _filled(arguments.root / name, tables) for name, tables in pages.items()}
+        report = read_reports(arguments.report, [*LOADS] if arguments.keep else arguments.without)
+        keep = arguments.keep and len(report["block"]) < len(LOADS)
+        texts = {
+            name: _filled(arguments.root / name, tables, keep=keep)
+            for name, tables in render(report).items()
+        }
         for name, text in texts.items():
             (arguments.root / name).write_text(text)
             print(f"wrote {arguments.root / name}")

@@ -10,6 +10,7 @@ import pytest
 from support.tools import ROOT
 
 TABLES = ("method", "memory", "background", "nbd", "iscsi", "replicas", "aged", "changing")
+TABLES += ("neighbours",)
 
 
 @pytest.fixture(scope="module")
@@ -123,6 +124,34 @@ def test_load_that_is_left_out_keeps_its_row(report, publish):
     assert manual.count("| 4 KiB random write, depth 1 | not measured |") == 1
 
 
+def test_partial_report_keeps_and_marks_the_other_rows(loads, report, publish):
+    publish(report)
+    block = {"nbd-write-64k": report["block"]["nbd-write-64k"] | {loads.OURS: runs(3000)}}
+    part = report | {"block": block, "machine": report["machine"] | {"commit": "4567cdef"}}
+    manual, readme = publish(part, options=["--keep"])
+    for page in (manual, readme):
+        assert "64 KiB random write, depth 8 | 3,000 |" in page
+        assert "4 KiB random write, depth 32 † | 2,000 |" in page
+        assert "not measured" not in page
+    assert "| 256 GiB † | 100 MiB |" in manual
+    assert "| Rows with † | Commit 0123abcd |" in manual
+    assert publish(part, options=["--keep"]) == [manual, readme]
+    assert "†" not in "".join(publish(report, options=["--keep"]))
+
+
+def test_python_plugin_is_compared_with_both_sides_of_its_base(loads, report, publish):
+    for key in ("python-against-nbdkit", "python-against-built-in"):
+        assert loads.select({key}) == {key, "nbd-write-4k-32"}
+        report["block"][key] = {loads.OURS: runs(1500)}
+    manual, readme = publish(report)
+    assert f"Python plugin | 1,500 | {loads.NBDKIT} | 1,000 | 1.50 |" in readme
+    assert f"| 1,500 | {loads.BUILT_IN} | 2,000 | 0.75 |" in manual
+
+
+def test_rows_of_a_table_have_different_titles(loads):
+    assert len({(load.table, load.title) for load in loads.LOADS.values()}) == len(loads.LOADS)
+
+
 def test_the_published_pages_have_a_place_for_each_table(report, publish, tmp_path):
     for name in ("docs/performance.md", "README.md"):
         (tmp_path / name).write_text((ROOT / name).read_text())
@@ -144,8 +173,8 @@ def test_targets_judge_rate_bytes_and_memory_against_the_release(loads):
 
     release = {loads.RELEASE: runs(1000)}
     assert judged(runs(1400), **release) == [(1.4, True), (1.1, True), (1.0, True)]
-    worse = runs(1200, disk_factor=2.8, memory_mib=120)
-    assert judged(worse, **release) == [(1.2, False), (2.8, False), (1.2, False)]
+    worse = runs(1050, disk_factor=2.8, memory_mib=120)
+    assert judged(worse, **release) == [(1.05, False), (2.8, False), (1.2, False)]
     assert [met for _, met in judged(runs(1400))] == [False, True, False]
 
 
