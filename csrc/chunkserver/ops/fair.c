@@ -14,9 +14,11 @@
 #define QUIET_DIVISOR 4U
 #define BUSY_NS       (100 * CG_NS_PER_MS)
 
-// Each answer to a quiet volume keeps the window in force for so much longer.
-#define LINGER_NS     (3 * CG_NS_PER_MS)
-#define LINGER_MAX_NS (15 * CG_NS_PER_MS)
+// Each answer to a quiet volume keeps the window in force for a further third of the time that the
+// busy volumes' queue takes. A writer that pauses for longer keeps a quarter of its rate anyway.
+#define LINGER_MIN_NS  (3 * CG_NS_PER_MS)
+#define LINGER_MAX_NS  (10 * CG_NS_PER_MS)
+#define LINGER_ANSWERS 4U // whose time can accumulate
 
 #define ROUND_NS (10 * CG_NS_PER_MS) // at least
 // The rate without the window is valid for so many times as long as its measurement took.
@@ -53,7 +55,7 @@ static double clamp(double value, double low, double high) {
 }
 
 void cg_fair_init(struct cg_fair *fair) {
-    *fair = (struct cg_fair){0};
+    *fair = (struct cg_fair){.linger_ns = LINGER_MIN_NS};
     for (unsigned i = 0; i < CG_FAIR_BUCKETS; i++) {
         cg_list_init(&fair->bucket[i]);
     }
@@ -180,6 +182,8 @@ static void open_round_end(struct cg_fair *fair, double rate, uint64_t now_ns) {
         fair->window = (double)fair->open.peak_admitted / 8;
     }
     fair->open_rate += (rate - fair->open_rate) / 4;
+    double queue_ns = (double)fair->open.peak_admitted / fair->open_rate;
+    fair->linger_ns = (uint64_t)clamp(queue_ns / 3, LINGER_MIN_NS, LINGER_MAX_NS);
     fair->open_rate_until_ns = now_ns + min_u64(fair->open.active_ns * VALID_ROUNDS, VALID_MAX_NS);
 }
 
@@ -280,8 +284,8 @@ void cg_fair_leave(struct cg_fair *fair, struct cg_fair_ticket *ticket, uint64_t
     if (!ticket->busy) {
         assert(fair->quiet_writes > 0);
         fair->quiet_writes--;
-        fair->quiet_until_ns =
-            min_u64(max_u64(fair->quiet_until_ns, now_ns) + LINGER_NS, now_ns + LINGER_MAX_NS);
+        fair->quiet_until_ns = min_u64(max_u64(fair->quiet_until_ns, now_ns) + fair->linger_ns,
+                                       now_ns + LINGER_ANSWERS * fair->linger_ns);
     } else if (ticket->generation == volume->generation) {
         release_admitted(fair, volume, ticket->cost);
         volume->progress_ns = now_ns;

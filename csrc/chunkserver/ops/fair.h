@@ -54,6 +54,7 @@ struct cg_fair {
     uint64_t quiet_until_ns;  // the next one is expected until then
     bool quiet_active;        // the last one came as expected
     uint64_t quiet_volume_id; // of the last one
+    uint64_t linger_ns;
 
     struct cg_fair_round open, limited; // without and with the window
     uint64_t accounted_ns;

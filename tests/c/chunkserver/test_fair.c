@@ -195,6 +195,17 @@ static void seldom_writer_costs_a_busy_volume_little(void **state) {
     }
 }
 
+static void writer_with_pauses_is_protected_from_a_long_queue(void **state) {
+    (void)state;
+    double share[2];
+    shares(&SLOW, (struct load[]){{4 * KIB, 1, 100}, BUSY}, 2, false, share);
+    assert_true(share[0] >= 0.9 && share[1] >= 0.4);
+    struct disk pausing = VIRTUAL;
+    pausing.think_ns = 6 * CG_NS_PER_MS;
+    shares(&pausing, (struct load[]){QUIET, {1024 * KIB, 32, 0}}, 2, false, share);
+    assert_true(share[0] >= 0.25 && share[1] >= 0.4);
+}
+
 static void busy_volumes_share_the_window_evenly(void **state) {
     (void)state;
     for (unsigned i = 0; i < COUNT(DISKS); i++) {
@@ -335,6 +346,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(quiet_and_busy_volume_both_keep_a_share),
         cmocka_unit_test(seldom_writer_costs_a_busy_volume_little),
+        cmocka_unit_test(writer_with_pauses_is_protected_from_a_long_queue),
         cmocka_unit_test(busy_volumes_share_the_window_evenly),
         cmocka_unit_test(busy_volumes_are_not_slowed_without_a_quiet_one),
         cmocka_unit_test(small_writes_at_depth_are_quiet_beside_a_file_copy),
