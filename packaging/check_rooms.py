@@ -41,6 +41,7 @@ LEVEL = levels("""
 
 # The store of a disk is one struct, which its rooms share.
 SHARED_STATE = "copyset/state.h"
+ACYCLIC = ROOT / "chunks"
 
 CORE = Path("csrc/volume")
 CORE_LEVEL = levels("""
@@ -110,7 +111,7 @@ def check(texts: dict[Path, str]) -> list[str]:
         for name in DECLARED.findall(text) if path.suffix == ".h" else []:
             if home.get(name, room_of(path)) != room_of(path):
                 wrong.append(f"{path} declares {name}: {home[name]}/ defines it, and has to")
-    return wrong
+    return wrong + check_acyclic(_uses(texts, ROOT), ACYCLIC)
 
 
 def _uses(texts: dict[Path, str], root: Path) -> dict[Path, dict[str, Path]]:
@@ -146,6 +147,17 @@ def check_layers(
     return wrong
 
 
+def check_acyclic(uses: dict[Path, dict[str, Path]], directory: Path) -> list[str]:
+    """A cycle of calls among the source files of `directory`, if there is one."""
+    sources = [path for path in uses if path.parent == directory and path.suffix == ".c"]
+    graph = {path: set(uses[path].values()) - {path} for path in sources}
+    try:
+        graphlib.TopologicalSorter(graph).prepare()
+    except graphlib.CycleError as error:
+        return [f"these files use each other: {', '.join(map(str, error.args[1][1:]))}"]
+    return []
+
+
 def check_core(texts: dict[Path, str]) -> list[str]:
     """What is wrong with the layers of the IO core."""
     return check_layers(_uses(texts, CORE), CORE, CORE_LEVEL, CORE_INTERFACES)
@@ -155,14 +167,7 @@ def check_tgt(texts: dict[Path, str]) -> list[str]:
     """What is wrong with the layers of the tgtd module."""
     uses = _uses(texts, TGT)
     exempt = {*re.findall(r"\bhost_\w+", texts[TGT_HOST]), "read", "write", "close", "setsockopt"}
-    wrong = check_layers(uses, TGT, TGT_LEVEL, exempt)
-    sources = [path for path in uses if path.parent == TGT_ACYCLIC and path.suffix == ".c"]
-    graph = {path: set(uses[path].values()) - {path} for path in sources}
-    try:
-        graphlib.TopologicalSorter(graph).prepare()
-    except graphlib.CycleError as error:
-        wrong.append(f"these files use each other: {', '.join(map(str, error.args[1][1:]))}")
-    return wrong
+    return check_layers(uses, TGT, TGT_LEVEL, exempt) + check_acyclic(uses, TGT_ACYCLIC)
 
 
 def main() -> int:

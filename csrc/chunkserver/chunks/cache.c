@@ -101,64 +101,6 @@ void cg_chunk_cache_destroy(struct cg_store *store) {
     free(cache);
 }
 
-static struct cg_list *bucket_of(struct cg_store *store, uint64_t group, uint64_t id) {
-    uint64_t hash = (id ^ (group * UINT64_C(0x9e3779b97f4a7c15))) * UINT64_C(0xff51afd7ed558ccd);
-    return &store->cache->bucket[(hash >> 32) * store->cache->bucket_count >> 32];
-}
-
-struct cg_chunk *cg_chunk_next(const struct cg_copyset *copyset, struct cg_chunk *chunk) {
-    const struct cg_chunk_cache *cache = copyset->store->cache;
-    size_t at = chunk != NULL ? (size_t)chunk->slot_index + 1 : 0;
-    while (at < cache->used && cache->owners[at] != copyset) {
-        at++;
-    }
-    return at < cache->used ? &cache->chunks[at] : NULL;
-}
-
-struct cg_chunk *cg_chunk_find(const struct cg_copyset *copyset, uint64_t id) {
-    const struct cg_list *bucket = bucket_of(copyset->store, copyset->group, id);
-    CG_LIST_FOREACH (node, bucket) {
-        struct cg_chunk *chunk = CG_CONTAINER_OF(node, struct cg_chunk, bucket);
-        if (chunk->id == id && chunk->copyset == copyset) {
-            return chunk;
-        }
-    }
-    return NULL;
-}
-
-// ---- What a chunk is
-
-uint64_t cg_chunk_highest(const struct cg_store *store) {
-    return store->cache->highest;
-}
-
-void cg_chunk_met(struct cg_store *store, uint64_t id) {
-    uint64_t number = id & CG_CHUNK_NUMBER_MASK;
-    store->cache->highest = number > store->cache->highest ? number : store->cache->highest;
-}
-
-static void slot_assign(struct cg_chunk *chunk, uint64_t id) {
-    struct cg_local_slot *slot = chunk->slot;
-    cg_local_slot_begin(slot, &chunk->slot_pending);
-    atomic_store_explicit(&slot->chunk_id, id, memory_order_relaxed);
-    atomic_fetch_add(&slot->file_stamp, 1);
-    cg_chunk_met(chunk->copyset->store, id);
-    atomic_store_explicit(&slot->group, chunk->copyset->group, memory_order_relaxed);
-    atomic_store_explicit(&slot->file_id, chunk->file_id, memory_order_relaxed);
-}
-
-void cg_chunk_created(struct cg_chunk *chunk) {
-    slot_assign(chunk, chunk->id);
-    memset(chunk->slot->allocated, 0, sizeof(chunk->slot->allocated));
-    memset(chunk->slot->region, 0, sizeof(chunk->slot->region));
-    chunk->exists = true;
-    chunk->sequence = 0;
-    chunk->newest = 1;
-    chunk->unsure = false;
-    chunk->copyset->folder_dirty = true;
-    cg_local_slot_end(chunk->slot, &chunk->slot_pending);
-}
-
 // Blocks of a volume without snapshots.
 static void forget_versions(struct cg_chunk *chunk) {
     cg_versions_free(&chunk->versions);
@@ -172,7 +114,7 @@ void cg_chunk_deleted(struct cg_chunk *chunk) {
     forget_versions(chunk);
     chunk->file_id = 0;
     chunk->place = 0;
-    slot_assign(chunk, 0);
+    cg_chunk_assign_slot(chunk, 0);
     chunk->named = false;
     chunk->exists = false;
     chunk->generation++;
@@ -189,14 +131,6 @@ void cg_chunk_deleted(struct cg_chunk *chunk) {
     cg_chunk_close(chunk);
     cg_chunk_mark_clean(chunk);
     cg_local_slot_end(chunk->slot, &chunk->slot_pending);
-}
-
-void cg_chunk_replaced(struct cg_chunk *chunk) {
-    struct cg_copyset_log_status status;
-    cg_copyset_log_status(chunk->copyset->log, &status);
-    chunk->copyset->homeless_end = status.last_index;
-    atomic_fetch_add(&chunk->slot->file_stamp, 1);
-    chunk->named = false;
 }
 
 static bool may_leave(const struct cg_chunk *chunk) {
@@ -218,45 +152,12 @@ void cg_chunk_mark_clean(struct cg_chunk *chunk) {
     }
 }
 
-void cg_chunk_mark_dirty(struct cg_chunk *chunk) {
-    cg_chunk_mark_changed(chunk, 0, CG_BLOCKMAP_BLOCKS);
-}
-
-void cg_chunk_mark_changed(struct cg_chunk *chunk, uint32_t first, uint32_t count) {
-    cg_blockmap_set(chunk->changed_blocks, first, count);
-    chunk->packed = false;
-    if (!cg_list_linked(&chunk->dirty)) {
-        cg_list_push_back(&chunk->copyset->store->cache->dirty, &chunk->dirty);
-        chunk->copyset->store->cache->dirty_count++;
-    }
-}
-
-void cg_chunks_note_snapshots(struct cg_store *store) {
-    atomic_store(&store->cache->had_snapshots, true);
-}
-
-bool cg_chunks_had_snapshots(const struct cg_store *store) {
-    return atomic_load(&store->cache->had_snapshots);
-}
-
-uint32_t cg_chunks_dirty(const struct cg_store *store) {
-    return store->cache->dirty_count;
-}
-
-void cg_chunks_take_dirty(struct cg_store *store, struct cg_list *out) {
-    cg_list_splice_back(out, &store->cache->dirty);
-}
-
-void cg_chunks_return_dirty(struct cg_store *store, struct cg_list *chunks) {
-    cg_list_splice_back(&store->cache->dirty, chunks);
-}
-
 // ---- Coming and going
 
 static void forget(struct cg_chunk *chunk) {
     struct cg_store *store = chunk->copyset->store;
     if (chunk->exists) {
-        slot_assign(chunk, 0);
+        cg_chunk_assign_slot(chunk, 0);
         cg_local_slot_end(chunk->slot, &chunk->slot_pending);
     }
     cg_chunk_close(chunk);
@@ -348,56 +249,6 @@ uint64_t cg_chunks_evicted(const struct cg_store *store) {
     return store->cache->evicted;
 }
 
-void cg_chunk_adopt(struct cg_chunk *chunk, const struct cg_chunk_header *header,
-                    const uint8_t *slot) {
-    chunk->exists = true;
-    chunk->packed = false;
-    slot_assign(chunk, chunk->id);
-    if (slot != NULL) {
-        cg_chunk_slot_blocks(slot, chunk->slot->allocated, chunk->slot->crc);
-    } else {
-        memset(chunk->slot->allocated, 0, sizeof(chunk->slot->allocated));
-    }
-    memset(chunk->slot->region, 0, sizeof(chunk->slot->region));
-    for (uint32_t block = 0; chunk->versions.used > 0 && block < CG_BLOCKMAP_BLOCKS; block++) {
-        cg_local_set_region(chunk->slot, block, cg_versions_region(&chunk->versions, block));
-    }
-    chunk->sequence = header->sequence;
-    chunk->sn = header->sn;
-    chunk->file_id = header->file_id;
-    chunk->place = header->place;
-    chunk->applied_index = header->applied_index;
-    chunk->complete = header->complete;
-    chunk->table_length = header->table_length;
-    chunk->table_crc = header->table_crc;
-    chunk->table_place = header->table_place;
-    chunk->table_change = chunk->versions.change;
-    atomic_store_explicit(&chunk->slot->file_id, chunk->file_id, memory_order_relaxed);
-    cg_local_slot_end(chunk->slot, &chunk->slot_pending);
-}
-
-struct cg_chunk_header cg_chunk_next_header(const struct cg_chunk *chunk) {
-    return (struct cg_chunk_header){
-        .sequence = chunk->sequence + 1,
-        .group = chunk->copyset->group,
-        .chunk_id = chunk->id,
-        .file_id = chunk->file_id,
-        .place = chunk->place,
-        .sn = chunk->sn,
-        .applied_index = chunk->applied_index,
-        .complete = chunk->complete,
-        .chunk_size = chunk->copyset->store->format.chunk_size,
-    };
-}
-
-struct cg_chunk_complete cg_chunk_complete_at(const struct cg_chunk *chunk, uint64_t index) {
-    const struct cg_chunk_entry *swap = cg_chunk_table_find(&chunk->copyset->swaps, chunk->id);
-    struct cg_copyset_log_status log;
-    cg_copyset_log_status(chunk->copyset->log, &log);
-    index = swap != NULL && swap->sequence > index ? swap->sequence : index;
-    return (struct cg_chunk_complete){index < log.last_index ? index : log.last_index, log.term};
-}
-
 static void reset(struct cg_chunk *chunk, struct cg_copyset *copyset, uint64_t id,
                   bool recovering) {
     chunk->copyset = copyset;
@@ -444,9 +295,10 @@ static void use(struct cg_chunk *chunk) {
     chunk->refs++;
 }
 
-struct cg_chunk *cg_chunk_get(struct cg_copyset *copyset, uint64_t id, bool recovering) {
+struct cg_chunk *cg_chunk_acquire(struct cg_copyset *copyset, uint64_t id, bool recovering, bool *added) {
     struct cg_store *store = copyset->store;
     struct cg_chunk *chunk = cg_chunk_find(copyset, id);
+    *added = chunk == NULL;
     if (chunk == NULL) {
         chunk = take_chunk(store);
         if (chunk == NULL) {
@@ -454,9 +306,8 @@ struct cg_chunk *cg_chunk_get(struct cg_copyset *copyset, uint64_t id, bool reco
             return NULL;
         }
         reset(chunk, copyset, id, recovering);
-        cg_list_push_front(bucket_of(store, copyset->group, id), &chunk->bucket);
+        cg_list_push_front(cg_chunk_bucket(store, copyset->group, id), &chunk->bucket);
         use(chunk);
-        cg_chunk_load(chunk);
         return chunk;
     }
     if (chunk->file != NULL && store->cache->opened.next != &chunk->opened) {

@@ -140,23 +140,25 @@ void cg_chunk_cache_destroy(struct cg_store *store);
 // How many the cache has grown to, and how many had to leave it though they were in use.
 uint32_t cg_chunks_cached(const struct cg_store *store);
 uint64_t cg_chunks_evicted(const struct cg_store *store);
-// The chunk, with a reference; NULL if there is no room. It may be LOADING. `recovering`: for an
-// entry that may have been applied before the start, in part. So it may be in the file already, and
-// a metadata slot may have been torn.
-struct cg_chunk *cg_chunk_get(struct cg_copyset *copyset, uint64_t id, bool recovering);
 void cg_chunk_put(struct cg_chunk *chunk);
+// Drops all chunks of a copyset from memory, as they are. False if some are in use.
+bool cg_chunks_forget(struct cg_copyset *copyset);
+// Nobody is expected to need the chunk soon: it leaves before all others, its descriptor now.
+void cg_chunk_cool(struct cg_chunk *chunk);
+// The file is gone.
+void cg_chunk_deleted(struct cg_chunk *chunk);
+// It is no longer dirty, and may leave.
+void cg_chunk_mark_clean(struct cg_chunk *chunk);
+
+// ---- chunk.c
 // The chunk if it is in memory, without a reference.
 struct cg_chunk *cg_chunk_find(const struct cg_copyset *copyset, uint64_t id);
 // All of a copyset that are in memory, one after the other: the one behind `chunk`, NULL: the
 // first. NULL at the end. Chunks may come and go between the calls.
 struct cg_chunk *cg_chunk_next(const struct cg_copyset *copyset, struct cg_chunk *chunk);
-// Drops all chunks of a copyset from memory, as they are. False if some are in use.
-bool cg_chunks_forget(struct cg_copyset *copyset);
 // Whether a chunk here has had versions, ever: programs that know none must not open the folder.
 void cg_chunks_note_snapshots(struct cg_store *store);
 bool cg_chunks_had_snapshots(const struct cg_store *store); // any thread
-// Nobody is expected to need the chunk soon: it leaves before all others, its descriptor now.
-void cg_chunk_cool(struct cg_chunk *chunk);
 // Above that an id says how its segment is spread (gateway/mds/volumes/layout.py).
 #define CG_CHUNK_NUMBER_MASK ((UINT64_C(1) << 40) - 1)
 // The highest number of a chunk that is here, or was since the start: the part of its id that the
@@ -172,14 +174,12 @@ void cg_chunk_adopt(struct cg_chunk *chunk, const struct cg_chunk_header *header
 struct cg_chunk_header cg_chunk_next_header(const struct cg_chunk *chunk);
 // For a file that has the chunk's entries up to `index`, and those of its last swap.
 struct cg_chunk_complete cg_chunk_complete_at(const struct cg_chunk *chunk, uint64_t index);
-// The file is new: empty metadata. The file is gone.
+// The file is new: empty metadata.
 void cg_chunk_created(struct cg_chunk *chunk);
-void cg_chunk_deleted(struct cg_chunk *chunk);
 // Another file may have been put in its place, without the payloads that bypassed the log.
 void cg_chunk_replaced(struct cg_chunk *chunk);
 
 // A dirty chunk has metadata that a checkpoint has to save.
-void cg_chunk_mark_clean(struct cg_chunk *chunk);
 void cg_chunk_mark_dirty(struct cg_chunk *chunk);
 // The same if only these blocks and the applied index have changed, for which a patch may suffice.
 void cg_chunk_mark_changed(struct cg_chunk *chunk, uint32_t first, uint32_t count);
@@ -192,6 +192,13 @@ uint32_t cg_chunks_dirty(const struct cg_store *store);
 // until cg_chunk_mark_clean.
 void cg_chunks_take_dirty(struct cg_store *store, struct cg_list *out);
 void cg_chunks_return_dirty(struct cg_store *store, struct cg_list *chunks);
+
+// A chunk that was LOADING is READY, or BROKEN with this status: who waited for that goes on,
+// later.
+void cg_chunk_loaded(struct cg_chunk *chunk, cg_status status);
+// Something changed for which operations or reads of the chunk may wait: ops/ looks at the end of
+// this turn of the loop.
+void cg_chunk_wake(struct cg_chunk *chunk);
 
 // ---- descriptors.c
 void cg_chunk_path(const struct cg_copyset *copyset, uint64_t id, char out[CG_CHUNK_PATH_MAX]);
@@ -241,14 +248,10 @@ void cg_direct_write_end(struct cg_chunk *chunk, uint32_t length);
 int cg_direct_read_handle(struct cg_chunk *chunk, struct cg_chunk_file *file);
 
 // ---- load.c
-// Reads the metadata of a chunk that is LOADING: it may be READY or BROKEN then.
-void cg_chunk_load(struct cg_chunk *chunk);
-// A chunk that was LOADING is READY, or BROKEN with this status: who waited for that goes on,
-// later.
-void cg_chunk_loaded(struct cg_chunk *chunk, cg_status status);
-// Something changed for which operations or reads of the chunk may wait: ops/ looks at the end of
-// this turn of the loop.
-void cg_chunk_wake(struct cg_chunk *chunk);
+// The chunk, with a reference; NULL if there is no room. It may be LOADING. `recovering`: for an
+// entry that may have been applied before the start, in part. So it may be in the file already, and
+// a metadata slot may have been torn.
+struct cg_chunk *cg_chunk_get(struct cg_copyset *copyset, uint64_t id, bool recovering);
 // Reads the metadata of a BROKEN chunk that is in use once more.
 void cg_chunk_reload(struct cg_chunk *chunk);
 // A BROKEN chunk, of which the caller has a reference, so that its file is to be replaced:

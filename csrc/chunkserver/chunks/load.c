@@ -15,26 +15,6 @@
 #include "chunkserver/chunks/state.h"
 #include "chunkserver/log/defect.h"
 
-void cg_chunk_wake(struct cg_chunk *chunk) {
-    struct cg_store *store = chunk->copyset->store;
-    bool waited_for = !cg_list_empty(&chunk->waiting) || !cg_list_empty(&chunk->waiting_reads) ||
-                      !cg_list_empty(&chunk->waiting_home) ||
-                      !cg_list_empty(&chunk->waiting_payloads);
-    if (waited_for && !cg_list_linked(&chunk->woken)) {
-        chunk->refs++;
-        cg_list_push_back(&store->woken, &chunk->woken);
-        cg_reactor_defer(store->reactor, &store->woken_work);
-    }
-}
-
-void cg_chunk_loaded(struct cg_chunk *chunk, cg_status status) {
-    assert(chunk->state != CG_CHUNK_FREE && chunk->refs > 0);
-    chunk->state = status == CG_STATUS(SUCCESS) ? CG_CHUNK_READY : CG_CHUNK_BROKEN;
-    chunk->load_status = status;
-    chunk->doubtful = chunk->doubtful && status != CG_STATUS(SUCCESS);
-    cg_chunk_wake(chunk);
-}
-
 static int handle_of(const struct cg_chunk *chunk) {
     return chunk->load_file != NULL ? chunk->load_file->handle : chunk->file->handle;
 }
@@ -361,7 +341,8 @@ static bool file_is_missed(const struct cg_chunk *chunk) {
     return true;
 }
 
-void cg_chunk_load(struct cg_chunk *chunk) {
+// The chunk may be READY or BROKEN afterwards.
+static void begin_load(struct cg_chunk *chunk) {
     assert(chunk->state == CG_CHUNK_LOADING && chunk->refs > 0);
     chunk->doubtful = false;
     if (chunk->copyset->store->disk_error != 0) {
@@ -391,10 +372,19 @@ void cg_chunk_load(struct cg_chunk *chunk) {
     }
 }
 
+struct cg_chunk *cg_chunk_get(struct cg_copyset *copyset, uint64_t id, bool recovering) {
+    bool added;
+    struct cg_chunk *chunk = cg_chunk_acquire(copyset, id, recovering, &added);
+    if (chunk != NULL && added) {
+        begin_load(chunk);
+    }
+    return chunk;
+}
+
 void cg_chunk_reload(struct cg_chunk *chunk) {
     chunk->refs++;
     chunk->state = CG_CHUNK_LOADING;
-    cg_chunk_load(chunk);
+    begin_load(chunk);
     if (chunk->state != CG_CHUNK_LOADING) {
         cg_chunk_loaded(chunk,
                         chunk->state == CG_CHUNK_READY ? CG_STATUS(SUCCESS) : chunk->load_status);

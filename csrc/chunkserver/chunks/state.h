@@ -64,6 +64,15 @@ static inline struct cg_backlog *cg_backlog_of(const struct cg_chunk *chunk) {
     return &chunk->copyset->store->cache->backlog;
 }
 
+// The hash bucket of a chunk.
+struct cg_list *cg_chunk_bucket(struct cg_store *store, uint64_t group, uint64_t id);
+// Gives the chunk's shared slot to `id`, or frees it with 0. The caller ends the change with
+// cg_local_slot_end.
+void cg_chunk_assign_slot(struct cg_chunk *chunk, uint64_t id);
+// As cg_chunk_get, but if the chunk is `*added` to the cache, the caller has to load it.
+struct cg_chunk *cg_chunk_acquire(struct cg_copyset *copyset, uint64_t id, bool recovering,
+                                  bool *added);
+
 // Writes through the page cache that waited go on.
 void cg_cached_writes_admit(struct cg_deferred *deferred);
 
