@@ -3,6 +3,7 @@
 
 #include <assert.h>
 #include <errno.h>
+#include <stdbool.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <sys/mman.h>
@@ -12,14 +13,14 @@
 #define CLASS_MAX   ((size_t)CG_BUFFER_ALIGNMENT << (CLASS_COUNT - 1))
 
 #define HUGE_PAGE ((size_t)2 << 20)
-// Smaller ones would keep a whole huge page for little.
+// Smaller ones would keep a whole huge page for little, so all their classes share one.
 #define HUGE_FROM ((size_t)256 << 10)
 
-// Memory in huge pages that several buffers of a class share, or a large one has for itself.
+// Memory in huge pages that several buffers share, or a large one has for itself.
 struct cg_buffer_piece {
     uint8_t *data;
     size_t length;
-    unsigned buffers;
+    unsigned refs; // its buffers, and the pool while this is its `shared` piece
 };
 
 struct cg_buffer_pool {
@@ -27,6 +28,9 @@ struct cg_buffer_pool {
     size_t in_use_bytes;
     size_t cached_bytes; // of free buffers; with in_use_bytes never more than limit_bytes
     struct cg_buffer *free[CLASS_COUNT];
+    bool all_huge;
+    struct cg_buffer_piece *shared; // the next small buffer is cut from it; may be NULL
+    size_t shared_used;             // bytes
 };
 
 static unsigned class_of(size_t length) {
@@ -53,18 +57,29 @@ int cg_buffer_pool_create(size_t limit_bytes, struct cg_buffer_pool **out) {
     return 0;
 }
 
+void cg_buffer_pool_use_huge_pages(struct cg_buffer_pool *pool) {
+    pool->all_huge = true;
+}
+
 // ---- Memory
+
+static void unref_piece(struct cg_buffer_piece *piece) {
+    if (piece != NULL && --piece->refs == 0) {
+        munmap(piece->data, piece->length);
+        free(piece);
+    }
+}
 
 static void free_buffer(struct cg_buffer *buffer) {
     struct cg_buffer_piece *piece = buffer->piece;
     if (piece == NULL) {
         free(buffer->data);
-    } else if (--piece->buffers == 0) {
-        munmap(piece->data, piece->length);
-        free(piece);
-    } else {
+    } else if (piece->refs > 1) {
+        // Otherwise the kernel would later make a whole huge page of what remains.
+        (void)madvise(piece->data, piece->length, MADV_NOHUGEPAGE);
         (void)madvise(buffer->data, buffer->capacity, MADV_DONTNEED);
     }
+    unref_piece(piece);
     free(buffer);
 }
 
@@ -85,6 +100,7 @@ void cg_buffer_pool_destroy(struct cg_buffer_pool *pool) {
             free_cached(pool, class);
         }
     }
+    unref_piece(pool->shared);
     free(pool);
 }
 
@@ -162,7 +178,7 @@ static struct cg_buffer *create_huge(struct cg_buffer_pool *pool, size_t size) {
             break;
         }
         buffer->piece = piece;
-        piece->buffers++;
+        piece->refs++;
         if (first == NULL) {
             first = buffer;
         } else {
@@ -176,12 +192,38 @@ static struct cg_buffer *create_huge(struct cg_buffer_pool *pool, size_t size) {
     return first;
 }
 
+// Cuts a small buffer from the shared piece, which is replaced when it has too little left.
+static struct cg_buffer *create_shared(struct cg_buffer_pool *pool, size_t size) {
+    assert(size < HUGE_FROM);
+    if (pool->shared == NULL || pool->shared_used + size > pool->shared->length) {
+        struct cg_buffer_piece *piece = create_piece(HUGE_PAGE);
+        if (piece == NULL) {
+            return NULL;
+        }
+        unref_piece(pool->shared);
+        piece->refs = 1;
+        pool->shared = piece;
+        pool->shared_used = 0;
+    }
+    struct cg_buffer *buffer = make_buffer(pool, pool->shared->data + pool->shared_used, size);
+    if (buffer != NULL) {
+        buffer->piece = pool->shared;
+        pool->shared->refs++;
+        pool->shared_used += size;
+    }
+    return buffer;
+}
+
 static struct cg_buffer *create_buffer(struct cg_buffer_pool *pool, size_t size) {
     struct cg_buffer *buffer = size >= HUGE_FROM ? create_huge(pool, size) : NULL;
     if (buffer != NULL) {
         return buffer;
     }
     make_room(pool, size);
+    buffer = pool->all_huge && size < HUGE_FROM ? create_shared(pool, size) : NULL;
+    if (buffer != NULL) {
+        return buffer;
+    }
     uint8_t *data = aligned_alloc(CG_BUFFER_ALIGNMENT, size);
     buffer = data != NULL ? make_buffer(pool, data, size) : NULL;
     if (buffer == NULL) {

@@ -31,6 +31,10 @@ struct cg_buffer {
 // Returns 0, -EINVAL or -ENOMEM.
 int cg_buffer_pool_create(size_t limit_bytes, struct cg_buffer_pool **out);
 
+// Puts the small buffers that are made from now on into huge pages too, where the system has them.
+// That is for a pool whose buffers are written to a disk. It takes up to 2 MiB beyond the limit.
+void cg_buffer_pool_use_huge_pages(struct cg_buffer_pool *pool);
+
 // All buffers must have been released.
 void cg_buffer_pool_destroy(struct cg_buffer_pool *pool);
 

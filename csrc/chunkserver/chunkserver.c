@@ -120,8 +120,11 @@ static int open_pools(struct cg_chunkserver *server) {
     if (result != 0) {
         snprintf(server->error, server->error_size, "cannot create the buffer pools: %s",
                  strerror(-result));
+        return result;
     }
-    return result;
+    cg_buffer_pool_use_huge_pages(server->pool);
+    cg_buffer_pool_use_huge_pages(server->peers_pool);
+    return 0;
 }
 
 static int open_store(struct cg_chunkserver *server) {

@@ -8,6 +8,9 @@
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
+#include <sys/prctl.h>
+#include <unistd.h>
 
 #include <cmocka.h>
 
@@ -190,6 +193,61 @@ static void a_freed_buffer_is_used_again(void **state) {
     cg_buffer_pool_destroy(pool);
 }
 
+static size_t resident_bytes(uint8_t *data, size_t length) {
+    unsigned char pages[512];
+    size_t page = (size_t)getpagesize(), resident = 0;
+    assert_int_equal(mincore(data, length, pages), 0);
+    for (size_t i = 0; i < length / page; i++) {
+        resident += (pages[i] & 1U) * page;
+    }
+    return resident;
+}
+
+static void check_small_buffers_share_a_huge_page(void) {
+    enum { COUNT = 48, HUGE_PAGE = 2 << 20, LIMIT = 2 * HUGE_PAGE };
+    struct cg_buffer_pool *pool;
+    assert_int_equal(cg_buffer_pool_create(LIMIT, &pool), 0);
+    cg_buffer_pool_use_huge_pages(pool);
+    struct cg_buffer *small[COUNT];
+    for (int i = 0; i < COUNT; i++) { // of all classes below 256 KiB; they fill 2016 KiB
+        small[i] = cg_buffer_alloc(pool, (size_t)4096 << i % 6);
+        assert_non_null(small[i]);
+        memset(small[i]->data, i + 1, small[i]->capacity);
+        assert_true(i == 0 || small[i]->data == small[i - 1]->data + small[i - 1]->capacity);
+    }
+    uint8_t *page = small[0]->data;
+    assert_int_equal((uintptr_t)page % HUGE_PAGE, 0);
+    struct cg_buffer *next = cg_buffer_alloc(pool, 65536);
+    assert_int_equal((uintptr_t)next->data % HUGE_PAGE, 0);
+    cg_buffer_unref(next);
+    for (int i = 0; i < COUNT; i++) {
+        assert_int_equal(small[i]->data[0], i + 1);
+        assert_int_equal(small[i]->data[small[i]->capacity - 1], i + 1);
+        cg_buffer_unref(i == 7 ? NULL : small[i]);
+    }
+    // Large ones need the memory, of which the remaining buffer keeps little.
+    struct cg_buffer *large[15];
+    for (int i = 0; i < 15; i++) {
+        assert_non_null(large[i] = cg_buffer_alloc(pool, LIMIT / 16));
+    }
+    assert_true(getpagesize() > 4096 || resident_bytes(page, HUGE_PAGE) <= HUGE_PAGE / 4);
+    assert_int_equal(small[7]->data[0], 8);
+    assert_memory_equal(small[7]->data, small[7]->data + 1, small[7]->capacity - 1);
+    cg_buffer_unref(small[7]);
+    for (int i = 0; i < 15; i++) {
+        cg_buffer_unref(large[i]);
+    }
+    cg_buffer_pool_destroy(pool);
+}
+
+static void small_buffers_share_memory_with_and_without_huge_pages(void **state) {
+    (void)state;
+    check_small_buffers_share_a_huge_page();
+    assert_int_equal(prctl(PR_SET_THP_DISABLE, 1, 0, 0, 0), 0);
+    check_small_buffers_share_a_huge_page();
+    assert_int_equal(prctl(PR_SET_THP_DISABLE, 0, 0, 0, 0), 0);
+}
+
 // Large ones share memory: each has its own part of it, also when others are given back.
 static void large_buffers_keep_what_is_theirs(void **state) {
     (void)state;
@@ -311,6 +369,7 @@ int main(void) {
         cmocka_unit_test(large_buffers_keep_what_is_theirs),
         cmocka_unit_test(a_pool_keeps_its_limit_whatever_was_cached),
         cmocka_unit_test(a_freed_buffer_is_used_again),
+        cmocka_unit_test(small_buffers_share_memory_with_and_without_huge_pages),
         cmocka_unit_test(percentiles_are_within_the_stated_error),
         cmocka_unit_test(extreme_values_have_a_place),
         cmocka_unit_test(a_line_is_one_line_of_bounded_length),
