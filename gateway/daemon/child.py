@@ -64,7 +64,9 @@ def end_orphan(pidfile: Path, name: str) -> None:
         if os.fsencode(pidfile) in words:
             log.warning("killing %s (pid %d), left over from a previous run", name, pid)
             signal.pidfd_send_signal(descriptor, signal.SIGKILL)
-            select.select([descriptor], [], [], ORPHAN_TIMEOUT_S)
+            ended = select.poll()  # select() takes no descriptor above 1023
+            ended.register(descriptor, select.POLLIN)
+            ended.poll(ORPHAN_TIMEOUT_S * 1000)
     except OSError as error:
         log.warning("cannot kill %s (pid %d): %s", name, pid, reason_of(error))
     finally:
