@@ -26,6 +26,7 @@
 #include "base/crc32c.h"
 #include "base/reactor.h"
 #include "chunkserver/chunkserver.h"
+#include "chunkserver/limits.h"
 #include "gateway/proto/cli2.pb.h"
 #include "wireclient.h"
 
@@ -966,6 +967,21 @@ static void the_disk_works_when_the_process_has_no_descriptor_left(void **state)
     start(f);
 }
 
+static void chunk_files_get_more_descriptors_only_from_a_generous_limit(void **state) {
+    (void)state;
+    static const struct {
+        uint64_t files;
+        uint32_t chunk_files, connections;
+    } cases[] = {{182, 16, 17},      {1024, 332, 332},    {4096, 512, 2456},
+                 {8192, 1024, 4096}, {65536, 4096, 4096}, {RLIM_INFINITY, 4096, 4096}};
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        struct cg_limits limits;
+        assert_int_equal(0, cg_limits_share(cases[i].files, 1U << 30, &limits));
+        assert_int_equal(cases[i].chunk_files, limits.chunk_files);
+        assert_int_equal(cases[i].connections, limits.connections);
+    }
+}
+
 static void too_few_descriptors_are_refused_with_the_number_needed(void **state) {
     struct fixture *f = *state;
     struct rlimit before;
@@ -1082,6 +1098,7 @@ int main(int argc, char **argv) {
         CASE(a_second_server_on_the_folder_and_foreign_folders_are_refused),
         CASE(the_host_reclaims_chunks_and_reads_counters),
         CASE(the_disk_works_when_the_process_has_no_descriptor_left),
+        cmocka_unit_test(chunk_files_get_more_descriptors_only_from_a_generous_limit),
         CASE(too_few_descriptors_are_refused_with_the_number_needed),
         CASE(a_copyset_tells_its_chunks_in_pages_and_its_epochs),
         CASE(many_epochs_are_raised_in_one_call),
