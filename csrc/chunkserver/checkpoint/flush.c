@@ -250,7 +250,7 @@ static uint32_t slice_of(uint32_t blocks) {
     return blocks / SLICES_MIN < SLICE_MAX ? blocks / SLICES_MIN : SLICE_MAX;
 }
 
-// The next slice with data that may not be on the disk, as soon as it is due. False: there is none.
+// The next slice with data in the page cache, as soon as it is due. False: there is none.
 static bool write_back(struct cg_flush *flush) {
     uint32_t count = flush->header.chunk_size / CG_BLOCK_SIZE;
     uint32_t slice = slice_of(count);
@@ -266,7 +266,7 @@ static bool write_back(struct cg_flush *flush) {
         if (write_home(flush, first + slice)) {
             return true;
         }
-        bool dirty = cg_blockmap_any(flush->chunk->unsynced_blocks, first, slice);
+        bool dirty = cg_blockmap_any(flush->chunk->cached_blocks, first, slice);
         if (dirty && waits(flush, look_at_lag(flush))) {
             return true;
         }
@@ -327,6 +327,7 @@ static void begin_sync(struct cg_chunk *chunk) {
         chunk->syncing_blocks[i] |= chunk->unsynced_blocks[i];
     }
     memset(chunk->unsynced_blocks, 0, sizeof(chunk->unsynced_blocks));
+    memset(chunk->cached_blocks, 0, sizeof(chunk->cached_blocks));
 }
 
 static void flush_admitted(struct cg_cached_write *write) {
@@ -415,9 +416,10 @@ static void take_metadata(struct cg_flush *flush, struct cg_chunk *chunk) {
     cg_chunk_slot_finish(flush->data, &chunk->versions);
 }
 
+// Direct writes are with the disk already, and need only the sync.
 static void weigh(struct cg_flush *flush, const struct cg_chunk *chunk) {
     uint32_t count = flush->header.chunk_size / CG_BLOCK_SIZE;
-    uint32_t blocks = chunk->backlog.count + cg_blockmap_count(chunk->unsynced_blocks, 0, count);
+    uint32_t blocks = chunk->backlog.count + cg_blockmap_count(chunk->cached_blocks, 0, count);
     flush->sparse = blocks <= slice_of(count);
     blocks += flush->patch == NULL ? CG_CHUNK_SLOT_STORED / CG_BLOCK_SIZE : 0;
     flush->weight = flush->sparse ? blocks : SLICE_MAX;

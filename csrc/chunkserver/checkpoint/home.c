@@ -23,8 +23,11 @@ static void arrived(const struct cg_home_step *step, uint32_t at) {
     struct cg_chunk *chunk = step->chunk;
     uint32_t cell = step->cell[at];
     cg_backlog_arrived(chunk, cell);
-    cg_blockmap_set(step->direct ? chunk->syncing_blocks : chunk->unsynced_blocks,
-                    cg_cell_block(cell), 1);
+    if (step->direct) {
+        cg_blockmap_set(chunk->syncing_blocks, cg_cell_block(cell), 1);
+    } else {
+        cg_chunk_mark_unsynced(chunk, cg_cell_block(cell), 1, true);
+    }
     if ((step->lost >> at & 1U) == 0) {
         return;
     }

@@ -124,6 +124,7 @@ void cg_chunk_deleted(struct cg_chunk *chunk) {
     chunk->unsynced = 0;
     memset(chunk->unsynced_blocks, 0, sizeof(chunk->unsynced_blocks));
     memset(chunk->syncing_blocks, 0, sizeof(chunk->syncing_blocks));
+    memset(chunk->cached_blocks, 0, sizeof(chunk->cached_blocks));
     cg_damage_chunk_gone(chunk->copyset, chunk->id);
     cg_chunk_table_remove(&chunk->copyset->table, chunk->id);
     cg_chunk_table_remove(&chunk->copyset->deletions, chunk->id);
@@ -283,6 +284,7 @@ static void reset(struct cg_chunk *chunk, struct cg_copyset *copyset, uint64_t i
     memset(chunk->applying, 0, sizeof(chunk->applying));
     memset(chunk->unsynced_blocks, 0, sizeof(chunk->unsynced_blocks));
     memset(chunk->syncing_blocks, 0, sizeof(chunk->syncing_blocks));
+    memset(chunk->cached_blocks, 0, sizeof(chunk->cached_blocks));
 }
 
 static void use(struct cg_chunk *chunk) {

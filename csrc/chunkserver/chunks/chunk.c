@@ -140,6 +140,13 @@ void cg_chunk_mark_changed(struct cg_chunk *chunk, uint32_t first, uint32_t coun
     }
 }
 
+void cg_chunk_mark_unsynced(struct cg_chunk *chunk, uint32_t first, uint32_t count, bool cached) {
+    cg_blockmap_set(chunk->unsynced_blocks, first, count);
+    if (cached) {
+        cg_blockmap_set(chunk->cached_blocks, first, count);
+    }
+}
+
 void cg_chunks_note_snapshots(struct cg_store *store) {
     atomic_store(&store->cache->had_snapshots, true);
 }

@@ -88,6 +88,7 @@ struct cg_chunk {
     // runs.
     uint8_t unsynced_blocks[CG_BLOCKMAP_BYTES];
     uint8_t syncing_blocks[CG_BLOCKMAP_BYTES];
+    uint8_t cached_blocks[CG_BLOCKMAP_BYTES]; // the unsynced ones that went through the page cache
     // Their metadata may differ from the newest slot. All of them, if anything else does.
     uint8_t changed_blocks[CG_BLOCKMAP_BYTES];
 
@@ -183,6 +184,8 @@ void cg_chunk_replaced(struct cg_chunk *chunk);
 void cg_chunk_mark_dirty(struct cg_chunk *chunk);
 // The same if only these blocks and the applied index have changed, for which a patch may suffice.
 void cg_chunk_mark_changed(struct cg_chunk *chunk, uint32_t first, uint32_t count);
+// The file has new data in these blocks, which its next sync makes durable.
+void cg_chunk_mark_unsynced(struct cg_chunk *chunk, uint32_t first, uint32_t count, bool cached);
 // The chunk is a sole replica, and `slot`, its newest, needs new parity or a new region map.
 bool cg_chunk_needs_protection(const struct cg_chunk *chunk, const uint8_t *slot);
 // The part of the cache, as a divisor, that may be dirty for that reason.

@@ -386,6 +386,7 @@ static bool write_run(struct cg_op *op, const struct piece *piece, const struct 
         return true;
     }
     op->direct = false;
+    op->cached = true;
     if (!cg_cached_write_begin(op->chunk, &op->write)) {
         return true;
     }
@@ -421,8 +422,8 @@ static void write_pieces(struct cg_op *op) {
         }
     }
     note_piece(op, &piece);
-    cg_blockmap_set(op->chunk->unsynced_blocks, piece.offset / CG_BLOCK_SIZE,
-                    piece.length / CG_BLOCK_SIZE);
+    cg_chunk_mark_unsynced(op->chunk, piece.offset / CG_BLOCK_SIZE, piece.length / CG_BLOCK_SIZE,
+                           op->cached);
     if (written && !op->direct) {
         start_writeback(op, piece.length);
     }

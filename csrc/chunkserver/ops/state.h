@@ -122,6 +122,7 @@ struct cg_op {
     struct iovec file_iov;
     struct cg_cached_write write;
     bool direct; // the last run went past the page cache
+    bool cached; // some run went through it
 };
 
 struct cg_read {

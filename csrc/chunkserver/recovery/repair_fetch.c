@@ -34,7 +34,7 @@ static void write_done(struct cg_file_op *op) {
     bool whole = op->result == (int64_t)CG_BLOCK_SIZE;
     if (whole) {
         // A checkpoint syncs it. Until then the medium may have the bad one.
-        cg_blockmap_set(chunk->unsynced_blocks, block, 1);
+        cg_chunk_mark_unsynced(chunk, block, 1, true);
         cg_chunk_mark_dirty(chunk);
         cg_backlog_drop(chunk, repair->cell, 1);
         cg_damage_cells_repaired(chunk, repair->cell, 1);
