@@ -29,9 +29,6 @@
 // rest waits for the next iteration, which then does not sleep.
 #define DEFERRED_ROUNDS 6
 
-// How long idle work waits for an event that comes before it.
-#define IDLE_WAIT_NS (200 * UINT64_C(1000))
-
 #define FILE_DEPTH_DEFAULT   256U
 #define FILE_DEPTH_MAX       4096U
 #define POOL_THREADS_DEFAULT 2U
@@ -130,7 +127,6 @@ int cg_reactor_create(const struct cg_reactor_options *options, struct cg_reacto
     reactor->file_depth = cg_limit(options->file_depth, FILE_DEPTH_DEFAULT, 1);
     cg_list_init(&reactor->deferred);
     cg_list_init(&reactor->deferred_last);
-    cg_list_init(&reactor->deferred_idle);
     cg_list_init(&reactor->files_waiting);
 
     unsigned threads = options->pool_threads != 0 ? options->pool_threads : POOL_THREADS_DEFAULT;
@@ -246,10 +242,6 @@ void cg_reactor_defer_last(struct cg_reactor *reactor, struct cg_deferred *defer
     defer(reactor, &reactor->deferred_last, deferred);
 }
 
-void cg_reactor_defer_idle(struct cg_reactor *reactor, struct cg_deferred *deferred) {
-    defer(reactor, &reactor->deferred_idle, deferred);
-}
-
 void cg_reactor_undefer(struct cg_deferred *deferred) {
     cg_list_remove(&deferred->node);
 }
@@ -287,15 +279,11 @@ static int run_deferred(struct cg_reactor *reactor, unsigned *count) {
     for (int round = 0; round < DEFERRED_ROUNDS && !cg_list_empty(&reactor->deferred); round++) {
         *count += run_list(reactor, &reactor->deferred);
     }
-    bool idle = reactor->idle_due && !cg_list_empty(&reactor->deferred_idle);
-    if (!idle && cg_list_empty(&reactor->deferred_last)) {
+    if (cg_list_empty(&reactor->deferred_last)) {
         return 0;
     }
     int rc = start_files(reactor);
     *count += run_list(reactor, &reactor->deferred_last);
-    if (idle) {
-        *count += run_list(reactor, &reactor->deferred_idle);
-    }
     return rc;
 }
 
@@ -304,9 +292,6 @@ static int run_deferred(struct cg_reactor *reactor, unsigned *count) {
 static uint64_t time_to_sleep(struct cg_reactor *reactor, uint64_t timeout_ns) {
     if (is_work_left(reactor)) {
         return 0;
-    }
-    if (!cg_list_empty(&reactor->deferred_idle) && timeout_ns > IDLE_WAIT_NS) {
-        timeout_ns = IDLE_WAIT_NS;
     }
     if (timeout_ns != 0 && reactor->heap_count > 0) {
         uint64_t now = cg_now_ns();
@@ -328,7 +313,6 @@ static int iterate(struct cg_reactor *reactor, uint64_t timeout_ns) {
     if (rc < 0) {
         return rc;
     }
-    reactor->idle_due = !cg_list_empty(&reactor->deferred_idle);
     timeout_ns = time_to_sleep(reactor, timeout_ns);
     int events = cg_epoll_wait(reactor, timeout_ns);
     // Relaxed is enough: a task that is missed because of it is found before the next sleep.
@@ -379,7 +363,7 @@ static int hand_back(struct cg_reactor *reactor) {
     arm_timer_fd(reactor);
     int rc = start_files(reactor);
     atomic_store(&reactor->sleeping, true);
-    if (tasks_wait(reactor) || is_work_left(reactor) || !cg_list_empty(&reactor->deferred_idle)) {
+    if (tasks_wait(reactor) || is_work_left(reactor)) {
         cg_reactor_wake(reactor);
     }
     return rc;

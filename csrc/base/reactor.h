@@ -104,9 +104,6 @@ void cg_reactor_defer(struct cg_reactor *reactor, struct cg_deferred *deferred);
 // The same when all other deferred work is done and the file operations that it began are on their
 // way to the disk: for what nobody waits for.
 void cg_reactor_defer_last(struct cg_reactor *reactor, struct cg_deferred *deferred);
-// The same in the next iteration, which begins soon if nothing happens: whoever has just been
-// answered gets the processor, and what he wants next comes first.
-void cg_reactor_defer_idle(struct cg_reactor *reactor, struct cg_deferred *deferred);
 void cg_reactor_undefer(struct cg_deferred *deferred);
 
 // ---- Descriptors (sockets, eventfds)

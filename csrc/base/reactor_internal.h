@@ -34,8 +34,6 @@ struct cg_reactor {
 
     struct cg_list deferred;
     struct cg_list deferred_last;
-    struct cg_list deferred_idle;
-    bool idle_due; // there was some when this iteration began
     struct cg_list deferred_marker;
 
     struct cg_watch_slot *slots;

@@ -242,15 +242,6 @@ static void apply_next(struct cg_op *op) {
     cg_op_applied(op);
 }
 
-// Whether nobody here waits for it: neither who wants the same blocks next, nor others to be
-// applied.
-static bool has_time(const struct cg_op *op) {
-    const struct cg_chunk *chunk = op->chunk;
-    return cg_list_empty(&op->store->ops->to_apply) &&
-           (chunk == NULL ||
-            (cg_list_empty(&chunk->waiting) && cg_list_empty(&chunk->waiting_reads)));
-}
-
 // In log order, so that a replay and other replicas get the same result.
 static void set_age(struct cg_chunk *chunk) {
     CG_LIST_FOREACH (node, &chunk->copyset->unapplied) {
@@ -269,13 +260,7 @@ void cg_op_apply(struct cg_op *op) {
     op->stage = CG_OP_APPLYING;
     op->stepped = stepped;
     struct cg_ops *ops = op->store->ops;
-    if (has_time(op)) {
-        // Its client may be the only one, and have the next request for the log in a moment.
-        cg_reactor_defer_idle(op->store->reactor, &ops->apply_work);
-    } else {
-        cg_reactor_undefer(&ops->apply_work);
-        cg_reactor_defer_last(op->store->reactor, &ops->apply_work);
-    }
+    cg_reactor_defer_last(op->store->reactor, &ops->apply_work);
     cg_list_push_back(&ops->to_apply, &op->stalled);
 }
 

@@ -309,49 +309,6 @@ static void what_is_deferred_last_runs_after_what_the_others_defer(void **state)
     assert_int_equal(last.seen, 4);
 }
 
-struct test_idle_task {
-    struct cg_task task;
-    struct cg_reactor *reactor;
-    struct cg_deferred *now;
-    struct cg_deferred *idle;
-};
-
-static void defer_both(struct cg_task *task) {
-    struct test_idle_task *self = CG_CONTAINER_OF(task, struct test_idle_task, task);
-    cg_reactor_defer_idle(self->reactor, self->idle);
-    cg_reactor_defer(self->reactor, self->now);
-}
-
-static void idle_work_waits_for_the_next_event_and_what_follows_from_it(void **state) {
-    struct cg_reactor *reactor = *state;
-    struct test_deferred other = {{.run = note_deferred}, reactor, 0, 3};
-    struct test_last idle = {{.run = note_last}, &other, -1};
-    cg_list_init(&other.deferred.node);
-    cg_list_init(&idle.deferred.node);
-    struct test_idle_task task = {{.run = defer_both}, reactor, &other.deferred, &idle.deferred};
-    cg_reactor_post(reactor, &task.task);
-    assert_true(cg_reactor_progress(reactor) >= 0);
-    assert_int_equal(idle.seen, -1);
-    cg_reactor_defer(reactor, &other.deferred); // the next event's
-    assert_true(cg_reactor_progress(reactor) >= 0);
-    assert_int_equal(idle.seen, other.runs);
-}
-
-static void idle_work_runs_soon_if_nothing_happens(void **state) {
-    struct cg_reactor *reactor = *state;
-    struct test_deferred other = {{.run = note_deferred}, reactor, 0, 0};
-    struct test_last idle = {{.run = note_last}, &other, -1};
-    cg_list_init(&idle.deferred.node);
-    cg_reactor_defer_idle(reactor, &idle.deferred);
-    int order[1], fired = 0;
-    struct test_timer guard = {{.fire = note_timer}, 1, order, &fired};
-    assert_int_equal(cg_timer_arm(reactor, &guard.timer, cg_now_ns() + patience_ns()), 0);
-    assert_true(cg_reactor_wait(reactor, UINT64_MAX) >= 0);
-    cg_timer_disarm(&guard.timer);
-    assert_int_equal(idle.seen, 0);
-    assert_int_equal(fired, 0); // the idle work itself ended the wait
-}
-
 // ---- Descriptors
 
 struct test_watch {
@@ -792,8 +749,6 @@ static int run_suite(enum cg_reactor_backend backend, const char *name) {
         BOTH(stop_ends_run_however_close_to_falling_asleep),
         BOTH(deferred_work_runs_once_per_defer_and_may_defer_itself),
         BOTH(what_is_deferred_last_runs_after_what_the_others_defer),
-        BOTH(idle_work_waits_for_the_next_event_and_what_follows_from_it),
-        BOTH(idle_work_runs_soon_if_nothing_happens),
         BOTH(a_watch_reports_what_holds_already_and_every_change),
         BOTH(rewatch_changes_the_events_and_reports_what_holds),
         BOTH(unwatch_is_final_even_with_events_under_way),

@@ -102,10 +102,6 @@ void cg_reactor_defer_last(struct cg_reactor *reactor, struct cg_deferred *defer
     cg_reactor_defer(reactor, deferred);
 }
 
-void cg_reactor_defer_idle(struct cg_reactor *reactor, struct cg_deferred *deferred) {
-    cg_reactor_defer(reactor, deferred);
-}
-
 void cg_reactor_undefer(struct cg_deferred *deferred) {
     cg_list_remove(&deferred->node);
 }
