@@ -330,6 +330,14 @@ static void begin_sync(struct cg_chunk *chunk) {
     memset(chunk->cached_blocks, 0, sizeof(chunk->cached_blocks));
 }
 
+// The defect takes direct writes for durable, and spares the sync of a file that had no others.
+static bool skips_sync(const struct cg_flush *flush) {
+    const struct cg_chunk *chunk = flush->chunk;
+    return CG_DEFECT(DIRECT_NOT_SYNCED) && chunk->sequence > 0 &&
+           !cg_blockmap_any(chunk->cached_blocks, 0, CG_BLOCKMAP_BLOCKS) &&
+           !cg_blockmap_any(chunk->syncing_blocks, 0, CG_BLOCKMAP_BLOCKS);
+}
+
 static void flush_admitted(struct cg_cached_write *write) {
     flush_write(CG_CONTAINER_OF(write, struct cg_flush, write));
 }
@@ -347,7 +355,7 @@ static void flush_write(struct cg_flush *flush) {
                (flush->table == NULL && flush->written == cg_chunk_slot_length(flush->data))) {
         bool lazy =
             flush->patch != NULL ? CG_DEFECT(PATCHED_BEFORE_SYNC) : CG_DEFECT(RECYCLED_BEFORE_SYNC);
-        flush->op.opcode = lazy ? CG_FILE_SYNC_RANGE : CG_FILE_FDATASYNC;
+        flush->op.opcode = lazy || skips_sync(flush) ? CG_FILE_SYNC_RANGE : CG_FILE_FDATASYNC;
         flush->op.done = flush_synced;
         if (flush->chunk->generation == flush->generation) {
             begin_sync(flush->chunk);
@@ -367,6 +375,7 @@ static void flush_write(struct cg_flush *flush) {
                                   : (uint64_t)flush->slot * CG_CHUNK_SLOT_STRIDE) +
                            flush->written;
         flush->op.done = flush_written;
+        flush->op.rw_flags = CG_DEFECT(DIRECT_NOT_SYNCED) ? RWF_DSYNC : 0;
     }
     store->disk->ops->submit(store->disk, &flush->op);
 }

@@ -45,15 +45,10 @@ struct cg_backlog_stats cg_backlog_stats(const struct cg_store *store) {
 
 // ---- Changing
 
-// A write that finds no space has to hold up its own copyset, not everybody's checkpoint. Zeros may
-// be a hole in the file.
-static bool has_space_at_home(const struct cg_chunk *chunk, uint32_t block) {
-    return cg_blockmap_test(chunk->slot->allocated, block) &&
-           chunk->slot->crc[block] != CG_ZERO_BLOCK_CRC;
-}
-
 bool cg_backlog_takes(struct cg_chunk *chunk, uint32_t first, uint32_t count, uint64_t lsn) {
     assert(chunk->exists && lsn != 0 && lsn % CG_WAL_BLOCK == 0);
+    // A write that finds no space has to hold up its own copyset, not everybody's checkpoint.
+    assert(cg_chunk_has_space(chunk, cg_cell_block(first), count));
     const struct cg_store *store = chunk->copyset->store;
     const struct cg_backlog *backlog = cg_backlog_of(chunk);
     // Some file systems need new space for every write.
@@ -64,7 +59,7 @@ bool cg_backlog_takes(struct cg_chunk *chunk, uint32_t first, uint32_t count, ui
     for (uint32_t cell = first; cell < first + count; cell++) {
         struct cg_backlog_block there = block_at(chunk, cg_cell_block(cell));
         bool for_snapshot = there.lsn != 0 && there.cell != cell && !CG_DEFECT(SNAPSHOT_DISPLACED);
-        if (for_snapshot || !has_space_at_home(chunk, cg_cell_block(cell))) {
+        if (for_snapshot) {
             return false;
         }
     }

@@ -16,6 +16,7 @@
 #define CG_CHUNKSERVER_CHUNKS_BACKLOG_H
 
 #include "chunkserver/chunks/chunk.h"
+#include "chunkserver/chunks/route.h"
 #include "chunkserver/chunks/shadow.h"
 #include "chunkserver/wal/gather.h"
 
@@ -35,7 +36,8 @@ struct cg_backlog_block {
 };
 
 // Whether the payload at `lsn` can be added now as the content of `count` cells from `first` on,
-// which are present versions. False: it has to be written to the file, after cg_backlog_drop.
+// which are present versions with space in the file. False: it has to be written there, after
+// cg_backlog_drop.
 bool cg_backlog_takes(struct cg_chunk *chunk, uint32_t first, uint32_t count, uint64_t lsn);
 // It does, and nothing has changed since.
 void cg_backlog_add(struct cg_chunk *chunk, uint32_t first, uint32_t count, uint64_t lsn);
@@ -81,13 +83,14 @@ static inline bool cg_backlog_moving(const struct cg_chunk *chunk, uint32_t firs
 
 // ---- backlog_use.c: where it pays
 
-// So many blocks of the chunk are written over: whether they had better stay in the log than go to
-// the page cache. `again`: they were logged before the start.
-bool cg_backlog_pays(struct cg_chunk *chunk, uint32_t blocks, bool again);
+// A short write of so many blocks is applied.
+void cg_backlog_note_write(struct cg_chunk *chunk, uint32_t blocks);
+// Fills in the facts about the store, and about the chunk's readers.
+void cg_backlog_describe(const struct cg_chunk *chunk, struct cg_route_facts *facts);
 
 // So many blocks were read from the log, where the page cache would have had them.
 void cg_backlog_note_read(struct cg_chunk *chunk, uint32_t blocks);
-// Whether that was so lately: the chunk is written through the page cache then.
+// Whether that was so lately: the page cache takes the place of its backlog then.
 bool cg_backlog_has_readers(const struct cg_chunk *chunk);
 
 // At a start that has `bytes` of the log to apply: finds out what the disk is like. Runs the

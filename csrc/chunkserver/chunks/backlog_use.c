@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// Where the backlog pays. It saves the processor the page cache, and the disk what is written over
-// in time; it costs a read of the log for each block that goes home, and for each that a client
-// wants before. So it is for many short writes, on a disk that reads scattered blocks quickly, to
-// chunks that are not read.
+// Measures what the routes of short writes depend on (route.h): their rate, how quickly the disk
+// reads scattered blocks, and which chunks are read from the log.
 #include <inttypes.h>
 
 #include "base/clock.h"
@@ -75,18 +73,20 @@ void cg_backlog_begin(struct cg_store *store, uint64_t bytes) {
 
 // ---- The writers
 
-bool cg_backlog_pays(struct cg_chunk *chunk, uint32_t blocks, bool again) {
-    const struct cg_store *store = chunk->copyset->store;
-    struct cg_backlog *backlog = cg_backlog_of(chunk);
-    if (!is_auto(store)) {
-        return store->options.backlog == CG_BACKLOG_ALWAYS;
+void cg_backlog_note_write(struct cg_chunk *chunk, uint32_t blocks) {
+    if (is_auto(chunk->copyset->store)) {
+        cg_backlog_of(chunk)->offered += blocks;
     }
-    if (blocks > store->options.backlog_blocks && !again) {
-        return false; // such writes in a row lose a tenth of their rate by the reads of the log
-    }
-    backlog->offered += blocks;
-    bool pays = again ? backlog->no_seeks : backlog->busy && backlog->quick > 0;
-    return pays && !cg_backlog_has_readers(chunk);
+}
+
+void cg_backlog_describe(const struct cg_chunk *chunk, struct cg_route_facts *facts) {
+    const struct cg_store_options *options = &chunk->copyset->store->options;
+    const struct cg_backlog *backlog = cg_backlog_of(chunk);
+    facts->backlog = options->backlog;
+    facts->busy = backlog->busy || options->busy_on_flash;
+    facts->quick_disk = backlog->quick > 0 || options->busy_on_flash;
+    facts->no_seeks = backlog->no_seeks;
+    facts->has_readers = cg_backlog_has_readers(chunk);
 }
 
 void cg_backlog_tick(struct cg_store *store) {

@@ -297,7 +297,8 @@ static void use(struct cg_chunk *chunk) {
     chunk->refs++;
 }
 
-struct cg_chunk *cg_chunk_acquire(struct cg_copyset *copyset, uint64_t id, bool recovering, bool *added) {
+struct cg_chunk *cg_chunk_acquire(struct cg_copyset *copyset, uint64_t id, bool recovering,
+                                  bool *added) {
     struct cg_store *store = copyset->store;
     struct cg_chunk *chunk = cg_chunk_find(copyset, id);
     *added = chunk == NULL;

@@ -125,6 +125,16 @@ struct cg_chunk_complete cg_chunk_complete_at(const struct cg_chunk *chunk, uint
     return (struct cg_chunk_complete){index < log.last_index ? index : log.last_index, log.term};
 }
 
+bool cg_chunk_has_space(const struct cg_chunk *chunk, uint32_t first, uint32_t count) {
+    for (uint32_t block = first; block < first + count; block++) {
+        if (!cg_blockmap_test(chunk->slot->allocated, block) ||
+            chunk->slot->crc[block] == CG_ZERO_BLOCK_CRC) {
+            return false;
+        }
+    }
+    return true;
+}
+
 // ---- Changes
 
 void cg_chunk_mark_dirty(struct cg_chunk *chunk) {

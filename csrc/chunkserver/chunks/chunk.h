@@ -175,6 +175,8 @@ void cg_chunk_adopt(struct cg_chunk *chunk, const struct cg_chunk_header *header
 struct cg_chunk_header cg_chunk_next_header(const struct cg_chunk *chunk);
 // For a file that has the chunk's entries up to `index`, and those of its last swap.
 struct cg_chunk_complete cg_chunk_complete_at(const struct cg_chunk *chunk, uint64_t index);
+// Whether the file has space for the present versions of these blocks. Zeros may be a hole in it.
+bool cg_chunk_has_space(const struct cg_chunk *chunk, uint32_t first, uint32_t count);
 // The file is new: empty metadata.
 void cg_chunk_created(struct cg_chunk *chunk);
 // Another file may have been put in its place, without the payloads that bypassed the log.
@@ -216,6 +218,8 @@ int cg_chunk_file_extend(struct cg_store *store, int handle);
 // not come after ours. Blocking.
 void cg_chunk_await_predecessor(struct cg_chunk *chunk);
 void cg_chunk_close(struct cg_chunk *chunk);
+// Whether the file is closed, and opening it for direct writes would close another.
+bool cg_chunk_open_evicts(const struct cg_chunk *chunk);
 // Closes those used longest ago until there are no more than allowed.
 void cg_chunks_close_surplus(struct cg_store *store);
 // Takes the open file away from the chunk, with its reference; NULL if there is none.
@@ -243,6 +247,8 @@ struct cg_cached_write {
 // follows.
 bool cg_cached_write_begin(struct cg_chunk *chunk, struct cg_cached_write *write);
 void cg_cached_write_end(struct cg_chunk *chunk);
+// Whether the next function would succeed now, as far as is known without opening the file.
+bool cg_direct_write_possible(const struct cg_chunk *chunk, uint32_t length);
 // The handle for a write of so many bytes past the page cache, until cg_direct_write_end. Negative:
 // it has to go through it.
 int cg_direct_write_begin(struct cg_chunk *chunk, struct cg_chunk_file *file, uint32_t length);

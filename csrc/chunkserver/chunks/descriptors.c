@@ -89,10 +89,18 @@ static void close_oldest(struct cg_store *store) {
     cg_chunk_close(CG_CONTAINER_OF(store->cache->opened.prev, struct cg_chunk, opened));
 }
 
-void cg_chunks_close_surplus(struct cg_store *store) {
+static uint32_t descriptors_allowed(const struct cg_store *store) {
     uint32_t most = store->options.descriptors_max;
-    most -= store->shadows->count < most / 2 ? store->shadows->count : most / 2;
-    while (store->cache->opened_count > most) {
+    return most - (store->shadows->count < most / 2 ? store->shadows->count : most / 2);
+}
+
+bool cg_chunk_open_evicts(const struct cg_chunk *chunk) {
+    const struct cg_store *store = chunk->copyset->store;
+    return chunk->file == NULL && store->cache->opened_count + 2 > descriptors_allowed(store);
+}
+
+void cg_chunks_close_surplus(struct cg_store *store) {
+    while (store->cache->opened_count > descriptors_allowed(store)) {
         close_oldest(store);
     }
 }

@@ -35,11 +35,17 @@ static int open_direct(struct cg_chunk *chunk, struct cg_chunk_file *file) {
     return handle;
 }
 
+bool cg_direct_write_possible(const struct cg_chunk *chunk, uint32_t length) {
+    const struct cg_chunk_cache *cache = chunk->copyset->store->cache;
+    return !cache->refuses_direct && chunk->cached_writes == 0 &&
+           cg_list_empty(&chunk->waiting_writes) &&
+           cache->direct_bytes + length <= ON_THEIR_WAY_MAX;
+}
+
 int cg_direct_write_begin(struct cg_chunk *chunk, struct cg_chunk_file *file, uint32_t length) {
     assert(chunk->refs > 0 && file->refs > 0);
     struct cg_chunk_cache *cache = chunk->copyset->store->cache;
-    if (chunk->cached_writes > 0 || !cg_list_empty(&chunk->waiting_writes) ||
-        cache->direct_bytes + length > ON_THEIR_WAY_MAX) {
+    if (!cg_direct_write_possible(chunk, length)) {
         return -1;
     }
     int handle = file->direct >= 0 ? file->direct : open_direct(chunk, file);

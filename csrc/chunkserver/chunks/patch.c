@@ -7,10 +7,10 @@
 #include "chunkserver/chunks/space.h"
 
 // Every checkpoint writes all patches twice, so they are a small part of what it frees.
-#define PART_OF_LOG     256U
-#define BYTES_MAX       (4U << 20)
-#define BLOCKS_MAX      256U
-#define DIRTY_MIN       256U // the slots of fewer chunks cost little
+#define PART_OF_LOG 256U
+#define BYTES_MAX   (4U << 20)
+#define BLOCKS_MAX  256U
+#define DIRTY_MIN   256U // the slots of fewer chunks cost little
 
 #define ALLOCATED 0x80U // in the high byte of a record's block number
 

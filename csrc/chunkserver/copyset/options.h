@@ -50,6 +50,7 @@ struct cg_store_options {
     uint32_t bypass_bytes;    // writes of this length may go past the log; 0: its default
     enum cg_backlog_use backlog;
     uint32_t backlog_blocks; // the longest write that CG_BACKLOG_AUTO leaves in the log; 0: 1
+    bool busy_on_flash;      // for simulators: writes are routed so, whatever is measured
     uint64_t reserve_bytes; // new blocks are refused when less is free; chunks/reserve.h holds most
                             // of it
     uint64_t wal_bytes;     // 0: 1 GiB

@@ -133,18 +133,13 @@ bool cg_step_can_note(struct cg_op *op) {
 
 // ---- The backlog
 
-// A long write goes home at once, from the memory in which it came.
 bool cg_step_may_stay_in_log(struct cg_op *op) {
-    struct cg_chunk *chunk = op->chunk;
     uint64_t lsn = op->logged_entry->payload_lsn;
     uint32_t count = op->change.length / CG_BLOCK_SIZE; // a leader may have locked more
-    if (!chunk->exists || lsn == 0 || op->change.length >= op->store->options.direct_bytes ||
-        !cg_backlog_pays(chunk, count, op->index <= chunk->copyset->recovery_end)) {
-        return false;
-    }
     struct cg_step_run run = cg_step_run_at(op, op->change.offset, op->change.length);
-    return run.place == CG_VERSION_PRESENT && run.length == op->change.length &&
-           cg_backlog_takes(chunk, run.cell, count, lsn) && cg_step_can_note(op);
+    op->route = cg_step_route(op, op->logged_entry->payload, &run);
+    return op->route == CG_ROUTE_BACKLOG && lsn != 0 &&
+           cg_backlog_takes(op->chunk, run.cell, count, lsn) && cg_step_can_note(op);
 }
 
 void cg_step_leave_in_log(struct cg_op *op) {

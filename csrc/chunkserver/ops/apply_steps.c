@@ -191,14 +191,14 @@ static void write_call(struct cg_file_op *file_op) {
     file_op->result = (int64_t)done;
 }
 
-// Long runs go straight to the disk, from the memory in which they came. False: through the page
-// cache.
+// False: the run has to go through the page cache.
 static bool write_direct(struct cg_op *op, const struct piece *piece,
                          const struct cg_step_run *run) {
     struct cg_store *store = op->store;
     const uint8_t *data = piece->data + op->apply_done;
-    bool aligned = ((uintptr_t)data | run->offset | run->length) % CG_BLOCK_SIZE == 0;
-    if (!aligned || run->length < store->options.direct_bytes) {
+    enum cg_route route =
+        cg_step_is_whole_write(op, run) ? op->route : cg_step_route(op, data, run);
+    if (route != CG_ROUTE_DIRECT) {
         return false;
     }
     int handle = cg_direct_write_begin(op->chunk, op->file, run->length);
@@ -444,6 +444,7 @@ void cg_step_write(struct cg_op *op) {
         return;
     }
     op->write = (struct cg_cached_write){.go_on = admitted};
+    op->cached = false;
     struct piece piece = piece_of(op);
     cg_step_drop_backlog(op, piece.offset, piece.length);
     if (piece.data != NULL && op->logged_entry->damaged) {

@@ -121,8 +121,9 @@ struct cg_op {
     struct cg_file_op file_op;
     struct iovec file_iov;
     struct cg_cached_write write;
-    bool direct; // the last run went past the page cache
-    bool cached; // some run went through it
+    enum cg_route route; // of a write that is one run
+    bool direct;         // the last run went past the page cache
+    bool cached;         // some run went through it
 };
 
 struct cg_read {
@@ -243,8 +244,7 @@ void cg_commit_unloadable(struct cg_chunk *chunk);
 void cg_commit_give_up(struct cg_chunk *chunk);
 
 // ---- apply.c
-// The range of an operation with effect is locked: it is applied after the answers went, one that
-// comes alone when its client has had time for the next request.
+// The range of an operation with effect is locked: it is applied after the answers went.
 void cg_op_apply(struct cg_op *op);
 // It is applied, or has no effect.
 void cg_op_applied(struct cg_op *op);
@@ -278,8 +278,12 @@ struct cg_step_run {
 // `offset`: in the chunk, like the next. The run has `length` bytes at most.
 struct cg_step_run cg_step_run_at(const struct cg_op *op, uint32_t offset, uint32_t length);
 
-// Whether a write can be applied without its chunk's file and its payload, by the next function,
-// which has to follow at once: it is in the backlog then, and noted.
+static inline bool cg_step_is_whole_write(const struct cg_op *op, const struct cg_step_run *run) {
+    return op->change.type == CG_ENTRY_WRITE && run->length == op->change.length;
+}
+
+// Sets op->route of a write. Returns whether it can be applied without its chunk's file and its
+// payload, by the next function, which has to follow at once: it is in the backlog then, and noted.
 bool cg_step_may_stay_in_log(struct cg_op *op);
 void cg_step_leave_in_log(struct cg_op *op);
 // Applies a write whose payload is in the chunk's shadow. False: nothing was done.
@@ -294,5 +298,10 @@ void cg_step_note_holes(struct cg_op *op, uint32_t first, uint32_t count);
 bool cg_step_cell(const struct cg_op *op, uint32_t block, uint32_t *cell);
 // All its steps are through: the chunk's metadata says so.
 void cg_step_note(struct cg_op *op);
+
+// ---- apply_route.c
+// The route of a run, whose payload is at `data` unless that is NULL. Counts it as load.
+enum cg_route cg_step_route(const struct cg_op *op, const uint8_t *data,
+                            const struct cg_step_run *run);
 
 #endif

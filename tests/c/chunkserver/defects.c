@@ -20,6 +20,7 @@ static const char *const descriptions[CG_DEFECTS_END] = {
     [CG_DEFECT_NO_RECALL] = "a payload is written over while the log needs it",
     [CG_DEFECT_RECALL_NOT_FOUND] = "a read misses that the log has the payload by now",
     [CG_DEFECT_RECYCLED_BEFORE_SYNC] = "the log is recycled before home is synced",
+    [CG_DEFECT_DIRECT_NOT_SYNCED] = "the log is recycled before a direct write is synced",
     [CG_DEFECT_READ_MISSES_BACKLOG] = "a read misses the index",
     [CG_DEFECT_RECYCLED_BEFORE_HOME] = "the log is recycled before all blocks are home",
     [CG_DEFECT_BACKLOG_NOT_DROPPED] = "the index keeps a block that was written over at home",

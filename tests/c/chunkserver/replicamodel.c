@@ -587,6 +587,7 @@ void model_create(struct replicamodel *model, uint64_t seed) {
         .chunk_size = CHUNK_SIZE,
         .direct_bytes = (seed % 3 == 2 ? 12 : 2) * CG_BLOCK_SIZE,
         .backlog = seed % 3 != 0 ? CG_BACKLOG_ALWAYS : CG_BACKLOG_AUTO,
+        .busy_on_flash = seed % 6 == 3,
         .bypass_bytes = seed % 2 == 0 ? 2 * CG_BLOCK_SIZE : 0,
         .wal_bytes = 8U << 20,
         .wal_segment_bytes = 1U << 20,

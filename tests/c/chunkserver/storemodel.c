@@ -42,6 +42,8 @@ void storemodel_init(struct storemodel *model, const struct simdisk_options *dis
     model->options = *options;
     model->options.chunk_size = MODEL_CHUNK_SIZE;
     model->options.direct_bytes = (disk->seed % 13 < 5 ? 2 : 12) * CG_BLOCK_SIZE;
+    model->options.backlog_blocks = 2;
+    model->options.busy_on_flash = disk->seed % 5 != 0; // matters with CG_BACKLOG_AUTO
     model->sn = 1;
     storemodel_seed = disk->seed;
 }

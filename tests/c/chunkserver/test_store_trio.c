@@ -205,6 +205,11 @@ static void run_seed(uint64_t seed) {
         !streams) {
         return; // the search is long, and other seeds hardly swap
     }
+    bool backlog = seed % 11 != 2 && seed % 11 < 9;
+    bool busy_on_flash = !backlog && seed % 3 != 1;
+    if (CG_DEFECT(DIRECT_NOT_SYNCED) && !busy_on_flash) {
+        return; // other seeds write only large writes directly
+    }
     struct trio *trio = malloc(sizeof(*trio));
     bool small_log = seed % 4 == 1; // which is full now and then
     struct cg_store_options options = {
@@ -214,7 +219,9 @@ static void run_seed(uint64_t seed) {
         .wal_bytes = small_log ? 2U << 20 : 8U << 20,
         .wal_segment_bytes = small_log ? 512U << 10 : 2U << 20,
         .log_cache_bytes = seed % 2 == 0 ? 256U << 10 : 0,
-        .backlog = seed % 11 != 2 && seed % 11 < 9 ? CG_BACKLOG_ALWAYS : CG_BACKLOG_AUTO,
+        .backlog = backlog ? CG_BACKLOG_ALWAYS : CG_BACKLOG_AUTO,
+        .backlog_blocks = 2,
+        .busy_on_flash = busy_on_flash,
         .checkpoint_interval_ns = 2 * CG_NS_PER_S,
     };
     if (seed % 7 >= 3) {

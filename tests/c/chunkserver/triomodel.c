@@ -144,7 +144,7 @@ void trio_init(struct trio *trio, uint64_t seed, const struct cg_store_options *
     trio->options = *options;
     trio->options.chunk_size = TRIO_CHUNK_SIZE;
     bool longer = options->backlog == CG_BACKLOG_ALWAYS && seed % 3 != 1; // writes stay in the log
-    trio->options.direct_bytes = (longer ? 12 : 2) * CG_BLOCK_SIZE;
+    trio->options.direct_bytes = (longer || options->busy_on_flash ? 12 : 2) * CG_BLOCK_SIZE;
     cg_list_init(&trio->network);
     for (unsigned i = 0; i < TRIO_NODES; i++) {
         struct simdisk_options disk = {.seed = seed * 3 + i, .refuse_zero_range = i == 1};
