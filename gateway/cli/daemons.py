@@ -38,8 +38,9 @@ METRICS = click.option(
 BACKLOG = click.option(
     "--backlog", type=click.Choice(["auto", "always", "never"]), default="auto", show_default=True,
     help="When to defer small overwrites: they stay in the log until a checkpoint and do not "
-    "enter the page cache. auto defers 4 KiB overwrites if they are frequent, the disk is "
-    "fast and no client reads them.",
+    "enter the page cache. Under load on a fast disk, auto writes a block's first "
+    "overwrite directly, and defers repeated or sequential 4 KiB overwrites that no client "
+    "reads. never sends all small writes through the page cache.",
 )  # fmt: skip
 FAIR_ADMISSION = click.option(
     "--fair-admission/--no-fair-admission", default=True,
