@@ -127,7 +127,7 @@ static void chunks_with_few_new_blocks_are_saved_side_by_side(void **state) {
 
 static void those_with_many_leave_the_disk_to_the_log(void **state) {
     struct simstore *s = begin(state, 4 * MANY);
-    write_all(s, BLOCKS / 4, 2);
+    write_all(s, 15, 2); // longer writes would be direct, and leave nothing to write back
     assert_int_equal(2, most_chunks_at_once(s));
 }
 
