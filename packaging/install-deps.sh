@@ -25,7 +25,8 @@ declare -A packages=(
                    sg3-utils ceph-mgr"
     [fuzz]="clang libclang-rt-dev libcmocka-dev"
     [vm]="qemu-system-x86 qemu-block-extra linux-image-amd64 busybox-static file nbd-client iproute2 kmod
-          socat e2fsprogs mmdebstrap ovmf mtools
+          socat e2fsprogs mmdebstrap ovmf mtools cryptsetup-bin nvme-cli
+          libvirt-daemon libvirt-daemon-driver-qemu libvirt-clients adduser
           xfsprogs fio open-iscsi multipath-tools sg3-utils nftables librdmacm1 ibverbs-providers systemd procps"
     [arm64]="gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user mmdebstrap"
     [deb]="debhelper build-essential fio"
@@ -40,7 +41,7 @@ declare -A packages=(
 # somebody's, and not touched.
 declare -A service_of=([tgt]=tgt [etcd-server]=etcd [prometheus]=prometheus [postgresql]=postgresql
                        [moosefs-master]=moosefs-master [moosefs-chunkserver]=moosefs-chunkserver
-                       [ceph-common]=rbdmap [ceph-base]=ceph-crash
+                       [ceph-common]=rbdmap [ceph-base]=ceph-crash [libvirt-daemon]=libvirtd
                        [ceph-mon]=ceph-mon.target [ceph-osd]=ceph-osd.target [ceph-mgr]=ceph-mgr.target)
 
 usage() {
