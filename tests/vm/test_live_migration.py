@@ -2,33 +2,18 @@
 """A running virtual machine moves from a host with one gateway to a host with another."""
 
 import json
-import os
-import shutil
 import socket
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
+from support.load_guest import boot_sector, wait_for_load
 from support.process import Daemon, unix_accepts
 from support.stack import Gateway, Stack
 from support.waiting import LIMIT_S, wait_until
 
 pytestmark = [pytest.mark.vm, pytest.mark.timeout(180)]
-
-LOAD = Path(__file__).with_name("disk_load.s")
-
-
-def boot_sector(folder: Path) -> Path:
-    """The guest of disk_load.s, as a floppy disk's image."""
-    if os.uname().machine != "x86_64" or not shutil.which("qemu-system-x86_64"):
-        pytest.skip("the guest is a boot sector for x86-64: needs such a machine and its qemu")
-    sector = folder / "load.img"
-    subprocess.run(["as", "--32", LOAD, "-o", folder / "load.o"], check=True)
-    layout = ("-m", "elf_i386", "-Ttext", "0x7c00", "--oformat", "binary")
-    subprocess.run(["ld", *layout, folder / "load.o", "-o", sector], check=True)
-    return sector
 
 
 class Machine:
@@ -70,9 +55,7 @@ class Machine:
 
     def works(self) -> None:
         """Waits until the guest has done something more, and all that it has read was right."""
-        before = len(self.told.read_bytes())
-        wait_until(lambda: len(self.told.read_bytes()) >= before + 3, "the guest's load")
-        assert set(self.told.read_bytes()) == {ord(".")}
+        wait_for_load(self.told)
 
     def move_to(self, other: "Machine", by: Path) -> None:
         """Migrates the guest, which goes on working meanwhile."""
