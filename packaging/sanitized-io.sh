@@ -70,6 +70,9 @@ cd "$folder"
 fio --name=verify --ioengine=nbd --uri="$uri" --rw=randrw --bsrange=512-256k --bs_unaligned=1 \
     --iodepth=32 --size=64M --verify=crc32c --verify_fatal=1 --verify_state_save=0 --do_verify=1 \
     --output="$folder/fio.log"
+# Long enough for the chunkserver to count as busy, so that it applies first overwrites directly.
+fio --name=small --ioengine=nbd --uri="$uri" --rw=randwrite --bs=4k --iodepth=32 --size=64M \
+    --loops=3 --verify=crc32c --verify_fatal=1 --verify_state_save=0 --output="$folder/fio-small.log"
 fio --name=trim --ioengine=nbd --uri="$uri" --rw=randtrimwrite --bs=64k --iodepth=16 --size=64M \
     --output="$folder/fio-trim.log"
 head -c 40000000 /dev/urandom >"$folder/in.raw"

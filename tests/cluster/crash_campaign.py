@@ -93,6 +93,9 @@ class Campaign:
         victims = self._victims()
         for victim in victims:
             victim.kill()
+        # Only `auto` applies small writes directly.
+        argv = self.stack.chunkserver.argv
+        argv[argv.index("--backlog") + 1] = self.random.choice(("always", "auto"))
         time.sleep(self.random.choice((0.0, self.random.uniform(0, 0.6))))
         for victim in victims:
             if self.random.random() < 0.15:
