@@ -104,15 +104,13 @@ def measure_ratios(
     found = []
     if not only or "rpc" in only:
         found += measure_instructions(folder)
-    if not only or "checksums" in only:
-        found += measure_checksums(folder, rounds)
-    if not only or "csi" in only:
-        found += measure_csi(folder, rounds)
     if not only or only & {"fs", "fs-large"}:
         found += measure_filesystem(folder, rounds, large=not only or "fs-large" in only)
     elif "fs-names" in only:
         found += measure_names(folder, rounds)
     for part, measure in (
+        ("checksums", measure_checksums),
+        ("csi", measure_csi),
         ("fs-s3", measure_objects),
         ("fs-services", measure_services),
         ("fio-engine", measure_fio_engine),
