@@ -19,7 +19,7 @@ shopt -s extglob
 rm -rf /.dockerenv /{{etc,lib}}/systemd/system/*.wants /etc/systemd/system/copygate* \\
     /lib/systemd/system-generators/!(systemd-fstab-generator) /etc/copygate /var/lib/copygate*
 cd /etc/systemd/system
-mkdir -p /opt/copygate /etc/copygate {{sysinit,multi-user}}.target.wants
+mkdir -p /opt/copygate /etc/copygate /var/lib/copygate {{sysinit,multi-user}}.target.wants
 ln -sf /lib/systemd/system/multi-user.target default.target
 ln -s /lib/systemd/system/systemd-{{journald,udevd}}.service sysinit.target.wants/
 printf '%s\\n' '[up]' 'wal_size = "64M"' > /etc/copygate/copygate.toml
