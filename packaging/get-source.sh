@@ -6,7 +6,6 @@
 #
 #   packaging/get-source.sh PACKAGE DIRECTORY
 set -euo pipefail
-shopt -s extglob
 
 package=${1:?usage: packaging/get-source.sh PACKAGE DIRECTORY}
 directory=${2:?usage: packaging/get-source.sh PACKAGE DIRECTORY}
@@ -34,4 +33,4 @@ apt=(apt-get -qq -o Dir::Etc::SourceList="$work/sources.list" -o Dir::Etc::Sourc
 fetch() { (cd "$work" && "${apt[@]}" source --download-only "$1"); }
 fetch "$package$installed" 2>/dev/null || fetch "$package" || fail "cannot fetch the source of $package"
 mkdir -p "$directory"
-tar -xf "$work"/*.orig.tar.@(gz|xz|bz2) --strip-components=1 -C "$directory"
+tar -xf "$work"/*.orig.tar.[gx]z --strip-components=1 -C "$directory"
