@@ -88,7 +88,7 @@ static int add_server(struct cg_mds *mds, const char *text, bool *resolved) {
     if (error != 0) {
         return error;
     }
-    mds->count++;
+    mds->addresses[mds->count++] = endpoint;
     if (endpoint.length != 0 && !*resolved) {
         *resolved = true;
         choose_identity(mds, &endpoint);
@@ -248,6 +248,32 @@ static void record_failure(struct cg_mds_call *call, int status) {
     }
 }
 
+// A cluster can gain or replace a server while a client runs. So if none of the known servers
+// leads, the leader that a standby names is added. The standby gives the gRPC address, which is one
+// port above the data path by default. Only TLS shows that the new server is of the same cluster.
+static void learn_leader(struct cg_mds *mds, const char *refusal) {
+    static const char marker[] = "; the leader is ";
+    const char *named = strstr(refusal, marker);
+    struct cg_endpoint leader;
+    if (mds->identity == NULL || named == NULL ||
+        cg_endpoint_parse_literal(named + strlen(marker), &leader) != 0 ||
+        leader.address.ss_family == AF_UNIX || cg_endpoint_port(&leader) < 2) {
+        return;
+    }
+    cg_endpoint_set_port(&leader, (uint16_t)(cg_endpoint_port(&leader) - 1));
+    for (unsigned i = 0; i < mds->count; i++) {
+        if (cg_endpoint_equal(&mds->addresses[i], &leader)) {
+            return;
+        }
+    }
+    char text[CG_ENDPOINT_TEXT_MAX];
+    cg_endpoint_format(&leader, text, sizeof(text));
+    bool resolved = true;
+    if (add_server(mds, text, &resolved) == 0) {
+        cg_log(CG_LOG_INFO, "also using the metadata server %s, which leads", text);
+    }
+}
+
 // Decides what a failed try means: another server at once, the same one, or a pause.
 static void after_failure(struct cg_mds_call *call, int status) {
     struct cg_mds *mds = call->mds;
@@ -275,6 +301,9 @@ static void after_failure(struct cg_mds_call *call, int status) {
         return;
     }
     // It refuses, went away, or answers with an error of the RPC layer: not the leader.
+    if (status == -EREMOTEIO && call->refused >= mds->count) {
+        learn_leader(mds, call->rpc.error_text);
+    }
     next_server(call);
     if (++call->refused % mds->count != 0) {
         try_once(call);

@@ -34,9 +34,10 @@
 struct cg_mds {
     struct cg_reactor *reactor;
     struct cg_channel *channels[CG_MDS_SERVERS_MAX];
-    uint64_t heard_ns[CG_MDS_SERVERS_MAX];       // when it last answered anything
-    uint64_t reconnected_ns[CG_MDS_SERVERS_MAX]; // after a refusal
-    struct cg_identity *identity;                // the client's; NULL: plain TCP
+    struct cg_endpoint addresses[CG_MDS_SERVERS_MAX]; // when the channel was created
+    uint64_t heard_ns[CG_MDS_SERVERS_MAX];            // when it last answered anything
+    uint64_t reconnected_ns[CG_MDS_SERVERS_MAX];      // after a refusal
+    struct cg_identity *identity;                     // the client's; NULL: plain TCP
     unsigned count;
     unsigned current;
     bool down;        // a try has failed since the last answer

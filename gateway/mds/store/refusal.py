@@ -47,7 +47,7 @@ class NotLeaderError(RpcError):
 
     def __init__(self, leader: str = "", problem: str = "", *, in_doubt: bool = False) -> None:
         """``problem`` is why none does. ``in_doubt``: what was asked for may have been done."""
-        who = (
+        who = (  # csrc/volume/mds/mds.c reads the leader from the end of the text
             f"; the leader is {leader}"
             if leader
             else f" and cannot take over: {problem}"
