@@ -87,6 +87,7 @@ COMMANDS = {
     "scrub": "gateway.cli.scrub:scrub",
     "completion": "gateway.cli.completion:completion",
     "manual": "gateway.cli.manual:manual",
+    "check-disk": "gateway.cli.check_disk:check_disk",
     "system-files": "gateway.cli.system_files:system_files",
 }
 
@@ -111,7 +112,7 @@ TOPICS = {
         "retire",
         "rejoin",
     ),
-    "Tools": ("bench", "completion", "manual", "system-files"),
+    "Tools": ("bench", "completion", "manual", "check-disk", "system-files"),
 }
 
 
