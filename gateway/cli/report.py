@@ -3,15 +3,18 @@
 
 from __future__ import annotations
 
+import os
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from gateway.cli.app import App, pass_app
 from gateway.report import document, mailing, smtp, wording
 from gateway.report.gather import daily_report
+from gateway.security.identity import PEM_FILE
 
 
 @click.group(invoke_without_command=True)
@@ -74,6 +77,8 @@ def mail(app: App, *, daily_at: datetime, state_dir: Path, test: bool, **options
     An alert is due when a fault has begun or ended, or when no MDS answers. The settings come from
     the [report] table of the configuration file; copygate-report.timer runs this command every
     minute. If a mail cannot be sent, the command fails, and its next run sends the mail.
+
+    Without --identity, the command uses the directory `identity` in --state-dir if it exists.
     """
     for key in ("to", "from", "smtp"):
         if not options[key]:
@@ -89,6 +94,7 @@ def mail(app: App, *, daily_at: datetime, state_dir: Path, test: bool, **options
         user=options["smtp_user"],
         password_file=options["smtp_password_file"],
     )
+    _prefer_own_identity(app, state_dir / "identity")
     if test:
         sent = mailing.mail_test(app, server, recipients)
     else:
@@ -102,3 +108,14 @@ def mail(app: App, *, daily_at: datetime, state_dir: Path, test: bool, **options
         )
     lines = "".join(f"sent to {one.to}: {document.printable(one.subject)}\n" for one in sent)
     app.emit({"sent": sent}, lambda: click.echo(lines, nl=False))
+
+
+def _prefer_own_identity(app: App, directory: Path) -> None:
+    """COPYGATE_IDENTITY names the identity of the machine's daemons, which may not see reports."""
+    context: click.Context | None = click.get_current_context()
+    while context is not None:
+        if context.get_parameter_source("identity") is ParameterSource.COMMANDLINE:
+            return
+        context = context.parent
+    if os.access(directory / PEM_FILE, os.R_OK):
+        app.identity = str(directory.absolute())

@@ -98,7 +98,7 @@ def test_timer_is_valid_and_has_its_service(timer: Path, tmp_path: Path) -> None
     command = ["systemd-analyze", "verify", "--man=no", str(tmp_path / timer.name)]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=LIMIT_S)
     assert [line for line in done.stderr.splitlines() if timer.stem in line] == []
-    assert "Persistent=true" in timer.read_text().splitlines()
+    assert ("Persistent=true" in timer.read_text().splitlines()) == (timer in NIGHTLY)
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd-analyze")
