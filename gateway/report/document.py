@@ -13,6 +13,7 @@ from html import escape
 # Mail programs discard style sheets, so each element has its own style.
 _BODY = "font-family:system-ui,sans-serif;font-size:15px;line-height:1.4;max-width:60em"
 _WRAP = "overflow-wrap:anywhere"
+_WORD_MAX = 12
 _CELL = "text-align:left;vertical-align:top;padding:4px 16px 4px 0;border-bottom:1px solid #ccc"
 
 
@@ -75,7 +76,13 @@ def as_html(document: Document) -> str:
 
 
 def _row(tag: str, cells: Sequence[str]) -> str:
-    return f"<tr>{''.join(_element(tag, cell, _CELL) for cell in cells)}</tr>"
+    return f"<tr>{''.join(_element(tag, cell, _cell_style(cell)) for cell in cells)}</tr>"
+
+
+def _cell_style(text: str) -> str:
+    """A column can shrink to one letter if words may break anywhere, so only long words may."""
+    is_short = all(len(word) <= _WORD_MAX for word in text.split())
+    return f"{_CELL};overflow-wrap:normal" if is_short else _CELL
 
 
 def _element(tag: str, text: str, style: str = "") -> str:

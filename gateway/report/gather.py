@@ -84,7 +84,9 @@ def _gather(
 
 
 def cluster_name(status: Status) -> str:
-    """How the report and its mails name the cluster."""
+    """How the report and its mails name the cluster. With etcd, the leader's host would change."""
+    if status.etcd and status.cluster:
+        return f"cluster {status.cluster[:8]}"
     host = next((d.host for d in status.daemons if d.kind == "mds" and d.host), status.mds_grpc)
     return f"{host} ({status.cluster[:8]})" if status.cluster else host
 
