@@ -35,6 +35,13 @@ class Directory:
         self._root = root
         self._url = url
         self._synced: set[Path] = set()
+        if _is_private_tmp(root):
+            raise InvalidArgumentError(
+                "the backup target is in this unit's private /tmp or /var/tmp, which is deleted "
+                "when the unit stops",
+                context={"target": url},
+                hint="choose a directory outside /tmp and /var/tmp",
+            )
         with self._explained("create the directory" if create else "read", "."):
             if root.is_dir():
                 return
@@ -121,6 +128,7 @@ class Directory:
         descriptor = self._create(part)
         try:
             with os.fdopen(descriptor, "wb") as file:
+                self._give_to_owner(descriptor)
                 file.write(data)
                 file.flush()
                 os.fsync(descriptor)
@@ -139,7 +147,15 @@ class Directory:
             with contextlib.suppress(FileNotFoundError):
                 for directory in reversed(path.relative_to(self._root).parents[:-1]):
                     (self._root / directory).mkdir(exist_ok=True)
+                    self._give_to_owner(self._root / directory)
         return os.open(path, flags, 0o666)
+
+    def _give_to_owner(self, created: int | Path) -> None:
+        """The target's owner must be able to read and prune what root has written."""
+        if os.geteuid() == 0 and (owner := self._root.stat()).st_uid != 0:
+            with contextlib.suppress(OSError):  # a share may fix the owner itself
+                is_open = isinstance(created, int)
+                os.chown(created, owner.st_uid, owner.st_gid, follow_symlinks=is_open)
 
     def _sync_parents(self, path: Path) -> None:
         for directory in path.parents:
@@ -160,9 +176,31 @@ class Directory:
                 raise missing_error(context) from error
             if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS):
                 message = f"the backup target denied permission to {action}: {error.strerror}"
+                hint = _sandbox_hint(self._root) if error.errno == errno.EROFS else ""
+                if hint:  # in the message, which is all that a job's record keeps
+                    message += f"; {hint}"
                 raise AccessError(message, context=context) from error
             message = f"cannot {action} at the backup target: {error.strerror}"
             raise StorageError(message, context=context) from error
+
+
+def _is_private_tmp(root: Path) -> bool:
+    """Whether the innermost mount that contains `root` is one of systemd's PrivateTmp=."""
+    try:
+        lines = Path("/proc/self/mountinfo").read_text(errors="replace").splitlines()
+    except OSError:
+        return False
+    real = root.resolve()
+    above = [fields for fields in map(str.split, reversed(lines)) if real.is_relative_to(fields[4])]
+    return bool(above) and "/systemd-private-" in max(above, key=lambda fields: len(fields[4]))[3]
+
+
+def _sandbox_hint(root: Path) -> str:
+    """Empty unless this process runs in one of Copygate's units."""
+    with contextlib.suppress(OSError):
+        if unit := re.search(r"/(copygate[^/\n]*)\.service", Path("/proc/self/cgroup").read_text()):
+            return f"run `systemctl edit {unit[1]}`, and add ReadWritePaths={root} under [Service]"
+    return ""
 
 
 @contextlib.contextmanager
