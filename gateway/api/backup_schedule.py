@@ -188,6 +188,7 @@ class _Run:
         finally:
             self._metrics.failed = not completed or bool(self._failures)
             self._write_metrics()
+        self._record_other_failure()
         return BackupRun(tuple(created), deleted, tuple(self._failures))
 
     @contextlib.contextmanager
@@ -201,6 +202,15 @@ class _Run:
                 raise
             hint = error.hint if isinstance(error, CopygateError) else ""
             self._failures.append(BackupFailure(step, volumes, str(error), hint))
+
+    def _record_other_failure(self) -> None:
+        """A failed step that concerns all volumes is shown on those whose backup has succeeded."""
+        failed = {path for failure in self._failures for path in failure.volumes}
+        if other := next((one for one in self._failures if one.step != "backup"), None):
+            error = CopygateError(f"the step '{other.step}' failed: {other.message}")
+            self._log.fail(
+                [path for path in self._metrics.last_backup if path not in failed], error
+            )
 
     def _paths(self) -> list[str]:
         return [path for group in self._groups for path in group]

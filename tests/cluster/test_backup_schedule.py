@@ -142,6 +142,9 @@ def test_unwritable_metrics_do_not_prevent_backups(session: Session, tmp_path: P
     job = BackupJob(target=str(tmp_path), volumes=["plain"], metrics_file=tmp_path / "no/file")
     done = run_backups(session, job)
     assert (len(done.created), [failure.step for failure in done.failures]) == (1, ["metrics"])
+    [recorded] = Volumes(session).conditions("plain")["/plain"].jobs
+    assert (recorded.state, bool(recorded.last_success)) == ("failed", True)
+    assert "metrics" in recorded.error
 
 
 @pytest.mark.parametrize(
