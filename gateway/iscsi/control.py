@@ -27,6 +27,8 @@ from gateway.errors import (
 log = logging.getLogger("gateway.iscsi")
 
 SERVICE = Path("/run/copygate-iscsi")
+UP_SERVICE = Path("/run/copygate")
+"""That of a gateway in copygate.service."""
 SOCKET = "control"
 LINE_MAX = 16 << 20
 TIMEOUT_S = 60.0
@@ -52,8 +54,11 @@ def default_folder() -> Path:
 def folder_to_ask(given: Path | None) -> Path:
     """The folder of the gateway to ask: the given one, else ours, else the service's."""
     folder = given or default_folder()
-    if given is None and not named_folder() and not (folder / SOCKET).exists() and SERVICE.exists():
-        return SERVICE
+    if given is None and not named_folder() and not (folder / SOCKET).exists():
+        if SERVICE.exists():
+            return SERVICE
+        if os.path.exists(UP_SERVICE / SOCKET):  # noqa: PTH110 - never raises
+            return UP_SERVICE
     return folder
 
 
