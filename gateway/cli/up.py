@@ -184,6 +184,10 @@ def up(
     copygate up --no-chunkserver --iscsi
     """
     setup_log(app.log_level)
+    context = click.get_current_context(silent=True)
+    configured = ((context and context.default_map) or {}).get("data")
+    if configured and data and Path(configured).expanduser().absolute() != data.absolute():
+        click.echo(f"warning: --data {data} overrides data = {configured!r} in [up]", err=True)
     tls = Tls.chosen(app, nbd_tls, nbd_tls_certificates, nbd_tls_psk, prefix="nbd-", plugin=plugin)
     if nbd not in (None, "none"):  # in a plan, an empty address would select the default
         parse_nbd(nbd, "--nbd", allow_remote=allow_remote or tls is not None)

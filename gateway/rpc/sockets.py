@@ -71,6 +71,8 @@ def bind_error(endpoint: Endpoint, error: OSError) -> CopygateError:
         if endpoint.is_unix
         else f"check the name with: getent ahosts {endpoint.host}"
         if isinstance(error, socket.gaierror)
+        else "use a port above 1023, or give the process the capability CAP_NET_BIND_SERVICE"
+        if error.errno == errno.EACCES
         else "use an address of this machine",
     )
 
