@@ -63,7 +63,7 @@ REPEATABLE = {
     *("FetchAuthority", "Reissue", "SetBlockSize", "GetTimeline"),
     *("GetLogin", "ListLogins", "AuthorizeIo", "WebServers", "FindVolumes", "GetPassword"),
     "ListLosses",
-    *("ListClients", "ListAuditEvents"),
+    *("ListClients", "ListAuditEvents", "GetSetup"),
 }
 """Methods that may be called again when it is not known what became of a call."""
 

@@ -12,6 +12,7 @@ from gateway.security.identity import ROLES
 EVERYONE = frozenset(ROLES)
 ADMIN = frozenset({"admin"})
 CHUNKSERVERS = frozenset({"chunkserver"})
+METADATA_SERVERS = frozenset({"mds"})
 ALL_VOLUMES = ADMIN | {"gateway"}
 USERS = ALL_VOLUMES | {"client"}
 READERS = USERS | {"monitor"}
@@ -184,10 +185,10 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "ReportDescriptions": _REPORT,
         "Status": Rule(READERS | CHUNKSERVERS),
         "ListCopysets": Rule(OBSERVERS | CHUNKSERVERS),
-        "ListDaemons": _OBSERVE,
+        "ListDaemons": Rule(OBSERVERS | METADATA_SERVERS),
         "ReportFileService": Rule(ALL_VOLUMES),
         "ListPools": _OBSERVE,
-        "GetTimeline": _OBSERVE,  # its faults name volumes of every scope
+        "GetTimeline": Rule(OBSERVERS | METADATA_SERVERS),  # its faults name volumes of every scope
         "GetTopology": Rule(READERS),  # whoever creates a volume chooses its pool
         "Schedule": _schedule,
         "Recover": _unless_look,
@@ -248,6 +249,8 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "ChangeUser": _ADMINISTER,
         "RotateUser": _ADMINISTER,
         "DeleteUser": _ADMINISTER,
+        "GetSetup": lambda r: Rule(METADATA_SERVERS | (set() if r.with_secret else ALL_VOLUMES)),
+        "SetSetup": lambda r: Rule(METADATA_SERVERS, audited=r.name != "mail"),
     },
 }
 

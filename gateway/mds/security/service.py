@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
-from gateway.mds.security import accounts, authority, tokens, unconfirmed, users
+from gateway.mds.security import accounts, authority, setup_records, tokens, unconfirmed, users
 from gateway.mds.security.expiries import Expiries
 from gateway.mds.security.readiness import (
     NO_IDENTITY,
@@ -91,6 +91,8 @@ class SecurityService:
             "CheckIn": self._check_in,
             "Renew": self._renew,
             "Reissue": self._transaction(accounts.reissue),
+            "GetSetup": self._transaction(setup_records.read),
+            "SetSetup": self._transaction(setup_records.write),
         }
         service = sec.DESCRIPTOR.services_by_name["SecurityService"]
         return methods_of(

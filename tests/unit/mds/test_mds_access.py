@@ -43,7 +43,10 @@ TABLE = {
         MarkRollback SetBlockSize RecordJob ForgetJobs""",
     "admin gateway": "RestoreFile GetExport GetAccess ReportFileService RedeemLink LogIn",
     "admin monitor chunkserver": "ListCopysets",
-    "admin monitor": "ListDaemons ListPools Schedule GetMove GetSecurity ListUsers GetTimeline",
+    "admin monitor": "ListPools Schedule GetMove GetSecurity ListUsers",
+    "admin monitor mds": "ListDaemons GetTimeline",
+    "admin mds gateway": "GetSetup",
+    "mds": "SetSetup",
     "admin": """
         ChangeOwner PutExport DeleteExport BeginMove NoteMove CopySnapshot FenceMove FinishMove
         CancelMove Recover ForceCopyset ListLosses ApplyTopology StartScrub MoveReplica CancelChange
@@ -115,6 +118,13 @@ async def test_each_role_may_call_exactly_its_methods(gated):
             if any(text in refusal for text in BY_THE_GATE) == (role in ALLOWED[name]):
                 wrong.append((role, name, port, refusal))
     assert not wrong
+
+
+async def test_only_the_role_mds_reads_the_secrets_of_setup(gated):
+    for role in ("admin", "gateway", "mds"):
+        caller = gated.caller(await gated.user(f"the-{role}", role))
+        refusal = await caller.refusal("GetSetup", "grpc", with_secret=True)
+        assert ("may not call" in refusal) == (role != "mds")
 
 
 async def test_client_cannot_change_its_limits(client):

@@ -130,7 +130,7 @@ UNGUARDED = {
         CreateLogin RedeemLink GetLogin ListLogins RevokeLogin WebServers GetAuthority Join CheckIn
         Renew Reissue FetchAuthority GetAccess GetSecurity ListUsers ListTokens InitAuthority
         RenewAuthority SetPolicy CreateToken RevokeToken CreateUser ChangeUser RotateUser
-        DeleteUser LogIn GetPassword SetPassword RemovePassword""",
+        DeleteUser GetSetup SetSetup LogIn GetPassword SetPassword RemovePassword""",
 }
 
 

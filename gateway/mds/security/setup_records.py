@@ -1,0 +1,42 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The records that the machines of `copygate setup` share. They change by compare-and-set."""
+
+from __future__ import annotations
+
+from gateway.mds.security.authority import invalid
+from gateway.mds.store import Space, Transaction, get_record, put_record
+from gateway.mds.store.refusal import ClusterRefusalError
+from gateway.proto import security_pb2 as sec
+
+NAMES = ("cluster", "mail")
+BYTES_MAX = 256 << 10
+
+
+def read(txn: Transaction, request: sec.GetSetupRequest, now_s: int) -> sec.GetSetupResponse:
+    """The access rules have checked `with_secret`."""
+    record = _get(txn, request.name)
+    if not request.with_secret:
+        record.ClearField("secret")
+    return sec.GetSetupResponse(record=record, now_s=now_s)
+
+
+def write(txn: Transaction, request: sec.SetSetupRequest, _now_s: int) -> sec.SetupRecord:
+    """Returns only the new revision."""
+    if request.record.ByteSize() > BYTES_MAX or request.record.revision <= request.if_revision:
+        raise invalid(f"a record needs a higher revision, and has at most {BYTES_MAX} bytes")
+    if _get(txn, request.name).revision != request.if_revision:
+        raise ClusterRefusalError(
+            "FAILED_PRECONDITION", "another machine has changed the setup; run the command again"
+        )
+    put_record(txn, Space.CLUSTER, _key(request.name), request.record)
+    return sec.SetupRecord(revision=request.record.revision)
+
+
+def _get(txn: Transaction, name: str) -> sec.SetupRecord:
+    return get_record(txn, Space.CLUSTER, _key(name), sec.SetupRecord) or sec.SetupRecord()
+
+
+def _key(name: str) -> bytes:
+    if name not in NAMES:
+        raise invalid(f"the name must be one of {', '.join(NAMES)}")
+    return f"setup/{name}".encode()
