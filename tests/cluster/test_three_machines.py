@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Three machines, network namespaces, with the configuration files of docs/cluster.md."""
+"""Three machines, network namespaces, configured as in docs/reference/cluster-by-hand.md."""
 
 import os
 import re
@@ -101,7 +101,7 @@ done
 
 def documented(title: str) -> list[str]:
     """The configuration files of a section: its fenced blocks."""
-    text = (ROOT / "docs/cluster.md").read_text()
+    text = (ROOT / "docs/reference/cluster-by-hand.md").read_text()
     section = text[text.index(f"\n## {title}\n") + 1 :].partition("\n## ")[0]
     return re.findall(r"^```\w+\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
 
