@@ -52,6 +52,7 @@ EXIT_CODES = {
 
 # Command -> module:function. A command's module is imported when the command runs.
 COMMANDS = {
+    "setup": "gateway.cli.setup:setup",
     "up": "gateway.cli.up:up",
     "mds": "gateway.cli.mds:mds",
     "chunkserver": "gateway.cli.daemons:chunkserver",
@@ -93,7 +94,7 @@ COMMANDS = {
 
 # Heading -> commands, in the order of the help and of the reference.
 TOPICS = {
-    "Servers": ("up", "mds", "chunkserver", "web"),
+    "Servers": ("setup", "up", "mds", "chunkserver", "web"),
     "Volumes and images": ("volume", "import", "export"),
     "Access to volumes": ("nbd", "iscsi", "attach", "detach", "attached", "csi"),
     "Shared file systems": ("fs",),

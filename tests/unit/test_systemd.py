@@ -35,10 +35,13 @@ FOR_ROOT = [
 @pytest.mark.parametrize("unit", UNITS, ids=lambda unit: unit.name)
 def test_it_is_hardened_and_its_command_exists(unit: Path) -> None:
     lines = unit.read_text().splitlines()
-    wanted = FOR_ROOT if unit.stem in ("copygate-attach@", "copygate-mount@") else HARDENED
+    is_root = unit.stem in ("copygate-attach@", "copygate-mount@", "copygate-setup")
+    wanted = FOR_ROOT if is_root else HARDENED
     if unit.stem == "copygate-report":  # its timer runs it again within a minute
         wanted = [line for line in wanted if not line.startswith("Restart=")]
     assert [line for line in wanted if line not in lines] == []
+    if unit.stem == "copygate-etcd":
+        return
     (start,) = [line.removeprefix("ExecStart=") for line in lines if line.startswith("ExecStart=")]
     assert shlex.split(start)[1] in COMMANDS
 
@@ -53,6 +56,7 @@ def test_it_waits_for_the_addresses_of_a_cluster(unit: Path) -> None:
 
 def test_every_unit_that_reaches_chunkservers_has_a_drop_in_for_rdma():
     others = {"copygate-mds", "copygate-mds-backup", "copygate-report"}
+    others |= {"copygate-etcd", "copygate-setup"}
     assert set(DROP_INS) == {unit.stem for unit in UNITS} - others
 
 

@@ -1,0 +1,167 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""`copygate setup`: makes this machine part of a cluster."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from gateway.cli.app import App, pass_app, setup_log
+from gateway.cli.join import notice
+from gateway.cli.progress import progress_bar
+from gateway.report.smtp import PORTS
+from gateway.textfile import read_text
+
+if TYPE_CHECKING:
+    from gateway.setup.run import Outcome
+
+_FILE = click.Path(dir_okay=False, exists=True, resolve_path=True)
+_NEXT = (
+    "On each further machine, run `copygate setup --join --disk DIRECTORY` and paste this token."
+)
+_WARNING = "It is valid for one hour, and gives full access to the cluster."
+
+
+@click.group(invoke_without_command=True, subcommand_metavar="")
+@click.option(
+    "--disk", "disks", multiple=True, metavar="DIRECTORY",
+    help="Mount point of a data disk. Can be given more than once, also later.",
+)  # fmt: skip
+@click.option(
+    "--address", metavar="IP",
+    help="Permanent address of this machine (default: its only one, or that towards the cluster).",
+)  # fmt: skip
+@click.option("--join", is_flag=True, help="Join a cluster instead of creating one.")
+@click.option(
+    "--token-file", type=click.Path(path_type=Path, dir_okay=False),
+    help="Read the token for --join from this file (default: standard input).",
+)  # fmt: skip
+@click.option("--replace", metavar="MACHINE", help="With --join, take the place of a dead machine.")
+@click.option("--remove", metavar="MACHINE", help="Move a machine's data away, and remove it.")
+@click.option("--adopt", is_flag=True, help="Take over the cluster of copygate.service in place.")
+@click.option("--new-token", is_flag=True, help="Only print a token for --join.")
+@click.option(
+    "--backup-target", metavar="DIRECTORY|s3://BUCKET",
+    help="Back up the volumes there every night. The whole [backup] table is shared.",
+)  # fmt: skip
+@click.option(
+    "--mail-to", "to", metavar="ADDRESS[,...]",
+    help="Mail alerts and the daily report there. The whole [report] table is shared.",
+)  # fmt: skip
+@click.option("--mail-from", "from", metavar="ADDRESS", help="The sender.")
+@click.option("--smtp", metavar="HOST[:PORT]", help="The mail server.")
+@click.option("--smtp-tls", type=click.Choice(list(PORTS)), help="As for `report mail`.")
+@click.option("--smtp-user", metavar="NAME", help="Log in to the mail server as this user.")
+@click.option("--smtp-password-file", type=_FILE, help="File with that user's password.")
+@click.option(
+    "--no-mount-check", is_flag=True,
+    help="Accept any directory as a disk, also one on the root file system.",
+)  # fmt: skip
+@click.option("--dry-run", is_flag=True, help="Only check the machine and print the steps.")
+@pass_app
+def setup(
+    app: App,
+    *,
+    disks: tuple[str, ...],
+    address: str | None,
+    join: bool,
+    token_file: Path | None,
+    replace: str | None,
+    remove: str | None,
+    adopt: bool,
+    new_token: bool,
+    backup_target: str | None,
+    no_mount_check: bool,
+    dry_run: bool,
+    **mail: Any,
+) -> None:
+    """Create, join or change a cluster.
+
+    Run this as root on each machine. It writes the configuration, starts the services, and says
+    which failures the cluster survives. With the third machine, all data gets three replicas. It
+    formats no disk. After an interruption, run it again. See `copygate manual cluster`.
+
+    \b
+    copygate setup --disk /mnt/d1
+    copygate setup --join --disk /mnt/d1
+    """
+    if click.get_current_context().invoked_subcommand is not None:
+        return
+    from gateway.backup import location  # noqa: PLC0415 - slow imports
+    from gateway.setup import run  # noqa: PLC0415
+    from gateway.setup.model import Request  # noqa: PLC0415
+
+    settings = {"report": {key: value for key, value in mail.items() if value is not None}}
+    if backup_target is not None and backup_target.startswith(location.S3):
+        location.parse_bucket(backup_target)
+        settings["backup"] = {"target": backup_target}
+    elif backup_target is not None:
+        settings["backup"] = {"target": str(location.parse_directory(backup_target).resolve())}
+    if "" in (*disks, address, replace, remove):  # as from an unset shell variable
+        raise click.UsageError("an option has an empty value")
+    request = Request(
+        disks=tuple(str(Path(disk).resolve()) for disk in disks),
+        address=address,
+        join=join,
+        replace=replace,
+        remove=remove,
+        adopt=adopt,
+        check_mounts=not no_mount_check,
+        settings={table: values for table, values in settings.items() if values},
+    )
+    if (replace or token_file) and not join:
+        raise click.UsageError("--replace and --token-file need --join")
+    if join + adopt + bool(remove) > 1 or (new_token and (dry_run or request != Request())):
+        raise click.UsageError("give only one of --join, --adopt, --remove and --new-token")
+    if new_token:
+        token = run.new_token()
+        app.emit({"token": token}, lambda: click.echo(token))
+        notice(f"{_NEXT} {_WARNING}")
+        return
+
+    def read_token() -> str:
+        if token_file is None and sys.stdin.isatty():
+            return str(click.prompt("Join token", hide_input=True, err=True))
+        return read_text(token_file or sys.stdin.buffer, "the token")
+
+    with progress_bar(app) as bar:
+        outcome = run.set_up(request, read_token, dry_run=dry_run, notice=notice, progress=bar)
+    app.emit(outcome, lambda: _show(outcome, dry_run=dry_run))
+
+
+def _show(outcome: Outcome, *, dry_run: bool) -> None:
+    if dry_run and outcome.steps:
+        click.echo("\n  ".join(["nothing was changed; the steps would be:", *outcome.steps]))
+    elif not outcome.steps:
+        click.echo("nothing to do")
+    for line in outcome.summary:
+        click.echo(line)
+    if outcome.token is not None:
+        click.echo(f"For the web page: copygate web login\n{_NEXT}\n{_WARNING}\n\n{outcome.token}")
+
+
+@setup.command(hidden=True)
+@pass_app
+def follow(app: App) -> None:
+    """Apply what setup changes on other machines. copygate-setup.service runs this."""
+    from gateway.setup import run  # noqa: PLC0415 - slow import
+
+    setup_log(app.log_level)
+    run.follow()
+
+
+@setup.command(hidden=True)
+@click.argument("own")
+@click.argument("servers")
+@click.option("--mail", is_flag=True, help="Also exchange the record of the sent mail.")
+@pass_app
+def duty(app: App, own: str, servers: str, mail: bool) -> int:
+    """Exit with status 0 if this server is the one to run a scheduled job, and otherwise 1."""
+    from gateway.setup import duty as jobs  # noqa: PLC0415 - slow import
+
+    if mail:
+        jobs.exchange_mail_state(app)
+    return 0 if jobs.is_on_duty(own, servers.split(",")) else 1

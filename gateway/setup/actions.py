@@ -1,0 +1,324 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Carries out the planner's steps, mostly through the operations that the commands use too."""
+
+from __future__ import annotations
+
+import contextlib
+import grp
+import os
+import secrets
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, TypeVar
+
+from gateway import cancellation
+from gateway.api import join
+from gateway.api.copysets import Copysets
+from gateway.api.pools import Pools
+from gateway.api.security import MACHINE_ROLES, Security
+from gateway.api.users import Users
+from gateway.base import token as token_text
+from gateway.base.progress import NoticeCallback, ProgressCallback
+from gateway.base.session import Session
+from gateway.daemon import data_disk
+from gateway.errors import (
+    AccessError,
+    BusyError,
+    CopygateError,
+    ExistsError,
+    InvalidArgumentError,
+    NotFoundError,
+    UnavailableError,
+)
+from gateway.report import mailing, smtp
+from gateway.rpc.endpoint import parse_endpoint
+from gateway.rpc.sockets import accepts
+from gateway.security import identity
+from gateway.security.directory import SERVICE_USER
+from gateway.setup import adoption, etcd, layout, state, systemd
+from gateway.setup.model import SERVERS, Cluster, Machine, Secrets, Server, Tables
+from gateway.setup.settings import with_settings
+
+T = TypeVar("T")
+
+TOKEN_ROLES = ("admin", "mds")
+FOLLOW_S = 5.0
+"""How often each machine reads the cluster's record."""
+PATIENCE_S = 180.0
+ETCD_BOOTSTRAP = Path("/run/copygate-etcd.env")
+
+
+class ChangedError(BusyError):
+    """Another machine has changed the cluster's record, so the plan is outdated."""
+
+
+def patiently(attempt: Callable[[], T]) -> T:
+    """Repeats an operation that fails while a daemon starts or a leader is elected."""
+    deadline = time.monotonic() + PATIENCE_S
+    while True:
+        try:
+            return attempt()
+        except (UnavailableError, BusyError) as error:
+            if isinstance(error, ChangedError) or time.monotonic() > deadline:
+                raise
+        cancellation.sleep(1)
+
+
+def _session(*preferred: str) -> Session:
+    return state.session(state.load().servers, *preferred)
+
+
+def _as_admin(operation: Callable[[Session], T]) -> T:
+    with _session("token", "admin") as admin:
+        return patiently(lambda: operation(admin))
+
+
+class Actions:
+    """Has a method for each Step.action."""
+
+    def __init__(self, notice: NoticeCallback, progress: ProgressCallback | None = None) -> None:
+        self._notice, self._progress = notice, progress
+
+    def join(self, token: str, machine: Machine) -> None:
+        contents = token_text.decode(token)
+        if set(contents.roles) == set(TOKEN_ROLES) and not contents.user:
+            target = state.IDENTITIES["token"]
+            present = join.present_identity(target, replace=True)
+            name = present.name if present else f"setup-{machine.name}-{secrets.token_hex(4)}"
+        elif set(contents.roles) == set(MACHINE_ROLES) and not machine.replaces:
+            target, name = state.IDENTITIES["machine"], machine.name
+        else:
+            raise InvalidArgumentError(
+                f"setup cannot use a token with the roles {', '.join(contents.roles)} here",
+                hint="on a machine of the cluster, run: copygate setup --new-token",
+            )
+        with Session(identity=identity.NONE) as anonymous:
+            join.join(anonymous, token, target=target, name=name, notice=self._notice)
+        state.save(state.SEEDS, list(contents.addresses))
+
+    def wait(self, _name: str) -> None:
+        cancellation.sleep(2)
+
+    def save_machine(self, machine: Machine) -> None:
+        state.save(state.MACHINE, machine)
+
+    def keep_copy(self, cluster: Cluster) -> None:
+        state.save(state.CLUSTER, cluster)
+
+    def store(self, cluster: Cluster, if_revision: int) -> None:
+        def attempt() -> None:
+            try:
+                state.store(mds, cluster, if_revision)
+            except BusyError as error:
+                raise ChangedError(error.message) from error
+
+        with _session("token", "machine") as mds:
+            patiently(attempt)
+        self.keep_copy(cluster)
+
+    def enrol(self, kind: str, name: str, roles: Sequence[str]) -> None:
+        def attempt(admin: Session) -> None:
+            try:
+                Users(admin).create(name, roles=roles, output=state.IDENTITIES[kind])
+            except ExistsError:  # an interrupted attempt has lost the key
+                Users(admin).rotate(name, output=state.IDENTITIES[kind])
+
+        _as_admin(attempt)
+
+    def revoke(self, name: str) -> None:
+        for user in (f"admin@{name}", name):
+            with contextlib.suppress(NotFoundError):
+                _as_admin(lambda admin: Users(admin).delete(user))  # noqa: B023
+
+    def dismiss(self, name: str) -> None:
+        """The identity is renamed first, so that no later run uses it after its deletion."""
+        token, used = state.IDENTITIES["token"], state.IDENTITIES["used token"]
+        if token.exists():
+            token.rename(used)
+        own = identity.Identity(used).name
+        with _session("used token") as admin, contextlib.suppress(AccessError):
+            users = Users(admin)
+            names = [one.name for one in patiently(users.list)]
+            lost = [one for one in names if one.rpartition("-")[0] == f"setup-{name}"]
+            for user in sorted(lost, key=lambda one: one == own):
+                users.delete(user)
+        shutil.rmtree(used)
+
+    def write(self, path: str, text: str) -> None:
+        """Only the units' user can read keys and credentials, and only root can change them."""
+        target = Path(path)
+        is_secret = target.parent.name in ("etcd", "shared")
+        target.parent.mkdir(exist_ok=True)
+        if is_secret:
+            os.chown(target.parent, 0, grp.getgrnam(SERVICE_USER).gr_gid)
+            target.parent.chmod(0o2750)
+        elif path.startswith(layout.UNITS):
+            target.parent.chmod(0o755)
+        former = target.stat() if target.exists() else None
+        mode = former.st_mode & 0o777 if former else 0o640 if is_secret else 0o644
+        identity.replace_file(target.resolve(), text.encode(), mode)
+        if former:
+            os.chown(target, former.st_uid, former.st_gid)
+        if path.startswith(layout.UNITS):
+            systemd.systemctl("daemon-reload")
+
+    def configure(self, text: str, settings: Tables) -> None:
+        """The web server shows the backups, and the state of the metadata servers that it knows."""
+        self.write(layout.CONFIG, text)
+        systemd.systemctl("daemon-reload")
+        if layout.WEB in (applied := state.load().applied).units:
+            systemd.systemctl("try-restart", "--no-block", layout.WEB)
+        state.save(state.APPLIED, replace(applied, settings=settings))
+
+    def start(self, unit: str) -> None:
+        systemd.start(unit)
+        self._record_start(unit)
+
+    def _record_start(self, unit: str) -> None:
+        applied = state.load().applied
+        state.save(state.APPLIED, replace(applied, units=(*applied.units, unit)))
+
+    def restart(self, unit: str) -> None:
+        systemd.systemctl("try-restart", unit)
+
+    def certify(self, server: Server, authority: Secrets) -> None:
+        self.write(layout.ETCD_PEM, etcd.issue(server, authority, datetime.now(UTC)))
+
+    def join_etcd(self, own: Server, cluster: Cluster) -> None:
+        """The second member stays a learner: of two voters, the loss of either would stop etcd."""
+        others = [one for one in cluster.servers if one != own]
+        if others:
+            first_start = f"ETCD_INITIAL_CLUSTER={patiently(lambda: etcd.admit(own, cluster))}\n"
+        else:
+            first_start = "ETCD_INITIAL_CLUSTER_STATE=new\n"
+        ETCD_BOOTSTRAP.write_text(first_start)
+        systemd.systemctl("enable", "--now", layout.ETCD)
+        patiently(lambda: etcd.probe(own))
+        if len(cluster.servers) == SERVERS:
+            patiently(lambda: etcd.promote(own, others))
+        ETCD_BOOTSTRAP.unlink()
+        self._record_start(layout.ETCD)
+
+    def prune_etcd(self, cluster: Cluster) -> None:
+        patiently(lambda: etcd.prune(cluster, cluster.servers))
+
+    def adopt(self) -> None:
+        systemd.systemctl("disable", "--now", "copygate.service")
+        adoption.move_to_etcd(self._notice)
+
+    def found(self, machine: Machine) -> None:
+        """An adopted cluster has chunkservers, so `init` leaves it open until `secure`."""
+        with _session("admin") as admin:
+            created = patiently(
+                lambda: Security(admin).init(
+                    admin=f"admin@{machine.name}", name=machine.name, hosts=[machine.address]
+                )
+            )
+        if created.allow_plain:
+            _as_admin(lambda admin: Security(admin).secure(force=True))
+
+    def replicate(self) -> None:
+        """The MDS refuses until the second machine has started its disks."""
+
+        def attempt(admin: Session) -> None:
+            wanted = max(SERVERS, admin.status().replicas)
+            Pools(admin).set_replicas(
+                "default", wanted, progress=self._progress, notice=self._notice
+            )
+
+        _as_admin(attempt)
+
+    def retire(self, chunkserver: int) -> None:
+        _as_admin(lambda admin: Copysets(admin).retire(chunkserver))
+
+    def drain(self, chunkservers: Sequence[int]) -> None:
+        for one in chunkservers:
+            _as_admin(lambda admin: Copysets(admin).retire(one, wait=True, notice=self._notice))  # noqa: B023
+
+    def forget(self, chunkserver: int) -> None:
+        _as_admin(lambda admin: Copysets(admin).forget(chunkserver))
+
+    def await_stop(self, server: Server | None) -> None:
+        """A running machine must read the record before it loses its identity."""
+
+        def check() -> None:
+            if server is not None and accepts(parse_endpoint(server.mds).grpc_beside):
+                raise BusyError(f"{server.name} still runs its MDS", hint="turn that machine off")
+
+        cancellation.sleep(2 * FOLLOW_S)
+        patiently(check)
+
+    def leave(self) -> None:
+        """The data stays. This process can be the follower, which therefore stops last."""
+        applied = state.load().applied
+        for unit in reversed(applied.units):
+            if unit != layout.FOLLOWER:
+                systemd.systemctl("disable", "--now", unit)
+        unset = {table: dict.fromkeys(keys) for table, keys in applied.settings.items()}
+        self.write(layout.CONFIG, with_settings(Path(layout.CONFIG).read_text(), unset))
+        systemd.systemctl("disable", layout.FOLLOWER)
+        for path in (Path(layout.ETC, "etcd"), Path(layout.ETC, "shared")):
+            shutil.rmtree(path, ignore_errors=True)
+        for path in (*state.IDENTITIES.values(), state.DIRECTORY):
+            shutil.rmtree(path, ignore_errors=True)
+        systemd.systemctl("stop", "--no-block", layout.FOLLOWER)
+
+    def try_backup(self, values: Mapping[str, Any]) -> None:
+        """Gives an empty directory to the units' user, who must then be able to write to it."""
+        target = values["target"]
+        if not target.startswith("/"):
+            self._list_bucket(values)
+            return
+        if not any(path.name != "lost+found" for path in Path(target).iterdir()):
+            with contextlib.suppress(PermissionError):  # a share may map root to another user
+                data_disk.give_to_service(Path(target).resolve())
+        probe = ["test", "-w", target, "-a", "-r", target]
+        user: dict[str, Any] = {"user": SERVICE_USER, "group": SERVICE_USER, "extra_groups": []}
+        if subprocess.run(probe, check=False, **user).returncode:
+            raise AccessError(
+                f"the user {SERVICE_USER} cannot write to {target}",
+                hint=f"run: chown -R {SERVICE_USER}: {target}",
+            )
+
+    def _list_bucket(self, values: Mapping[str, Any]) -> None:
+        """In a unit, which reads the credentials as the timer's will. 3: there is no backup yet."""
+        command = ["systemd-run", "--quiet", "--wait", "--pipe", "--collect"]
+        for path in (
+            layout.ENVIRONMENT,
+            f"{layout.ETC}/shared/backup.env",
+            f"{layout.ETC}/backup.env",
+        ):
+            command.append(f"--property=EnvironmentFile=-{path}")
+        command += [str(Path(sys.prefix, "bin/copygate")), "backup", "list", values["target"]]
+        for key in ("key_file", "endpoint", "region"):
+            command += [f"--{key.replace('_', '-')}={values[key]}"] if key in values else []
+        done = subprocess.run(
+            command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+        )
+        if done.returncode not in (0, NotFoundError.exit_code):
+            raise CopygateError(
+                " ".join(done.stderr.removeprefix("copygate: ").split()),
+                hint=f"the AWS_ variables belong in {layout.ETC}/backup.env",
+            )
+
+    def try_report(self, values: Mapping[str, Any]) -> None:
+        if missing := [key for key in ("to", "from", "smtp") if key not in values]:
+            options = {"to": "--mail-to", "from": "--mail-from", "smtp": "--smtp"}
+            raise InvalidArgumentError(f"mail also needs {options[missing[0]]}")
+        to = values["to"] if isinstance(values["to"], str) else ",".join(values["to"])
+        server = smtp.Smtp.configure(
+            values["smtp"],
+            values["from"],
+            tls=values.get("smtp_tls"),
+            ca_file=values.get("smtp_ca"),
+            user=values.get("smtp_user"),
+            password_file=values.get("smtp_password_file"),
+        )
+        with _session("machine") as mds:
+            mailing.mail_test(mds, server, smtp.parse_addresses(to, "to"))

@@ -1,0 +1,291 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The reasons to refuse a request before anything changes. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from gateway.errors import (
+    BusyError,
+    ConfigError,
+    ExistsError,
+    InvalidArgumentError,
+    NoSpaceError,
+    NotFoundError,
+)
+from gateway.health.status import Chunkserver, Pool, Status
+from gateway.setup import layout
+from gateway.setup.model import (
+    DISK_PORT,
+    ETCD_PORT,
+    FS_PORT,
+    MDS_PORT,
+    PEER_PORT,
+    SERVERS,
+    WEB_PORT,
+    Cluster,
+    Facts,
+    Machine,
+    Place,
+    Remote,
+    Request,
+    checked_name,
+    checked_path,
+)
+from gateway.units import format_size
+
+CLOCK_SKEW_S = 60
+DISK_OVERHEAD = 2 << 30
+"""For a chunkserver's log and reserve."""
+_HOST_FILE_SYSTEMS = ("ext4", "xfs", "btrfs")
+_BY_HAND = "setup does not change a cluster that was set up by hand"
+_UP_CARRIED = {"data", "volume", "iscsi", "web", "timeout", "group", "allow_remote", "run_dir"}
+_UP_CARRIED |= {"wal_size", "backlog", "chunk_cache", "scrub_rate"}
+
+
+def check_request(request: Request, facts: Facts) -> None:
+    """The options must fit what the machine already is."""
+    machine = facts.machine
+    if machine is None:
+        if request.remove:
+            raise InvalidArgumentError("run --remove on a machine that `copygate setup` has set up")
+        if facts.has_joined and not request.join:
+            raise InvalidArgumentError("this machine has begun to join", hint="add --join")
+        if not (request.disks or request.adopt):
+            raise InvalidArgumentError(
+                "this machine has not been set up", hint="name its data disk: --disk /mnt/d1"
+            )
+        _check_fresh(request, facts)
+    elif (
+        (request.join and machine.is_founder)
+        or (request.adopt and not machine.adopts)
+        or request.replace not in (None, machine.replaces)
+        or request.address not in (None, machine.address)
+    ):
+        raise ExistsError(
+            f"this machine is already {machine.name} at {machine.address} in a cluster",
+            hint="omit --join, --replace, --adopt and --address, or use another machine",
+        )
+    elif request.remove and not machine.is_done:
+        raise BusyError("this machine's own setup is unfinished", hint="run: copygate setup")
+
+
+def _check_fresh(request: Request, facts: Facts) -> None:
+    checked_name(facts.fresh.name)
+    if not facts.has_address:
+        raise InvalidArgumentError(
+            f"{facts.fresh.address} is not an address at which others can reach this machine"
+            if facts.fresh.address
+            else "cannot choose among this machine's addresses",
+            hint="give --address with one of those in `ip address`, other than loopback",
+        )
+    if request.adopt:
+        _check_adoption(facts)
+    elif facts.stores or "copygate.service" in facts.active_units:
+        is_up = "copygate.service" in facts.active_units or "chunkserver" in facts.stores
+        raise ExistsError(
+            "this machine already has a cluster's data in /var/lib",
+            hint="to take over copygate.service, use --adopt" if is_up else _BY_HAND,
+        )
+    for table, key in (("client", "mds"), ("mds", "listen"), ("fs", "listen")):
+        if key in facts.config.get(table, {}):
+            raise ConfigError(f"{key} is set in [{table}] of {layout.CONFIG}", hint=_BY_HAND)
+    if "admin" in facts.identities or ("machine" in facts.identities and not request.join):
+        raise ExistsError(
+            "this machine already has an identity",
+            hint="move /var/lib/copygate-identity and /root/.config/copygate/identity away",
+        )
+    if not facts.has_joined:  # then it is not known yet whether it becomes a server
+        check_packages(facts, is_server=not request.join)
+    ports = [] if request.adopt else [WEB_PORT] * ("listen" not in facts.config.get("web", {}))
+    _check_ports([*ports, MDS_PORT, MDS_PORT + 1, ETCD_PORT, PEER_PORT, FS_PORT], facts)
+
+
+def check_packages(facts: Facts, *, is_server: bool) -> None:
+    needs_etcd = is_server and "etcd" not in facts.config.get("mds", {})
+    if missing := facts.missing_packages - (set() if needs_etcd else {"etcd-server"}):
+        raise ConfigError(f"install these packages first: {' '.join(sorted(missing))}")
+
+
+def _check_adoption(facts: Facts) -> None:
+    if not {"mds", "chunkserver"} <= facts.stores or "etcd" in facts.stores:
+        raise NotFoundError(
+            "/var/lib/copygate has no cluster of copygate.service with one chunkserver",
+            hint=_BY_HAND,
+        )
+    if others := facts.config.get("up", {}).keys() - _UP_CARRIED:
+        raise ConfigError(
+            f"setup cannot carry over these keys of [up]: {', '.join(sorted(others))}",
+            hint="remove them, and set what you need in the tables of the separate daemons",
+        )
+    clients = sorted(unit for unit in facts.active_units if "@" in unit)
+    if clients or facts.has_mounts:
+        raise BusyError(
+            "the MDS gets a new address, which running clients would not find",
+            hint=f"unmount all file systems, and stop {' '.join(clients) or 'their programs'}",
+        )
+
+
+def _check_ports(ports: Sequence[int], facts: Facts) -> None:
+    if busy := sorted(facts.busy_ports.intersection(ports)):
+        raise BusyError(
+            f"TCP port {busy[0]} is in use", hint=f"find the program with: ss -ltnp src :{busy[0]}"
+        )
+
+
+def check_disk(path: str, port: int, request: Request, facts: Facts) -> None:
+    """For a disk that is new to this machine."""
+    place, skip = facts.places[checked_path(path)], "or give --no-mount-check"
+    if not place.is_directory:
+        raise NotFoundError(
+            f"--disk {path} is not a directory",
+            hint="create a file system on the disk, add it to /etc/fstab, and mount it",
+        )
+    if place.has_data:
+        raise ExistsError(f"{path}/copygate is not empty", hint="use an empty disk")
+    if place.free_bytes < DISK_OVERHEAD:
+        raise NoSpaceError(f"{path} has less than {format_size(DISK_OVERHEAD)} free")
+    if request.check_mounts:
+        if place.mount_point != path or path == "/":
+            raise ConfigError(f"no disk is mounted at {path}", hint=f"mount it, {skip}")
+        if not place.is_persistent:
+            raise ConfigError(
+                f"{path} would not be mounted after a reboot", hint=f"add it to /etc/fstab, {skip}"
+            )
+        if place.kind not in _HOST_FILE_SYSTEMS:
+            raise ConfigError(f"{path} is {place.kind}", hint=f"use ext4, XFS or Btrfs, {skip}")
+    if port >= FS_PORT:
+        raise InvalidArgumentError(f"a machine can have at most {FS_PORT - DISK_PORT} disks")
+    _check_ports([port], facts)
+
+
+def check_target(target: str, place: Place) -> None:
+    if checked_path(target).startswith(("/tmp/", "/var/tmp/", "/home/", "/root/")):  # noqa: S108
+        raise InvalidArgumentError(f"the units cannot see {target}", hint="use /mnt or /srv")
+    if not place.is_directory:
+        raise NotFoundError(f"{target} is not a directory", hint="mount or create it first")
+    if not place.is_persistent:
+        raise ConfigError(
+            f"{place.mount_point} would not be mounted after a reboot", hint="add it to /etc/fstab"
+        )
+
+
+def disks_of(name: str | None, status: Status) -> list[Chunkserver]:
+    return [one for one in status.chunkservers if one.server == name]
+
+
+def check_joining(machine: Machine, remote: Remote, status: Status, free_bytes: int) -> None:
+    """For any machine that joins."""
+    if abs(remote.clock_ahead_s) > CLOCK_SKEW_S:
+        raise ConfigError(
+            f"this machine's clock differs from the cluster's by {abs(remote.clock_ahead_s)} s",
+            hint="synchronize the clocks, for example with systemd-timesyncd",
+        )
+    for other in remote.cluster.servers:
+        if other.address == machine.address and other.name != machine.replaces:
+            raise ExistsError(
+                f"{machine.address} is the address of {other.name}",
+                hint=f"if that machine is lost, add --replace {other.name}",
+            )
+    if machine.name in remote.machines and machine.name != machine.replaces:
+        raise ExistsError(
+            f"the cluster already has a machine {machine.name}",
+            hint=f"change the host name; if that machine is lost, add --replace {machine.name}",
+        )
+    if (old := machine.replaces) is None:
+        return
+    _check_known(old, remote)
+    server, disks = remote.cluster.named(old), disks_of(old, status)
+    if any(one.online for one in disks) or (server and _is_up(server.address, status)):
+        raise BusyError(
+            f"{old} is running, or has stopped only seconds ago",
+            hint="turn it off for good, and wait until `copygate status` shows that",
+        )
+    _check_no_loss(old, remote, status)
+    if (used := sum(pool.used for pool, _ in _short_of_zones(old, status))) > free_bytes:
+        raise NoSpaceError(
+            f"{old} had {format_size(used)}, but these disks take {format_size(free_bytes)}"
+        )
+
+
+def _short_of_zones(name: str, status: Status) -> Iterator[tuple[Pool, int]]:
+    """The pools whose replicas on a machine the others cannot take, with their other zones."""
+    for pool in status.pools:
+        disks = [one for one in status.chunkservers if (one.pool or "default") == pool.name]
+        zones = {d.zone for d in disks if d.server != name and d.online and not d.retiring}
+        if any(d.server == name and d.copysets for d in disks) and len(zones) < pool.replicas:
+            yield pool, len(zones)
+
+
+def _is_up(address: str, status: Status) -> bool:
+    answering = (one.address for one in status.metadata_servers if one.state != "away")
+    return any(one.rpartition(":")[0].strip("[]") == address for one in answering)
+
+
+def check_new_server(cluster: Cluster, status: Status, facts: Facts) -> None:
+    """`cluster` has the new server last. etcd's quorum must survive the change."""
+    check_packages(facts, is_server=True)
+    if cluster.has_own_etcd == ("etcd" in facts.config.get("mds", {})):
+        raise ConfigError(
+            "this cluster runs its own etcd: remove the etcd keys from [mds]"
+            if cluster.has_own_etcd
+            else "this cluster uses an external etcd: set the etcd keys in [mds] first"
+        )
+    problems = {one.address: one.problem for one in status.etcd}
+    for other in cluster.servers[:-1]:
+        if not _is_up(other.address, status) or problems.get(other.etcd_url):
+            raise BusyError(
+                f"{other.name} does not answer, so a new member could cost etcd its quorum",
+                hint=f"start it; if it is lost, use --replace {other.name}",
+            )
+    if len(cluster.servers) == SERVERS and not cluster.is_replicated:
+        used = sum(pool.used for pool in status.pools if pool.name == "default")
+        for other in cluster.servers[1:]:
+            if used > other.free_bytes:
+                raise NoSpaceError(
+                    f"three replicas need {format_size(used)} on each machine, but the disks of "
+                    f"{other.name} take {format_size(other.free_bytes)}",
+                    hint=f"add a --disk on {other.name}, or delete data",
+                )
+
+
+def check_removal(name: str, machine: Machine, remote: Remote, status: Status) -> None:
+    _check_known(name, remote)
+    cluster = remote.cluster
+    if name == machine.name:
+        raise InvalidArgumentError("a machine cannot remove itself", hint="use another machine")
+    if (server := cluster.named(name)) and (cluster.has_three or server == cluster.servers[0]):
+        raise BusyError(
+            f"{name} has a vote in etcd; without it, one failure would cost the quorum",
+            hint=f"turn it off, and run on a new machine: copygate setup --join --replace {name}",
+        )
+    if name in remote.gateways:
+        raise BusyError(
+            f"iSCSI exports use the gateway {name}",
+            hint=f"for each, run: copygate iscsi unexport VOLUME --gateway {name}",
+        )
+    _check_no_loss(name, remote, status)
+    for pool, zones in _short_of_zones(name, status):
+        raise BusyError(
+            f"without {name}, pool {pool.name} has {zones} zones for {pool.replicas} replicas",
+            hint="add a machine first, or start those that are down",
+        )
+
+
+def _check_known(name: str, remote: Remote) -> None:
+    known = {*remote.machines, *remote.cluster.leaving, *(s.name for s in remote.cluster.servers)}
+    if name not in known:
+        raise NotFoundError(f"there is no machine {name}; there are: {', '.join(sorted(known))}")
+
+
+def _check_no_loss(name: str, remote: Remote, status: Status) -> None:
+    """Only a majority of a copyset is certain to have all acknowledged writes."""
+    ids = {one.id for one in disks_of(name, status)}
+    for copyset in remote.copysets:
+        voters = [member for member in copyset.members if member.role != "learner"]
+        has_majority = 2 * sum(member.online for member in voters) > len(voters)
+        if not has_majority and any(member.chunkserver in ids for member in voters):
+            raise BusyError(
+                f"giving up {name} could lose data: copyset {copyset.copyset} has no majority",
+                hint="start the machines that are down, or see `copygate manual recovery`",
+            )

@@ -1,0 +1,134 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The settings, files and units that a machine needs for its place in the cluster. Pure."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from gateway import config
+from gateway.api.system_files import unit as with_command
+from gateway.rpc.endpoint import written
+from gateway.security.identity import SYSTEM_DIRECTORY, VARIABLE
+from gateway.setup.model import DATA, FS_PORT, Cluster, Disk, Facts, Machine, Server, checked_path
+from gateway.setup.settings import with_variables
+
+ETC, UNITS = "/etc/copygate", "/etc/systemd/system"
+CONFIG, ENVIRONMENT = f"{ETC}/copygate.toml", f"{ETC}/environment"
+ETCD_CA, ETCD_PEM = f"{ETC}/etcd/ca.pem", f"{ETC}/etcd/member.pem"
+DROP_IN = "50-setup.conf"
+UP_GATEWAY = f"{DATA}/gateway-name"
+S3_ENV = "backup.env"
+SHARED = {
+    ("backup", "key_file"): "backup.key",
+    ("report", "smtp_password_file"): "smtp-password",
+    ("report", "smtp_ca"): "smtp-ca.pem",
+}
+"""The keys that name a file, and the name of its copy in /etc/copygate/shared on each server."""
+NOT_SHARED = {"metrics_file", "state_dir", *(key for _, key in SHARED)}
+TIMERS = {"backup": "copygate-backup.timer", "report": "copygate-report.timer"}
+ETCD, MDS, FS = "copygate-etcd.service", "copygate-mds.service", "copygate-fs.service"
+WEB, FOLLOWER = "copygate-web.service", "copygate-setup.service"
+GATEWAYS = ("copygate-nbd.service", "copygate-iscsi.service", WEB)
+_ETCD_KEYS = ("etcd", "etcd_ca", "etcd_cert", "etcd_key", "etcd_user", "etcd_password_file")
+_DISK_KEYS = ("wal_size", "backlog", "chunk_cache", "scrub_rate")
+_HEADER = "# Written by `copygate setup`, which replaces any changes.\n"
+
+
+def settings(machine: Machine, cluster: Cluster, facts: Facts) -> dict[str, dict[str, Any]]:
+    """The keys of copygate.toml that setup maintains."""
+    tables: dict[str, dict[str, Any]] = {"client": {"mds": [one.mds for one in cluster.servers]}}
+    if (server := cluster.server(machine)) is None:
+        return tables
+    etcd = {key: value for key in _ETCD_KEYS if (value := facts.config.get("mds", {}).get(key))}
+    if cluster.has_own_etcd:
+        urls = [one.etcd_url for one in cluster.servers]
+        etcd = {"etcd": urls, "etcd_ca": ETCD_CA, "etcd_cert": ETCD_PEM, "etcd_key": ETCD_PEM}
+    tables["mds"] = {"listen": server.mds, **etcd}
+    tables["fs"] = {"listen": written(server.address, FS_PORT), **etcd}
+    if "etcd" in facts.config.get("fs", {}) and "etcd" not in facts.applied.settings.get("fs", {}):
+        # The user has given it an etcd of its own.
+        tables["fs"] = {"listen": tables["fs"]["listen"]}
+    for table in TIMERS.keys() & cluster.secrets.settings.keys():
+        values = cluster.secrets.settings[table]
+        tables[table] = {key: value for key, value in values.items() if key not in NOT_SHARED}
+    for (table, key), name in SHARED.items():
+        if name in cluster.secrets.files:
+            tables[table][key] = f"{ETC}/shared/{name}"
+    if machine.adopts:
+        up = facts.config.get("up", {})
+        tables["chunkserver"] = {key: up[key] for key in _DISK_KEYS if key in up}
+        for table in ("nbd", "iscsi"):
+            tables[table] = {"timeout": up["timeout"]} if "timeout" in up else {}
+        if name := facts.files.get(UP_GATEWAY, "").strip():
+            tables["iscsi"]["gateway"] = name  # the exports name it
+    config.check(tables, "the cluster's record")
+    return tables
+
+
+def files(machine: Machine, cluster: Cluster, facts: Facts) -> dict[str, str]:
+    """The content of the other files, by path."""
+    identity = {VARIABLE: str(SYSTEM_DIRECTORY)}
+    wanted = {ENVIRONMENT: with_variables(facts.files.get(ENVIRONMENT, ""), identity)}
+    for disk in machine.disks:
+        if disk.unit not in facts.applied.units:
+            wanted |= _of_disk(machine, disk, facts)
+    if (server := cluster.server(machine)) is not None:
+        wanted |= _of_jobs(server, cluster, facts.command)
+        if cluster.has_own_etcd:
+            wanted[ETCD_CA] = cluster.secrets.etcd_certificate
+            wanted[f"{ETC}/etcd/member.env"] = _etcd_variables(server)
+    return wanted
+
+
+def _drop_in(unit: str) -> str:
+    return f"{UNITS}/{unit}.d/{DROP_IN}"
+
+
+def _of_disk(machine: Machine, disk: Disk, facts: Facts) -> dict[str, str]:
+    path = f"{ETC}/chunkserver-disk{disk.number}.env"
+    variables = {
+        "DATA": disk.data,
+        "COPYGATE_CHUNKSERVER_LISTEN": written(machine.address, disk.port),
+        "COPYGATE_CHUNKSERVER_SERVER": machine.name,
+    }
+    return {
+        path: with_variables(facts.files.get(path, ""), variables),
+        _drop_in(disk.unit): f"{_HEADER}[Service]\nReadWritePaths=-{disk.data}\n",
+    }
+
+
+def _etcd_variables(server: Server) -> str:
+    """The state "existing" keeps a member that has lost its data from founding an empty etcd."""
+    variables = {
+        "NAME": server.member,
+        "LISTEN_CLIENT_URLS": server.etcd_url,
+        "ADVERTISE_CLIENT_URLS": server.etcd_url,
+        "LISTEN_PEER_URLS": server.peer_url,
+        "INITIAL_ADVERTISE_PEER_URLS": server.peer_url,
+        "INITIAL_CLUSTER": f"{server.member}={server.peer_url}",
+        "INITIAL_CLUSTER_STATE": "existing",
+    }
+    return _HEADER + "".join(f"ETCD_{name}={value}\n" for name, value in variables.items())
+
+
+def _of_jobs(server: Server, cluster: Cluster, command: str) -> dict[str, str]:
+    """Every server has the timers. `setup duty` lets one of them run the job."""
+    shared = cluster.secrets
+    names = {S3_ENV, *SHARED.values()} & shared.files.keys()
+    wanted = {f"{ETC}/shared/{name}": shared.files[name] for name in sorted(names)}
+    servers = ",".join(one.address for one in cluster.servers)
+    duty = with_command(
+        f"/opt/copygate/bin/copygate setup duty {server.address} {servers}", Path(command)
+    )
+    if "report" in shared.settings:
+        lines = f"ExecCondition={duty} --mail\nExecStartPost=-{duty} --mail\n"
+        wanted[_drop_in("copygate-report.service")] = f"{_HEADER}[Service]\n{lines}"
+    if "backup" in shared.settings:
+        access = f"{_HEADER}[Service]\nEnvironmentFile=-{ETC}/shared/{S3_ENV}\n"
+        if (target := shared.settings["backup"]["target"]).startswith("/"):
+            access += f"ReadWritePaths=-{checked_path(target)}\n"
+        wanted[_drop_in(WEB)] = access
+        timed = f"{access}ExecCondition={duty}\n[Unit]\nAfter=remote-fs.target\n"
+        wanted[_drop_in("copygate-backup.service")] = timed
+    return wanted

@@ -1,0 +1,247 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The values that setup stores, observes and plans with."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+from gateway.api.copysets import Copyset
+from gateway.errors import InvalidArgumentError
+from gateway.health.status import Status
+from gateway.rpc.endpoint import written
+
+SERVERS = 3
+"""The first machines run etcd, an MDS and a file metadata service."""
+MDS_PORT, ETCD_PORT, PEER_PORT, DISK_PORT, FS_PORT, WEB_PORT = 6700, 6702, 6703, 6710, 6730, 6780
+DATA = Path("/var/lib/copygate")
+Tables = Mapping[str, Mapping[str, Any]]
+
+
+def checked_name(name: str) -> str:
+    """A machine's name goes into the names of users, and into files that systemd parses."""
+    if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]{0,47}", name):
+        raise InvalidArgumentError(
+            f"{name!r} cannot be the name of a machine",
+            hint="set a host name of up to 48 letters, digits and ._-",
+        )
+    return name
+
+
+def checked_path(path: str) -> str:
+    """A path that needs no quoting in a unit."""
+    if not re.fullmatch(r"/[\w./+,=@-]*", path, re.ASCII):
+        raise InvalidArgumentError(
+            f"setup cannot use the path {path!r}",
+            hint="use an absolute path of letters, digits and ._-+,=@",
+        )
+    return path
+
+
+@dataclass(frozen=True, slots=True)
+class Disk:
+    """A chunkserver of this machine."""
+
+    number: int
+    """From 1."""
+    data: str
+
+    @property
+    def unit(self) -> str:
+        return f"copygate-chunkserver@disk{self.number}.service"
+
+    @property
+    def port(self) -> int:
+        return DISK_PORT + self.number - 1
+
+
+@dataclass(frozen=True, slots=True)
+class Machine:
+    """What this machine was asked to become. It is stored before the first change."""
+
+    name: str
+    address: str
+    uid: str
+    """Tells a machine from its replacement, which can have the same name and address."""
+    disks: tuple[Disk, ...] = ()
+    is_founder: bool = False
+    adopts: bool = False
+    replaces: str | None = None
+    replaced_disks: tuple[int, ...] = ()
+    """The IDs of the chunkservers of `replaces`."""
+    is_done: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Applied:
+    """What setup has done once. It does not undo the user's later changes to these."""
+
+    units: tuple[str, ...] = ()
+    settings: Tables = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class Server:
+    """A machine with an MDS. Root acts on these values, which the units' user could forge."""
+
+    name: str
+    address: str
+    uid: str
+    free_bytes: int = 0
+    """On its disks, when it joined."""
+    is_ready: bool = False
+
+    def __post_init__(self) -> None:
+        checked_name(self.name)
+        checked_name(self.uid)
+        ipaddress.ip_address(self.address.replace("%", " "))
+
+    @property
+    def mds(self) -> str:
+        return written(self.address, MDS_PORT)
+
+    @property
+    def member(self) -> str:
+        """Its name in etcd."""
+        return f"{self.name}-{self.uid}"
+
+    @property
+    def etcd_url(self) -> str:
+        return f"https://{written(self.address, ETCD_PORT)}"
+
+    @property
+    def peer_url(self) -> str:
+        return f"https://{written(self.address, PEER_PORT)}"
+
+
+@dataclass(frozen=True, slots=True)
+class Secrets:
+    """The part of the cluster's record that only the role mds can read."""
+
+    etcd_certificate: str = ""
+    etcd_key: str = field(default="", repr=False)
+    """etcd's own authority."""
+    settings: Tables = field(default_factory=dict)
+    """The tables [backup] and [report], without the keys that name files."""
+    files: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """By the names in layout.SHARED."""
+
+
+@dataclass(frozen=True, slots=True)
+class Cluster:
+    """The record in the MDS. Each machine keeps a copy."""
+
+    revision: int = 0
+    servers: tuple[Server, ...] = ()
+    former: tuple[Server, ...] = ()
+    """Replaced or removed. Their etcd members are removed if they still exist."""
+    leaving: tuple[str, ...] = ()
+    """The machines that are being removed. They stop their services."""
+    has_own_etcd: bool = True
+    has_three: bool = False
+    """The second machine starts its disks. Earlier, it would only add a way to lose data."""
+    is_replicated: bool = False
+    secrets: Secrets = field(default_factory=Secrets)
+
+    def server(self, machine: Machine) -> Server | None:
+        return next((one for one in self.servers if one.uid == machine.uid), None)
+
+    def named(self, name: str | None) -> Server | None:
+        return next((one for one in self.servers if one.name == name), None)
+
+    def without(self, name: str | None) -> Cluster:
+        """Moves the server of this name, if there is one, to `former`."""
+        gone = tuple(one for one in self.servers if one.name == name)
+        staying = tuple(one for one in self.servers if one not in gone)
+        return replace(self, servers=staying, former=(*self.former, *gone)[-SERVERS:])
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """The options of the command. The empty request resumes, or follows the cluster."""
+
+    disks: tuple[str, ...] = ()
+    address: str | None = None
+    join: bool = False
+    token: str | None = field(default=None, repr=False)
+    replace: str | None = None
+    remove: str | None = None
+    adopt: bool = False
+    check_mounts: bool = True
+    settings: Tables = field(default_factory=dict)
+    """New keys of [backup] and [report]."""
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    """A directory of --disk or --backup-target."""
+
+    is_directory: bool = True
+    mount_point: str = "/"
+    kind: str = "ext4"
+    is_persistent: bool = True
+    has_data: bool = False
+    """Its subdirectory for a chunkserver is not empty."""
+    free_bytes: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Remote:
+    """What the cluster has answered."""
+
+    cluster: Cluster
+    status: Status | None = None
+    """This and the rest are queried only for a change of the machines."""
+    clock_ahead_s: int = 0
+    copysets: tuple[Copyset, ...] = ()
+    machines: frozenset[str] = frozenset()
+    """The users with the role chunkserver."""
+    gateways: frozenset[str] = frozenset()
+    """The iSCSI gateways that exports name."""
+
+
+@dataclass(frozen=True, slots=True)
+class Facts:
+    """All that the planner knows."""
+
+    fresh: Machine
+    """The values for a machine that has not been set up."""
+    command: str = "/opt/copygate/bin/copygate"
+    machine: Machine | None = None
+    applied: Applied = field(default_factory=Applied)
+    cached: Cluster | None = None
+    """The local copy; for a first machine, a new record with revision 0."""
+    remote: Remote | None = None
+    has_joined: bool = False
+    identities: frozenset[str] = frozenset()
+    """Which of the keys of state.IDENTITIES exist."""
+    config: Tables = field(default_factory=dict)
+    files: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """The content of the files that setup reads or writes, by path."""
+    places: Mapping[str, Place] = field(default_factory=dict)
+    stores: frozenset[str] = frozenset()
+    """Which of the keys of state.STORES exist."""
+    active_units: frozenset[str] = frozenset()
+    has_mounts: bool = False
+    """Copygate's file systems are mounted."""
+    busy_ports: frozenset[int] = frozenset()
+    has_address: bool = True
+    missing_packages: frozenset[str] = frozenset()
+    etcd_certificate_is_due: bool = True
+    stale_units: tuple[str, ...] = ()
+    """They have started before the present certificate for etcd was written."""
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """A call of the method `action` of actions.Actions. Each one can be repeated."""
+
+    action: str
+    text: str
+    arguments: tuple[Any, ...] = field(default=(), repr=False)
+    replans: bool = False
+    """The following steps are known only after this one."""

@@ -1,0 +1,230 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Gathers the facts for the planner. It changes nothing."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import importlib.util
+import ipaddress
+import json
+import os
+import secrets
+import shutil
+import socket
+import subprocess
+import sys
+import time
+import tomllib
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+
+from gateway import config
+from gateway.api.copysets import Copysets
+from gateway.api.users import Users
+from gateway.base import token as token_text
+from gateway.base.session import Session
+from gateway.daemon import data_disk
+from gateway.errors import ConfigError, CopygateError, NotFoundError, UnavailableError
+from gateway.health import health
+from gateway.iscsi import launch
+from gateway.iscsi.export_records import list_exports
+from gateway.rpc import resolve
+from gateway.rpc.endpoint import parse_endpoint
+from gateway.security.identity import PEM_FILE
+from gateway.setup import etcd, layout, state, systemd
+from gateway.setup.model import (
+    FS_PORT,
+    MDS_PORT,
+    WEB_PORT,
+    Cluster,
+    Facts,
+    Machine,
+    Place,
+    Remote,
+    Request,
+    Tables,
+)
+from gateway.textfile import read_text
+
+_FILES = (
+    *(layout.ENVIRONMENT, layout.UP_GATEWAY, f"{layout.ETC}/*.env", f"{layout.ETC}/etcd/*"),
+    *(f"{layout.ETC}/shared/*", f"{layout.UNITS}/copygate*.d/{layout.DROP_IN}"),
+)
+
+
+def observe(request: Request) -> Facts:
+    local, files = state.load(), _files()
+    tables = configuration()
+    for table, key in layout.SHARED:
+        values = {**tables.get(table, {}), **request.settings.get(table, {})}
+        if table in request.settings and (path := values.get(key)):
+            files[path] = _shared_file(Path(path), key)
+    machine, cached = local.machine, local.cluster
+    if cached is None and (machine.is_founder if machine else not request.join):
+        cached = Cluster(secrets=etcd.new_authority())
+    address = machine.address if machine else request.address or _own_address(request, local.seeds)
+    paths = [*request.disks, request.settings.get("backup", {}).get("target", "")]
+    paths += [disk.data.removesuffix("/copygate") for disk in (machine.disks if machine else ())]
+    identities = frozenset(n for n, path in state.IDENTITIES.items() if (path / PEM_FILE).exists())
+    active = systemd.active_units()
+    members = [one.uid for one in cached.servers] if cached else []
+    position = members.index(machine.uid) if machine and machine.uid in members else 0
+    is_fresh = machine is None or not machine.is_done
+    return Facts(
+        fresh=Machine(socket.gethostname(), address, secrets.token_hex(4)),
+        command=str(Path(sys.prefix, "bin/copygate")),
+        machine=machine,
+        applied=local.applied,
+        cached=cached,
+        remote=_remote(request, local, identities),
+        has_joined=bool(local.seeds),
+        identities=identities,
+        config=tables,
+        files=files,
+        places=dict(_places(paths if is_fresh or request != Request() else ())),
+        stores=frozenset(name for name, path in state.STORES.items() if path.exists()),
+        active_units=active,
+        has_mounts=is_fresh and any(one.kind == "fuse.copygate" for one in data_disk.mounts()),
+        busy_ports=frozenset(_busy_ports(address) if is_fresh or request.disks else ()),
+        has_address=_is_reachable(address),
+        missing_packages=frozenset(_missing_packages() if is_fresh else ()),
+        etcd_certificate_is_due=etcd.is_due(
+            files.get(layout.ETCD_PEM), position, datetime.now(UTC)
+        ),
+        stale_units=tuple(unit for unit in (layout.MDS, layout.FS) if _is_stale(unit, active)),
+    )
+
+
+def configuration() -> Tables:
+    """The values as they are written in the file."""
+    if not (path := Path(layout.CONFIG)).exists():
+        return {}
+    config.load(path)  # for its errors
+    return tomllib.loads(read_text(path, "the configuration file"))
+
+
+def _files() -> dict[str, str]:
+    found = (path for pattern in (layout.CONFIG, *_FILES) for path in Path("/").glob(pattern[1:]))
+    # The units' user could link the file in its own directory to one that only root may read.
+    safe = (path for path in found if not (str(path) == layout.UP_GATEWAY and path.is_symlink()))
+    return {str(path): read_text(path, str(path)) for path in safe if path.is_file()}
+
+
+def _shared_file(path: Path, key: str) -> str:
+    try:
+        return path.read_bytes().decode()
+    except UnicodeDecodeError:
+        raise ConfigError(f"{key} must be a text file in UTF-8", context={"file": path}) from None
+
+
+def _own_address(request: Request, seeds: Sequence[str]) -> str:
+    """The address towards the cluster, or else the machine's only one. Empty if there is none."""
+    for server in token_text.decode(request.token).addresses if request.token else seeds:
+        return resolve.source_towards(resolve.resolve(parse_endpoint(server))[0])
+    command = ["ip", "-json", "address", "show", "up", "scope", "global"]
+    with contextlib.suppress(OSError, subprocess.CalledProcessError):
+        links = json.loads(subprocess.check_output(command))
+        found = [one for link in links for one in link.get("addr_info", ()) if one]
+        found = [one for one in found if one["family"] == "inet"] or found
+        return str(found[0]["local"]) if len(found) == 1 else ""
+    return ""
+
+
+def _is_reachable(address: str) -> bool:
+    with contextlib.suppress(ValueError):
+        ip = ipaddress.ip_address(address)
+        is_special = ip.is_loopback or ip.is_unspecified or ip.is_link_local or ip.is_multicast
+        return str(ip) == address and not is_special and resolve.is_own(address)
+    return False
+
+
+def _busy_ports(address: str) -> Iterator[int]:
+    for port in (*range(MDS_PORT, FS_PORT + 1), WEB_PORT):
+        host = address if port != WEB_PORT and _is_reachable(address) else "127.0.0.1"
+        with socket.socket(resolve.family_of(host)) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                probe.bind((host, port))
+            except OSError as error:
+                if error.errno == errno.EADDRINUSE:
+                    yield port
+
+
+def _places(paths: Sequence[str]) -> Iterator[tuple[str, Place]]:
+    if not (paths := [path for path in paths if path.startswith("/")]):
+        return
+    present, at_boot = data_disk.mounts(), {one.target for one in data_disk.mounts(fstab=True)}
+    for text in paths:
+        if not (path := Path(text)).is_dir():
+            yield text, Place(is_directory=False)
+            continue
+        mount, data = data_disk.mount_of(path.resolve(), present), path / "copygate"
+        is_persistent = mount.target in {Path("/"), *at_boot} or _has_unit(mount.target)
+        has_data = data.exists() and (not data.is_dir() or any(data.iterdir()))
+        free = shutil.disk_usage(path).free
+        yield text, Place(True, str(mount.target), mount.kind, is_persistent, has_data, free)
+
+
+def _has_unit(target: Path) -> bool:
+    with contextlib.suppress(CopygateError):
+        return systemd.systemctl("is-enabled", "--", data_disk.mount_unit(target)) == "enabled\n"
+    return False
+
+
+def _missing_packages() -> Iterator[str]:
+    if not Path("/usr/bin/etcd").exists():
+        yield "etcd-server"
+    if importlib.util.find_spec("fastapi") is None:
+        yield "copygate[web]"
+    try:
+        launch.find_tgtd()
+        launch.find_module()
+    except CopygateError:
+        yield "copygate-tgt"
+
+
+def _is_stale(unit: str, active: frozenset[str]) -> bool:
+    if unit not in active or not os.path.exists(layout.ETCD_PEM):  # noqa: PTH110
+        return False
+    written_s = int(Path(layout.ETCD_PEM).stat().st_mtime)
+    return 0 < systemd.started_s(unit) < written_s <= time.time()
+
+
+def _remote(request: Request, local: state.Local, identities: frozenset[str]) -> Remote | None:
+    """None if the cluster does not answer, and the local copy of its record may do."""
+    if not (local.servers and identities & {"token", "machine"}):
+        return None
+    machine = local.machine
+    try:
+        with state.session(local.servers, "token", "machine") as mds:
+            cluster, ahead_s = state.fetch(mds)
+        remote = Remote(cluster, clock_ahead_s=ahead_s)
+        if machine and (machine.is_done or machine.is_founder) and not request.remove:
+            return remote
+        if not cluster.servers:
+            raise NotFoundError(
+                "this cluster was not made by `copygate setup`",
+                hint="add the machine by hand: copygate manual reference/cluster-by-hand",
+            )
+        with state.session(
+            [one.mds for one in cluster.servers], "token", "admin", "machine"
+        ) as mds:
+            remote = replace(remote, status=health.status(mds))
+            return _with_details(remote, mds) if identities & {"token", "admin"} else remote
+    except UnavailableError:
+        if machine is None:
+            raise
+        return None
+
+
+def _with_details(remote: Remote, admin: Session) -> Remote:
+    exports = (entry.record for entry in list_exports(admin)[1])
+    return replace(
+        remote,
+        copysets=tuple(Copysets(admin).list()),
+        machines=frozenset(one.name for one in Users(admin).list() if "chunkserver" in one.roles),
+        gateways=frozenset(one.gateway for record in exports for one in record.gateways),
+    )

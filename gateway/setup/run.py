@@ -1,0 +1,179 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Runs the planned steps: once for the command, and continually to follow the cluster."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from gateway import cancellation
+from gateway.api.security import Security
+from gateway.base.progress import NoticeCallback, ProgressCallback
+from gateway.base.results import OMIT_IF_NONE
+from gateway.daemon import folder
+from gateway.errors import (
+    BusyError,
+    ConfigError,
+    CopygateError,
+    DeadlineError,
+    InvalidArgumentError,
+    UnavailableError,
+)
+from gateway.health import health
+from gateway.health.status import Status
+from gateway.setup import state, summary
+from gateway.setup.actions import FOLLOW_S, TOKEN_ROLES, Actions, ChangedError, patiently
+from gateway.setup.model import SERVERS, Request, Step
+from gateway.setup.observe import observe
+from gateway.setup.plan import plan
+
+log = logging.getLogger("gateway.setup")
+
+WAIT_S = 900
+"""For the setup of another machine."""
+SETTLE_S = 60
+RECHECK_S = 3600
+_STATE = "setup's state directory"
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    changed: bool
+    steps: tuple[str, ...]
+    """Those that were run, or in a dry run would be."""
+    survives_machine_loss: bool = False
+    summary: tuple[str, ...] = ()
+    token: str | None = field(default=None, repr=False, metadata=OMIT_IF_NONE)
+    """For the next machines."""
+
+
+def set_up(
+    request: Request,
+    read_token: Callable[[], str],
+    *,
+    dry_run: bool,
+    notice: NoticeCallback,
+    progress: ProgressCallback | None = None,
+) -> Outcome:
+    """Calls `read_token` only if this machine has yet to join. `notice` precedes each step."""
+    _check_system()
+    before = state.load()
+    if request.join and before.machine is None and not before.seeds:
+        request = replace(request, token=read_token())
+    steps = plan(request, observe(request))  # a refusal leaves no trace
+    if dry_run:
+        return Outcome(False, tuple(step.text for step in steps))
+    done: list[Step] = []
+    if steps:
+        with _locked():
+            done = _converge(request, Actions(notice, progress), notice)
+    after = state.load()
+    if after.machine is None or after.cluster is None:
+        return Outcome(True, tuple(step.text for step in done), summary=("This machine has left.",))
+    status = _status(after, SETTLE_S if done else 0)
+    is_new = after.machine.is_founder and not (before.machine and before.machine.is_done)
+    return Outcome(
+        changed=bool(done),
+        steps=tuple(step.text for step in done),
+        survives_machine_loss=summary.is_redundant(after.cluster, status),
+        summary=tuple(summary.describe(after.cluster, status)),
+        token=new_token() if is_new else None,
+    )
+
+
+def new_token() -> str:
+    """For the servers that are missing, or else for one machine."""
+    _check_system()
+    local = state.load()
+    if not (local.machine and local.cluster and local.cluster.server(local.machine)):
+        raise InvalidArgumentError("run this on one of the cluster's first three machines")
+    uses = max(1, SERVERS - len(local.cluster.servers))
+    with state.session(local.servers, "admin") as admin:
+        return patiently(lambda: Security(admin).create_token(TOKEN_ROLES, uses=uses)).token or ""
+
+
+def _check_system() -> None:
+    if os.geteuid() != 0 or not Path("/run/systemd/system").is_dir():
+        raise ConfigError("setup must run as root, on a machine with systemd")
+
+
+@contextlib.contextmanager
+def _locked() -> Iterator[None]:
+    directory = folder.make_folder(state.DIRECTORY, _STATE, None)
+    descriptor = patiently(lambda: folder.hold(directory, _STATE, None))
+    try:
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _converge(request: Request, actions: Actions, notice: NoticeCallback) -> list[Step]:
+    done: list[Step] = []
+    deadline = time.monotonic() + WAIT_S
+    while True:
+        steps = plan(request, observe(request))
+        with contextlib.suppress(ChangedError):
+            for step in steps:
+                if step.action != "wait" or step not in done:
+                    notice(step.text)
+                    done.append(step)
+                elif time.monotonic() > deadline:
+                    raise DeadlineError(
+                        f"the setup of {step.arguments[0]} has not finished",
+                        hint="run `copygate setup` there; if that machine is lost, use --replace",
+                    )
+                getattr(actions, step.action)(*step.arguments)
+            if not (steps and steps[-1].replans):
+                return done
+
+
+def _status(local: state.Local, settle_s: float) -> Status | None:
+    """Waits a while for the daemons that have just started."""
+    deadline, status = time.monotonic() + settle_s, None
+    with state.session(local.servers, "machine") as mds:
+        while True:
+            with contextlib.suppress(UnavailableError):
+                status = health.status(mds)
+            if (status and status.ready) or time.monotonic() >= deadline:
+                return status
+            cancellation.sleep(1)
+
+
+def follow() -> None:
+    """Applies the changes that setup makes on other machines, and renews certificates. Forever."""
+    due_s, followed, problem = 0.0, 0, ""
+    while True:
+        try:
+            local = state.load()
+            is_done = local.machine is not None and local.machine.is_done
+            revision = _revision(local) if is_done else 0
+            if is_done and (time.monotonic() >= due_s or revision not in (0, followed)):
+                followed = revision
+                with _locked():
+                    _converge(Request(), Actions(log.info), log.info)
+                _renew_admin(local)
+                due_s = time.monotonic() + RECHECK_S
+            problem = ""
+        except (CopygateError, OSError) as error:
+            if str(error) != problem and not isinstance(error, BusyError):
+                log.warning("%s", problem := str(error))
+            due_s = time.monotonic() + 6 * FOLLOW_S
+        time.sleep(FOLLOW_S)
+
+
+def _revision(local: state.Local) -> int:
+    """0 after any failure, so that etcd's certificate is renewed without the cluster."""
+    with contextlib.suppress(CopygateError), state.session(local.servers, "machine") as mds:
+        return state.fetch(mds)[0].revision
+    return 0
+
+
+def _renew_admin(local: state.Local) -> None:
+    """Root may run no command here for months. A connection renews the identity if that is due."""
+    with contextlib.suppress(CopygateError), state.session(local.servers, "admin") as admin:
+        admin.status()

@@ -1,0 +1,127 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""What setup stores: its files on this machine, and the records in the MDS."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from gateway.api import join
+from gateway.base.session import Session
+from gateway.errors import ProtocolError
+from gateway.proto import security_pb2 as sec
+from gateway.security import identity
+from gateway.setup.model import DATA, Applied, Cluster, Disk, Machine, Secrets, Server
+
+DIRECTORY = Path("/var/lib/copygate-setup")
+MACHINE, APPLIED, CLUSTER, SEEDS = "machine.json", "applied.json", "cluster.json", "joined.json"
+IDENTITIES = {
+    "machine": identity.SYSTEM_DIRECTORY,
+    "admin": Path("/root/.config/copygate/identity"),
+    "token": DIRECTORY / "identity",
+    "used token": DIRECTORY / "identity.used",
+}
+"""A token makes a joining machine an administrator, but only until its setup is complete."""
+STORES = {
+    "mds": DATA / "mds/metadata.sqlite",
+    "copy": DATA / "mds/copy.sqlite",
+    "chunkserver": DATA / "chunkserver/identity",
+    "etcd": Path("/var/lib/copygate-etcd/member"),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Local:
+    machine: Machine | None
+    applied: Applied
+    cluster: Cluster | None
+    seeds: Sequence[str]
+    """The metadata servers of the token with which this machine has joined."""
+
+    @property
+    def servers(self) -> Sequence[str]:
+        return [one.mds for one in self.cluster.servers] if self.cluster else self.seeds
+
+
+def load() -> Local:
+    machine, applied, cluster = _read(MACHINE), _read(APPLIED), _read(CLUSTER)
+    if machine is not None:
+        disks = tuple(Disk(**one) for one in machine["disks"])
+        replaced = tuple(machine["replaced_disks"])
+        machine = _known(Machine, machine | {"disks": disks, "replaced_disks": replaced})
+    return Local(
+        machine,
+        Applied(tuple(applied["units"]), applied["settings"]) if applied else Applied(),
+        cluster and _cluster(cluster),
+        _read(SEEDS) or (),
+    )
+
+
+def save(name: str, value: Machine | Applied | Cluster | list[str]) -> None:
+    data = json.dumps(value if isinstance(value, list) else asdict(value), indent=2)
+    identity.replace_file(DIRECTORY / name, f"{data}\n".encode(), 0o600)
+
+
+def _read(name: str) -> Any:
+    try:
+        return json.loads((DIRECTORY / name).read_bytes())
+    except FileNotFoundError:
+        return None
+
+
+def _known(kind: Any, values: dict[str, Any]) -> Any:
+    """Ignores the keys of a later release."""
+    return kind(**{key: values[key] for key in values.keys() & kind.__dataclass_fields__.keys()})
+
+
+def _cluster(data: dict[str, Any]) -> Cluster:
+    lists = {key: tuple(_known(Server, one) for one in data[key]) for key in ("servers", "former")}
+    rest = {"leaving": tuple(data["leaving"]), "secrets": _known(Secrets, data["secrets"])}
+    cluster: Cluster = _known(Cluster, data | lists | rest)
+    return cluster
+
+
+def session(servers: Sequence[str], *preferred: str) -> Session:
+    """With the first of these identities that exists."""
+    directories = [IDENTITIES[name] for name in preferred]
+    found = (one for one in directories if (one / identity.PEM_FILE).exists())
+    return Session(",".join(servers), identity=str(next(found, directories[-1])))
+
+
+def get(mds: Session, name: str) -> sec.GetSetupResponse:
+    """The record has its secret part if the identity has the role mds."""
+    own = identity.find(mds.identity)
+    request = sec.GetSetupRequest(name=name, with_secret=own is not None and "mds" in own.roles)
+    return join.call(mds, "GetSetup", request, sec.GetSetupResponse)
+
+
+def put(mds: Session, name: str, record: sec.SetupRecord, if_revision: int) -> None:
+    """Raises BusyError if the record has another revision."""
+    request = sec.SetSetupRequest(name=name, record=record, if_revision=if_revision)
+    join.call(mds, "SetSetup", request, sec.SetupRecord)
+
+
+def fetch(mds: Session) -> tuple[Cluster, int]:
+    """The cluster's record, and by how many seconds this machine's clock is ahead."""
+    reply = get(mds, "cluster")
+    record, ahead_s = reply.record, int(time.time()) - reply.now_s
+    if not record.revision:
+        return Cluster(), ahead_s
+    try:
+        rest = {"revision": record.revision, "secrets": json.loads(record.secret or b"{}")}
+        return _cluster(json.loads(record.public) | rest), ahead_s
+    except (KeyError, TypeError, ValueError) as error:
+        raise ProtocolError(f"the cluster's setup record is invalid: {error}") from error
+
+
+def store(mds: Session, cluster: Cluster, if_revision: int) -> None:
+    record = sec.SetupRecord(
+        revision=cluster.revision,
+        public=json.dumps(asdict(replace(cluster, secrets=Secrets()))).encode(),
+        secret=json.dumps(asdict(cluster.secrets)).encode(),
+    )
+    put(mds, "cluster", record, if_revision)

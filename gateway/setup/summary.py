@@ -1,0 +1,45 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Says which failures a cluster survives. Pure."""
+
+from __future__ import annotations
+
+from gateway.health.status import Status
+from gateway.setup.model import SERVERS, Cluster
+
+
+def is_redundant(cluster: Cluster, status: Status | None) -> bool:
+    """Whether the cluster would now survive the loss of any one machine."""
+    if status is None or not (status.ready and cluster.is_replicated):
+        return False
+    answering = sum(one.state != "away" for one in status.metadata_servers)
+    pools = [pool for pool in status.pools if pool.state != "unused"]
+    return answering == SERVERS and all(pool.tolerated_failures for pool in pools)
+
+
+def describe(cluster: Cluster, status: Status | None) -> list[str]:
+    if status is None:
+        return ["No metadata server answers. Start the other machines, and see `copygate status`."]
+    if is_redundant(cluster, status):
+        lines = [
+            "The cluster survives the loss of any one machine or disk, and a power cut of all."
+        ]
+        if not cluster.has_own_etcd:
+            lines.append("That requires your etcd to survive it too.")
+    elif cluster.is_replicated:
+        lines = ["The cluster may not survive the loss of a machine now:"]
+        weak = (p for p in status.pools if p.state != "unused" and not p.tolerated_failures)
+        lines += [f"  pool {pool.name} has only {pool.replicas} of 3 replicas" for pool in weak]
+        lines += [f"  {fault}" for fault in status.faults]
+    else:
+        first = cluster.servers[0].name
+        lines = [
+            f"There is no redundancy yet. The cluster survives a power cut, but not the loss of "
+            f"{first} or of one of its disks.",
+            "The disks of other machines are used when the third has joined.",
+            *(f"Fault: {fault}" for fault in status.faults),
+        ]
+    if "backup" not in cluster.secrets.settings and cluster.secrets.etcd_key:
+        lines.append("To back up every night: copygate setup --backup-target DIRECTORY|s3://BUCKET")
+    if "report" not in cluster.secrets.settings and cluster.secrets.etcd_key:
+        lines.append("For alerts: copygate setup --mail-to ADDRESS --mail-from ADDRESS --smtp HOST")
+    return lines

@@ -1,0 +1,265 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The planner of `copygate setup`, and its editor for the configuration file."""
+
+import tomllib
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace as Fake
+
+import pytest
+from support.tools import ROOT
+
+from gateway.errors import ConfigError, CopygateError
+from gateway.setup import etcd, layout, summary
+from gateway.setup.actions import Actions
+from gateway.setup.model import Cluster, Facts, Machine, Place, Remote, Request, Secrets, Server
+from gateway.setup.plan import plan
+from gateway.setup.settings import with_settings
+
+GIB = 1 << 30
+PACKAGED = (ROOT / "packaging/copygate.toml").read_text()
+FIRST = Request(disks=("/mnt/d1",))
+JOIN = replace(FIRST, join=True)
+SECRETS = Secrets("certificate", "key")
+
+
+def disk(**changes):
+    return {"/mnt/d1": replace(Place(mount_point="/mnt/d1", free_bytes=100 * GIB), **changes)}
+
+
+def blank(number=1, **changes):
+    machine = Machine(f"node{number}", f"10.0.0.{number}", f"new{number}")
+    facts = Facts(machine, places=disk(), files={layout.CONFIG: PACKAGED})
+    return replace(facts, **{"cached": Cluster(secrets=SECRETS)} | changes)
+
+
+def remote(count, down=(), used=GIB, replicas=None):
+    """A cluster of `count` machines, each with the chunkserver of its number."""
+    numbers, has_three = range(1, count + 1), count >= 3
+    replicas = replicas or (3 if has_three else 1)
+    servers = tuple(Server(f"node{n}", f"10.0.0.{n}", f"u{n}", 50 * GIB, True) for n in numbers[:3])
+    disks = [
+        Fake(id=n, server=f"node{n}", zone=n, online=n not in down, used=used, copysets=1)
+        for n in (numbers if has_three else [1])
+    ]
+    for one in disks:
+        one.pool, one.retiring = "default", False
+    members = [Fake(chunkserver=d.id, online=d.online, role="voter") for d in disks[-replicas:]]
+    pool = Fake(name="default", used=used, replicas=replicas, state="healthy")
+    pool.tolerated_failures = replicas // 2
+    states = [
+        Fake(address=one.mds, state="away" if n in down else "follows")
+        for n, one in enumerate(servers, 1)
+    ]
+    status = Fake(chunkservers=disks, pools=[pool], metadata_servers=states, etcd=())
+    status.ready, status.faults = not down, ()
+    return Remote(
+        Cluster(7, servers, has_three=has_three, is_replicated=has_three, secrets=SECRETS),
+        status,
+        copysets=(Fake(copyset="1-1", members=members),),
+        machines=frozenset(f"node{n}" for n in numbers),
+    )
+
+
+def joined(number, cluster):
+    return blank(number, cached=None, has_joined=True, identities={"token"}, remote=cluster)
+
+
+def after(facts, step):  # noqa: PLR0911
+    """The facts that a step leaves."""
+    values, applied = step.arguments, facts.applied
+    match step.action:
+        case "save_machine":
+            return replace(facts, machine=values[0])
+        case "keep_copy":
+            return replace(facts, cached=values[0])
+        case "store":
+            assert values[1] == (facts.remote.cluster.revision if facts.remote else 0)
+            answer = replace(facts.remote or Remote(values[0]), cluster=values[0])
+            return replace(facts, cached=values[0], remote=answer)
+        case "write":
+            return replace(facts, files={**facts.files, values[0]: values[1]})
+        case "configure":
+            files, config = {**facts.files, layout.CONFIG: values[0]}, tomllib.loads(values[0])
+            applied = replace(applied, settings=values[1])
+            return replace(facts, files=files, config=config, applied=applied)
+        case "start" | "join_etcd":
+            unit = values[0] if step.action == "start" else layout.ETCD
+            return replace(facts, applied=replace(applied, units=(*applied.units, unit)))
+    identities = {
+        "enrol": facts.identities | {*values[:1]} if step.action == "enrol" else None,
+        "found": facts.identities | {"admin", "machine"},
+        "dismiss": facts.identities - {"token"},
+    }.get(step.action, facts.identities)
+    is_due = facts.etcd_certificate_is_due and step.action != "certify"
+    return replace(facts, identities=identities, etcd_certificate_is_due=is_due)
+
+
+def finish(request, facts):
+    for step in plan(request, facts):
+        assert hasattr(Actions, step.action)
+        facts = after(facts, step)
+    return facts
+
+
+def actions(request, facts):
+    return [step.action for step in plan(request, facts)]
+
+
+LIVES = {
+    "first": (FIRST, blank()),
+    "adopted": (Request(adopt=True), blank(stores={"mds", "chunkserver"})),
+    "second": (JOIN, joined(2, remote(1))),
+    "third": (JOIN, joined(3, remote(2))),
+    "fourth": (JOIN, joined(4, remote(3))),
+    "same name": (replace(JOIN, replace="node1"), joined(1, remote(3, down=[1]))),
+    "other name": (replace(JOIN, replace="node1"), joined(9, remote(3, down=[1]))),
+}
+
+
+@pytest.mark.parametrize("life", LIVES)
+def test_every_interruption_leads_to_the_same_result_which_is_final(life):
+    request, facts = LIVES[life]
+    whole = finish(request, facts)
+    assert whole.machine.is_done
+    assert plan(request, whole) == plan(Request(), whole) == []
+    for step in plan(request, facts):
+        facts = after(facts, step)
+        assert finish(request, facts) == whole, step.text
+
+
+def test_second_machine_starts_its_disks_only_with_the_third():
+    second = finish(*LIVES["second"])
+    assert not any("chunkserver" in unit for unit in second.applied.units)
+    third = finish(JOIN, joined(3, replace(remote(2), cluster=second.remote.cluster)))
+    second = finish(Request(), replace(second, remote=Remote(third.remote.cluster)))
+    assert "copygate-chunkserver@disk1.service" in second.applied.units
+    assert len(second.config["client"]["mds"]) == 3
+
+
+def test_fourth_machine_keeps_no_secret():
+    fourth = finish(*LIVES["fourth"])
+    assert (fourth.cached.secrets, fourth.identities) == (Secrets(), {"machine"})
+    assert not any("etcd" in name for name in (*fourth.files, *fourth.applied.units))
+
+
+def test_machine_waits_for_an_unfinished_server():
+    two = remote(2)
+    servers = (two.cluster.servers[0], replace(two.cluster.servers[1], is_ready=False))
+    busy = replace(two, cluster=replace(two.cluster, servers=servers))
+    assert actions(JOIN, joined(3, busy)) == ["wait"]
+
+
+def test_restored_metadata_gets_the_newer_record_again():
+    third = finish(*LIVES["third"])
+    again = finish(Request(), replace(third, remote=Remote(remote(1).cluster)))
+    assert again.remote.cluster.servers == third.cached.servers
+
+
+def test_external_etcd_is_used_and_not_run():
+    text = '[mds]\netcd = "https://etcd:2379"\n'
+    facts = blank(config=tomllib.loads(text), files={layout.CONFIG: text})
+    done = finish(FIRST, replace(facts, missing_packages=frozenset({"etcd-server"})))
+    assert done.config["fs"]["etcd"] == "https://etcd:2379"
+    assert layout.ETCD not in done.applied.units
+    assert plan(FIRST, done) == []
+
+
+def test_backup_settings_reach_another_server_with_their_key():
+    third, second = finish(*LIVES["third"]), finish(*LIVES["second"])
+    text = with_settings(third.files[layout.CONFIG], {"backup": {"key_file": "/k", "keep": "7d"}})
+    files = {**third.files, layout.CONFIG: text, "/k": "secret"}
+    third = replace(third, files=files, config=tomllib.loads(text))
+    request = Request(settings={"backup": {"target": "s3://bucket"}})
+    third = finish(request, third)
+    assert plan(request, third) == []
+    shared = replace(second.cached, revision=99, secrets=third.cached.secrets)
+    second = finish(Request(), replace(second, remote=Remote(shared)))
+    assert second.config["backup"] == third.config["backup"]
+    assert second.config["backup"]["keep"] == "7d"
+    assert second.files[second.config["backup"]["key_file"]] == "secret"
+
+
+def member(cluster):
+    third = finish(*LIVES["third"])
+    servers = (*cluster.cluster.servers[:2], third.cached.servers[2])
+    record = replace(third.cached, servers=servers)
+    return replace(third, cached=record, remote=replace(cluster, cluster=record))
+
+
+REPLACE = replace(JOIN, replace="node1")
+REFUSALS = {
+    "no disk is mounted": (FIRST, blank(places=disk(mount_point="/"))),
+    "after a reboot": (FIRST, blank(places=disk(is_persistent=False))),
+    "not empty": (FIRST, blank(places=disk(has_data=True))),
+    "is tmpfs": (FIRST, blank(places=disk(kind="tmpfs"))),
+    "port 6703": (FIRST, blank(busy_ports=frozenset({6703}))),
+    "port 6710": (JOIN, blank(busy_ports=frozenset({6710}))),
+    "reach this machine": (FIRST, blank(has_address=False)),
+    "etcd-server": (FIRST, blank(missing_packages=frozenset({"etcd-server"}))),
+    "already has a cluster": (FIRST, blank(stores={"copy"})),
+    "mds is set": (FIRST, blank(config={"client": {"mds": "a:1"}})),
+    "nbd_tls": (
+        Request(adopt=True),
+        blank(stores={"mds", "chunkserver"}, config={"up": {"nbd_tls": True}}),
+    ),
+    "is already node1": (JOIN, finish(FIRST, blank())),
+    "clock": (JOIN, joined(2, replace(remote(1), clock_ahead_s=-300))),
+    "address of node1": (JOIN, joined(1, remote(1))),
+    "disks of node2": (JOIN, joined(3, remote(2, used=60 * GIB))),
+    "node2 does not answer": (JOIN, joined(3, remote(2, down=[2]))),
+    "node1 is running": (REPLACE, joined(9, remote(3))),
+    "no machine node7": (replace(JOIN, replace="node7"), joined(9, remote(3))),
+    "node1 had": (REPLACE, joined(9, remote(3, down=[1], used=200 * GIB))),
+    "no majority": (REPLACE, joined(9, remote(3, down=[1, 2]))),
+    "--new-token": (REPLACE, replace(joined(9, remote(3, down=[1])), identities={"machine"})),
+    "quorum": (Request(remove="node1"), member(remote(4))),
+    "lose data": (Request(remove="node4"), member(remote(4, down=[4], replicas=1))),
+    "2 zones": (Request(remove="node4"), member(remote(4, down=[1]))),
+    "exports": (Request(remove="node4"), member(replace(remote(4), gateways={"node4"}))),
+}
+
+
+@pytest.mark.parametrize("word", REFUSALS)
+def test_unsafe_request_is_refused(word):
+    with pytest.raises(CopygateError, match=word):
+        plan(*REFUSALS[word])
+
+
+def test_removal_drains_before_it_stops_and_revokes():
+    planned = actions(Request(remove="node4"), member(remote(4)))
+    assert planned[-7:] == ["retire", "drain", "store", "await_stop", "forget", "revoke", "store"]
+
+
+def test_only_a_healthy_cluster_of_three_is_called_redundant():
+    cases = [remote(3), remote(4), remote(2), remote(3, down=[2]), remote(3, replicas=1)]
+    assert [summary.is_redundant(c.cluster, c.status) for c in cases] == [True] * 2 + [False] * 3
+
+
+def test_etcd_certificates_are_renewed_one_after_the_other():
+    now = datetime.now(UTC)
+    pem = etcd.issue(Server("node1", "10.0.0.1", "u"), etcd.new_authority(), now)
+    later = now + timedelta(days=368)
+    assert not etcd.is_due(pem, 0, now)
+    assert [etcd.is_due(pem, position, later) for position in range(3)] == [True, False, False]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "",
+        PACKAGED,
+        '# mine\n[mds]\nlisten = "a"\n[ fs ] # here\n"listen" = [\n  "b", # c\n]\nlease = "1m"\n',
+        '[mds]\nx = """\n[fs]\nlisten = 1\n"""\n[fs]\nlease = "1m"',
+    ],
+)
+def test_editor_changes_only_the_key(text):
+    edited, wanted = with_settings(text, {"fs": {"listen": "né"}}), tomllib.loads(text)
+    wanted.setdefault("fs", {})["listen"] = "né"
+    assert tomllib.loads(edited) == wanted
+    assert all(line in edited for line in text.splitlines() if line.startswith(("#", "[")))
+
+
+def test_editor_refuses_an_inline_table():
+    with pytest.raises(ConfigError):
+        with_settings('fs = {lease = "1m"}\n', {"fs": {"listen": "a"}})
