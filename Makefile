@@ -58,7 +58,8 @@ C_ONLY := -Dwerror=true -Dpython=false -Dtests=true -Dc_args=-g1
 .DELETE_ON_ERROR:
 .PHONY: help deps venv build demo demo-debian test test-integration test-all test-failed test-seeds test-c \
 	test-python test-arm64 test-lowest test-asan test-tsan lint lint-test-calls \
-	format surface reference man fio-engine deb image lock test-packages test-kubernetes test-ceph test-rdma bench bench-mds \
+	format surface reference man fio-engine deb image lock test-packages test-systemd \
+	test-kubernetes test-ceph test-rdma bench bench-mds \
 	sim fuzz crash chaos operations exports fs-faults power boot check-tgt-abi install-plugin clean
 
 help: ## List the targets
@@ -180,6 +181,9 @@ lock: ## Update the Python dependencies that the packages contain
 
 test-packages: $(TEST_NEEDS) $(VENV)/.deps-packages ## Install, upgrade and purge the packages on Debian 12 and 13, and run the image
 	$(BIN)/pytest tests/packages $(PYTEST_ARGS)
+
+test-systemd: $(TEST_NEEDS) $(VENV)/.deps-integration $(PACKAGE) ## Take clusters through their life on machines with systemd; needs root
+	TEST_DEBS=dist $(BIN)/pytest tests/systemd $(PYTEST_ARGS)
 
 # Debian has no kubelet. Without one in PATH, micromamba installs conda-forge's.
 $(KUBERNETES)/kubelet:

@@ -1,0 +1,131 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The units in a cluster that was set up by hand. With packages, the last release sets it up."""
+
+import os
+from pathlib import Path
+
+import pytest
+from compat.releases import RELEASES
+from support.machine_clients import Load, Mailbox
+from support.machines import HOST, boot
+from support.tools import ROOT, run
+from support.waiting import LIMIT_S, wait_until
+
+pytestmark = pytest.mark.timeout(30 * LIMIT_S)
+
+DISK = "/var/lib/copygate/chunkserver/disk1"
+CONFIG = """
+[client]
+mds = "10.0.0.1:6700"
+[mds]
+listen = "10.0.0.1:6700"
+replicas = 3
+[chunkserver]
+listen = "{address}:6710"
+[report]
+to = "ops@example.com"
+from = "cg@example.com"
+smtp = "{smtp}"
+smtp_tls = "none"
+[backup]
+target = "/var/tmp/backups"
+all_volumes = true
+keep_last = 1
+"""
+
+
+def released_packages():
+    """Built once, from the history. TEST_OLD_DEBS names a directory that has them."""
+    if given := os.environ.get("TEST_OLD_DEBS"):
+        return Path(given).absolute()
+    source = ROOT / "build/systemd" / RELEASES[-1]
+    if not (source / "dist").exists():
+        source.mkdir(exist_ok=True)
+        script = f"git -C {ROOT} archive {RELEASES[-1]} | tar -xC {source} && make -C {source} deb"
+        run("sh", "-ec", script, timeout=20 * LIMIT_S)
+    return source / "dist"
+
+
+def set_up(machines):
+    one, two, three = machines
+    for machine in machines:
+        machine.add_disk(DISK, fstab=machine is not two)
+        config = CONFIG.format(address=machine.address, smtp=HOST)
+        machine.run("cat >/etc/copygate/copygate.toml", config)
+        machine.run("echo COPYGATE_IDENTITY=/var/lib/copygate-identity >>/etc/copygate/environment")
+    one.run("systemctl enable --now copygate-mds copygate-mds-backup.timer; copygate cluster init")
+    token = one.copygate("cluster token --uses 2")["token"]
+    for machine in (two, three):
+        machine.copygate("join", token)
+    for machine in machines:
+        machine.run("systemctl enable --now copygate-chunkserver@disk1")
+    token = one.copygate("user create report --role monitor")["token"]["token"]
+    two.copygate("--identity /var/lib/copygate-report/identity join", token)
+    two.run("chown -R copygate: /var/lib/copygate-report")
+    two.run("systemctl enable --now copygate-web; systemctl enable copygate-report.timer")
+    one.run("systemctl enable --now copygate-iscsi")
+    one.await_health()
+
+
+def check_backups(machine):
+    def job():
+        return machine.copygate("volume info vol1")["condition"]["jobs"][-1]
+
+    def fails():
+        return not machine.succeeds("systemctl start copygate-backup")
+
+    assert fails()
+    assert "private" in job()["error"]
+    machine.run("sed -i s,/var/tmp/backups,/srv/backups, /etc/copygate/copygate.toml")
+    machine.run("install -d -o copygate -g copygate /srv/backups")
+    assert fails()
+    assert "systemctl edit copygate-backup" in job()["error"]
+    machine.run("""
+        mkdir /etc/systemd/system/copygate-backup.service.d
+        cd /etc/systemd/system/copygate-backup.service.d
+        printf '[Service]\\nReadWritePaths=/srv/backups\\n' >override.conf
+        systemctl daemon-reload
+    """)
+    assert not fails()
+    machine.copygate("backup create vol1 /srv/backups")
+    assert not machine.run("find /srv/backups -user root").stdout
+    assert not fails()
+    assert job()["state"] == "ok"
+
+
+def test_cluster_keeps_its_disks_backups_and_alerts_after_an_upgrade(network):
+    with network, Mailbox(network) as mailbox:
+        machines = network.add(1, 2, 3, packages=network.packages and released_packages())
+        one, two, three = machines
+        set_up(machines)
+        one.copygate("volume create vol1 1G")
+        made = one.copygate("iscsi export vol1 --portal 10.0.0.1:3260 --allow-remote --anyone")
+        with Load(network, made["iqn"], made["lun"], ["10.0.0.1:3260"]) as load:
+            load.check()
+            if network.packages:
+                for machine in machines:
+                    machine.install(network.packages)
+                load.check()
+            two.run("systemctl start copygate-report")
+            [subject] = [text for _, text in mailbox.take() if "daily" in text]
+            assert "UNKNOWN" not in subject
+            check_backups(one)
+
+            # node2 has no entry in /etc/fstab.
+            for machine in machines:
+                machine.cut()
+            boot(two)
+            wait_until(lambda: two.succeeds("systemctl is-active copygate-web"), "the web server")
+            wait_until(lambda: any("no MDS" in text for _, text in mailbox.mails), limits=2)
+            boot(one, three)
+            load.check()
+            assert not two.run(f"ls -A {DISK}").stdout
+            two.add_disk(DISK)
+            one.await_health()
+            assert len(one.status()["chunkservers"]) == 3
+            load.check()
+
+        if network.packages:
+            three.run("apt-get purge --yes 'copygate*'")
+            assert not three.run("find /etc/systemd -name 'copygate*'").stdout
+            three.run(f"test -e {DISK}/identity")
