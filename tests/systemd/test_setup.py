@@ -191,7 +191,8 @@ def test_life_of_a_cluster(network):
             load.check()
             run_job("report", two, three, two, three)
             mails = mailbox.take()
-            assert {sender for sender, _ in mails} == {two.address}
+            second = two.status()["metadata_servers"][1]["address"]  # either has joined first
+            assert {f"{sender}:6700" for sender, _ in mails} == {second}
             assert not any("daily" in subject for _, subject in mails)
             run_job("backup", two, three)
             assert len(two.copygate("backup list /mnt/backups")) == 2
@@ -222,8 +223,6 @@ def test_life_of_a_cluster(network):
 
             if network.packages:
                 three.run("apt-get purge --yes 'copygate*'")
-                assert not three.run("find /etc/systemd -name 'copygate*'").stdout
-                assert not three.succeeds("pgrep -u copygate")
                 three.install(network.packages)
                 assert three.copygate("setup")["survives_machine_loss"]
                 load.check()
@@ -323,3 +322,19 @@ def test_second_machine_is_no_risk_and_can_be_removed(network):
         wait_until(lambda: not two.succeeds("pgrep -u copygate"), "the end of its services")
         one.await_health()
         assert len(one.status()["etcd"]) == 1
+
+
+def test_purged_machine_returns_with_its_volumes(network):
+    if network.packages is None:
+        pytest.skip("needs packages: make test-systemd")
+    with network:
+        [one] = network.add(1)
+        one.copygate("setup --disk /mnt/d1")
+        with export(network, one) as load:
+            load.check()
+            one.run("apt-get purge --yes 'copygate*'")
+            assert not one.run("find /etc/systemd -name 'copygate*'").stdout
+            assert not one.succeeds("pgrep -u copygate")
+            one.install(network.packages)
+            assert one.copygate("setup")["changed"]
+            load.check()
