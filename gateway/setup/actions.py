@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -36,6 +37,7 @@ from gateway.errors import (
     NotFoundError,
     UnavailableError,
 )
+from gateway.proto.pools_pb2 import SetPoolReplicasRequest
 from gateway.report import mailing, smtp
 from gateway.rpc.endpoint import parse_endpoint
 from gateway.rpc.sockets import accepts
@@ -223,16 +225,15 @@ class Actions:
         if created.allow_plain:
             _as_admin(lambda admin: Security(admin).secure(force=True))
 
+    def raise_replicas(self) -> None:
+        """Before the new disks start, or they would receive the only replica of some data."""
+        wanted = max(SERVERS, _as_admin(Session.status).replicas)
+        request = SetPoolReplicasRequest(pool="default", replicas=wanted, ahead=True)
+        _as_admin(lambda admin: admin.call(request))
+
     def replicate(self) -> None:
-        """The MDS refuses until the second machine has started its disks."""
-
-        def attempt(admin: Session) -> None:
-            wanted = max(SERVERS, admin.status().replicas)
-            Pools(admin).set_replicas(
-                "default", wanted, progress=self._progress, notice=self._notice
-            )
-
-        _as_admin(attempt)
+        wait = partial(Pools.set_replicas, progress=self._progress, notice=self._notice)
+        _as_admin(lambda admin: wait(Pools(admin), "default", admin.status().replicas))
 
     def retire(self, chunkserver: int) -> None:
         _as_admin(lambda admin: Copysets(admin).retire(chunkserver))

@@ -271,6 +271,7 @@ class _Planner:
         machine, cluster = self._machine, self._cluster
         grows = self._server is not None and len(cluster.servers) == SERVERS and not machine.is_done
         if grows and not cluster.has_three:
+            self._add("raise_replicas", "set three replicas; the volumes stay in service")
             self._store("start the disks of the second machine", replace(cluster, has_three=True))
         is_due = self._cluster.has_three if self._server else cluster.is_replicated
         if machine.is_founder or is_due:
@@ -283,7 +284,7 @@ class _Planner:
                     self._add("drain", "wait for the replicas", [disk.id])
                     self._add("forget", f"forget chunkserver {disk.id}", disk.id)
         if grows and not cluster.is_replicated:
-            self._add("replicate", "copy all data to three replicas; the volumes stay in service")
+            self._add("replicate", "wait until all data has three replicas")
             self._store("record the three replicas", replace(self._cluster, is_replicated=True))
 
     def _finish(self) -> None:

@@ -25,7 +25,7 @@ def describe(cluster: Cluster, status: Status | None) -> list[str]:
         ]
         if not cluster.has_own_etcd:
             lines.append("That requires your etcd to survive it too.")
-    elif cluster.is_replicated:
+    elif cluster.has_three:
         lines = ["The cluster may not survive the loss of a machine now:"]
         weak = (p for p in status.pools if p.state != "unused" and not p.tolerated_failures)
         lines += [f"  pool {pool.name} has only {pool.replicas} of 3 replicas" for pool in weak]
@@ -38,6 +38,8 @@ def describe(cluster: Cluster, status: Status | None) -> list[str]:
             "The disks of other machines are used when the third has joined.",
             *(f"Fault: {fault}" for fault in status.faults),
         ]
+    unfinished = (one.name for one in cluster.servers if not one.is_ready)
+    lines += [f"The setup of {name} is unfinished: run `copygate setup` there." for name in unfinished]
     if "backup" not in cluster.secrets.settings and cluster.secrets.etcd_key:
         lines.append("To back up every night: copygate setup --backup-target DIRECTORY|s3://BUCKET")
     if "report" not in cluster.secrets.settings and cluster.secrets.etcd_key:

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate setup` on machines with systemd, with the commands of the manual."""
 
+import itertools
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -233,7 +234,7 @@ def test_setup_resumes_after_a_kill_after_each_step(network):
         (network.shared / "killed.py").write_text(KILLED)
         one, two, three = network.add(1, 2, 3)
 
-        def step_by_step(machine, words, token=""):
+        def step_by_step(machine, words, token="", check=lambda: None):
             for count in range(50):
                 script = f"/opt/copygate/bin/python /shared/killed.py {words}"
                 done = machine.run(script, token, check=False)
@@ -241,13 +242,23 @@ def test_setup_resumes_after_a_kill_after_each_step(network):
                 if done.returncode == 0:
                     return count
                 assert done.returncode in (137, -9), done.stderr
+                check()
             raise AssertionError("the steps do not end")
 
+        def check_first_has_all_data():
+            if (status := one.status())["replicas"] == 3:
+                write = f"-c 'write {next(offsets)}G 4k' 'nbd+unix:///new?socket={NBD}'"
+                one.run(f"qemu-io -f raw {write}")
+            else:
+                assert len(status["chunkservers"]) == 1
+
+        offsets = itertools.count()
         assert step_by_step(one, "setup --disk /mnt/d1") > 10
         token = one.copygate("setup --new-token")["token"]
+        one.copygate("volume create new 50G")
         with export(network, one) as load:
             assert step_by_step(two, JOIN, token) > 10
-            assert step_by_step(three, JOIN, token) > 10
+            assert step_by_step(three, JOIN, token, check_first_has_all_data) > 10
             load.check()
         three.await_health()
         assert three.copygate("setup")["survives_machine_loss"]

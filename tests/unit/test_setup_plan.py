@@ -137,6 +137,17 @@ def test_second_machine_starts_its_disks_only_with_the_third():
     assert len(second.config["client"]["mds"]) == 3
 
 
+def test_no_disk_of_a_new_machine_starts_while_there_is_one_replica():
+    request, facts = LIVES["third"]
+    for step in plan(request, facts):
+        if step.action == "raise_replicas":
+            break
+        facts = after(facts, step)
+    assert not facts.remote.cluster.has_three
+    assert not any("chunkserver" in unit for unit in facts.applied.units)
+    assert "node3 is unfinished" in " ".join(summary.describe(facts.cached, facts.remote.status))
+
+
 def test_fourth_machine_keeps_no_secret():
     fourth = finish(*LIVES["fourth"])
     assert (fourth.cached.secrets, fourth.identities) == (Secrets(), {"machine"})

@@ -59,7 +59,7 @@ def change(
     if wanted < previous:
         holders = table.holders(pool_id)
         problem = _unsafe_to_remove([s for s in servers if s.id in holders], liveness, now_ms)
-    elif table.voters[pool_id] and not _is_undo(table, pool_id, wanted):
+    elif table.voters[pool_id] and not (request.ahead or _is_undo(table, pool_id, wanted)):
         staying = [s for s in servers if pool_report.stays(s, liveness, now_ms)]
         problem = (
             _too_few_zones(staying, wanted)
