@@ -297,6 +297,25 @@ def test_adopted_machine_keeps_volumes_files_and_exports(network):
             check_files(two, "before")
 
 
+def test_late_disk_of_the_metadata_is_awaited(network):
+    with network:
+        [one] = network.add(1)
+        source = one.add_disk("/var/lib/copygate")
+        one.copygate("setup --disk /mnt/d1")
+        one.copygate("fs create shared")
+        one.run(f"sed -i s,{source},/proc/absent, /etc/fstab")
+        one.shut_down()
+        boot(one)
+        said = "journalctl -b -u copygate-mds | grep 'not mounted'"
+        said += "; journalctl -b -u copygate-fs | grep 'not mounted'"
+        wait_until(lambda: one.succeeds(said), "the refusals", interval=1)
+        assert not one.succeeds("systemctl start copygate-mds-backup")
+        assert not one.run("ls -A /var/lib/copygate").stdout
+        one.run(f"sed -i s,/proc/absent,{source}, /etc/fstab; mount -a")
+        one.await_health()
+        assert one.copygate("fs info shared")
+
+
 def test_etcd_certificate_is_renewed(network):
     with network:
         [one] = network.add(1)
