@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+import socket
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -12,6 +13,7 @@ import click
 from click.core import ParameterSource
 
 from gateway.cli.app import App, pass_app
+from gateway.proto.conditions_pb2 import UnitResult
 from gateway.report import document, mailing, smtp, wording
 from gateway.report.gather import daily_report
 from gateway.security.identity import PEM_FILE
@@ -38,6 +40,19 @@ def report(app: App, html: bool) -> None:
         click.echo(document.as_html(wording.daily(found)), nl=False)
     else:
         app.emit(found, lambda: click.echo(document.as_text(wording.daily(found)), nl=False))
+
+
+@report.command("unit-result", hidden=True)
+@click.argument("unit")
+@pass_app
+def unit_result(app: App, unit: str) -> None:
+    """Tell the MDS how a nightly job has ended. ExecStopPost= and OnFailure= run this."""
+    prefix = "" if "SERVICE_RESULT" in os.environ else "MONITOR_"
+    result = os.environ.get(f"{prefix}SERVICE_RESULT", "success")
+    failure: str | None = f"{result} {os.environ.get(f'{prefix}EXIT_STATUS', '')}".strip()
+    if result in ("success", "exec-condition"):
+        failure = "it could not start" if prefix else None
+    app.call(UnitResult(unit=unit, host=socket.gethostname(), failure=failure))
 
 
 @report.command()

@@ -15,7 +15,7 @@ from google.protobuf.message import DecodeError, Message
 from gateway.errors import StorageError
 from gateway.health import condition, health, paths
 from gateway.health.scrub import SHOWS_PRESENT
-from gateway.mds import status
+from gateway.mds import failed_units, status
 from gateway.mds.copysets import pool
 from gateway.mds.doors.answers import answer
 from gateway.mds.doors.context import Context
@@ -61,6 +61,7 @@ class Conditions:
             "GetConditions": self._get,
             "RecordJob": partial(self._serve, "RecordJob", self._record, co.RecordJobResponse),
             "ForgetJobs": partial(self._serve, "ForgetJobs", self._forget, co.ForgetJobsResponse),
+            "RecordUnit": self._record_unit,
         }
 
     async def _find_losses(self) -> None:
@@ -182,6 +183,11 @@ class Conditions:
         found = tree.find_open_to_io(txn, request.fileName, self._context.caller(request))
         jobs.record(txn, found, request, self._context.now_us() // 1_000_000)
         return co.RecordJobResponse(statusCode=ns.kOK, uuid=found.info.uuid)
+
+    async def _record_unit(self, request: Any, _: bytes, _peer: Peer) -> Reply:
+        now_s = self._context.now_us() // 1_000_000
+        await self._context.run(lambda txn: failed_units.record(txn, request, now_s))
+        return Reply(request)
 
     def _forget(self, txn: Transaction, request: Any) -> Message:
         info = tree.find_volume(txn, request.fileName, self._context.caller(request)).info

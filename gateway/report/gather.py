@@ -8,7 +8,7 @@ import time
 from gateway import cancellation
 from gateway.base.session import Session
 from gateway.errors import CopygateError, UnsupportedError
-from gateway.health import health
+from gateway.health import failed_units, health
 from gateway.health.status import Status
 from gateway.proto.cluster_pb2 import ClusterStatusRequest, ClusterStatusResponse
 from gateway.proto.timeline_pb2 import GetTimelineRequest, GetTimelineResponse
@@ -27,7 +27,7 @@ def daily_report(session: Session) -> DailyReport:
 
 
 def gather_settled(session: Session) -> tuple[DailyReport, list[Fault]]:
-    """The report, and all faults that the MDS remembers, including those of earlier days.
+    """The report, the failed jobs, and all faults that the MDS remembers, also of earlier days.
 
     It waits while the MDS has just started, because its status then has false faults and lacks
     true ones. The timeline is read on both sides of the status, to see a start in between.
@@ -80,7 +80,8 @@ def _gather(
         certificates=certificates,
         warnings=tuple(warning for warning in status.warnings if warning not in shown),
     )
-    return report, faults
+    jobs = (Fault(one.key, one.what, one.hint) for one in failed_units.problems(response))
+    return report, [*jobs, *faults]
 
 
 def cluster_name(status: Status) -> str:

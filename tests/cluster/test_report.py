@@ -64,6 +64,16 @@ def test_fault_is_mailed_once_across_a_failover(tmp_path, stack_factory, request
         assert report["gaps"][-1]["began"] >= before.began.isoformat()
         assert "chunkserver 1" in stack.copygate("report", "--html").stdout
 
+        stack.env |= {"SERVICE_RESULT": "exit-code", "EXIT_STATUS": "2"}
+        stack.copygate("report", "unit-result", "copygate-backup")
+        [alert] = mail()
+        assert "FAULT: the last run of copygate-backup" in alert["Subject"]
+        assert "exit-code 2" in stack.copygate("status").stdout
+        stack.env["SERVICE_RESULT"] = "success"
+        stack.copygate("report", "unit-result", "copygate-backup")
+        [alert] = mail()
+        assert "fault ended" in alert["Subject"]
+
         for one in stack.metadata_servers:
             one.kill()
         [alert] = mail()

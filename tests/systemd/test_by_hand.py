@@ -91,6 +91,15 @@ def check_backups(machine):
     assert not machine.run("find /srv/backups -user root").stdout
     assert not fails()
     assert job()["state"] == "ok"
+    assert "copygate-backup on" not in " ".join(machine.status()["warnings"])
+    machine.run("""
+        echo /proc/absent /mnt/share none bind,nofail >>/etc/fstab
+        cd /etc/systemd/system/copygate-backup.service.d
+        printf '[Unit]\\nRequiresMountsFor=/mnt/share\\n' >>override.conf
+        systemctl daemon-reload
+    """)
+    assert fails()
+    wait_until(lambda: "could not start" in " ".join(machine.status()["warnings"]), interval=1)
 
 
 def test_cluster_keeps_its_disks_backups_and_alerts_after_an_upgrade(network):

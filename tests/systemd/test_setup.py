@@ -152,6 +152,21 @@ def test_life_of_a_cluster(network):
             run_job("mds-backup", *machines)
             assert len(one.copygate("backup list /mnt/backups")) == 1
 
+            print("failed jobs", flush=True)
+            one.run("cp /etc/copygate/copygate.toml /root")
+            one.run("sed -i '/^.backup.$/a keep_last = 0' /etc/copygate/copygate.toml")
+            two.run("chmod 0 /var/lib/copygate/mds-backups")
+            for machine, job in ((one, "backup"), (two, "mds-backup")):
+                assert not machine.succeeds(f"systemctl start copygate-{job}")
+                failure = f"copygate-{job} on {machine.name} failed"
+                assert failure in " ".join(three.status()["warnings"])
+                run_job("report", *machines)
+                wait_until(lambda: any(failure in text for _, text in mailbox.mails))  # noqa: B023
+            one.run("cp /root/copygate.toml /etc/copygate")
+            two.run("chmod 700 /var/lib/copygate/mds-backups; systemctl restart copygate-mds-backup")
+            assert "mds-backup" not in " ".join(three.status()["warnings"])
+            mailbox.take()
+
             for machine in machines:
                 print(f"reboot of {machine.name}", flush=True)
                 machine.shut_down()

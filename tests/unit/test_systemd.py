@@ -37,7 +37,7 @@ def test_it_is_hardened_and_its_command_exists(unit: Path) -> None:
     lines = unit.read_text().splitlines()
     is_root = unit.stem in ("copygate-attach@", "copygate-mount@", "copygate-setup")
     wanted = FOR_ROOT if is_root else HARDENED
-    if unit.stem == "copygate-report":  # its timer runs it again within a minute
+    if unit.stem in ("copygate-report", "copygate-job-failed@"):  # a timer runs them again
         wanted = [line for line in wanted if not line.startswith("Restart=")]
     assert [line for line in wanted if line not in lines] == []
     if unit.stem == "copygate-etcd":
@@ -56,7 +56,7 @@ def test_it_waits_for_the_addresses_of_a_cluster(unit: Path) -> None:
 
 def test_every_unit_that_reaches_chunkservers_has_a_drop_in_for_rdma():
     others = {"copygate-mds", "copygate-mds-backup", "copygate-report"}
-    others |= {"copygate-etcd", "copygate-setup"}
+    others |= {"copygate-etcd", "copygate-setup", "copygate-job-failed@"}
     assert set(DROP_INS) == {unit.stem for unit in UNITS} - others
 
 

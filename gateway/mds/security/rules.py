@@ -207,6 +207,7 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "SetBlockSize": _change_file,
         "GetConditions": lambda r: Rule(READERS, reads=tuple(r.paths)),
         "RecordJob": _io,
+        "RecordUnit": Rule(ALL_VOLUMES | METADATA_SERVERS),
         "ForgetJobs": _change_file,
         "PoolLimits": lambda r: _ADMINISTER if r.HasField("change") else Rule(READERS),
         "RetireChunkserver": _ADMINISTER,

@@ -45,7 +45,7 @@ TABLE = {
     "admin monitor chunkserver": "ListCopysets",
     "admin monitor": "ListPools Schedule GetMove GetSecurity ListUsers",
     "admin monitor mds": "ListDaemons GetTimeline",
-    "admin mds gateway": "GetSetup",
+    "admin mds gateway": "GetSetup RecordUnit",
     "mds": "SetSetup",
     "admin": """
         ChangeOwner PutExport DeleteExport BeginMove NoteMove CopySnapshot FenceMove FinishMove

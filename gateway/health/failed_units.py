@@ -1,0 +1,19 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Words the failures of nightly jobs. They are warnings of the status, and alerts of the mail."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from gateway.health.faults import Problem
+from gateway.proto.cluster_pb2 import ClusterStatusResponse
+
+
+def problems(report: ClusterStatusResponse) -> Iterator[Problem]:
+    for one in report.failed_units:
+        yield Problem(
+            f"the last run of {one.unit} on {one.host} failed ({one.failure})",
+            f"there, see `journalctl -u {one.unit}`, and then run `systemctl start {one.unit}`",
+            serious=False,
+            key=f"unit {one.unit} {one.host}",
+        )
