@@ -112,8 +112,6 @@ def setup(
         check_mounts=not no_mount_check,
         settings={table: values for table, values in settings.items() if values},
     )
-    if (replace or token_file) and not join:
-        raise click.UsageError("--replace and --token-file need --join")
     if join + adopt + bool(remove) > 1 or (new_token and (dry_run or request != Request())):
         raise click.UsageError("give only one of --join, --adopt, --remove and --new-token")
     if new_token:

@@ -68,6 +68,10 @@ RULES: dict[str, list[Rule]] = {
     "nbd serve": [_THREADS],
     "rejoin": [_exclude("--data-is-lost", "--keep-data", "keep_data")],
     "report mail": [_exclude("--daily-at --state-dir", "--test", "test")],
+    "setup": [
+        _require("--replace --token-file", "--join", "join"),
+        _require("--no-mount-check", "--disk", "disks"),
+    ],
     "up": [
         _THREADS,
         Rule(

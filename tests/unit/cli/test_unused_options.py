@@ -43,6 +43,8 @@ def check(line, **defaults):
         ("nbd serve --threads 2", "nbd serve --threads 2 --plugin c"),
         ("rejoin . --keep-data --data-is-lost", "rejoin . --data-is-lost"),
         ("report mail --test --daily-at 07:00", "report mail --daily-at 07:00"),
+        ("setup --replace a", "setup --join --replace a"),
+        ("setup --no-mount-check", "setup --disk d --no-mount-check"),
         ("up --nbd none --nbd-tls", "up --nbd-tls"),
         ("volume create a --folder --pool p", "volume create a 1G --pool p"),
         ("volume list a --deleted", "volume list --deleted"),
