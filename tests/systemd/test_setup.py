@@ -108,6 +108,7 @@ def test_one_machine_grows_to_three_and_survives_the_loss_of_the_first(network):
             wait_until(lambda: leader(two), "another leader", interval=1)
             one.run("systemctl start copygate-mds")
             one.run(f"qemu-io -f raw -r -c 'read 0 4k' 'nbd+unix:///vol1?socket={NBD}'")
+            one.run("ls /var/lib/copygate-nbd/clients-*")
             add_path(load, two)
             load.check()
 
