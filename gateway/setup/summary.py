@@ -39,7 +39,9 @@ def describe(cluster: Cluster, status: Status | None) -> list[str]:
             *(f"Fault: {fault}" for fault in status.faults),
         ]
     unfinished = (one.name for one in cluster.servers if not one.is_ready)
-    lines += [f"The setup of {name} is unfinished: run `copygate setup` there." for name in unfinished]
+    lines += [
+        f"The setup of {name} is unfinished: run `copygate setup` there." for name in unfinished
+    ]
     if "backup" not in cluster.secrets.settings and cluster.secrets.etcd_key:
         lines.append("To back up every night: copygate setup --backup-target DIRECTORY|s3://BUCKET")
     if "report" not in cluster.secrets.settings and cluster.secrets.etcd_key:

@@ -164,7 +164,9 @@ def test_life_of_a_cluster(network):
                 run_job("report", *machines)
                 wait_until(lambda: any(failure in text for _, text in mailbox.mails))  # noqa: B023
             one.run("cp /root/copygate.toml /etc/copygate")
-            two.run("chmod 700 /var/lib/copygate/mds-backups; systemctl restart copygate-mds-backup")
+            two.run(
+                "chmod 700 /var/lib/copygate/mds-backups; systemctl restart copygate-mds-backup"
+            )
             assert "mds-backup" not in " ".join(three.status()["warnings"])
             mailbox.take()
 
