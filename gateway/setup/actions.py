@@ -14,7 +14,6 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
-from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -232,8 +231,18 @@ class Actions:
         _as_admin(lambda admin: admin.call(request))
 
     def replicate(self) -> None:
-        wait = partial(Pools.set_replicas, progress=self._progress, notice=self._notice)
-        _as_admin(lambda admin: wait(Pools(admin), "default", admin.status().replicas))
+        def attempt(admin: Session) -> None:
+            pool = next(one for one in admin.status().pools if one.name == "default")
+            if pool.zones < SERVERS:
+                raise BusyError(
+                    "not all three machines have started their disks",
+                    hint="see `copygate status`, then run `copygate setup` again",
+                )
+            Pools(admin).set_replicas(
+                pool.name, pool.replicas, progress=self._progress, notice=self._notice
+            )
+
+        _as_admin(attempt)
 
     def retire(self, chunkserver: int) -> None:
         _as_admin(lambda admin: Copysets(admin).retire(chunkserver))
