@@ -144,6 +144,7 @@ NOT_RUN = {
     "needs a separate NBD server": ("nbd upgrade",),
     "needs a token from an earlier command": ("join", "web token revoke"),
     "needs a mail server": ("report mail",),
+    "needs systemd": ("check-disk", "report unit-result", "setup", "setup duty", "setup follow"),
     "needs a second cluster": ("promote", "replicate"),
     "needs a stopped or damaged cluster": ("mds migrate", "mds recover", "mds restore", "rejoin"),
     "needs several chunkservers": (
