@@ -13,6 +13,7 @@ from pathlib import Path
 
 from gateway import cancellation
 from gateway.api.security import Security
+from gateway.base import token as token_text
 from gateway.base.progress import NoticeCallback, ProgressCallback
 from gateway.base.results import OMIT_IF_NONE
 from gateway.daemon import folder
@@ -27,7 +28,7 @@ from gateway.errors import (
 from gateway.health import health
 from gateway.health.status import Status
 from gateway.setup import state, summary
-from gateway.setup.actions import FOLLOW_S, TOKEN_ROLES, Actions, ChangedError, patiently
+from gateway.setup.actions import FOLLOW_S, TOKEN_HINT, TOKEN_ROLES, Actions, ChangedError, patiently
 from gateway.setup.model import SERVERS, Request, Step
 from gateway.setup.observe import observe
 from gateway.setup.plan import plan
@@ -64,7 +65,7 @@ def set_up(
     _check_system()
     before = state.load()
     if request.join and before.machine is None and not before.seeds:
-        request = replace(request, token=read_token())
+        request = replace(request, token=checked_token(read_token()))
     steps = plan(request, observe(request))  # a refusal leaves no trace
     if dry_run:
         return Outcome(False, tuple(step.text for step in steps))
@@ -84,6 +85,12 @@ def set_up(
         summary=tuple(summary.describe(after.cluster, status)),
         token=new_token() if is_new else None,
     )
+
+
+def checked_token(text: str) -> str:
+    if token_text.PREFIX not in text:
+        raise InvalidArgumentError("this is not a join token", hint=TOKEN_HINT)
+    return text
 
 
 def new_token() -> str:

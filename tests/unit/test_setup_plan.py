@@ -10,7 +10,7 @@ import pytest
 from support.tools import ROOT
 
 from gateway.errors import ConfigError, CopygateError
-from gateway.setup import etcd, layout, summary
+from gateway.setup import etcd, layout, run, summary
 from gateway.setup.actions import Actions
 from gateway.setup.model import Cluster, Facts, Machine, Place, Remote, Request, Secrets, Server
 from gateway.setup.plan import plan
@@ -235,6 +235,12 @@ REFUSALS = {
 def test_unsafe_request_is_refused(word):
     with pytest.raises(CopygateError, match=word):
         plan(*REFUSALS[word])
+
+
+def test_wrong_token_is_answered_with_the_command_for_a_new_one():
+    with pytest.raises(CopygateError) as raised:
+        run.checked_token("garbage")
+    assert "setup --new-token" in raised.value.hint
 
 
 def test_removal_drains_before_it_stops_and_revokes():
