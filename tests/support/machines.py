@@ -201,7 +201,9 @@ class Machine:
 
     def has_booted(self):
         assert self.is_on, (self._home / "console").read_text()
-        is_systemd = self._init and Path(f"/proc/{self._init}/comm").read_text() == "systemd\n"
+        is_systemd = False
+        with contextlib.suppress(OSError):  # the first children are commands that soon exit
+            is_systemd = Path(f"/proc/{self._init}/comm").read_text() == "systemd\n"
         return is_systemd and self.succeeds("systemctl is-active basic.target")
 
     def shut_down(self):
