@@ -40,6 +40,8 @@ def test_it_is_hardened_and_its_command_exists(unit: Path) -> None:
     if unit.stem in ("copygate-report", "copygate-job-failed@"):  # a timer runs them again
         wanted = [line for line in wanted if not line.startswith("Restart=")]
     assert [line for line in wanted if line not in lines] == []
+    if " nbd serve " in unit.read_text():  # for its record of clients
+        assert "StateDirectory=copygate-nbd" in lines
     if unit.stem == "copygate-etcd":
         return
     (start,) = [line.removeprefix("ExecStart=") for line in lines if line.startswith("ExecStart=")]
