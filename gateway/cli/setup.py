@@ -162,4 +162,8 @@ def duty(app: App, own: str, servers: str, mail: bool) -> int:
 
     if mail:
         jobs.exchange_mail_state(app)
-    return 0 if jobs.is_on_duty(own, servers.split(",")) else 1
+    if jobs.is_on_duty(own, servers.split(",")):
+        return 0
+    if not mail:
+        click.echo(f"this job runs on the first of these servers that is up: {servers}")
+    return 1

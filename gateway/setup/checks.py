@@ -163,7 +163,12 @@ def check_target(target: str, place: Place) -> None:
     if checked_path(target).startswith(("/tmp/", "/var/tmp/", "/home/", "/root/")):  # noqa: S108
         raise InvalidArgumentError(f"the units cannot see {target}", hint="use /mnt or /srv")
     if not place.is_directory:
-        raise NotFoundError(f"{target} is not a directory", hint="mount or create it first")
+        raise NotFoundError(f"{target} is not a directory", hint="mount the share first")
+    if place.mount_point == "/":
+        raise ConfigError(
+            f"{target} is on the system disk, so the backups would be lost with this machine",
+            hint="mount a share there on every server, and add it to /etc/fstab",
+        )
     if not place.is_persistent:
         raise ConfigError(
             f"{place.mount_point} would not be mounted after a reboot", hint="add it to /etc/fstab"

@@ -125,10 +125,13 @@ def _of_jobs(server: Server, cluster: Cluster, command: str) -> dict[str, str]:
         lines = f"ExecCondition={duty} --mail\nExecStartPost=-{duty} --mail\n"
         wanted[_drop_in("copygate-report.service")] = f"{_HEADER}[Service]\n{lines}"
     if "backup" in shared.settings:
-        access = f"{_HEADER}[Service]\nEnvironmentFile=-{ETC}/shared/{S3_ENV}\n"
+        access, check = f"{_HEADER}[Service]\nEnvironmentFile=-{ETC}/shared/{S3_ENV}\n", ""
         if (target := shared.settings["backup"]["target"]).startswith("/"):
             access += f"ReadWritePaths=-{checked_path(target)}\n"
+            test = f'[ "$$(findmnt -no TARGET -T {target})" != / ]'
+            refusal = f'echo "no share is mounted at {target}"; exit 1'
+            check = f"ExecStartPre=+/bin/sh -c '{test} || {{ {refusal}; }}'\n"
         wanted[_drop_in(WEB)] = access
-        timed = f"{access}ExecCondition={duty}\n[Unit]\nAfter=remote-fs.target\n"
+        timed = f"{access}ExecCondition={duty}\n{check}[Unit]\nAfter=remote-fs.target\n"
         wanted[_drop_in("copygate-backup.service")] = timed
     return wanted

@@ -28,7 +28,14 @@ from gateway.errors import (
 from gateway.health import health
 from gateway.health.status import Status
 from gateway.setup import state, summary
-from gateway.setup.actions import FOLLOW_S, TOKEN_HINT, TOKEN_ROLES, Actions, ChangedError, patiently
+from gateway.setup.actions import (
+    FOLLOW_S,
+    TOKEN_HINT,
+    TOKEN_ROLES,
+    Actions,
+    ChangedError,
+    patiently,
+)
 from gateway.setup.model import SERVERS, Request, Step
 from gateway.setup.observe import observe
 from gateway.setup.plan import plan

@@ -108,9 +108,15 @@ def test_one_machine_grows_to_three_and_survives_the_loss_of_the_first(network):
             wait_until(lambda: leader(two), "another leader", interval=1)
             one.run("systemctl start copygate-mds")
             one.run(f"qemu-io -f raw -r -c 'read 0 4k' 'nbd+unix:///vol1?socket={NBD}'")
-            one.run("ls /var/lib/copygate-nbd/clients-*")
             add_path(load, two)
             load.check()
+
+            one.add_disk("/mnt/backups")
+            one.copygate("setup --backup-target /mnt/backups")
+            one.run("umount /mnt/backups; chown copygate /mnt/backups")
+            assert not one.succeeds("systemctl start copygate-backup")
+            assert "copygate-backup on node1 failed" in " ".join(two.status()["warnings"])
+            one.run("mount /mnt/backups; systemctl restart copygate-backup")
 
             one.cut()
             load.check()

@@ -224,6 +224,10 @@ REFUSALS = {
     "node1 had": (REPLACE, joined(9, remote(3, down=[1], used=200 * GIB))),
     "no majority": (REPLACE, joined(9, remote(3, down=[1, 2]))),
     "--new-token": (REPLACE, replace(joined(9, remote(3, down=[1])), identities={"machine"})),
+    "system disk": (
+        Request(settings={"backup": {"target": "/mnt/d1"}}),
+        replace(member(remote(3)), places=disk(mount_point="/")),
+    ),
     "quorum": (Request(remove="node1"), member(remote(4))),
     "lose data": (Request(remove="node4"), member(remote(4, down=[4], replicas=1))),
     "2 zones": (Request(remove="node4"), member(remote(4, down=[1]))),
