@@ -49,7 +49,7 @@ from gateway.setup.settings import with_settings
 T = TypeVar("T")
 
 TOKEN_ROLES = ("admin", "mds")
-TOKEN_HINT = "for a new token, run on a machine of the cluster: copygate setup --new-token"
+JOIN_HINT = "for a new token, run on a machine of the cluster: copygate setup --new-token"
 FOLLOW_S = 5.0
 """How often each machine reads the cluster's record."""
 PATIENCE_S = 180.0
@@ -98,13 +98,13 @@ class Actions:
         else:
             raise InvalidArgumentError(
                 f"setup cannot use a token with the roles {', '.join(contents.roles)} here",
-                hint=TOKEN_HINT,
+                hint=JOIN_HINT,
             )
         try:
             with Session(identity=identity.NONE) as anonymous:
                 join.join(anonymous, token, target=target, name=name, notice=self._notice)
         except AccessError as error:
-            error.hint = TOKEN_HINT
+            error.hint = JOIN_HINT
             raise
         state.save(state.SEEDS, list(contents.addresses))
 

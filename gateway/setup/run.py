@@ -30,7 +30,7 @@ from gateway.health.status import Status
 from gateway.setup import state, summary
 from gateway.setup.actions import (
     FOLLOW_S,
-    TOKEN_HINT,
+    JOIN_HINT,
     TOKEN_ROLES,
     Actions,
     ChangedError,
@@ -96,7 +96,7 @@ def set_up(
 
 def checked_token(text: str) -> str:
     if token_text.PREFIX not in text:
-        raise InvalidArgumentError("this is not a join token", hint=TOKEN_HINT)
+        raise InvalidArgumentError("this is not a join token", hint=JOIN_HINT)
     return text
 
 
