@@ -128,7 +128,7 @@ def _of_jobs(server: Server, cluster: Cluster, command: str) -> dict[str, str]:
         access, check = f"{_HEADER}[Service]\nEnvironmentFile=-{ETC}/shared/{S3_ENV}\n", ""
         if (target := shared.settings["backup"]["target"]).startswith("/"):
             access += f"ReadWritePaths=-{checked_path(target)}\n"
-            test = f'[ "$$(findmnt -no TARGET -T {target})" != / ]'
+            test = f'[ "$$(findmnt -N 1 -no TARGET -T {target})" != / ]'  # not the sandbox's mounts
             refusal = f'echo "no share is mounted at {target}"; exit 1'
             check = f"ExecStartPre=+/bin/sh -c '{test} || {{ {refusal}; }}'\n"
         wanted[_drop_in(WEB)] = access
