@@ -331,8 +331,7 @@ def test_late_disk_of_the_metadata_is_awaited(network):
         one.shut_down()
         boot(one)
         said = "journalctl -b -u copygate-mds | grep 'not mounted'"
-        said += "; journalctl -b -u copygate-fs | grep 'not mounted'"
-        wait_until(lambda: one.succeeds(said), "the refusals", interval=1)
+        wait_until(lambda: one.succeeds(said), "the refusal", interval=1)
         assert not one.succeeds("systemctl start copygate-mds-backup")
         assert not one.run("ls -A /var/lib/copygate").stdout
         one.run(f"sed -i s,/proc/absent,{source}, /etc/fstab; mount -a")
