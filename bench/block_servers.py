@@ -106,10 +106,10 @@ class Up(contextlib.ExitStack):
 
     @contextlib.contextmanager
     def python_plugin(self, volume: str) -> Iterator[Server]:
-        """The volume through nbdkit and the Python plugin."""
+        """The volume through nbdkit and the Python plugin, with the manual's options."""
         socket = self._sockets / "python"
         words = [self._command, "nbd", "serve", volume, "--plugin", "python"]
-        words += ["--listen", f"unix:{socket}"]
+        words += ["--threads", "32", "--listen", f"unix:{socket}"]
         log = self.folder / "python.log"
         daemon = Daemon("python", words, log, lambda: unix_accepts(socket), env=self._env).start()
         try:
