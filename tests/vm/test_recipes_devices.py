@@ -66,8 +66,7 @@ nvme id-ns $disk | grep -E '^rescap +: 0$'
 nvme id-ctrl $disk | grep -E '^fuses +: 0$'
 
 # The target is lost, as at a reboot of the gateway.
-rm ports/1/subsystems/* $subsystem/allowed_hosts/*
-rmdir ports/1 $subsystem/namespaces/1 $subsystem hosts/$host
+{2}
 wait_until grep -q connecting /sys/class/nvme/nvme*/state
 write two 1 & writer=$!
 {0}
