@@ -108,8 +108,9 @@ static int open_volume(struct thread_data *td, struct job *job, uint32_t flags) 
     cg_client_destroy(job->client);
     if (result == -EBUSY && flags == CG_OPEN_NO_TAKEOVER) {
         snprintf(error, sizeof(error),
-                 "%s has another writer. Stop it, or set take_over=1 to fence it. For several "
-                 "jobs that write one volume at once, set shared=1",
+                 "%s has another writer. Stop it, or set take_over=1 to fence it. A writer that "
+                 "has crashed counts until its lease expires. For several jobs that write one "
+                 "volume at once, set shared=1",
                  given->volume);
     }
     return fail(td, -result, error);
