@@ -130,6 +130,9 @@ REASONS = {
     "fs unmount": "the checkers end their mounts with signals, which includes the worse case",
     "mds migrate": "it works on stopped servers, and a campaign keeps its kind of store",
     "nbd upgrade": "it replaces a process and changes no stored state",
+    "setup, setup duty, setup follow, check-disk, report unit-result": (
+        "they need machines with systemd, which only tests/systemd has"
+    ),
     "snapshot schedule, snapshots.set_schedule, snapshots.remove_schedule": (
         "the shortest schedule needs minutes to delete a snapshot, which is longer than a round"
     ),

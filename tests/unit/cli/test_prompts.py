@@ -23,6 +23,7 @@ REASONS = {
     "app.App": "it implements the prompt",
     "csi_attachments.withdraw": "it withdraws the listed volumes, whose names are never reused",
     "join.join": "it reads a token and destroys nothing",
+    "setup.setup": "it reads a token and destroys nothing",
     "web.set_password": "it reads a password, and shows nothing that could change",
 }
 
