@@ -38,6 +38,9 @@ ELSEWHERE = {
     "copygate volume move": "tests/cluster/test_volume_move.py",
     "copygate retire": "tests/cluster/test_replicas.py",
     "copygate rejoin": "tests/cluster/test_old_folder.py",
+    **dict.fromkeys(
+        ("node1# copygate setup", "node2# copygate setup"), "tests/systemd/test_setup.py"
+    ),
     "copygate mds --data /srv/mds restore": "tests/cluster/test_mds_restored.py",
     "copygate mds recover": "tests/cluster/test_mds_restored.py",
     "copygate volume accept": "tests/cluster/test_mds_restored.py",
