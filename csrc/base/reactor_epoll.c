@@ -59,12 +59,17 @@ static int wait_coarsely(struct cg_epoll *state, uint64_t timeout_ns) {
     return epoll_wait(state->fd, state->events, EVENTS_PER_WAIT, timeout_ms);
 }
 
+// The C library's wrapper needs glibc 2.35. This one is weak, so that tests can simulate the clock.
+int cg_epoll_pwait2(int fd, struct epoll_event *events, int count, const struct timespec *timeout);
+__attribute__((weak)) int cg_epoll_pwait2(int fd, struct epoll_event *events, int count,
+                                          const struct timespec *timeout) {
+    return (int)syscall(SYS_epoll_pwait2, fd, events, count, timeout, NULL, (size_t)0);
+}
+
 static int wait_finely(struct cg_epoll *state, uint64_t timeout_ns) {
     struct timespec timeout = {.tv_sec = (time_t)(timeout_ns / CG_NS_PER_S),
                                .tv_nsec = (long)(timeout_ns % CG_NS_PER_S)};
-    // The wrapper needs glibc 2.35.
-    return (int)syscall(SYS_epoll_pwait2, state->fd, state->events, EVENTS_PER_WAIT, &timeout, NULL,
-                        (size_t)0);
+    return cg_epoll_pwait2(state->fd, state->events, EVENTS_PER_WAIT, &timeout);
 }
 
 int cg_epoll_wait(struct cg_reactor *reactor, uint64_t timeout_ns) {

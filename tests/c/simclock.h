@@ -295,11 +295,10 @@ int epoll_wait(int fd, struct epoll_event *events, int count, int timeout_ms) {
     return simclock_epoll(fd, events, count, simclock_timeout_ns(timeout_ms));
 }
 
-int epoll_pwait2(int fd, struct epoll_event *events, int count, const struct timespec *timeout,
-                 const sigset_t *mask) {
-    simclock_require(mask == NULL, "epoll_pwait2 with a signal mask");
-    return simclock_epoll(fd, events, count,
-                          timeout != NULL ? simclock_ns(timeout) : SIMCLOCK_NEVER);
+// The reactor's own wrapper of epoll_pwait2.
+int cg_epoll_pwait2(int fd, struct epoll_event *events, int count, const struct timespec *timeout);
+int cg_epoll_pwait2(int fd, struct epoll_event *events, int count, const struct timespec *timeout) {
+    return simclock_epoll(fd, events, count, simclock_ns(timeout));
 }
 
 // The condition variable must use CLOCK_MONOTONIC.

@@ -4,3 +4,5 @@ test('reactor-epoll', test_reactor, args: ['epoll'], timeout: 120)
 test('disk', executable('test_disk', 'test_disk.c', dependencies: [base_dep, cmocka_dep]),
   timeout: 60)
 test('base', executable('test_base', 'test_base.c', dependencies: [base_dep, cmocka_dep]))
+test('simclock', executable('test_simclock', 'test_simclock.c',
+  dependencies: [base_dep, cmocka_dep]))

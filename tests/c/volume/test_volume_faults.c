@@ -593,17 +593,16 @@ static void a_session_that_ended_is_opened_again_if_the_epoch_is_ours(void **sta
     pthread_mutex_lock(&bench->fake.lock);
     bench->fake.session_gone = true;
     pthread_mutex_unlock(&bench->fake.lock);
-    AWAIT(fake_count(&bench->fake, "OpenFile") >= 2);
+    usleep(300000);
+    assert_int_equal(fake_count(&bench->fake, "OpenFile"), 2);
     uint8_t data[4096] = {7};
     assert_int_equal(cg_pwrite(bench->volume, data, sizeof(data), 0), 0);
-    assert_int_equal(fake_count(&bench->fake, "OpenFile"), 2);
     pthread_mutex_lock(&bench->fake.lock);
     bench->fake.session_gone = true;
     bench->fake.epoch++;
     pthread_mutex_unlock(&bench->fake.lock);
-    int result;
-    AWAIT((result = cg_pwrite(bench->volume, data, sizeof(data), 0)) != 0);
-    assert_int_equal(result, -ESTALE);
+    usleep(300000);
+    assert_int_equal(cg_pwrite(bench->volume, data, sizeof(data), 0), -ESTALE);
     bench_end(bench);
 }
 
@@ -650,9 +649,10 @@ static void resize_and_sequence_come_with_the_refresh(void **state) {
     bench->fake.seq = 5; // a snapshot was made: writes with the old one are BACKWARD
     pthread_mutex_unlock(&bench->fake.lock);
     assert_int_equal(cg_pwrite(bench->volume, data, sizeof(data), 0), 0);
+    usleep(250000);
     struct cg_volume_info info;
     cg_volume_info(bench->volume, &info);
-    AWAIT_WITH(info.size == 128 * MIB, (usleep(1000), cg_volume_info(bench->volume, &info)));
+    assert_int_equal(info.size, 128 * MIB);
     assert_int_equal(cg_pread(bench->volume, data, sizeof(data), 100 * MIB), 0);
     bench_end(bench);
 }
