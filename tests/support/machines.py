@@ -161,7 +161,8 @@ class Machine:
     def install(self, packages):
         copy = self._home / "disks/packages"
         shutil.rmtree(copy, ignore_errors=True)
-        shutil.copytree(packages, copy, ignore=shutil.ignore_patterns("debug", "*.tar"))
+        unused = shutil.ignore_patterns("debug", "*.tar", "copygate-fio_*")  # there is no fio
+        shutil.copytree(packages, copy, ignore=unused)
         self.run("apt-get install --yes /disks/packages/copygate*.deb etcd-server")
 
     def add_disk(self, path, fstab=True):
