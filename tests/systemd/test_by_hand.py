@@ -114,6 +114,7 @@ def test_cluster_keeps_its_disks_backups_and_alerts_after_an_upgrade(network):
             if network.packages:
                 for machine in machines:
                     machine.install(network.packages)
+                one.run("systemctl restart copygate-mds")
                 load.check()
             two.run("systemctl start copygate-report")
             [subject] = [text for _, text in mailbox.take() if "daily" in text]

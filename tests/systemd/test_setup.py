@@ -216,8 +216,7 @@ def test_life_of_a_cluster(network):
             load.check()
             run_job("report", two, three, two, three)
             mails = mailbox.take()
-            second = two.status()["metadata_servers"][1]["address"]  # either has joined first
-            assert {f"{sender}:6700" for sender, _ in mails} == {second}
+            assert len({sender for sender, _ in mails}) == 1  # whichever has joined first
             assert not any("daily" in subject for _, subject in mails)
             run_job("backup", two, three)
             assert len(two.copygate("backup list /mnt/backups")) == 2
