@@ -198,6 +198,11 @@ void cg_reactor_post(struct cg_reactor *reactor, struct cg_task *task) {
     }
 }
 
+// A store would do, but qemu-user on x86 lets a later load overtake an arm64 store-release.
+static void announce_sleep(struct cg_reactor *reactor) {
+    (void)atomic_exchange(&reactor->sleeping, true);
+}
+
 static bool tasks_wait(struct cg_reactor *reactor) {
     return atomic_load(&reactor->posted) != NULL;
 }
@@ -300,7 +305,7 @@ static uint64_t time_to_sleep(struct cg_reactor *reactor, uint64_t timeout_ns) {
         timeout_ns = left < timeout_ns ? left : timeout_ns;
     }
     if (timeout_ns != 0) {
-        atomic_store(&reactor->sleeping, true);
+        announce_sleep(reactor);
         if (tasks_wait(reactor) || atomic_load(&reactor->stopping)) {
             timeout_ns = 0;
         }
@@ -362,7 +367,7 @@ static void arm_timer_fd(struct cg_reactor *reactor) {
 static int hand_back(struct cg_reactor *reactor) {
     arm_timer_fd(reactor);
     int rc = start_files(reactor);
-    atomic_store(&reactor->sleeping, true);
+    announce_sleep(reactor);
     if (tasks_wait(reactor) || is_work_left(reactor)) {
         cg_reactor_wake(reactor);
     }
