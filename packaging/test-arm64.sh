@@ -43,6 +43,9 @@ END
 fi
 [[ -e "$work/c/build.ninja" ]] || meson setup "$work/c" --cross-file "$work/cross.ini" "$@"
 meson compile -C "$work/c" -j "${MESON_NUM_PROCESSES:-0}"
+aarch64-linux-gnu-gcc --sysroot="$root" -shared -fPIC -D_GNU_SOURCE -D_FILE_OFFSET_BITS=64 \
+    -o "$work/qemu_user.so" tests/c/qemu_user.c
+export QEMU_SET_ENV=LD_PRELOAD=$work/qemu_user.so
 quick=$(meson introspect --tests "$work/c" | PYTHONPATH=tests python -c '
 import json, sys
 from support import tiers

@@ -243,7 +243,10 @@ static void check_small_buffers_share_a_huge_page(void) {
 static void small_buffers_share_memory_with_and_without_huge_pages(void **state) {
     (void)state;
     check_small_buffers_share_a_huge_page();
-    assert_int_equal(prctl(PR_SET_THP_DISABLE, 1, 0, 0, 0), 0);
+    if (prctl(PR_SET_THP_DISABLE, 1, 0, 0, 0) != 0) {
+        assert_int_equal(errno, EINVAL); // qemu-user
+        return;
+    }
     check_small_buffers_share_a_huge_page();
     assert_int_equal(prctl(PR_SET_THP_DISABLE, 0, 0, 0, 0), 0);
 }
