@@ -129,7 +129,7 @@ int cg_chunkserver_raise_epochs(struct cg_chunkserver *server, const struct cg_e
 
 // Deletes a chunk that the MDS has given up (its id is never used again). `file_id` and `place`
 // (chunks/format.h) say whose it was, 0: not known. 0 also if it is not there, and if it is another
-// volume's: then it stays, with a line in the log. -EPERM: this replica does not lead.
+// volume's: then it stays, with a line in the log. -EPERM: this server does not lead the copyset.
 int cg_chunkserver_reclaim(struct cg_chunkserver *server, uint32_t pool, uint32_t copyset,
                            uint64_t chunk, uint64_t file_id, uint64_t place);
 

@@ -107,6 +107,7 @@ static void reclaim(struct cg_host_call *call) {
     struct cg_store *store = call->server->store;
     struct cg_copyset *copyset = cg_store_copyset(store, chunk->pool, chunk->copyset);
     if (copyset == NULL) {
+        call->result = -EPERM;
         cg_host_finish(call);
         return;
     }

@@ -662,6 +662,8 @@ static void a_chunk_serves_the_place_in_the_volume_that_wrote_it_first(void **st
     owner = of_volume(TYPE(READ), 3, place + 4096);
     assert_int_equal(CG_STATUS(INVALID_REQUEST),
                      ask(f, "ReadChunk", &owner)); // no chunk begins there
+    // A replica that has just moved away must not report its chunks as deleted.
+    assert_int_equal(-EPERM, cg_chunkserver_reclaim(f->server, 1, 99, 1, 3, place + 1));
     assert_int_equal(0, cg_chunkserver_reclaim(f->server, 1, 11, 1, 3, place + 1));
     assert_int_equal(CG_STATUS(CHUNK_NOTEXIST), read_at(f, 1, 0, 4096));
 }
