@@ -10,14 +10,31 @@ import signal
 import struct
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
+from support.forked import copygate_after
 from support.fs import needs_fuse, new_directory, opened, raises_errno, two_mounts
+from support.waiting import wait_until
 
 pytestmark = needs_fuse
 
 NOBODY = 65534
 LIBC = ctypes.CDLL(None)
+DELAY_REMOVALS = """
+import asyncio, pathlib
+from gateway.fs.client.fuse import Operations
+
+def delayed(operation, gate=pathlib.Path({gate!r})):
+    async def run(*arguments):
+        gate.touch()
+        while gate.exists():
+            await asyncio.sleep(0.01)
+        await operation(*arguments)
+    return run
+
+Operations.rename, Operations.rmdir = delayed(Operations.rename), delayed(Operations.rmdir)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -56,6 +73,19 @@ def test_a_write_does_not_reach_a_directory_that_was_renamed(pair):
     (here / "b").mkdir()
     (there / "b/report").write_text("new")
     assert [(here / name / "report").read_text() for name in "bc"] == ["new", "old"]
+
+
+def test_the_working_directory_survives_renames_back_and_forth(pair, monkeypatch):
+    """It comes early, while the first mount still uses the kernel's cache."""
+    here, there = pair
+    (there / "a").mkdir()
+    monkeypatch.chdir(here / "a")
+    with ThreadPoolExecutor(1) as other_thread:
+        other_thread.submit((here / "a").rename, here / "b").result()
+    (here / "b").rename(here / "a")
+    time.sleep(1.1)  # the kernel's entry expires
+    assert (here / "a").is_dir()
+    assert Path.cwd() == here / "a"
 
 
 @pytest.mark.parametrize("change", ["write", "truncate", "chmod", "link"])
@@ -168,6 +198,31 @@ def test_a_directory_that_another_mount_has_moved_can_be_renamed(pair):
         (there / "b/moved").rename(there / "c/moved")
         assert [name for _, name in rest(held)] == [".", "..", "inner"]
     assert (here / "c/moved/inner").is_dir()
+
+
+@pytest.mark.parametrize("removal", ["rename", "rmdir"])
+def test_a_directory_stays_usable_if_it_was_renamed_during_its_removal(
+    shares, pair, tmp_path, removal
+):
+    here, gate = pair[0], tmp_path / "gate"
+    point = shares.mount("shared")
+    daemon, slow = shares.mounts[point], point / here.name
+    daemon.stop()
+    daemon.argv[:1] = copygate_after(DELAY_REMOVALS.format(gate=str(gate)))
+    daemon.start()
+    for name in ("a/inner", "b"):
+        (here / name).mkdir(parents=True)
+    arguments = {"rename": (slow / "b", slow / "a"), "rmdir": (slow / "a",)}[removal]
+    with opened(slow / "a", os.O_RDONLY), ThreadPoolExecutor(1) as pool:
+        removing = pool.submit(getattr(os, removal), *arguments)
+        wait_until(gate.exists, "the request")
+        (here / "a").rename(here / "b")
+        if removal == "rmdir":
+            (here / "a").mkdir()
+        gate.unlink()
+        removing.result()
+        assert (slow / ("a" if removal == "rename" else "b") / "inner").is_dir()
+    daemon.stop()
 
 
 def test_a_position_stays_valid_while_entries_come_and_go(pair):

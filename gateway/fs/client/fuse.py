@@ -175,12 +175,20 @@ class Operations(FileOperations):
         await self._namespace.remove(at, directory=False)
 
     async def rmdir(self, request: Request, parent: int, name: bytes) -> None:
+        replaced = self._take_lookup(request.pid, parent, name)
         await self._namespace.remove(self._at(parent, name), directory=True)
+        self.nodes.retire(replaced, parent)
+
+    def _take_lookup(self, pid: int, parent: int, name: bytes) -> int:
+        """The inode that the thread has just found under this name, or 0."""
+        number, _, *place = self._looked_up.pop(pid, _NOTHING)
+        is_current = self._namespace.names.find(self.nodes.inode(parent), name) in (None, number)
+        return number if place == [parent, name] and is_current else 0
 
     async def rename(
         self, request: Request, old: tuple[int, bytes], new: tuple[int, bytes], flags: int
     ) -> None:
-        self._looked_up.pop(request.pid, None)
+        replaced = self._take_lookup(request.pid, *new)
         if flags & ~(_RENAME_NOREPLACE | _RENAME_EXCHANGE):
             raise OSError(errno.EINVAL, "whiteouts are not supported")
         rename = pb.Rename(
@@ -192,6 +200,8 @@ class Operations(FileOperations):
         for at in (rename.source, rename.target) if rename.exchange else (rename.source,):
             await self._publish_all(at)
         other, moved = await self._namespace.rename(rename)
+        if not rename.exchange:
+            self.nodes.retire(replaced, new[0])
         self._locate(moved, *new)
         self._locate(other, *old)
         self.nodes.move(moved, old[0], new[0])

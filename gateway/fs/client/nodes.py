@@ -57,6 +57,11 @@ class Nodes:
             self._by_place[target, inode] = node
             self._directories[node].parent = target
 
+    def retire(self, inode: int, parent: int) -> None:
+        """The kernel takes the directory for deleted, and finds nothing in that node any more. If
+        another mount has renamed it just before, it still exists and needs a new node."""
+        self._by_place.pop((parent, inode), None)
+
     def forget(self, node: int, lookups: int) -> None:
         if (known := self._directories.get(node)) is not None:
             known.lookups -= lookups
