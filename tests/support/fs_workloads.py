@@ -116,6 +116,7 @@ class Worker:
         with self._op("read", path) as op, self._opened(path, os.O_RDONLY) as file:
             for slot in range(len(SLOTS)):
                 self._get(op, file, path, slot)
+        return op
 
     def overwrite(self):
         path, choice = self._rng.choice(UNLOCKED), self._rng.random()
@@ -139,9 +140,13 @@ class Worker:
             self._put(op, file, BUFFERED, self._rng.randrange(len(SLOTS)))
             op.args["returned"] = self._now()
             time.sleep(self._rng.choice([0, 0, 0, 0.4]))
-            if self._rng.random() < 0.5:
-                self._read_slots(BUFFERED)
-            os.fsync(file)
+            since = self._since
+            error = self._read_slots(BUFFERED).error if self._rng.random() < 0.5 else None
+            self._since = since
+            if BUFFERED in self._kept:
+                os.fsync(file)
+            else:  # the failed read has closed it
+                op.error, op.args["opened"] = error, since
         self._read_slots(BUFFERED)
 
     def archive(self):
