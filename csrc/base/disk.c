@@ -67,7 +67,7 @@ static bool give_spare(struct real_disk *disk) {
 // Keeps `fd`, or closes it if there are enough.
 static void take_spare(struct real_disk *disk, int fd) {
     pthread_mutex_lock(&disk->mutex);
-    bool wanted = disk->spare_count < disk->spare_max;
+    bool wanted = disk->spare_count + disk->files < disk->spare_max;
     if (wanted) {
         disk->spare[disk->spare_count++] = fd;
     }
@@ -116,14 +116,12 @@ static int open_at(struct real_disk *disk, const char *path, int flags) {
 
 // The file goes, its descriptor stays ours: in one step, so that nobody comes in between.
 static void close_at(struct real_disk *disk, int fd) {
-    if (disk->spare_max > 0 && dup3(disk->folder, fd, O_CLOEXEC) == fd) {
+    if (count_file(disk, -1) && dup3(disk->folder, fd, O_CLOEXEC) == fd) {
         take_spare(disk, fd);
     } else {
         close(fd);
     }
-    if (count_file(disk, -1)) {
-        fill_up(disk);
-    }
+    fill_up(disk);
 }
 
 int cg_disk_reserve(struct cg_disk *disk, unsigned files) {

@@ -28,6 +28,7 @@ struct cg_chunk_file {
     int handle;
     int direct; // the same file with O_DIRECT; negative: it was not needed yet
     uint32_t refs;
+    uint32_t lingering; // its descriptors, once only operations keep it open
 };
 
 enum cg_chunk_state {
@@ -232,6 +233,8 @@ int cg_store_share(struct cg_store *store, const char *address);
 
 // Closes a file of which the caller has the last reference; any thread, but nobody else uses it.
 void cg_chunk_file_close(struct cg_disk *disk, const struct cg_chunk_file *file);
+// Frees a file that cg_chunk_file_close has closed.
+void cg_chunk_file_free(struct cg_store *store, struct cg_chunk_file *file);
 
 // ---- direct.c: writes of chunk files, through the page cache and past it
 // The caller has a reference to the chunk, and to the file.

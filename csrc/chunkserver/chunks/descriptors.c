@@ -25,11 +25,16 @@ void cg_chunk_file_close(struct cg_disk *disk, const struct cg_chunk_file *file)
     }
 }
 
+void cg_chunk_file_free(struct cg_store *store, struct cg_chunk_file *file) {
+    store->cache->lingering -= file->lingering;
+    free(file);
+}
+
 void cg_chunk_file_unref(struct cg_store *store, struct cg_chunk_file *file) {
     assert(file->refs > 0);
     if (--file->refs == 0) {
         cg_chunk_file_close(store->disk, file);
-        free(file);
+        cg_chunk_file_free(store, file);
     }
 }
 
@@ -43,7 +48,10 @@ struct cg_chunk_file *cg_chunk_detach(struct cg_chunk *chunk) {
     struct cg_chunk_file *file = chunk->file;
     if (file != NULL) {
         cg_list_remove(&chunk->opened);
-        chunk->copyset->store->cache->opened_count -= file->direct >= 0 ? 2 : 1;
+        struct cg_chunk_cache *cache = chunk->copyset->store->cache;
+        file->lingering = file->direct >= 0 ? 2 : 1;
+        cache->opened_count -= file->lingering;
+        cache->lingering += file->lingering;
         chunk->file = NULL;
     }
     return file;
@@ -91,7 +99,8 @@ static void close_oldest(struct cg_store *store) {
 
 static uint32_t descriptors_allowed(const struct cg_store *store) {
     uint32_t most = store->options.descriptors_max;
-    return most - (store->shadows->count < most / 2 ? store->shadows->count : most / 2);
+    uint32_t others = store->shadows->count + store->cache->lingering;
+    return most - (others < most / 2 ? others : most / 2);
 }
 
 bool cg_chunk_open_evicts(const struct cg_chunk *chunk) {

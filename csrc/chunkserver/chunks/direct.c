@@ -15,12 +15,15 @@
 #include "chunkserver/chunks/state.h"
 
 #define ON_THEIR_WAY_MAX (16U << 20) // bytes
+// A direct write keeps two descriptors until it ends, even if the chunk gives them up. So under a
+// low open-file limit, a deep queue has to go through the page cache.
+#define LINGERING_MAX 8U
 
 // Opens the file once more. The descriptor counts among those of the chunk files.
 static int open_direct(struct cg_chunk *chunk, struct cg_chunk_file *file) {
     struct cg_store *store = chunk->copyset->store;
     struct cg_chunk_cache *cache = store->cache;
-    if (cache->refuses_direct || file != chunk->file) {
+    if (cache->refuses_direct || file != chunk->file || cache->lingering >= LINGERING_MAX) {
         return -1;
     }
     char path[CG_CHUNK_PATH_MAX];

@@ -50,6 +50,7 @@ struct cg_chunk_cache {
     uint32_t dirty_count;
     struct cg_list opened;   // chunks with a descriptor, the one used last in front
     uint32_t opened_count;   // descriptors
+    uint32_t lingering;      // descriptors that have left `opened`, but that operations still use
     uint64_t direct_bytes;   // on their way past the page cache
     bool refuses_direct;     // the file system takes no O_DIRECT
     struct cg_list admitted; // struct cg_cached_write

@@ -174,7 +174,7 @@ static void unlink_call(struct cg_file_op *file_op) {
 static void unlink_done(struct cg_file_op *file_op) {
     struct cg_op *op = CG_CONTAINER_OF(file_op, struct cg_op, file_op);
     if (op->close_there) {
-        free(op->file);
+        cg_chunk_file_free(op->store, op->file);
         op->file = NULL;
         op->close_there = false;
     }

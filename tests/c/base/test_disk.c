@@ -241,6 +241,35 @@ static void what_others_have_taken_of_the_reserve_comes_back(void **state) {
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &before), 0);
 }
 
+static unsigned count_free_descriptors(void) {
+    int taken[64];
+    unsigned count = take_descriptors(taken);
+    for (unsigned i = 0; i < count; i++) {
+        close(taken[i]);
+    }
+    return count;
+}
+
+static void files_beyond_the_reserve_return_their_descriptors(void **state) {
+    struct fixture *f = *state;
+    struct rlimit before;
+    assert_int_equal(getrlimit(RLIMIT_NOFILE, &before), 0);
+    struct rlimit low = {.rlim_cur = 64, .rlim_max = before.rlim_max};
+    assert_int_equal(setrlimit(RLIMIT_NOFILE, &low), 0);
+    assert_int_equal(cg_disk_reserve(f->disk, 3), 0);
+    unsigned unused = count_free_descriptors();
+    int handle[6];
+    for (int i = 0; i < 6; i++) {
+        handle[i] = f->disk->ops->open(f->disk, "file", O_RDWR | O_CREAT);
+        assert_true(handle[i] >= 0);
+    }
+    for (int i = 0; i < 6; i++) {
+        f->disk->ops->close(f->disk, handle[i]);
+        assert_int_equal(count_free_descriptors(), i < 2 ? unused - 2 + (unsigned)i : unused);
+    }
+    assert_int_equal(setrlimit(RLIMIT_NOFILE, &before), 0);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(a_folder_has_one_owner, setup, teardown),
@@ -251,6 +280,8 @@ int main(void) {
         cmocka_unit_test_setup_teardown(space_is_told, setup, teardown),
         cmocka_unit_test_setup_teardown(reserved_descriptors_are_the_disks, setup, teardown),
         cmocka_unit_test_setup_teardown(what_others_have_taken_of_the_reserve_comes_back, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(files_beyond_the_reserve_return_their_descriptors, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(submitted_operations_complete_on_the_reactor, setup,
                                         teardown),
