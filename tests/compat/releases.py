@@ -2,7 +2,8 @@
 """Builds the released commits from git history, once each, into build/releases/COMMIT.
 
 A release gets a virtual environment that holds only its own package. The dependencies are those of
-the environment that runs the tests, so a build needs no network.
+the environment that runs the tests, so a build needs no network. Checkouts can share the builds
+through a symbolic link.
 """
 
 import argparse
@@ -67,10 +68,10 @@ def build_release(commit: str, *, optimized: bool = False) -> Build:
     Benchmarks need an `optimized` build, which has the compiler options of `make build`.
     """
     cache = CACHE.with_name("optimized-releases") if optimized else CACHE
-    directory = cache / commit
+    directory = cache.resolve() / commit
     build = Build(directory / "source", directory / "venv")
     stamp = directory / "built-for"
-    environment = f"{sys.version}\n{CURRENT.site_packages}\n{directory}\n"
+    environment = f"{sys.version}\n{directory}\n"
     cache.mkdir(parents=True, exist_ok=True)
     with (cache / f"{commit}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -81,6 +82,7 @@ def build_release(commit: str, *, optimized: bool = False) -> Build:
             _create_environment(build)
             _install(build, "" if optimized else "-O0 -g0")
             stamp.write_text(environment)
+        _link_dependencies(build)
     return build
 
 
@@ -111,13 +113,19 @@ def _export_source(commit: str, build: Build) -> None:
 
 def _create_environment(build: Build) -> None:
     run(sys.executable, "-m", "venv", "--without-pip", build.venv)
-    # Entries of a .pth file come after the environment's own packages, so the release's `gateway`
-    # hides the current one.
-    (build.site_packages / "dependencies.pth").write_text(f"{CURRENT.site_packages}\n")
+    _link_dependencies(build)
     generator = build.site_packages / "grpc_tools"
     generator.mkdir()
     (generator / "__init__.py").touch()
     (generator / "protoc.py").write_text(_GRPC_TOOLS_PROTOC)
+
+
+def _link_dependencies(build: Build) -> None:
+    # Entries of a .pth file come after the environment's own packages, so the release's `gateway`
+    # hides the current one. Other tests may be starting the release right now.
+    temporary = build.site_packages / "dependencies.new"
+    temporary.write_text(f"{CURRENT.site_packages}\n")
+    temporary.replace(temporary.with_suffix(".pth"))
 
 
 def _install(build: Build, optimization: str) -> None:
