@@ -84,6 +84,12 @@ def test_upgrading_has_a_row_and_no_section_for_each_release():
     assert not re.findall(r"^#+ .*\d\.\d.*", (DOCS / "upgrading.md").read_text(), re.M)
 
 
+def test_each_release_has_the_same_date_in_the_changelog_and_in_upgrading():
+    dates = dict(re.findall(r"^\| (\S+) \| (\S+) ", section("docs/upgrading.md", "Releases"), re.M))
+    for release in releases()[1:]:
+        assert section("CHANGELOG.md", release).startswith(f"\nReleased on {dates[release]}.\n")
+
+
 def test_changelog_begins_with_the_version_that_is_built():
     assert f"version: '{releases()[0]}'" in (ROOT / "meson.build").read_text()
 
