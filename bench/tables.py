@@ -22,11 +22,11 @@ from block_loads import LOADS, OURS, PEER_S, TABLES, Results, contenders, fastes
 
 ROOT = Path(__file__).resolve().parents[1]
 README_LOADS = (
-    *("nbd-write-4k-32", "nbd-write-4k-1", "nbd-write-64k", "nbd-overwrite", "nbd-read-4k"),
-    "python-against-nbdkit",
-    *("iscsi-write-64k", "iscsi-read-4k", "three-write-4k-32", "three-overwrite", "aged-read"),
+    *("three-write-4k-32", "three-write-4k-1", "three-read-512k"),
+    *("nbd-write-4k-32", "python-against-nbdkit", "nbd-write-64k"),
+    *("iscsi-write-4k-1", "iscsi-read-4k"),
 )
-# No other table needs their figures.
+# No other load is compared with them.
 _OPTIONAL = ("iscsi-write-4k-32", "iscsi-write-4k-1", "three-write-4k-1")
 _LEAST_ROUNDS = 3
 _MAY_DIFFER = {"copygate", "date", "load_before"}
@@ -93,23 +93,21 @@ def _table(head: Sequence[str], alignment: str, rows: Iterable[Sequence[str]]) -
 
 def _comparison(results: Results, key: str) -> list[str]:
     if key not in results:
-        return [_MISSING, "", "", ""]
+        return [_MISSING, *[""] * 4]
     runs, peer = contenders(results, key), fastest(results, key)
     ours, other = median(runs[OURS]), median(runs[peer])
-    return [_number(ours), peer, _number(other), f"{ours / other:.2f}"]
+    compared = (runs[OURS], runs[peer])
+    spread = max(abs(run["iops"] / median(side) - 1) for side in compared for run in side)
+    return [_number(ours), peer, _number(other), f"{ours / other:.2f}", f"{spread * 100:.0f} %"]
 
 
 def _row(results: Results, key: str) -> list[str]:
     if key not in results:
         return [LOADS[key].title, _MISSING, *[""] * 6]
-    runs = contenders(results, key)
-    ours = runs[OURS]
-    compared = (ours, runs[fastest(results, key)])
-    spread = max(abs(run["iops"] / median(side) - 1) for side in compared for run in side)
+    ours = contenders(results, key)[OURS]
     return [
         LOADS[key].title,
         *_comparison(results, key),
-        f"{spread * 100:.0f} %",
         f"{_number(median(ours, 'p99_ms'))} ms",
         f"{median(ours, 'disk_factor'):.2f}" if _has_disk_bytes(key) else "",
     ]
@@ -123,17 +121,14 @@ def _method(report: dict[str, Any]) -> str:
     reads, writes = (
         [load.seconds for load in LOADS.values() if load.writes == kind] for kind in (False, True)
     )
-    runs = f"The median of {report['settings']['rounds']} counts. Reads take {min(reads)} to "
+    runs = f"The median of {report['settings']['rounds']} runs. Reads take {min(reads)} to "
     runs += f"{max(reads)} s, Copygate's writes {min(writes)} to {max(writes)} s, and a peer's "
     runs += f"writes {PEER_S} s."
-    sides = (side for load in report["block"].values() for side in load.values())
-    taken = max(median(side, "disturbance") for side in sides)
     rows = (
         ("Build", f"Commit {machine['commit']}, measured on {machine['date'][:10]}"),
         ("Hardware", f"{kind} with {hardware} and one disk with {machine['file_system']}"),
         ("Software", software),
         ("Runs", runs),
-        ("Other programs", f"They took at most {taken:.2f} cores in a median run."),
     )
     return _table(("", "This measurement"), "ll", rows)
 
@@ -153,7 +148,7 @@ def _memory(results: Results) -> str:
 
 
 def _background(results: Results) -> str:
-    keys = {"The last night": "aged-read", "The deletion of the snapshot": "aged-read-deleted"}
+    keys = {"The random writes": "aged-read", "The deletion of the snapshot": "aged-read-deleted"}
     rows = []
     for event, key in keys.items():
         if key not in results:
@@ -167,17 +162,18 @@ def _background(results: Results) -> str:
 def render(report: dict[str, Any]) -> dict[str, dict[str, str]]:
     """The tables of each page, by name."""
     results = report["block"]
-    head = ("Load", OURS, "Compared with", "Its rate", "Ratio")
+    head = ("Load", OURS, "Compared with", "Its rate", "Ratio", "Spread")
     manual = {"method": _method(report), "memory": _memory(results)}
     manual["background"] = _background(results)
     for name in TABLES:
         rows = [_row(results, key) for key, load in LOADS.items() if load.table == name]
-        manual[name] = _table((*head, "Spread", "p99", "Disk bytes"), "lrlrrrrr", rows)
+        manual[name] = _table((*head, "p99", "Disk bytes"), "lrlrrrrr", rows)
     summary = [
         (f"{TABLES[LOADS[key].table]}: {LOADS[key].title}", *_comparison(results, key))
         for key in README_LOADS
     ]
-    return {"docs/performance.md": manual, "README.md": {"summary": _table(head, "lrlrr", summary)}}
+    readme = {"summary": _table(head, "lrlrrr", summary)}
+    return {"docs/performance.md": manual, "README.md": readme}
 
 
 def _with_earlier_rows(table: str, earlier: str) -> str:

@@ -83,7 +83,7 @@ def test_row_has_the_median_against_the_faster_peer_also_when_copygate_loses(
     manual, readme = publish(report)
     row = f"64 KiB random write, depth 8 | 1,230 | {loads.NBDKIT} | 2,470 | 0.50 |"
     assert f"| {row} 143 % | 2.00 ms | 1.10 |\n" in manual
-    assert f"| NBD: {row}\n" in readme
+    assert f"| NBD: {row} 143 % |\n" in readme
     assert "three replicas" in readme
     assert manual.count("0123abcd") == 1
     assert manual.count("Text.") == len(TABLES)
