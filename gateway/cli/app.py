@@ -304,7 +304,7 @@ def pass_app(function: Callable[..., Any]) -> Callable[..., Any]:
     @shared_options
     @functools.wraps(function)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
-        unused_options.refuse(ctx := click.get_current_context())
+        unused_options.check(ctx := click.get_current_context())
         return function(ctx.ensure_object(App), *args, **kwargs)
 
     return wrapper

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""An option that a command would ignore is refused. The commands are parsed, and never run."""
+"""An option that a command ignores gives a warning. The commands are parsed, and never run."""
+
+import re
 
 import click
 import pytest
@@ -17,14 +19,17 @@ def check(line, **defaults):
         context = command.make_context(name, words, parent=context)
         words = rest if isinstance(command, click.Group) else []
         context.invoked_subcommand = words[0] if words else None
-        unused_options.refuse(context)
+        unused_options.check(context)
 
 
 @pytest.mark.parametrize(
-    ("refused", "accepted"),
+    ("warned", "silent"),
     [
+        ("fs restore dir a --endpoint u", "fs restore s3://b a --endpoint u --data s3://c"),
+        ("fs restore dir a --data d --profile p", "fs restore dir a --data d"),
+        ("fs restore dir a --data s3://b --region r", "fs restore s3://b a --region r"),
         (
-            "fs restore dir a --data s3://b --endpoint u",
+            "fs restore dir a --data s3://b --data-endpoint u --endpoint u",
             "fs restore dir a --data s3://b --data-endpoint u",
         ),
         ("fs backup a dir --profile p", "fs backup a s3://b --profile p"),
@@ -38,24 +43,58 @@ def check(line, **defaults):
         ("fs serve --data d --etcd-quota 8G", "fs serve --data d --etcd-quota 8G --etcd u"),
         ("fs set a --trash 1d --force", "fs set a --region r --force"),
         ("fs trash restore a --id 1 --all", "fs trash restore a /b --all"),
-        ("mds --etcd-prefix p restore /dev/null", "mds --etcd u --etcd-prefix p restore /dev/null"),
+        ("mds --etcd-prefix p backup f", "mds --etcd u --etcd-prefix p backup f"),
+        ("mds --no-etcd-discovery", "mds --no-etcd-discovery --etcd u"),
+        ("mds --leader-lease 5 restore /dev/null", "mds --data d restore /dev/null"),
         ("mds --data d recover", "mds --data d --json backup f"),
         ("nbd serve --threads 2", "nbd serve --threads 2 --plugin c"),
         ("rejoin . --keep-data --data-is-lost", "rejoin . --data-is-lost"),
         ("report mail --test --daily-at 07:00", "report mail --daily-at 07:00"),
-        ("setup --replace a", "setup --join --replace a"),
-        ("setup --no-mount-check", "setup --disk d --no-mount-check"),
+        ("report --html mail", "report mail --test --state-dir d"),
         ("up --nbd none --nbd-tls", "up --nbd-tls"),
         ("volume create a --folder --pool p", "volume create a 1G --pool p"),
+    ],
+)
+def test_option_gives_a_warning_only_where_it_has_no_effect(warned, silent, capsys):
+    check(silent)
+    assert capsys.readouterr() == ("", "")
+    check(warned)
+    printed = capsys.readouterr()
+    [option] = re.findall(r"^warning: (--\S+) is ignored", printed.err, re.M)
+    assert option in warned.split()
+    assert not printed.out
+
+
+@pytest.mark.parametrize(
+    ("refused", "accepted"),
+    [
+        ("fs restore dir a --data s3://b --endpoint u", "fs restore dir a --data s3://b"),
+        ("fs restore dir a --data s3://b --profile p", "fs restore s3://b a --profile p"),
+        ("mds --etcd-prefix p restore /dev/null", "mds --etcd u --etcd-prefix p restore /dev/null"),
         ("volume list a --deleted", "volume list --deleted"),
+        ("setup --replace a", "setup --join --replace a"),
+        ("setup --no-mount-check", "setup --disk d --no-mount-check"),
+        ("setup --join follow", "setup follow"),
         ("web --url u login", "web login --url u"),
     ],
 )
-def test_option_is_refused_only_where_it_has_no_effect(refused, accepted):
+def test_option_is_refused_if_ignoring_it_is_wrong_or_was_never_released(refused, accepted, capsys):
     check(accepted)
-    with pytest.raises(click.UsageError, match=r"^--\S+ (requires|cannot be|is for|before)"):
+    with pytest.raises(click.UsageError, match=r"^--\S+ (requires|cannot be|has no effect)"):
         check(refused)
+    assert capsys.readouterr() == ("", "")
 
 
-def test_configuration_may_have_a_setting_that_a_run_does_not_need():
+@pytest.mark.parametrize(
+    ("option", "variable"), [("--endpoint", "AWS_ENDPOINT_URL"), ("--profile", "AWS_PROFILE")]
+)
+def test_restore_accepts_an_option_that_repeats_the_environment(option, variable, monkeypatch):
+    monkeypatch.setenv(variable, "same")
+    check(f"fs restore dir a --data s3://b {option} same")
+    with pytest.raises(click.UsageError):
+        check(f"fs restore dir a --data s3://b {option} other")
+
+
+def test_configuration_may_have_a_setting_that_a_run_does_not_need(capsys):
     check("backup run --target dir", backup={"run": {"endpoint": "u"}})
+    assert capsys.readouterr() == ("", "")
