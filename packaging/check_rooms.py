@@ -41,7 +41,7 @@ LEVEL = levels("""
 
 # The store of a disk is one struct, which its rooms share.
 SHARED_STATE = "copyset/state.h"
-ACYCLIC = ROOT / "chunks"
+ACYCLIC = (ROOT / "chunks", ROOT / "ops")
 
 CORE = Path("csrc/volume")
 CORE_LEVEL = levels("""
@@ -111,7 +111,8 @@ def check(texts: dict[Path, str]) -> list[str]:
         for name in DECLARED.findall(text) if path.suffix == ".h" else []:
             if home.get(name, room_of(path)) != room_of(path):
                 wrong.append(f"{path} declares {name}: {home[name]}/ defines it, and has to")
-    return wrong + check_acyclic(_uses(texts, ROOT), ACYCLIC)
+    uses = _uses(texts, ROOT)
+    return wrong + [line for directory in ACYCLIC for line in check_acyclic(uses, directory)]
 
 
 def _uses(texts: dict[Path, str], root: Path) -> dict[Path, dict[str, Path]]:

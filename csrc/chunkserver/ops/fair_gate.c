@@ -13,6 +13,11 @@ static struct cg_op *op_of(struct cg_fair_ticket *ticket) {
     return CG_CONTAINER_OF(ticket, struct cg_op, ticket);
 }
 
+static void go_on(struct cg_fair_ticket *ticket, cg_status status) {
+    struct cg_wait *wait = &op_of(ticket)->wait;
+    wait->go_on(wait, status);
+}
+
 // cg_ops_tick tries again if there is no memory for the timer.
 static void arm_timer(struct cg_ops *ops) {
     struct cg_reactor *reactor = ops->store->reactor;
@@ -28,7 +33,7 @@ static void admit_waiting(struct cg_deferred *deferred) {
     // After a disk error, cg_ops_fail ends them.
     while (store->disk_error == 0 &&
            (ticket = cg_fair_next(&ops->fair, cg_reactor_now(store->reactor))) != NULL) {
-        cg_op_enter(op_of(ticket));
+        go_on(ticket, CG_STATUS(SUCCESS));
     }
     arm_timer(ops);
 }
@@ -67,7 +72,7 @@ static bool takes_part(const struct cg_op *op) {
 
 bool cg_fair_gate_enter(struct cg_op *op) {
     assert(op->stage == CG_OP_WAITING && op->chunk == NULL);
-    if (!takes_part(op) || op->ticket.volume != NULL) { // admitted before it waited for a repair
+    if (!takes_part(op) || op->ticket.volume != NULL) { // it was admitted earlier
         return true;
     }
     struct cg_ops *ops = op->store->ops;
@@ -97,7 +102,7 @@ void cg_fair_gate_fail(const struct cg_copyset *copyset, cg_status status) {
     cg_fair_withdraw(&copyset->store->ops->fair, is_of_copyset, copyset, &failed);
     struct cg_list *node;
     while ((node = cg_list_pop_front(&failed)) != NULL) {
-        cg_op_end(op_of(CG_CONTAINER_OF(node, struct cg_fair_ticket, node)), status, 0);
+        go_on(CG_CONTAINER_OF(node, struct cg_fair_ticket, node), status);
     }
 }
 

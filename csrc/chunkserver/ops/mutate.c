@@ -79,7 +79,8 @@ static void set_range(struct cg_op *op) {
     op->count = (request->offset + request->size - 1) / CG_BLOCK_SIZE - op->first + 1;
 }
 
-void cg_op_enter(struct cg_op *op) {
+// This replica leads, and the operation is admitted: it locks its range, or waits for it.
+static void enter(struct cg_op *op) {
     assert(op->stage == CG_OP_WAITING && op->chunk == NULL);
     const struct cg_mutation *mutation = &op->request;
     cg_status answer;
@@ -122,7 +123,7 @@ static void go_on(struct cg_wait *wait, cg_status status) {
     if (status != CG_STATUS(SUCCESS)) {
         cg_op_end(op, status, 0);
     } else if (cg_fair_gate_enter(op)) {
-        cg_op_enter(op);
+        enter(op);
     }
 }
 

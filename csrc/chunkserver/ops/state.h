@@ -74,7 +74,7 @@ enum cg_op_stage {
 };
 
 struct cg_op {
-    struct cg_wait wait;      // for a leader, or a repair
+    struct cg_wait wait;      // for a leader, fair admission, or a repair
     struct cg_list node;      // free, on the chunk's inflight or waiting, another's attached
     struct cg_list unapplied; // on the copyset's list
     struct cg_list attached;  // retries of the same request that came meanwhile, by `node`
@@ -173,7 +173,8 @@ cg_status cg_leader_status(const struct cg_copyset *copyset, cg_status status);
 // ---- fair_gate.c
 void cg_fair_gate_init(struct cg_ops *ops);
 void cg_fair_gate_destroy(struct cg_ops *ops);
-// True: the operation may continue. False: it waits, and continues with cg_op_enter.
+// True: the operation may continue. False: it waits until its `wait.go_on` is called, and then
+// passes this gate without waiting again.
 bool cg_fair_gate_enter(struct cg_op *op);
 // The operation is answered. May be called again.
 void cg_fair_gate_leave(struct cg_op *op);
@@ -219,8 +220,6 @@ void cg_op_raise_end(struct cg_op *op);
 void cg_op_end(struct cg_op *op, cg_status status, uint32_t mismatch);
 
 // ---- mutate.c
-// This replica leads, and the operation is admitted: it locks its range, or waits for it.
-void cg_op_enter(struct cg_op *op);
 // Starts waiting operations whose range is free now. The caller has a reference of the chunk.
 void cg_ops_pump(struct cg_chunk *chunk);
 // Ends those that are not committed.
