@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import errno
 import functools
 import json
@@ -32,6 +31,20 @@ _DRIVERS = {"vhd": "vpc", FIXED_VHD: "vpc"}
 _CREATE_OPTIONS = {"vhd": "force_size=on", FIXED_VHD: "force_size=on,subformat=fixed"}
 _CHECK_PASSED = (0, 3, 63)  # consistent; only leaked space; the format has no check
 _FILE_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EACCES, errno.EROFS)
+LIBNBD_FUNCTIONS = """
+struct nbd_handle *nbd_create(void);
+void nbd_close(struct nbd_handle *handle);
+int nbd_connect_socket(struct nbd_handle *handle, int socket);
+int64_t nbd_get_size(struct nbd_handle *handle);
+int nbd_pread(struct nbd_handle *handle, void *data, size_t size, uint64_t offset, uint32_t flags);
+int nbd_pwrite(struct nbd_handle *handle, const void *data, size_t size, uint64_t offset,
+               uint32_t flags);
+int nbd_flush(struct nbd_handle *handle, uint32_t flags);
+int nbd_shutdown(struct nbd_handle *handle, uint32_t flags);
+const char *nbd_get_error(void);
+int nbd_get_errno(void);
+"""
+"""A test compares these declarations with libnbd's header."""
 
 
 def tool(name: str, package: str) -> str:
@@ -139,74 +152,72 @@ def create(path: Path, disk_format: str, size: int) -> None:
 
 
 @functools.cache
-def _libnbd() -> ctypes.CDLL:
-    """libnbd's own Python binding is not available in a virtual environment."""
+def _libnbd() -> tuple[Any, Any]:
+    """cffi's interface and the library. libnbd's own binding is not in a virtual environment."""
+    import cffi  # noqa: PLC0415 - slow import
+
+    ffi = cffi.FFI()
+    ffi.cdef(LIBNBD_FUNCTIONS)
     try:
-        library = ctypes.CDLL("libnbd.so.0")
+        return ffi, ffi.dlopen("libnbd.so.0")
     except OSError as error:
         raise ConfigError(
             "libnbd is not installed", hint="run `apt-get install libnbd0`"
         ) from error
-    handle, flags = ctypes.c_void_p, ctypes.c_uint32
-    transfer = (handle, ctypes.c_char_p, ctypes.c_size_t, ctypes.c_uint64, flags)
-    library.nbd_create.restype = handle
-    library.nbd_connect_socket.argtypes = (handle, ctypes.c_int)
-    library.nbd_get_size.argtypes, library.nbd_get_size.restype = (handle,), ctypes.c_int64
-    library.nbd_pread.argtypes = library.nbd_pwrite.argtypes = transfer
-    library.nbd_flush.argtypes = library.nbd_shutdown.argtypes = (handle, flags)
-    library.nbd_close.argtypes, library.nbd_close.restype = (handle,), None
-    library.nbd_get_error.restype = ctypes.c_char_p
-    return library
 
 
 class OpenImage:
     """The virtual disk of a container. libnbd serialises the calls of several threads."""
 
-    def __init__(self, handle: int, log: IO[bytes]) -> None:
+    def __init__(self, handle: Any, log: IO[bytes]) -> None:
+        self._ffi, self._library = _libnbd()
         self._handle = handle
         self._log = log
 
     def connect(self, connection: socket.socket) -> None:
         """Negotiates with the server. libnbd takes over the socket."""
-        if _libnbd().nbd_connect_socket(self._handle, connection.detach()) < 0:
+        if self._library.nbd_connect_socket(self._handle, connection.detach()) < 0:
             raise ImageError(f"qemu-nbd cannot open the image: {self._reason()}")
 
     @property
     def size(self) -> int:
         """In bytes."""
-        return int(_libnbd().nbd_get_size(self._handle))
+        return int(self._library.nbd_get_size(self._handle))
 
     def read(self, length: int, offset: int) -> bytes:
         """Raises ImageError if QEMU cannot decode the range."""
-        buffer = ctypes.create_string_buffer(length)
-        if _libnbd().nbd_pread(self._handle, buffer, length, offset, 0) < 0:
+        buffer = self._ffi.new("char[]", length)
+        if self._library.nbd_pread(self._handle, buffer, length, offset, 0) < 0:
             raise damaged(f"cannot read the disk at byte {offset} ({self._reason()})")
-        return buffer.raw
+        return bytes(self._ffi.buffer(buffer))
 
     def write(self, data: memoryview, offset: int) -> None:
         """Raises OSError."""
-        self._check(_libnbd().nbd_pwrite(self._handle, bytes(data), len(data), offset, 0))
+        with self._ffi.from_buffer(data) as buffer:
+            self._check(self._library.nbd_pwrite(self._handle, buffer, len(buffer), offset, 0))
 
     def flush(self) -> None:
         """Makes QEMU write its cached metadata. Raises OSError."""
-        self._check(_libnbd().nbd_flush(self._handle, 0))
+        self._check(self._library.nbd_flush(self._handle, 0))
 
     def _check(self, result: int) -> None:
         if result < 0:
-            number = _libnbd().nbd_get_errno()
+            number = self._library.nbd_get_errno()
             # A closed socket must not pass for a closed standard output.
             number = errno.EIO if number == errno.EPIPE else number
             raise OSError(number, f"cannot write the image: {self._reason()}")
 
     def _reason(self) -> str:
-        said = os.pread(self._log.fileno(), 1 << 16, 0) or _libnbd().nbd_get_error() or b""
+        said = os.pread(self._log.fileno(), 1 << 16, 0)
+        if not said and (error := self._library.nbd_get_error()):
+            said = self._ffi.string(error)
         return _message(said.decode(errors="replace"))
 
 
 @contextlib.contextmanager
 def open_image(path: Path, disk_format: str, *, writable: bool = False) -> Iterator[OpenImage]:
     """Starts a qemu-nbd for this process alone. It exits when the connection closes."""
-    library = _libnbd()
+    _, library = _libnbd()
     mode = "--cache=writeback" if writable else "--read-only"
     command = launch_command([tool("qemu-nbd", "qemu-utils"), mode, *_image(path, disk_format)])
     with contextlib.ExitStack() as stack:

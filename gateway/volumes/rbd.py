@@ -84,7 +84,7 @@ def _refuse_unusable(link: ns.RbdLink) -> None:
 
 
 def _probe(*arguments: str) -> Any:
-    command = [sys.executable, "-I", "-S", rbd_probe.__file__, *arguments]
+    command = [sys.executable, "-P", rbd_probe.__file__, *arguments]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as child:
         try:
             while True:
