@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// The middle of a mutation, from the locked range into the log: fill up the edge blocks, compare,
-// make the entry, propose it.
+// Turns a mutation whose block range is locked into a log entry, and proposes that to raft.
+// cg_op_start is the entry point. It first reads stored blocks if the mutation covers only part of
+// a block, or compares data. commit.c continues when the entry is committed.
 #include <assert.h>
 #include <errno.h>
 #include <string.h>
@@ -10,12 +11,12 @@
 #include "chunkserver/checkpoint/checkpoint.h"
 #include "chunkserver/ops/state.h"
 
-// What a record takes in the log besides its payload, at most: its share of a batch's header
+// The most that a record takes in the log besides its payload: its share of a batch's header
 // region.
 #define RECORD_OVERHEAD 8192U
 
-// Bytes that are acknowledged, or about to be, and not yet in the chunk files: what comes after
-// them waits for a disk that is slow.
+// The limit on the bytes that are proposed but not yet in the chunk files. Later requests may have
+// to wait until the disk has written them.
 #define UNWRITTEN_MAX (UINT64_C(128) << 20)
 
 // ---- Into the log
@@ -40,9 +41,9 @@ static void fill_entry(struct cg_op *op, enum cg_entry_type type, uint32_t first
     op->change.length = count * CG_BLOCK_SIZE;
 }
 
-// A snapshot was taken since, and who sends this does not know. Who does not know the volume's
-// number cannot write where there are snapshots. Deleting a chunk, and forgetting versions, are
-// right later, too.
+// True if the request's snapshot number is older than the chunk's. A request with number 0 is
+// refused only if the chunk has snapshot versions. A prune, or a deletion with number 0, is never
+// outdated.
 static bool is_backward(const struct cg_op *op) {
     const struct cg_mutation *request = &op->request;
     if (op->chunk == NULL || request->kind == CG_MUTATE_PRUNE ||
@@ -59,8 +60,8 @@ static cg_status admit(struct cg_op *op) {
     if (store->disk_error != 0) {
         return CG_STATUS(DISK_FAIL);
     }
-    // What was merged or compared is as of the term in which the range was locked: another leader's
-    // entries may have come in between.
+    // Merged or compared data is valid only for the term in which the range was locked. In a later
+    // term, another leader's entries may have changed it.
     if (op->term != op->request.copyset->term_led) {
         return CG_STATUS(REDIRECTED);
     }
@@ -76,7 +77,7 @@ static cg_status admit(struct cg_op *op) {
             return status;
         }
     }
-    // What the disk has to write before it can do anything for anybody else.
+    // Limits the unwritten data, which delays all other requests for this disk.
     if (store->ops->unwritten_bytes > 0 &&
         store->ops->unwritten_bytes + cg_op_work(op) > UNWRITTEN_MAX) {
         op->claimed = 0;
@@ -114,7 +115,8 @@ static void proposal_failed(struct cg_log_proposal *proposal, int error) {
     cg_op_end(op, error == -ESTALE ? CG_STATUS(REDIRECTED) : CG_STATUS(DISK_FAIL), 0);
 }
 
-// Gives the entry to the copyset's log: 0, or as cg_copyset_log_propose.
+// Proposes the entry to the copyset's log. Returns 0, -ENOMEM or an error of
+// cg_copyset_log_propose.
 static int log_entry(struct cg_op *op) {
     assert(op->stage == CG_OP_WAITING || op->stage == CG_OP_MERGING);
     uint8_t meta[CG_CHUNK_OP_SIZE_MAX];
@@ -134,7 +136,7 @@ static int log_entry(struct cg_op *op) {
         return result;
     }
     op->logged_entry = cg_log_entry_ref(entry);
-    op->change.snapshots = entry->meta + CG_CHUNK_OP_SIZE; // the caller's may go
+    op->change.snapshots = entry->meta + CG_CHUNK_OP_SIZE; // the caller's copy may be freed
     op->index = op->proposal.index;
     op->stage = CG_OP_LOGGING;
     return 0;
@@ -284,7 +286,7 @@ static void read_blocks(struct cg_op *op, uint32_t first, uint32_t count, uint8_
     cg_block_read_start(&op->read);
 }
 
-// Fills up a write's first and last block from `head_block` and `tail_block`.
+// Completes a write's partial first and last block with data from `head_block` and `tail_block`.
 static void merge_write(struct cg_op *op, const uint8_t *head_block, const uint8_t *tail_block) {
     uint32_t head = head_bytes(op);
     uint32_t tail = tail_bytes(op);
@@ -308,8 +310,8 @@ static void others_asked(struct cg_log_read *asked, int status) {
     }
 }
 
-// What the chunk holds, or that it is not there, only the leader can say, as in a read: this
-// replica may have been deposed without knowing.
+// Replies without a log entry. The reply depends on the chunk's state, so it needs proof of
+// leadership, as a read does: this replica may have been deposed without knowing it.
 static void end_unlogged(struct cg_op *op, cg_status status, uint32_t mismatch) {
     struct cg_copyset *copyset = op->request.copyset;
     if (op->term == copyset->term_led && cg_copyset_log_can_read(copyset->log)) {
@@ -338,7 +340,8 @@ static void compare_and_log(struct cg_op *op) {
     log_write(op);
 }
 
-// The blocks that the chunk has are written as they are.
+// For a write of missing blocks: replaces the request's data with the stored data wherever the
+// chunk already has a block.
 static void keep_and_log(struct cg_op *op) {
     for (uint32_t i = 0; i < op->count; i++) {
         if (!block_is_hole(op, op->first + i)) {
@@ -373,7 +376,8 @@ static bool merges_all(const struct cg_op *op) {
     return op->request.kind == CG_MUTATE_COMPARE_AND_WRITE || op->request.only_missing;
 }
 
-// Step 0 reads the first block, step 1 the last one; what needs all reads them at step 0.
+// Step 0 reads the first block, and step 1 the last. If the whole range is needed, one read gets
+// it.
 static void merge_next(struct cg_op *op) {
     if (op->merge_step == 0) {
         if (merges_all(op)) {
@@ -418,7 +422,7 @@ static void start_trim(struct cg_op *op) {
     propose(op);
 }
 
-// What the chunk has may be newer than what is to be written.
+// Starts a write of missing blocks. The blocks that the chunk has may be newer, so they are kept.
 static void start_missing(struct cg_op *op) {
     uint32_t there = cg_op_blocks_there(op);
     if (there == op->count) {

@@ -1,4 +1,8 @@
 // SPDX-License-Identifier: BSD-3-Clause
+//
+// The NBD server's life cycle: it accepts connections, closes those that stall, and stops. A
+// connection is on the list `strangers` during its handshake, and on `clients` afterwards. The
+// requests themselves pass through receive.c, request.c and volumes.c.
 #include "frontends/nbd/server.h"
 
 #include <assert.h>
@@ -21,9 +25,9 @@
 #define SWEEP_NS        (1 * CG_NS_PER_S)
 #define DRAIN_NS        (500 * CG_NS_PER_MS)
 #define HANDSHAKE_NS    (60 * CG_NS_PER_S)
-// So long somebody may hold memory that others wait for, without taking or sending a byte.
+// A connection is closed if it holds memory that others wait for, and transfers nothing this long.
 #define STALL_NS (5 * CG_NS_PER_S)
-#define STOP_NS  (3 * CG_NS_PER_S) // then the store is not waited for any more
+#define STOP_NS  (3 * CG_NS_PER_S) // after this, a stop abandons the IO in flight
 
 static struct nbd_connection *connection_at(struct cg_list *node) {
     return CG_CONTAINER_OF(node, struct nbd_connection, node);
@@ -35,7 +39,7 @@ static uint64_t silence_of(const struct nbd_connection *connection) {
     return cg_reactor_now(connection->server->reactor) - connection->progress_ns;
 }
 
-// Whether its client, and not the store, keeps memory busy.
+// True if the connection holds memory because its client is slow, and not because the cluster is.
 static bool is_stalled(const struct nbd_connection *connection) {
     bool waits_for_client = connection->incoming != NULL || connection->sender.blocked;
     return waits_for_client && connection->held > 0 && silence_of(connection) > STALL_NS;
@@ -43,8 +47,9 @@ static bool is_stalled(const struct nbd_connection *connection) {
 
 #define DESERTED_S 15U // counted in sweeps
 
-// IO can wait for ever, as for an interrupted restore. Once all its clients have left, it must not
-// keep the volume open. A client that waits to connect needs the IO to complete first.
+// IO can wait forever, for example for an interrupted restore. Such IO must not keep a volume open
+// after all its clients have left, so it is abandoned. It is kept if a new client is waiting for
+// the volume, because that client needs the IO to complete first.
 static void close_deserted(struct nbd_server *server) {
     CG_LIST_FOREACH (node, &server->clients) {
         if (connection_at(node)->hung_up) { // a paused connection does not read up to its end
@@ -73,7 +78,7 @@ static void sweep(struct cg_timer *timer) {
     struct nbd_server *server = CG_CONTAINER_OF(timer, struct nbd_server, sweep);
     uint64_t now = cg_reactor_now(server->reactor);
     if (server->passing) {
-        return; // nobody is to blame for the pause
+        return; // connections are paused for a live upgrade, so their silence means nothing
     }
     CG_LIST_FOREACH_SAFE (node, next, &server->strangers) {
         uint64_t due_ns = connection_at(node)->first_option_due_ns;
@@ -90,9 +95,9 @@ static void sweep(struct cg_timer *timer) {
             }
         }
     }
-    nbd_clients_save(server); // after a failure
+    nbd_clients_save(server); // repeats a save that has failed
     close_deserted(server);
-    nbd_server_feed(server); // whoever was fed last may have gone hungry
+    nbd_server_feed(server); // the connection that was woken last may have got no memory
     if (server->connections > 0) {
         // Without memory for the timer the next connection tries again.
         (void)cg_timer_arm(server->reactor, timer, now + SWEEP_NS);
@@ -140,7 +145,7 @@ static void sweep_later(struct nbd_server *server) {
 
 static void accept_all(struct nbd_listener *listener) {
     struct nbd_server *server = listener->server;
-    while (!server->passing) { // else the successor will, or nbd_server_resume
+    while (!server->passing) { // during a live upgrade, new clients wait in the backlog
         int fd = accept4(listener->fd, NULL, NULL, SOCK_CLOEXEC | SOCK_NONBLOCK);
         if (fd < 0 && (errno == EINTR || errno == ECONNABORTED)) {
             continue;
@@ -152,7 +157,7 @@ static void accept_all(struct nbd_listener *listener) {
             continue;
         }
         if (fd < 0) {
-            // Out of descriptors or memory. No event will tell when that is over.
+            // Out of descriptors or memory. No event signals the end of that, so a timer retries.
             nbd_server_complain(
                 server, "cannot accept a client: out of file descriptors or memory; retrying");
             (void)cg_timer_arm(server->reactor, &listener->retry,
@@ -207,7 +212,7 @@ static void close_listeners(struct nbd_server *server) {
     server->listener_count = 0;
 }
 
-// ---- Life
+// ---- Starting
 
 static char *copy_of(const char *text, bool *failed) {
     char *copy = text != NULL ? strdup(text) : NULL;
@@ -334,7 +339,8 @@ static void end(struct cg_task *task) {
     stopped(user);
 }
 
-// Everything ends with the last connection and the last volume; the caller may be one of them.
+// Frees a stopping server after its last connection and volume are closed. The caller may be one of
+// those, so this happens in a task.
 static void end_if_empty(struct nbd_server *server) {
     if (server->stopping && server->connections == 0 && server->volumes.count == 0 &&
         !server->record.saving) {
@@ -377,7 +383,7 @@ void nbd_server_resume(struct nbd_server *server) {
     for (int i = 0; i < 2; i++) {
         CG_LIST_FOREACH (node, lists[i]) {
             struct nbd_connection *connection = connection_at(node);
-            if (connection->sender.blocked) { // the client may have made room when nothing was sent
+            if (connection->sender.blocked) { // the socket may have become writable meanwhile
                 int result =
                     cg_stream_rewatch(&connection->stream, connection->stream.watch.events);
                 connection->error = result < 0 ? result : connection->error;

@@ -13,11 +13,13 @@
 #include "gateway/proto/cli2.pb.h"
 #include "volume/chunks/chunks.h"
 
-// CurveBS's constants (reference: client rules).
+// The search follows CurveBS's client. Each round asks the replicas for their leader, with a
+// timeout of 500 ms, and rounds are 100 ms apart. Every fifth round also fetches the copyset's
+// members from the metadata server.
 #define GET_LEADER_TIMEOUT_NS (500 * CG_NS_PER_MS)
 #define CURVEBS_ROUND_NS      (100 * CG_NS_PER_MS)
-#define CURVEBS_ROUNDS        5U // then the peers are asked for
-// Our own elect a leader within a second.
+#define CURVEBS_ROUNDS        5U
+// A Copygate copyset elects a leader within a second, so its rounds are shorter.
 #define ROUND_FIRST_NS (10 * CG_NS_PER_MS)
 #define ROUND_MAX_NS   (50 * CG_NS_PER_MS)
 #define ROUNDS         20U

@@ -1,6 +1,9 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// One request to a chunkserver, from the first try to its end.
+// One request to a chunkserver. vol_request_start prepares it, and vol_request_send sends an
+// attempt to the copyset's leader. on_reply then either schedules another attempt or calls finish.
+// Attempts continue until the deadline of the IO. All attempts of a change carry the same sequence
+// number, so the copyset executes it only once.
 #include <assert.h>
 #include <errno.h>
 #include <inttypes.h>
@@ -16,17 +19,20 @@
 #include "volume/chunks/parents.h"
 #include "volume/home.h"
 
-// CurveBS's constants (reference: client rules).
+// The retry schedule follows CurveBS's client. An attempt times out after 1 s, doubling up to 8 s.
+// A failed attempt is repeated after 100 ms, and a redirected one after 10 ms. After an overload
+// reply, the pause doubles from 100 ms up to 8 s.
 #define RPC_TIMEOUT_NS     (1 * CG_NS_PER_S)
 #define RPC_TIMEOUT_MAX    3U // doublings: 8 s
 #define RETRY_DELAY_NS     (100 * CG_NS_PER_MS)
 #define REDIRECT_DELAY_NS  (10 * CG_NS_PER_MS)
-#define REDIRECTS_AT_ONCE  3U // of one request; those after them are followed after a pause
+#define REDIRECTS_AT_ONCE  3U // of one request; later redirects are followed after a pause
 #define DELAY_DOUBLINGS    3U
 #define OVERLOAD_DELAY_NS  (100 * CG_NS_PER_MS)
 #define OVERLOAD_MAX_NS    (8 * CG_NS_PER_S)
 #define OVERLOAD_DOUBLINGS 7U
-// Reads of our own store, which send no data in vain; changes stand in line (line.c).
+// The longest pause of a read that an overloaded Copygate chunkserver has refused. A read is cheap
+// to repeat, because it carries no data. Refused changes wait in a queue instead (line.c).
 #define OVERLOAD_OURS_MAX_NS (400 * CG_NS_PER_MS)
 
 #define CHUNK_SERVICE "curve.chunkserver.ChunkService"
@@ -73,7 +79,8 @@ struct vol_request *vol_request_get(struct cg_volume *volume) {
     return node == NULL ? NULL : CG_CONTAINER_OF(node, struct vol_request, node);
 }
 
-// The part of the transfer's memory from `skip` on, put behind `before` entries already there.
+// Appends `length` bytes of the transfer's memory, from byte `skip` on, to the request's iovecs, of
+// which `before` are in use.
 static int slice_into(struct vol_request *request, uint64_t skip, uint64_t length, int before) {
     const struct vol_transfer *transfer = request->transfer;
     int count = vol_iov_slice(transfer->iov, transfer->iovcnt, skip, length, NULL);
@@ -122,9 +129,9 @@ int vol_request_slice(struct vol_request *request, uint64_t skip, uint32_t lengt
     }
 }
 
-// A writer's change that a chunkserver may still execute. Only a reply or a new epoch settles it,
-// so it is retried even when the shared state is unknown: whoever fences its initiator waits for
-// it.
+// True for a change of the volume's writer that a chunkserver may still execute. Only a reply or a
+// new epoch decides its outcome. It is therefore retried even while the shared state is unknown,
+// because a gateway that fences the change's initiator waits for it.
 static bool must_settle(const struct vol_request *request) {
     return request->doubts > 0 && vol_kind_changes(request->kind) && request->volume->native &&
            request->volume->exclusive;
@@ -151,10 +158,11 @@ static void finish(struct vol_request *request, int result) {
     if (vol_kind_changes(request->kind)) {
         vol_snapshots_ended(volume, request->sn);
         if (result != 0 && segment->parents != NULL) {
-            segment->parents->unsure = true; // it may take effect yet
+            segment->parents->unsure = true; // the change may still take effect
         }
-        // If it is given up, the session stays like that of a crashed writer, so that a change of
-        // the shared state needs a takeover. The takeover that has fenced us may never finish.
+        // An abandoned change may still be executed. The session is then left open, like that of a
+        // crashed writer, so that a change of the shared state needs a takeover. This also holds if
+        // this client was fenced, because that takeover may never finish.
         if (result != 0 && (result == -ETIMEDOUT || result == vol_io_error(volume))) {
             volume->passed_on |= volume->shared.follows && must_settle(request);
         }
@@ -171,7 +179,7 @@ static void finish(struct vol_request *request, int result) {
         struct vol_io *io = CG_CONTAINER_OF(transfer, struct vol_io, transfer);
         vol_io_public(io)->mismatch_offset = request->mismatch;
     }
-    // First in, first out: the one just used is warm in the cache.
+    // The free list is a stack, because the request just used is still in the CPU cache.
     cg_list_push_front(&volume->sending.free, &request->node);
     vol_transfer_request_done(transfer, request, result);
     if (!cg_list_empty(&volume->sending.queue)) {
@@ -253,7 +261,8 @@ bool vol_request_wait(struct vol_request *request) {
     return true;
 }
 
-// Waits on a list until somebody wakes it or its IO's deadline passes.
+// Puts the request on a list until it is resumed or its IO's deadline passes. Returns false if the
+// request has failed instead.
 static bool wait_on(struct vol_request *request, struct cg_list *list) {
     if (!vol_request_wait(request)) {
         return false;
@@ -262,8 +271,10 @@ static bool wait_on(struct vol_request *request, struct cg_list *list) {
     return true;
 }
 
-// The clone has all its data now. The parent may be gone: the volume is asked. What was still
-// missing when it was read may have been written, and trimmed, since.
+// Completes a request that concerns a clone's parent, and returns true, if the clone no longer
+// needs that parent. The parent may have been deleted, so a read is repeated on the clone itself. A
+// write of missing blocks is dropped, because they may have been written and trimmed since they
+// were read.
 static bool is_over(struct vol_request *request) {
     bool of_parent = request->parent != NULL || request->transfer->only_missing;
     if (!of_parent || request->volume->ancestry.needed) {
@@ -354,25 +365,26 @@ static void on_timer(struct cg_timer *timer) {
     }
 }
 
-// Growing from the first to the longest with each time that something has happened before.
+// Doubles `first` for each earlier occurrence, up to RETRY_DELAY_NS.
 static uint64_t growing_delay(uint64_t first, uint32_t times) {
     uint64_t delay = first << (times < DELAY_DOUBLINGS ? times : DELAY_DOUBLINGS);
     return delay < RETRY_DELAY_NS ? delay : RETRY_DELAY_NS;
 }
 
-// The pause before the same leader is asked again that gave no answer. Our own may have become the
-// leader anew; libcurve's is constant.
+// The pause before another attempt at a leader that did not respond. A Copygate chunkserver may
+// soon be elected again, so its pause starts short. With CurveBS it is constant.
 static uint64_t failure_delay(struct vol_request *request) {
     return request->volume->native ? growing_delay(REDIRECT_DELAY_NS, request->failures++)
                                    : RETRY_DELAY_NS;
 }
 
-// The leader did not do: find out who leads now. If it is another one, it is asked at once.
+// The attempt has failed at the presumed leader, so this looks the leader up. A different leader
+// gets the request immediately, and the same one after `delay_if_same_ns`.
 static void reroute(struct vol_request *request, uint64_t delay_if_same_ns) {
     struct vol_copyset *copyset = request->copyset;
     struct vol_server *leader = vol_copyset_leader(copyset);
     if (leader != NULL && leader != request->sent_to) {
-        vol_request_send(request); // another request has found it out already
+        vol_request_send(request); // another request has already found the new leader
         return;
     }
     request->retry_delay_ns = delay_if_same_ns;
@@ -403,7 +415,8 @@ void vol_request_move(struct vol_request *request) {
     vol_request_send(request);
 }
 
-// It is led by another one: by the one that the answer names, or as another request has found out.
+// Handles a redirect. The new leader is the one that the reply names, or one that another request
+// has found.
 static void follow(struct vol_request *request, const struct vol_reply *reply) {
     struct vol_copyset *copyset = request->copyset;
     cg_count(&request->volume->metrics.redirects, 1);
@@ -419,7 +432,7 @@ static void follow(struct vol_request *request, const struct vol_reply *reply) {
     } else if (at_once) {
         vol_request_send(request);
     } else {
-        retry_after(request, delay); // they send each other's away
+        retry_after(request, delay); // the replicas redirect to each other
     }
 }
 
@@ -488,7 +501,7 @@ static void on_overload(struct vol_request *request) {
     retry_after(request, vol_scatter(volume, delay < longest ? delay : longest));
 }
 
-// The chunk that the metadata server names for this place is another one's.
+// The chunk that the metadata server maps to this offset belongs to another volume or offset.
 static void on_other_volume(struct vol_request *request) {
     const struct cg_volume *volume = request->volume;
     cg_log(
@@ -508,7 +521,7 @@ static void refuse(struct vol_request *request, uint32_t status, int error) {
     finish(request, error);
 }
 
-// The rest of what was read is a parent's.
+// Reads the blocks that the clone lacks from its parent.
 static void read_missing(struct vol_request *request) {
     int error = vol_parents_read_missing(request);
     if (error == -EPROTO) {
@@ -534,7 +547,8 @@ static void on_missing_chunk(struct vol_request *request) {
     }
     if ((!request->volume->send_epoch || vol_reads_need_lease(request->volume)) &&
         !vol_lease_holds(request->volume)) {
-        // Never written, or the volume was deleted: a reader learns that with the lease only.
+        // The chunk was never written, or the volume was deleted. Only a valid lease shows that the
+        // volume still exists, so the request waits for its renewal.
         request->paused = wait_on(request, &request->volume->sending.paused);
         return;
     }
@@ -575,7 +589,9 @@ static void on_success(struct vol_request *request) {
     }
 }
 
-// It was too late for a snapshot: the chunk was written with a higher number, or the snapshot read.
+// The request's snapshot number is outdated: the chunk was written with a higher number, or the
+// snapshot was already read. The request is repeated with the new number, which comes from the
+// reply or from the metadata server.
 static void on_backward(struct vol_request *request, uint64_t number) {
     struct cg_volume *volume = request->volume;
     if (number > volume->seq) {
@@ -657,13 +673,13 @@ static void on_status(struct vol_request *request, const struct vol_reply *reply
         return;
     case CG_STATUS(DISK_FAIL):
         if (volume->native && request->copyset->peer_count > 1) {
-            reroute(request, failure_delay(request)); // the others choose another leader
+            reroute(request, failure_delay(request)); // the other replicas elect a leader
             return;
         }
         refuse(request, status, -EIO);
         return;
     default:
-        // INVALID_REQUEST, CHUNK_EXIST; SETTLED, which cannot be for one that we wait for.
+        // INVALID_REQUEST or CHUNK_EXIST. SETTLED cannot apply to a request that is still open.
         refuse(request, status, -EIO);
         return;
     }
@@ -687,7 +703,7 @@ static void on_damage(struct vol_request *request) {
     retry_after(request, failure_delay(request));
 }
 
-// No answer to be understood came.
+// Handles an attempt that got no valid reply.
 static void on_failure(struct vol_request *request, int status) {
     struct cg_volume *volume = request->volume;
     if (status == -ECANCELED) {
@@ -720,7 +736,7 @@ static void on_failure(struct vol_request *request, int status) {
     reroute(request, failure_delay(request));
 }
 
-// Only the leader answers so.
+// True for the statuses that only a leader returns.
 static bool is_leaders(uint32_t status) {
     return status == CG_STATUS(SUCCESS) || status == CG_STATUS(CHUNK_NOTEXIST) ||
            status == CG_STATUS(MISCOMPARE);
