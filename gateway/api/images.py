@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, TypeAlias
 
 from gateway import cancellation
+from gateway.backup.operations.results import LostRange
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.base.results import OMIT_IF_NONE
 from gateway.base.session import Session
@@ -31,6 +32,7 @@ from gateway.units import format_size
 from gateway.volume_rules import Operation
 from gateway.volumes import namespace, permission, rewriting, space, usage
 from gateway.volumes.names import MARK, volume_path
+from gateway.volumes.salvage import Salvage, is_damage
 from gateway.volumes.space import DEFAULT_POOL
 from gateway.volumes.writing import open_for_writing, refuse_in_use, refuse_read_only
 
@@ -63,6 +65,8 @@ class ImageCopy:
     """One of gzip, xz, zstd and bzip2."""
     member: str | None = field(default=None, metadata=OMIT_IF_NONE)
     """The name of the disk in an archive."""
+    lost: tuple[LostRange, ...] | None = field(default=None, metadata=OMIT_IF_NONE)
+    """Empty unless `skip_damaged` was given. None for an import."""
 
 
 class Images:
@@ -130,6 +134,7 @@ class Images:
         *,
         format: str | None = None,  # noqa: A002 - as --format
         overwrite: bool = False,
+        skip_damaged: bool = False,
         threads: int = 8,
         progress: ProgressCallback | None = None,
         notice: NoticeCallback | None = None,
@@ -142,6 +147,9 @@ class Images:
         replaced only when the image is complete. A file object is flushed and stays open.
 
         The volume can change while it is read. Export a snapshot for a point-in-time image.
+
+        With `skip_damaged`, lost and damaged data does not raise an error. Its ranges become zeros
+        and are listed in the result's `lost`. An outage still raises an error.
         """
         monitor = Monitor(progress, cancel, notice)
         wanted = formats.parse(format, formats.WRITABLE) if format else None
@@ -153,8 +161,13 @@ class Images:
             namespace.get(self._session, path)
             permission.check(self._session, path, Operation.OPEN)
             began = time.monotonic()
-            with self._session.core() as client, _open(client, path, read_only=True) as opened:
-                disk = volume_io.as_disk(opened, monitor)
+            with (
+                self._session.core() as client,
+                _open(client, path, read_only=True) as opened,
+                _advising_salvage(),
+            ):
+                salvage = Salvage(opened, check=monitor.check) if skip_damaged else None
+                disk = volume_io.as_disk(opened, monitor, salvage)
                 data_bytes = disk.data_bytes()
                 chunks = volume_io.read_chunks(disk, threads, monitor, "export")
                 with contextlib.closing(chunks):
@@ -162,8 +175,10 @@ class Images:
                         file, chosen, chunks, monitor,
                         size=disk.size, data_bytes=data_bytes, overwrite=overwrite,
                     )  # fmt: skip
-        seconds, packed = _since(began), chosen.compression
-        return ImageCopy(path, name, chosen.disk, disk.size, data_bytes, seconds, None, packed)
+        return ImageCopy(
+            path, name, chosen.disk, disk.size, data_bytes, _since(began),
+            compression=chosen.compression, lost=_lost(salvage) if salvage else (),
+        )  # fmt: skip
 
 
 @dataclass(frozen=True)
@@ -396,6 +411,22 @@ class _Import:
 
 def _open(client: core.Client, path: str, *, read_only: bool = False) -> core.Volume:
     return client.open_volume(path, read_only=read_only, io_timeout=float(STORE_TIMEOUT))
+
+
+@contextlib.contextmanager
+def _advising_salvage() -> Iterator[None]:
+    try:
+        yield
+    except CopygateError as error:
+        if is_damage(error):
+            error.hint = "see `copygate status`; add --skip-damaged to export the rest"
+        raise
+
+
+def _lost(salvage: Salvage) -> tuple[LostRange, ...]:
+    from gateway.backup.layout import union  # noqa: PLC0415 - slow import
+
+    return tuple(LostRange(*one) for one in union(salvage.lost))
 
 
 def _file_and_name(image: ImageFile) -> tuple[Path | IO[bytes], str]:

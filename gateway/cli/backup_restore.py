@@ -13,17 +13,19 @@ from gateway.api.backups import Backups
 from gateway.backup.operations.results import ExportedBackup, Restored, ServedBackup
 from gateway.cli.app import SIZE, VOLUME, App, pass_app
 from gateway.cli.backup_options import on_target, streams_option
-from gateway.cli.image import format_option, image_argument, is_standard_output
+from gateway.cli.image import (
+    format_option,
+    image_argument,
+    is_standard_output,
+    report_copy,
+    skip_damaged_option,
+)
 from gateway.cli.progress import progress_bar
-from gateway.errors import InvalidArgumentError, StorageError
+from gateway.errors import InvalidArgumentError
 from gateway.images.formats import WRITABLE
 from gateway.units import format_size
 
 _name = click.argument("name", metavar="BACKUP|VOLUME")
-_skip_damaged = click.option(
-    "--skip-damaged", is_flag=True,
-    help="Replace damaged data with zeros, list the lost ranges, and then exit with status 10.",
-)  # fmt: skip
 
 
 @click.command("restore")
@@ -36,7 +38,7 @@ _skip_damaged = click.option(
     "with at least as many replicas).",
 )  # fmt: skip
 @streams_option
-@_skip_damaged
+@skip_damaged_option
 @click.option(
     "--lazy", is_flag=True,
     help="Make NEW-VOLUME usable immediately and copy its data in the background.",
@@ -78,7 +80,7 @@ def restore(
 @image_argument
 @format_option(WRITABLE, "from the suffix of IMAGE, otherwise raw")
 @click.option("--overwrite", is_flag=True, help="Replace an existing file, or write to a device.")
-@_skip_damaged
+@skip_damaged_option
 @streams_option
 @pass_app
 def export(app: App, *, backups: Backups, image: str, image_format: str, **options: Any) -> int:
@@ -126,10 +128,8 @@ def _report(
     app: App, done: Restored | ExportedBackup, what: str, size: int, *, err: bool = False
 ) -> int:
     when = f"{done.backup.created.astimezone():%Y-%m-%d %H:%M:%S}"
-    lines = [f"{what} from {done.backup.volume} as of {when}; {format_size(size)} written"]
-    lines += [f"lost, now zeros: {r.length} bytes at offset {r.offset}" for r in done.lost]
-    app.emit(done, lambda: click.echo("\n".join(lines), err=err))
-    return StorageError.exit_code if done.lost else 0
+    line = f"{what} from {done.backup.volume} as of {when}; {format_size(size)} written"
+    return report_copy(app, done, line, done.lost, err=err)
 
 
 COMMANDS = (restore, export, serve)

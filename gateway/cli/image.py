@@ -8,7 +8,7 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -19,7 +19,7 @@ from gateway.base.progress import Monitor
 from gateway.base.timeouts import STORE_TIMEOUT as STORE_TIMEOUT  # noqa: PLC0414
 from gateway.cli.app import VOLUME, App, pass_app
 from gateway.cli.progress import progress_bar
-from gateway.errors import CopygateError, InvalidArgumentError
+from gateway.errors import CopygateError, InvalidArgumentError, StorageError
 from gateway.images import formats
 from gateway.images.formats import SIZE_MIN as SIZE_MIN  # noqa: PLC0414
 from gateway.images.qemu import run_json as run_json  # noqa: PLC0414
@@ -30,6 +30,7 @@ from gateway.volumes.names import volume_path
 
 if TYPE_CHECKING:
     from gateway.api.images import ImageCopy
+    from gateway.backup.operations.results import LostRange
     from gateway.records import Volume
 
 # A string, because Path would turn the file "./-" into "-".
@@ -92,16 +93,23 @@ def import_image(
     app.emit(done, lambda: click.echo(_line(done, f"{done.image}{member} -> volume {done.volume}")))
 
 
+skip_damaged_option = click.option(
+    "--skip-damaged", is_flag=True,
+    help="Replace damaged data with zeros, list the lost ranges, and then exit with status 10.",
+)  # fmt: skip
+
+
 @click.command("export")
 @click.argument("volume", type=VOLUME)
 @image_argument
 @format_option(formats.WRITABLE, "from the suffix of IMAGE, otherwise raw")
 @click.option("--overwrite", is_flag=True, help="Replace an existing file, or write to a device.")
+@skip_damaged_option
 @_threads
 @pass_app
 def export_image(
     app: App, *, volume: str, image: str, image_format: str | None, **options: Any
-) -> None:
+) -> int:
     """Export a volume to a disk image.
 
     IMAGE is a file, block device or pipe, or - for standard output. A suffix of .gz, .xz, .zst or
@@ -126,7 +134,14 @@ def export_image(
             sys.exit(141)  # click would turn the error into status 1
         raise CopygateError("the reader closed the pipe", context={"image": image}) from error
     line = _line(done, f"volume {done.volume} -> {Path(image)}")
-    app.emit(done, lambda: click.echo(line, err=piped))
+    return report_copy(app, done, line, done.lost or (), err=piped)
+
+
+def report_copy(app: App, done: object, line: str, lost: Sequence[LostRange], *, err: bool) -> int:
+    """Prints the result and the ranges that --skip-damaged has skipped. Returns the exit status."""
+    lines = [line, *(f"lost, now zeros: {r.length} bytes at offset {r.offset}" for r in lost)]
+    app.emit(done, lambda: click.echo("\n".join(lines), err=err))
+    return StorageError.exit_code if lost else 0
 
 
 def is_standard_output(image: str) -> bool:

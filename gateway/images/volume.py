@@ -15,6 +15,7 @@ from gateway.images.disk import CHUNK, ZEROS, Disk, Range, data_runs
 
 if TYPE_CHECKING:
     from gateway.core import Volume
+    from gateway.volumes.salvage import Salvage
 
 _GIB = 1 << 30
 _RANGES_KEPT = 20_000
@@ -23,17 +24,19 @@ _BATCH_CHUNKS = 32
 """A stream's volume grows once for this many chunks of data. Two batches are in memory."""
 
 
-def as_disk(volume: Volume, monitor: Monitor) -> Disk:
-    """An open volume as the source of a copy."""
+def as_disk(volume: Volume, monitor: Monitor, salvage: Salvage | None = None) -> Disk:
+    """An open volume as the source of a copy. With `salvage`, lost data reads as zeros."""
     size = volume.info().size
 
     def ranges() -> Iterator[Range]:
-        for extent in volume.data_extents(size, 0):
+        extents = ((extent.offset, extent.length) for extent in volume.data_extents(size, 0))
+        for found in salvage.data_ranges(0, size) if salvage else extents:
             monitor.check()
-            yield extent.offset, extent.length
+            yield found
 
     first = list(islice(ranges(), _RANGES_KEPT))
-    return Disk(size, ranges if len(first) == _RANGES_KEPT else lambda: first, volume.pread)
+    read = salvage.read if salvage else volume.pread
+    return Disk(size, ranges if len(first) == _RANGES_KEPT else lambda: first, read)
 
 
 def read_chunks(

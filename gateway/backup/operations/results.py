@@ -73,7 +73,7 @@ class CreatedBackup(BackupInfo):
 
 @dataclass(frozen=True, slots=True)
 class LostRange:
-    """Bytes of a volume that were in a damaged object, and are zeros now."""
+    """Bytes of a volume that could not be read, and are zeros in the copy."""
 
     offset: int
     length: int
