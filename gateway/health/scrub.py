@@ -140,6 +140,10 @@ def start(session: Session, chunkservers: Sequence[int] | None = None) -> ScrubR
     return ScrubRequest(reply.request, tuple(reply.chunkserver_ids))
 
 
+def _is_in_use(server: cl.ChunkserverStatus) -> bool:
+    return bool(server.address) and (server.online or server.copysets > 0)
+
+
 @cancellation.operation
 def wait(
     session: Session,
@@ -151,7 +155,8 @@ def wait(
 ) -> Sequence[ScrubResult]:
     """Waits for the requested pass. `cancel` ends only the wait; the scrub continues.
 
-    A chunkserver that is offline is waited for, unless another chunkserver has taken its address.
+    A chunkserver that is offline is waited for, unless another chunkserver has taken its address,
+    or its replicas have all been replaced or given up.
     """
     monitor = Monitor(progress, cancel, notice)
     ids = list(request.chunkservers)
@@ -159,7 +164,7 @@ def wait(
     while True:
         status = monitor.persist(session.status)
         servers = {server.id: server for server in status.chunkservers}
-        ids = [i for i in ids if i in servers and servers[i].address]
+        ids = [i for i in ids if i in servers and _is_in_use(servers[i])]
         waiting = [i for i in ids if servers[i].scrub.completed_request < request.request]
         monitor.report("scrubbing", len(ids) - len(waiting), len(ids), "chunkservers")
         if not waiting:

@@ -345,8 +345,7 @@ def test_new_stage_begins_without_a_claim(cluster):
     assert can_write(cluster)
 
 
-def test_claim_neither_overwrites_a_slice_nor_counts_as_a_leak(cluster, monkeypatch):
-    monkeypatch.setattr(volume, "STATUS_STEP", layout.BLOCK)
+def test_claim_neither_overwrites_a_slice_nor_counts_as_a_leak(cluster):
     cluster.populate(data=None)
     last = layout.CLAIM_AT - layout.BLOCK, layout.ADDRESS_MAX
     with contextlib.closing(opened(cluster)) as backend:

@@ -2,8 +2,10 @@
 """A cluster becomes healthy again after data is lost, and lost ranges never read as zeros."""
 
 import contextlib
+import json
 import os
 import re
+import signal
 
 import pytest
 from support.advice import await_health, follow_advice
@@ -19,7 +21,7 @@ from gateway.api.snapshots import Snapshots
 from gateway.api.volumes import Volumes
 from gateway.core import Client
 from gateway.errors import BusyError, StorageError
-from gateway.health import health
+from gateway.health import health, scrub
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -39,6 +41,23 @@ def readable(volume):
             with pytest.raises(StorageError):
                 volume.block_status(CHUNK, offset)
     return found
+
+
+def check_salvage(stack, name, path, blocks, lost):
+    """The export has DATA at the offsets `blocks`, and zeros elsewhere."""
+    assert "--skip-damaged" in stack.copygate("export", name, path, status=10).stderr
+    assert not path.exists()
+    done = json.loads(
+        stack.copygate("--json", "export", name, path, "--skip-damaged", status=10).stdout
+    )
+    expected = bytearray(4 * CHUNK)
+    for offset in blocks:
+        expected[offset : offset + len(DATA)] = DATA
+    assert same(path.read_bytes(), expected)
+    listed = {
+        at for r in done["lost"] for at in range(r["offset"], r["offset"] + r["length"], 4096)
+    }
+    assert listed == {at for start in lost for at in range(start, start + CHUNK, 4096)} - {*blocks}
 
 
 def test_copysets_of_a_lost_disk_are_given_up(stack_factory, tmp_path):
@@ -63,6 +82,8 @@ def test_copysets_of_a_lost_disk_are_given_up(stack_factory, tmp_path):
         opened = client.open_volume("disk", read_only=True)
         assert len(readable(opened)) == 4
 
+        lost.send_signal(signal.SIGSTOP)
+        unfinished_scrub = scrub.start(session)
         lost.kill()
         stack.mds.stop()
         stack.mds.start()  # for 5 s, it counts no chunkserver as lost
@@ -79,6 +100,8 @@ def test_copysets_of_a_lost_disk_are_given_up(stack_factory, tmp_path):
         follow_advice(stack, "--give-up", "--yes")
         assert not Copysets(session).losses(give_up=True)
 
+        assert len(scrub.wait(session, unfinished_scrub)) == 1
+
         left = readable(opened)
         assert len(left) == 2
         opened.close()
@@ -86,7 +109,12 @@ def test_copysets_of_a_lost_disk_are_given_up(stack_factory, tmp_path):
         for name in ("disk", "disk@base", "copy"):
             with client.open_volume(name, read_only=True) as volume:
                 assert readable(volume) == left
-        [gap, *_] = {*range(0, 4 * CHUNK, CHUNK)} - {*left}
+        [gap, *_] = gaps = {*range(0, 4 * CHUNK, CHUNK)} - {*left}
+        with client.open_volume("copy") as volume:
+            volume.pwrite(DATA, own := gap + 5 * len(DATA))
+        check_salvage(stack, "disk", tmp_path / "disk.raw", left, gaps)
+        check_salvage(stack, "disk@base", tmp_path / "base.raw", left, gaps)
+        check_salvage(stack, "copy", tmp_path / "copy.raw", [*left, own], gaps)
         with client.open_volume("disk") as volume:
             volume.pwrite(DATA, left[0])
             with pytest.raises(StorageError):
@@ -110,8 +138,30 @@ def test_copysets_of_a_lost_disk_are_given_up(stack_factory, tmp_path):
         backups.restore("disk", "restored")
         with client.open_volume("restored") as volume:
             assert len(readable(volume)) == 4
+        assert (
+            stack.copygate_json("export", "restored", tmp_path / "all", "--skip-damaged")["lost"]
+            == []
+        )
         assert len(follow_advice(stack, "volume delete")) == 2
         assert health.status(session).healthy
+
+
+def test_export_skips_only_the_damaged_block_of_a_striped_volume(stack, tmp_path):
+    stack.copygate("volume", "create", "disk", "64M", "--stripe-unit", "64K", "--stripe-count", "4")
+    data, bad = bytearray(os.urandom(2 * MIB)), MIB + 17 * len(DATA)
+    data[bad : bad + len(DATA)] = DATA
+    with Client(stack.mds_address) as client, client.open_volume("disk") as volume:
+        volume.pwrite(data, 0)
+    stack.chunkserver.stop()
+    for path in stack.folder.rglob("chunk_*"):
+        if (at := path.read_bytes().find(DATA)) >= 0:
+            with path.open("r+b") as file:
+                os.pwrite(file.fileno(), bytes([DATA[0] ^ 1]), at)
+    stack.chunkserver.start()
+    done = stack.copygate("export", "disk", tmp_path / "raw", "--skip-damaged", status=10)
+    assert re.findall(r"(\d+) bytes at offset (\d+)", done.stdout) == [("4096", str(bad))]
+    data[bad : bad + len(DATA)] = bytes(len(DATA))
+    assert same((tmp_path / "raw").read_bytes(), data.ljust(64 * MIB, b"\0"))
 
 
 @needs_fuse
@@ -136,3 +186,22 @@ def test_file_system_on_a_lost_disk_is_checked_and_deleted(stack_factory):
         assert "volume delete" not in stack.copygate("status").stdout
         follow_advice(stack, "fs delete", "--yes")
         await_health(stack)
+
+
+@needs_fuse
+def test_mount_writes_new_files_after_its_chunks_were_given_up(stack_factory):
+    stack = stack_factory(
+        mds_options=["--copysets", "2", "--unstable-after", "5s"],
+        chunkserver_options=["--wal-size", "32M"],
+    )
+    with Shares(stack) as shares:
+        shares.service().start()
+        shares.fs("create", "shared")
+        point = shares.mount("shared")
+        (point / "old").write_bytes(DATA)
+        lost = stack.chunkservers[0]
+        stack.add_chunkserver()
+        lost.kill()
+        follow_advice(stack, "--give-up", "--yes")
+        (point / "new").write_bytes(DATA * 3)
+        assert (shares.mount("shared") / "new").read_bytes() == DATA * 3

@@ -302,6 +302,14 @@ class MountSession:
         """The address may hold data that will never be committed."""
         self._abandoned.append((address, address + layout.padded(length)))
 
+    def abandon_bundle(self, address: int, length: int) -> None:
+        """As `abandon`, and later slices get their addresses from another bundle."""
+        self.abandon(address, length)
+        rest = self._addresses
+        if rest.start < rest.end and rest.start // layout.BUNDLE == address // layout.BUNDLE:
+            self._abandoned.append((rest.start, rest.end))
+            self._addresses = pb.Range()
+
     async def disown(self, address: int, length: int) -> None:
         """Another writer has used the address, and so probably the rest of its bundle too. Neither
         may be deleted."""

@@ -133,7 +133,9 @@ class Staging:
                 log.warning("cannot stage writes: %s", error)
             self._paused_s = time.monotonic() + PAUSE_S
             self._promised -= size
-            if address is not None:
+            if address is not None and isinstance(error, DamagedError):
+                self._session.abandon_bundle(address, len(data))
+            elif address is not None:
                 self._session.abandon(address, len(data))
             return None
         self._uncommitted[address] = size

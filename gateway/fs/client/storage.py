@@ -12,12 +12,13 @@ from dataclasses import dataclass
 from functools import partial
 
 from gateway.core import page_checksums
+from gateway.daemon.backoff import Backoff
 from gateway.fs.client.disk import Disk
 from gateway.fs.client.remote import Problem, Remote
 from gateway.fs.client.room import Room
 from gateway.fs.client.session import MountSession
 from gateway.fs.client.staging import Staging
-from gateway.fs.data.backend import Bytes, TakenError
+from gateway.fs.data.backend import Bytes, DamagedError, TakenError
 from gateway.fs.data.slices import matches, pages_of
 from gateway.fs.data.threads import Threads
 from gateway.fs.layout import PAGE
@@ -31,6 +32,8 @@ WHOLE_FACTOR = 16
 INLINE_MAX = 256 << 10
 """A thread computes the checksums of more bytes."""
 TAKEN_S = 1.0
+LOST_PAUSES_S = 0.01, 0.5
+"""After a write to a lost chunk. Its segment may have more of them, but new segments have none."""
 
 
 class Backlog:
@@ -122,6 +125,7 @@ class Storage:
         await self._room.insist(partial(self.remote.write, address, data), len(data))
 
     async def _write_direct(self, data: Bytes) -> int:
+        pauses = Backoff(*LOST_PAUSES_S)
         while True:
             address = await self._session.new_address(len(data))
             try:
@@ -130,6 +134,10 @@ class Storage:
                 log.error("%s; writing to another address", error)
                 await asyncio.shield(self._session.disown(address, len(data)))
                 await asyncio.sleep(TAKEN_S)
+            except DamagedError as error:
+                log.warning("%s; writing to another address", error)
+                self._session.abandon_bundle(address, len(data))
+                await asyncio.sleep(pauses.take())
             except BaseException:
                 self._session.abandon(address, len(data))
                 raise

@@ -42,7 +42,8 @@ class Backend(Protocol):
     """Methods raise CopygateError, and NoSpaceError when the place is full."""
 
     def write(self, address: int, data: Bytes) -> None:
-        """The slice is durable when this returns. Writing the same content again succeeds."""
+        """The slice is durable when this returns. Writing the same content again succeeds.
+        Raises DamagedError if the address is in a chunk that was given up."""
 
     def read(self, address: int, start: int, end: int, is_right: Check | None = None) -> Bytes:
         """A part of a slice. Raises DamagedError. Without `is_right`, the caller verifies it."""

@@ -24,8 +24,8 @@ from gateway.fs.report import volume_of
 from gateway.proto import fs_pb2 as pb
 from gateway.volume_rules import Operation
 from gateway.volumes import namespace, permission, space
+from gateway.volumes.salvage import Salvage
 
-STATUS_STEP = 1 << 30
 OPEN_TIMEOUT_S = 30.0
 RELEASE_TIMEOUT_S = 30.0
 """The volume can stay open for this long after a mount was killed."""
@@ -117,7 +117,12 @@ class VolumeBackend:
     def write(self, address: int, data: Bytes) -> None:
         if padding := layout.padded(len(data)) - len(data):  # a partial block would be read first
             data = b"".join((data, bytes(padding)))
-        self._volume.pwrite(data, address)
+        try:
+            self._volume.pwrite(data, address)
+        except StorageError as error:
+            if not self._is_lost(error):
+                raise
+            raise DamagedError(f"the address {address:#x} is in a lost chunk") from error
 
     def read(self, address: int, start: int, end: int, is_right: Check | None = None) -> Bytes:
         try:
@@ -132,26 +137,19 @@ class VolumeBackend:
 
     def delete(self, slices: Sequence[Span]) -> None:
         for start, end in layout.merged(slices):
-            with self._unless_lost():
+            try:
                 self._volume.trim(end - start, start)
+            except StorageError as error:
+                if not self._is_lost(error):
+                    raise
 
     def stored(self, span: Span) -> Iterator[Span]:
         end = min(span[1], layout.CLAIM_AT)
-        for start in range(span[0], end, STATUS_STEP):
-            with self._unless_lost():
-                for extent in self._volume.block_status(min(STATUS_STEP, end - start), start):
-                    if not extent.hole:
-                        yield extent.offset, extent.offset + extent.length
+        if span[0] < end:
+            for offset, length in Salvage(self._volume, self._is_lost).data_ranges(span[0], end):
+                yield offset, offset + length
 
-    @contextlib.contextmanager
-    def _unless_lost(self) -> Iterator[None]:
-        try:
-            yield
-        except StorageError as error:
-            if not self._is_lost(error):
-                raise
-
-    def _is_lost(self, error: StorageError) -> bool:
+    def _is_lost(self, error: CopygateError) -> bool:
         """Whether copysets that were given up explain the error."""
         if error.context.get("errno") != "EIO":
             return False

@@ -82,6 +82,6 @@ def _of_source(source_id: int, index: int) -> st.SegmentRecord:
 def _name_witness(txn: Transaction, info: ns.FileInfo, response: ns.ListSegmentsResponse) -> None:
     pool_id = tree.pool_of(txn, info)
     found = txn.scan(Space.COPYSETS, u32(pool_id), limit=WITNESS_CANDIDATES, skip_damaged=True)
-    if keys := [key for key, _ in found]:
+    if keys := [key for key, value in found if not parse(st.CopysetRecord, value).given_up]:
         response.witnessPool = pool_id
         response.witnessCopyset = int.from_bytes(keys[info.id % len(keys)][4:], "big")
