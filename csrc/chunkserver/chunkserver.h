@@ -108,12 +108,20 @@ int cg_chunkserver_transfer(struct cg_chunkserver *server, uint32_t pool, uint32
 // As cg_copyset_log_probe; cg_chunkserver_copysets shows the answers. -ENOENT as above.
 int cg_chunkserver_probe(struct cg_chunkserver *server, uint32_t pool, uint32_t copyset);
 
+// What another member lacks, as its leader estimates it.
+struct cg_chunkserver_lag {
+    bool known;
+    uint64_t left_bytes; // of the log, or of the state if it needs a copy
+    uint64_t sent_bytes; // of the state; grows while the member copies
+};
+
 struct cg_chunkserver_copyset {
     uint32_t pool;
     uint32_t copyset;
     uint64_t member;
     bool incomplete; // its state is being copied: what its log had does not count
     struct cg_copyset_log_status log;
+    struct cg_chunkserver_lag lag[CG_RAFT_MEMBERS_MAX]; // in the order of log.peer
 };
 
 // The replicas here, at most `max`; returns how many there are.

@@ -184,6 +184,17 @@ struct copysets {
     uint32_t count;
 };
 
+static struct cg_chunkserver_lag lag_of(struct cg_chunkserver *server, struct cg_copyset *copyset,
+                                        const struct cg_copyset_log_peer_status *peer) {
+    if (peer->progress.snapshot) {
+        return (struct cg_chunkserver_lag){0};
+    }
+    return (struct cg_chunkserver_lag){
+        .known = true,
+        .left_bytes = cg_copyset_log_bytes_after(cg_copyset_raft(copyset), peer->progress.match),
+    };
+}
+
 static void collect_copysets(struct cg_host_call *call) {
     struct copysets *copysets = call->with;
     struct cg_store *store = call->server->store;
@@ -196,7 +207,11 @@ static void collect_copysets(struct cg_host_call *call) {
             .member = cg_copyset_member(copyset),
             .incomplete = cg_copyset_incomplete(copyset),
         };
-        cg_copyset_log_status(cg_copyset_raft(copyset), &copysets->out[i].log);
+        struct cg_chunkserver_copyset *out = &copysets->out[i];
+        cg_copyset_log_status(cg_copyset_raft(copyset), &out->log);
+        for (uint32_t j = 0; j < out->log.peer_count; j++) {
+            out->lag[j] = lag_of(call->server, copyset, &out->log.peer[j]);
+        }
     }
     copysets->count = count;
     cg_host_finish(call);

@@ -120,7 +120,7 @@ class Copyset:
     copyset: str
     """The ID, such as "1-4"."""
     state: str
-    """One of healthy, degraded, leaderless and "no majority"."""
+    """One of healthy, degraded, leaderless, "no majority" and blocked (too few members advance)."""
     leader: int | None
     epoch: int
     term: int | None
@@ -188,9 +188,10 @@ def _lacks_majority(copyset: Copyset) -> bool:
 
 def describe(status: CopysetStatus) -> Copyset:
     """Converts the MDS's report of a copyset."""
+    state = status.State.Name(status.state).lower().replace("_", " ")
     return Copyset(
         copyset=f"{status.logical_pool_id}-{status.copyset_id}",
-        state=status.State.Name(status.state).lower().replace("_", " "),
+        state="blocked" if status.blocked else state,
         leader=next((m.chunkserver_id for m in status.members if m.leader), None),
         epoch=status.configuration_epoch,
         term=status.term if status.HasField("term") else None,

@@ -280,12 +280,18 @@ cdef extern from "chunkserver/chunkserver.h" nogil:
         cg_log_set_stats_t log
         cg_recovery_stats_t copy
 
+    struct cg_chunkserver_lag:
+        bint known
+        uint64_t left_bytes
+        uint64_t sent_bytes
+
     struct cg_chunkserver_copyset:
         uint32_t pool
         uint32_t copyset
         uint64_t member
         bint incomplete
         cg_copyset_log_status_t log
+        cg_chunkserver_lag lag[9]
 
     int cg_chunkserver_start(
         const cg_chunkserver_options *options, cg_chunkserver **out, char *error, size_t error_size)
@@ -447,6 +453,8 @@ cdef _copyset(const cg_chunkserver_copyset *c):
                 ),
                 copying=log.peer[i].progress.snapshot,
                 answered=log.peer[i].progress.answered,
+                left_bytes=c.lag[i].left_bytes if c.lag[i].known else None,
+                sent_bytes=c.lag[i].sent_bytes,
             )
             for i in range(log.peer_count)
         ),

@@ -69,7 +69,7 @@ class Member(NamedTuple):
     learner: bool
 
 
-@fixed_length(attributes={"answered": False})
+@fixed_length(attributes={"answered": False, "left_bytes": None, "sent_bytes": 0})
 class Progress(NamedTuple):
     """A member as its leader sees it."""
 
@@ -82,6 +82,10 @@ class Progress(NamedTuple):
     """It lacks entries that are gone, and is being sent the state."""
     answered: bool
     """It has answered since the last `probe`."""
+    left_bytes: int | None
+    """An estimate of what it lacks, of the log or of the state. None: not known."""
+    sent_bytes: int
+    """Of the state. It grows while the member copies."""
 
 
 @fixed_length(attributes={"incomplete": False})

@@ -44,6 +44,10 @@ def copyset_report(copyset: Copyset, stored_bytes: int | None = None) -> cl.Copy
             match_index=other.match,
             heard_ms_ago=other.heard_ms_ago,
             copying=other.copying,
+            left_bytes=other.left_bytes
+            if other.copying or other.match < copyset.last_index
+            else None,
+            sent_bytes=other.sent_bytes or None,
         )
     return report
 

@@ -128,6 +128,7 @@ def _storage(found: Status) -> list[tuple[str, str]]:
         ("volumes", f"{found.volumes}, with {space} of address space (not disk usage)"),
         ("replicas", _replicas(found)),
         ("copysets", advice.copyset_summary(found)),
+        *([("repair", str(found.repair))] if found.repair else []),
     ]
 
 

@@ -85,7 +85,8 @@ def copyset_summary(status: Status) -> str:
     parts = [str(counted.count)]
     for number, what in (
         (counted.without_majority, "without a majority: no IO"),
-        (counted.leaderless - counted.without_majority, "without a leader"),
+        (counted.leaderless - counted.without_majority - counted.blocked, "without a leader"),
+        (counted.blocked, "waiting for a lagging member: no IO"),
         (counted.degraded, "with a missing, offline or lagging member"),
         (counted.full, "full: new data is refused"),
         (counted.changing, "moving"),
@@ -110,6 +111,7 @@ def steps(status: Status) -> list[str]:
 def _cluster(status: Status) -> list[str]:
     connections = [fault.hint for fault in faults.of_connections(status) if fault.hint][:SHOWN]
     found = [*_metadata(status), *connections, *_disks(status), *_space(status), *_pools(status)]
+    found += [fault.hint for fault in faults.of_repair(status) if fault.hint][:SHOWN]
     found += (fault.hint for fault in faults.of_file_services(status) if fault.hint)
     return found or ["wait for the replicas to catch up: copygate copyset list --unhealthy"]
 

@@ -15,13 +15,13 @@ from dataclasses import dataclass, field, replace
 from gateway.base.results import NOT_IN_JSON, json_key
 from gateway.health import filesystems
 from gateway.health.status import Chunkserver, Pool, Status
-from gateway.units import format_size
+from gateway.units import format_period, format_size
 from gateway.volumes.attributes import FS_DEFAULT
 
 REFUSES_WRITES = "refuses writes"
 """The beginning of EtcdMember.problem if the member answers but accepts no change."""
 _VOLUME, _FILE_SYSTEM = "volume: ", "file system: "
-_OF_ONE_SERVER = ("silent", "self-check", "bad blocks", "space")
+_OF_ONE_SERVER = ("silent", "self-check", "bad blocks", "space", "stalled", "outpaced")
 """These keys need a report of the chunkserver, or give way to a fault of its whole machine."""
 
 
@@ -98,6 +98,7 @@ def of_cluster(status: Status) -> list[Problem]:
     found += of_connections(status)
     for server in needed:
         found += of_disk(server)
+    found += of_repair(status)
     found += _copysets(status)
     found += of_file_services(status)
     for text in status.placement_faults:
@@ -253,6 +254,42 @@ def of_disk(server: Chunkserver) -> Iterator[Problem]:
             f"the disk of {name} is {space.state}{left}",
             "free space on it, or add chunkservers",
             key=f"space {server.id}",
+        )
+
+
+def of_repair(status: Status) -> Iterator[Problem]:
+    """Yields the chunkservers whose replicas will not catch up by waiting."""
+    if status.repair is None:
+        return
+    servers = {server.id: server for server in status.chunkservers}
+    for stall in status.repair.stalls:
+        server, name = servers.get(stall.chunkserver), f"chunkserver {stall.chunkserver}"
+        if server is None:
+            continue
+        some = f"{stall.replicas} replicas" if stall.replicas > 1 else "a replica"
+        what = (
+            f"{name} has {some} behind and not advancing, such as that of copyset "
+            f"{stall.copyset} for {format_period(stall.seconds)}"
+        )
+        hint: str | None = (
+            f"check the disk and the log of {name} ({server.data}); if the disk responds, restart "
+            f"{name}, and if that does not help, its leader, chunkserver {stall.leader}"
+        )
+        if server.space and server.space.shortage:
+            what, hint = f"{what}: its disk is full", None
+        elif stall.unheard:
+            what += f": its leader, chunkserver {stall.leader}, gets no answer"
+            hint = (
+                f"check the firewall and the route between chunkserver {stall.leader} and {name} "
+                f"at {server.address}, and the logs of both"
+            )
+        yield Problem(what, hint, key=f"stalled {server.id}")
+    for number in status.repair.outpaced:
+        yield Problem(
+            f"chunkserver {number} copies no faster than the clients write",
+            f"limit the clients' writes, or let chunkserver {number} copy faster: check its link, "
+            "its disk and --copy-rate",
+            key=f"outpaced {number}",
         )
 
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from gateway.base.results import OMIT_IF_NONE
 from gateway.health.condition import VolumeCondition
 from gateway.health.filesystems import EtcdSpace, FileSystemHealth
+from gateway.health.repair import Repair
 from gateway.health.scrub import Scrub
 from gateway.units import format_period
 
@@ -62,7 +63,7 @@ class Chunkserver:
     """The machine."""
     retiring: bool
     lagging: int
-    """Replicas that are far behind their leader."""
+    """Replicas that are far behind their leader, or behind and not advancing."""
     disk_error: str | None
     refused: str | None
     """Why the MDS recently refused to admit this chunkserver."""
@@ -133,11 +134,13 @@ class CopysetCounts:
 
     count: int
     leaderless: int
-    """Includes those without a majority."""
+    """Includes those without a majority, and the blocked ones."""
     without_majority: int
     degraded: int
     changing: int
     full: int
+    blocked: int = 0
+    """They have a leader, but too few of their other members advance."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -321,6 +324,8 @@ class Status:
     """The MDS or the file metadata service has just begun to lead, and does not know them yet."""
     file_systems_etcd: EtcdSpace | None = None
     """The fullest one, if the services have several."""
+    repair: Repair | None = None
+    """None unless replicas catch up or are rebuilt."""
 
     @property
     def unserved_file_services(self) -> tuple[str, ...]:

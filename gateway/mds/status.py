@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from itertools import islice
 
@@ -17,7 +17,9 @@ from gateway.mds.copysets import (
     placement,
     pool,
     pool_report,
+    repair,
 )
+from gateway.mds.copysets.lag import Lags
 from gateway.mds.copysets.liveness import Leader, Liveness, State
 from gateway.mds.copysets.table import CopysetTable
 from gateway.mds.store import Space, Transaction, get_record
@@ -41,6 +43,7 @@ class _View:
     awaited: frozenset[int]
     stopped: Mapping[tuple[int, int], list[int]]
     leaders: Mapping[tuple[int, int], Leader]
+    lags: Lags
     starting: bool
     """Nobody is known to be offline yet."""
 
@@ -78,6 +81,7 @@ def _view(txn: Transaction, liveness: Liveness, now_ms: int) -> _View:
         _awaited(servers, liveness, now_ms),
         _stopped(liveness),
         liveness.leaders(now_ms),
+        liveness.lags,
         starting=liveness.unknown_ms(now_ms) > 0,
     )
 
@@ -124,6 +128,11 @@ def _copyset(txn: Transaction, view: _View, record: st.CopysetRecord) -> cl.Copy
         members=members,
     )
     if report is not None:
+        voters = [m for m in members if not m.learner]
+        online = [m.chunkserver_id for m in voters if m.online]
+        place = (record.logical_pool_id, record.copyset_id)
+        if _is_blocked(view.lags, place, online, copysets.majority(voters)):
+            described.state, described.blocked = cl.CopysetStatus.LEADERLESS, True
         described.term = report.term
         described.last_index = report.last_index
         described.applied_index = report.applied_index
@@ -171,8 +180,15 @@ def _member(
             described.copying = progress.copying
             if progress.HasField("heard_ms_ago"):
                 described.heard_ms_ago = progress.heard_ms_ago
-            described.lagging |= _lags(report, progress)
+    lags = view.lags.of((record.logical_pool_id, record.copyset_id))
+    described.lagging |= any(lag.is_late and lag.chunkserver == chunkserver_id for lag in lags)
     return described
+
+
+def _is_blocked(lags: Lags, place: tuple[int, int], online: Collection[int], majority: int) -> bool:
+    """Whether enough voters are online, but too few of them acknowledge the leader's entries."""
+    halted = sum(lag.is_halted and lag.chunkserver in online for lag in lags.of(place))
+    return len(online) - halted < majority <= len(online)
 
 
 def _state(
@@ -198,6 +214,7 @@ class _Counts:
     lagging: Counter[int]
     pools: Mapping[int, Counter[str]]
     """The numbers of the summary, by pool."""
+    repair: cl.RepairStatus
 
 
 def _count(
@@ -225,27 +242,34 @@ def _count(
     pools: defaultdict[int, Counter[str]] = defaultdict(Counter)
     orphans = frozenset(leaderless)
     awaited = _awaited(servers, liveness, now_ms) if away else reporting
-    for key, copyset in table.doubtful(away | full, (*orphans, *late)):
+    doubtful = list(table.doubtful(away | full, (*orphans, *late)))
+    for key, copyset in doubtful:
         numbers = pools[copysets.place(key)[0]]
         behind = late.get(key, ())
         lagging.update(i for i in behind if i in copyset.chunkservers)
         voters = copyset.voters
         majority = copysets.majority(voters)
-        there = sum(i not in away for i in voters)
+        online = [i for i in voters if i not in away]
+        there = len(online)
         numbers["full"] += sum(i not in full for i in voters) < majority
         if there < majority or key in orphans:
             numbers["leaderless"] += 1
             numbers["without_majority"] += sum(i in awaited for i in voters) < majority
+        elif behind and _is_blocked(liveness.lags, copysets.place(key), online, majority):
+            numbers.update(("leaderless", "blocked"))
         elif (
             there < len(voters)
             or len(voters) < table.replicas(key)
             or any(i in behind for i in voters)
         ):
             numbers["degraded"] += 1
-    names = ("copysets", "leaderless", "without_majority", "degraded", "full")
+    names = ("copysets", "leaderless", "without_majority", "degraded", "full", "blocked")
     total = sum(pools.values(), Counter(copysets=len(table)))
     summary = cl.CopysetSummary(changing=0, **{name: total[name] for name in names})
-    return _Counts(summary, {i: len(places) for i, places in leads.items()}, lagging, pools)
+    leading = {i: len(places) for i, places in leads.items()}
+    with_leader = (one for one in doubtful if one[0] not in orphans)
+    repairs = repair.report(table, liveness, now_ms, with_leader, away)
+    return _Counts(summary, leading, lagging, pools, repairs)
 
 
 class Since:
@@ -261,14 +285,6 @@ class Since:
         self._degraded_s = (self._degraded_s or now_s) if worse or counted.degraded else 0
         counted.unavailable_since_s = self._unavailable_s
         counted.degraded_since_s = self._degraded_s
-
-
-def _lags(report: cl.CopysetReport, progress: cl.MemberProgress) -> bool:
-    return (
-        progress.copying
-        or report.last_index - progress.match_index > changes.FAR_BEHIND
-        or not progress.HasField("heard_ms_ago")
-    )
 
 
 def summary(
@@ -306,6 +322,7 @@ def status(
         version="",
         replicas=replicas,
         copysets=counts.summary,
+        repair=counts.repair,
         zones_missing=0 if counts.summary.copysets else placement.missing_zones(zones, replicas),
         pools=_pools(txn, pool_report.reports(table, liveness, now_ms), counts, used),
         cluster_uuid=identity.cluster_uuid(txn),

@@ -346,6 +346,21 @@ uint64_t cg_copyset_log_undelivered(const struct cg_copyset_log *log) {
     return bytes;
 }
 
+uint64_t cg_copyset_log_bytes_after(const struct cg_copyset_log *log, uint64_t index) {
+    enum { SAMPLES = 128 }; // each heartbeat asks this for every member, on the reactor's thread
+    uint64_t from = index > log->index.base ? index : log->index.base;
+    if (from >= log->index.last) {
+        return 0;
+    }
+    uint64_t count = log->index.last - from;
+    uint64_t samples = count < SAMPLES ? count : SAMPLES;
+    uint64_t bytes = 0;
+    for (uint64_t i = 0; i < samples; i++) {
+        bytes += log_index_at(&log->index, from + 1 + i * count / samples)->bytes;
+    }
+    return bytes * count / samples;
+}
+
 void cg_copyset_log_status(const struct cg_copyset_log *log, struct cg_copyset_log_status *out) {
     const struct cg_raft_status *status = &log->status;
     *out = (struct cg_copyset_log_status){

@@ -190,6 +190,9 @@ bool cg_copyset_log_transferring(const struct cg_copyset_log *log);
 // Bytes of the entries that are in the log and have not been delivered.
 uint64_t cg_copyset_log_undelivered(const struct cg_copyset_log *log);
 
+// Bytes of the entries after `index` that are in the log. Of many entries, it is an estimate.
+uint64_t cg_copyset_log_bytes_after(const struct cg_copyset_log *log, uint64_t index);
+
 struct cg_copyset_log_peer_status {
     uint64_t id;
     struct cg_raft_progress progress;

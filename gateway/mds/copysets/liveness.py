@@ -10,8 +10,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 
-from gateway.mds.copysets.changes import FAR_BEHIND
 from gateway.mds.copysets.identity import Match, Replica
+from gateway.mds.copysets.lag import Lags
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto.daemons_pb2 import Installation
 from gateway.proto.nameserver2_pb2 import Transport
@@ -46,7 +46,7 @@ class Presence:
     metrics: str = ""
     """Where they are served beside the data path."""
     late: Mapping[CopysetKey, Sequence[int]] = field(default_factory=dict)
-    """Of the copysets that it leads: the chunkservers whose members are far behind."""
+    """Of the copysets that it leads: the chunkservers whose members are late (lag.py)."""
     silent: Mapping[CopysetKey, int] = field(default_factory=dict)
     """Since when replicas of it have taken no part any more."""
     since_ms: int = 0
@@ -111,6 +111,7 @@ class Liveness:
     """By pool: the sum of the sizes in ``led``, which is its data counting one replica."""
     refusals: dict[str, tuple[int, str]] = field(default_factory=dict)
     """By the uuids of known disks: when a start of an outdated folder was refused, and why."""
+    lags: Lags = field(init=False)
 
     _leading: dict[CopysetKey, int] = field(default_factory=dict)
     """The chunkservers that said what is in ``led``."""
@@ -118,16 +119,23 @@ class Liveness:
     """The same by chunkserver, as far as it has not said since that it does not lead any more."""
     _news: asyncio.Event = field(default_factory=asyncio.Event)
 
+    def __post_init__(self) -> None:
+        self.lags = Lags(self._responds)
+
+    def _responds(self, chunkserver_id: int, now_ms: int) -> bool:
+        presence = self.seen.get(chunkserver_id)
+        return presence is not None and now_ms - presence.seen_ms < self.leader_timeout_ms
+
     def heard(self, chunkserver_id: int, presence: Presence) -> None:
         """Takes in what it said. 60,000 replicas a second may be reported: each is looked at once,
         and most only for whether they lead."""
         late, leads = {}, set()
         for report in [r for r in presence.reports if r.leader]:
             key = place_of(report)
-            if behind := late_members(report):
-                late[key] = behind
             known = self.led.get(key)
             if known is None or report.term >= known.term:
+                if behind := self.lags.hear(key, report, known, presence.seen_ms):
+                    late[key] = behind
                 self.led[key] = report
                 if grown := report.stored_bytes - (known.stored_bytes if known is not None else 0):
                     self.stored[key[0]] = self.stored.get(key[0], 0) + grown
@@ -271,16 +279,6 @@ class Liveness:
 def place_of(report: cl.CopysetReport) -> CopysetKey:
     """Which copyset it is of."""
     return report.logical_pool_id, report.copyset_id
-
-
-def late_members(report: cl.CopysetReport) -> list[int]:
-    """The chunkservers whose members are far behind their leader, as it says."""
-    near = report.last_index - FAR_BEHIND
-    return [
-        member.member_id & CHUNKSERVER
-        for member in report.progress
-        if member.match_index < near or member.copying or not member.HasField("heard_ms_ago")
-    ]
 
 
 class Transfers:

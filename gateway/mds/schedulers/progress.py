@@ -105,7 +105,8 @@ class Progress:
         target = changes.ends(self._table.pending.changes[key])[0]
         if cause := self._cause(key, now_ms):
             return cause
-        idle_ms = now_ms - max(self._tracks[key].moved_ms, self._busy_ms.get(target, 0))
+        busy_ms = max(self._busy_ms.get(target, 0), self._liveness.lags.copied_ms(target))
+        idle_ms = now_ms - max(self._tracks[key].moved_ms, busy_ms)
         if idle_ms < STALL_MS:
             return None
         since = f"no progress for {format_period(idle_ms // 60_000 * 60)}"

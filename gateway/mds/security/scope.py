@@ -27,7 +27,7 @@ _STATUS_FIELDS = frozenset(
         *("volumes", "allocated_bytes", "version", "replicas", "copysets", "zones_missing"),
         *("cluster_uuid", "metadata_full", "not_fit", "pools", "security", "chunkservers"),
         *("sessions", "restores", "missed_schedules", "serves_links", "activity", "conditions"),
-        "file_services",
+        *("file_services", "repair"),
     }
 )
 

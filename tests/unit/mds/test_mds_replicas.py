@@ -223,6 +223,8 @@ async def test_status_tells_leaders_members_that_lag_and_copysets_without_a_majo
     world.groups[COPYSET].last_index += 5000
     world.groups[COPYSET].behind[3] = 5000
     await world.beat()
+    assert (await world.copyset()).state == cl.CopysetStatus.HEALTHY  # it may be merely busy
+    await world.beat()
     status = await world.mds.client.status()
     assert status.copysets.degraded == 1
     assert [s.lagging for s in status.chunkservers] == [0, 0, 1]

@@ -1,0 +1,230 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""What the status says about replicas that are behind, from one heartbeat a second."""
+
+import pytest
+from support.memory_store import MemoryStore
+
+from gateway.health import advice, health
+from gateway.mds import status
+from gateway.mds.copysets import changes, copysets, identity, pool
+from gateway.mds.copysets.liveness import Liveness, Presence
+from gateway.mds.copysets.table import CopysetTable
+from gateway.mds.store import Space, get_record, put_record, u32
+from gateway.mds.volumes.provisioned import UsedPools
+from gateway.proto import cluster_pb2 as cl
+from gateway.proto import store_pb2 as st
+
+MIB, GIB = 1 << 20, 1 << 30
+COPYSETS = (1, 2, 3)
+
+
+class Cluster:
+    """Chunkserver 1 leads three copysets on the chunkservers 1 to 3. Chunkserver 4 is empty."""
+
+    def __init__(self):
+        self.store, self.now_ms, self.term, self.last = MemoryStore(), 1_000_000, 1, 100
+        self.liveness = Liveness(30_000, 1_800_000, 3000, started_ms=self.now_ms)
+        self.running, self.full = {1, 2, 3, 4}, set()
+        self.behind = {}  # by copyset and member: the fields of its MemberProgress
+        self.store.run(self._fill)
+        self.run(1)
+
+    @staticmethod
+    def _fill(txn):
+        pool.settle(txn, 3)
+        identity.settle(txn)
+        for i in range(1, 5):
+            record = st.ChunkserverRecord(
+                id=i, uuid=f"d{i}", ip=f"10.0.0.{i}", port=6710, data_directory=f"/srv/{i}",
+                capacity_bytes=1 << 40, used_bytes=0, registered_us=1,
+            )  # fmt: skip
+            put_record(txn, Space.CHUNKSERVERS, u32(i), record)
+        members = [st.MemberRecord(member_id=i, learner=False, revision=1) for i in (1, 2, 3)]
+        for number in COPYSETS:
+            record = st.CopysetRecord(
+                logical_pool_id=1, copyset_id=number, configuration_epoch=1, members=members
+            )
+            copysets.put(txn, record)
+
+    def _report(self, number):
+        report = cl.CopysetReport(
+            logical_pool_id=1, copyset_id=number, leader=True, member_id=1, term=self.term,
+            last_index=self.last, applied_index=self.last, stored_bytes=GIB,
+        )  # fmt: skip
+        for member in {2, 3, *(m for n, m in self.behind if n == number)}:
+            well = {"match_index": self.last, "heard_ms_ago": 5, "copying": False}
+            report.progress.add(member_id=member, **well | self.behind.get((number, member), {}))
+        return report
+
+    def run(self, seconds, each=lambda: None):
+        """Returns the states that the cluster had."""
+        states = set()
+        for _ in range(seconds):
+            self.now_ms += 1000
+            each()
+            for i in self.running:
+                reports = [self._report(number) for number in COPYSETS if i == 1]
+                space = cl.SpaceReport(shortage=cl.SpaceReport.SPACE) if i in self.full else None
+                self.liveness.heard(i, Presence(self.now_ms, 1 << 40, 0, reports, space=space))
+            states.add(self.status().state)
+        return states
+
+    def status(self):
+        table = CopysetTable()
+        self.store.run(table.load)
+        report = self.store.run(
+            lambda txn: status.status(txn, self.liveness, self.now_ms, table, UsedPools())
+        )
+        return health.describe(report, "mds", {})
+
+    def listed(self):
+        request = cl.ListCopysetsRequest()
+        return self.store.run(
+            lambda txn: status.describe(txn, request, self.liveness, self.now_ms)
+        ).copysets
+
+    def needs_copy(self, number, member=3, **fields):
+        self.behind[number, member] = {"match_index": 0, "copying": True, **fields}
+
+    def copy(self, number, member=3, sent=10 * MIB, written=0):
+        fields = self.behind[number, member]
+        fields["sent_bytes"] = fields.get("sent_bytes", 0) + sent
+        fields["left_bytes"] += written - sent
+
+
+@pytest.fixture
+def cluster():
+    return Cluster()
+
+
+def test_replica_that_lacks_one_entry_and_stands_still_is_a_fault(cluster):
+    cluster.behind[2, 3] = {"match_index": 99}  # as an earlier release reports it
+    assert cluster.run(9) == {"healthy"}
+    cluster.run(2)
+    found = cluster.status()
+    assert (found.state, found.copysets.degraded) == ("degraded", 1)
+    assert [server.lagging for server in found.chunkservers] == [0, 0, 1, 0]
+    assert [m.lagging for m in cluster.listed()[1].members] == [False, False, True]
+    [step] = found.next
+    assert "restart chunkserver 3" in step
+    cluster.term += 1  # a new leader knows nothing of it
+    cluster.behind[2, 3] = {"match_index": 0}
+    assert cluster.run(3) == {"degraded"}
+    cluster.behind.clear()
+    assert cluster.run(1) == {"healthy"}
+    assert cluster.status().repair is None
+
+
+@pytest.mark.parametrize(("written", "lag"), [(0, 0), (1, 1), (5000, 4000)])
+def test_idle_or_busy_cluster_stays_healthy(cluster, written, lag):
+    def write():
+        cluster.last += written
+        cluster.behind[1, 3] = {"match_index": cluster.last - lag}
+
+    assert cluster.run(30, write) == {"healthy"}
+    cluster.term += 1
+    cluster.behind[1, 3] = {"match_index": 0}
+    assert cluster.run(1) | cluster.run(30, write) == {"healthy"}
+
+
+def test_missing_reports_do_not_count_as_standing_still(cluster):
+    cluster.behind[1, 3] = {"match_index": 99}
+    cluster.run(1)
+    cluster.now_ms += 600_000
+    assert cluster.run(1) == {"healthy"}
+
+
+def test_io_is_blocked_when_the_majority_needs_a_stalled_replica(cluster):
+    cluster.behind[1, 3] = {"match_index": 99}
+    cluster.running.remove(2)
+    cluster.run(11)
+    found = cluster.status()
+    assert advice.headline(found) == "UNAVAILABLE: IO to 1 of 3 copysets is blocked"
+    assert "without a leader" not in advice.copyset_summary(found)
+    assert [one.blocked for one in cluster.listed()] == [True, False, False]
+    assert not any("force" in step for step in found.next)
+
+
+def test_advice_fits_the_cause_of_a_stall(cluster):
+    cluster.behind[1, 3] = {"match_index": 99, "heard_ms_ago": 20_000}
+    cluster.run(11)
+    [step] = cluster.status().next
+    assert "between chunkserver 1 and chunkserver 3" in step
+    cluster.full.add(3)
+    cluster.run(1)
+    assert all("space" in step for step in cluster.status().next)
+    cluster.full.clear()
+    cluster.running.remove(3)
+    cluster.run(60)
+    assert cluster.status().next[0].startswith("start chunkserver 3")
+    assert cluster.status().repair is None
+    cluster.running.add(3)
+    cluster.run(3)
+    assert cluster.status().state == "degraded"
+    assert not cluster.status().repair.stalls
+
+
+def test_copies_that_wait_for_their_turn_count_and_are_not_stalled(cluster):
+    for number in COPYSETS:
+        cluster.needs_copy(number, left_bytes=1000 * MIB)
+    cluster.run(1)
+    assert str(cluster.status().repair) == "3 replicas, 2.93 GiB left, time unknown"
+    cluster.run(90, lambda: cluster.copy(1))
+    found = cluster.status()
+    assert str(found.repair) == "3 replicas, 2.051 GiB left, 10 MiB/s, about 3 min"
+    assert found.next[0].startswith("wait")
+    cluster.run(61)
+    [stall] = cluster.status().repair.stalls
+    assert (stall.chunkserver, stall.replicas) == (3, 3)
+    assert cluster.status().repair.seconds_left is None
+
+
+def test_estimate_allows_for_writes_and_for_the_slowest_disk(cluster):
+    cluster.needs_copy(1, 3, left_bytes=1000 * MIB)
+    cluster.needs_copy(2, 2, left_bytes=9000 * MIB)
+    cluster.run(1)
+    cluster.run(10, lambda: (cluster.copy(1, written=8 * MIB), cluster.copy(2, 2, 100 * MIB)))
+    repair = cluster.status().repair
+    assert repair.rate == 110 * MIB
+    assert repair.seconds_left == pytest.approx(980 / 2, abs=1)
+    cluster.run(61, lambda: (cluster.copy(1, written=11 * MIB), cluster.copy(2, 2, 100 * MIB)))
+    found = cluster.status()
+    assert (found.repair.seconds_left, found.repair.outpaced) == (None, (3,))
+    assert "--copy-rate" in found.next[0]
+
+
+def test_catching_up_from_the_log_is_measured(cluster):
+    cluster.last = 100_000
+    fields = cluster.behind[1, 3] = {"match_index": 100}
+
+    def receive():
+        fields["match_index"] += 256
+        fields["left_bytes"] = (cluster.last - fields["match_index"]) * 4096
+
+    cluster.run(10, receive)
+    assert str(cluster.status().repair) == "1 replica, 380.2 MiB left, 1 MiB/s, about 6 min"
+
+
+def test_copy_from_an_earlier_release_has_no_figures_and_is_not_stalled(cluster):
+    cluster.needs_copy(1)
+    cluster.needs_copy(2, left_bytes=GIB)
+    cluster.run(120)
+    assert str(cluster.status().repair) == "2 replicas, at least 1 GiB left, 0 B/s, time unknown"
+    assert not cluster.status().repair.stalls
+
+
+def test_rebuild_counts_the_replicas_that_have_no_disk_yet(cluster):
+    def begin(txn):
+        record = get_record(txn, Space.COPYSETS, copysets.key(1, 1), st.CopysetRecord)
+        changes.begin(txn, record, (4, 3), st.ChangeRecord.LOST, 1)
+        return changes.get(txn, record).add
+
+    cluster.running.remove(3)
+    cluster.now_ms += 1_800_000
+    cluster.run(1)
+    assert (cluster.status().repair.replicas, cluster.status().repair.left) == (3, 3 * GIB)
+    member = cluster.store.run(begin)
+    cluster.needs_copy(1, member, left_bytes=GIB)
+    cluster.run(1)
+    cluster.run(32, lambda: cluster.copy(1, member, 16 * MIB))
+    assert str(cluster.status().repair) == "3 replicas, 2.5 GiB left, 16 MiB/s, about 2 min"
