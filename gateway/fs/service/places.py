@@ -50,13 +50,15 @@ def lacking(cluster: Session, system: pb.FileSystem, times: int = 1) -> int:
     replicas = next((one.replicas for one in status.pools if one.name == pool), status.replicas)
     # The pool's own figure leaves out disks that are offline, so an outage would empty the trash.
     disks = [
-        times * headroom(server.capacity_bytes) - server.space.room_bytes
+        (times * headroom(server.capacity_bytes) - server.space.room_bytes, server.zone)
         for server in status.chunkservers
         if (server.pool or DEFAULT_POOL) == pool
         and server.online
         and server.HasField("space")
         and not server.retiring
     ]
-    # Writes fail only if a majority of the replicas is full.
-    short = sorted((lack for lack in disks if lack > 0), reverse=True)[replicas // 2 :]
+    # Writes fail only if a majority of a copyset's replicas is full, and those are in different
+    # zones. The fullest disk stands for its zone.
+    zones = {zone: lack for lack, zone in sorted(disks) if lack > 0}
+    short = sorted(zones.values(), reverse=True)[replicas // 2 :]
     return short[0] * max(1, len(disks) // max(1, replicas)) if short else 0

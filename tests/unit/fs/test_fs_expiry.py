@@ -195,12 +195,15 @@ async def test_a_rename_on_a_full_store_keeps_the_file_whose_entry_it_evicts(sto
         ([None, None, None], 0),
         ([0, GIB, 5 * GIB], GIB),
         ([0, 0, None], 2 * GIB),
+        ([0, 5 * GIB, 5 * GIB] * 2, 0),  # both full disks are in one zone
+        ([0, 5 * GIB, 5 * GIB, GIB, GIB, 5 * GIB], 2 * GIB),
     ],
 )
 def test_a_pool_is_short_if_a_majority_of_the_replicas_is(rooms, lacking):
     status = cl.ClusterStatusResponse(replicas=3)
-    for room in rooms:
+    for number, room in enumerate(rooms):
         server = status.chunkservers.add(capacity_bytes=100 * GIB, online=room is not None)
+        server.zone = f"zone{number % 3}"
         server.space.room_bytes = room or 0
     cluster = SimpleNamespace(status=lambda: status)
     assert places.lacking(cluster, pb.FileSystem(place="pool default")) == lacking
