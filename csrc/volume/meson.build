@@ -21,6 +21,7 @@ volume_sources = files(
   'chunks/segment.c',
   'chunks/server.c',
   'chunks/shortcut.c',
+  'chunks/tally.c',
   'chunks/ticket.c',
   'chunks/transfer.c',
   'chunks/trim.c',

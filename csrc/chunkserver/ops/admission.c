@@ -22,6 +22,10 @@ enum cg_shortage cg_store_shortage(const struct cg_store *store) {
                                                                 : CG_SHORT_OF_NOTHING;
 }
 
+bool cg_store_can_log(const struct cg_store *store) {
+    return store->disk_error == 0 && !cg_wal_blocked(store->wal) && !cg_wal_full(store->wal);
+}
+
 // ---- The other members
 
 static uint32_t find(const struct cg_store *store, uint32_t chunkserver) {

@@ -171,6 +171,9 @@ enum cg_shortage {
 };
 enum cg_shortage cg_store_shortage(const struct cg_store *store);
 
+// Whether the log takes entries now. It usually does on a full disk.
+bool cg_store_can_log(const struct cg_store *store);
+
 // The other one's disk has no room for new data, or has some (again).
 void cg_store_peer_full(struct cg_store *store, uint32_t chunkserver, bool full);
 // Takes over what a predecessor knew of that.

@@ -13,6 +13,7 @@
 //   server.c     which servers respond at present
 //   ticket.c     presents the volume's ticket to chunkservers
 //   fence.c      tells the chunkservers a new epoch
+//   tally.c      counts their answers for each copyset
 //   shortcut.c   reads without a request, on the chunkserver's own machine (local_read.c)
 //   disk_read.c  the same, asynchronously
 //   clone.c      CurveBS: data that is still in another volume

@@ -234,9 +234,9 @@ struct vol_takeover {
 
     struct cg_mds_call call;
     void (*stop_fencing)(struct vol_takeover *takeover); // set by vol_engine.fence while it works
-    struct epoch_update *updates;
-    uint32_t update_count;
-    uint32_t updates_left; // that have to succeed yet
+    struct vol_fencing *fencing;                         // the chunk store's state meanwhile
+    bool probed;                                         // the copysets have passed the probe
+    uint64_t former_number; // with `position`: the session's number before it was renewed
 };
 
 // first_write.c: the first change.

@@ -436,6 +436,9 @@ void cg_mds_call_free(struct cg_mds_call *call) {
     call->link = NULL;
     free(call->ticket);
     call->ticket = NULL;
+    free(call->ranges);
+    call->ranges = NULL;
+    call->range_count = 0;
     call->entries = NULL;
     call->entry_count = 0;
     call->chunks = NULL;

@@ -19,6 +19,7 @@
 #define CG_MDS_SESSION_MAX  64U
 #define CG_MDS_ADDRESS_MAX  96U
 #define CG_MDS_CHUNKS_MAX   16384U     // in a segment
+#define CG_MDS_RANGES_MAX   (1U << 20) // of copysets in one reply
 #define CG_MDS_SERVERS_TOLD 4096U      // chunkservers in one reply
 #define CG_MDS_PEERS_MAX    8U         // replicas of a copyset
 #define CG_MDS_PATH_MAX     1024U      // bytes of a volume's path
@@ -195,6 +196,12 @@ struct cg_mds_server {
     char external[CG_MDS_ADDRESS_MAX];
 };
 
+// Consecutive copyset IDs.
+struct cg_mds_range {
+    uint32_t first;
+    uint32_t count;
+};
+
 // A volume, directory or snapshot.
 struct cg_mds_entry {
     uint32_t type;
@@ -224,6 +231,7 @@ struct cg_mds_call {
     bool or_expired;          // likewise
     bool never_writes;        // OPEN, REFRESH: snapshots need not wait for it
     bool allows_mixed;        // OPEN, REFRESH, RAISE_EPOCH: see OpenFileRequest
+    bool can_probe;           // RAISE_EPOCH: see IncreaseFileEpochRequest
     bool only_writer;         // OPEN: see OpenFileRequest
     const char *proposed_id;  // OPEN: its sessionID; NULL or "": none
     bool inherits;            // REFRESH: the session was another program's
@@ -266,7 +274,11 @@ struct cg_mds_call {
     uint32_t parent_count;
     struct cg_mds_server *servers;
     uint32_t server_count;
-    uint32_t replicas;            // RAISE_EPOCH: of the copyset that has the fewest; 0: not told
+    // RAISE_EPOCH: see IncreaseFileEpochResponse. 0 and NULL: not told.
+    uint32_t replicas;
+    struct cg_mds_range *ranges; // of copysets in segment_pool
+    uint32_t range_count;
+    bool must_probe;
     struct cg_mds_entry *entries; // LIST, SNAPSHOTS
     uint32_t entry_count;
     char next[CG_MDS_NAME_MAX + 1]; // LIST: there may be more behind this name; "": that is all

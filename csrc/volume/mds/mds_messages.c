@@ -170,6 +170,7 @@ static int send_raise_epoch(struct cg_mds_call *call, struct cg_channel *channel
     m.since = call->since;
     m.has_orClosed = m.orClosed = call->or_closed;
     m.has_orExpired = m.orExpired = call->or_expired;
+    m.has_canProbe = m.canProbe = call->can_probe;
     return send_message(call, channel, curve_mds_IncreaseFileEpochRequest_fields, &m);
 }
 
@@ -609,15 +610,35 @@ static int decode_watch(struct cg_mds_call *call, pb_istream_t *stream) {
     return 0;
 }
 
+static bool decode_range(pb_istream_t *stream, const pb_field_t *field, void **arg) {
+    (void)field;
+    struct cg_mds_call *call = *arg;
+    curve_mds_CopysetRange m = curve_mds_CopysetRange_init_zero;
+    if (!pb_decode(stream, curve_mds_CopysetRange_fields, &m)) {
+        return false;
+    }
+    void *grown =
+        cg_mds_append(call->ranges, call->range_count, CG_MDS_RANGES_MAX, sizeof(*call->ranges));
+    if (grown == NULL) {
+        return false;
+    }
+    call->ranges = grown;
+    call->ranges[call->range_count++] = (struct cg_mds_range){.first = m.first, .count = m.count};
+    return true;
+}
+
 static int decode_raise_epoch(struct cg_mds_call *call, pb_istream_t *stream) {
     curve_mds_IncreaseFileEpochResponse m = curve_mds_IncreaseFileEpochResponse_init_zero;
     struct server_list list = {.call = call};
     m.csLocs = (pb_callback_t){.funcs.decode = decode_server, .arg = &list};
+    m.copysets = (pb_callback_t){.funcs.decode = decode_range, .arg = call};
     if (!pb_decode_ex(stream, curve_mds_IncreaseFileEpochResponse_fields, &m, PB_DECODE_NOINIT)) {
         return -EPROTO;
     }
     call->status = m.statusCode;
     call->replicas = m.has_replicas ? m.replicas : 0;
+    call->segment_pool = m.logicalPoolId;
+    call->must_probe = m.mustProbe;
     if (m.has_fileInfo) {
         copy_file(&call->file, &m.fileInfo, false);
     }

@@ -117,8 +117,9 @@ void cg_volume_claim(struct cg_volume *volume, uint64_t position) {
     }
 }
 
-// For vol_takeover.position. A replacement session must not move the handle up in the open order.
-static uint64_t takeover_position(struct vol_first_write *first) {
+// A replacement session must not move the handle up in the open order.
+uint64_t vol_takeover_position(struct cg_volume *volume) {
+    struct vol_first_write *first = &volume->first_write;
     uint64_t claim = atomic_load(&first->claim);
     if (claim >= first->number) {
         return claim;
@@ -130,7 +131,7 @@ static void begin(struct cg_volume *volume) {
     volume->first_write.takeover = (struct vol_takeover){
         .volume = volume,
         .numbered = true,
-        .position = takeover_position(&volume->first_write),
+        .position = vol_takeover_position(volume),
         .deadline_ns = cg_reactor_now(volume->reactor) + TAKEOVER_TIMEOUT_NS,
         .error = volume->first_write.error,
         .error_size = sizeof(volume->first_write.error),

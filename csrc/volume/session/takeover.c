@@ -11,6 +11,9 @@
 #include "volume/loop/client.h"
 #include "volume/session/session.h"
 
+// A takeover that has raised the epoch has fenced the writer, so it must not run out of time then.
+#define AFTER_PROBE_NS (3 * CG_NS_PER_S)
+
 // ---- Ends
 
 void vol_takeover_cancel(struct vol_takeover *takeover) {
@@ -83,6 +86,17 @@ int vol_mds_failure(const struct cg_volume *volume, const struct cg_mds_call *ca
     return number;
 }
 
+// Nothing was raised. Another client may write during the probe, so a renewed number no longer
+// stands for this handle's position in the open order.
+static void begin_probe(struct vol_takeover *takeover) {
+    struct cg_volume *volume = takeover->volume;
+    if (takeover->position != 0) {
+        volume->first_write.number = takeover->former_number;
+        volume->first_write.renumbered = true;
+    }
+    volume->engine->fence(takeover);
+}
+
 static void on_raised(struct cg_mds_call *call, int result) {
     struct vol_takeover *takeover = CG_CONTAINER_OF(call, struct vol_takeover, call);
     struct cg_volume *volume = takeover->volume;
@@ -91,6 +105,8 @@ static void on_raised(struct cg_mds_call *call, int result) {
     } else if (result != 0 || call->status != curve_mds_StatusCode_kOK) {
         vol_takeover_finish(
             takeover, vol_mds_failure(volume, call, result, takeover->error, takeover->error_size));
+    } else if (call->must_probe && call->can_probe) {
+        begin_probe(takeover);
     } else if (!call->file.present || call->file.epoch == 0 || call->file.id != volume->file_id) {
         vol_takeover_fail(takeover, -EIO, "%s: the metadata server did not return the new epoch",
                           volume->path);
@@ -113,6 +129,7 @@ static void start_call(struct vol_takeover *takeover, enum cg_mds_op op,
     call->opened_id = volume->opened_id;
     call->session_id = volume->lease.session;
     call->numbered = takeover->numbered;
+    call->can_probe = volume->native && !takeover->probed;
     call->allows_mixed = volume->allows_mixed;
     call->opening = volume->writers.own;
     // No volume has the epoch UINT64_MAX, so a server that does not know `or_closed` refuses.
@@ -143,6 +160,7 @@ static void on_renumbered(struct cg_mds_call *call, int result) {
                           "%s: a client that connected later has taken the volume over",
                           volume->path);
     } else {
+        takeover->former_number = volume->first_write.number;
         volume->first_write.number = call->file.last_opening;
         volume->first_write.renumbered = false;
         start_call(takeover, CG_MDS_RAISE_EPOCH, on_raised);
@@ -157,4 +175,18 @@ void vol_takeover_begin(struct vol_takeover *takeover) {
     } else {
         start_call(takeover, CG_MDS_RAISE_EPOCH, on_raised);
     }
+}
+
+void vol_takeover_probed(struct vol_takeover *takeover) {
+    assert(!takeover->probed);
+    vol_takeover_cancel(takeover);
+    takeover->probed = true;
+    uint64_t earliest = cg_reactor_now(takeover->volume->reactor) + AFTER_PROBE_NS;
+    if (takeover->deadline_ns < earliest) {
+        takeover->deadline_ns = earliest;
+    }
+    if (takeover->numbered) { // the session may have been replaced during the probe
+        takeover->position = vol_takeover_position(takeover->volume);
+    }
+    vol_takeover_begin(takeover);
 }

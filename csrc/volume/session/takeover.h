@@ -22,6 +22,12 @@ void vol_takeover_finish(struct vol_takeover *takeover, int result);
 void vol_takeover_fail(struct vol_takeover *takeover, int result, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 
+// For vol_engine.fence after a reply with `must_probe`: the probe has passed. Raises the epoch.
+void vol_takeover_probed(struct vol_takeover *takeover);
+
+// vol_takeover.position for the volume's first write (first_write.c).
+uint64_t vol_takeover_position(struct cg_volume *volume);
+
 bool vol_takeover_active(const struct vol_takeover *takeover);
 
 // Ends it without `ended`. The epoch may have been raised. Harmless if it is not under way. Driver.

@@ -333,16 +333,3 @@ def location(record: st.ChunkserverRecord) -> topo.ChunkServerLocation:
     return topo.ChunkServerLocation(
         chunkServerID=record.id, hostIp=record.ip, port=record.port, externalIp=record.ip
     )
-
-
-def epoch_holders(
-    txn: Transaction, pool_id: int, held: Collection[int], fewest: int | None = None
-) -> tuple[list[topo.ChunkServerLocation], int]:
-    """Of the chunkservers that hold copysets of a pool those that can be asked, and how many have
-    to miss a new epoch before a copyset may: fewer than this and each has it on one of its members,
-    so in its log. ``fewest`` is the number of voters in the smallest copyset."""
-    there = [c for c in scan(txn) if c.id in held and c.port != NO_PORT]
-    # One that cannot be asked counts as one that missed it.
-    missing = len(held) - len(there)
-    voters = pool.replicas(txn, pool_id) if fewest is None else fewest
-    return [location(c) for c in there], max(1, voters - missing)

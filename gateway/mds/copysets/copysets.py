@@ -32,6 +32,8 @@ REVISION = b"assignment_revision"
 """Counter: grows with every change of what chunkservers are assigned, addresses included."""
 EVERYBODY = b"assignment_revision_all"
 """Counter: the last revision that concerns every chunkserver and all that it holds."""
+EPOCH_REVISION = b"epoch_revision"
+"""Counter: grows with every epoch of a volume that chunkservers are told."""
 INCARNATION = 32
 CREATED_MAX = 64
 """Copysets that one transaction makes."""

@@ -10,7 +10,7 @@ and in which any chunk may be placed at any time.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -78,8 +78,8 @@ class CopysetTable:
         self._zones: dict[int, str] = {}
         self._pool_ids: dict[int, int] = {}
         """By chunkserver, like the zones."""
-        self._sizes: defaultdict[int, Counter[int]] = defaultdict(Counter)
-        """By pool: how many copysets have each number of voters."""
+        self._newcomers: dict[bytes, dict[int, int]] = {}
+        self._epoch_revision = 0
         self._copysets: dict[bytes, Copyset] = {}
         self._held: defaultdict[int, set[bytes]] = defaultdict(set)
         self.version = 0
@@ -104,7 +104,7 @@ class CopysetTable:
         self.pending.changed(dict(txn.scan(Space.CHANGES, skip_damaged=True)))
         self.servers_changed(dict(txn.scan(Space.CHUNKSERVERS, skip_damaged=True)))
         self.copysets_changed(dict(txn.scan(Space.COPYSETS, skip_damaged=True)))
-        counters = (copysets.REVISION, copysets.EVERYBODY)
+        counters = (copysets.REVISION, copysets.EVERYBODY, copysets.EPOCH_REVISION)
         self.counters_changed({key: txn.get(Space.COUNTERS, key) for key in counters})
 
     def prepare(self, txn: Transaction) -> None:
@@ -144,6 +144,8 @@ class CopysetTable:
             self.revision = int.from_bytes(revision, "big")
         if everybody := counters.get(copysets.EVERYBODY):
             self._everybody = int.from_bytes(everybody, "big")
+        if epochs := counters.get(copysets.EPOCH_REVISION):
+            self._epoch_revision = int.from_bytes(epochs, "big")
 
     def servers_changed(self, records: Mapping[bytes, bytes | None]) -> None:
         """Follows Space.CHUNKSERVERS."""
@@ -172,7 +174,7 @@ class CopysetTable:
                 self._held[chunkserver_id].discard(key)
             if before is not None:
                 pool_id = int.from_bytes(key[:4], "big")
-                self._sizes[pool_id][len(self.voters[pool_id].pop(key))] -= 1
+                del self.voters[pool_id][key]
             self.miscounted.discard(key)
             self.misplaced.discard(key)
             record = parse(st.CopysetRecord, value) if value is not None else None
@@ -180,7 +182,14 @@ class CopysetTable:
                 self.given_up |= {copysets.place(key)}
             elif record is not None:
                 self._add(key, record)
+                if before is not None and before.voters:
+                    self._note_newcomers(key, before.voters)
             self._unsure.add(key)
+
+    def _note_newcomers(self, key: bytes, before: tuple[int, ...]) -> None:
+        voters = self._copysets[key].voters
+        stayed = {i: revision for i, revision in self.newcomers(key).items() if i in voters}
+        self._newcomers[key] = stayed | {i: self._epoch_revision for i in voters if i not in before}
 
     def _add(self, key: bytes, record: st.CopysetRecord) -> None:
         everyone, voters, added = [], [], []
@@ -194,7 +203,6 @@ class CopysetTable:
                 voters.append(chunkserver_id)
                 added.append(revision)
         self.voters[pool_id][key] = copyset_voters = tuple(voters)
-        self._sizes[pool_id][len(voters)] += 1
         if len(voters) != self.pools[pool_id].replicas:
             self.miscounted.add(key)
         self._copysets[key] = copyset = Copyset(
@@ -284,15 +292,10 @@ class CopysetTable:
                 found.update(self._copysets[key].chunkservers)
         return found
 
-    def fewest_voters(self, pool_id: int) -> int:
-        """The number of voters that every copyset of a pool has at least. It is below the pool's
-        number of replicas until the schedulers have followed an increase."""
-        sizes = (size for size, count in self._sizes[pool_id].items() if size and count)
-        return min((self.pools[pool_id].replicas, *sizes))
-
-    def spread(self, pools: Iterable[int]) -> list[tuple[Collection[int], int]]:
-        """Of each of these: the chunkservers that hold its copysets, and how many hold one."""
-        return [(self.holders(i), self.fewest_voters(i)) for i in pools if i in self.pools]
+    def newcomers(self, key: bytes) -> Mapping[int, int]:
+        """The voters that were seen to join a copyset, earliest first, each with the revision of
+        the volumes' epochs at that time."""
+        return self._newcomers.get(key, {})
 
     def news(self, reports: Iterable[cl.CopysetReport]) -> list[cl.CopysetReport]:
         """Those of leaders whose copysets may have other members than is known."""

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from gateway.mds.copysets.liveness import Liveness
 from gateway.mds.copysets.table import CopysetTable, Usable
 from gateway.mds.volumes import (
     holes,
@@ -24,6 +25,7 @@ class Call:
     peer: Peer
     root_password: str | None
     table: CopysetTable
+    liveness: Liveness
     choose: Callable[[int], Usable | None]
     promises: holes.Promises
     without_clones: Callable[[], list[int]]

@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 from uuid import UUID
 
 from gateway.mds.config import MdsConfig
-from gateway.mds.copysets import changes, copysets, identity, pool
+from gateway.mds.copysets import changes, copysets, fencing, identity, pool
 from gateway.mds.copysets.liveness import Liveness, Transfers
 from gateway.mds.copysets.table import CopysetTable, Usable
 from gateway.mds.rebuild import recover
@@ -222,6 +222,10 @@ class Context:
         if pool_id not in self._chosen:
             self._chosen[pool_id] = self.table.usable(pool_id, self._online)
         return self._chosen[pool_id]
+
+    def epochs_told(self, pools: set[int]) -> int:
+        """As fencing.epochs_told. In transactions only."""
+        return fencing.epochs_told(self.table, self.liveness, pools)
 
     def reporting(self) -> frozenset[int]:
         """The chunkservers that were heard of lately."""

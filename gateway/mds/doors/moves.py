@@ -38,7 +38,7 @@ def _handler(context: Context, name: str) -> Handler:
             sessions = snapshots.Sessions(
                 said=lambda _: {},
                 clock=context.clock(),
-                epochs_told=lambda pools: context.liveness.epochs_told(context.table.spread(pools)),
+                epochs_told=context.epochs_told,
             )
             call = moves.Call(
                 context.caller(request), sessions, lambda pool: context.choose(pool) is not None

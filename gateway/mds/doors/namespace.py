@@ -9,7 +9,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from gateway.mds.copysets import chunkservers
+from gateway.mds.copysets import fencing
 from gateway.mds.doors import sessions
 from gateway.mds.doors.answers import answer
 from gateway.mds.doors.call import Call
@@ -180,17 +180,23 @@ def _increase_file_epoch(
     found = tree.find_open_to_io(txn, request.fileName, call.caller(request))
     info = found.info
     openings.check_takeover(txn, found, request)
-    leases.take_over(txn, info, request, call.clock)
-    openings.note_takeover(txn, info, request)
-    if info.HasField("link"):
+    is_linked = info.HasField("link")
+    # Heartbeats spread a raised epoch, so it fences the writer even if this client then fails.
+    probes = (
+        request.canProbe and not is_linked and leases.would_fence(txn, info, request, call.clock)
+    )
+    if not probes:
+        leases.take_over(txn, info, request, call.clock)
+        openings.note_takeover(txn, info, request)
+    if is_linked:
         return ns.IncreaseFileEpochResponse(statusCode=ns.kOK, fileInfo=limits.resolved(txn, info))
     pool_id = tree.pool_of(txn, info)
-    holders, enough = chunkservers.epoch_holders(
-        txn, pool_id, call.table.holders(pool_id), call.table.fewest_voters(pool_id)
-    )
-    return ns.IncreaseFileEpochResponse(
-        statusCode=ns.kOK, fileInfo=info, csLocs=holders, replicas=enough
-    )
+    response = fencing.instructions(call.table, call.liveness, pool_id, call.clock.now_us // 1000)
+    if probes:
+        response.mustProbe = True
+    else:
+        response.fileInfo.CopyFrom(info)
+    return response
 
 
 def _change_owner(
@@ -436,6 +442,7 @@ def _handler(context: Context, name: str) -> Handler:
                 peer,
                 password,
                 context.table,
+                context.liveness,
                 context.choose,
                 context.promises,
                 lambda: context.liveness.without_clones(context.now_ms()),

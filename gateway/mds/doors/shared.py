@@ -36,7 +36,7 @@ class Shared:
             context.caller,
             context.clock,
             unable=lambda: context.liveness.without_snapshots(context.now_ms()),
-            epochs_told=lambda pools: context.liveness.epochs_told(context.table.spread(pools)),
+            epochs_told=context.epochs_told,
         )
         self.groups = Groups(context.store.run, context.caller, self.snapshots)
         context.store.listen(Space.SHARED_STATES, self._states.changed)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from gateway.mds.copysets import copysets
 from gateway.mds.store import (
     Space,
     Transaction,
@@ -25,7 +26,7 @@ from gateway.mds.volumes.tree import full_path, put
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
 
-REVISION = b"epoch_revision"
+REVISION = copysets.EPOCH_REVISION
 BATCH_MAX = 4096
 PURGED = 2**64 - 1
 """The epoch of a volume that is gone for good: chunkservers refuse everybody, and need no record of

@@ -351,38 +351,65 @@ def end(txn: Transaction, record: st.SessionRecord) -> None:
     txn.delete(Space.SESSIONS, session_key(record.file_id, record.session_id))
 
 
-def take_over(
-    txn: Transaction, info: ns.FileInfo, request: ns.IncreaseFileEpochRequest, clock: Clock
-) -> None:
-    """Makes the session the one that writes, and its epoch the volume's. Refused (kEpochTooOld): a
-    numbered one if somebody writes who opened the volume later, and one whose clients have written
-    before if somebody else has since."""
-    session_id = request.sessionID
-    record = lookup(txn, info.id, session_id) if session_id else None
-    goes_on = request.HasField("since") and not request.orClosed
-    writers = [*(info.writers if goes_on else ()), request.opening]
+def _check_takeover(
+    txn: Transaction,
+    info: ns.FileInfo,
+    request: ns.IncreaseFileEpochRequest,
+    record: st.SessionRecord | None,
+    clock: Clock,
+) -> bool:
+    """Whether the epoch has yet to be raised. Refuses (kEpochTooOld) a numbered request if somebody
+    writes who opened the volume later, and one whose clients have written before if somebody else
+    has since."""
     has_it = record is not None and bool(record.epoch) and record.epoch == info.epoch
-    if has_it and (request.numbered or goes_on):
-        return  # the answer was lost
+    if has_it and (request.numbered or _names_predecessor(request)):
+        return False  # the answer was lost
     others = of_file(txn, info.id) if request.orClosed else []
     others = [other for other in others if not request.orExpired or may_be_live(other, clock)]
     if any(0 < other.epoch == info.epoch and not other.closed for other in others):
         raise RefusalError(ns.kFileOccupied, f"the writer of {full_path(txn, info)} has it open")
-    if goes_on and request.since != info.epoch:
+    if _names_predecessor(request) and request.since != info.epoch:
         raise RefusalError(
             ns.kEpochTooOld, f"another client has written to {full_path(txn, info)} in the meantime"
         )
-    if not request.numbered:
-        epochs.raise_epoch(txn, info, writers=writers)
-    elif record is None:
-        raise _unknown(session_id, full_path(txn, info))
-    elif record.number <= info.epoch:
+    if request.numbered and record is None:
+        raise _unknown(request.sessionID, full_path(txn, info))
+    if request.numbered and record is not None and record.number <= info.epoch:
         raise RefusalError(
             ns.kEpochTooOld,
             f"{full_path(txn, info)} is being written by a client that opened it later",
         )
-    else:
-        epochs.raise_epoch(txn, info, record.number, writers)
+    return True
+
+
+def _names_predecessor(request: ns.IncreaseFileEpochRequest) -> bool:
+    return request.HasField("since") and not request.orClosed
+
+
+def would_fence(
+    txn: Transaction, info: ns.FileInfo, request: ns.IncreaseFileEpochRequest, clock: Clock
+) -> bool:
+    """Whether `take_over` would stop another session that may be writing, with or without a lease.
+    Refuses what `take_over` refuses."""
+    record = lookup(txn, info.id, request.sessionID) if request.sessionID else None
+    return _check_takeover(txn, info, request, record, clock) and any(
+        0 < other.epoch == info.epoch or adopts_epoch(other)
+        for other in of_file(txn, info.id)
+        if not other.closed and other.session_id != request.sessionID
+    )
+
+
+def take_over(
+    txn: Transaction, info: ns.FileInfo, request: ns.IncreaseFileEpochRequest, clock: Clock
+) -> None:
+    """Makes the session the one that writes, and its epoch the volume's."""
+    session_id = request.sessionID
+    record = lookup(txn, info.id, session_id) if session_id else None
+    if not _check_takeover(txn, info, request, record, clock):
+        return
+    writers = [*(info.writers if _names_predecessor(request) else ()), request.opening]
+    number = record.number if record is not None and request.numbered else 0
+    epochs.raise_epoch(txn, info, number, writers)
     if record is not None:
         record.epoch = info.epoch
         _put(txn, record)

@@ -128,7 +128,12 @@ struct fake {
     bool rewriter;        // the epoch's owner can begin a rewrite
     uint64_t store_epoch; // what chunkservers were told
     uint32_t replicas;    // IncreaseFileEpoch tells it; 0: it does not
-    bool session_gone;    // the next refresh says so
+    uint32_t copysets;    // IncreaseFileEpoch names the copysets 1 to this; 0: it names none
+    bool has_writer;      // it asks for a probe, if the client can make one
+    // By peer: bit N is set if it answers for copyset N + 1. A probe needs two answers.
+    uint32_t answers_for[FAKE_PEERS_MAX];
+    bool lists[FAKE_PEERS_MAX]; // false: it is of an earlier release
+    bool session_gone;          // the next refresh says so
     bool refuse_refresh;
     uint64_t write_bytes_per_s;  // a throttle parameter; 0: none
     bool under_snapshot;         // no segment can be given back

@@ -199,6 +199,14 @@ static bool encode_locations(pb_ostream_t *stream, const pb_field_t *field, void
     return true;
 }
 
+static bool encode_range(pb_ostream_t *stream, const pb_field_t *field, void *const *arg) {
+    const struct fake *fake = *arg;
+    curve_mds_CopysetRange range = {.first = 1, .count = fake->copysets};
+    return range.count == 0 ||
+           (pb_encode_tag_for_field(stream, field) &&
+            pb_encode_submessage(stream, curve_mds_CopysetRange_fields, &range));
+}
+
 static void on_raise(struct fake *fake, const struct fake_call *call, struct fake_reply *reply) {
     curve_mds_IncreaseFileEpochRequest request = curve_mds_IncreaseFileEpochRequest_init_zero;
     curve_mds_IncreaseFileEpochResponse m = curve_mds_IncreaseFileEpochResponse_init_zero;
@@ -208,10 +216,12 @@ static void on_raise(struct fake *fake, const struct fake_call *call, struct fak
         fake_reply_with(reply, curve_mds_IncreaseFileEpochResponse_fields, &m);
         return;
     }
-    fake->raises++;
-    fake->epoch++;
+    m.has_mustProbe = m.mustProbe = request.canProbe && fake->has_writer;
+    fake->raises += !m.mustProbe;
+    fake->epoch += !m.mustProbe;
     m.statusCode = curve_mds_StatusCode_kOK;
-    m.has_fileInfo = true;
+    m.copysets = (pb_callback_t){.funcs.encode = encode_range, .arg = fake};
+    m.has_fileInfo = !m.mustProbe;
     fill_file(fake, &m.fileInfo);
     m.csLocs = (pb_callback_t){.funcs.encode = encode_locations, .arg = fake};
     m.has_replicas = fake->replicas != 0;
@@ -586,13 +596,34 @@ static void on_leader(struct fake *fake, int server, struct fake_reply *reply) {
     fake_reply_with(reply, curve_chunkserver_GetLeaderResponse2_fields, &m);
 }
 
+static bool encode_answers(pb_ostream_t *stream, const pb_field_t *field, void *const *arg) {
+    const uint32_t *mask_and_needed = *arg;
+    for (uint32_t i = 0; i < 32; i++) {
+        curve_chunkserver_CopysetAnswer m = {.copysetId = i + 1, .needed = mask_and_needed[1]};
+        if ((mask_and_needed[0] >> i & 1) != 0 &&
+            !(pb_encode_tag_for_field(stream, field) &&
+              pb_encode_submessage(stream, curve_chunkserver_CopysetAnswer_fields, &m))) {
+            return false;
+        }
+    }
+    return true;
+}
+
 static void on_update_epoch(struct fake *fake, const struct fake_call *call,
                             struct fake_reply *reply) {
     curve_chunkserver_UpdateEpochRequest request = curve_chunkserver_UpdateEpochRequest_init_zero;
     curve_chunkserver_UpdateEpochResponse m = curve_chunkserver_UpdateEpochResponse_init_zero;
     fake_decode(call, curve_chunkserver_UpdateEpochRequest_fields, &request);
     fake->updates++;
-    if (request.epoch < fake->store_epoch) {
+    int peer = call->connection->server->index - fake_peer(fake, 0);
+    uint32_t mask_and_needed[] = {fake->answers_for[peer], request.probe ? 2 : 1};
+    if (fake->lists[peer] && request.has_logicPoolId) {
+        m.has_listed = m.listed = true;
+        m.copysets = (pb_callback_t){.funcs.encode = encode_answers, .arg = mask_and_needed};
+    }
+    if (m.listed && request.probe) {
+        m.status = CG_STATUS(SUCCESS);
+    } else if (request.epoch < fake->store_epoch) {
         m.status = CG_STATUS(EPOCH_TOO_OLD);
     } else {
         fake->store_epoch = request.epoch;

@@ -139,6 +139,81 @@ static void a_silent_chunkserver_of_curvebs_is_asked_until_it_answers(void **sta
     bench_end(bench);
 }
 
+// ---- An answer for each copyset
+
+// Three chunkservers that answer for these of three copysets. UINT32_MAX: an earlier release.
+static struct bench *bench_of_copysets(uint32_t first, uint32_t second, uint32_t third) {
+    struct bench *bench = bench_new(true);
+    struct fake *fake = &bench->fake;
+    fake->peer_count = 3;
+    fake->copysets = 3;
+    fake->replicas = 2;
+    const uint32_t answers[] = {first, second, third};
+    for (unsigned i = 0; i < 3; i++) {
+        fake->answers_for[i] = answers[i];
+        fake->lists[i] = answers[i] != UINT32_MAX;
+    }
+    fake_start(fake);
+    start_client(bench, CG_CLIENT_OWN_THREAD);
+    return bench;
+}
+
+static void set_answers(struct bench *bench, int peer, uint32_t mask) {
+    pthread_mutex_lock(&bench->fake.lock);
+    bench->fake.answers_for[peer] = mask;
+    pthread_mutex_unlock(&bench->fake.lock);
+}
+
+static void one_answer_for_each_copyset_is_enough(void **state) {
+    (void)state;
+    struct bench *bench = bench_of_copysets(7, 7, 7);
+    fake_down(&bench->fake, fake_peer(&bench->fake, 1), true);
+    fake_down(&bench->fake, fake_peer(&bench->fake, 2), true);
+    open_volume(bench, 0, 0);
+    bench_end(bench);
+}
+
+// As if the copyset's replicas had moved since the metadata server made its list.
+static void success_of_all_servers_is_no_answer_for_a_copyset_that_none_lists(void **state) {
+    (void)state;
+    struct bench *bench = bench_of_copysets(1, 4, 5 | 8);
+    char error[256];
+    assert_int_equal(try_open(bench, 0, 0, error, sizeof(error)), -ETIMEDOUT);
+    assert_non_null(strstr(error, "copyset 0-2"));
+    set_answers(bench, 1, 2);
+    open_volume(bench, 0, 0);
+    bench_end(bench);
+}
+
+static void servers_are_counted_if_one_is_of_an_earlier_release(void **state) {
+    (void)state;
+    struct bench *bench = bench_of_copysets(UINT32_MAX, 1, 7);
+    bench->fake.has_writer = true;
+    fake_down(&bench->fake, fake_peer(&bench->fake, 1), true);
+    fake_down(&bench->fake, fake_peer(&bench->fake, 2), true);
+    char error[256];
+    assert_int_equal(try_open(bench, 0, 0, error, sizeof(error)), -ETIMEDOUT);
+    fake_down(&bench->fake, fake_peer(&bench->fake, 1), false);
+    open_volume(bench, 0, 0);
+    cg_volume_close(bench->volume);
+    open_volume(bench, 0, 0); // now the earlier release calls the probe's epoch too old
+    bench_end(bench);
+}
+
+static void epoch_is_not_raised_until_each_copyset_has_a_majority(void **state) {
+    (void)state;
+    struct bench *bench = bench_of_copysets(7, 3, 0); // repeated answers count once
+    bench->fake.has_writer = true;
+    char error[256];
+    assert_int_equal(try_open(bench, 0, 0, error, sizeof(error)), -ETIMEDOUT);
+    assert_non_null(strstr(error, "copyset 0-3"));
+    assert_int_equal(bench->fake.raises, 0);
+    set_answers(bench, 2, 4);
+    open_volume(bench, 0, 0);
+    assert_int_equal(bench->fake.raises, 1);
+    bench_end(bench);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(who_only_reads_leaves_the_writer_alone),
@@ -148,6 +223,10 @@ int main(void) {
         cmocka_unit_test(closing_does_not_wait_for_a_takeover_that_nobody_needs),
         cmocka_unit_test(a_dead_chunkserver_of_curvebs_does_not_keep_volumes_closed),
         cmocka_unit_test(a_silent_chunkserver_of_curvebs_is_asked_until_it_answers),
+        cmocka_unit_test(one_answer_for_each_copyset_is_enough),
+        cmocka_unit_test(success_of_all_servers_is_no_answer_for_a_copyset_that_none_lists),
+        cmocka_unit_test(servers_are_counted_if_one_is_of_an_earlier_release),
+        cmocka_unit_test(epoch_is_not_raised_until_each_copyset_has_a_majority),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

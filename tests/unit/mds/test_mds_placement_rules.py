@@ -6,7 +6,7 @@ from support.disk_model import GIB, Model
 
 from gateway.api import balance, copysets
 from gateway.errors import CopygateError
-from gateway.mds.copysets import changes
+from gateway.mds.copysets import changes, fencing
 from gateway.mds.copysets import copysets as records
 from gateway.mds.schedulers import scheduler
 from gateway.proto import store_pb2 as st
@@ -196,12 +196,16 @@ async def test_failing_scheduler_is_reported_and_other_pools_are_served(trio, mo
 async def test_replica_count_is_followed_in_both_directions(single):
     for zone in "bc":
         await single.add(zone)
-    table = single.service.context.table
+    context = single.service.context
+
+    def fewest_voters():
+        return fencing.instructions(context.table, context.liveness, 1, context.now_ms()).replicas
+
     await single.set_replicas("default", 3)
-    assert table.fewest_voters(1) == 1, "fencing must not count on replicas that do not exist yet"
+    assert fewest_voters() == 1, "fencing must not count on replicas that do not exist yet"
     await single.settle()
     assert {len(group.voters) for group in single.groups.values()} == {3}
-    assert table.fewest_voters(1) == 3
+    assert fewest_voters() == 3
     await single.set_replicas("default", 1)
     await single.settle()
     assert {len(group.voters) for group in single.groups.values()} == {1}
