@@ -122,7 +122,10 @@ static void resend(struct cg_raft *raft, struct raft_peer *peer,
         return;
     }
     if (peer->state == RAFT_PROBE) {
+        // The peer may have the entries and wait for its disk: repeating them would only use up
+        // the link and its memory.
         peer->probing = false;
+        peer->bare = true;
         return;
     }
     if (message->received < peer->match && !CG_RAFT_MUTATED(RESTARTED_NOT_TOLD)) {

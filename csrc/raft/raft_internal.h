@@ -37,6 +37,7 @@ struct raft_peer {
     uint64_t match; // highest index known to be durable there and equal to ours
     uint64_t next;  // of the next message
     bool probing;   // PROBE: the message is on its way
+    bool bare;      // PROBE: an earlier probe was not answered, so this one has no entries
     bool starved;   // options.fit had nothing
     bool ask_snapshot;
     bool heartbeat_due;

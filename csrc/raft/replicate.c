@@ -19,6 +19,7 @@ void raft_start_probe(struct raft_peer *peer, uint64_t next) {
     peer->state = RAFT_PROBE;
     peer->next = next;
     peer->probing = false;
+    peer->bare = false;
     clear_inflight(peer);
 }
 
@@ -92,9 +93,10 @@ bool raft_fill_append(struct cg_raft *raft, struct raft_peer *peer,
         // asked about first.
         raft_start_probe(peer, raft->log.base_index + 1);
     }
-    uint64_t bytes;
-    uint32_t count = fit(raft, peer, &bytes);
-    if (count == 0 && peer->next <= raft->log.last_index) {
+    bool bare = peer->state == RAFT_PROBE && peer->bare;
+    uint64_t bytes = 0;
+    uint32_t count = bare ? 0 : fit(raft, peer, &bytes);
+    if (!bare && count == 0 && peer->next <= raft->log.last_index) {
         peer->starved = true;
         return false;
     }
@@ -135,7 +137,11 @@ void raft_matched(struct cg_raft *raft, struct raft_peer *peer, uint64_t match) 
         raft_advance_commit(raft);
         return;
     }
-    if (peer->state != RAFT_REPLICATE) {
+    if (peer->state == RAFT_PROBE && peer->bare && peer->next == peer->match + 1 &&
+        peer->next <= raft->log.last_index) {
+        // The logs agree, but the peer has dropped the entries: it gets one message, not a window.
+        raft_start_probe(peer, peer->next);
+    } else if (peer->state != RAFT_REPLICATE) {
         peer->state = RAFT_REPLICATE;
         peer->next = peer->match + 1;
         peer->ask_snapshot = false;

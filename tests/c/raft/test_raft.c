@@ -238,6 +238,39 @@ static void reluctant_server_leads_only_if_no_other_can(void **state) {
     }
 }
 
+static void entries_are_not_repeated_to_a_follower_whose_disk_hangs(void **state) {
+    (void)state;
+    elected(1);
+    trio_node(&trio, 3)->cut = true;
+    assert_int_equal(trio_propose(&trio, 1, 4), 0);
+    trio_settle(&trio);
+    trio_node(&trio, 3)->cut = false;
+    trio_node(&trio, 3)->held = true;
+    uint32_t before = trio_node(&trio, 1)->sent_entries;
+    trio_run(&trio, 200);
+    assert_in_range(trio_node(&trio, 1)->sent_entries - before, 1, 4);
+    trio_release(&trio, 3);
+    trio_run(&trio, 30);
+    assert_int_equal(trio_status(&trio, 3).commit_index, 5);
+    trio_destroy(&trio);
+}
+
+static void a_follower_that_drops_entries_gets_no_window_of_them(void **state) {
+    (void)state;
+    elected(1);
+    trio_node(&trio, 3)->drops = true;
+    assert_int_equal(trio_propose(&trio, 1, 60), 0);
+    trio_run(&trio, 50);
+    uint32_t before = trio_node(&trio, 1)->sent[CG_RAFT_APPEND];
+    trio_run(&trio, 100);
+    // With each of ten heartbeats, an empty probe and one message.
+    assert_in_range(trio_node(&trio, 1)->sent[CG_RAFT_APPEND] - before, 1, 20);
+    trio_node(&trio, 3)->drops = false;
+    trio_run(&trio, 30);
+    assert_int_equal(trio_status(&trio, 3).commit_index, 61);
+    trio_destroy(&trio);
+}
+
 static void a_leader_without_a_majority_steps_down(void **state) {
     (void)state;
     elected(1);
@@ -821,6 +854,8 @@ int main(void) {
         cmocka_unit_test(split_votes_are_soon_asked_for_again),
         cmocka_unit_test(whoever_has_much_to_apply_lets_others_lead),
         cmocka_unit_test(reluctant_server_leads_only_if_no_other_can),
+        cmocka_unit_test(entries_are_not_repeated_to_a_follower_whose_disk_hangs),
+        cmocka_unit_test(a_follower_that_drops_entries_gets_no_window_of_them),
         cmocka_unit_test(a_leader_without_a_majority_steps_down),
         cmocka_unit_test(entries_count_when_they_are_durable),
         cmocka_unit_test(a_late_write_of_replaced_entries_is_no_evidence),

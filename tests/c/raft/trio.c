@@ -137,7 +137,9 @@ static void store(struct trio *trio, struct trio_node *node, const struct cg_raf
 
 static void send(struct trio *trio, struct trio_node *node, const struct cg_raft_message *message) {
     node->sent[message->type]++;
-    if (node->cut || trio_node(trio, message->to)->cut) {
+    node->sent_entries += message->count;
+    const struct trio_node *receiver = trio_node(trio, message->to);
+    if (node->cut || receiver->cut || (receiver->drops && message->count > 0)) {
         return;
     }
     assert(trio->flight_count < TRIO_FLIGHT);

@@ -33,6 +33,8 @@ struct trio_node {
     uint64_t read_ready, read_failed; // ids, the last ones
     uint64_t snapshot_for;
     uint32_t sent[8]; // by message type
+    uint32_t sent_entries;
+    bool drops; // messages with entries, as a server without memory or space does
 };
 
 struct trio {
