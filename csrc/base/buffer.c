@@ -31,6 +31,8 @@ struct cg_buffer_pool {
     bool all_huge;
     struct cg_buffer_piece *shared; // the next small buffer is cut from it; may be NULL
     size_t shared_used;             // bytes
+    void (*reclaim)(void *context, size_t bytes); // may be NULL
+    void *reclaim_context;
 };
 
 static unsigned class_of(size_t length) {
@@ -59,6 +61,12 @@ int cg_buffer_pool_create(size_t limit_bytes, struct cg_buffer_pool **out) {
 
 void cg_buffer_pool_use_huge_pages(struct cg_buffer_pool *pool) {
     pool->all_huge = true;
+}
+
+void cg_buffer_pool_set_reclaim(struct cg_buffer_pool *pool,
+                                void (*reclaim)(void *context, size_t bytes), void *context) {
+    pool->reclaim = reclaim;
+    pool->reclaim_context = context;
 }
 
 // ---- Memory
@@ -240,6 +248,9 @@ struct cg_buffer *cg_buffer_alloc(struct cg_buffer_pool *pool, size_t length) {
     }
     unsigned class = class_of(length);
     size_t size = class_size(class);
+    if (size > pool->limit_bytes - pool->in_use_bytes && pool->reclaim != NULL) {
+        pool->reclaim(pool->reclaim_context, pool->in_use_bytes + size - pool->limit_bytes);
+    }
     if (size > pool->limit_bytes - pool->in_use_bytes) {
         return NULL;
     }

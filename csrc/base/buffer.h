@@ -22,6 +22,7 @@ struct cg_buffer {
     uint8_t *data;     // capacity bytes, aligned to CG_BUFFER_ALIGNMENT
     uint32_t capacity; // bytes, a multiple of CG_BUFFER_ALIGNMENT
     uint32_t refs;     // owner thread only
+    uint32_t cached;   // of the references, those of a cache that counts each buffer once
     struct cg_buffer_pool *pool;
     struct cg_buffer *next_free; // pool's, like the next
     struct cg_buffer_piece *piece;
@@ -34,6 +35,12 @@ int cg_buffer_pool_create(size_t limit_bytes, struct cg_buffer_pool **out);
 // Puts the small buffers that are made from now on into huge pages too, where the system has them.
 // That is for a pool whose buffers are written to a disk. It takes up to 2 MiB beyond the limit.
 void cg_buffer_pool_use_huge_pages(struct cg_buffer_pool *pool);
+
+// Registers a cache of the pool's buffers. Before the pool refuses an allocation, it calls
+// `reclaim` to release at least `bytes`, as far as that is possible. The callback must not
+// allocate.
+void cg_buffer_pool_set_reclaim(struct cg_buffer_pool *pool,
+                                void (*reclaim)(void *context, size_t bytes), void *context);
 
 // All buffers must have been released.
 void cg_buffer_pool_destroy(struct cg_buffer_pool *pool);

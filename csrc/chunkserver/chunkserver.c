@@ -22,9 +22,8 @@
 #define MEMORY_DEFAULT (UINT64_C(64) << 20)
 // Of entries in the logs' memory, in the buffers in which they came from clients and peers.
 #define LOG_CACHE_MAX (UINT64_C(32) << 20)
-// For what comes from peers and what is read back from the log: entries of a frame share a buffer,
-// which is as large as the next power of two, so that the cache may hold several times what it
-// counts.
+// For what comes from peers and what is read back from the log, until it is logged and applied.
+// Cached entries give way to it.
 #define PEERS_MEMORY    (UINT64_C(160) << 20)
 #define RESERVE_DEFAULT (UINT64_C(64) << 20)
 #define WAL_DEFAULT     (UINT64_C(1) << 30)
@@ -111,6 +110,13 @@ static int share_files(struct cg_chunkserver *server) {
     return result;
 }
 
+static void reclaim_entries(void *context, size_t bytes) {
+    const struct cg_chunkserver *server = context;
+    if (server->store != NULL) {
+        cg_log_set_reclaim(server->store->log_set, bytes);
+    }
+}
+
 static int open_pools(struct cg_chunkserver *server) {
     const struct cg_chunkserver_options *options = &server->options;
     int result = cg_buffer_pool_create(memory_of(options) + log_cache_of(options), &server->pool);
@@ -124,6 +130,7 @@ static int open_pools(struct cg_chunkserver *server) {
     }
     cg_buffer_pool_use_huge_pages(server->pool);
     cg_buffer_pool_use_huge_pages(server->peers_pool);
+    cg_buffer_pool_set_reclaim(server->peers_pool, reclaim_entries, server);
     return 0;
 }
 
@@ -253,6 +260,7 @@ static void close_all(struct cg_chunkserver *server) {
                 break;
             }
         }
+        cg_buffer_pool_set_reclaim(server->peers_pool, NULL, NULL);
         cg_store_close(server->store);
     }
     if (server->recovery != NULL && cg_recovery_idle(server->recovery)) {

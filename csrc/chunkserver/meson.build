@@ -15,7 +15,7 @@ wal_dep = declare_dependency(
   dependencies: base_dep)
 
 log_sources = files(
-  'log/actions.c', 'log/append.c', 'log/bypassed.c', 'log/compact.c', 'log/configs.c',
+  'log/abandoned.c', 'log/actions.c', 'log/append.c', 'log/bypassed.c', 'log/compact.c', 'log/configs.c',
   'log/copyset_log.c', 'log/core.c',
   'log/entry.c', 'log/entry_fetch.c', 'log/footprint.c', 'log/index.c', 'log/install.c', 'log/log_set.c',
   'log/memory.c', 'log/messages.c', 'log/missing.c', 'log/notify.c', 'log/outline.c', 'log/read_index.c', 'log/record.c',

@@ -72,11 +72,15 @@ static struct cg_log_entry *entry_of(const struct cg_wal_record *record, struct 
                              record->block_crcs);
 }
 
+static uint64_t pinned_by(uint32_t meta_length, const struct cg_buffer *buffer) {
+    return log_cache_size((uint64_t)meta_length + (buffer != NULL ? buffer->capacity : 0));
+}
+
 // Takes the reference.
 static void keep(struct cg_copyset_log *log, struct log_slot *slot, struct cg_log_entry *entry) {
     entry->log = log;
     slot->entry = entry;
-    log->fetched_bytes += log_cache_size(slot->bytes);
+    log->fetched_bytes += pinned_by(entry->meta_length, entry->buffer);
     log->fetch_found = log->fetch_found || entry->index == log->fetch_for;
     log_cache_add(log->set, entry);
 }
@@ -130,7 +134,8 @@ static void take_record(struct cg_wal_fetch *fetch, const struct cg_wal_record *
     }
     // What comes along must not push out what is wanted, which copies may stand behind.
     if (record->index != log->fetch_for && log->fetched_bytes > 0 &&
-        log->fetched_bytes + log_cache_size(slot->bytes) > log->set->options.cache_bytes / 2) {
+        log->fetched_bytes + pinned_by(whole.meta_length, buffer) >
+            log->set->options.cache_bytes / 2) {
         return;
     }
     if (fetch->damaged && record->index <= log->delivered) {

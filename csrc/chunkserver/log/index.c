@@ -61,8 +61,14 @@ uint64_t log_cache_size(uint64_t bytes) {
     return bytes + ENTRY_OVERHEAD;
 }
 
-static uint64_t size_of(const struct cg_log_entry *entry) {
-    return log_cache_size((uint64_t)entry->meta_length + entry->payload_length);
+// An entry pins its whole buffer, which the entries of one frame share. The buffer counts once.
+static void enter_cache(struct cg_log_set *set, struct cg_log_entry *entry) {
+    cg_list_push_back(&set->cached, &entry->cached);
+    set->cached_entries++;
+    set->cached_bytes += log_cache_size(entry->meta_length);
+    if (entry->buffer != NULL && entry->buffer->cached++ == 0) {
+        set->cached_bytes += entry->buffer->capacity;
+    }
 }
 
 static void leave_cache(struct cg_log_entry *entry) {
@@ -70,7 +76,10 @@ static void leave_cache(struct cg_log_entry *entry) {
         struct cg_log_set *set = entry->log->set;
         cg_list_remove(&entry->cached);
         set->cached_entries--;
-        set->cached_bytes -= size_of(entry);
+        set->cached_bytes -= log_cache_size(entry->meta_length);
+        if (entry->buffer != NULL && --entry->buffer->cached == 0) {
+            set->cached_bytes -= entry->buffer->capacity;
+        }
     }
 }
 
@@ -84,21 +93,42 @@ void log_index_drop(struct log_slot *slot) {
     }
 }
 
+static void evict(struct cg_log_set *set, const struct cg_log_entry *entry) {
+    set->evictions++;
+    log_index_drop(log_index_at(&entry->log->index, entry->index));
+}
+
 // Durable entries stay in memory for members that lag a little, up to a number of bytes over all
 // groups; the oldest go first. Entries that are not durable yet are no part of it: they cannot be
 // read back.
 void log_cache_add(struct cg_log_set *set, struct cg_log_entry *entry) {
-    cg_list_push_back(&set->cached, &entry->cached);
-    set->cached_entries++;
-    set->cached_bytes += size_of(entry);
+    enter_cache(set, entry);
     while (set->cached_bytes > set->options.cache_bytes) {
         struct cg_log_entry *oldest =
             CG_CONTAINER_OF(set->cached.next, struct cg_log_entry, cached);
-        if (oldest == entry) {
+        if (oldest == entry || (oldest->buffer != NULL && oldest->buffer == entry->buffer)) {
             return;
         }
-        set->evictions++;
-        log_index_drop(log_index_at(&oldest->log->index, oldest->index));
+        evict(set, oldest);
+    }
+}
+
+// The entry for which a batch is being read must stay, or the rest of the batch would displace it.
+static bool is_reclaimable(const struct cg_log_set *set, const struct cg_log_entry *entry) {
+    return entry->buffer != NULL && entry->buffer->pool == set->options.pool && entry->refs == 1 &&
+           !(entry->log->fetching && entry->log->fetch_for == entry->index);
+}
+
+void cg_log_set_reclaim(struct cg_log_set *set, size_t bytes) {
+    size_t before = cg_buffer_pool_in_use(set->options.pool);
+    CG_LIST_FOREACH_SAFE (node, next, &set->cached) {
+        if (before - cg_buffer_pool_in_use(set->options.pool) >= bytes) {
+            return;
+        }
+        struct cg_log_entry *entry = CG_CONTAINER_OF(node, struct cg_log_entry, cached);
+        if (is_reclaimable(set, entry)) {
+            evict(set, entry);
+        }
     }
 }
 

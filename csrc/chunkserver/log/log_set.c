@@ -33,6 +33,7 @@ int cg_log_set_create(const struct cg_log_set_options *options, struct cg_log_se
     o->heartbeat_interval_ns = or_default(o->heartbeat_interval_ns, 100 * CG_NS_PER_MS);
     o->quiesce_after_ns = or_default(o->quiesce_after_ns, 2 * CG_NS_PER_S);
     o->clock_drift_ppm = (uint32_t)or_default(o->clock_drift_ppm, 1000);
+    cg_list_init(&set->abandoned);
     cg_list_init(&set->cached);
     cg_list_init(&set->holding);
     for (uint32_t i = 0; i < LOG_BUCKETS; i++) {

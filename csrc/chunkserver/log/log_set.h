@@ -37,7 +37,7 @@ struct cg_log_set_options {
     uint64_t (*now)(void *context);
     void *now_context;
 
-    uint64_t cache_bytes;  // of durable entries in memory; 0: 32 MiB
+    uint64_t cache_bytes;  // that durable entries pin in memory; 0: 32 MiB
     uint32_t bypass_bytes; // payloads of this length may bypass the log (bypass.h); 0: 64 KiB
 
     // Of every group; 0: the default.
@@ -61,6 +61,18 @@ void cg_log_set_failed(struct cg_log_set *set, int error);
 
 // The log of a group; NULL if there is none.
 struct cg_copyset_log *cg_log_set_find(const struct cg_log_set *set, uint64_t group);
+
+// Whether a stopped log has finished with its user's chunk files. That needs no free space.
+bool cg_log_set_may_abandon(struct cg_copyset_log *log);
+// Takes over such a log, in place of cg_copyset_log_destroy. Its user is not called any more.
+void cg_log_set_abandon(struct cg_copyset_log *log);
+// Frees the abandoned logs whose records are written. True if none of `group` is left; 0 stands for
+// any group. Not for use in a callback of the log on disk.
+bool cg_log_set_sweep(struct cg_log_set *set, uint64_t group);
+
+// Evicts durable entries, the oldest first, until `bytes` have returned to options.pool or no entry
+// is left that would release any. For cg_buffer_pool_set_reclaim.
+void cg_log_set_reclaim(struct cg_log_set *set, size_t bytes);
 
 // As cg_wal_writing_since; records that wait for a payload at home count, too.
 uint64_t cg_log_set_writing_since(const struct cg_log_set *set);

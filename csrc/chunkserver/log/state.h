@@ -29,6 +29,7 @@ struct cg_log_set {
     struct cg_wal *wal;
     int error; // negative errno: every log is retired
     struct cg_list bucket[LOG_BUCKETS];
+    struct cg_list abandoned; // abandoned.c: logs, by their `bucket`
 
     // Durable entries in memory, the one that came first in front.
     struct cg_list cached;

@@ -13,6 +13,11 @@
 #include "chunkserver/chunks/space.h"
 #include "chunkserver/store/state.h"
 
+// Other members' data may fill the log up to this part of its capacity. The log can grow to twice
+// its capacity, and the rest is for the records that let it be recycled: votes, no-ops, and the end
+// of a state copy.
+#define RECEIVED_QUARTERS 7U
+
 // ---- From the other replicas
 
 // Whether all entries can be applied here: what is in the log once cannot be refused any more.
@@ -44,6 +49,30 @@ static void tell_nonsense(struct cg_store *store, const struct cg_copyset *copys
     }
 }
 
+static bool has_payload(const struct cg_raft_message *message,
+                        struct cg_log_entry *const *entries) {
+    for (uint32_t i = 0; i < message->count; i++) {
+        if (entries[i]->payload_length > 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+// The log is for the other copysets too. A stalled replica ignores probes as well, because it could
+// not copy the state either.
+static bool has_log_space(struct cg_copyset *copyset, const struct cg_raft_message *message,
+                          struct cg_log_entry *const *entries) {
+    struct cg_store *store = copyset->store;
+    if (cg_wal_used(store->wal) > cg_wal_capacity(store->wal) / 4 * RECEIVED_QUARTERS &&
+        has_payload(message, entries)) {
+        cg_store_want_checkpoint(store);
+        return false;
+    }
+    return !cg_copyset_stalled(copyset) ||
+           !cg_copyset_fills_log(copyset, cg_copyset_log_undelivered(copyset->log));
+}
+
 bool cg_store_receive(struct cg_store *store, uint64_t group, const struct cg_raft_message *message,
                       struct cg_log_entry *const *entries) {
     struct cg_copyset *copyset = cg_copyset_of_group(store, group);
@@ -52,11 +81,9 @@ bool cg_store_receive(struct cg_store *store, uint64_t group, const struct cg_ra
     }
     if (!make_sense(store, message, entries)) {
         tell_nonsense(store, copyset, message->from);
-    } else if (message->type != CG_RAFT_APPEND || message->count == 0 ||
-               !(cg_copyset_stalled(copyset) &&
-                 cg_copyset_fills_log(copyset, cg_copyset_log_undelivered(copyset->log)))) {
+    } else if (message->type != CG_RAFT_APPEND || has_log_space(copyset, message, entries)) {
         cg_copyset_log_receive(copyset->log, message, entries);
-    } // else as if they were lost: the log is for the other copysets, too
+    } // else as if they were lost
     return true;
 }
 
@@ -210,8 +237,8 @@ int cg_store_add_copyset(struct cg_store *store, const struct cg_copyset_spec *s
     if (store->disk_error != 0) {
         return -store->disk_error;
     }
-    if (store->removals > 0) {
-        return -EAGAIN; // it may be of the same copyset, whose files are on their way out
+    if (cg_store_removing(store, (uint64_t)spec->pool << 32 | spec->copyset)) {
+        return -EAGAIN;
     }
     if (store->copyset_count >= CG_COPYSETS_MAX) {
         return -ENOSPC;

@@ -5,6 +5,8 @@
 // records of it are ignored; (3) what is under way ends, applied or not: on a full disk, or with a
 // chunk that cannot be loaded, it would never be applied; (4) it leaves memory, and its files go;
 // (5) a checkpoint is written that does not know it. A crash before (2) leaves it as it was.
+//
+// No step waits for the log on disk, which may itself wait for the space of (4) or for (5).
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -19,6 +21,8 @@
 #define NAMES_MAX     256U // files that are removed between two looks into the folder
 
 struct removal {
+    struct cg_list node; // of store->removals
+    uint64_t group;
     struct cg_copyset *copyset;
     struct cg_store *store;
     struct cg_timer timer;
@@ -87,8 +91,8 @@ static void end(struct removal *removal, int status) {
     struct cg_store *store = removal->store;
     void (*done)(void *user, int status) = removal->done;
     void *user = removal->user;
+    cg_list_remove(&removal->node);
     free(removal);
-    store->removals--;
     if (status == 0) {
         store->delivered++; // the checkpoint is not up to date
         cg_store_checkpoint(store);
@@ -144,7 +148,7 @@ static bool is_quiet(const struct removal *removal) {
     const struct cg_copyset *copyset = removal->copyset;
     struct cg_store *store = removal->store;
     if (!cg_scrub_idle(store) || cg_checkpoint_writing(store) ||
-        !cg_list_empty(&copyset->unapplied) || !cg_copyset_log_idle(copyset->log)) {
+        !cg_list_empty(&copyset->unapplied) || !cg_log_set_may_abandon(copyset->log)) {
         return false;
     }
     // One that captures may wait for others, whose entries find no space; the files may give it.
@@ -154,6 +158,8 @@ static bool is_quiet(const struct removal *removal) {
 }
 
 static void leave(struct removal *removal) {
+    cg_log_set_abandon(removal->copyset->log);
+    removal->copyset->log = NULL;
     cg_copyset_destroy(removal->copyset);
     removal->copyset = NULL;
     remove_files(&removal->timer);
@@ -195,22 +201,30 @@ static void look(struct cg_timer *timer) {
     struct cg_store *store = removal->store;
     if (is_quiet(removal) && cg_chunks_forget(removal->copyset)) {
         leave(removal);
-    } else if (cg_wal_blocked(store->wal) && !cg_copyset_log_idle(removal->copyset->log)) {
-        end(removal, -ENOSPC); // the caller's heartbeats must not wait for that
     } else if (cg_timer_arm(store->reactor, &removal->timer,
                             cg_reactor_now(store->reactor) + QUIET_POLL_NS) != 0) {
         end(removal, -ENOMEM);
     }
 }
 
-// Also one whose removal has failed for lack of space, and which requests no longer find.
-static struct cg_copyset *find(struct cg_store *store, uint32_t pool, uint32_t id) {
-    for (uint32_t i = 0; i < store->copyset_count && store->removals == 0; i++) {
-        if (store->copysets[i]->pool == pool && store->copysets[i]->id == id) {
-            return store->copysets[i];
+bool cg_store_removing(struct cg_store *store, uint64_t group) {
+    CG_LIST_FOREACH (node, &store->removals) {
+        if (CG_CONTAINER_OF(node, struct removal, node)->group == group) {
+            return true;
         }
     }
-    return cg_store_copyset(store, pool, id);
+    return !cg_log_set_sweep(store->log_set, group);
+}
+
+// Also one whose removal has failed for lack of space, and which requests no longer find.
+static struct cg_copyset *find(struct cg_store *store, uint32_t pool, uint32_t id) {
+    for (uint32_t i = 0; i < store->copyset_count; i++) {
+        struct cg_copyset *copyset = store->copysets[i];
+        if (copyset->pool == pool && copyset->id == id) {
+            return cg_store_removing(store, copyset->group) ? NULL : copyset;
+        }
+    }
+    return NULL;
 }
 
 void cg_store_remove_copyset(struct cg_store *store, uint32_t pool, uint32_t id, uint64_t self,
@@ -237,9 +251,13 @@ void cg_store_remove_copyset(struct cg_store *store, uint32_t pool, uint32_t id,
     removal->done = done;
     removal->user = user;
     cg_copyset_folder(copyset, removal->folder);
-    store->removals++;
+    removal->group = copyset->group;
+    cg_list_init(&removal->node);
+    cg_list_push_back(&store->removals, &removal->node);
+    if (cg_list_linked(&copyset->bucket)) { // else this is another attempt
+        cg_log(CG_LOG_INFO, "removing replica %s", removal->folder);
+    }
     cg_list_remove(&copyset->bucket); // not to be found any more
-    cg_log(CG_LOG_INFO, "removing replica %s", removal->folder);
     cg_copyset_log_stop(copyset->log);
     cg_leader_gate_fail(copyset, CG_STATUS(COPYSET_NOTEXIST));
     mark(&removal->timer);

@@ -19,6 +19,8 @@ int cg_copyset_make_log(struct cg_copyset *copyset);
 // ---- copyset_remove.c
 // A folder that says that its replica was removed: what is left of its files goes.
 int cg_remove_files(struct cg_disk *disk, const char *folder);
+// Whether a removed replica of the group still has files, or records that wait for the log.
+bool cg_store_removing(struct cg_store *store, uint64_t group);
 
 // ---- copyset_install.c
 // At the start, in this order: the folder was found; the checkpoint restored; an INSTALL record

@@ -44,6 +44,7 @@ static void tick(struct cg_timer *timer) {
     // At once: the place that this one had among the timers is free.
     (void)cg_timer_arm(store->reactor, &store->tick, cg_reactor_now(store->reactor) + TICK_NS);
     cg_space_tend(store);
+    (void)cg_log_set_sweep(store->log_set, 0);
     cg_store_unblock(store);
     cg_ops_tick(store);
     cg_backlog_tick(store);
@@ -92,6 +93,7 @@ static void init_lists(struct cg_store *store) {
     for (unsigned i = 0; i < CG_COPYSET_BUCKETS; i++) {
         cg_list_init(&store->copyset_bucket[i]);
     }
+    cg_list_init(&store->removals);
     cg_list_init(&store->blocked);
     cg_list_init(&store->woken);
     cg_list_init(&store->fault_work.node);
@@ -232,7 +234,7 @@ int cg_store_open(struct cg_disk *disk, struct cg_reactor *reactor, struct cg_bu
 
 bool cg_store_idle(const struct cg_store *store) {
     return cg_ops_idle(store) && store->file_ops == 0 && !cg_checkpoint_writing(store) &&
-           cg_scrub_idle(store) && store->removals == 0;
+           cg_scrub_idle(store) && cg_list_empty(&store->removals);
 }
 
 void cg_store_stop_waiting(struct cg_store *store) {
@@ -257,7 +259,7 @@ bool cg_store_logs_idle(const struct cg_store *store) {
             return false;
         }
     }
-    return true;
+    return cg_log_set_sweep(store->log_set, 0);
 }
 
 void cg_store_close(struct cg_store *store) {

@@ -61,7 +61,7 @@ struct cg_copyset_spec {
 };
 
 // Makes the replica durably and starts it. Returns 0 (also if it is there), -EEXIST if it is there
-// as another member, -EAGAIN while a replica is being removed, -EINVAL, -ENOSPC or the disk's
+// as another member, -EAGAIN while its predecessor is being removed, -EINVAL, -ENOSPC or the disk's
 // error. Blocking.
 int cg_store_add_copyset(struct cg_store *store, const struct cg_copyset_spec *spec);
 // Takes away a replica that its group has removed, with all its files. It is not found any more at

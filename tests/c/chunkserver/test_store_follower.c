@@ -46,7 +46,9 @@ struct fixture {
     uint64_t logged; // the highest index that it sent
     uint64_t last;   // the log as the test knows it
     uint64_t last_term;
-    unsigned epochs; // raised
+    bool undecided;       // what is appended is not committed
+    uint32_t frame_bytes; // the least size of an entry's buffer
+    unsigned epochs;      // raised
     uint8_t data[CHUNK];
 };
 
@@ -215,7 +217,8 @@ static struct cg_log_entry *make_entry(struct fixture *f, uint64_t term, uint64_
     uint32_t length = cg_chunk_op_payload_length(what);
     struct cg_buffer *buffer = NULL;
     if (length > 0) {
-        buffer = cg_buffer_alloc(f->pool, length);
+        buffer = cg_buffer_alloc(f->pool, length > f->frame_bytes ? length : f->frame_bytes);
+        assert_non_null(buffer);
         memset(buffer->data, value, length);
     }
     struct cg_log_entry *entry =
@@ -251,7 +254,7 @@ static void append(struct fixture *f, uint64_t term, const struct cg_chunk_op *w
         .term = term,
         .prev_index = f->last,
         .prev_term = f->last_term,
-        .commit = f->last + count,
+        .commit = f->undecided ? 0 : f->last + count,
         .count = count,
     };
     assert_true(cg_store_receive(f->store, GROUP, &message, entries));
@@ -772,6 +775,89 @@ static void a_replica_on_a_full_disk_can_be_removed_and_gives_its_space_back(voi
     end(&f);
 }
 
+static void add_successor(struct fixture *f) {
+    const struct cg_copyset_spec spec = {.pool = 1, .copyset = 1, .self = UINT64_C(2) << 32 | 1};
+    int result;
+    for (unsigned count = 0; (result = cg_store_add_copyset(f->store, &spec)) == -EAGAIN; count++) {
+        assert_true(count < 100000);
+        turn(f);
+    }
+    assert_int_equal(0, result);
+}
+
+// The log cannot grow, and only the removal gives it space.
+static void a_replica_is_removed_while_its_records_wait_for_the_log(void **state) {
+    (void)state;
+    struct fixture f;
+    begin_on(&f, 6, 0, 24U << 20);
+    append_until_stalled(&f);
+    struct cg_chunk_op what = a_write(1, 0, 8);
+    for (unsigned count = 0; !cg_wal_full(f.store->wal); count++) {
+        assert_true(count < 1000);
+        // Past the store's own limit, as the entries of several copysets can come.
+        struct cg_log_entry *entry = make_entry(&f, 5, f.last + 1, &what, 1);
+        const struct cg_raft_message message = {.type = CG_RAFT_APPEND,
+                                                .from = 2,
+                                                .to = 1,
+                                                .term = 5,
+                                                .prev_index = f.last++,
+                                                .prev_term = 5,
+                                                .count = 1};
+        cg_copyset_log_receive(copyset(&f)->log, &message, &entry);
+        cg_log_entry_unref(entry);
+        turns(&f, 20);
+    }
+    assert_false(cg_copyset_log_idle(copyset(&f)->log));
+    remove_replica(&f);
+    add_successor(&f);
+    assert_true(cg_store_logs_idle(f.store));
+    end(&f);
+}
+
+// As on a replica whose log is pinned by copysets that wait for their state copy.
+static void received_data_leaves_room_in_the_log_for_other_records(void **state) {
+    (void)state;
+    struct fixture f;
+    begin(&f, 7, 0);
+    f.undecided = true;
+    struct cg_chunk_op what = a_write(1, 0, 8);
+    for (unsigned count = 0; count < 200; count++) {
+        append(&f, 5, &what, 1, 1);
+        turns(&f, 40);
+    }
+    const struct cg_raft_message heartbeat = {
+        .type = CG_RAFT_HEARTBEAT, .from = 3, .to = 1, .term = 6};
+    cg_store_receive(f.store, GROUP, &heartbeat, NULL);
+    turns(&f, 3000);
+    assert_true(cg_store_logs_idle(f.store)); // the new term is durable
+    end(&f);
+}
+
+static void reclaim(void *context, size_t bytes) {
+    const struct fixture *f = context;
+    cg_log_set_reclaim(f->store->log_set, bytes);
+}
+
+// Each entry is the only new one in a frame of 1 MiB. The cache may be larger than the pool here.
+static void cached_entries_count_their_frames_and_give_way_to_new_ones(void **state) {
+    (void)state;
+    struct fixture f;
+    begin(&f, 8, 0);
+    cg_buffer_pool_set_reclaim(f.pool, reclaim, &f);
+    f.frame_bytes = 1U << 20;
+    for (uint32_t block = 0; block < 2 * POOL_BYTES / f.frame_bytes; block++) {
+        struct cg_chunk_op what = a_write(1, block, 1);
+        append(&f, 5, &what, 1, 1);
+        until_applied(&f);
+        struct cg_log_set_stats stats;
+        cg_log_set_stats(f.store->log_set, &stats);
+        assert_true(stats.cached_bytes >= stats.cached_entries * f.frame_bytes);
+        assert_true(stats.cached_entries > (block < 8 ? block : 8));
+    }
+    cg_buffer_pool_set_reclaim(f.pool, NULL, NULL);
+    end(&f);
+}
+
 // Chunk 1 is saved, and its metadata not in memory any more.
 static void begin_with_a_cold_chunk(struct fixture *f, uint64_t seed) {
     begin(f, seed, 4);
@@ -902,6 +988,9 @@ int main(void) {
         cmocka_unit_test(a_state_that_the_log_refused_does_not_count_for_the_next_copying),
         cmocka_unit_test(what_finds_no_room_does_not_hold_up_the_end),
         cmocka_unit_test(a_replica_on_a_full_disk_can_be_removed_and_gives_its_space_back),
+        cmocka_unit_test(a_replica_is_removed_while_its_records_wait_for_the_log),
+        cmocka_unit_test(received_data_leaves_room_in_the_log_for_other_records),
+        cmocka_unit_test(cached_entries_count_their_frames_and_give_way_to_new_ones),
         cmocka_unit_test(a_replica_with_a_chunk_that_memory_is_short_for_can_be_removed),
         cmocka_unit_test(a_replica_with_a_chunk_that_cannot_be_loaded_can_be_removed),
     };
