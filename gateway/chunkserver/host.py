@@ -177,6 +177,7 @@ class Host:
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._chores: asyncio.Task[None] | None = None
+        self._deleting: asyncio.Task[None] | None = None
         self._self_check = SelfCheck(engine, identity)
         self._checks: asyncio.Task[None] | None = None
         self._beats = 0
@@ -232,7 +233,7 @@ class Host:
     async def stop(self) -> None:
         """Ends the heartbeats and the engine, which finishes what is in flight and checkpoints."""
         asyncio.get_running_loop().remove_reader(self._engine.event_fd)
-        for task in (self._task, self._chores, self._checks, self._following):
+        for task in (self._task, self._chores, self._deleting, self._checks, self._following):
             await background.stop(task)
         await self._descriptions.close()
         if self._access is not None:
@@ -474,10 +475,14 @@ class Host:
 
     async def _obey(self, response: cluster_pb2.HeartbeatResponse) -> None:
         """Does what the MDS says about replicas."""
-        # What has to go first: the copyset may be assigned again, to another member.
-        await asyncio.to_thread(self._replicas.remove, response.removals)
+        # Deleting a large replica takes minutes, and the heartbeats must go on meanwhile.
+        if response.removals and (self._deleting is None or self._deleting.done()):
+            deleting = asyncio.to_thread(self._replicas.remove, response.removals)
+            self._deleting = background.start(deleting, "the task that deletes moved replicas")
         news = response.assignment_revision != self._assignment_revision
-        if news and await asyncio.to_thread(self._replicas.assign, response.copysets):
+        if news and await asyncio.to_thread(
+            self._replicas.assign, response.copysets, response.removals
+        ):
             self._assignment_revision = response.assignment_revision
             self._changed.set()  # others wait for what was made
         if response.steps:

@@ -32,7 +32,8 @@ CHANGES: Mapping[int, Change] = {
 
 
 class Replicas:
-    """Does to the engine what assignments say. Blocking; one call at a time."""
+    """Does to the engine what assignments say. Blocking; one call at a time, except that `remove`
+    may run beside the others."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -43,15 +44,19 @@ class Replicas:
         self.founded = 0
         """How many new copysets it has created a replica of."""
 
-    def assign(self, assigned: Sequence[cl.CopysetAssignment]) -> bool:
-        """Makes what has to be made; returns whether all of that was done.
-        Raises OSError when the disk fails."""
+    def assign(
+        self, assigned: Sequence[cl.CopysetAssignment], removals: Iterable[cl.ReplicaRemoval] = ()
+    ) -> bool:
+        """Makes what has to be made; returns whether all of that was done. A replica waits for its
+        predecessor if that is among the `removals`. Raises OSError when the disk fails."""
         self._set_peers(assigned)
         here = {(c.pool, c.copyset): c.member for c in self._engine.copysets()}
+        leaving = {(r.logical_pool_id, r.copyset_id, r.member_id) for r in removals}
         complete = True
         for assignment in assigned:
             key = (assignment.logical_pool_id, assignment.copyset_id)
-            complete = self._make(assignment, here.get(key)) and complete
+            waits = (*key, here.get(key)) in leaving
+            complete = not waits and self._make(assignment, here.get(key)) and complete
         self.holds_some = self.holds_some or len(assigned) > 0
         return complete
 
@@ -68,13 +73,13 @@ class Replicas:
             except OSError as error:
                 if lacks_space(error):  # the deletions that free some must still be carried out
                     self._complain(f"cannot create a replica yet: {error.strerror}")
-                    return False
-                if error.errno != errno.EEXIST:
+                elif error.errno == errno.EEXIST:
+                    self._complain(
+                        f"the local replica of copyset {pool}-{copyset} has a different member ID "
+                        "than the MDS assigned; leaving it unchanged"
+                    )
+                elif error.errno != errno.EAGAIN:  # its predecessor is being deleted
                     raise
-                self._complain(
-                    f"the local replica of copyset {pool}-{copyset} has a different member ID than "
-                    "the MDS assigned; leaving it unchanged"
-                )
                 return False
             self.founded += bool(assignment.founders)
             return True

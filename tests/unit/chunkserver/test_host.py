@@ -6,6 +6,7 @@ import contextlib
 import errno
 import logging
 import os
+import threading
 import uuid
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
@@ -632,6 +633,29 @@ async def test_another_member_s_replica_is_left_alone(tmp_path: Path) -> None:
         heard = len(mds.heard)
         await eventually(lambda: len(mds.heard) > heard + 3)
         assert engine.replicas[1, 2].member == 1, "the removal names the old one"
+
+
+async def test_heartbeats_go_on_while_a_replica_is_deleted(tmp_path, caplog):
+    class SlowEngine(Engine):
+        def remove_copyset(self, pool, copyset, *, member):
+            self.calls.append(("remove", member))
+            self.fails["add_copyset"] = errno.EAGAIN
+            super().remove_copyset(pool, copyset, member=member)
+            deleted.wait(LIMIT_S)
+            self.fails.clear()
+
+    mds, engine, deleted = ScriptedMds(), SlowEngine(), threading.Event()
+    engine.replicas[1, 2] = replica(1, 2, 77)
+    async with running(mds, engine, tmp_path):
+        mds.removals = [cluster_pb2.ReplicaRemoval(logical_pool_id=1, copyset_id=2, member_id=77)]
+        mds.assign()
+        await eventually(lambda: engine.calls)
+        heard = len(mds.heard)
+        await eventually(lambda: len(mds.heard) > heard + 3)
+        assert engine.calls == [("remove", 77)] and not engine.replicas
+        deleted.set()
+        await eventually(lambda: [r.member for r in engine.copysets()] == [1])
+    assert not [r for r in caplog.records if r.levelno >= logging.WARNING]
 
 
 async def test_a_new_leader_is_reported_at_once(tmp_path: Path) -> None:
