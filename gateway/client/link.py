@@ -17,6 +17,7 @@ from gateway import forking
 from gateway.errors import AccessError, ConfigError
 from gateway.rpc import tls
 from gateway.rpc.endpoint import Endpoint, parse_endpoint
+from gateway.rpc.grpc_checksums import Caller
 from gateway.rpc.sockets import socket_reason
 from gateway.security.identity import Identity, Material, find, server_name
 
@@ -27,6 +28,7 @@ PLAIN_FOR_S = 3.0
 RETIRED_FOR_S = 30.0
 """Calls on a replaced channel can finish in this time."""
 
+_Options = tuple[tuple[str, int], ...]
 _OPTIONS = (
     ("grpc.max_receive_message_length", REPLY_MAX),
     ("grpc.enable_http_proxy", 0),
@@ -39,6 +41,8 @@ _OPTIONS = (
     ("grpc.keepalive_time_ms", 20_000),
     ("grpc.keepalive_timeout_ms", 10_000),
 )
+_OWN_CONNECTION = (*_OPTIONS, ("grpc.use_local_subchannel_pool", 1))
+"""Otherwise a new channel shares the connection of the one that it replaces."""
 _HTTP2_GREETING = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\x04\0\0\0\0\0"
 """The connection preface, with an empty SETTINGS frame."""
 _NOT_YET_VALID, _EXPIRED, _OTHER_PURPOSE, _OTHER_NAME = 9, 10, 26, 62
@@ -70,27 +74,43 @@ class Link:
     def __init__(self, address: str, identity: Identity | None) -> None:
         self._endpoint = parse_endpoint(address)
         self._identity = None if self._endpoint.is_unix else identity
-        self._channel: grpc.aio.Channel | None = None
+        self._caller: Caller | None = None
         self._material: Material | None = None
-        self._retired: list[tuple[float, grpc.aio.Channel]] = []
+        self._retired: list[tuple[float, Caller]] = []
         self._is_plain = False
         self._probe_at_s = -math.inf
 
     async def channel(self) -> grpc.aio.Channel:
         """The channel for the next call."""
+        return (await self.caller()).channel
+
+    async def caller(self) -> Caller:
+        """Makes the next call, with checksums if it crosses a network without TLS."""
         forking.check_grpc()
         now_s = asyncio.get_running_loop().time()
-        while self._retired and self._retired[0][0] < now_s:
-            await self._retired.pop(0)[1].close()
+        await self._close_retired(now_s)
         material = None
         if self._identity is not None and not await self._falls_back(self._identity, now_s):
             material = self._identity.read()
-        if self._channel is None or material is not self._material:
-            if self._channel is not None:
-                self._retired.append((now_s + RETIRED_FOR_S, self._channel))
-            self._channel, self._material = _connect(self._endpoint, material), material
-            forking.keep_in_children(self._channel)
-        return self._channel
+        old = self._caller
+        if self._caller is None or self._caller.is_suspect or material is not self._material:
+            if old is not None:
+                self._retired.append((now_s + RETIRED_FOR_S, old))
+            options = _OWN_CONNECTION if old is not None and old.is_suspect else _OPTIONS
+            channel = _connect(self._endpoint, material, options)
+            forking.keep_in_children(channel)
+            is_exposed = material is None and not self._endpoint.is_unix
+            self._caller, self._material = Caller(channel, checksums=is_exposed), material
+        return self._caller
+
+    async def _close_retired(self, now_s: float) -> None:
+        """A server that does not answer must not collect connections."""
+        for one in [*self._retired]:
+            until_s, caller = one
+            is_done = until_s < now_s or (caller.is_suspect and not caller.running)
+            if is_done and one in self._retired:
+                self._retired.remove(one)
+                await caller.channel.close()
 
     async def ready(self) -> None:
         """Waits until the server accepts a connection."""
@@ -119,9 +139,9 @@ class Link:
         if forking.is_grpc_inherited():
             return
         while self._retired:
-            await self._retired.pop()[1].close()
-        if self._channel is not None:
-            await self._channel.close()
+            await self._retired.pop()[1].channel.close()
+        if self._caller is not None:
+            await self._caller.channel.close()
 
     async def _falls_back(self, identity: Identity, now_s: float) -> bool:
         if "any" not in identity.allow_plain():
@@ -141,12 +161,12 @@ def _target(endpoint: Endpoint) -> str:
     return endpoint.grpc_target if endpoint.is_unix else str(endpoint).replace("%", "%25")
 
 
-def _connect(endpoint: Endpoint, material: Material | None) -> grpc.aio.Channel:
+def _connect(endpoint: Endpoint, material: Material | None, options: _Options) -> grpc.aio.Channel:
     if material is None:
-        return grpc.aio.insecure_channel(_target(endpoint), options=_OPTIONS)
+        return grpc.aio.insecure_channel(_target(endpoint), options=options)
     keys = grpc.ssl_channel_credentials(material.authority, material.key, material.certificate)
     name = ("grpc.ssl_target_name_override", server_name("mds"))
-    return grpc.aio.secure_channel(_target(endpoint), keys, options=(*_OPTIONS, name))
+    return grpc.aio.secure_channel(_target(endpoint), keys, options=(*options, name))
 
 
 async def _probe(endpoint: Endpoint, identity: Identity) -> _Probe:

@@ -8,12 +8,13 @@ answers or the time is over. So a command outlives an election.
 from __future__ import annotations
 
 import asyncio
+import logging
 from types import SimpleNamespace
 from typing import TypeVar, cast
 
 import grpc
 import grpc.aio
-from google.protobuf.message import Message
+from google.protobuf.message import DecodeError, Message
 
 from gateway.client.link import REPLY_MAX as REPLY_MAX  # noqa: PLC0414 - its former location
 from gateway.client.link import Link
@@ -35,9 +36,12 @@ from gateway.errors import (
 )
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.rpc.endpoint import ANYWHERE, host_of
+from gateway.rpc.grpc_checksums import DamageError
 from gateway.rpc.grpc_errors import cause, server_text
 from gateway.rpc.service import AS_USER, LOGIN_KEY
 from gateway.security.identity import Identity
+
+log = logging.getLogger(__name__)
 
 M = TypeVar("M", bound=Message)
 
@@ -66,6 +70,9 @@ REPEATABLE = {
     *("ListClients", "ListAuditEvents", "GetSetup"),
 }
 """Methods that may be called again when it is not known what became of a call."""
+_QUERIES = ("Get", "List", "Find", "Check", "Await", "Watch")
+"""Methods that begin so are also called again after a damaged reply."""
+DAMAGED_TRIES = 4
 
 FRESH_S = 1.0
 LOOK = (
@@ -161,7 +168,7 @@ class Servers:
 
         async def ask(address: str) -> str:
             try:
-                await _try(await self._link(address).channel(), *LOOK, TRY_S)
+                await _try(self._link(address), *LOOK, TRY_S)
             except grpc.aio.AioRpcError as error:
                 if _leader(error) is None:
                     failure = await self._tls_failure([address] if _is_unexplained(error) else [])
@@ -208,11 +215,10 @@ class Servers:
         elects = False
         while True:
             address = self._current
-            channel = await self._link(address).channel()
             left_s = deadline - loop.time()
             try_s = min(left_s, patience_s + wait_s) if repeatable else left_s
             try:
-                answer = await _try(channel, name, request, kind, try_s, login=login)
+                answer = await _try(self._link(address), name, request, kind, try_s, login=login)
                 self._heard = loop.time()
                 return answer
             except grpc.aio.AioRpcError as error:
@@ -292,7 +298,7 @@ class Servers:
 
 
 async def _try(
-    channel: grpc.aio.Channel,
+    link: Link,
     name: str,
     request: Message,
     kind: type[M],
@@ -300,17 +306,34 @@ async def _try(
     *,
     login: str | None = None,
 ) -> tuple[M, str]:
-    metadata = None
+    """Calls one server, and again after damage if that is safe. Raises AioRpcError."""
+    method, data, metadata = name.rpartition("/")[2], request.SerializeToString(), {}
     if login is not None:
-        name, metadata = f"/{AS_USER}{name[1:]}", ((LOGIN_KEY, login.encode()),)
-    method: grpc.aio.UnaryUnaryMultiCallable[Message, M] = channel.unary_unary(
-        name,
-        request_serializer=lambda message: message.SerializeToString(),
-        response_deserializer=kind.FromString,
-    )
-    call = method(request, timeout=timeout_s, metadata=metadata)
-    response = await call
-    return response, _text(await call.trailing_metadata(), DETAIL_KEY) or ""
+        name, metadata = f"/{AS_USER}{name[1:]}", {LOGIN_KEY: login.encode()}
+    is_harmless = method in REPEATABLE or method.startswith(_QUERIES)
+    loop, deadline, tries = asyncio.get_running_loop(), None, 0
+    while True:
+        caller, tries = await link.caller(), tries + 1
+        deadline = deadline or loop.time() + timeout_s
+        try:
+            response, trailing = await caller.call(name, data, deadline - loop.time(), metadata)
+            return kind.FromString(response), trailing.get(DETAIL_KEY, b"").decode()
+        except grpc.aio.AioRpcError as error:
+            if tries > 1 or not (caller.is_suspect and is_harmless) or error.code() in _LOST:
+                raise
+        except DecodeError as error:
+            raise _error(grpc.StatusCode.INTERNAL, "Exception deserializing response") from error
+        except DamageError as error:
+            if not (error.is_request or is_harmless):
+                reason = f"{error}, so the request may have taken effect"
+                raise _error(grpc.StatusCode.UNAVAILABLE, reason) from error
+            if tries == DAMAGED_TRIES:
+                raise _error(grpc.StatusCode.UNAVAILABLE, f"{error} repeatedly") from error
+            log.warning("repeating %s: %s; if this recurs, check the network", method, error)
+
+
+def _error(code: grpc.StatusCode, details: str) -> grpc.aio.AioRpcError:
+    return grpc.aio.AioRpcError(code, grpc.aio.Metadata(), grpc.aio.Metadata(), details)
 
 
 def _text(metadata: grpc.aio.Metadata | None, key: str) -> str | None:

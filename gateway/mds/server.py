@@ -183,7 +183,14 @@ class MdsServer:
         stack.push_async_callback(baidu.close)
         methods = methods + metrics.timed(self._gate.grpc_methods(), self._duration)
         local = GrpcServer(methods, connections)
-        port = GrpcPort(methods, self._acceptors[1], self.config.store.parent, connections, relayed)
+        port = GrpcPort(
+            methods,
+            self._acceptors[1],
+            self.config.store.parent,
+            connections,
+            relayed,
+            on_checksum_error=self._checksum_errors.inc,
+        )
 
         async def close_grpc() -> None:
             await asyncio.gather(local.close(), port.close())

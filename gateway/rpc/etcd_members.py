@@ -38,6 +38,11 @@ class Members:
         # Connections stay open until close(), because requests can be in flight on any of them.
         self._by_url: dict[str, Member] = {}
         self._configured = [self._connect(url) for url in config.endpoints]
+        if any(not m.address.tls and not m.address.endpoint.is_local for m in self._configured):
+            log.warning(
+                "etcd is used without TLS, so damage in the network can change the metadata; "
+                "see `copygate manual security`"
+            )
         self._saved = self._load()
         self._obsolete: list[Member] = []
         self.usable = [*dict.fromkeys([*self._configured, *map(self._connect, self._saved)])]

@@ -14,7 +14,8 @@ import logging
 import os
 import secrets
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import cast
 
@@ -47,8 +48,10 @@ class GrpcPort:
         directory: Path,
         connections: int,
         relayed: int,
+        *,
+        on_checksum_error: Callable[[], None] = lambda: None,
     ) -> None:
-        self._methods = methods
+        self._new_server = partial(GrpcServer, methods, on_checksum_error=on_checksum_error)
         self._acceptor = acceptor
         self._directory = directory
         self._connections = connections
@@ -66,7 +69,7 @@ class GrpcPort:
             await self._start_relay()
             self._bound = [await self._listen(endpoint) for endpoint in endpoints]
         elif endpoints:
-            self._direct = GrpcServer(self._methods, self._connections)
+            self._direct = self._new_server(self._connections)
             self._cleanup.push_async_callback(self._direct.close)
             self._bound = [await self._direct.listen(endpoint) for endpoint in endpoints]
             await self._direct.start()
@@ -102,7 +105,7 @@ class GrpcPort:
         self._cleanup.callback(os.close, descriptor)
         self._cleanup.callback(self._end_relays)
         self._socket_path = f"/proc/self/fd/{descriptor}/{SOCKET_NAME}"
-        server = GrpcServer(self._methods, 2 * self._relayed, peer_of=self._peer_of)
+        server = self._new_server(2 * self._relayed, peer_of=self._peer_of)
         self._cleanup.push_async_callback(server.close)
         await server.listen(Endpoint(path=self._socket_path))
         await server.start()

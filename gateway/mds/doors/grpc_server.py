@@ -12,7 +12,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
-from typing import Any
 from urllib.parse import unquote
 
 import grpc
@@ -23,6 +22,7 @@ from gateway.errors import ConfigError, ProtocolError, StorageError
 from gateway.mds.store.refusal import ClusterRefusalError, NotFitError, NotLeaderError
 from gateway.rpc import frame
 from gateway.rpc.endpoint import Endpoint
+from gateway.rpc.grpc_checksums import REQUEST_MAX, Answer, Metadata, Outcome, Receiver
 from gateway.rpc.service import AS_USER, LOGIN_KEY, Method, Peer, RpcError, decode_message
 from gateway.rpc.sockets import (
     KEEPALIVE_IDLE_S,
@@ -40,7 +40,7 @@ LEADER_KEY = "copygate-leader-bin"
 """Where the server is that leads, when this one refuses for that reason; empty: nobody does."""
 INSTALLATION_KEY = "copygate-installation-bin"
 """The Installation of a server that refuses because it does not lead."""
-MESSAGE_MAX = 1 << 20
+MESSAGE_MAX = REQUEST_MAX
 REPLY_MAX = 64 << 20
 CALLS_MAX = 1024
 """Calls of one service at a time; and as many that may wait for something to happen. So neither
@@ -57,6 +57,7 @@ class GrpcServer:
         connections: int = 1024,
         *,
         peer_of: Callable[[str], Peer] | None = None,
+        on_checksum_error: Callable[[], None] = lambda: None,
     ) -> None:
         """``peer_of`` tells the caller from gRPC's text for the other end of a connection."""
         self._server = grpc.aio.server(
@@ -73,16 +74,14 @@ class GrpcServer:
                 ("grpc.http2.min_ping_interval_without_data_ms", 10_000),  # of clients
             ],
         )
-        by_service: dict[str, dict[str, grpc.RpcMethodHandler[Any, Any]]] = {}
+        answers: dict[str, Answer] = {}
         places: dict[tuple[str, bool], _Places] = {}
         for method in methods:
             taken = places.setdefault((method.service, method.waits), _Places())
             for prefix in ("", AS_USER):
-                handler = _handler(method, taken, peer_of or _peer, as_user=bool(prefix))
-                by_service.setdefault(prefix + method.service, {})[method.name] = handler
-        self._server.add_generic_rpc_handlers(
-            [grpc.method_handlers_generic_handler(name, h) for name, h in by_service.items()]
-        )
+                answer = _answer(method, taken, peer_of or _peer, as_user=bool(prefix))
+                answers[f"/{prefix}{method.service}/{method.name}"] = answer
+        self._server.add_generic_rpc_handlers([Receiver(answers, on_checksum_error)])
 
     async def listen(self, endpoint: Endpoint) -> Endpoint:
         """Binds; returns the endpoint bound. Raises BusyError, ConfigError or
@@ -134,55 +133,65 @@ class _Places:
     taken: int = 0
 
 
-def _handler(
+def _answer(
     method: Method, places: _Places, peer_of: Callable[[str], Peer], *, as_user: bool
-) -> grpc.RpcMethodHandler[Any, Any]:
-    async def limited(data: bytes, context: grpc.aio.ServicerContext[Any, Any]) -> bytes:
+) -> Answer:
+    async def limited(data: bytes, metadata: Metadata, address: str) -> Outcome:
         if places.taken >= CALLS_MAX:
-            await context.abort(
+            return _refusal(
                 grpc.StatusCode.RESOURCE_EXHAUSTED,
                 f"the metadata server is overloaded: {CALLS_MAX} calls to {method.service} are "
                 "already in progress",
             )
         places.taken += 1
         try:
-            return await call(data, context)
+            return await call(data, metadata, address)
+        except Exception as error:  # noqa: BLE001 - gRPC's own answer has no checksum
+            return _failure(method, error)
         finally:
             places.taken -= 1
 
-    async def call(data: bytes, context: grpc.aio.ServicerContext[Any, Any]) -> bytes:
-        try:
-            # A thousand chunkservers ask again and again while nobody leads.
-            method.refuse()
-            request = decode_message(method.request, data)
-            peer = peer_of(context.peer())
-            if as_user:
-                metadata: Any = context.invocation_metadata() or ()
-                peer = replace(peer, secret=dict(metadata).get(LOGIN_KEY, b""))
-            reply = await method.handler(request, b"", peer)
-        except ProtocolError as error:
-            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(error))
-        except ClusterRefusalError as refusal:
-            await context.abort(grpc.StatusCode[refusal.code], refusal.detail)
-        except NotLeaderError as refusal:
-            # Who is told of a leader asks that one at once.
-            leader = () if refusal.in_doubt else ((LEADER_KEY, refusal.leader.encode()),)
-            installed = INSTALLATION_KEY, installation.THIS.describe().SerializeToString()
-            await context.abort(grpc.StatusCode.UNAVAILABLE, refusal.text, (*leader, installed))
-        except NotFitError as refusal:
-            await context.abort(grpc.StatusCode.ABORTED, refusal.text)
-        except RpcError as refusal:
-            is_denied = refusal.code == frame.ERPCAUTH
-            code = grpc.StatusCode.UNAUTHENTICATED if is_denied else grpc.StatusCode.UNKNOWN
-            await context.abort(code, refusal.text)
-        except StorageError as error:
-            await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
-        if reply.detail:
-            context.set_trailing_metadata(((DETAIL_KEY, reply.detail[:DETAIL_MAX].encode()),))
-        return reply.message.SerializeToString()
+    async def call(data: bytes, metadata: Metadata, address: str) -> Outcome:
+        # A thousand chunkservers ask again and again while nobody leads.
+        method.refuse()
+        request = decode_message(method.request, data)
+        peer = peer_of(address)
+        if as_user:
+            peer = replace(peer, secret=metadata.get(LOGIN_KEY, b""))
+        reply = await method.handler(request, b"", peer)
+        detail = {DETAIL_KEY: reply.detail[:DETAIL_MAX].encode()} if reply.detail else {}
+        return Outcome(reply.message.SerializeToString(), metadata=detail)
 
-    # Bytes in and out: decode_message is stricter than the runtime's own parsing.
-    return grpc.unary_unary_rpc_method_handler(limited)
+    return limited
+
+
+def _failure(method: Method, error: Exception) -> Outcome:
+    match error:
+        case ProtocolError():
+            outcome = _refusal(grpc.StatusCode.INVALID_ARGUMENT, str(error))
+        case ClusterRefusalError():
+            outcome = _refusal(grpc.StatusCode[error.code], error.detail)
+        case NotLeaderError():
+            # Who is told of a leader asks that one at once.
+            metadata = {} if error.in_doubt else {LEADER_KEY: error.leader.encode()}
+            metadata[INSTALLATION_KEY] = installation.THIS.describe().SerializeToString()
+            outcome = Outcome(b"", grpc.StatusCode.UNAVAILABLE, error.text, metadata)
+        case NotFitError():
+            outcome = _refusal(grpc.StatusCode.ABORTED, error.text)
+        case RpcError(code=frame.ERPCAUTH):
+            outcome = _refusal(grpc.StatusCode.UNAUTHENTICATED, error.text)
+        case RpcError():
+            outcome = _refusal(grpc.StatusCode.UNKNOWN, error.text)
+        case StorageError():
+            outcome = _refusal(grpc.StatusCode.UNAVAILABLE, str(error))
+        case _:
+            log.error("%s failed unexpectedly", method.name, exc_info=error)
+            outcome = _refusal(grpc.StatusCode.UNKNOWN, f"Unexpected {type(error)}: {error}")
+    return outcome
+
+
+def _refusal(code: grpc.StatusCode, details: str) -> Outcome:
+    return Outcome(b"", code, details)
 
 
 def _peer(text: str) -> Peer:
