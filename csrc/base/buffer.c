@@ -7,6 +7,7 @@
 #include <stdint.h>
 #include <stdlib.h>
 #include <sys/mman.h>
+#include <unistd.h>
 
 // Classes are powers of two from 4 KiB to 64 MiB, the largest attachment that a frame can carry.
 #define CLASS_COUNT 15U
@@ -223,12 +224,14 @@ static struct cg_buffer *create_shared(struct cg_buffer_pool *pool, size_t size)
 }
 
 static struct cg_buffer *create_buffer(struct cg_buffer_pool *pool, size_t size) {
-    struct cg_buffer *buffer = size >= HUGE_FROM ? create_huge(pool, size) : NULL;
+    // The kernel frees only whole pages, so the buffers of a piece must not share one.
+    bool whole_pages = size % (size_t)getpagesize() == 0;
+    struct cg_buffer *buffer = whole_pages && size >= HUGE_FROM ? create_huge(pool, size) : NULL;
     if (buffer != NULL) {
         return buffer;
     }
     make_room(pool, size);
-    buffer = pool->all_huge && size < HUGE_FROM ? create_shared(pool, size) : NULL;
+    buffer = whole_pages && pool->all_huge && size < HUGE_FROM ? create_shared(pool, size) : NULL;
     if (buffer != NULL) {
         return buffer;
     }

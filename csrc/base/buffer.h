@@ -34,6 +34,7 @@ int cg_buffer_pool_create(size_t limit_bytes, struct cg_buffer_pool **out);
 
 // Puts the small buffers that are made from now on into huge pages too, where the system has them.
 // That is for a pool whose buffers are written to a disk. It takes up to 2 MiB beyond the limit.
+// Buffers that are smaller than the kernel's ordinary page stay in ordinary pages.
 void cg_buffer_pool_use_huge_pages(struct cg_buffer_pool *pool);
 
 // Registers a cache of the pool's buffers. Before the pool refuses an allocation, it calls

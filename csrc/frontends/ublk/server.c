@@ -21,8 +21,6 @@
 #include "frontends/ublk/request.h"
 #include "volume/home.h"
 
-#define PAGE 4096U
-
 #ifndef PR_SET_IO_FLUSHER
 #define PR_SET_IO_FLUSHER 57
 #endif
@@ -292,7 +290,8 @@ static int fetch_all(struct ublk_server *server) {
         return result < 0 ? result : -EIO;
     }
     server->tags = UBLK_DEPTH;
-    size_t size = (UBLK_DEPTH * sizeof(struct ublk_descriptor) + PAGE - 1) / PAGE * PAGE;
+    size_t page = (size_t)getpagesize();
+    size_t size = (UBLK_DEPTH * sizeof(struct ublk_descriptor) + page - 1) / page * page;
     void *shared = mmap(NULL, size, PROT_READ, MAP_SHARED | MAP_POPULATE, server->fd, 0);
     if (shared == MAP_FAILED) {
         return -errno;

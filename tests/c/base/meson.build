@@ -6,3 +6,5 @@ test('disk', executable('test_disk', 'test_disk.c', dependencies: [base_dep, cmo
 test('base', executable('test_base', 'test_base.c', dependencies: [base_dep, cmocka_dep]))
 test('simclock', executable('test_simclock', 'test_simclock.c',
   dependencies: [base_dep, cmocka_dep]))
+test('large-pages', executable('test_large_pages', 'test_large_pages.c',
+  link_args: ['-Wl,--wrap=getpagesize', '-Wl,--wrap=madvise'], dependencies: [base_dep, cmocka_dep]))

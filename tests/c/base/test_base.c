@@ -230,7 +230,7 @@ static void check_small_buffers_share_a_huge_page(void) {
     for (int i = 0; i < 15; i++) {
         assert_non_null(large[i] = cg_buffer_alloc(pool, LIMIT / 16));
     }
-    assert_true(getpagesize() > 4096 || resident_bytes(page, HUGE_PAGE) <= HUGE_PAGE / 4);
+    assert_true(resident_bytes(page, HUGE_PAGE) <= HUGE_PAGE / 4);
     assert_int_equal(small[7]->data[0], 8);
     assert_memory_equal(small[7]->data, small[7]->data + 1, small[7]->capacity - 1);
     cg_buffer_unref(small[7]);
@@ -242,6 +242,9 @@ static void check_small_buffers_share_a_huge_page(void) {
 
 static void small_buffers_share_memory_with_and_without_huge_pages(void **state) {
     (void)state;
+    if (getpagesize() > 4096) {
+        return; // see test_large_pages.c
+    }
     check_small_buffers_share_a_huge_page();
     if (prctl(PR_SET_THP_DISABLE, 1, 0, 0, 0) != 0) {
         assert_int_equal(errno, EINVAL); // qemu-user
