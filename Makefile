@@ -275,7 +275,9 @@ fuzz: $(BUILD)/fuzz/build.ninja ## Fuzz the parsers for FUZZ_SECONDS (60) each
 # The parts of make sim, longest first. They run side by side, and each prints its output when it ends.
 SIMULATE := $(BUILD)/c/tests/sim/simulate
 STORE_TEST := $(BUILD)/c/tests/c/chunkserver/test_store
-SIM_PARTS := trio log-defects wild-log log trio-defects repack-defects power defects wild salvage no-space core
+CATCH_UP_TEST := $(BUILD)/c/tests/c/chunkserver/test_catch_up
+SIM_PARTS := trio catch-up log-defects wild-log log trio-defects repack-defects power defects wild salvage no-space core \
+	catch-up-defects
 sim-core: RUN = $(SIMULATE) $(SIM_ARGS)
 sim-wild: RUN = $(SIMULATE) --wild-clocks $(SIM_ARGS)
 sim-log: RUN = $(SIMULATE) --log $(SIM_ARGS)
@@ -286,13 +288,15 @@ sim-power sim-salvage sim-trio: RUN = $(STORE_TEST)_$* 1 $(STORE_SEEDS)
 sim-no-space: RUN = $(STORE_TEST)_no_space 1 3
 sim-trio-defects: RUN = $(STORE_TEST)_trio --defects
 sim-repack-defects: RUN = $(STORE_TEST)_repack --defects
+sim-catch-up: RUN = $(CATCH_UP_TEST) 1 $$(($(STORE_SEEDS) / 4))
+sim-catch-up-defects: RUN = $(CATCH_UP_TEST) --defects
 .PHONY: $(SIM_PARTS:%=sim-%)
 $(SIM_PARTS:%=sim-%): sim-%:
 	GLIBC_TUNABLES=glibc.malloc.hugetlb=1 $(RUN)
 
 sim: $(BUILD)/c/build.ninja ## Simulate Raft clusters, SIM_ARGS (--seeds 10000), and stores; check that injected defects are found
 	meson compile -C $(BUILD)/c tests/sim/simulate test_store_trio test_store_power test_store_no_space \
-		test_store_repack test_store_salvage
+		test_store_repack test_store_salvage test_catch_up
 	@$(MAKE) --no-print-directory --jobs=$(JOBS) --output-sync $(SIM_PARTS:%=sim-%)
 
 crash: $(TEST_NEEDS) ## kill -9 at random moments under load, ROUNDS (200) times

@@ -41,7 +41,7 @@ peers_dep = declare_dependency(
 
 store_lib = static_library('copygate-store',
   files(
-    'copyset/bookkeeping.c', 'copyset/chunk_table.c', 'copyset/copyset.c', 'copyset/dedup.c',
+    'copyset/bookkeeping.c', 'copyset/changes.c', 'copyset/chunk_table.c', 'copyset/copyset.c', 'copyset/dedup.c',
     'copyset/epoch_table.c', 'copyset/evicted_clients.c', 'copyset/folder.c', 'copyset/member.c',
     'copyset/post.c', 'copyset/snapshot_mark.c',
     'chunks/backlog.c', 'chunks/backlog_use.c', 'chunks/bad_blocks.c', 'chunks/block_index.c',
@@ -49,7 +49,7 @@ store_lib = static_library('copygate-store',
     'chunks/direct.c', 'chunks/format.c', 'chunks/load.c', 'chunks/local_share.c', 'chunks/new_file.c',
     'chunks/reserve.c', 'chunks/salvage.c', 'chunks/space.c', 'chunks/unborn.c', 'chunks/versions.c',
     'chunks/versions_table.c', 'chunks/shadow.c', 'chunks/shadow_pool.c', 'chunks/shadow_swap.c',
-    'chunks/file_write.c', 'chunks/patch.c', 'chunks/repack.c', 'chunks/repack_plan.c',
+    'chunks/file_write.c', 'chunks/old_file.c', 'chunks/patch.c', 'chunks/repack.c', 'chunks/repack_plan.c',
     'chunks/chunk.c', 'chunks/patch_expiry.c', 'chunks/route.c', 'ops/apply_route.c',
     'checkpoint/behind.c', 'checkpoint/checkpoint.c', 'checkpoint/due.c', 'checkpoint/file.c',
     'checkpoint/flush.c', 'checkpoint/home.c',
@@ -76,7 +76,8 @@ recovery_lib = static_library('copygate-recovery',
     'recovery/call.c', 'recovery/chunk_ids.c', 'recovery/chunk_pull.c', 'recovery/log_entry.c',
     'recovery/plan.c', 'recovery/recovery.c', 'recovery/repair.c', 'recovery/repair_fetch.c',
     'recovery/serve.c', 'recovery/serve_blocks.c', 'recovery/snapshot_chunks.c',
-    'recovery/snapshot_receive.c', 'recovery/snapshot_send.c', 'recovery/wire.c'),
+    'recovery/snapshot_receive.c', 'recovery/snapshot_send.c', 'recovery/wire.c',
+    'recovery/progress.c', 'recovery/pull_piece.c', 'recovery/retention.c', 'recovery/snapshot_chunk.c'),
   pic: true,
   include_directories: csrc_inc,
   dependencies: store_dep)
@@ -105,3 +106,5 @@ defect_sources = files(
   'chunks/shadow.c', 'log/bypassed.c', 'chunks/backlog.c', 'chunks/block_read.c', 'checkpoint/flush.c',
   'ops/apply.c', 'ops/apply_notes.c', 'ops/bypass.c', 'log/entry_fetch.c', 'chunks/shadow_pool.c',
   'chunks/shadow_swap.c', 'chunks/repack.c', 'chunks/load.c')
+catch_up_defect_sources = files(
+  'copyset/changes.c', 'recovery/chunk_pull.c', 'recovery/snapshot_chunk.c')

@@ -38,7 +38,7 @@ METHODS = {
 READS = ["ReadChunk", "ReadChunkSnapshot", "GetBlockStatus"]
 CHANGES = ["WriteChunk", "WriteZeroesChunk", "TrimChunk", "CompareAndWriteChunk"]
 RAFT = ["Step", "Ping", "LogEntry", "CopyState", "CopyBegin", "CopyBytes", "CopyChunks"]
-RAFT += ["CopyBlocks", "CopyEnd"]
+RAFT += ["CopyChanges", "CopyBlocks", "CopyEnd"]
 TRUSTED = {"admin", "gateway"}
 # "reader" and "writer" are clients that have presented a ticket for the volume.
 RULES = {

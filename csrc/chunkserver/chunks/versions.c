@@ -319,6 +319,80 @@ void cg_versions_compact(struct cg_versions *versions, uint32_t first, uint32_t 
     }
 }
 
+// The block's versions from the present one on, into `out`. Returns how many, or -E2BIG.
+static int list_versions(const struct cg_versions *versions, uint32_t block,
+                         struct cg_version out[CG_REGIONS_MAX]) {
+    const struct cg_version *version = newest_of(versions, block);
+    out[0] = (struct cg_version){.sn = versions->born};
+    int count = 0;
+    for (; version != NULL && count < (int)CG_REGIONS_MAX; version = at(versions, version->older)) {
+        out[count++] = *version;
+    }
+    return version != NULL ? -E2BIG : count > 0 ? count : 1;
+}
+
+static int place_versions(struct cg_version *adopted, int count, const struct cg_version *own,
+                          int own_count) {
+    bool used[CG_REGIONS_MAX + 1] = {false};
+    for (int i = 0; i < own_count; i++) {
+        used[own[i].region] = true;
+    }
+    uint8_t unused = 0;
+    for (int i = 0; i < count; i++) {
+        int same = 0;
+        while (same < own_count && own[same].sn != adopted[i].sn) {
+            same++;
+        }
+        while (used[unused]) {
+            unused++;
+        }
+        adopted[i].region = same < own_count ? own[same].region : unused;
+        if (adopted[i].region == CG_REGIONS_MAX) {
+            return -E2BIG;
+        }
+        used[adopted[i].region] = true;
+    }
+    return 0;
+}
+
+static int adopt_block(struct cg_versions *versions, const struct cg_versions *theirs,
+                       uint32_t block) {
+    struct cg_version own[CG_REGIONS_MAX], adopted[CG_REGIONS_MAX];
+    int own_count = list_versions(versions, block, own);
+    int count = list_versions(theirs, block, adopted);
+    if (own_count < 0 || count < 0 || place_versions(adopted, count, own, own_count) != 0) {
+        return -E2BIG;
+    }
+    if (cg_versions_make_room(versions, (uint32_t)count) != 0) {
+        return -ENOMEM;
+    }
+    while (versions->newest[block] != 0) {
+        uint32_t index = versions->newest[block];
+        versions->newest[block] = at(versions, index)->older;
+        give_back(versions, index);
+    }
+    bool needs_records = count > 1 || adopted[0].sn != versions->born || adopted[0].region != 0;
+    for (int i = count - 1; needs_records && i >= 0; i--) {
+        adopted[i].older = versions->newest[block];
+        versions->newest[block] = cg_versions_take(versions, &adopted[i]);
+    }
+    versions->old = versions->old + (uint32_t)count - (uint32_t)own_count;
+    versions->change++;
+    return 0;
+}
+
+int cg_versions_adopt(struct cg_versions *versions, const struct cg_versions *theirs,
+                      uint32_t first, uint32_t count) {
+    assert(versions->born == theirs->born);
+    int result = 0;
+    for (uint32_t block = first; block < first + count && result == 0; block++) {
+        if (newest_of(versions, block) != NULL || newest_of(theirs, block) != NULL) {
+            result = adopt_block(versions, theirs, block);
+        }
+    }
+    return result;
+}
+
 struct cg_version *cg_versions_old(const struct cg_versions *versions, uint32_t block,
                                    uint64_t snapshot) {
     struct cg_version *version = newest_of(versions, block);

@@ -159,6 +159,12 @@ int cg_versions_add(struct cg_versions *versions, uint32_t first, uint32_t count
 // For a new file: the present versions of these blocks go to region 0, and older ones behind.
 void cg_versions_compact(struct cg_versions *versions, uint32_t first, uint32_t count);
 
+// For a file that is updated in place: these blocks get the versions that `theirs` has. A version
+// that is here already keeps its region, and a new one gets a region that none here uses. Returns
+// 0, -ENOMEM, or -E2BIG if there are too few regions; `versions` is then of no further use.
+int cg_versions_adopt(struct cg_versions *versions, const struct cg_versions *theirs,
+                      uint32_t first, uint32_t count);
+
 // The first snapshot that can show a version. They are numbered from 1 on; what was written before
 // there were any may have the number 0.
 static inline uint64_t cg_version_first_shown(const struct cg_version *version) {

@@ -186,6 +186,7 @@ void cg_copyset_destroy(struct cg_copyset *copyset) {
     cg_chunk_table_clear(&copyset->deletions);
     cg_chunk_table_clear(&copyset->swaps);
     cg_chunk_table_clear(&copyset->unborn);
+    cg_changes_forget(&copyset->changes, UINT64_MAX);
     cg_chunk_table_clear(&copyset->install.table);
     cg_dedup_clear(&copyset->install.dedup);
     cg_epoch_table_clear(&copyset->install.epochs);

@@ -10,6 +10,7 @@
 
 #include "base/list.h"
 #include "base/reactor.h"
+#include "chunkserver/copyset/changes.h"
 #include "chunkserver/copyset/chunk_table.h"
 #include "chunkserver/copyset/dedup.h"
 #include "chunkserver/copyset/epoch_table.h"
@@ -53,6 +54,7 @@ struct cg_copyset {
     // a sequence, each has the index of its last swapped payload.
     struct cg_chunk_table swaps;
     struct cg_chunk_table unborn; // files that may be no chunks: chunks/unborn.c
+    struct cg_changes changes;    // as of delivered_index
     // Entries up to this one may have had their payload in a file that was replaced since.
     uint64_t homeless_end;
     bool folder_dirty; // files came or went since the folder was last synced
@@ -90,6 +92,14 @@ struct cg_copyset {
         struct cg_epoch_table epochs;
         struct cg_chunk_table table;
     } install;
+
+    // ---- recovery/: how long `changes` are kept, and the last member that needed a state copy
+    struct {
+        uint64_t mark, mark_ns; // the changes up to this index are the next to expire
+        uint64_t held_until_ns;
+        uint64_t pinned, pinned_until_ns; // a state copy needs the changes after this index
+    } retention;
+    uint64_t behind_member, behind_index; // it has applied so much
 
     // ---- checkpoint/: states of it, for the next checkpoint should an entry be stuck then
     struct cg_copyset_mark saved; // what is applied, or in the last checkpoint

@@ -104,6 +104,23 @@ static uint64_t forgettable(const struct cg_copyset_log *log, uint64_t end,
     return index;
 }
 
+// After its copy a member reads the log. Its pin moves with it until it has reached `end`, or has
+// fallen behind the log.
+static void move_pins(struct cg_copyset_log *log, uint64_t end) {
+    for (uint32_t i = log->pin_count; i-- > 0;) {
+        struct log_pin *pin = &log->pin[i];
+        struct cg_raft_progress progress = {0};
+        if (!pin->copied) {
+            continue;
+        }
+        bool member = cg_raft_progress(log->raft, pin->member, &progress);
+        pin->index = progress.match > pin->index ? progress.match : pin->index;
+        if (!member || pin->index >= end || pin->index < log->index.base) {
+            *pin = log->pin[--log->pin_count];
+        }
+    }
+}
+
 static uint64_t needed_lsn(const struct cg_copyset_log *log) {
     uint64_t need = UINT64_MAX;
     const struct log_slot *first = log_index_at(&log->index, log->index.base + 1);
@@ -117,6 +134,7 @@ static uint64_t needed_lsn(const struct cg_copyset_log *log) {
 uint64_t cg_copyset_log_saved(struct cg_copyset_log *log, const struct cg_copyset_log_saved *saved,
                               uint64_t keep_from_lsn) {
     uint64_t end = lower(saved->index, log->status.applied_index);
+    move_pins(log, end);
     if (end > log->index.base) {
         forget(log, forgettable(log, end, keep_from_lsn));
     }
@@ -160,7 +178,9 @@ void cg_copyset_log_snapshot_sent(struct cg_copyset_log *log, uint64_t member, u
         return;
     }
     struct log_pin *pin = pin_of(log, member);
-    if (pin != NULL) {
+    if (pin != NULL && ok) {
+        pin->copied = true;
+    } else if (pin != NULL) {
         *pin = log->pin[--log->pin_count];
     }
     log_flush(log);

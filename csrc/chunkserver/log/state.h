@@ -92,6 +92,7 @@ struct log_record_append {
 struct log_pin {
     uint64_t member;
     uint64_t index;
+    bool copied; // it reads the log now
 };
 
 // See relocate.c.

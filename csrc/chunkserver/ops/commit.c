@@ -86,12 +86,16 @@ static cg_status decide(struct cg_op *op) {
         }
     }
     op->effect = true;
+    uint32_t first, count;
+    cg_chunk_op_blocks(change, copyset->store->format.chunk_size, &first, &count);
+    cg_changes_note(&copyset->changes, change->chunk_id, first, count);
     return CG_STATUS(SUCCESS);
 }
 
 static void enlist(struct cg_op *op) {
     struct cg_copyset *copyset = op->request.copyset;
     copyset->delivered_index = op->index;
+    cg_changes_advance(&copyset->changes, op->index);
     copyset->delivered_bytes += op->payload_length;
     copyset->store->delivered++;
     cg_list_push_back(&copyset->unapplied, &op->unapplied);

@@ -9,6 +9,10 @@
 
 #define TIMEOUT_NS (10 * CG_NS_PER_S)
 
+// The pause doubles after each attempt. A failed copy would begin with the list of chunks again.
+#define ATTEMPTS_MAX 6U
+#define AGAIN_NS     (20 * CG_NS_PER_MS)
+
 static const struct cg_rpc_method methods[] = {
     [CG_REPLICA_STATE] = {"copygate.RaftService", "CopyState"},
     [CG_REPLICA_BEGIN] = {"copygate.RaftService", "CopyBegin"},
@@ -17,6 +21,7 @@ static const struct cg_rpc_method methods[] = {
     [CG_REPLICA_BLOCKS] = {"copygate.RaftService", "CopyBlocks"},
     [CG_REPLICA_END] = {"copygate.RaftService", "CopyEnd"},
     [CG_REPLICA_ENTRY] = {"copygate.RaftService", "LogEntry"},
+    [CG_REPLICA_CHANGES] = {"copygate.RaftService", "CopyChanges"},
 };
 
 void cg_replica_others(struct cg_copyset *copyset, struct cg_raft_config *out) {
@@ -41,6 +46,12 @@ static void finish(struct cg_replica_call *call, int status) {
     cg_recovery_ended(recovery);
 }
 
+static bool is_repeated(const struct cg_replica_call *call, int status) {
+    bool passes = status == 0 ? call->reply.status == CG_REPLY(LATER) : status != -ECANCELED;
+    return passes && call->request.has_copying && call->method != CG_REPLICA_END &&
+           call->attempts < ATTEMPTS_MAX;
+}
+
 static void answered(struct cg_rpc_call *rpc) {
     struct cg_replica_call *call = CG_CONTAINER_OF(rpc, struct cg_replica_call, rpc);
     int status = rpc->status;
@@ -50,20 +61,22 @@ static void answered(struct cg_rpc_call *rpc) {
         status = pb_decode(&stream, copygate_CopyReply_fields, &call->reply) ? 0 : -EBADMSG;
     }
     call->received = rpc->received_length;
-    finish(call, status);
+    struct cg_reactor *reactor = call->recovery->store->reactor;
+    uint64_t again_ns = cg_reactor_now(reactor) + (AGAIN_NS << (call->attempts - 1));
+    if (!is_repeated(call, status) || cg_timer_arm(reactor, &call->again, again_ns) != 0) {
+        finish(call, status);
+    }
 }
 
 static void unreachable(struct cg_deferred *deferred) {
     finish(CG_CONTAINER_OF(deferred, struct cg_replica_call, unreachable), -EHOSTUNREACH);
 }
 
-void cg_replica_ask(struct cg_recovery *recovery, const struct cg_copyset *copyset, uint64_t to,
-                    enum cg_replica_method method, struct cg_replica_call *call) {
-    call->recovery = recovery;
-    call->active = true;
-    call->request.group = copyset->group;
-    call->request.from = cg_copyset_member(copyset);
-    call->request.to = to;
+static void attempt(struct cg_timer *timer) {
+    struct cg_replica_call *call = CG_CONTAINER_OF(timer, struct cg_replica_call, again);
+    struct cg_recovery *recovery = call->recovery;
+    uint64_t to = call->request.to;
+    call->attempts++;
     if (recovery->options.peers != NULL) {
         struct cg_raft_speaker self = cg_peers_self(recovery->options.peers);
         call->request.has_cluster = call->request.has_incarnation = self.cluster != 0;
@@ -86,7 +99,7 @@ void cg_replica_ask(struct cg_recovery *recovery, const struct cg_copyset *copys
     for (int i = 0; i < call->iovcnt; i++) {
         capacity += (uint32_t)call->iov[i].iov_len;
     }
-    call->rpc.method = &methods[method];
+    call->rpc.method = &methods[call->method];
     call->rpc.request_fields = copygate_CopyRequest_fields;
     call->rpc.request = &call->request;
     call->rpc.receive_iov = call->iov;
@@ -97,15 +110,47 @@ void cg_replica_ask(struct cg_recovery *recovery, const struct cg_copyset *copys
     cg_channel_call(call->channel, &call->rpc);
 }
 
+void cg_replica_ask(struct cg_recovery *recovery, const struct cg_copyset *copyset, uint64_t to,
+                    enum cg_replica_method method, struct cg_replica_call *call) {
+    call->recovery = recovery;
+    call->active = true;
+    call->method = method;
+    call->attempts = 0;
+    call->again.fire = attempt;
+    call->request.group = copyset->group;
+    call->request.from = cg_copyset_member(copyset);
+    call->request.to = to;
+    attempt(&call->again);
+}
+
 void cg_replica_cancel(struct cg_replica_call *call) {
     if (!call->active) {
         return;
     }
-    if (call->channel == NULL) {
+    if (cg_timer_armed(&call->again)) {
+        cg_timer_disarm(&call->again);
+        finish(call, -ECANCELED);
+    } else if (call->channel == NULL) {
         cg_reactor_undefer(&call->unreachable);
         finish(call, -ECANCELED);
     } else {
         cg_channel_cancel(call->channel, &call->rpc);
+    }
+}
+
+int cg_replica_status(const struct cg_replica_call *call) {
+    if (call->status != 0) {
+        return call->status;
+    }
+    switch (call->reply.status) {
+    case CG_REPLY(OK):
+        return 0;
+    case CG_REPLY(UNKNOWN):
+        return -ESTALE;
+    case CG_REPLY(NOT_LEADER):
+        return -EPERM;
+    default:
+        return -EAGAIN;
     }
 }
 

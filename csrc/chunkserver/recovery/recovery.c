@@ -84,6 +84,7 @@ static void tick(struct cg_timer *timer) {
     if (store->disk_error == 0) {
         cg_snapshot_receive_tick(recovery);
         cg_snapshot_send_tick(recovery);
+        cg_retention_tick(recovery);
         cg_repair_tick(recovery);
         cg_entry_fetch_tick(recovery);
     }

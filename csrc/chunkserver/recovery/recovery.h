@@ -14,7 +14,11 @@
 // the complete state takes it away. Nor can the replica be elected meanwhile: it asks for a
 // snapshot only if its log lacks S, which a majority without it has committed.
 //
-// All snapshots and repairs of a disk share one rate, in both directions, and yield to clients.
+// Only the blocks that changed are copied, if the leader has a record of them (copyset/changes.h).
+// So when the log has moved on during a copy, the next one is shorter, until the log suffices.
+//
+// All snapshots and repairs of a disk share one rate, in both directions. A first copy of all
+// chunks yields to clients.
 #ifndef CG_CHUNKSERVER_RECOVERY_RECOVERY_H
 #define CG_CHUNKSERVER_RECOVERY_RECOVERY_H
 
@@ -30,7 +34,7 @@ struct cg_repair_wait;
 struct cg_peers;
 struct cg_store;
 
-#define CG_RECOVERY_METHODS 7U
+#define CG_RECOVERY_METHODS 8U
 
 #define CG_RECOVERY_RATE_DEFAULT (UINT64_C(100) << 20) // bytes per second
 
@@ -79,6 +83,14 @@ void cg_recovery_damaged(struct cg_recovery *recovery, struct cg_copyset *copyse
 
 // Somebody waits for bad blocks. `repair->done` is called later, with 0 if all are well again.
 void cg_recovery_repair(struct cg_recovery *recovery, struct cg_repair_wait *wait);
+
+struct cg_recovery_progress {
+    uint64_t left_bytes; // an estimate of what the member still has to copy
+    uint64_t sent_bytes; // grows while it copies, and begins at 0 with each round
+};
+// For the copyset's leader. False: the member needs no state copy.
+bool cg_recovery_progress(const struct cg_recovery *recovery, const struct cg_copyset *copyset,
+                          uint64_t member, struct cg_recovery_progress *out);
 
 struct cg_recovery_stats {
     uint32_t receiving;      // copysets that are being copied here, or have to be

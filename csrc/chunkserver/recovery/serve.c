@@ -30,6 +30,22 @@ static void serve_bytes(struct cg_server_request *request, struct cg_snapshot_se
     cg_serve_answer_bytes(request, &reply, &iov, 1, parcel);
 }
 
+// ---- CopyChanges
+
+static void serve_changes(struct cg_server_request *request, struct cg_snapshot_send *send,
+                          const copygate_CopyRequest *asked) {
+    struct cg_parcel *parcel = cg_parcel_make(CG_BLOCKMAP_BYTES, NULL);
+    if (parcel == NULL) {
+        cg_replica_answer(request, CG_REPLY(LATER));
+        return;
+    }
+    bool known =
+        cg_changes_of_chunk(&send->copyset->changes, asked->chunk_id, asked->since, parcel->bytes);
+    copygate_CopyReply reply = {.status = known ? CG_REPLY(OK) : CG_REPLY(NO_ENTRY)};
+    struct iovec iov = {parcel->bytes, CG_BLOCKMAP_BYTES};
+    cg_serve_answer_bytes(request, &reply, &iov, known, parcel);
+}
+
 // ---- CopyChunks
 
 static void metadata_read(void *user, const struct cg_read_result *result);
@@ -49,11 +65,14 @@ struct page {
     uint64_t born[CG_ANSWER_CHUNKS_MAX];
     uint64_t missing[CG_ANSWER_MISSING_MAX];
     uint32_t missing_count;
+    uint64_t gone[CG_ANSWER_CHUNKS_MAX];
+    uint32_t gone_count;
 };
 
 static void page_end(struct page *page, const copygate_CopyReply *reply) {
     struct cg_snapshot_send *send = page->send;
     struct iovec iov = {page->parcel->bytes, (size_t)page->records * CG_CHUNK_INFO_SIZE};
+    send->sent_bytes += iov.iov_len;
     cg_serve_answer_bytes(page->request, reply, &iov, page->records > 0, page->parcel);
     free(page);
     cg_snapshot_send_release(send);
@@ -80,10 +99,12 @@ static bool page_step(struct page *page) {
             .places_count = (pb_size_t)page->records,
             .born_count = (pb_size_t)page->records,
             .missing_count = (pb_size_t)page->missing_count,
+            .gone_count = (pb_size_t)page->gone_count,
         };
         memcpy(reply.places, page->places, page->records * sizeof(reply.places[0]));
         memcpy(reply.born, page->born, page->records * sizeof(reply.born[0]));
         memcpy(reply.missing, page->missing, page->missing_count * sizeof(reply.missing[0]));
+        memcpy(reply.gone, page->gone, page->gone_count * sizeof(reply.gone[0]));
         page_end(page, &reply);
         return false;
     }
@@ -115,7 +136,11 @@ static void metadata_read(void *user, const struct cg_read_result *result) {
     send->recovery->reads--;
     uint64_t id = send->ids[page->first + page->covered];
     const struct cg_chunk *chunk = cg_chunk_find(send->copyset, id);
-    if (result->status == CG_STATUS(SUCCESS) && chunk != NULL) {
+    bool exists = result->status == CG_STATUS(SUCCESS) && chunk != NULL;
+    if (!exists && send->changes_only) {
+        page->gone[page->gone_count++] = id;
+    }
+    if (exists) {
         struct cg_chunk_info info;
         cg_serve_describe(chunk, result->sn, &info);
         cg_chunk_info_encode(&info,
@@ -162,7 +187,10 @@ static void serve_chunks(struct cg_server_request *request, struct cg_snapshot_s
 // A member has been told to copy by its leader.
 static void serve_state(struct cg_recovery *recovery, struct cg_copyset *copyset,
                         struct cg_server_request *request) {
-    cg_replica_answer(request, recovery->stopped ? CG_REPLY(LATER) : CG_REPLY(OK));
+    copygate_CopyReply reply = {.status = recovery->stopped ? CG_REPLY(LATER) : CG_REPLY(OK),
+                                .has_index = true,
+                                .index = cg_copyset_applied(copyset)};
+    cg_server_reply(request, copygate_CopyReply_fields, &reply, NULL, 0, NULL, NULL);
     if (!recovery->stopped) {
         cg_snapshot_receive_want(recovery, copyset);
     }
@@ -182,6 +210,8 @@ static void serve_lead(struct cg_recovery *recovery, struct cg_copyset *copyset,
         serve_bytes(request, send, asked);
     } else if (method == CG_REPLICA_CHUNKS) {
         serve_chunks(request, send, asked);
+    } else if (method == CG_REPLICA_CHANGES) {
+        serve_changes(request, send, asked);
     } else {
         cg_replica_answer(request, CG_REPLY(OK));
         cg_snapshot_send_end(send, asked->complete);
@@ -254,6 +284,10 @@ static void serve_copy_blocks(struct cg_server_request *request) {
     serve(request, CG_REPLICA_BLOCKS);
 }
 
+static void serve_copy_changes(struct cg_server_request *request) {
+    serve(request, CG_REPLICA_CHANGES);
+}
+
 static void serve_copy_end(struct cg_server_request *request) {
     serve(request, CG_REPLICA_END);
 }
@@ -272,6 +306,7 @@ void cg_recovery_methods(struct cg_recovery *recovery, struct cg_server_method *
         {.service = service, .name = "CopyBlocks", .handle = serve_copy_blocks},
         {.service = service, .name = "CopyEnd", .handle = serve_copy_end},
         {.service = service, .name = "LogEntry", .handle = serve_log_entry},
+        {.service = service, .name = "CopyChanges", .handle = serve_copy_changes},
     };
     memcpy(out, methods, sizeof(methods));
     for (unsigned i = 0; i < CG_RECOVERY_METHODS; i++) {

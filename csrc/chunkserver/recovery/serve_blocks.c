@@ -39,7 +39,9 @@ struct blocks {
     uint32_t first;
     uint32_t count;
     uint64_t snapshot;
+    uint64_t member;
     bool versions;
+    bool with_versions;
     enum cg_urgency urgency;
 };
 _Static_assert(sizeof(struct blocks) <= CG_SERVER_SCRATCH, "it fits into the scratch");
@@ -122,7 +124,10 @@ static void answer_blocks(struct cg_server_request *request, const struct cg_chu
     const struct blocks *blocks = blocks_of(request);
     struct cg_blocks_head head = {0};
     uint32_t size = cg_blocks_head_size(blocks->count);
-    struct cg_parcel *parcel = cg_parcel_make(size, buffer);
+    size_t records = blocks->with_versions && data != NULL
+                         ? cg_versions_part_size(&chunk->versions, blocks->first, blocks->count)
+                         : 0;
+    struct cg_parcel *parcel = cg_parcel_make(size + records, buffer);
     if (parcel == NULL) {
         cg_replica_answer(request, CG_REPLY(LATER));
         return;
@@ -144,7 +149,11 @@ static void answer_blocks(struct cg_server_request *request, const struct cg_chu
         }
     }
     cg_blocks_head_encode(&head, blocks->count, parcel->bytes);
-    if (request->checksums && data != NULL) {
+    if (records > 0) {
+        cg_versions_encode_part(&chunk->versions, blocks->first, blocks->count,
+                                parcel->bytes + size);
+        iov[count++] = (struct iovec){parcel->bytes + size, records};
+    } else if (request->checksums && data != NULL) {
         request->has_reply_crc = true;
         request->reply_crc = answer_crc(&head, parcel->bytes, size);
     }
@@ -157,6 +166,11 @@ static void answer_blocks(struct cg_server_request *request, const struct cg_chu
     };
     uint64_t bytes = (uint64_t)__builtin_popcountll(head.mask) * CG_BLOCK_SIZE;
     cg_recovery_of(request)->stats.sent_bytes += bytes;
+    struct cg_snapshot_send *send =
+        cg_snapshot_send_to(cg_recovery_of(request), chunk->copyset, blocks->member);
+    if (send != NULL) {
+        send->sent_bytes += size + bytes;
+    }
     cg_recovery_charge(cg_recovery_of(request), cg_pace_rest(bytes), blocks->urgency);
     cg_serve_answer_bytes(request, &reply, iov, count, parcel);
 }
@@ -269,6 +283,7 @@ void cg_serve_blocks(struct cg_recovery *recovery, struct cg_copyset *copyset,
         cg_snapshot_send_of(recovery, copyset, asked->copying, asked->from);
     if (send != NULL) {
         send->heard_ns = cg_reactor_now(recovery->store->reactor);
+        send->reached = asked->chunk_id > send->reached ? asked->chunk_id : send->reached;
     }
     if (cg_copyset_incomplete(copyset) || cg_copyset_applied(copyset) < asked->index ||
         recovery->serving_count >= WAITING_MAX) {
@@ -282,7 +297,9 @@ void cg_serve_blocks(struct cg_recovery *recovery, struct cg_copyset *copyset,
         .first = asked->first,
         .count = asked->count,
         .snapshot = asked->snapshot,
+        .member = asked->from,
         .versions = asked->versions,
+        .with_versions = asked->with_versions,
         .urgency = asked->urgency < CG_URGENCY_HURRIES ? (enum cg_urgency)asked->urgency
                                                        : CG_URGENCY_HURRIES,
     };

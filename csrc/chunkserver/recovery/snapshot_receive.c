@@ -30,11 +30,11 @@ static void release(struct cg_snapshot_receive *receive) {
         recovery->working--;
     }
     cg_snapshot_clear(&receive->state);
-    if (receive->pull != NULL) {
-        cg_chunk_pull_free(receive->pull);
-        free(receive->pull);
-        receive->pull = NULL;
+    for (unsigned i = 0; receive->job != NULL && i < CG_CHUNK_JOBS; i++) {
+        cg_chunk_job_free(&receive->job[i]);
     }
+    free(receive->job);
+    receive->job = NULL;
     free(receive->page);
     free(receive->records);
     free(receive->ours);
@@ -50,8 +50,7 @@ static void release(struct cg_snapshot_receive *receive) {
 void cg_snapshot_receive_free(struct cg_snapshot_receive *receive) {
     struct cg_recovery *recovery = receive->recovery;
     release(receive);
-    free(receive->known);
-    free(receive->fresh);
+    cg_chunk_table_clear(&receive->updated);
     cg_list_remove(&receive->node);
     free(receive);
     cg_recovery_ended(recovery);
@@ -73,7 +72,6 @@ static void told_end(struct cg_replica_call *call) {
 // Tells the leader, and lets go of the copyset unless it is half-copied.
 static void end(struct cg_snapshot_receive *receive, bool complete) {
     bool marked = !complete && cg_copyset_incomplete(receive->copyset);
-    cg_snapshot_keep_known(receive);
     if (receive->begun && !complete && !marked) {
         cg_copyset_log_install_abort(cg_copyset_raft(receive->copyset));
     }
@@ -138,11 +136,16 @@ static void installed(void *user, int status) {
     }
     uint64_t took = cg_reactor_now(store_of(receive)->reactor) - receive->began_ns;
     recovery->stats.completed++;
+    cg_chunk_table_clear(&receive->updated);
+    if (receive->took_ns != 0 && took > receive->took_ns / 4 * 3) {
+        receive->urgency = CG_URGENCY_HURRIES; // at its rate, it hardly gains on the clients
+    }
+    receive->took_ns = took;
     cg_log(CG_LOG_INFO,
            "copyset %" PRIu32 "-%" PRIu32 ": copied the state up to entry %" PRIu64
            " from member %" PRIu64 ", %" PRIu64 " KiB in %" PRIu64 " ms",
            receive->copyset->pool, receive->copyset->id, receive->state.log.index, receive->source,
-           (recovery->stats.received_bytes - receive->bytes_before) / 1024, took / CG_NS_PER_MS);
+           receive->bytes / 1024, took / CG_NS_PER_MS);
     end(receive, true);
 }
 
@@ -214,7 +217,8 @@ static void load(struct cg_snapshot_receive *receive) {
     receive->call.iov[0] =
         (struct iovec){receive->state.bytes + receive->state_got, receive->call.request.count};
     receive->call.iovcnt = 1;
-    cg_snapshot_ask(receive, CG_REPLICA_BYTES, loaded);
+    receive->call.done = loaded;
+    cg_snapshot_ask(receive, CG_REPLICA_BYTES, &receive->call);
 }
 
 static void walked(struct cg_snapshot_receive *receive, int status, const char *what) {
@@ -253,6 +257,12 @@ static int take_begin(struct cg_snapshot_receive *receive, const copygate_CopyRe
     }
     receive->copying = reply->copying;
     receive->total = reply->chunks;
+    receive->changes_from = reply->has_changes_from ? reply->changes_from : UINT64_MAX;
+    receive->changes_only = reply->changes_only && receive->call.request.has_since;
+    // These are writes that the disk has missed, and more of them accumulate while it waits.
+    if (receive->changes_only && receive->urgency == CG_URGENCY_YIELDS) {
+        receive->urgency = CG_URGENCY_KEEPS_RATE;
+    }
     receive->state_length = reply->bytes;
     receive->state_got = 0;
     receive->state.log = (struct cg_copyset_log_saved){
@@ -306,6 +316,10 @@ static void ask_leader(struct cg_snapshot_receive *receive) {
     receive->stage = CG_SNAPSHOT_ASKING;
     receive->call.request =
         (copygate_CopyRequest){.has_state_version = true, .state_version = CG_BOOKKEEPING_VERSION};
+    // After an interrupted copy the chunk table may not describe the files, so all are compared.
+    receive->call.request.since = cg_copyset_applied(receive->copyset);
+    receive->call.request.has_since =
+        receive->call.request.since > 0 && !cg_copyset_incomplete(receive->copyset);
     receive->call.iovcnt = 0;
     receive->call.done = begun;
     cg_replica_ask(receive->recovery, receive->copyset, receive->source, CG_REPLICA_BEGIN,
@@ -325,32 +339,35 @@ static void paused(void *user, int status) {
 
 static int allocate(struct cg_snapshot_receive *receive) {
     receive->page = malloc(CG_ANSWER_CHUNKS_MAX * sizeof(*receive->page));
-    receive->records =
-        malloc((size_t)CG_ANSWER_CHUNKS_MAX * CG_CHUNK_INFO_SIZE + CG_CHUNK_SLOTS_SIZE);
-    receive->pull = malloc(sizeof(*receive->pull));
-    if (receive->pull != NULL && cg_chunk_pull_init(receive->pull, receive->recovery) != 0) {
-        free(receive->pull);
-        receive->pull = NULL;
+    receive->records = malloc((size_t)CG_ANSWER_CHUNKS_MAX * CG_CHUNK_INFO_SIZE);
+    receive->job = calloc(CG_CHUNK_JOBS, sizeof(*receive->job));
+    int result =
+        receive->page != NULL && receive->records != NULL && receive->job != NULL ? 0 : -ENOMEM;
+    for (unsigned i = 0; i < CG_CHUNK_JOBS && result == 0; i++) {
+        result = cg_chunk_job_init(&receive->job[i], receive);
     }
-    return receive->page != NULL && receive->records != NULL && receive->pull != NULL ? 0 : -ENOMEM;
+    cg_list_init(&receive->waiting_jobs);
+    return result;
 }
 
 static void start(struct cg_snapshot_receive *receive) {
     assert(receive->stage == CG_SNAPSHOT_IDLE && !receive->working);
-    if (receive->done && receive->urgency < CG_URGENCY_HURRIES) {
-        receive->urgency++; // the last one was in vain
+    if (receive->done && receive->urgency == CG_URGENCY_YIELDS) {
+        receive->urgency = CG_URGENCY_KEEPS_RATE; // the log moved on during the last copy
     }
+    // Its next try comes after those that wait now.
+    cg_list_remove(&receive->node);
+    cg_list_push_back(&receive->recovery->receives, &receive->node);
     receive->working = true;
     receive->done = false;
     receive->again = false;
     receive->recovery->working++;
     receive->began_ns = cg_reactor_now(store_of(receive)->reactor);
-    receive->bytes_before = receive->recovery->stats.received_bytes;
+    receive->bytes = 0;
     if (allocate(receive) != 0) {
         fail(receive, -ENOMEM, "beginning");
         return;
     }
-    receive->slots = receive->records + (size_t)CG_ANSWER_CHUNKS_MAX * CG_CHUNK_INFO_SIZE;
     if (receive->paused) {
         ask_leader(receive);
         return;
@@ -386,10 +403,11 @@ static void start_due(struct cg_recovery *recovery) {
         if (receive->stage != CG_SNAPSHOT_IDLE || receive->call.active || now < receive->due_ns) {
             continue;
         }
+        // The next round of a copy must not wait for hours behind another copyset's first one.
+        uint32_t places = CG_SNAPSHOT_RECEIVES_MAX + (receive->done ? 1 : 0);
         if (receive->done && !receive->again) {
             cg_snapshot_receive_free(receive);
-        } else if (recovery->working < CG_SNAPSHOT_RECEIVES_MAX && !recovery->clearing &&
-                   led_by_other(receive)) {
+        } else if (recovery->working < places && !recovery->clearing && led_by_other(receive)) {
             start(receive);
         }
     }
@@ -449,12 +467,13 @@ void cg_snapshot_receive_tick(struct cg_recovery *recovery) {
 
 void cg_snapshot_receive_forget(struct cg_snapshot_receive *receive) {
     receive->forgotten = true;
+    for (unsigned i = 0; receive->job != NULL && i < CG_CHUNK_JOBS; i++) {
+        cg_chunk_job_cancel(&receive->job[i]);
+    }
     if (receive->call.active) {
         cg_replica_cancel(&receive->call); // and all that follows from it
     } else if (receive->stage == CG_SNAPSHOT_IDLE) {
         cg_snapshot_receive_free(receive);
-    } else if (receive->pull != NULL) {
-        cg_chunk_pull_cancel(receive->pull);
     }
 }
 

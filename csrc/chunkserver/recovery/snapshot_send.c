@@ -43,6 +43,10 @@ static void told(struct cg_replica_call *call) {
         return;
     }
     bool heard = call->status == 0 && call->reply.status == CG_REPLY(OK);
+    if (heard && call->reply.has_index) {
+        offer->copyset->behind_member = offer->member;
+        offer->copyset->behind_index = call->reply.index;
+    }
     offer->due_ns =
         cg_reactor_now(reactor_of(offer->recovery)) + (heard ? ASK_NS : CG_SNAPSHOT_RETRY_NS);
 }
@@ -67,8 +71,8 @@ static struct cg_snapshot_offer *offer_of(const struct cg_recovery *recovery,
     return NULL;
 }
 
-static struct cg_snapshot_send *send_of_member(const struct cg_recovery *recovery,
-                                               const struct cg_copyset *copyset, uint64_t member) {
+struct cg_snapshot_send *cg_snapshot_send_to(const struct cg_recovery *recovery,
+                                             const struct cg_copyset *copyset, uint64_t member) {
     CG_LIST_FOREACH (node, &recovery->sends) {
         struct cg_snapshot_send *send = CG_CONTAINER_OF(node, struct cg_snapshot_send, node);
         if (send->copyset == copyset && send->member == member && !send->over) {
@@ -82,7 +86,7 @@ void cg_recovery_send_snapshot(struct cg_recovery *recovery, struct cg_copyset *
                                uint64_t member) {
     if (recovery->store == NULL || recovery->stopped ||
         offer_of(recovery, copyset, member) != NULL ||
-        send_of_member(recovery, copyset, member) != NULL) {
+        cg_snapshot_send_to(recovery, copyset, member) != NULL) {
         return;
     }
     struct cg_snapshot_offer *offer = calloc(1, sizeof(*offer));
@@ -129,7 +133,7 @@ void cg_snapshot_send_release(struct cg_snapshot_send *send) {
 struct cg_snapshot_send *cg_snapshot_send_of(const struct cg_recovery *recovery,
                                              const struct cg_copyset *copyset, uint64_t number,
                                              uint64_t member) {
-    struct cg_snapshot_send *send = send_of_member(recovery, copyset, member);
+    struct cg_snapshot_send *send = cg_snapshot_send_to(recovery, copyset, member);
     return send != NULL && send->number == number && send->beginning == NULL ? send : NULL;
 }
 
@@ -147,6 +151,11 @@ void cg_snapshot_send_end(struct cg_snapshot_send *send, bool complete) {
            " has %s the state up to entry %" PRIu64,
            copyset->pool, copyset->id, send->member, complete ? "copied" : "not copied",
            send->state.log.index);
+    if (complete) {
+        copyset->behind_member = send->member;
+        copyset->behind_index = send->state.log.index;
+        cg_retention_pin(send->recovery, copyset, send->state.log.index); // for a further round
+    }
     cg_copyset_log_snapshot_sent(cg_copyset_raft(copyset), send->member, send->state.log.index,
                                  complete);
     if (send->uses == 0) {
@@ -187,6 +196,10 @@ static void answer_begun(struct cg_snapshot_send *send) {
         .bytes = send->state.length,
         .has_chunks = true,
         .chunks = send->id_count,
+        .has_changes_from = true,
+        .changes_from = send->copyset->changes.floor,
+        .has_changes_only = send->changes_only,
+        .changes_only = send->changes_only,
     };
     for (uint32_t i = 0; i < log->config.count; i++) {
         reply.members[i] =
@@ -227,9 +240,30 @@ static void look_applied(struct cg_timer *timer) {
         }
         return;
     }
+    if (send->changes_only) {
+        answer_begun(send);
+        return;
+    }
     send->uses++;
     send->op = (struct cg_file_op){.opcode = CG_FILE_CALL, .call = list_call, .done = listed};
     store->disk->ops->submit(store->disk, &send->op);
+}
+
+// Without a record of the changes, or without memory, the list will have all chunks.
+static void list_changes(struct cg_snapshot_send *send, const copygate_CopyRequest *asked) {
+    struct cg_changes *changes = &send->copyset->changes;
+    cg_changes_cut(changes, send->state.log.index);
+    send->estimate = cg_progress_estimate(send->copyset, asked->since);
+    if (!asked->has_since || asked->since < changes->floor) {
+        return;
+    }
+    send->ids = malloc(((size_t)changes->chunk_count + 1) * sizeof(*send->ids));
+    if (send->ids != NULL) {
+        send->id_count = cg_changes_chunks(changes, asked->since, send->ids);
+        cg_chunk_ids_sort(send->ids, send->id_count);
+        send->changes_only = true;
+        send->since = asked->since;
+    }
 }
 
 void cg_snapshot_send_begin(struct cg_recovery *recovery, struct cg_copyset *copyset,
@@ -239,7 +273,7 @@ void cg_snapshot_send_begin(struct cg_recovery *recovery, struct cg_copyset *cop
         cg_replica_answer(request, CG_REPLY(NOT_LEADER));
         return;
     }
-    struct cg_snapshot_send *before = send_of_member(recovery, copyset, member);
+    struct cg_snapshot_send *before = cg_snapshot_send_to(recovery, copyset, member);
     if (before != NULL) {
         cg_snapshot_send_end(before, false); // it has begun anew
     }
@@ -267,6 +301,7 @@ void cg_snapshot_send_begin(struct cg_recovery *recovery, struct cg_copyset *cop
     send->timer.fire = look_applied;
     cg_list_push_back(&recovery->sends, &send->node);
     recovery->send_count++;
+    list_changes(send, asked);
     cg_copyset_log_snapshot_begun(cg_copyset_raft(copyset), member, send->state.log.index);
     look_applied(&send->timer);
 }

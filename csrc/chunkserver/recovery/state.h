@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // What only the files of this folder see: recovery.c (life, the timer) - snapshot_send.c (a leader
-// and the members that need its state) - snapshot_receive.c, snapshot_chunks.c (the state of a
+// and the members that need its state) - retention.c, progress.c (what it keeps for them, and
+// what they lack) - snapshot_receive.c, snapshot_chunks.c, snapshot_chunk.c (the state of a
 // replica comes here) - repair.c, repair_fetch.c (damage) - log_entry.c (entries that the log on
 // disk has lost) - serve.c, serve_blocks.c (answering
 // other replicas) - chunk_pull.c (one chunk) - call.c (asking another replica). Decisions are in
@@ -11,131 +12,50 @@
 
 #include "base/clock.h"
 #include "chunkserver/checkpoint/checkpoint.h"
-#include "chunkserver/chunks/new_file.h"
 #include "chunkserver/chunks/space.h"
 #include "chunkserver/ops/op.h"
+#include "chunkserver/recovery/chunk_pull.h"
 #include "chunkserver/recovery/plan.h"
 #include "chunkserver/recovery/recovery.h"
 #include "chunkserver/recovery/wire.h"
 #include "chunkserver/store/copyset_install.h"
-#include "gateway/proto/recovery.pb.h"
-#include "rpc/channel.h"
 
 // Received at once. One after the other: what the log has to keep for each, and what is to be sent
-// again after it, is as short as can be.
+// again after it, is as short as can be. A copy that continues a completed one may run besides.
 #define CG_SNAPSHOT_RECEIVES_MAX 1U
 #define CG_SNAPSHOT_SENDS_MAX    8U // sent at once
-#define CG_PULL_PIECES           4U // requests under way for one chunk
+#define CG_CHUNK_JOBS            4U // chunks of one copy at once
 #define CG_SNAPSHOT_RETRY_NS     CG_NS_PER_S
 #define CG_PULL_DAMAGED_MAX      3U // retries of a damaged block, for its owner to repair it
 
-#define CG_REPLY(name) copygate_CopyStatus_COPY_##name
+// ---- snapshot_chunk.c
 
-// ---- call.c
+struct cg_snapshot_receive;
 
-enum cg_replica_method {
-    CG_REPLICA_STATE,
-    CG_REPLICA_BEGIN,
-    CG_REPLICA_BYTES,
-    CG_REPLICA_CHUNKS,
-    CG_REPLICA_BLOCKS,
-    CG_REPLICA_END,
-    CG_REPLICA_ENTRY,
-};
-
-// A question to another replica. Zero it before the first use.
-struct cg_replica_call {
-    // The caller's: the request's fields but for group, from and to; where the attachment goes.
-    copygate_CopyRequest request;
-    struct iovec iov[2];
-    int iovcnt;
-    void (*done)(struct cg_replica_call *call);
-    // The result: 0 and a reply, or -errno and none.
-    int status;
-    copygate_CopyReply reply;
-    uint32_t received; // bytes of attachment
-    // call.c's
-    struct cg_recovery *recovery;
+// The work on one chunk of a state copy.
+struct cg_chunk_job {
+    // The caller's. It is called later: with 0, and the receive's table has the chunk if it exists.
+    void (*done)(struct cg_chunk_job *job, int status, const char *what);
+    // snapshot_chunk.c's
+    struct cg_snapshot_receive *receive;
     bool active;
-    struct cg_channel *channel; // NULL: there is none
-    struct cg_rpc_call rpc;
-    struct cg_deferred unreachable;
-};
-
-// The other members of a copyset, voters first.
-void cg_replica_others(struct cg_copyset *copyset, struct cg_raft_config *out);
-// Asks member `to` of the copyset; `done` is called later.
-void cg_replica_ask(struct cg_recovery *recovery, const struct cg_copyset *copyset, uint64_t to,
-                    enum cg_replica_method method, struct cg_replica_call *call);
-// `done` is called inside, unless it was before.
-void cg_replica_cancel(struct cg_replica_call *call);
-
-// Answers one that has asked, with a status alone.
-void cg_replica_answer(struct cg_server_request *request, copygate_CopyStatus status);
-
-// ---- chunk_pull.c
-
-struct cg_chunk_pull;
-
-struct cg_pull_piece {
-    struct cg_chunk_pull *pull;
-    bool busy;
-    uint32_t begin; // of its window
-    uint32_t first; // what it asks for next
-    uint32_t count;
-    uint32_t end;      // behind what it is to fetch
-    bool versioned;    // blocks of the chunk have versions
-    bool versions;     // it asks which
-    bool table_known;  // it did
-    uint64_t snapshot; // it asks for the older versions of this number; 0: for the present ones
-    uint8_t region[CG_ANSWER_BLOCKS_MAX]; // where blocks go; CG_REGIONS_MAX: they are not wanted
-    unsigned damaged;
-    bool accept_damaged;
-    struct cg_timer timer;
+    struct cg_list node;         // receive->waiting_jobs, until other jobs' blocks have arrived
+    uint32_t weight;             // blocks, while it copies
+    struct cg_chunk_entry known; // of the copyset's table, with its own copy of the patch
+    struct cg_old_file file;
+    struct cg_chunk_pull pull;
     struct cg_replica_call call;
-    uint8_t head[CG_BLOCKS_HEAD_MAX];
-    struct cg_blocks_head got;
-    struct cg_buffer *buffer;
     struct cg_file_op op;
 };
 
-// Makes a chunk file anew from another replica's, and puts it in place.
-struct cg_chunk_pull {
-    // The caller's. The chunk must not be in memory, nor come there until `done`.
-    struct cg_recovery *recovery;
-    struct cg_copyset *copyset;
-    uint64_t source;    // member
-    uint64_t copying;   // its number for the copying that the chunk is a part of; 0: none
-    uint64_t min_index; // the source must have applied this much
-    struct cg_chunk_complete complete; // of the new file; at most min_index
-    enum cg_urgency urgency;
-    struct cg_chunk_info info; // as the source tells it, before any block is read
-    uint64_t sequence;         // for the new file's metadata: above what the chunk table has
-    // 0; -EAGAIN: the source cannot now; -ENOENT: it has no such chunk (any more); -ENOSPC;
-    // -ECANCELED; or why it could not be reached. The file is as it was then.
-    void (*done)(struct cg_chunk_pull *pull, int status);
-    void *user;
-    // chunk_pull.c's
-    bool active;
-    bool stopping;
-    int status;
-    uint32_t next;
-    unsigned busy;
-    uint32_t damaged; // blocks that the source's copy has damaged, too
-    struct cg_versions versions;
-    struct cg_new_file file;
-    struct cg_file_op op;
-    struct cg_pull_piece piece[CG_PULL_PIECES];
-    uint8_t allocated[CG_BLOCKMAP_BYTES];
-    uint8_t bad[CG_BLOCKMAP_BYTES];
-    uint32_t crc[CG_BLOCKMAP_BLOCKS];
-};
-
-int cg_chunk_pull_init(struct cg_chunk_pull *pull, struct cg_recovery *recovery);
-void cg_chunk_pull_free(struct cg_chunk_pull *pull);
-void cg_chunk_pull_start(struct cg_chunk_pull *pull);
-// Ends with -ECANCELED soon, unless it is as good as done.
-void cg_chunk_pull_cancel(struct cg_chunk_pull *pull);
+// `job` is zeroed. It may be freed after a failure too. 0 or -ENOMEM.
+int cg_chunk_job_init(struct cg_chunk_job *job, struct cg_snapshot_receive *receive);
+void cg_chunk_job_free(struct cg_chunk_job *job);
+// Makes the chunk what the leader describes. 0, or -ENOMEM: then `done` is not called.
+int cg_chunk_job_copy(struct cg_chunk_job *job, const struct cg_chunk_info *theirs);
+void cg_chunk_job_delete(struct cg_chunk_job *job, uint64_t id);
+// The receive stops, or has failed: the job ends soon, but not inside.
+void cg_chunk_job_cancel(struct cg_chunk_job *job);
 
 // ---- snapshot_receive.c
 
@@ -149,13 +69,6 @@ enum cg_snapshot_stage {
     CG_SNAPSHOT_LOADING, // the replicated state
     CG_SNAPSHOT_SYNCING,
     CG_SNAPSHOT_INSTALLING,
-};
-
-// A chunk that was copied by an attempt that failed later.
-struct cg_snapshot_known {
-    uint64_t id;
-    uint64_t applied_index;
-    uint64_t sequence; // of its metadata here
 };
 
 // A replica whose state is being copied here.
@@ -173,10 +86,13 @@ struct cg_snapshot_receive {
     enum cg_urgency urgency;
     uint64_t due_ns;
     uint64_t began_ns;
-    uint64_t bytes_before; // recovery->stats.received_bytes when it began
-    bool told;             // why it fails
+    uint64_t took_ns; // the last completed copy
+    uint64_t bytes;   // of blocks that this try has received
+    bool told;        // why it fails
     uint64_t source;
-    uint64_t copying; // the leader's number for it
+    uint64_t copying;      // the leader's number for it
+    uint64_t changes_from; // the leader knows the changes after this index; UINT64_MAX: none
+    bool changes_only;     // its list has only the changed chunks
     struct cg_snapshot state;
     uint32_t state_length;
     uint32_t state_got;
@@ -186,24 +102,20 @@ struct cg_snapshot_receive {
     uint64_t *ours;
     uint32_t our_count;
     uint32_t our_capacity;
-    struct cg_chunk_info *page;      // CG_ANSWER_CHUNKS_MAX
-    uint8_t *records;                // as they arrive
-    uint8_t *slots;                  // of a chunk here, CG_CHUNK_SLOTS_SIZE
-    uint64_t target;                 // the chunk being looked at
-    bool full;                       // a chunk found no space
-    struct cg_snapshot_known *known; // ascending
-    uint32_t known_count;
-    uint32_t known_at;
-    struct cg_snapshot_known *fresh; // of this attempt
-    uint32_t fresh_count;
-    struct cg_chunk_pull *pull;
+    struct cg_chunk_info *page; // CG_ANSWER_CHUNKS_MAX
+    uint8_t *records;           // as they arrive
+    bool full;                  // a chunk found no space
+    int status;                 // the walk's first error
+    const char *what;           // failed with it
+    struct cg_chunk_job *job;   // CG_CHUNK_JOBS
+    struct cg_list waiting_jobs;
     struct cg_replica_call call;
     struct cg_file_op op;
     // All chunks are here (0), or the try ends: because of `what`.
     void (*walked)(struct cg_snapshot_receive *receive, int status, const char *what);
-    int64_t own_applied; // of the chunk being compared; negative: none
-    uint64_t own_sequence;
     struct cg_chunk_table table; // of what is here and belongs to the new state
+    // The chunks that failed tries have updated. In place of a sequence, each has that try's index.
+    struct cg_chunk_table updated;
 };
 
 // The copyset's state is to be copied, unless it is being copied already.
@@ -220,16 +132,22 @@ void cg_snapshot_receive_free(struct cg_snapshot_receive *receive);
 // ---- snapshot_chunks.c
 // Takes all chunks; then calls receive->walked.
 void cg_snapshot_chunks(struct cg_snapshot_receive *receive);
-// What this try has copied, and what earlier ones had behind the point where it ended, need not be
-// copied by the next one.
-void cg_snapshot_keep_known(struct cg_snapshot_receive *receive);
+
+static inline void cg_snapshot_ask(struct cg_snapshot_receive *receive,
+                                   enum cg_replica_method method, struct cg_replica_call *call) {
+    call->request.has_copying = true;
+    call->request.copying = receive->copying;
+    cg_replica_ask(receive->recovery, receive->copyset, receive->source, method, call);
+}
+
 // On a pool thread.
-void cg_snapshot_submit(struct cg_snapshot_receive *receive, void (*call)(struct cg_file_op *op),
-                        void (*done)(struct cg_file_op *op));
-void cg_snapshot_ask(struct cg_snapshot_receive *receive, enum cg_replica_method method,
-                     void (*done)(struct cg_replica_call *call));
-// 0, or why the answer is none.
-int cg_replica_status(const struct cg_replica_call *call);
+static inline void cg_snapshot_submit(struct cg_snapshot_receive *receive,
+                                      void (*call)(struct cg_file_op *op),
+                                      void (*done)(struct cg_file_op *op)) {
+    struct cg_disk *disk = receive->copyset->store->disk;
+    receive->op = (struct cg_file_op){.opcode = CG_FILE_CALL, .call = call, .done = done};
+    disk->ops->submit(disk, &receive->op);
+}
 
 // ---- chunk_ids.c
 
@@ -263,7 +181,12 @@ struct cg_snapshot_send {
     uint64_t number;
     uint64_t heard_ns;
     struct cg_snapshot state;
-    uint64_t *ids; // all chunks, ascending
+    bool changes_only; // `ids` has only the chunks that changed after `since`
+    uint64_t since;
+    uint64_t estimate;   // bytes
+    uint64_t sent_bytes; // of blocks and of the list
+    uint64_t reached;    // the highest chunk that the member has asked for
+    uint64_t *ids;       // ascending
     uint32_t id_count;
     uint32_t id_capacity;
     bool over;
@@ -277,6 +200,9 @@ struct cg_snapshot_send {
 void cg_snapshot_send_tick(struct cg_recovery *recovery);
 // Ends what goes on with a copyset; NULL: with all.
 void cg_snapshot_send_stop(struct cg_recovery *recovery, const struct cg_copyset *copyset);
+// NULL if the member does not copy now.
+struct cg_snapshot_send *cg_snapshot_send_to(const struct cg_recovery *recovery,
+                                             const struct cg_copyset *copyset, uint64_t member);
 // The copying with this number; NULL if it is not there or over.
 struct cg_snapshot_send *cg_snapshot_send_of(const struct cg_recovery *recovery,
                                              const struct cg_copyset *copyset, uint64_t number,
@@ -287,6 +213,17 @@ void cg_snapshot_send_begin(struct cg_recovery *recovery, struct cg_copyset *cop
 void cg_snapshot_send_end(struct cg_snapshot_send *send, bool complete);
 // Drops a use.
 void cg_snapshot_send_release(struct cg_snapshot_send *send);
+
+// ---- retention.c
+
+void cg_retention_tick(struct cg_recovery *recovery);
+// For a while, the changes after `index` are kept even if they exceed the disk's share of memory.
+void cg_retention_pin(struct cg_recovery *recovery, struct cg_copyset *copyset, uint64_t index);
+
+// ---- progress.c
+
+// The bytes that a member has to copy if it has applied up to `since`.
+uint64_t cg_progress_estimate(const struct cg_copyset *copyset, uint64_t since);
 
 // ---- repair.c
 

@@ -44,6 +44,7 @@ static const struct {
     {RAFT, "CopyBytes", CG_ROLE_CHUNKSERVER},
     {RAFT, "CopyChunks", CG_ROLE_CHUNKSERVER},
     {RAFT, "CopyBlocks", CG_ROLE_CHUNKSERVER},
+    {RAFT, "CopyChanges", CG_ROLE_CHUNKSERVER},
     {RAFT, "CopyEnd", CG_ROLE_CHUNKSERVER},
     {RAFT, "LogEntry", CG_ROLE_CHUNKSERVER},
 };

@@ -72,7 +72,7 @@ static void pause_look(struct cg_timer *timer) {
                !cg_store_checkpointing(store)) {
         cg_chunks_forget(copyset);
         pause_end(copyset, 0);
-    } else if (now >= copyset->pause.until_ns) {
+    } else if (now >= copyset->pause.until_ns || cg_copyset_stalled(copyset)) {
         pause_end(copyset, -EBUSY);
     } else if (cg_timer_arm(store->reactor, timer, now + LOOK_NS) != 0) {
         pause_end(copyset, -ENOMEM);

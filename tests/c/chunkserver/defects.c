@@ -44,6 +44,9 @@ static const char *const descriptions[CG_DEFECTS_END] = {
     [CG_DEFECT_MOVED_UNDER_ENTRIES] = "a chunk is repacked while the log refers to it",
     [CG_DEFECT_BYPASS_INTO_MOVE] = "a payload goes to a cell that repacking uses",
     [CG_DEFECT_MOVED_PAYLOAD_SENT] = "a lagging follower gets a version that was moved there",
+    [CG_DEFECT_CHANGE_FORGOTTEN] = "the record of changes forgets a changed block",
+    [CG_DEFECT_PARTIAL_ENTRIES_TRUSTED] = "a copy skips blocks of entries that are applied in part",
+    [CG_DEFECT_UPDATE_NOT_SYNCED] = "a copy counts before its blocks are durable",
 };
 
 static bool passes(void (*run_seed)(uint64_t seed), uint64_t seed, enum cg_store_defect defect) {

@@ -9,8 +9,9 @@
 
 #include "chunkserver/log/defect.h"
 
-// test_store_repack looks for those from this one on, and test_store_trio for the others.
-#define DEFECTS_OF_REPACKING CG_DEFECT_MOVED_BEFORE_SYNC
+// test_store_trio looks for the first defects, then test_store_repack, then test_catch_up.
+#define DEFECTS_OF_REPACKING   CG_DEFECT_MOVED_BEFORE_SYNC
+#define DEFECTS_OF_CATCHING_UP CG_DEFECT_CHANGE_FORGOTTEN
 
 // Whether there is a seed for each defect from `first` to before `end` that passes without it, and
 // aborts with it. Prints a line for each.

@@ -128,6 +128,13 @@ test('recovery-plan', executable('test_recovery_plan', 'test_recovery_plan.c',
 test('recovery', executable('test_recovery', 'test_recovery.c', 'dropped_stores.c',
   objects: [replicamodel, sim], dependencies: recovery_dep), suite: 'limits', timeout: 300)
 
+test('changes', executable('test_changes', 'test_changes.c',
+  dependencies: [store_dep, cmocka_dep]), timeout: 60)
+test_catch_up = executable('test_catch_up', 'test_catch_up.c', 'dropped_stores.c', 'defects.c', catch_up_defect_sources,
+  c_args: '-DCG_STORE_DEFECTS',
+  objects: [replicamodel, sim], dependencies: recovery_dep)
+test('catch-up', test_catch_up, timeout: 300)
+
 # Disks without room for new data.
 test('full-disks', executable('test_full_disks', 'test_full_disks.c', 'dropped_stores.c',
   objects: [replicamodel, sim], dependencies: recovery_dep), timeout: 120)

@@ -154,6 +154,15 @@ static struct packet *packet_make(struct replicamodel *model, enum packet_kind k
     return packet;
 }
 
+static void occupy_link(struct replicamodel *model, struct packet *packet, uint64_t bytes) {
+    uint64_t *until_ns = &model->member[packet->to].link_busy_until_ns;
+    if (model->link_rate != 0) {
+        *until_ns = (*until_ns > model->now ? *until_ns : model->now) +
+                    bytes * CG_NS_PER_S / model->link_rate;
+        packet->due_ns = *until_ns;
+    }
+}
+
 static void packet_free(struct replicamodel *model, struct packet *packet) {
     cg_list_remove(&packet->node);
     model->queued--;
@@ -182,6 +191,7 @@ static void send_message(void *context, uint64_t group, const struct cg_raft_mes
     struct packet *packet = packet_make(model, PACKET_RAFT, member->at, to);
     packet->message = *message;
     packet->message.entries = NULL;
+    occupy_link(model, packet, 0);
     if (message->type != CG_RAFT_APPEND) {
         packet->message.count = 0;
         return;
@@ -198,6 +208,7 @@ static void send_message(void *context, uint64_t group, const struct cg_raft_mes
         if (copy->payload_length > 0) {
             copy->payload = allocate(copy->payload_length);
             memcpy(copy->payload, entries[i]->payload, copy->payload_length);
+            occupy_link(model, packet, copy->payload_length);
         }
     }
 }
@@ -260,6 +271,12 @@ bool cg_peers_heed(struct cg_peers *peers, uint32_t chunkserver, struct cg_raft_
 uint32_t cg_peers_incarnation(const struct cg_peers *peers, uint32_t chunkserver) {
     const struct replicamodel *model = peers->member->model;
     return chunkserver <= MEMBERS ? (model->member[chunkserver - 1].life + 1) / 2 : 0;
+}
+
+bool cg_peers_down(const struct cg_peers *peers, uint32_t chunkserver) {
+    const struct replicamodel *model = peers->member->model;
+    return chunkserver > MEMBERS || model->member[chunkserver - 1].store == NULL ||
+           model->cut[chunkserver - 1][peers->member->at];
 }
 
 struct cg_channel *cg_peers_channel(struct cg_peers *peers, uint32_t chunkserver) {
@@ -351,6 +368,7 @@ void cg_server_reply(struct cg_server_request *request, const pb_msgdesc_t *fiel
         memcpy(packet->data + packet->data_length, iov[i].iov_base, iov[i].iov_len);
         packet->data_length += (uint32_t)iov[i].iov_len;
     }
+    occupy_link(model, packet, packet->data_length);
     if (release != NULL) {
         release(argument);
     }

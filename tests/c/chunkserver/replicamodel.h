@@ -37,6 +37,7 @@ struct member {
     struct cg_recovery *recovery;
     struct cg_server_method methods[CG_RECOVERY_METHODS];
     unsigned life; // odd while it is up
+    uint64_t link_busy_until_ns;
 };
 
 struct client_op {
@@ -74,7 +75,8 @@ struct replicamodel {
     struct replica_snapshot snapshot[SNAPSHOTS];
     unsigned snapshot_count;
     struct cg_store_options options;
-    uint64_t rate; // of copying
+    uint64_t rate;      // of copying
+    uint64_t link_rate; // bytes of data per second to each member; 0: no limit
     uint64_t disk_bytes;
     unsigned refused_for_space;          // answers
     unsigned calls[CG_RECOVERY_METHODS]; // of each method, delivered

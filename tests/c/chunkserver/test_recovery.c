@@ -12,36 +12,7 @@
 #include "base/log.h"
 #include "chunkserver/recovery/state.h"
 #include "logplace.h"
-#include "replicamodel.h"
-
-static void load(struct replicamodel *model, unsigned operations) {
-    for (unsigned i = 0; i < operations; i++) {
-        model_mutate(model);
-        model_run(model, 20);
-    }
-}
-
-static void require(const struct replicamodel *model, bool condition, const char *what) {
-    if (!condition) {
-        model_fail(model, what);
-    }
-}
-
-// So much that the leader's log does not have the beginning any more.
-static void load_until_recycled(struct replicamodel *model) {
-    model_await_leader(model);
-    struct cg_copyset_log_status status;
-    unsigned leader = model_leader(model);
-    cg_copyset_log_status(cg_copyset_raft(model_copyset(&model->member[leader])), &status);
-    uint64_t last = status.last_index;
-    for (unsigned rounds = 0; status.base_index <= last + 1; rounds++) {
-        require(model, rounds < 2000, "the log is never recycled");
-        load(model, 20);
-        model_await_leader(model);
-        leader = model_leader(model);
-        cg_copyset_log_status(cg_copyset_raft(model_copyset(&model->member[leader])), &status);
-    }
-}
+#include "replicaload.h"
 
 static struct replicamodel shared;
 
@@ -56,28 +27,6 @@ static bool copied(struct replicamodel *model) {
         model_mutate(model);
     }
     return member->store != NULL && model_stats(member).completed > 0;
-}
-
-static unsigned follower(struct replicamodel *model) {
-    model_await_leader(model);
-    unsigned leader = model_leader(model);
-    for (;;) {
-        unsigned at = (unsigned)model_pick(model, 3);
-        if (at != leader && model->member[at].store != NULL) {
-            return at;
-        }
-    }
-}
-
-static bool nothing_dirty(struct replicamodel *model) {
-    for (unsigned at = 0; at < MEMBERS; at++) {
-        struct cg_store *store = model->member[at].store;
-        if (store != NULL && (cg_chunks_dirty(store) > 0 || cg_store_checkpointing(store))) {
-            cg_store_checkpoint(store);
-            return false;
-        }
-    }
-    return true;
 }
 
 // ---- A member that was away for long copies the state, under load

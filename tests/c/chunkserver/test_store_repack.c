@@ -302,7 +302,7 @@ static void an_interruption_at_any_point_loses_nothing(void **state) {
 
 int main(int argc, char **argv) {
     if (argc > 1 && strcmp(argv[1], "--defects") == 0) {
-        return defects_are_found(interrupt, DEFECTS_OF_REPACKING, CG_DEFECTS_END) ? 0 : 1;
+        return defects_are_found(interrupt, DEFECTS_OF_REPACKING, DEFECTS_OF_CATCHING_UP) ? 0 : 1;
     }
     const struct CMUnitTest tests[] = {
         TEST(each_redirected_block_is_copied_twice_and_its_space_returns),

@@ -1,0 +1,260 @@
+// SPDX-License-Identifier: BSD-3-Clause
+#include "chunkserver/copyset/changes.h"
+
+#include <assert.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "chunkserver/log/defect.h"
+
+#define BUCKETS_MIN     64U
+#define RUNS_MIN        4U
+#define MALLOC_OVERHEAD 16U
+
+struct run {
+    uint32_t index; // its low bits: a record spans fewer entries than they can count
+    uint16_t first;
+    uint16_t count;
+};
+
+struct cg_chunk_changes {
+    struct cg_chunk_changes *next; // in the bucket
+    uint64_t id;
+    uint32_t count;
+    uint32_t capacity;
+    struct run run[]; // in log order
+};
+
+static uint64_t index_of(const struct cg_changes *changes, const struct run *run) {
+    return changes->last - (uint32_t)((uint32_t)changes->last - run->index);
+}
+
+static size_t size_of(uint32_t capacity) {
+    return sizeof(struct cg_chunk_changes) + capacity * sizeof(struct run);
+}
+
+// ---- The table of chunks
+
+static struct cg_chunk_changes **bucket_of(const struct cg_changes *changes, uint64_t id) {
+    assert(changes->bucket_count > 0);
+    uint64_t hash = id * UINT64_C(0x9e3779b97f4a7c15);
+    return &changes->bucket[hash >> 32 & (changes->bucket_count - 1)];
+}
+
+// The link to the chunk, or the end of its bucket.
+static struct cg_chunk_changes **find(const struct cg_changes *changes, uint64_t id) {
+    struct cg_chunk_changes **link = bucket_of(changes, id);
+    while (*link != NULL && (*link)->id != id) {
+        link = &(*link)->next;
+    }
+    return link;
+}
+
+static bool grow_table(struct cg_changes *changes) {
+    struct cg_chunk_changes **old = changes->bucket;
+    uint32_t old_count = changes->bucket_count;
+    uint32_t count = old_count > 0 ? 2 * old_count : BUCKETS_MIN;
+    struct cg_chunk_changes **bucket = calloc(count, sizeof(*bucket));
+    if (bucket == NULL) {
+        return false;
+    }
+    changes->bucket = bucket;
+    changes->bucket_count = count;
+    changes->bytes += (count - old_count) * sizeof(*bucket);
+    for (uint32_t i = 0; i < old_count; i++) {
+        while (old[i] != NULL) {
+            struct cg_chunk_changes *chunk = old[i];
+            struct cg_chunk_changes **head = bucket_of(changes, chunk->id);
+            old[i] = chunk->next;
+            chunk->next = *head;
+            *head = chunk;
+        }
+    }
+    free(old);
+    return true;
+}
+
+static bool resize(struct cg_changes *changes, struct cg_chunk_changes **link, uint32_t capacity) {
+    assert(capacity >= (*link)->count);
+    struct cg_chunk_changes *chunk = realloc(*link, size_of(capacity));
+    if (chunk == NULL) {
+        return false;
+    }
+    changes->bytes = changes->bytes + size_of(capacity) - size_of(chunk->capacity);
+    chunk->capacity = capacity;
+    *link = chunk;
+    return true;
+}
+
+// ---- Forgetting
+
+static void drop_oldest(struct cg_chunk_changes *chunk, uint32_t count) {
+    chunk->count -= count;
+    memmove(chunk->run, chunk->run + count, chunk->count * sizeof(struct run));
+}
+
+static void forget_in_bucket(struct cg_changes *changes, struct cg_chunk_changes **link) {
+    while (*link != NULL) {
+        struct cg_chunk_changes *chunk = *link;
+        uint32_t old = 0;
+        while (old < chunk->count && index_of(changes, &chunk->run[old]) <= changes->floor) {
+            changes->blocks -= chunk->run[old++].count;
+        }
+        drop_oldest(chunk, old);
+        if (chunk->count == 0) {
+            *link = chunk->next;
+            changes->bytes -= size_of(chunk->capacity) + MALLOC_OVERHEAD;
+            changes->chunk_count--;
+            free(chunk);
+            continue;
+        }
+        if (chunk->capacity > 2 * chunk->count + RUNS_MIN) {
+            (void)resize(changes, link, chunk->count + chunk->count / 2 + 1); // else it stays large
+        }
+        link = &(*link)->next;
+    }
+}
+
+void cg_changes_forget(struct cg_changes *changes, uint64_t index) {
+    index = index < changes->last ? index : changes->last;
+    changes->floor = index > changes->floor ? index : changes->floor;
+    for (uint32_t i = 0; i < changes->bucket_count; i++) {
+        forget_in_bucket(changes, &changes->bucket[i]);
+    }
+    if (changes->chunk_count == 0) {
+        assert(changes->blocks == 0);
+        free(changes->bucket);
+        changes->bucket = NULL;
+        changes->bucket_count = 0;
+        changes->bytes = 0;
+    }
+}
+
+static void restart_after(struct cg_changes *changes, uint64_t index) {
+    cg_changes_forget(changes, changes->last);
+    changes->floor = index;
+    changes->last = index;
+}
+
+// ---- Recording
+
+void cg_changes_advance(struct cg_changes *changes, uint64_t index) {
+    assert(index > 0);
+    if (changes->off) {
+        restart_after(changes, index);
+    } else if (index != changes->last + 1 || index - changes->floor > UINT32_MAX) {
+        restart_after(changes, index - 1);
+    }
+    changes->last = index;
+}
+
+// Drops the runs that later ones cover, so that a block takes memory only once. A run after the cut
+// covers none before it, because queries do not see it.
+static void drop_covered(struct cg_changes *changes, struct cg_chunk_changes *chunk) {
+    uint8_t covered[CG_BLOCKMAP_BYTES] = {0};
+    bool after_cut = true;
+    uint32_t kept_from = chunk->count;
+    for (uint32_t i = chunk->count; i-- > 0;) {
+        struct run run = chunk->run[i];
+        if (after_cut && index_of(changes, &run) <= changes->cut) {
+            after_cut = false;
+            memset(covered, 0, sizeof(covered));
+        }
+        if (cg_blockmap_test(covered, run.first) &&
+            (cg_blockmap_run(covered, run.first, run.count) == run.count ||
+             CG_DEFECT(CHANGE_FORGOTTEN))) {
+            changes->blocks -= run.count;
+        } else {
+            cg_blockmap_set(covered, run.first, run.count);
+            chunk->run[--kept_from] = run;
+        }
+    }
+    drop_oldest(chunk, kept_from);
+}
+
+// The chunk, with room for one more run. NULL: out of memory.
+static struct cg_chunk_changes *make_room(struct cg_changes *changes, uint64_t id) {
+    if (changes->chunk_count >= changes->bucket_count && !grow_table(changes)) {
+        return NULL;
+    }
+    struct cg_chunk_changes **link = find(changes, id);
+    if (*link == NULL) {
+        *link = malloc(size_of(RUNS_MIN));
+        if (*link == NULL) {
+            return NULL;
+        }
+        **link = (struct cg_chunk_changes){.id = id, .capacity = RUNS_MIN};
+        changes->bytes += size_of(RUNS_MIN) + MALLOC_OVERHEAD;
+        changes->chunk_count++;
+    } else if ((*link)->count == (*link)->capacity) {
+        drop_covered(changes, *link);
+        uint32_t wanted = (*link)->count + (*link)->count / 2 + 1;
+        if (wanted > (*link)->capacity && !resize(changes, link, wanted)) {
+            return NULL;
+        }
+    }
+    return *link;
+}
+
+void cg_changes_note(struct cg_changes *changes, uint64_t chunk_id, uint32_t first,
+                     uint32_t count) {
+    assert(first + count <= CG_BLOCKMAP_BLOCKS);
+    if (changes->off || count == 0) {
+        return;
+    }
+    struct cg_chunk_changes *chunk = make_room(changes, chunk_id);
+    if (chunk == NULL) {
+        restart_after(changes, changes->last);
+        return;
+    }
+    assert(chunk->count < chunk->capacity);
+    chunk->run[chunk->count++] =
+        (struct run){(uint32_t)changes->last, (uint16_t)first, (uint16_t)count};
+    changes->blocks += count;
+}
+
+// ---- Queries
+
+void cg_changes_cut(struct cg_changes *changes, uint64_t index) {
+    if (index != changes->last) {
+        restart_after(changes, index); // no entry has followed a start or a copied state
+    }
+    changes->off = false;
+    changes->cut = index;
+}
+
+static bool is_wanted(const struct cg_changes *changes, const struct run *run, uint64_t since) {
+    uint64_t index = index_of(changes, run);
+    return index > since && index <= changes->cut;
+}
+
+bool cg_changes_of_chunk(const struct cg_changes *changes, uint64_t chunk_id, uint64_t since,
+                         uint8_t out[CG_BLOCKMAP_BYTES]) {
+    memset(out, 0, CG_BLOCKMAP_BYTES);
+    const struct cg_chunk_changes *chunk =
+        changes->bucket_count > 0 ? *find(changes, chunk_id) : NULL;
+    for (uint32_t i = 0; chunk != NULL && i < chunk->count; i++) {
+        if (is_wanted(changes, &chunk->run[i], since)) {
+            cg_blockmap_set(out, chunk->run[i].first, chunk->run[i].count);
+        }
+    }
+    return since >= changes->floor;
+}
+
+uint32_t cg_changes_chunks(const struct cg_changes *changes, uint64_t since, uint64_t *out) {
+    assert(since >= changes->floor);
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < changes->bucket_count; i++) {
+        for (const struct cg_chunk_changes *chunk = changes->bucket[i]; chunk != NULL;
+             chunk = chunk->next) {
+            uint32_t at = chunk->count;
+            while (at > 0 && !is_wanted(changes, &chunk->run[at - 1], since)) {
+                at--;
+            }
+            if (at > 0) {
+                out[count++] = chunk->id;
+            }
+        }
+    }
+    return count;
+}

@@ -1,0 +1,104 @@
+// SPDX-License-Identifier: BSD-3-Clause
+//
+// Copies one chunk from another replica.
+#ifndef CG_CHUNKSERVER_RECOVERY_CHUNK_PULL_H
+#define CG_CHUNKSERVER_RECOVERY_CHUNK_PULL_H
+
+#include "chunkserver/chunks/chunk.h"
+#include "chunkserver/chunks/new_file.h"
+#include "chunkserver/chunks/old_file.h"
+#include "chunkserver/recovery/call.h"
+#include "chunkserver/recovery/plan.h"
+
+#define CG_PULL_PIECES 4U // requests under way for one chunk
+
+struct cg_chunk_pull;
+
+struct cg_pull_piece {
+    struct cg_chunk_pull *pull;
+    void (*done)(struct cg_chunk_pull *pull); // it is no longer busy
+    bool busy;
+    uint32_t begin; // of its window
+    uint32_t first; // what it asks for next
+    uint32_t count;
+    uint32_t end;      // behind what it is to fetch
+    bool versioned;    // blocks of the chunk have versions
+    bool versions;     // it asks which
+    bool table_known;  // it did
+    uint64_t snapshot; // it asks for the older versions of this number; 0: for the present ones
+    uint8_t region[CG_ANSWER_BLOCKS_MAX]; // where blocks go; CG_REGIONS_MAX: they are not wanted
+    unsigned damaged;
+    bool accept_damaged;
+    struct cg_timer timer;
+    struct cg_replica_call call;
+    uint8_t head[CG_BLOCKS_HEAD_MAX];
+    struct cg_blocks_head got;
+    struct cg_buffer *buffer;
+    struct cg_file_op op;
+};
+
+// Makes a chunk file anew from another replica's and puts it in place, or updates the file here.
+struct cg_chunk_pull {
+    // The caller's. The chunk must not be in memory, nor come there until `done`.
+    struct cg_recovery *recovery;
+    struct cg_copyset *copyset;
+    uint64_t source;    // member
+    uint64_t copying;   // its number for the copying that the chunk is a part of; 0: none
+    uint64_t min_index; // the source must have applied this much
+    struct cg_chunk_complete complete; // of the new file; at most min_index
+    enum cg_urgency urgency;
+    struct cg_chunk_info info; // as the source tells it, before any block is read
+    uint64_t sequence;         // for the new file's metadata: above what the chunk table has
+    // To update this open file: `versions`, `allocated` and `crc` are its metadata. NULL: a new
+    // file.
+    struct cg_old_file *old;
+    uint8_t changed[CG_BLOCKMAP_BYTES]; // the blocks to update
+    // 0; -EAGAIN: the source cannot now; -ENOENT: it has no such chunk (any more); -ENOSPC;
+    // -EUCLEAN: only a new file will do; -ECANCELED; or why it could not be reached. The file is as
+    // it was then, except in the changed blocks.
+    void (*done)(struct cg_chunk_pull *pull, int status);
+    void *user;
+    // chunk_pull.c's
+    bool active;
+    bool stopping;
+    int status;
+    uint32_t next;
+    unsigned busy;
+    uint32_t received; // blocks
+    uint32_t damaged;  // blocks that the source's copy has damaged, too
+    struct cg_versions versions;
+    struct cg_new_file file;
+    struct cg_file_op op;
+    struct cg_pull_piece piece[CG_PULL_PIECES];
+    uint8_t allocated[CG_BLOCKMAP_BYTES];
+    uint8_t bad[CG_BLOCKMAP_BYTES];
+    uint32_t crc[CG_BLOCKMAP_BLOCKS];
+};
+
+int cg_chunk_pull_init(struct cg_chunk_pull *pull, struct cg_recovery *recovery);
+void cg_chunk_pull_free(struct cg_chunk_pull *pull);
+void cg_chunk_pull_start(struct cg_chunk_pull *pull);
+// Ends with -ECANCELED soon, unless it is as good as done.
+void cg_chunk_pull_cancel(struct cg_chunk_pull *pull);
+
+// ---- pull_piece.c, for chunk_pull.c
+
+// Copies the blocks from `first` to before `end`, with their versions. `done` may be called inside.
+void cg_pull_piece_start(struct cg_pull_piece *piece, uint32_t first, uint32_t end);
+// The pull is stopping: a busy piece ends soon, perhaps inside.
+void cg_pull_piece_cancel(struct cg_pull_piece *piece);
+
+static inline void cg_pull_fail(struct cg_chunk_pull *pull, int status) {
+    if (pull->status == 0) {
+        pull->status = status;
+    }
+    pull->stopping = true;
+}
+
+// An error of our own disk. Full is no reason to retire it.
+static inline void cg_pull_fail_disk(struct cg_chunk_pull *pull, int status, const char *what) {
+    (void)cg_store_fault(pull->copyset->store, CG_CALL_WRITE, status, what);
+    cg_pull_fail(pull, cg_disk_no_space(status) ? -ENOSPC : status);
+}
+
+#endif
