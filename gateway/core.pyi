@@ -102,6 +102,14 @@ class Client:
         log_level: str | None = "warning",
         identity: str | PathLike[str] | None = None,
     ) -> None: ...
+    def _start(
+        self,
+        mds: str | None,
+        owner: str,
+        root_password: str | None,
+        log_level: str | None,
+        identity: str | None,
+    ) -> None: ...
     def open_volume(
         self,
         path: str,

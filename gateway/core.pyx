@@ -33,6 +33,7 @@ from libc.string cimport memset
 from posix.unistd cimport usleep
 
 from gateway import cancellation, errors
+from gateway.config.client import DEFAULT_OWNER, Settings, complete
 from gateway._tuples import fixed_length
 from gateway.forking import fork_error
 
@@ -223,6 +224,10 @@ def version() -> str:
     return cg_version().decode()
 
 
+cdef extern from "volume/settings.h" nogil:
+    int cg_client_create_as_given(const cg_client_options *options, cg_client **out)
+
+
 cdef extern from "rpc/rdma.h":
     int cg_rdma_setting(char *error, size_t error_size)
 
@@ -383,17 +388,27 @@ cdef bytes c_path(path, str name):
 cdef class Client:
     """A connection to a store: opens volumes. Owns one reactor thread of the core.
 
-    ``mds`` is a comma-separated list of metadata servers ("host:port" or "unix:/path"), by default the store
-    that this user runs on this machine; nothing else is contacted before the first open. ``log_level`` is the lowest level of the core's log lines that go to stderr ("debug",
+    ``mds`` is a comma-separated list of metadata servers ("host:port" or "unix:/path"). It is
+    not contacted before the first open. ``log_level`` is the lowest level of the core's log lines that go to stderr ("debug",
     "info", "warning", "error"), or None for none. A forked child cannot use or close its parent's client.
 
-    ``identity`` is the identity directory for TCP connections, or "none" for plain TCP. The default
-    is COPYGATE_IDENTITY, else this user's or this machine's identity, if there is one.
+    ``identity`` is the identity directory for TCP connections, or "none" for plain TCP.
+    Omitted settings come from the environment or the configuration file, as for a command.
     """
 
     def __init__(
-        self, mds=None, *, owner="copygate", root_password=None, log_level="warning", identity=None
+        self, mds=None, *, owner=DEFAULT_OWNER, root_password=None, log_level="warning", identity=None
     ):
+        from gateway.daemon.run_folder import asked_mds
+
+        found = complete(Settings(mds, None, owner, None if identity is None else os.fsdecode(identity)))
+        if found.mds is None:
+            mds = asked_mds(None, found.identity, found.mds_grpc)
+        if root_password is None:
+            root_password = found.root_password()
+        self._start(found.mds or mds, found.owner, root_password, log_level, found.identity)
+
+    def _start(self, mds, owner, root_password, log_level, identity):
         from gateway.daemon.run_folder import core_mds
 
         cdef cg_client_options options
@@ -428,7 +443,7 @@ cdef class Client:
             options.log = _log_sink
             options.log_context = <void *> <size_t> _LOG_LEVELS[log_level]
         with nogil:
-            result = cg_client_create(&options, &self._client)
+            result = cg_client_create_as_given(&options, &self._client)
         if result < 0:
             self._client = NULL
             if result == -_errno.EINVAL:
@@ -530,7 +545,8 @@ cdef class Client:
         if result < 0:
             message = text.decode("utf-8", "replace") if text[0] else ""
             error = error_from_errno(result, {"volume": path, "mds": self.mds}, message)
-            if ": rbd:" in message:  # Ceph is the cause, and the message has the cure
+            # Nothing was written, and the message has the advice for these.
+            if ": rbd:" in message or (message and result == -_errno.ETIMEDOUT):
                 error.hint = ""
             raise error
         return volume

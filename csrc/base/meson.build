@@ -17,6 +17,8 @@ base_sources = files(
   'ring.c',
   'sealed_file.c',
   'secret_file.c',
+  'text_file.c',
+  'toml.c',
 )
 
 base_lib = static_library('copygate-base', base_sources,

@@ -6,7 +6,7 @@ nbdkit_dep = dependency('nbdkit', version: '>=1.28')
 # The Python plugin uses these too.
 nbdkit_shared_sources = files('nbdkit_cache.c', 'nbdkit_startup.c')
 shared_module('nbdkit-copygate-plugin',
-  'nbdkit_copygate.c', 'nbdkit_handles.c', 'nbdkit_options.c', 'nbdkit_store.c', 'nbdkit_volumes.c',
+  'nbdkit_copygate.c', 'nbdkit_handles.c', 'nbdkit_options.c', 'nbdkit_volumes.c',
   'nbdkit_renewal.c', 'failure.c', nbdkit_shared_sources,
   name_prefix: '',
   include_directories: csrc_inc,

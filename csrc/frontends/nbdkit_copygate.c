@@ -51,11 +51,11 @@ static int plugin_config_complete(void) {
 }
 
 static int plugin_get_ready(void) {
-    nbd_renewal_repair(options.mds, options.identity);
+    nbd_renewal_repair(&options.client);
     if (nbd_handles_init() != 0 || nbd_volumes_check(&options) != 0) {
         return -1;
     }
-    return nbd_startup_prepare(nbd_startup_needs_directory(options.mds));
+    return nbd_startup_prepare(nbd_startup_needs_directory(options.client.mds));
 }
 
 static int plugin_after_fork(void) {
@@ -65,7 +65,7 @@ static int plugin_after_fork(void) {
     if (nbd_startup_finish() != 0) {
         return -1;
     }
-    nbd_renewal_start(options.mds, options.identity);
+    nbd_renewal_start(&options.client);
     return 0;
 }
 

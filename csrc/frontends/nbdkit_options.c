@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: BSD-3-Clause
 #include "frontends/nbdkit_options.h"
-#include "frontends/nbdkit_store.h"
 
 #include <errno.h>
 #include <stdlib.h>
@@ -13,13 +12,14 @@
 #include "copygate.h"
 
 #include "base/secret_file.h"
+#include "frontends/nbdkit_startup.h"
 
 const char nbd_options_help[] =
     "volume=NAME          Volume to serve (default: the client's export name).\n"
     "default=NAME         Without volume=: volume to serve for an empty export name.\n"
-    "mds=HOST:PORT[,...]  Metadata servers (default: the cluster on this machine).\n"
-    "identity=DIR|none    Identity for TLS (default: this user's or this machine's).\n"
-    "owner=NAME           Owner of the volume (default: copygate).\n"
+    "mds=HOST:PORT[,...]  Metadata servers (default: as for the copygate command).\n"
+    "identity=DIR|none    Identity for TLS (default: as for the copygate command).\n"
+    "owner=NAME           Owner of the volume (default: as for the copygate command).\n"
     "password-file=FILE   File with the password for owner=root.\n"
     "shared=BOOL          Write without fencing other writers (default: no).\n"
     "timeout=SECONDS      Time a request waits for the cluster (default: forever).";
@@ -65,7 +65,7 @@ static int set_mds(struct nbd_options *options, const char *value) {
                      "example mds=127.0.0.1:6700");
         return -1;
     }
-    return set_text(&options->mds, "mds", value);
+    return set_text(&options->client.mds, "mds", value);
 }
 
 // nbdkit changes to the root directory before it serves, so a path is made absolute.
@@ -75,10 +75,10 @@ static int set_identity(struct nbd_options *options, const char *value) {
         return -1;
     }
     if (strcmp(value, "none") == 0) {
-        return set_text(&options->identity, "identity", value);
+        return set_text(&options->client.identity, "identity", value);
     }
     char *path = nbdkit_absolute_path(value);
-    int result = path != NULL ? set_text(&options->identity, "identity", path) : -1;
+    int result = path != NULL ? set_text(&options->client.identity, "identity", path) : -1;
     free(path);
     return result;
 }
@@ -88,12 +88,12 @@ static int set_owner(struct nbd_options *options, const char *value) {
         nbdkit_error("owner= is empty: give the volume's owner, or omit owner= to use `copygate`");
         return -1;
     }
-    return set_text(&options->owner, "owner", value);
+    return set_text(&options->client.owner, "owner", value);
 }
 
 static int set_password_file(struct nbd_options *options, const char *path) {
     char text[CG_SECRET_SIZE];
-    if (options->password != NULL) {
+    if (options->client.root_password != NULL) {
         nbdkit_error("password-file= is given twice: give it once");
         return -1;
     }
@@ -102,9 +102,9 @@ static int set_password_file(struct nbd_options *options, const char *path) {
         nbdkit_error("password-file=%s: %s", path, cg_secret_strerror(result));
         return -1;
     }
-    options->password = strdup(text);
+    options->client.root_password = strdup(text);
     explicit_bzero(text, sizeof(text));
-    if (options->password == NULL) {
+    if (options->client.root_password == NULL) {
         nbdkit_error("password-file=%s: %m", path);
         return -1;
     }
@@ -178,17 +178,6 @@ int nbd_options_set(struct nbd_options *options, const char *key, const char *va
 }
 
 int nbd_options_complete(struct nbd_options *options) {
-    bool root = options->owner != NULL && strcmp(options->owner, "root") == 0;
-    if (options->password != NULL && !root) {
-        nbdkit_error("password-file= requires owner=root, because other owners have no password: "
-                     "add owner=root or omit password-file=");
-        return -1;
-    }
-    const char *inherited = root && options->password == NULL ? getenv(CG_PASSWORD_VARIABLE) : NULL;
-    if (inherited != NULL && (options->password = strdup(inherited)) == NULL) {
-        nbdkit_error("cannot store the password: %m");
-        return -1;
-    }
     if (options->volume != NULL && options->fallback != NULL) {
         nbdkit_error("default= cannot be combined with volume=: omit one of them");
         return -1;
@@ -196,16 +185,18 @@ int nbd_options_complete(struct nbd_options *options) {
     if (options->timeout_ms == 0) {
         options->timeout_ms = CG_TIMEOUT_FOREVER_MS;
     }
-    const char *identity = getenv("COPYGATE_IDENTITY");
-    if (options->identity == NULL && identity != NULL && identity[0] != '\0' &&
-        set_identity(options, identity) != 0) {
+    struct cg_settings *client = &options->client;
+    bool has_password = client->root_password != NULL;
+    char error[CG_SETTINGS_ERROR_SIZE];
+    int result = cg_settings_complete(client, nbd_log, NULL, error);
+    if (has_password && (client->owner == NULL || strcmp(client->owner, "root") != 0)) {
+        nbdkit_error("password-file= requires owner=root, because other owners have no password: "
+                     "add owner=root or omit password-file=");
         return -1;
     }
-    if (options->mds == NULL) {
-        options->mds = nbd_find_store(options->identity);
-        if (options->mds == NULL) {
-            return -1;
-        }
+    if (result != 0) {
+        nbdkit_error("%s", error);
+        return -1;
     }
     return 0;
 }
@@ -213,12 +204,6 @@ int nbd_options_complete(struct nbd_options *options) {
 void nbd_options_free(struct nbd_options *options) {
     free(options->volume);
     free(options->fallback);
-    free(options->mds);
-    free(options->identity);
-    free(options->owner);
-    if (options->password != NULL) {
-        explicit_bzero(options->password, strlen(options->password));
-        free(options->password);
-    }
+    cg_settings_free(&options->client);
     *options = (struct nbd_options){0};
 }

@@ -8,16 +8,15 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "volume/settings.h"
+
 #define NBD_NAME_MAX    4096
 #define NBD_TIMEOUT_MAX 3600 // seconds
 
 struct nbd_options {
     char *volume;   // NULL: the client's export name chooses
     char *fallback; // default=: for clients that give no export name; NULL: they are refused
-    char *mds;      // never NULL after nbd_options_complete
-    char *identity; // an absolute path or "none"; NULL: the core's default
-    char *owner;    // NULL: the core's default
-    char *password; // of owner root
+    struct cg_settings client;
     bool shared;
     bool shared_given;
     uint64_t timeout_ms; // never 0 after nbd_options_complete

@@ -20,11 +20,17 @@ static pid_t child;
 static int leash = -1; // the child exits when this pipe closes, also if nbdkit is killed
 
 // Returns 0 or -errno.
-static int renewal_spawn(const char *mds, const char *directory, bool watch) {
-    const char *words[] = {"copygate", "--config", "/dev/null", "--mds",   mds,       "--identity",
-                           directory,  "user",     "renew",     "--watch", "--child", NULL};
-    if (!watch) {
-        words[9] = NULL;
+static int renewal_spawn(const struct cg_settings *settings, const char *directory, bool watch) {
+    const char *words[14] = {"copygate",   "--config", "/dev/null", "--mds", settings->mds,
+                             "--identity", directory,  "user",      "renew"};
+    size_t count = 9;
+    if (settings->mds_grpc != NULL) {
+        words[count++] = "--mds-grpc";
+        words[count++] = settings->mds_grpc;
+    }
+    if (watch) {
+        words[count++] = "--watch";
+        words[count++] = "--child";
     }
     int ends[2];
     if (pipe2(ends, O_CLOEXEC) < 0) {
@@ -51,30 +57,30 @@ static int renewal_spawn(const char *mds, const char *directory, bool watch) {
 }
 
 // NULL if there is nothing to renew. The plugin reports an unusable identity when it connects.
-static struct cg_identity *renewal_identity(const char *mds, const char *identity) {
+static struct cg_identity *renewal_identity(const struct cg_settings *settings) {
     struct cg_identity *found = NULL;
     char error[CG_IDENTITY_ERROR_SIZE];
-    if (mds != NULL && strncmp(mds, "unix:", 5) != 0) {
-        (void)cg_identity_open(identity, &found, error);
+    if (strncmp(settings->mds, "unix:", 5) != 0) {
+        (void)cg_identity_open(settings->identity, &found, error);
     }
     return found;
 }
 
-void nbd_renewal_repair(const char *mds, const char *identity) {
+void nbd_renewal_repair(const struct cg_settings *settings) {
     assert(leash < 0);
-    struct cg_identity *found = renewal_identity(mds, identity);
+    struct cg_identity *found = renewal_identity(settings);
     if (found != NULL && !cg_identity_is_current(found) &&
-        renewal_spawn(mds, cg_identity_directory(found), false) == 0) {
+        renewal_spawn(settings, cg_identity_directory(found), false) == 0) {
         waitpid(child, NULL, 0);
         nbd_renewal_stop();
     }
     cg_identity_close(found);
 }
 
-void nbd_renewal_start(const char *mds, const char *identity) {
+void nbd_renewal_start(const struct cg_settings *settings) {
     assert(leash < 0);
-    struct cg_identity *found = renewal_identity(mds, identity);
-    int rc = found != NULL ? renewal_spawn(mds, cg_identity_directory(found), true) : 0;
+    struct cg_identity *found = renewal_identity(settings);
+    int rc = found != NULL ? renewal_spawn(settings, cg_identity_directory(found), true) : 0;
     if (rc < 0) {
         nbdkit_error("cannot run `copygate`, so this process does not renew the identity in %s: %s",
                      cg_identity_directory(found), strerror(-rc));

@@ -5,12 +5,14 @@
 #ifndef CG_FRONTENDS_NBDKIT_RENEWAL_H
 #define CG_FRONTENDS_NBDKIT_RENEWAL_H
 
-// Starts the child if the plugin has an identity and reaches the MDS over TCP. The arguments are
-// the plugin's parameters, or NULL. Call it after nbdkit's fork. The plugin also serves without it.
-void nbd_renewal_start(const char *mds, const char *identity);
+#include "volume/settings.h"
+
+// Starts the child if the plugin has an identity and reaches the MDS over TCP. Call it after
+// nbdkit's fork. The plugin also serves without it.
+void nbd_renewal_start(const struct cg_settings *settings);
 
 // Renews a certificate that is not valid now, and waits for that. Call it before the first check.
-void nbd_renewal_repair(const char *mds, const char *identity);
+void nbd_renewal_repair(const struct cg_settings *settings);
 
 // Ends the child, if there is one.
 void nbd_renewal_stop(void);

@@ -28,20 +28,20 @@ static int create_client(const struct nbd_options *options, enum cg_client_mode 
     struct cg_client_options client_options = {
         .struct_size = sizeof(client_options),
         .mode = mode,
-        .mds = options->mds,
-        .owner = options->owner,
-        .root_password = options->password,
+        .mds = options->client.mds,
+        .owner = options->client.owner,
+        .root_password = options->client.root_password,
         .log = nbd_log,
-        .identity = options->identity,
+        .identity = options->client.identity,
         .error = error,
         .error_size = sizeof(error),
     };
-    int r = cg_client_create(&client_options, out);
+    int r = cg_client_create_as_given(&client_options, out);
     if (r == -EINVAL) {
         nbd_log_error(
             "invalid mds=%s: use HOST:PORT[,HOST:PORT...], for example mds=127.0.0.1:6700 "
             "or mds=[::1]:6700; host names must resolve",
-            options->mds);
+            options->client.mds);
     } else if (r < 0) {
         nbd_log_error("cannot start the IO core: %s", error);
     }
@@ -62,7 +62,7 @@ static int open_volume(struct cg_client *owner, const struct nbd_options *option
     };
     int r = cg_volume_open(owner, &volume_options, out, error, sizeof(error));
     if (r < 0) {
-        nbd_log_error("cannot open volume %s (mds=%s): %s", name, options->mds,
+        nbd_log_error("cannot open volume %s (mds=%s): %s", name, options->client.mds,
                       error[0] != '\0' ? error : strerror(-r));
     }
     return r;
@@ -138,7 +138,7 @@ void nbd_volumes_stop(void) {
 int nbd_volumes_list(char ***names, unsigned *count) {
     int r = cg_volume_names(client, names, count);
     if (r < 0) {
-        nbd_log_error("cannot list the volumes (mds=%s): %s%s", settings->mds, strerror(-r),
+        nbd_log_error("cannot list the volumes (mds=%s): %s%s", settings->client.mds, strerror(-r),
                       r == -EACCES ? "; on CurveBS, only the owner root may list them" : "");
     }
     return r < 0 ? -1 : 0;

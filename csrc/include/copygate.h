@@ -92,13 +92,18 @@ enum cg_client_mode {
 struct cg_client_options {
     uint32_t struct_size; // sizeof(struct cg_client_options)
     enum cg_client_mode mode;
+    // If `mds`, `owner`, `root_password` or `identity` is NULL, it comes from its environment
+    // variable, else from [client] in the configuration file, as for the copygate command. The
+    // defaults below apply if neither has it.
+    //
     // The metadata servers, separated by commas and tried in turn. Each is "host:port" or
     // "unix:/path". A host is a name, an IPv4 address or an IPv6 address in brackets.
     // cg_client_create looks names up, and at least one must resolve. Later lookups run in the
     // background. If `mds` is exactly "127.0.0.1:6700", no server listens there, and this user runs
     // one cluster on this machine, cg_client_create selects that cluster's unix socket instead.
+    // The default is the cluster that runs on this machine.
     const char *mds;
-    // The owner in whose name volumes are opened, at most 256 bytes. NULL means "copygate".
+    // The owner in whose name volumes are opened, at most 256 bytes. The default is "copygate".
     const char *owner;
     // The password of the owner "root". NULL for other owners.
     const char *root_password;
@@ -109,8 +114,8 @@ struct cg_client_options {
     void (*log)(void *context, int level, const char *line);
     void *log_context;
     // The identity directory that `copygate join` wrote, for TLS on TCP connections, or "none" for
-    // plain TCP. NULL selects the directory in COPYGATE_IDENTITY, else this user's or this
-    // machine's identity, else none. Renewed certificates are used without a restart.
+    // plain TCP. The default is this user's or this machine's identity, else none. Renewed
+    // certificates are used without a restart.
     const char *identity;
     // If not NULL, receives a message of at most `error_size` bytes, including its terminating
     // zero, when cg_client_create fails for any reason but a wrong `struct_size`.
@@ -121,7 +126,8 @@ struct cg_client_options {
 // Creates a client and stores it in `*out`. Release it with cg_client_destroy. Any thread may call
 // this. It waits for name lookups, but does not contact the cluster. Returns 0, or:
 //
-//   -EINVAL        An option is invalid, or no name in `mds` resolves.
+//   -EINVAL        An option is invalid, or no name in `mds` resolves. Or `mds` is NULL, and the
+//                  configuration file is unusable or no single cluster is found.
 //   -ENOKEY        The identity is unusable.
 //   -ENOPROTOOPT   The environment variable COPYGATE_RDMA is neither "on" nor "off".
 //   other          The process lacks a resource, for example -ENOMEM or -EMFILE.

@@ -14,6 +14,7 @@
 #include "volume/lifecycle.h"
 #include "volume/mds/local_mds.h"
 #include "volume/session/session.h"
+#include "volume/settings.h"
 
 #define OWNER_DEFAULT    "copygate"
 #define OWNER_LENGTH_MAX 256U
@@ -128,13 +129,21 @@ static int fail(const struct cg_client_options *options, int error, const char *
     return error;
 }
 
+static int copy_options(const struct cg_client_options *given, struct cg_client_options *out) {
+    if (given->struct_size < CG_ABI_CLIENT_OPTIONS_MIN || given->struct_size > sizeof(*out)) {
+        return -EINVAL;
+    }
+    cg_abi_copy(out, sizeof(*out), given, given->struct_size);
+    out->struct_size = sizeof(*out);
+    return 0;
+}
+
 static int create(const struct cg_client_options *given, const struct cg_home *home,
                   struct cg_client **out) {
     struct cg_client_options options;
-    if (given->struct_size < CG_ABI_CLIENT_OPTIONS_MIN || given->struct_size > sizeof(options)) {
+    if (copy_options(given, &options) != 0) {
         return -EINVAL;
     }
-    cg_abi_copy(&options, sizeof(options), given, given->struct_size);
     if (check_options(&options) != 0) {
         return fail(&options, -EINVAL, "the client's mode, mds or owner is missing or invalid");
     }
@@ -162,7 +171,34 @@ static int create(const struct cg_client_options *given, const struct cg_home *h
     return fail(&options, error, reason);
 }
 
+static bool copy_text(const char *text, char **out) {
+    return text == NULL || (*out = strdup(text)) != NULL;
+}
+
 CG_API int cg_client_create(const struct cg_client_options *options, struct cg_client **out) {
+    struct cg_client_options completed;
+    if (copy_options(options, &completed) != 0) {
+        return -EINVAL;
+    }
+    struct cg_settings settings = {0};
+    char reason[CG_SETTINGS_ERROR_SIZE] = "out of memory";
+    bool has_identity = completed.identity != NULL && completed.identity[0] != '\0';
+    int error = -ENOMEM;
+    if (copy_text(completed.mds, &settings.mds) && copy_text(completed.owner, &settings.owner) &&
+        copy_text(completed.root_password, &settings.root_password) &&
+        copy_text(has_identity ? completed.identity : NULL, &settings.identity)) {
+        error = cg_settings_complete(&settings, completed.log, completed.log_context, reason);
+    }
+    completed.mds = settings.mds;
+    completed.owner = settings.owner;
+    completed.root_password = settings.root_password;
+    completed.identity = settings.identity;
+    error = error == 0 ? create(&completed, NULL, out) : fail(&completed, error, reason);
+    cg_settings_free(&settings);
+    return error;
+}
+
+int cg_client_create_as_given(const struct cg_client_options *options, struct cg_client **out) {
     return create(options, NULL, out);
 }
 

@@ -82,6 +82,7 @@ volume_sources = files(
   'session/snapshots.c',
   'session/state.c',
   'session/takeover.c',
+  'settings.c',
   'submit.c',
   'util/limiter.c',
   'util/metrics.c',

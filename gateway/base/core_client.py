@@ -14,13 +14,20 @@ class RenewingClient(Client):
     """Renews until it is closed, which can be long after the session that created it."""
 
     def __init__(
-        self, target: Target, authorize: Callable[[str, bool], None] | None = None, **options: Any
+        self,
+        target: Target,
+        authorize: Callable[[str, bool], None] | None = None,
+        *,
+        owner: str = "copygate",
+        root_password: str | None = None,
+        log_level: str | None = "warning",
     ) -> None:
-        """`authorize(path, writable)` can refuse each volume before it is opened."""
+        """`authorize(path, writable)` can refuse each volume before it is opened. The settings are
+        final: the configuration file is not read."""
         self._authorize = authorize
         self._renewer: Renewer | None = None
         repair(target)
-        super().__init__(target.mds, identity=target.identity, **options)
+        self._start(target.mds, owner, root_password, log_level, target.identity)
         self._renewer = Renewer.start(target)
 
     def open_volume(self, path: str, *, read_only: bool = False, **options: Any) -> Volume:

@@ -23,6 +23,7 @@ from click.shell_completion import CompletionItem
 from gateway.base.results import to_json
 from gateway.base.session import Session
 from gateway.cli import unused_options
+from gateway.config.client import inherited_grpc
 from gateway.errors import CopygateError, InvalidArgumentError
 from gateway.security.identity import VARIABLE as IDENTITY_VARIABLE
 from gateway.units import parse_period, parse_size
@@ -206,6 +207,21 @@ def _store(name: str) -> Callable[[click.Context, click.Parameter, Any], Any]:
     return callback
 
 
+def _store_address(name: str) -> Callable[[click.Context, click.Parameter, Any], Any]:
+    """Stores --mds or --mds-grpc. Unless the second is typed, it depends on the first."""
+
+    def callback(ctx: click.Context, param: click.Parameter, value: Any) -> Any:
+        _store(name)(ctx, param, value)
+        if name == "mds_grpc" and ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE:
+            ctx.meta["has_typed_grpc"] = True
+        if "has_typed_grpc" not in ctx.meta:
+            app = ctx.ensure_object(App)
+            app.mds_grpc = inherited_grpc(app.given_mds, ctx.meta.get("client_table", {}))
+        return value
+
+    return callback
+
+
 def _store_identity(ctx: click.Context, param: click.Parameter, value: str | None) -> str | None:
     """Also sets the variable, so that child processes and plugins use the same identity."""
     if value == "":
@@ -236,7 +252,7 @@ def shared_options(function: _Function) -> _Function:
             metavar="HOST:PORT|unix:PATH[,...]",
             envvar="COPYGATE_MDS",
             expose_value=False,
-            callback=_store("given_mds"),
+            callback=_store_address("given_mds"),
             help="Address of the metadata server (MDS). Separate several addresses with commas "
             "(default: the cluster that runs on this machine).",
         ),
@@ -244,7 +260,7 @@ def shared_options(function: _Function) -> _Function:
             "--mds-grpc",
             metavar="HOST:PORT[,...]",
             expose_value=False,
-            callback=_store("mds_grpc"),
+            callback=_store_address("mds_grpc"),
             help="gRPC address of the MDS (default: the port of --mds plus 1, or PATH.grpc).",
         ),
         click.option(

@@ -4,15 +4,14 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import threading
 from collections.abc import Iterator
 
 import click
 from click.shell_completion import get_completion_class
 
-from gateway import config
 from gateway.base.session import Session
+from gateway.config.client import Settings, complete
 from gateway.errors import CopygateError
 from gateway.volumes.names import SNAPSHOTS_OF as SNAPSHOTS_OF  # noqa: PLC0414 - its former location
 from gateway.volumes.names import matching_names
@@ -25,12 +24,8 @@ def names(ctx: click.Context, incomplete: str, *, of: str) -> list[str]:
     if the store does not answer at once."""
     given = next(filter(None, (c.params.get("mds_address") for c in _chain(ctx))), None)
     try:
-        file = config.find_file()
-        configured = config.load(file).get("client", {}) if file else {}
-        session = Session(
-            given_mds=given or os.environ.get("COPYGATE_MDS") or configured.get("mds"),
-            mds_grpc=os.environ.get("COPYGATE_MDS_GRPC") or configured.get("mds_grpc"),
-        )
+        found = complete(Settings(given))
+        session = Session(given_mds=found.mds, mds_grpc=found.mds_grpc)
         if of == "file system":
             return [name for name in _file_systems(session) if name.startswith(incomplete)]
         return matching_names(

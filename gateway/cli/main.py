@@ -168,7 +168,8 @@ def _load_config(ctx: click.Context, _param: click.Parameter, value: Path | None
         return
     tables = config.load(path)
     ctx.meta["config"] = path
-    defaults: dict[str, Any] = dict(tables.pop("client", {}))
+    ctx.meta["client_table"] = tables.pop("client", {})
+    defaults: dict[str, Any] = dict(ctx.meta["client_table"])
     if "mds" in defaults:
         defaults["mds_address"] = defaults.pop("mds")
     for command, values in tables.items():

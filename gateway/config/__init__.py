@@ -15,6 +15,7 @@ mistyped option that is silently ignored costs somebody a night.
 from __future__ import annotations
 
 import difflib
+import logging
 import os
 import tomllib
 from collections.abc import Mapping
@@ -23,6 +24,8 @@ from typing import Any
 
 from gateway.errors import ConfigError
 from gateway.textfile import read_text
+
+log = logging.getLogger(__name__)
 
 ENV_PREFIX = "COPYGATE"
 MAX_FILE_BYTES = 1 << 20
@@ -92,20 +95,27 @@ _EXPECTED = {
 
 def default_files(environment: Mapping[str, str] = os.environ) -> list[Path]:
     """Returns where a configuration file is looked for when none is named, best first."""
-    home = environment.get("XDG_CONFIG_HOME") or str(Path("~/.config").expanduser())
+    home = environment.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")  # noqa: PTH111
     return [Path(home) / "copygate/copygate.toml", Path("/etc/copygate/copygate.toml")]
 
 
 def find_file(environment: Mapping[str, str] = os.environ) -> Path | None:
     """Returns the configuration file to read when no option names one, or None."""
-    return next((path for path in default_files(environment) if _is_file(path)), None)
+    return next((path for path in default_files(environment) if _exists(path)), None)
 
 
-def _is_file(path: Path) -> bool:
+def _exists(path: Path) -> bool:
+    """A broken link or a directory also counts: reading it then gives the error."""
     try:
-        return path.is_file()
-    except PermissionError:  # HOME is still that of the user before: runuser -u copygate
+        path.lstat()
+    except OSError as error:
+        # After runuser, HOME can still be that of another user, and nothing below it is visible.
+        if isinstance(error, PermissionError) and os.path.lexists(path.parent):
+            log.warning(
+                "cannot look for a configuration file in %s: %s", path.parent, error.strerror
+            )
         return False
+    return True
 
 
 def load(path: Path) -> dict[str, dict[str, Any]]:

@@ -23,6 +23,7 @@ from gateway.api.users import Users
 from gateway.api.volumes import Volumes
 from gateway.base.progress import NoticeCallback, ProgressCallback
 from gateway.base.session import Session
+from gateway.config.client import DEFAULT_OWNER, Settings, complete
 from gateway.health import health
 from gateway.health.activity import Activity, recent_activity
 from gateway.library.filesystems import FileSystems
@@ -101,23 +102,29 @@ def connect(
     mds: str | None = None,
     *,
     mds_grpc: str | None = None,
-    owner: str = "copygate",
+    owner: str = DEFAULT_OWNER,
     root_password: str | None = None,
     root_password_file: str | os.PathLike[str] | None = None,
     identity: str | os.PathLike[str] | None = None,
 ) -> Connection:
     """Returns a connection to the MDS at `mds`: HOST:PORT or unix:PATH, or several with commas.
 
-    Without `mds`, it uses COPYGATE_MDS or the cluster that runs on this machine. The first
-    operation contacts the MDS. `identity` is an identity directory or "none"; without it, the
-    connection uses COPYGATE_IDENTITY or a default directory. It renews the identity's certificate
-    until it is closed.
+    An omitted argument comes from the environment or the configuration file, as for a command.
+    Without any `mds`, the connection uses the cluster on this machine. The first operation contacts
+    the MDS. `identity` is an identity directory or "none". The connection renews the identity's
+    certificate until it is closed.
     """
-    address = mds or os.environ.get("COPYGATE_MDS") or None
-    password_file = _path(root_password_file)
     named = None if identity is None else os.fspath(identity)
+    found = complete(Settings(mds or None, mds_grpc, owner, named, _path(root_password_file)))
     return Connection(
-        Session(address, mds_grpc, owner, password_file, password=root_password, identity=named)
+        Session(
+            found.mds,
+            found.mds_grpc,
+            found.owner,
+            found.root_password_file,
+            password=root_password,
+            identity=found.identity,
+        )
     )
 
 

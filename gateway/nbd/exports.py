@@ -20,7 +20,7 @@ from typing import Any
 
 from gateway import core
 from gateway.base.core_client import RenewingClient
-from gateway.base.renewing import GRPC_VARIABLE, Target, needs_repair, repair
+from gateway.base.renewing import Target, needs_repair, repair
 from gateway.errors import AccessError, BusyError, FencedError, InvalidArgumentError, NotFoundError
 from gateway.nbd import callbacks
 from gateway.nbd.callbacks import Export
@@ -63,7 +63,7 @@ class Exports:
 
     def _connect(self, *, is_probe: bool) -> core.Client:
         options = self._options
-        target = Target(options.identity, options.mds, os.environ.get(GRPC_VARIABLE))
+        target = Target(options.identity, options.mds, options.mds_grpc)
         login: dict[str, Any] = {"owner": options.owner, "root_password": options.password}
         if not is_probe:
             return RenewingClient(target, **login)

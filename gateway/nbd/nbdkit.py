@@ -163,8 +163,9 @@ class Export:
     def environment(self) -> dict[str, str]:
         """The environment of nbdkit."""
         metrics = {IO_METRICS: str(self.metrics)} if self.metrics is not None else {}
-        grpc = {GRPC_VARIABLE: self.mds_grpc} if self.mds_grpc else {}
-        return plugin_environment(self.plugin) | metrics | grpc
+        grpc = {"COPYGATE_MDS": self.mds, GRPC_VARIABLE: self.mds_grpc} if self.mds_grpc else {}
+        # The command has read its configuration file, which may not be the default one.
+        return plugin_environment(self.plugin) | metrics | grpc | {"COPYGATE_CONFIG": os.devnull}
 
 
 # LISTEN_PID must be the pid of nbdkit itself, which only the process that becomes it knows.

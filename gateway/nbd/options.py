@@ -4,24 +4,23 @@
 from __future__ import annotations
 
 import math
-import os
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from gateway import textfile
+from gateway.config.client import DEFAULT_OWNER, Settings, complete
 from gateway.daemon.run_folder import asked_mds
 from gateway.errors import ConfigError
 
-DEFAULT_OWNER = "copygate"
 NAME_MAX = 4096
 PASSWORD_MAX = textfile.SECRET_MAX
 TIMEOUT_MAX_S = 3600
 HELP = """\
 volume=NAME          Volume to serve (default: the client's export name).
 default=NAME         Without volume=: volume to serve for an empty export name.
-mds=HOST:PORT[,...]  Metadata servers (default: the cluster on this machine).
-identity=DIR|none    Identity for TLS (default: this user's or this machine's).
-owner=NAME           Owner of the volume (default: copygate).
+mds=HOST:PORT[,...]  Metadata servers (default: as for the copygate command).
+identity=DIR|none    Identity for TLS (default: as for the copygate command).
+owner=NAME           Owner of the volume (default: as for the copygate command).
 password-file=FILE   File with the password for owner=root.
 shared=BOOL          Write without fencing other writers (default: no).
 timeout=SECONDS      Time a request waits for the cluster (default: forever).
@@ -57,6 +56,8 @@ class Options:
     timeout_s: float = math.inf
     identity: str | None = field(default=None, kw_only=True)
     """An absolute path or "none". None: the core's default."""
+    mds_grpc: str | None = field(default=None, kw_only=True)
+    """Where the certificate is renewed. None: beside ``mds``."""
     _given: set[str] = field(default_factory=set, repr=False)
 
     def set(self, key: str, value: str) -> None:
@@ -86,20 +87,20 @@ class Options:
         self._given.add(key)
 
     def complete(self) -> None:
-        """Finds the store of this machine if none was named, and checks what depends on two
-        options. Raises a CopygateError."""
+        """Fills in what was not given, and checks what depends on two options. Raises a
+        CopygateError."""
+        found = complete(Settings(self.mds or None, None, self.owner, self.identity))
+        self.owner, self.identity, self.mds_grpc = found.owner, found.identity, found.mds_grpc
         if self.password is not None and self.owner != "root":
             raise ConfigError(
                 "password-file= requires owner=root, because other owners have no password: add "
                 "owner=root or omit password-file="
             )
-        if self.password is None and self.owner == "root":
-            self.password = os.environ.get(textfile.PASSWORD_VARIABLE)
+        if self.password is None:
+            self.password = found.root_password()
         if self.volume is not None and self.default is not None:
             raise ConfigError("default= cannot be combined with volume=: omit one of them")
-        if self.identity is None and (inherited := os.environ.get("COPYGATE_IDENTITY")):
-            self._set_identity(inherited)
-        self.mds = asked_mds(self.mds or None, self.identity)
+        self.mds = asked_mds(found.mds, self.identity, self.mds_grpc)
 
     def _set_volume(self, value: str) -> None:
         self.volume = _volume_name("volume", value)

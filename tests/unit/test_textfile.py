@@ -43,7 +43,8 @@ def read_secret(request, tmp_path_factory):
     if request.param == "python":
         return in_python
     library = tmp_path_factory.mktemp("secret") / "secret.so"
-    run("cc", "-shared", "-fPIC", f"-I{CSRC}", CSRC / "base/secret_file.c", "-o", library)
+    sources = (CSRC / "base/secret_file.c", CSRC / "base/text_file.c")
+    run("cc", "-shared", "-fPIC", f"-I{CSRC}", *sources, "-o", library)
     read = ctypes.CDLL(str(library)).cg_secret_read
 
     def in_c(path):

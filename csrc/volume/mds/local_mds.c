@@ -37,11 +37,16 @@ struct about {
     bool has_other_address; // than the former ones
 };
 
+static FILE *open_about(const struct cg_local_mds *local) {
+    char path[sizeof(local->address) + sizeof(".about")];
+    snprintf(path, sizeof(path), "%s.about", local->address + strlen("unix:"));
+    return fopen(path, "re");
+}
+
 static struct about read_about(const struct cg_local_mds *local) {
     struct about about = {0};
-    char path[sizeof(local->address) + sizeof(".about")], line[512];
-    snprintf(path, sizeof(path), "%s.about", local->address + strlen("unix:"));
-    FILE *file = fopen(path, "re");
+    char line[512];
+    FILE *file = open_about(local);
     if (file == NULL) {
         return about;
     }
@@ -208,6 +213,22 @@ bool cg_local_mds_is_foreign(const struct cg_local_mds *local, struct cg_identit
     struct cg_principal principal;
     cg_identity_principal(identity, &principal);
     return strncmp(principal.cluster, about.cluster, CLUSTER_ID_LENGTH) != 0;
+}
+
+bool cg_local_mds_has_grpc(const struct cg_local_mds *local, const char *grpc) {
+    char line[512], wanted[sizeof(line)];
+    snprintf(wanted, sizeof(wanted), "%s.grpc", local->address);
+    bool found = strcmp(grpc, FORMER_GRPC) == 0 || strcmp(grpc, wanted) == 0;
+    FILE *file = open_about(local);
+    if (file == NULL) {
+        return true; // a server of an earlier release
+    }
+    snprintf(wanted, sizeof(wanted), "address %s\n", grpc);
+    while (!found && fgets(line, sizeof(line), file) != NULL) {
+        found = strcmp(line, wanted) == 0;
+    }
+    fclose(file);
+    return found;
 }
 
 // Why the former address cannot mean this server; NULL if it can.

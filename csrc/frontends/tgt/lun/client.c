@@ -16,6 +16,7 @@
 #include "frontends/tgt/lun/reach.h"
 #include "frontends/tgt/lun/reset.h"
 #include "frontends/tgt/lun/task_set.h"
+#include "volume/settings.h"
 
 #define PUT_OFF_MAX 16U
 #define WATCH_NS    (100 * CG_NS_PER_MS)
@@ -208,7 +209,7 @@ static int make_core(struct bs_client *client, char *error, size_t error_size) {
     } else if (strcmp(client->owner, "root") == 0) {
         options.root_password = getenv(CG_PASSWORD_VARIABLE);
     }
-    int result = cg_client_create(&options, &client->core);
+    int result = cg_client_create_as_given(&options, &client->core);
     explicit_bzero(password, sizeof(password));
     if (result == -EINVAL) {
         snprintf(error, error_size,
