@@ -4,12 +4,13 @@
 import json
 import re
 import shutil
+import signal
 import subprocess
 
 import pytest
 from support import libnbd
 from support.stack import SHORT_LEASE_S, Stack
-from support.tools import CLEAN_ENV, ROOT, fio, run, which
+from support.tools import CLEAN_ENV, ROOT, fio, run, same, which
 from support.waiting import LIMIT_S, wait_until
 
 from gateway.api.volumes import Volumes
@@ -38,10 +39,18 @@ def refusal(stack, *options, volume="disk"):
     return done.stderr
 
 
-def read(stack, offset, length):
-    with stack.new_session() as session, Volumes(session).open("disk") as disk:
+def read(stack, offset, length, volume="disk"):
+    with stack.new_session() as session, Volumes(session).open(volume) as disk:
         disk.seek(offset)
         return disk.read(length)
+
+
+def trace(path, *requests, gap_us=0):
+    """Writes a trace of "ACTION OFFSET LENGTH" lines, and returns the option that replays it."""
+    lines = ("add", "open", *requests, "close")
+    timed = (f"{1 + number * gap_us} traced {line}\n" for number, line in enumerate(lines))
+    path.write_text("fio version 3 iolog\n" + "".join(timed))
+    return f"--read_iolog={path}"
 
 
 @pytest.fixture
@@ -77,6 +86,96 @@ def test_engine_and_nbd_verify_each_others_writes(disk, tmp_path):
 def test_writes_read_back(disk, options):
     for job in jobs(disk, "--name=job", "--rw=randwrite", *VERIFY, *options.split()):
         assert job["read"]["io_bytes"] == job["write"]["io_bytes"] > 0
+
+
+@pytest.mark.shared_stack
+def test_jobs_leave_the_same_data_as_through_the_nbd_engine(disk, tmp_path):
+    sizes = (512, 4096, 256 << 10)
+    writes = [f"write {8 * MIB + n * 300_032} {sizes[n % 3]}" for n in range(24)]
+    mixed = "--rw=randrw --bsrange=512-64k --size=4M --iodepth=16"
+    loads = {
+        "verified": f"{mixed} --verify=pattern --verify_pattern=%o --verify_state_save=0",
+        "limited": "--rw=randwrite --offset=4M --size=4M --io_size=400k --iodepth=8 "
+        "--rate_iops=500 --buffer_pattern=0x0badcafe",
+        "replayed": f"{trace(tmp_path / 'trace', *writes)} --buffer_pattern=0x5a",
+    }
+
+    def words(*replay):
+        named = (f"--name={name} {load}" for name, load in loads.items())
+        return ["--stonewall", *" ".join(named).split(), *replay]
+
+    found = jobs(disk, *words("--iodepth=32"))
+    assert [job["write"]["total_ios"] for job in found[1:]] == [100, 24]
+    assert found[2]["write"]["io_bytes"] == 8 * sum(sizes)
+    disk.create_volume("other", "128M")
+    # fio abandons the last requests of a trace, so its nbd engine must replay them one at a time.
+    run("fio", "--ioengine=nbd", f"--uri={disk.gateway('other').uri}", *words("--iodepth=1"))
+    data = read(disk, 0, 16 * MIB)
+    assert data[8 * MIB :].count(b"\x5a") == 8 * sum(sizes)
+    assert same(data, read(disk, 0, 16 * MIB, "other"))
+
+
+@pytest.mark.shared_stack
+@pytest.mark.parametrize("options", ["", "--thread --iodepth_batch=8", "--read_iolog_chunked=1"])
+def test_replay_accounts_for_every_request(disk, tmp_path, options):
+    requests = [f"{action} {n * MIB} 65536" for action in ("write", "read") for n in range(12)]
+    replay = trace(tmp_path / "trace", *requests, "sync 0 0")
+    [job] = jobs(disk, "--name=job", replay, "--iodepth=32", "--bs=64k", *options.split())
+    assert job["write"]["io_bytes"] == job["read"]["io_bytes"] == 12 * 65536
+
+
+@pytest.mark.shared_stack
+@pytest.mark.parametrize("position", [0, 3])
+def test_a_failed_request_at_the_end_of_a_trace_fails_the_job(disk, tmp_path, position):
+    requests = [f"write {n * 4096} 4096" for n in range(3)]
+    requests.insert(position, f"write {128 * MIB} 4096")
+    assert "error" in refusal(disk, trace(tmp_path / "trace", *requests), "--iodepth=32")
+
+
+@pytest.mark.shared_stack
+def test_requests_complete_during_the_pauses_of_a_trace(disk, tmp_path):
+    replay = trace(tmp_path / "trace", *(f"read {n * MIB} 65536" for n in range(8)), gap_us=80_000)
+    log = tmp_path / "job"
+    jobs(disk, "--name=job", replay, "--iodepth=32", f"--write_lat_log={log}")
+    lines = (tmp_path / "job_lat.1.log").read_text().splitlines()
+    completed_ms = [int(line.split(",")[0]) for line in lines]
+    assert len(completed_ms) == 8
+    assert completed_ms[-1] - completed_ms[0] >= 80, "all were collected at the end"
+
+
+@pytest.mark.shared_stack
+def test_cached_reads_do_not_keep_other_requests_waiting(disk, tmp_path):
+    jobs(disk, "--name=job", "--rw=write", "--size=1M", "--iodepth=16")
+    cached = [f"read {n % 256 * 4096} 4096" for n in range(4000)]
+    # The write takes its turn at the server, while each of the reads completes at once.
+    replay = trace(tmp_path / "trace", *cached[:256], f"write {MIB} 4096", *cached)
+    [job] = jobs(disk, "--name=job", replay, "--iodepth=32")
+    assert job["read"]["slat_ns"]["N"] == job["read"]["total_ios"] == 4256
+    assert job["write"]["slat_ns"]["N"] == job["write"]["total_ios"] == 1
+    assert job["iodepth_level"]["32"] > 50, "fio collects requests only when its queue is full"
+
+
+@pytest.mark.shared_stack
+def test_a_search_for_a_latency_target_writes_only_its_pattern(disk):
+    # The limit keeps requests in the client when the search ends and fio frees their buffers.
+    disk.copygate("volume", "limit", "disk", "--iops=50")
+    search = ("--latency_target=20s", "--latency_window=20ms", "--iodepth=8", "--time_based")
+    load = ("--rw=randwrite", "--bs=256k", "--size=8M", "--buffer_pattern=0x5a", "--runtime=30")
+    jobs(disk, "--name=job", *search, *load)
+    assert not read(disk, 0, 8 * MIB).translate(None, b"\x5a\0")
+
+
+@pytest.mark.shared_stack
+def test_an_interrupted_job_gives_its_volume_back(disk):
+    load = ("--name=job", "--rw=randwrite", "--iodepth=32", "--time_based", "--runtime=600")
+    with subprocess.Popen(command(disk, *load), stdout=subprocess.PIPE, env=CLEAN_ENV) as process:
+        try:
+            wait_until(lambda: disk.copygate_json("volume", "info", "disk")["allocated"])
+            process.send_signal(signal.SIGINT)
+            assert b'"error" : 0' in process.communicate(timeout=LIMIT_S)[0]
+        finally:
+            process.kill()
+    jobs(disk, "--name=job", "--rw=write", "--size=4k")
 
 
 @pytest.mark.shared_stack

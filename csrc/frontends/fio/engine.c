@@ -3,6 +3,13 @@
 // An external IO engine for fio, on the public interface of the IO core. Each job has its own
 // client and drives it on its own thread. packaging/build-fio-engine.sh compiles this file against
 // fio's source, whose structures change with every version.
+//
+// Three properties of fio's loop shape the hooks:
+//  - fio collects requests only when its queue is full. A request that ends inside queue() frees
+//    its slot, so a series of them leaves the others in flight. Cached reads are therefore queued.
+//  - In a replay, fio sleeps without collecting first, and a request progresses only in our hooks.
+//  - Once td->done is set, as at the end of a trace or of a search for latency_target, fio never
+//    calls getevents() again. It frees its buffers before it calls cleanup().
 #include "config-host.h"
 
 #include <copygate.h>
@@ -14,6 +21,9 @@
 
 // The core refuses more requests than this in a foreign loop, and splits long ones.
 #define INFLIGHT_MIN 128U
+// How long cached reads may go on without a turn of the client's loop, which renews the lease.
+#define IDLE_MAX_US 1000U
+#define FOREVER_US  UINT64_MAX
 
 struct engine_options {
     struct thread_data *td; // fio requires this as the first member
@@ -23,6 +33,7 @@ struct engine_options {
     char *identity;
     unsigned shared;
     unsigned take_over;
+    uint8_t uuid[16]; // no option: the volume that engine_setup() has found
 };
 
 #define OPTION(field, kind, text)                                                                  \
@@ -34,7 +45,7 @@ struct engine_options {
 
 static struct fio_option options[] = {
     OPTION(volume, FIO_OPT_STR_STORE, "The volume or snapshot"),
-    OPTION(mds, FIO_OPT_STR_STORE, "Metadata servers (default: COPYGATE_MDS, or this machine's)"),
+    OPTION(mds, FIO_OPT_STR_STORE, "Metadata servers (default: as for the copygate command)"),
     OPTION(owner, FIO_OPT_STR_STORE, "The volume's owner"),
     OPTION(identity, FIO_OPT_STR_STORE, "The identity directory for a secured cluster, or none"),
     OPTION(shared, FIO_OPT_BOOL, "Write beside other writers, without any protection"),
@@ -42,20 +53,42 @@ static struct fio_option options[] = {
     {.name = NULL},
 };
 
-struct job {
-    struct cg_client *client;
-    struct cg_volume *volume;
-    // A ring of the completed requests. It has room for the job's whole depth.
-    struct io_u **completed;
-    unsigned depth, first, count;
-    unsigned reported; // the index of the first request that the last call of getevents returned
-};
-
 struct request {
     struct cg_io io;
     struct iovec iov;
     struct job *job;
+    struct io_u *io_u;
+    struct request *next; // in a queue
 };
+
+struct queue {
+    struct request *first, *last;
+    unsigned count;
+};
+
+struct job {
+    struct cg_client *client;
+    struct cg_volume *volume;
+    struct timespec progressed;
+    struct queue uncommitted, completed;
+    unsigned in_flight;
+    struct request *awaited; // queue() reports this one itself; NULL once it has completed
+    struct io_u **events;    // what the last call of getevents() returned
+    struct request requests[];
+};
+
+static void push(struct queue *queue, struct request *request) {
+    *(queue->count++ == 0 ? &queue->first : &queue->last->next) = request;
+    queue->last = request;
+}
+
+static struct request *pop(struct queue *queue) {
+    assert(queue->count > 0);
+    struct request *request = queue->first;
+    queue->first = request->next;
+    queue->count--;
+    return request;
+}
 
 static int fail(struct thread_data *td, int error, const char *message) {
     log_err("copygate: %s: %s\n", td->o.name, message);
@@ -72,20 +105,17 @@ static void print_log(void *context, int level, const char *line) {
 }
 
 static bool writes(const struct thread_data *td) {
-    return (td_write(td) || td_trim(td)) && !td->o.verify_only;
+    return (td_write(td) || td_trim(td)) && !td->o.verify_only && !read_only;
 }
 
 static int open_volume(struct thread_data *td, struct job *job, uint32_t flags) {
     const struct engine_options *given = td->eo;
-    const char *inherited = getenv("COPYGATE_MDS");
-    bool is_root = given->owner != NULL && strcmp(given->owner, "root") == 0;
     char error[1024] = "cannot create a client";
     struct cg_client_options client = {
         .struct_size = sizeof(client),
         .mode = CG_CLIENT_FOREIGN_LOOP,
-        .mds = given->mds ?: (inherited != NULL && *inherited ? inherited : "127.0.0.1:6700"),
+        .mds = given->mds,
         .owner = given->owner,
-        .root_password = is_root ? getenv("COPYGATE_ROOT_PASSWORD") : NULL,
         .identity = given->identity,
         .log = print_log,
         .error = error,
@@ -118,7 +148,7 @@ static int open_volume(struct thread_data *td, struct job *job, uint32_t flags) 
 
 // fio forks after this call, so the client does not outlive it.
 static int engine_setup(struct thread_data *td) {
-    const struct engine_options *given = td->eo;
+    struct engine_options *given = td->eo;
     if (given->volume == NULL) {
         return fail(td, EINVAL, "name the volume with volume=NAME");
     }
@@ -138,6 +168,7 @@ static int engine_setup(struct thread_data *td) {
     struct cg_volume_info info;
     cg_volume_info(probe.volume, &info);
     cg_client_destroy(probe.client);
+    memcpy(given->uuid, info.uuid, sizeof(given->uuid));
     if (td->files_index == 0) {
         add_file(td, given->volume, 0, 0);
         td->o.nr_files = td->o.open_files = 1;
@@ -163,17 +194,24 @@ static int engine_init(struct thread_data *td) {
     if (file->file_offset + file->io_size > file->real_file_size) {
         return fail(td, EINVAL, "offset= and size= reach beyond the end of the volume");
     }
-    struct job *job = calloc(1, sizeof(*job));
-    struct io_u **completed = calloc(td->o.iodepth, sizeof(*completed));
-    if (job == NULL || completed == NULL ? fail(td, ENOMEM, "out of memory")
-                                         : open_volume(td, job, open_flags(td))) {
-        free(completed);
+    struct job *job = calloc(1, sizeof(*job) + td->o.iodepth * sizeof(struct request));
+    struct io_u **events = calloc(td->o.iodepth, sizeof(*events));
+    if (job == NULL || events == NULL ? fail(td, ENOMEM, "out of memory")
+                                      : open_volume(td, job, open_flags(td))) {
+        free(events);
         free(job);
         return 1;
     }
-    job->completed = completed;
-    job->depth = td->o.iodepth;
+    job->events = events;
+    fio_gettime(&job->progressed, NULL);
     td->io_ops_data = job;
+    // A job can start long after the setup, or as another user with another configuration.
+    const struct engine_options *given = td->eo;
+    struct cg_volume_info info;
+    cg_volume_info(job->volume, &info);
+    if (memcmp(info.uuid, given->uuid, sizeof(info.uuid)) != 0) {
+        return fail(td, ESTALE, "the name now means another volume than when fio started");
+    }
     return 0;
 }
 
@@ -189,46 +227,36 @@ static void engine_cleanup(struct thread_data *td) {
                 td->o.name, stats.local_reads, stats.reads);
     }
     cg_client_destroy(job->client);
-    free(job->completed);
+    free(job->events);
     free(job);
 }
 
-static int engine_io_u_init(struct thread_data *td, struct io_u *io_u) {
-    (void)td;
-    io_u->engine_data = calloc(1, sizeof(struct request));
-    return io_u->engine_data == NULL;
-}
-
-static void engine_io_u_free(struct thread_data *td, struct io_u *io_u) {
-    (void)td;
-    free(io_u->engine_data);
-    io_u->engine_data = NULL;
+static void complete(struct request *request, int result) {
+    struct job *job = request->job;
+    request->io_u->error = -result;
+    request->io_u->resid = result != 0 ? request->io_u->xfer_buflen : 0;
+    if (request == job->awaited) {
+        job->awaited = NULL;
+    } else {
+        push(&job->completed, request);
+    }
 }
 
 static void on_done(struct cg_io *io) {
-    struct io_u *io_u = io->user;
-    struct job *job = ((struct request *)io_u->engine_data)->job;
-    io_u->error = -io->result;
-    io_u->resid = io->result != 0 ? io_u->xfer_buflen : 0;
-    job->completed[(job->first + job->count++) % job->depth] = io_u;
+    struct request *request = io->user;
+    request->job->in_flight--;
+    complete(request, io->result);
 }
 
-static enum fio_q_status engine_queue(struct thread_data *td, struct io_u *io_u) {
-    struct job *job = td->io_ops_data;
-    // fio would take the time after this call, and so report no latency for cg_read_now().
-    if (fio_fill_issue_time(td)) {
-        fio_gettime(&io_u->issue_time, NULL);
-        td->last_issue = io_u->issue_time;
+static void start(struct job *job, struct request *request) {
+    struct io_u *io_u = request->io_u;
+    // Every completed write is durable, so a sync has nothing to do.
+    if (ddir_sync(io_u->ddir) ||
+        (io_u->ddir == DDIR_READ &&
+         cg_read_now(job->volume, io_u->xfer_buf, io_u->xfer_buflen, io_u->offset) == 0)) {
+        complete(request, 0);
+        return;
     }
-    if (ddir_sync(io_u->ddir)) {
-        return FIO_Q_COMPLETED; // every completed write is durable
-    }
-    if (io_u->ddir == DDIR_READ &&
-        cg_read_now(job->volume, io_u->xfer_buf, io_u->xfer_buflen, io_u->offset) == 0) {
-        return FIO_Q_COMPLETED;
-    }
-    struct request *request = io_u->engine_data;
-    request->job = job;
     request->iov = (struct iovec){io_u->xfer_buf, io_u->xfer_buflen};
     struct cg_io *io = &request->io;
     io->op = io_u->ddir == DDIR_READ    ? CG_OP_READ
@@ -239,39 +267,171 @@ static enum fio_q_status engine_queue(struct thread_data *td, struct io_u *io_u)
     io->iov = &request->iov;
     io->iovcnt = io->op != CG_OP_TRIM;
     io->done = on_done;
-    io->user = io_u;
+    io->user = request;
+    job->in_flight++;
     cg_client_will_progress(job->client);
     cg_submit(job->volume, io);
-    return FIO_Q_QUEUED;
 }
 
-static int engine_commit(struct thread_data *td) {
-    const struct job *job = td->io_ops_data;
-    io_u_mark_submit(td, td->io_u_queued);
+// Returns 0 or -errno, like the following functions.
+static int progress(struct job *job) {
     return min(cg_client_progress(job->client), 0);
 }
 
+// Waits for the client's next event, a signal or the timeout.
+static int wait_and_progress(struct job *job, uint64_t timeout_us) {
+    struct pollfd client = {.fd = cg_client_fd(job->client), .events = POLLIN};
+    struct timespec timeout = {.tv_sec = (time_t)(timeout_us / 1000000),
+                               .tv_nsec = (long)(timeout_us % 1000000 * 1000)};
+    ppoll(&client, 1, timeout_us == FOREVER_US ? NULL : &timeout, NULL);
+    return progress(job);
+}
+
+static int engine_commit(struct thread_data *td) {
+    struct job *job = td->io_ops_data;
+    if (job->uncommitted.count == 0) {
+        return 0;
+    }
+    struct timespec now;
+    fio_gettime(&now, NULL);
+    int result = 0;
+    if (utime_since(&job->progressed, &now) >= IDLE_MAX_US) {
+        job->progressed = now;
+        result = progress(job);
+    }
+    io_u_mark_submit(td, job->uncommitted.count);
+    td->last_issue = now;
+    while (job->uncommitted.count > 0) {
+        struct request *request = pop(&job->uncommitted);
+        request->io_u->issue_time = now;
+        if (ddir_rw(request->io_u->ddir)) {
+            io_u_queued(td, request->io_u);
+        }
+        start(job, request);
+    }
+    if (result == 0 && job->in_flight > 0) {
+        job->progressed = now;
+        result = progress(job);
+    }
+    return result;
+}
+
+// How long fio will stay away from the engine after the request that it is queueing.
+static uint64_t absence_us(struct thread_data *td) {
+    if (td->done) {
+        return FOREVER_US;
+    }
+    if (td->o.read_iolog_file == NULL) {
+        return 0;
+    }
+    uint64_t total_us = 0;
+    struct flist_head *node;
+    flist_for_each(node, &td->io_log_list) {
+        const struct io_piece *piece = flist_entry(node, struct io_piece, list);
+        if (piece->ddir == DDIR_WAIT) { // until this many milliseconds after fio's start
+            uint64_t elapsed_ms = mtime_since_genesis();
+            total_us += piece->delay > elapsed_ms ? (piece->delay - elapsed_ms) * 1000 : 0;
+            continue;
+        }
+        total_us += piece->delay;
+        if (piece->ddir != DDIR_INVAL) { // not an operation on a file, such as close
+            return total_us;
+        }
+    }
+    return FOREVER_US;
+}
+
+// Drives the requests until all have completed or the time has passed, and lets fio account for
+// each one as it completes. fio deducts the time from its own sleep.
+static int collect_for(struct thread_data *td, uint64_t limit_us) {
+    struct job *job = td->io_ops_data;
+    int result = 0;
+    while (result == 0) {
+        if (job->completed.count > 0 && !td->done) {
+            // A failure is recorded in td->error, and fio checks that after queue().
+            int ignored = io_u_queued_complete(td, (int)job->completed.count);
+            (void)ignored;
+            continue;
+        }
+        uint64_t spent_us = utime_since_now(&td->last_issue);
+        if (job->in_flight == 0 || spent_us >= limit_us) {
+            return 0;
+        }
+        result = wait_and_progress(job, limit_us == FOREVER_US ? limit_us : limit_us - spent_us);
+    }
+    return result;
+}
+
+static enum fio_q_status engine_queue(struct thread_data *td, struct io_u *io_u) {
+    struct job *job = td->io_ops_data;
+    struct request *request = &job->requests[io_u->index];
+    request->job = job;
+    request->io_u = io_u;
+    uint64_t limit_us = absence_us(td);
+    if (limit_us == 0 && !ddir_sync(io_u->ddir)) {
+        push(&job->uncommitted, request);
+        return FIO_Q_QUEUED;
+    }
+    td_io_commit(td);
+    job->awaited = request;
+    push(&job->uncommitted, request);
+    int result = engine_commit(td);
+    if (result == 0 && limit_us > 0) {
+        result = collect_for(td, limit_us);
+    }
+    if (result != 0) {
+        fail(td, -result, "the client's event loop has failed");
+    }
+    bool has_completed = job->awaited == NULL;
+    job->awaited = NULL;
+    if (io_u->error != 0) {
+        io_u_log_error(td, io_u); // fio prints only the failures of queued requests
+    }
+    return has_completed ? FIO_Q_COMPLETED : FIO_Q_QUEUED;
+}
+
+// fio gives a timeout only with least == 0.
 static int engine_getevents(struct thread_data *td, unsigned least, unsigned most,
                             const struct timespec *timeout) {
+    (void)timeout;
     struct job *job = td->io_ops_data;
-    struct pollfd client = {.fd = cg_client_fd(job->client), .events = POLLIN};
-    int result = job->count < most ? cg_client_progress(job->client) : 0;
-    while (result >= 0 && job->count < least && ppoll(&client, 1, timeout, NULL) != 0) {
-        result = cg_client_progress(job->client);
+    int result = job->completed.count < most ? progress(job) : 0;
+    while (result == 0 && job->completed.count < least && job->in_flight > 0) {
+        result = wait_and_progress(job, FOREVER_US);
     }
-    if (result < 0) {
+    if (result != 0) {
         return result;
     }
-    unsigned count = min(job->count, most);
-    job->reported = job->first;
-    job->first = (job->first + count) % job->depth;
-    job->count -= count;
+    unsigned count = min(job->completed.count, most);
+    for (unsigned i = 0; i < count; i++) {
+        job->events[i] = pop(&job->completed)->io_u;
+    }
     return (int)count;
 }
 
 static struct io_u *engine_event(struct thread_data *td, int index) {
     const struct job *job = td->io_ops_data;
-    return job->completed[(job->reported + (unsigned)index) % job->depth];
+    return job->events[index];
+}
+
+// The last hook before fio frees its buffers. It ends the requests that fio has left behind. fio
+// calls it only for idle requests, but it has at least one whenever it sets td->done.
+static void engine_io_u_free(struct thread_data *td, struct io_u *io_u) {
+    (void)io_u;
+    struct job *job = td->io_ops_data;
+    if (job == NULL) {
+        return;
+    }
+    int result = 0;
+    while (result == 0 && job->in_flight > 0) {
+        result = wait_and_progress(job, FOREVER_US);
+    }
+    while (result == 0 && job->completed.count > 0) {
+        result = -pop(&job->completed)->io_u->error;
+    }
+    if (result != 0 && td->error == 0) {
+        fail(td, -result, "a request has failed at the end of the job");
+    }
 }
 
 // The job's file is only a name. By default, unlink=1 would delete a local file of that name.
@@ -289,7 +449,6 @@ static struct ioengine_ops engine = {
     .setup = engine_setup,
     .init = engine_init,
     .cleanup = engine_cleanup,
-    .io_u_init = engine_io_u_init,
     .io_u_free = engine_io_u_free,
     .queue = engine_queue,
     .commit = engine_commit,
