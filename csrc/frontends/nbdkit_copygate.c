@@ -52,14 +52,16 @@ static int plugin_config_complete(void) {
 
 static int plugin_get_ready(void) {
     nbd_renewal_repair(&options.client);
-    if (nbd_handles_init() != 0 || nbd_volumes_check(&options) != 0) {
+    if (nbd_handles_init() != 0 || nbd_startup_check_access(options.client.mds) != 0 ||
+        nbd_volumes_check(&options) != 0) {
         return -1;
     }
     return nbd_startup_prepare(nbd_startup_needs_directory(options.client.mds));
 }
 
 static int plugin_after_fork(void) {
-    if (nbd_startup_resume() != 0 || nbd_volumes_start(&options) != 0) {
+    if (nbd_startup_resume() != 0 || nbd_startup_check_access(options.client.mds) != 0 ||
+        nbd_volumes_start(&options) != 0) {
         return -1;
     }
     if (nbd_startup_finish() != 0) {
@@ -106,7 +108,7 @@ static const char *plugin_default_export(int readonly, int is_tls) {
     (void)readonly;
     (void)is_tls;
     const char *name = options.volume != NULL ? options.volume : options.fallback;
-    return name != NULL ? plain_name(name) : "";
+    return name != NULL && !nbd_startup_has_scan_filter() ? plain_name(name) : "";
 }
 
 static struct nbd_volume *export_of(const struct nbd_handle *handle) {

@@ -4,6 +4,7 @@
 #include <assert.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <link.h>
 #include <poll.h>
 #include <pthread.h>
 #include <stdarg.h>
@@ -129,6 +130,27 @@ int nbd_startup_resume(void) {
     }
     close_descriptor(&directory);
     return result;
+}
+
+int nbd_startup_check_access(const char *mds) {
+    if (strncmp(mds, "unix:", strlen("unix:")) != 0 || strchr(mds, ',') != NULL ||
+        access(mds + strlen("unix:"), W_OK) == 0 || errno != EACCES) {
+        return 0;
+    }
+    nbd_log_error("cannot connect to %s: Permission denied; start the cluster with --group GROUP, "
+                  "and nbdkit with -g GROUP",
+                  mds);
+    return -1;
+}
+
+static int is_scan_filter(struct dl_phdr_info *object, size_t size, void *context) {
+    (void)size;
+    (void)context;
+    return strstr(object->dlpi_name, "nbdkit-scan-filter.so") != NULL;
+}
+
+bool nbd_startup_has_scan_filter(void) {
+    return dl_iterate_phdr(is_scan_filter, NULL) != 0;
 }
 
 bool nbd_startup_is_awaited(void) {

@@ -28,6 +28,13 @@ bool nbd_startup_is_awaited(void);
 // Call last in .after_fork: releases the parent. Returns 0, or -1 if the parent was interrupted.
 int nbd_startup_finish(void);
 
+// Returns -1 after logging if `mds` is a unix socket that this user may not open, and otherwise 0.
+// Call it again after the fork, when nbdkit may have changed its user.
+int nbd_startup_check_access(const char *mds);
+
+// Whether nbdkit has loaded the scan filter, which ignores every export but the one named "".
+bool nbd_startup_has_scan_filter(void);
+
 // A log sink for the IO core (base/log.h has the levels). Warnings and errors go to nbdkit's log,
 // by way of the parent while it waits. Other lines are debug messages. Any thread.
 void nbd_log(void *context, int level, const char *line);

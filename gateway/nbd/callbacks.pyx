@@ -54,6 +54,8 @@ cdef extern from "frontends/nbdkit_startup.h" nogil:
     bint nbd_startup_needs_directory(const char *mds)
     int nbd_startup_prepare(bint keep_directory)
     int nbd_startup_resume()
+    int nbd_startup_check_access(const char *mds)
+    bint nbd_startup_has_scan_filter()
     bint nbd_startup_is_awaited()
     int nbd_startup_finish()
     void nbd_log(void *context, int level, const char *line) noexcept
@@ -174,6 +176,10 @@ def behind_filter():
     return dlsym(RTLD_DEFAULT, "filter_init") != NULL
 
 
+def has_scan_filter():
+    return nbd_startup_has_scan_filter()
+
+
 def redirect_core_log():
     """Sends the IO core's messages to nbdkit's log."""
     redirect_log(nbd_log)
@@ -188,6 +194,10 @@ def log_error(str text):
 
 def startup_needs_directory(str mds):
     return nbd_startup_needs_directory(<bytes> mds.encode(errors="replace"))
+
+
+def startup_check_access(str mds):
+    return nbd_startup_check_access(<bytes> mds.encode(errors="replace")) == 0
 
 
 def startup_prepare(bint keep_directory):

@@ -37,7 +37,7 @@ def _find_package() -> None:
 
     Installed, it is two folders above this file. From a source tree, a virtual environment has it.
     """
-    root = Path(__file__).resolve().parents[2]
+    root = Path(__file__).resolve().parent.parent.parent  # a copy can have fewer parents
     version = f"python{sys.version_info.major}.{sys.version_info.minor}"
     environments = [Path(named).absolute()] if (named := os.environ.get("VIRTUAL_ENV")) else []
     environments.append(root / ".venv")
@@ -126,6 +126,7 @@ def thread_model() -> int:
 
 def get_ready() -> None:
     """Before nbdkit binds its socket: a failure here leaves no socket or PID file behind."""
+    startup.check_access(_options.mds)
     probe = Exports(_options, is_probe=True)
     try:
         probe.check()
@@ -138,6 +139,7 @@ def after_fork() -> None:
     """Starts the core's thread, and repeats the check as the serving process."""
     global _exports  # noqa: PLW0603
     with startup.resumed():
+        startup.check_access(_options.mds)
         _exports = Exports(_options)
         _exports.check()
 
@@ -155,7 +157,9 @@ def list_exports(readonly: bool, is_tls: bool) -> Iterable[tuple[str, str]]:
 
 
 def default_export(readonly: bool, is_tls: bool) -> str:
-    """What a client gets that names no export."""
+    """What a client gets that names no export. The scan filter ignores an export with a name."""
+    if callbacks.has_scan_filter():
+        return ""
     return plain_name(_options.volume or _options.default or "")
 
 

@@ -35,6 +35,12 @@ def log_through_nbdkit() -> None:
     traceback.format_exception = _format_briefly  # type: ignore[assignment]
 
 
+def check_access(mds: str) -> None:
+    """Ends nbdkit with status 1 if `mds` is a Unix socket that this user may not open."""
+    if not callbacks.startup_check_access(mds):
+        os._exit(1)
+
+
 def prepare(*, keep_directory: bool) -> None:
     """Call last in `get_ready`. The next fork counts as nbdkit's own."""
     if not callbacks.startup_prepare(keep_directory):

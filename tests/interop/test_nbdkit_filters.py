@@ -127,8 +127,9 @@ def test_client_gets_the_export_it_chose_after_querying_another(store, plugin):
         assert server.daemon.stop() == 0
 
 
-def test_readahead_filter_reads_ahead(store, plugin):
-    server, address = serve(store, plugin, "readahead"), f"127.0.0.1:{free_port()}"
+@pytest.mark.parametrize("name", ["readahead", "scan"])
+def test_filter_reads_ahead(store, plugin, name):
+    server, address = serve(store, plugin, name, "volume=one"), f"127.0.0.1:{free_port()}"
     server.daemon.environment["COPYGATE_METRICS"] = address
 
     def bytes_read() -> int:
@@ -137,9 +138,10 @@ def test_readahead_filter_reads_ahead(store, plugin):
         return sum(map(int, found))
 
     with server:
-        handle = connect(server.uri("one"))
+        handle = connect(server.uri(""))
         assert handle.can_cache()
         handle.pread(4096, 0)
+        assert "warning" not in server.logged()
         wait_until(lambda: bytes_read() > 4096, "the readahead")
         assert "warning" not in server.logged()
         close(handle)

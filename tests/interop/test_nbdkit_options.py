@@ -5,6 +5,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -153,6 +154,17 @@ def test_the_python_plugin_without_its_package_says_what_to_do(tmp_path: Path) -
     assert done.returncode != 0
     assert "VIRTUAL_ENV" in done.stderr
     assert "gateway.core" in done.stderr
+    assert "Traceback" not in done.stderr
+
+
+@pytest.mark.parametrize(("environment", "said"), [(sys.prefix, "_version="), ("", "VIRTUAL_ENV")])
+def test_a_copy_of_the_python_plugin_can_be_in_a_top_level_directory(environment, said):
+    with tempfile.NamedTemporaryFile(dir="/tmp", suffix=".py") as script:
+        shutil.copy(ROOT / "gateway/nbd/plugin.py", script.name)
+        argv = ["nbdkit", "python", script.name, "--dump-plugin"]
+        env = {**PLAIN_ENV, "VIRTUAL_ENV": environment}
+        done = subprocess.run(argv, capture_output=True, text=True, check=False, env=env)
+    assert said in done.stdout + done.stderr
     assert "Traceback" not in done.stderr
 
 

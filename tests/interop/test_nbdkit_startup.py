@@ -98,6 +98,8 @@ def test_start_fails_if_new_user_cannot_reach_cluster(up, plugin, directory, cap
     done = start(command(plugin, *options, nbdkit=(*background(directory), *STRANGER, *captive)))
     assert done.returncode == 1
     assert "Permission denied" in done.stderr
+    assert "--group" in done.stderr
+    assert "a write may" not in done.stderr
     assert "Traceback" not in done.stderr
     wait_until(lambda: not unix_accepts(directory / "nbd"))
 
