@@ -40,7 +40,7 @@ def _portals(entry: GatewayPortals, gateway: str) -> Iterator[str]:
     mine = entry.gateway == gateway
     # A gateway is a portal group, with the number of its target port group.
     tag = entry.group
-    for portal in entry.portals:
+    for portal in rules.with_ipv4(entry.portals):
         host, port = rules.parse_portal(portal)
         address = ipaddress.ip_address(host)
         if address.is_unspecified:

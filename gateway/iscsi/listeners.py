@@ -50,18 +50,20 @@ class Listeners:
 
     def check(self, portal: str) -> None:
         """Raises BusyError if another process has the portal, or it is not this machine's."""
-        is_ours = portal in self._sockets or any(rules.overlap(portal, p) for p in self._sockets)
+        is_ours = portal in self._sockets or bool(self._conflicting(portal))
         _bind(portal, any_port=is_ours).close()
 
     def set(self, portals: Set[str]) -> dict[str, BusyError]:
-        """Listens at exactly these portals, and returns those at which that fails."""
+        """Listens at exactly these portals, and returns those at which that fails. `[::]` serves
+        IPv6 alone while another process has its port in IPv4."""
+        portals = {*rules.with_ipv4(portals)}
         wildcards = [portal for portal in portals if rules.is_wildcard(portal)]
         self._close([portal for portal in self._sockets if portal not in portals])
         errors = {}
         for portal in (*wildcards, *portals - {*wildcards}):
             if portal in self._sockets or portal in errors:
                 continue
-            others = [other for other in self._sockets if rules.overlap(portal, other)]
+            others = self._conflicting(portal)
             if others and portal not in wildcards:
                 continue
             self._close(others)
@@ -70,6 +72,11 @@ class Listeners:
             except BusyError as error:
                 errors[portal] = error
         return errors
+
+    def _conflicting(self, portal: str) -> list[str]:
+        """The open sockets beside which the portal cannot be bound."""
+        family = (one for one in self._sockets if one.startswith("[") == portal.startswith("["))
+        return [one for one in family if rules.overlap(portal, one)]
 
     def _listen(self, portal: str) -> None:
         bound = _bind(portal)

@@ -126,12 +126,25 @@ def machine_addresses(portals: Iterable[str]) -> set[str]:
 
 @functools.lru_cache(maxsize=4096)
 def overlap(one: str, other: str) -> bool:
-    """Whether two portals cannot be bound at once: the same port, and the same or any address."""
+    """Whether two portals have an address in common. `[::]` includes the IPv4 addresses."""
     (address, port), (address2, port2) = parse_portal(one), parse_portal(other)
     first, second = ipaddress.ip_address(address), ipaddress.ip_address(address2)
-    if port != port2 or first.version != second.version:
-        return False
-    return first.packed == second.packed or first.is_unspecified or second.is_unspecified
+    return port == port2 and (
+        first.packed == second.packed
+        or (first.is_unspecified and first.version >= second.version)
+        or (second.is_unspecified and second.version >= first.version)
+    )
+
+
+def with_ipv4(portals: Iterable[str]) -> list[str]:
+    """The portals, and `0.0.0.0` on the port of each `[::]`.
+
+    IPv4 gets a socket of its own, so that tgtd sees no IPv4-mapped addresses.
+    """
+    given = list(portals)
+    ports = (parse_portal(one)[1] for one in given if one.startswith("[") and is_wildcard(one))
+    implied = (format_portal("0.0.0.0", port) for port in ports)  # noqa: S104
+    return list(dict.fromkeys((*given, *implied)))
 
 
 def check_chap_choice(*, disable: bool, enable: bool) -> None:

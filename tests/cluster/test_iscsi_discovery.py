@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from support.iscsi import missing
 from support.iscsi_service import PREFIX, Iscsi, reaches, secret_file
+from support.process import free_port
 from support.tools import run
 from support.waiting import LIMIT_S, wait_until
 
@@ -31,6 +32,24 @@ def test_every_portal_tells_of_all_targets(iscsi: Iscsi) -> None:
     assert told(first, "y") == told(second, "y") == {"a": first}
     iscsi.command("unexport", "a")
     assert told(second, "x") == {"b": second}
+
+
+def test_portal_on_all_ipv6_addresses_also_serves_ipv4(iscsi: Iscsi) -> None:
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("this machine has no IPv6")
+    port = free_port()
+    iscsi.stack.create_volume("b", "1G")
+    iscsi.export("b", "--portal", f"127.0.0.1:{port}")
+    iscsi.export("a", "--portal", f"[::]:{port}", "--allow-remote", "--acl", "iqn.2026-11.test:x")
+    for portal in (f"127.0.0.1:{port}", f"127.0.0.2:{port}", f"[::1]:{port}"):
+        assert reaches(portal)
+        assert reaches(portal, "b") == portal.startswith("127.0.0.1")
+        shown = run("iscsi-ls", "-i", "iqn.2026-11.test:x", f"iscsi://{portal}").stdout
+        assert f"{PREFIX}:a Portal:{portal},1" in shown
+    iscsi.command("unexport", "a")
+    assert reaches(f"127.0.0.1:{port}", "b")
 
 
 def test_a_long_list_of_targets_is_told_in_parts(iscsi: Iscsi) -> None:

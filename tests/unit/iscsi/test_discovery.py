@@ -33,5 +33,6 @@ def test_all_gateways_are_told_by_the_addresses_that_others_reach() -> None:
         "allow iqn.2026-11.test:host",
         "any6 3260,2",
         "portal 192.0.2.2:3260,2",
+        "any4 3260,2",
     ]
     assert discovery.text([], "g1") == ""

@@ -118,7 +118,8 @@ def test_portals_that_cannot_be_bound_at_once() -> None:
     assert rules.overlap("127.0.0.1:1", "127.0.0.1:1")
     assert not rules.overlap("127.0.0.1:1", "127.0.0.2:1")
     assert not rules.overlap("127.0.0.1:1", "127.0.0.1:2")
-    assert not rules.overlap("127.0.0.1:1", "[::]:1")
+    assert rules.overlap("127.0.0.1:1", "[::]:1")
+    assert not rules.overlap("0.0.0.0:1", "[::1]:1")
 
 
 @pytest.mark.parametrize("secret", [b"123456789012", b"1234567890123456", b"a,b=c;d|e'f\"g"])
