@@ -16,7 +16,8 @@
 #include "rpc/endpoint.h"
 #include "rpc/server.h"
 
-// CurveBS's constants (reference: client rules).
+// The retry schedule follows CurveBS's client. An attempt times out after 500 ms, doubling up to
+// 2 s, and is repeated after 100 ms. After two failures, the call moves to the next server.
 #define RPC_TIMEOUT_NS     (500 * CG_NS_PER_MS)
 #define RPC_TIMEOUT_MAX_NS (2 * CG_NS_PER_S)
 #define RETRY_PAUSE_NS     (100 * CG_NS_PER_MS)
