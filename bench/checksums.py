@@ -6,7 +6,7 @@ import json
 import os
 import statistics
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -35,6 +35,7 @@ class _Load(NamedTuple):
 
 
 _FILL = _Load("1M write, depth 8", "write", "1M", 8, 0.9)
+_SMALL_WRITES = _Load("4K write, depth 32", "randwrite", "4K", 32, 0.97)
 # By the number of replicas. Reads use one, because with three their rate depends on how the leaders
 # happen to be spread in each cluster.
 _LOADS = {
@@ -42,7 +43,7 @@ _LOADS = {
         _Load("4K cached read, depth 32", "randread", "4K", 32, 0.97),
         _Load("1M uncached read, depth 8", "read", "1M", 8, 0.9, uncached=True),
     ),
-    3: (_FILL, _Load("4K write, depth 32", "randwrite", "4K", 32, 0.97)),
+    3: (_FILL, _SMALL_WRITES),
 }
 
 
@@ -108,20 +109,34 @@ def _compare(load: _Load, now: _Side, before: _Side, turns: int) -> list[float]:
     return statistics.quantiles(ratios)
 
 
+def _measure(
+    folder: Path, commit: str, replicas: int, loads: Sequence[_Load], rounds: int
+) -> list[Target]:
+    release = build_release(commit, optimized=True)
+    now = _Side(folder / f"now-{replicas}-{commit}", CURRENT.copygate, replicas)
+    before = _Side(folder / f"before-{replicas}-{commit}", release.copygate, replicas)
+    found = []
+    with over_tcp(now.stack), over_tcp(before.stack):
+        now.fill()
+        before.fill()
+        for load in loads:
+            low, middle, high = _compare(load, now, before, rounds * _TURNS_PER_ROUND)
+            what = f"TCP, replicas: {replicas}, {load.title}, against {commit}"
+            quartiles = f"quartiles {low:.2f} and {high:.2f}"
+            say(f"  {what}: {middle:.3f}, {quartiles}")
+            found.append(Target(what, load.lowest, middle, True, "x", quartiles))
+    return found
+
+
+def compare_writes(folder: Path, commit: str, lowest: float, rounds: int) -> Target:
+    """Small writes on three replicas, against another release."""
+    return _measure(folder, commit, 3, [_SMALL_WRITES._replace(lowest=lowest)], rounds)[0]
+
+
 def measure_checksums(folder: Path, rounds: int) -> list[Target]:
     """One target for each load."""
-    release = build_release(_RELEASE, optimized=True)
-    found = []
-    for replicas, loads in _LOADS.items():
-        now = _Side(folder / f"now-{replicas}", CURRENT.copygate, replicas)
-        before = _Side(folder / f"before-{replicas}", release.copygate, replicas)
-        with over_tcp(now.stack), over_tcp(before.stack):
-            now.fill()
-            before.fill()
-            for load in loads:
-                low, middle, high = _compare(load, now, before, rounds * _TURNS_PER_ROUND)
-                what = f"TCP, replicas: {replicas}, {load.title}, against {_RELEASE}"
-                quartiles = f"quartiles {low:.2f} and {high:.2f}"
-                say(f"  {what}: {middle:.3f}, {quartiles}")
-                found.append(Target(what, load.lowest, middle, True, "x", quartiles))
-    return found
+    return [
+        target
+        for replicas, loads in _LOADS.items()
+        for target in _measure(folder, _RELEASE, replicas, loads, rounds)
+    ]

@@ -24,6 +24,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 import block_loads
 from availability import measure_availability
 from block import BlockBench
+from catch_up import measure_catch_up
 from checksums import measure_checksums
 from csi import measure_csi
 from daily import measure_up
@@ -56,7 +57,7 @@ _PARTS = (*block_loads.PARTS, "random", "sequential", "up", "split", "windows", 
 _PARTS += ("csi", "ceph", "web", "status", "steady", "iscsi-copy", "iscsi-portal", "fio-engine")
 _PARTS += ("fs", "fs-large", "fs-names", "fs-s3", "fs-services")
 _PARTS += ("replica-pauses", "replica-failover", "replica-idle", "replica-tls")  # parts of replicas
-_PARTS += ("rpc", "checksums", "rdma", "availability")
+_PARTS += ("rpc", "checksums", "rdma", "availability", "catch-up")
 
 
 def sustained_bytes(quick: bool) -> int:
@@ -109,6 +110,7 @@ def measure_ratios(
     elif "fs-names" in only:
         found += measure_names(folder, rounds)
     for part, measure in (
+        ("catch-up", measure_catch_up),
         ("checksums", measure_checksums),
         ("csi", measure_csi),
         ("fs-s3", measure_objects),

@@ -103,6 +103,34 @@ def test_a_copy_that_is_killed_again_and_again_is_completed(
     _compare(stack)
 
 
+def test_a_replica_that_was_away_copies_only_the_changed_blocks(
+    stack_factory: Callable[..., Stack],
+) -> None:
+    options = ("--wal-size", "32M", "--copy-rate", "8M")
+    stack = stack_factory(replicas=3, chunkserver_options=options, mds_options=("--copysets", "4"))
+    stack.create_volume("disk", str(SIZE))
+    handle = connect(stack.gateway("disk").uri)
+    chunks = range(0, 8 * CHUNK, CHUNK)
+    for offset in chunks:
+        handle.pwrite(os.urandom(8 * MIB), offset)
+    stack.copygate("snapshot", "create", "disk@before")
+    wait_until(lambda: _settled(stack), "settling", interval=0.2)
+    away = stack.chunkservers[2]
+    assert away.stop() == 0
+    for offset in chunks:
+        handle.pwrite(os.urandom(4096), offset + 2 * MIB)
+        handle.trim(8192, offset + 3 * MIB)
+    for number in range(2000):  # twice the log, in one small range of each chunk
+        handle.pwrite(os.urandom(32 << 10), chunks[number % len(chunks)])
+    away.start()
+    wait_until(lambda: _settled(stack), "catching up", interval=0.2)
+    close(handle)
+    # Each changed block has a version for the snapshot too, and a trimmed one only that.
+    assert 0 < stack.chunkserver_metric("copied_bytes_total", 2) <= len(chunks) * 20 * 4096
+    assert "bad block" not in stack.logs()
+    _compare(stack)
+
+
 def _flip(path: Path, offset: int) -> None:
     fd = os.open(path, os.O_RDWR)
     try:
