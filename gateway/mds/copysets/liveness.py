@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import enum
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 
@@ -235,18 +235,6 @@ class Liveness:
     def without_clones(self, now_ms: int) -> list[int]:
         """Chunkservers that would show zeros where a clone lacks data."""
         return [i for i, p in self.seen.items() if not p.clones and self.is_online(i, now_ms)]
-
-    def epochs_told(self, pools: Iterable[tuple[Collection[int], int]]) -> int:
-        """The revision up to which all copysets have the epochs in their logs. ``pools``: which
-        chunkservers hold the copysets of each, and how many hold one: if fewer than these have not
-        said it, each copyset has a member that has."""
-        seen = dict(self.seen)
-        told = []
-        for held, replicas in pools:
-            said = sorted(seen[i].epoch_revision if i in seen else 0 for i in held)
-            if said:
-                told.append(said[min(replicas, len(said)) - 1])
-        return min(told, default=0)
 
     def is_online(self, chunkserver_id: int, now_ms: int) -> bool:
         if chunkserver_id not in self.seen:

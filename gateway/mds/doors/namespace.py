@@ -34,6 +34,7 @@ from gateway.mds.volumes import (
     segments,
     snapshots,
     states,
+    takeovers,
     tree,
 )
 from gateway.proto import nameserver2_pb2 as ns
@@ -183,10 +184,10 @@ def _increase_file_epoch(
     is_linked = info.HasField("link")
     # Heartbeats spread a raised epoch, so it fences the writer even if this client then fails.
     probes = (
-        request.canProbe and not is_linked and leases.would_fence(txn, info, request, call.clock)
+        request.canProbe and not is_linked and takeovers.would_fence(txn, info, request, call.clock)
     )
     if not probes:
-        leases.take_over(txn, info, request, call.clock)
+        takeovers.take_over(txn, info, request, call.clock)
         openings.note_takeover(txn, info, request)
     if is_linked:
         return ns.IncreaseFileEpochResponse(statusCode=ns.kOK, fileInfo=limits.resolved(txn, info))

@@ -256,7 +256,7 @@ def begin(
         record.opened_epoch = found.info.epoch
     if shares(record) and not record.snapshot:
         torn.mark_pending(txn, found.info)
-    _put(txn, record)
+    put(txn, record)
     return record
 
 
@@ -264,7 +264,7 @@ def lookup(txn: Transaction, file_id: int, session_id: str) -> st.SessionRecord 
     return get_record(txn, Space.SESSIONS, session_key(file_id, session_id), st.SessionRecord)
 
 
-def _unknown(session_id: str, path: str) -> RefusalError:
+def unknown_session(session_id: str, path: str) -> RefusalError:
     return RefusalError(ns.kSessionNotExist, f"{path} has no session {session_id[:64]!r}")
 
 
@@ -272,7 +272,7 @@ def find(txn: Transaction, found: Found, session_id: str) -> st.SessionRecord:
     """Refuses (kSessionNotExist) an unknown session."""
     record = lookup(txn, found.info.id, session_id)
     if record is None:
-        raise _unknown(session_id, found.path)
+        raise unknown_session(session_id, found.path)
     return record
 
 
@@ -282,7 +282,7 @@ def keep(txn: Transaction, record: st.SessionRecord, clock: Clock) -> None:
     before.CopyFrom(record)
     renew(record, clock)
     if record != before:
-        _put(txn, record)
+        put(txn, record)
 
 
 def refresh(
@@ -305,7 +305,7 @@ def refresh(
         record = None  # of one that was deleted, and had the same name
     if record is None:
         if session_id:
-            raise _unknown(session_id, found.path)
+            raise unknown_session(session_id, found.path)
         return begin(txn, found, written(*client), clock, name)
     before = st.SessionRecord()
     before.CopyFrom(record)
@@ -321,7 +321,7 @@ def refresh(
     if shares(record) and not record.snapshot:
         record.opened_epoch = found.info.epoch  # a process that inherits the session adopts it
     if record != before:
-        _put(txn, record)
+        put(txn, record)
     return record
 
 
@@ -342,82 +342,13 @@ def finish(
             record.closed = record.named == _name(client)
             if record.closed or (not record.named and opened_at == peer_ip):
                 record.stale = True
-                _put(txn, record)
+                put(txn, record)
     else:
-        raise _unknown(session_id, found.path)
+        raise unknown_session(session_id, found.path)
 
 
 def end(txn: Transaction, record: st.SessionRecord) -> None:
     txn.delete(Space.SESSIONS, session_key(record.file_id, record.session_id))
-
-
-def _check_takeover(
-    txn: Transaction,
-    info: ns.FileInfo,
-    request: ns.IncreaseFileEpochRequest,
-    record: st.SessionRecord | None,
-    clock: Clock,
-) -> bool:
-    """Whether the epoch has yet to be raised. Refuses (kEpochTooOld) a numbered request if somebody
-    writes who opened the volume later, and one whose clients have written before if somebody else
-    has since."""
-    has_it = record is not None and bool(record.epoch) and record.epoch == info.epoch
-    if has_it and (request.numbered or _names_predecessor(request)):
-        return False  # the answer was lost
-    others = of_file(txn, info.id) if request.orClosed else []
-    others = [other for other in others if not request.orExpired or may_be_live(other, clock)]
-    if any(0 < other.epoch == info.epoch and not other.closed for other in others):
-        raise RefusalError(ns.kFileOccupied, f"the writer of {full_path(txn, info)} has it open")
-    if _names_predecessor(request) and request.since != info.epoch:
-        raise RefusalError(
-            ns.kEpochTooOld, f"another client has written to {full_path(txn, info)} in the meantime"
-        )
-    if request.numbered and record is None:
-        raise _unknown(request.sessionID, full_path(txn, info))
-    if request.numbered and record is not None and record.number <= info.epoch:
-        raise RefusalError(
-            ns.kEpochTooOld,
-            f"{full_path(txn, info)} is being written by a client that opened it later",
-        )
-    return True
-
-
-def _names_predecessor(request: ns.IncreaseFileEpochRequest) -> bool:
-    return request.HasField("since") and not request.orClosed
-
-
-def would_fence(
-    txn: Transaction, info: ns.FileInfo, request: ns.IncreaseFileEpochRequest, clock: Clock
-) -> bool:
-    """Whether `take_over` would stop another session that may be writing, with or without a lease.
-    Refuses what `take_over` refuses."""
-    record = lookup(txn, info.id, request.sessionID) if request.sessionID else None
-    return _check_takeover(txn, info, request, record, clock) and any(
-        0 < other.epoch == info.epoch or adopts_epoch(other)
-        for other in of_file(txn, info.id)
-        if not other.closed and other.session_id != request.sessionID
-    )
-
-
-def take_over(
-    txn: Transaction, info: ns.FileInfo, request: ns.IncreaseFileEpochRequest, clock: Clock
-) -> None:
-    """Makes the session the one that writes, and its epoch the volume's."""
-    session_id = request.sessionID
-    record = lookup(txn, info.id, session_id) if session_id else None
-    if not _check_takeover(txn, info, request, record, clock):
-        return
-    writers = [*(info.writers if _names_predecessor(request) else ()), request.opening]
-    number = record.number if record is not None and request.numbered else 0
-    epochs.raise_epoch(txn, info, number, writers)
-    if record is not None:
-        record.epoch = info.epoch
-        _put(txn, record)
-    elif not session_id:  # libcurve gives the epoch to its open session, which may be any of these
-        for other in of_file(txn, info.id):
-            if other.opened_epoch and not other.watches:
-                other.opened_epoch = info.epoch
-                _put(txn, other)
 
 
 def note_owner(txn: Transaction, file_id: int, epoch: int) -> None:
@@ -426,7 +357,7 @@ def note_owner(txn: Transaction, file_id: int, epoch: int) -> None:
     for record in of_file(txn, file_id):
         if record.number == epoch:
             record.epoch = epoch
-            _put(txn, record)
+            put(txn, record)
 
 
 def refuse_readers(txn: Transaction, info: ns.FileInfo) -> None:
@@ -446,14 +377,14 @@ def follow(txn: Transaction, record: st.SessionRecord, epoch: int) -> None:
     if not record.follows or record.follow_epoch != epoch:
         record.follows = True
         record.follow_epoch = epoch
-        _put(txn, record)
+        put(txn, record)
 
 
 def outlast_rewrites(txn: Transaction, record: st.SessionRecord, info: ns.FileInfo) -> None:
     """The session continues despite the rewrites so far, because its client allows a mix."""
     if record.rewrites != info.rewrites:
         record.rewrites = info.rewrites
-        _put(txn, record)
+        put(txn, record)
 
 
 def end_all(txn: Transaction, file_id: int) -> None:
@@ -499,7 +430,7 @@ def sweep(txn: Transaction, clock: Clock, after: bytes = b"") -> bytes | None:
             record.expires_us, record.run = expires_us(record, clock), clock.run
             record.stale = True
             clock.renewals.pop(key, None)
-            _put(txn, record)
+            put(txn, record)
     if len(found) == SWEEP_STEP:
         return found[-1][0]
     # Of sessions that were closed.
@@ -516,5 +447,5 @@ def _goes_on(txn: Transaction, record: st.SessionRecord) -> bool:
     return record.session_id in _followed_writers([parse(st.SessionRecord, v) for _, v in others])
 
 
-def _put(txn: Transaction, record: st.SessionRecord) -> None:
+def put(txn: Transaction, record: st.SessionRecord) -> None:
     put_record(txn, Space.SESSIONS, session_key(record.file_id, record.session_id), record)
