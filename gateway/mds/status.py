@@ -251,7 +251,9 @@ def _count(
         majority = copysets.majority(voters)
         online = [i for i in voters if i not in away]
         there = len(online)
-        numbers["full"] += sum(i not in full for i in voters) < majority
+        # One full disk is enough if another member is away.
+        able = online if there >= majority else voters
+        numbers["full"] += sum(i not in full for i in able) < majority
         if there < majority or key in orphans:
             numbers["leaderless"] += 1
             numbers["without_majority"] += sum(i in awaited for i in voters) < majority

@@ -228,3 +228,11 @@ def test_rebuild_counts_the_replicas_that_have_no_disk_yet(cluster):
     cluster.run(1)
     cluster.run(32, lambda: cluster.copy(1, member, 16 * MIB))
     assert str(cluster.status().repair) == "3 replicas, 2.5 GiB left, 16 MiB/s, about 2 min"
+
+
+def test_one_full_disk_refuses_new_data_only_while_another_member_is_away(cluster):
+    cluster.full.add(2)
+    assert cluster.run(5) == {"degraded"}
+    cluster.running.remove(3)
+    cluster.run(5)
+    assert (cluster.status().state, cluster.status().copysets.full) == ("full", 3)
