@@ -43,6 +43,8 @@ class Lag:
     """For how long it has acknowledged no entry."""
     idle_ms: int = 0
     """For how long it has received nothing, although its chunkserver is running."""
+    shrinking_ms: int = 0
+    """For how long the bytes left have not grown."""
 
     @property
     def is_halted(self) -> bool:
@@ -61,14 +63,15 @@ class Rate(NamedTuple):
     copied: int
     gained: int
     """By how much the bytes left shrink. Clients' writes make it less than `copied`."""
-    span_ms: int
+    is_outpaced: bool = False
+    """It has copied without a gain for so long that no single new estimate explains it."""
 
 
 class _Meter:
     def __init__(self, now_ms: int) -> None:
         self._copied = self._gained = 0
         self._samples = deque([(now_ms, 0, 0)])
-        self.seen_ms = now_ms
+        self.seen_ms = self._moved_ms = self._gained_ms = now_ms
         self.rate: Rate | None = None
 
     def add(self, copied: int, gained: int, now_ms: int) -> None:
@@ -80,11 +83,17 @@ class _Meter:
         while len(samples) > 1 and now_ms - samples[1][0] >= WINDOW_MS:
             samples.popleft()
         began_ms, first_copied, first_gained = samples[0]
-        if (span_ms := now_ms - began_ms) >= _SAMPLE_MS:
+        span_ms = now_ms - began_ms
+        self._moved_ms = now_ms if copied else self._moved_ms
+        if now_ms - self._moved_ms >= HALTED_MS:  # the average would promise an end
+            self.rate, self._gained_ms = Rate(0, 0), now_ms
+        elif span_ms >= _SAMPLE_MS:
+            if self._gained > first_gained:
+                self._gained_ms = now_ms
             self.rate = Rate(
                 (self._copied - first_copied) * 1000 // span_ms,
                 (self._gained - first_gained) * 1000 // span_ms,
-                span_ms,
+                is_outpaced=now_ms - self._gained_ms > WINDOW_MS + 2 * _GAP_MS,
             )
 
 
@@ -160,6 +169,10 @@ class Lags:
         now_ms = lag.seen_ms
         elapsed_ms = min(now_ms - old.seen_ms, _GAP_MS)
         copied, gained = _advance(old, lag) if same_term else (0, 0)
+        if gained >= 0:
+            lag.shrinking_ms = old.shrinking_ms + elapsed_ms
+        elif old.shrinking_ms > WINDOW_MS:  # a new round brings the writes of the whole last one
+            gained = gained * WINDOW_MS // old.shrinking_ms
         is_copying = lag.progress.copying and (
             copied > 0 or gained > 0 or (lag.left_bytes is None and not is_unheard(lag))
         )
@@ -208,7 +221,8 @@ def _advance(old: Lag, new: Lag) -> tuple[int, int]:
         rest = old.left_bytes if old.progress.copying else 0
         return rest, max(0, rest - new.left_bytes)
     if new.progress.copying:
-        copied = new.progress.sent_bytes - old.progress.sent_bytes
+        copied = new.progress.sent_bytes  # which begins at 0 with each round
+        copied -= old.progress.sent_bytes if old.progress.sent_bytes <= copied else 0
     elif old.progress.match_index:
         entries = new.progress.match_index - old.progress.match_index
         copied = entries * old.left_bytes // max(1, old.entries)

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from collections.abc import Set as AbstractSet
 
 from gateway.mds.copysets import changes, copysets, survey
-from gateway.mds.copysets.lag import WINDOW_MS, Lag, is_unheard
+from gateway.mds.copysets.lag import Lag, is_unheard
 from gateway.mds.copysets.liveness import Liveness
 from gateway.mds.copysets.table import Copyset, CopysetTable
 from gateway.proto import cluster_pb2 as cl
@@ -57,6 +57,8 @@ def report(
             left[chunkserver] += count or 0
     _estimate(found, left, liveness, now_ms)
     found.stalls.extend(_stalls(liveness, stalled))
+    if stalled:
+        found.ClearField("left_s")
     return found
 
 
@@ -82,10 +84,7 @@ def _estimate(found: cl.RepairStatus, left: Counter[int], liveness: Liveness, no
         return
     found.bytes_per_s = sum(rate.copied for rate in rates.values())
     gains = {i: min(rate.copied, rate.gained) for i, rate in rates.items() if left[i]}
-    found.outpaced.extend(
-        i for i, gain in gains.items() if gain <= 0 < rates[i].copied
-        if rates[i].span_ms >= WINDOW_MS
-    )  # fmt: skip
+    found.outpaced.extend(i for i, rate in rates.items() if rate.is_outpaced)
     if gains and min(gains.values()) > 0 and not found.unmeasured:
         slowest = max(left[i] // gain for i, gain in gains.items())
         found.left_s = 1 + max(slowest, found.left_bytes // sum(gains.values()))

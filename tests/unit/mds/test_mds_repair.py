@@ -187,10 +187,20 @@ def test_estimate_allows_for_writes_and_for_the_slowest_disk(cluster):
     repair = cluster.status().repair
     assert repair.rate == 110 * MIB
     assert repair.seconds_left == pytest.approx(980 / 2, abs=1)
-    cluster.run(61, lambda: (cluster.copy(1, written=11 * MIB), cluster.copy(2, 2, 100 * MIB)))
+    cluster.behind.pop((2, 2))
+    cluster.run(100, lambda: cluster.copy(1, written=11 * MIB))
     found = cluster.status()
     assert (found.repair.seconds_left, found.repair.outpaced) == (None, (3,))
     assert "--copy-rate" in found.next[0]
+
+
+def test_next_round_of_a_long_copy_keeps_an_estimate(cluster):
+    cluster.needs_copy(1, left_bytes=3010 * MIB)
+    cluster.run(300, lambda: cluster.copy(1))
+    cluster.needs_copy(1, left_bytes=1500 * MIB)  # the clients wrote half as fast
+    cluster.run(20, lambda: cluster.copy(1))
+    repair = cluster.status().repair
+    assert (repair.seconds_left, repair.outpaced) == (pytest.approx(1300 / 5, rel=0.1), ())
 
 
 def test_catching_up_from_the_log_is_measured(cluster):
@@ -203,6 +213,8 @@ def test_catching_up_from_the_log_is_measured(cluster):
 
     cluster.run(10, receive)
     assert str(cluster.status().repair) == "1 replica, 380.2 MiB left, 1 MiB/s, about 6 min"
+    cluster.run(10)
+    assert str(cluster.status().repair) == "1 replica, 380.2 MiB left, 0 B/s, time unknown"
 
 
 def test_copy_from_an_earlier_release_has_no_figures_and_is_not_stalled(cluster):
