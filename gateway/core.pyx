@@ -278,7 +278,8 @@ _KINDS = {
     _errno.ENOSPC: (
         errors.NoSpaceError,
         "the chunk store is full: no free space or no free inodes",
-        "delete volumes, trim unused space or add disks; for a linked volume, see: ceph df detail",
+        "delete volumes with --permanent, trim unused space or add disks; for a linked volume, "
+        "see: ceph df detail",
     ),
     _errno.ESTALE: (
         errors.FencedError,

@@ -14,6 +14,9 @@ from typing import TypeAlias
 from gateway import held, unfinished
 from gateway.proto import nameserver2_pb2 as ns
 
+AWAITS_DELETION = "still being deleted"
+"""In a refusal that ends by itself, when a deletion in the background is complete."""
+
 
 class State(Enum):
     """The columns of the table, in order. A volume or snapshot can be in several states."""

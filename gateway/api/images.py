@@ -404,7 +404,7 @@ class _Import:
                     raise NoSpaceError(
                         f"not enough free space in the cluster: {format_size(needed)} needed, "
                         f"{format_size(free)} free in pool {pool}",
-                        hint="add a disk, or delete volumes",
+                        hint="add a disk, or delete volumes with --permanent",
                     )
         return free + reusable - left
 

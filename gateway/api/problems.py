@@ -96,7 +96,7 @@ def _copysets(session: Session) -> Iterator[Problem]:
         stuck = copyset.state == "no majority"
         yield Problem(
             f"copyset {copyset.copyset}: {copyset.state}",
-            f"start its chunkservers, or run: copygate copyset force {copyset.copyset}"
+            "start its chunkservers; if they are lost, see the steps in: copygate status"
             if stuck
             else f"see: copygate copyset show {copyset.copyset}",
         )

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -14,6 +15,7 @@ from gateway.cli.app import PERIOD, SNAPSHOT, VOLUME, App, pass_app, table, volu
 from gateway.cli.progress import progress_bar
 from gateway.cli.rollback import printed_notes
 from gateway.units import format_size
+from gateway.volumes import deletions
 from gateway.volumes.names import MARK as MARK  # noqa: PLC0414 - its former location
 from gateway.volumes.retention import COUNT_MAX as COUNT_MAX  # noqa: PLC0414
 from gateway.volumes.retention import format_interval, format_rule
@@ -135,7 +137,7 @@ def delete(app: App, names: tuple[str, ...], if_uuid: str | None) -> None:
     if if_uuid is not None and len(names) > 1:
         raise click.UsageError("--if-uuid requires a single snapshot")
     for name in names:
-        Snapshots(app).delete(name, if_uuid=if_uuid)
+        deletions.after_clones(partial(Snapshots(app).delete, name, if_uuid=if_uuid), app.note)
         app.note(f"{volume_path(name)} deleted")
     app.emit([{"path": volume_path(name)} for name in names], lambda: None)
 

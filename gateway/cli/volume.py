@@ -20,6 +20,7 @@ from gateway.cli.move import move
 from gateway.errors import AccessError
 from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.units import format_size
+from gateway.volumes import deletions, namespace
 from gateway.volumes.namespace import DEPTH_MAX as DEPTH_MAX  # noqa: PLC0414 - its former location
 from gateway.volumes.namespace import walk as walk  # noqa: PLC0414 - its former location
 
@@ -309,11 +310,28 @@ def delete(
     if volume_id is not None and not permanent:
         raise click.UsageError("--id requires --permanent")
     path = volume_path(name)
-    Volumes(app).delete(
-        path, permanent=permanent, volume_id=volume_id, with_snapshots=with_snapshots, if_id=if_id
+    found = None if permanent or app.json else namespace.find(app, path)
+    deletions.after_clones(
+        lambda: Volumes(app).delete(
+            path, permanent=permanent, volume_id=volume_id, with_snapshots=with_snapshots,
+            if_id=if_id,
+        ),
+        app.note,
+    )  # fmt: skip
+    text = f"{path} deleted{_in_bin(shlex.quote(path), found)}"
+    app.emit({"path": path, "permanent": permanent}, lambda: click.echo(text))
+
+
+def _in_bin(name: str, found: Volume | None) -> str:
+    if found is None or found.is_folder:
+        return ""
+    undo = f"; to undo, run: copygate volume recover {name}"
+    if found.link is not None:
+        return undo
+    return (
+        f"{undo}\nthe recycle bin keeps its space; to free it, run: "
+        f"copygate volume delete {name} --permanent --id {found.id}"
     )
-    undo = "" if permanent else f"; to undo, run: copygate volume recover {path}"
-    app.emit({"path": path, "permanent": permanent}, lambda: click.echo(f"{path} deleted{undo}"))
 
 
 @volume.command("recover")

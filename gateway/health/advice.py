@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from gateway.health import faults
-from gateway.health.condition import CEPH_FULL
+from gateway.health.condition import CEPH_FULL, THEN
 from gateway.health.scrub import BadBlock
 from gateway.health.status import Status
 from gateway.rpc.curvebs import RECYCLE_BIN
@@ -104,7 +104,8 @@ def steps(status: Status) -> list[str]:
         return []
     of_volumes = [*dict.fromkeys(one.hint for one in faults.of_volumes(status) if one.hint)][:SHOWN]
     hints = dict.fromkeys(fault.hint for fault in faults.of_file_systems(status) if fault.hint)
-    single = [*of_volumes, *[hint for hint in hints if hint not in of_volumes][:SHOWN]]
+    single = [step for hint in of_volumes for step in hint.split(THEN)]
+    single += [hint for hint in hints if hint not in of_volumes][:SHOWN]
     return single if status.ready else [*_cluster(status), *single]
 
 
@@ -225,4 +226,11 @@ def _space(status: Status) -> Iterator[str]:
     ]
     if full:
         ids = ", ".join(str(server.id) for server in full[:SHOWN])
-        yield f"free space on chunkserver {ids}: trim or delete volumes, or add a chunkserver"
+        yield (
+            f"free space on chunkserver {ids}: add a chunkserver, trim volumes, or delete one for "
+            "good: copygate volume delete VOLUME --permanent"
+        )
+        yield (
+            "the recycle bin keeps the space of deleted volumes; find their IDs with `copygate "
+            "volume list --deleted`, and run: copygate volume delete VOLUME --permanent --id ID"
+        )

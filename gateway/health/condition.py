@@ -21,6 +21,8 @@ from gateway.volumes.restore_state import part_path
 
 BACKUP, REPLICA = "backup", "replica"
 CEPH_FULL = "ceph_full"
+THEN = "; then "
+"""Separates the steps of a hint. The status shows each on a line of its own."""
 CLOCK_SKEW_S = 300
 """A result that is dated further in the future hides its real age, so it counts as late."""
 PROBLEMS = {
@@ -97,22 +99,36 @@ class VolumeCondition:
     condition: Condition
 
 
-def _remedy_for_loss(volume: str) -> str:
+def _remedy_for_loss(volume: str, facts: VolumeFacts) -> str:
     if found := re.fullmatch(r"/filesystems/([\w.-]+)/data-\w{8}(-stage-\w{8})?", volume):
         # A volume can be left over from an earlier file system of the same name.
         name, check = found[1], f"if `copygate fs info {found[1]}` shows this volume"
         if found[2]:
-            return (
-                f"{check}, delete the files that `copygate fs check {name}` names, then run: "
-                f"copygate fs set {name} --stage none"
+            steps = (
+                f"{check}, delete the files that this names: copygate fs check {name}",
+                f"remove them from the trash: copygate fs trash empty {name}",
+                f"remove the stage: copygate fs set {name} --stage none",
             )
+            return THEN.join(steps)
         return (
-            f"{check}, restore the file system from a backup or copy out what is left, then "
-            f"delete it: copygate fs delete {name}"
+            f"{check}, copy out what is left, and delete the file system before you restore it "
+            f"from a backup: copygate fs delete {name}"
         )
-    return (
-        f"restore {volume} from a backup or copy out what is left, then delete it: "
-        f"copygate volume delete {shlex.quote(volume)} --with-snapshots --permanent"
+    return THEN.join(_replacement(shlex.quote(volume), facts))
+
+
+def _replacement(name: str, facts: VolumeFacts) -> Iterator[str]:
+    for path in dict.fromkeys(lun.volume for lun in facts.luns):
+        yield f"remove the iSCSI export: copygate iscsi unexport {shlex.quote(path)}"
+    yield (
+        f"stop the clients of {name}, and save what is left: "
+        f"copygate export {name} IMAGE --skip-damaged"
+    )
+    yield from facts.obstacles
+    yield f"delete the damaged volume: copygate volume delete {name} --with-snapshots --permanent"
+    yield (
+        "import the saved IMAGE, or restore the latest backup: "
+        f"copygate backup restore TARGET {name} {name}"
     )
 
 
@@ -121,7 +137,7 @@ def assess(facts: VolumeFacts) -> Condition:
     problems = [*_of_rewrite(facts)] or [*_of_unfinished(facts)]
     if facts.data_lost:
         volume = facts.volume.partition("@")[0]
-        hint = _remedy_for_loss(volume)
+        hint = _remedy_for_loss(volume, facts)
         what = f"volume {volume} has lost data: IO to the lost ranges fails"
         problems.append(VolumeProblem("data_lost", what, hint, serious=True))
     if facts.ceph_full:

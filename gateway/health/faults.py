@@ -252,7 +252,7 @@ def of_disk(server: Chunkserver) -> Iterator[Problem]:
             left += f", {space.free_inodes} inodes"
         yield Problem(
             f"the disk of {name} is {space.state}{left}",
-            "free space on it, or add chunkservers",
+            "add chunkservers, trim volumes, or delete volumes with --permanent",
             key=f"space {server.id}",
         )
 

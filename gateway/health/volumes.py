@@ -28,10 +28,14 @@ def conditions(session: Session, paths: Sequence[str]) -> dict[str, Condition]:
 
 
 def with_problems(report: ConditionReport) -> tuple[VolumeCondition, ...]:
-    """The volumes of a report that have a problem, those with faults first."""
-    assessed = (VolumeCondition(facts.volume, assess(facts)) for facts in report.volumes)
+    """The volumes of a report that have a problem, those with faults first.
+
+    A clone that has lost data comes before its parent, because it must be deleted first.
+    """
+    ordered = sorted(report.volumes, key=lambda facts: (facts.clone_levels, facts.volume))
+    assessed = (VolumeCondition(facts.volume, assess(facts)) for facts in ordered)
     found = (one for one in assessed if one.condition.problems)
-    return tuple(sorted(found, key=lambda one: (one.condition.level != "fault", one.volume)))
+    return tuple(sorted(found, key=lambda one: one.condition.level != "fault"))
 
 
 def count(report: ConditionReport, listed: Sequence[VolumeCondition]) -> dict[str, int]:

@@ -8,6 +8,7 @@ import contextlib
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from itertools import islice
 from typing import Any
 
 from google.protobuf.message import DecodeError, Message
@@ -25,6 +26,7 @@ from gateway.mds.store.refusal import ClusterRefusalError, RefusalError
 from gateway.mds.store.seal import DamagedRecordError
 from gateway.mds.volumes import exported, jobs, leases, losses, parents, sources, tree
 from gateway.mds.volumes.files import PAGE_MAX
+from gateway.mds.volumes.obstacles import Obstacles
 from gateway.mds.volumes.search import Entry, Selector
 from gateway.mds.volumes.watchlist import Watchlist
 from gateway.proto import cluster_pb2 as cl
@@ -39,6 +41,7 @@ from gateway.volumes.restore_state import SOURCE
 
 JOBS_LISTED = 10
 """A status lists this many volumes because of their jobs, and counts the others."""
+OBSTACLES_LISTED = 100
 LOAD_S = 3.0
 """How long a status continues to read all volumes, after a start of the server."""
 
@@ -220,6 +223,7 @@ class _Gatherer:
         clock = context.clock()
         self.full_links = context.full_links.ids()
         self.losers = losses.volumes(txn, losers)
+        self._obstacles = Obstacles(txn, self.losers)
         self.now_s = clock.date_us // 1_000_000
         self._txn, self._clock = txn, clock
         self._bad = [block for server in cluster.chunkservers for block in server.scrub.bad]
@@ -249,6 +253,10 @@ class _Gatherer:
             facts.luns.extend(lun for lun in luns if lun.volume == path)
             return facts
         facts.luns.extend(luns)
+        if facts.data_lost:
+            with contextlib.suppress(DamagedRecordError):  # the status reports it
+                facts.clone_levels = self._obstacles.clone_levels(info.id)
+                facts.obstacles.extend(islice(self._obstacles.steps(path, info), OBSTACLES_LISTED))
         facts.jobs.extend(jobs.of_file(self._txn, info.id))
         if facts.rewrite not in ("", RECOVERY):
             facts.has_writer = any(0 < s.epoch == info.epoch for s in self._sessions(info))

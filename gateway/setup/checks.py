@@ -250,7 +250,7 @@ def check_new_server(cluster: Cluster, status: Status, facts: Facts) -> None:
                 raise NoSpaceError(
                     f"three replicas need {format_size(used)} on each machine, but the disks of "
                     f"{other.name} take {format_size(other.free_bytes)}",
-                    hint=f"add a --disk on {other.name}, or delete data",
+                    hint=f"add a --disk on {other.name}, or delete volumes with --permanent",
                 )
 
 

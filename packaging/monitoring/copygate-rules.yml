@@ -117,7 +117,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Chunkserver {{ $labels.chunkserver }} has {{ $value | humanizePercentage }} free space left"
-          action: Trim or delete volumes, or add a chunkserver. A full disk refuses new data.
+          action: Add a chunkserver, trim volumes, or delete volumes with --permanent, also in the recycle bin. A full disk refuses new data.
       - alert: CopygateBadBlocks
         expr: copygate_chunkserver_bad_blocks > 0
         for: 30m

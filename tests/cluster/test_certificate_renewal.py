@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 from support import libnbd, nbdkit
-from support.advice import await_health, follow_advice
+from support.advice import advised, await_end, await_health, follow_advice
 from support.cells import default_layout
 from support.doors import PLUGINS
 from support.etcd import Etcd
@@ -129,13 +129,14 @@ def test_daemons_recover_when_an_expired_authority_is_renewed(tmp_path):
         assert writes(gateway.uri)
 
 
-def test_ending_authority_is_renewed_as_advised(tmp_path):
-    def age(found):
-        name, key = certificates._load(found.certificate).subject, certificates._load_key(found.key)
-        now = datetime.now(UTC)
-        certificate = certificates._self_signed(name, key, now - 3650 * DAY, now + DAY)
-        return replace(found, certificate=certificate)
+def age(found):
+    name, key = certificates._load(found.certificate).subject, certificates._load_key(found.key)
+    now = datetime.now(UTC)
+    certificate = certificates._self_signed(name, key, now - 3650 * DAY, now + DAY)
+    return replace(found, certificate=certificate)
 
+
+def test_ending_authority_is_renewed_as_advised(tmp_path):
     with SecuredStack(tmp_path) as stack:
         stack.mds.stop()
         stored_authority(stack, age)
@@ -143,6 +144,25 @@ def test_ending_authority_is_renewed_as_advised(tmp_path):
         follow_advice(stack, "cluster renew-authority")
         await_health(stack)
         assert "renew-authority" not in stack.copygate("status").stdout
+
+
+def test_overdue_certificate_is_renewed_as_advised(tmp_path):
+    with SecuredStack(tmp_path) as stack:
+        stack.mds.stop()
+        issuer = stored_authority(stack)
+        stack.mds.start()
+        own = stack.user("late", ["monitor"])
+        issue_again(issuer, own, datetime.now(UTC) - 80 * DAY)
+        stack.env = {**stack.env, "COPYGATE_IDENTITY": str(own)}
+        (own / "ca-cert.pem").write_bytes(age(issuer).certificate)
+        run("mount", "--bind", "-o", "ro", own, own)  # otherwise each command renews them
+        try:
+            assert stack.copygate("status").stdout.count("copygate user renew") == 2
+            [command] = advised(stack, "user renew")
+        finally:
+            run("umount", own)
+        stack.copygate(*command)
+        await_end(stack, "user renew")
 
 
 def test_daemons_start_with_certificates_from_the_future(tmp_path):

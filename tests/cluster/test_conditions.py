@@ -4,7 +4,7 @@
 import threading
 
 import pytest
-from support.advice import await_health, follow_advice
+from support.advice import await_end, await_health, follow_advice
 from support.iscsi import missing
 from support.iscsi_service import Iscsi
 from support.stack import Stack
@@ -109,6 +109,7 @@ def test_interrupted_imports_are_resumed_accepted_or_discarded_as_advised(cluste
     assert health.status(session).healthy
     namespace.create(session, "/killed", 64 << 20, unfinished="import")
     follow_advice(cluster, "volume delete")
+    await_end(cluster, "volume delete")
     assert not health.status(session).volume_conditions
 
 
@@ -127,6 +128,7 @@ def test_backup_run_records_failure_and_success(cluster, tmp_path):
     wait_until(lambda: condition(cluster, "db").summary == "backup late", interval=0.2)
     assert "backup late" in cluster.copygate("volume", "info", "db").stdout
     follow_advice(cluster, "volume forget-jobs")
+    await_end(cluster, "volume forget-jobs")
     assert not condition(cluster, "db").jobs
 
 

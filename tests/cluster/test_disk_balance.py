@@ -5,6 +5,7 @@ import os
 import random
 
 import pytest
+from support.advice import await_end, follow_advice
 from support.tools import run, same
 from support.waiting import wait_until
 
@@ -60,7 +61,8 @@ def test_new_disk_is_filled_to_the_same_level_and_not_beyond(mount, stack_factor
         return pool["usage"][1] - pool["usage"][0] <= 0.10
 
     assert not balanced()
-    stack.copygate("cluster", "balance", "--resume")
+    follow_advice(stack, "cluster balance --resume", by=("cluster", "check"))
+    await_end(stack, "--resume", by=("cluster", "check"))
     wait_until(balanced, "an even usage", interval=1)
     refused = stack.copygate("retire", "1", status=None)
     assert refused.returncode != 0

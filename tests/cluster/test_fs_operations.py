@@ -11,7 +11,7 @@ import urllib.request
 from unittest import mock
 
 import pytest
-from support.advice import advised, await_health, follow_advice
+from support.advice import advised, await_end, await_health, follow_advice
 from support.csi import session_of
 from support.etcd import Etcd
 from support.fs import SERVING, Shares, metric, needs_fuse
@@ -277,6 +277,7 @@ def test_nightly_backup_brings_back_lost_metadata(shares, cluster, request, tmp_
             FileSystems(cluster).check("shared", deep=True)
         assert ("many files" in problems(), "/rewritten" in problems()) == (True, False)
     follow_advice(stack, "--deep")
+    await_end(stack, "--deep")
     assert problems() == "[]"
 
     point = shares.mount("shared")

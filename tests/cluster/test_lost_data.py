@@ -10,6 +10,7 @@ import signal
 import pytest
 from support.advice import await_health, follow_advice
 from support.fs import Shares, needs_fuse
+from support.s3_faults import S3
 from support.tools import same
 from support.waiting import wait_until
 
@@ -185,6 +186,36 @@ def test_file_system_on_a_lost_disk_is_checked_and_deleted(stack_factory):
         assert shares.fs("check", "shared", status=10)["damaged_files"] == ["/file"]
         assert "volume delete" not in stack.copygate("status").stdout
         follow_advice(stack, "fs delete", "--yes")
+        await_health(stack)
+
+
+@needs_fuse
+def test_stage_on_a_lost_disk_is_removed_as_advised(stack_factory, tmp_path):
+    stack = stack_factory(
+        mds_options=["--copysets", "2", "--unstable-after", "3s"],
+        chunkserver_options=["--wal-size", "32M"],
+    )
+    with S3(tmp_path / "s3") as s3, Shares(stack) as shares:
+        stack.env |= s3.environment
+        shares.service().start()
+        place = "--data", s3.url("data"), "--endpoint", s3.endpoint
+        shares.fs("create", "shared", *place, "--stage", "8M")
+        held = s3.inject("error", on="PUT", name=r"/[0-9a-f]{13}$", times=None, code="AccessDenied")
+        point = shares.mount("shared")
+        (point / "file").write_bytes(DATA)
+        shares.mounts[point].stop()
+        lost = stack.chunkservers[0]
+        stack.add_chunkserver()
+        lost.kill()
+        follow_advice(stack, "--give-up", "--yes")
+        held.remove()
+        [checked] = follow_advice(stack, "fs check", status=10)
+        assert "/file" in checked.stdout
+        point = shares.mount("shared")
+        (point / "file").unlink()
+        shares.mounts[point].stop()
+        follow_advice(stack, "fs trash empty", "--yes")
+        follow_advice(stack, "--stage none")
         await_health(stack)
 
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.advice import await_health, follow_advice
+from support.advice import await_end, await_health, follow_advice
 from support.stack import Stack
 from support.tools import run
 from support.waiting import LIMIT_S, wait_until
@@ -90,6 +90,7 @@ def accept_held(stack: Stack, client: Client, lost: str, target: Path) -> None:
     assert "is held" in stack.copygate("status", "--check", status=1).stdout
     assert "striping" in stack.copygate("volume", "accept", lost).stdout
     follow_advice(stack, "volume accept /busy")
+    await_end(stack, "volume accept /busy")
     accepted = stack.copygate("volume", "accept", "--all").stdout
     assert "/copied is no longer held" in accepted
     assert "/RecycleBin/binned" in accepted
@@ -160,6 +161,7 @@ def test_a_restored_backup_is_brought_up_to_date_under_load(
         stack.copygate("status", "--check", status=1)
         before = len(load.written), len(newer.written)
         told = json.loads(follow_advice(stack, "mds recover", "--json")[0].stdout)
+        await_end(stack, "mds recover")
         if described:
             wait_until(lambda: len(load.written) > before[0], "the load goes on")
             wait_until(lambda: len(newer.written) > before[1], "the newer volume's load goes on")

@@ -228,8 +228,6 @@ def test_advice_works_after_a_rollback_finds_a_bad_block_that_clones_inherit(sta
     follow_advice(stack, "volume delete")
     for command in advised(stack, " /"):
         stack.copygate(*command)
-        if command == ["snapshot", "delete", "/copy@b"]:  # it holds its parent until it is gone
-            wait_until(lambda: not stack.copygate_json("snapshot", "list", "copy"))
     await_health(stack)
 
 

@@ -1,12 +1,14 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Each command that `copygate status` advises has a test that runs it as printed.
+"""Each piece of advice that names a command has a test that runs it and sees its condition end.
 
-For new advice, call `follow_advice` and `await_health` (tests/support/advice.py) in the test that
-produces the fault, and add that test to TESTS.
+For new advice, call `follow_advice` or `follow_steps`, and then `await_health` or `await_end`
+(tests/support/advice.py), in the test that produces the condition. Add that test to TESTS.
 """
 
 import ast
+import functools
 import re
+from collections import Counter
 
 import click
 import pytest
@@ -18,56 +20,106 @@ from gateway.cli.main import cli
 SOURCES = (
     *("health/*.py", "cli/status.py", "held.py", "unfinished.py", "mds/rebuild/age.py"),
     *("fs/service/health.py", "fs/service/ownership.py", "fs/service/volume_claims.py"),
-    "fs/service/incomplete.py",
+    *("fs/service/incomplete.py", "api/problems.py", "report/*.py", "mds/schedulers/*.py"),
+    *("mds/conditions.py", "mds/status.py", "mds/volumes/obstacles.py"),
 )
-"""The modules that word the faults and warnings."""
+"""The modules that word the faults and warnings of `status`, `cluster check` and the report."""
+
+REPLACED = "advice_steps volumes_that_lost_data"
+RECOVERED = "mds_restored damaged_record"
+OUTDATED = "mds_restored a_restored_backup"
+STAGE = "lost_data stage_on_a_lost_disk"
+INHERITED = "scrub advice_works_after_a_rollback"
+IMPORTS = "conditions interrupted_imports"
+EXPIRED = "unreachable_chunkserver expired_chunkserver"
+SECURED = "secure_migration running_cluster_is_secured"
+OVERDUE = "certificate_renewal overdue_certificate"
+CLAIMS = "fs_move_claims volume_that_is_replaced"
 
 TESTS = {
-    "backup restore TARGET {} {}": "test_backup_restore.py",
-    "cluster init": "test_secure_migration.py",
-    "cluster renew-authority": "test_certificate_renewal.py",
-    "cluster secure": "test_secure_migration.py",
-    "copyset force --all": "test_replicas.py",
-    "copyset force --all --give-up": "test_lost_data.py",
-    "flatten {}": "test_scrub.py",
-    "fs check {}": "test_fs_stage.py",
-    "fs check {} --deep": "test_fs_operations.py",
-    "fs delete {}": "test_fs_move_claims.py",
-    "fs serve{}": "test_fs_operations.py",
-    "fs set {} --capacity SIZE": "test_fs_space.py",
-    "fs set {} --stage none": "test_fs_move_claims.py",
-    "fs take-over {}": "test_fs_move_claims.py",
-    "fs trash empty {}": "test_fs_stage.py",
-    "import IMAGE {} --overwrite": "test_conditions.py",
-    "iscsi take {}": "test_conditions.py",
-    "iscsi unexport {}": "test_conditions.py",
-    "join": "test_unreachable_chunkserver.py",
-    "mds recover": "test_mds_restored.py",
-    "rejoin {}": "test_old_folder.py",
-    "retire {} --forget": "test_replicas.py",
-    "retire {} --to NEW-ID": "test_replicas.py",
-    "snapshot delete {}": "test_scrub.py",
-    "snapshot rollback {}@{}": "test_conditions.py",
-    "user rotate NAME": "test_unreachable_chunkserver.py",
-    "user rotate {}": "test_unreachable_chunkserver.py",
-    "volume accept {}": "test_conditions.py",
-    "volume delete {}": "test_conditions.py",
-    "volume delete {} --permanent": "test_scrub.py",
-    "volume delete {} --with-snapshots --permanent": "test_lost_data.py",
-    "volume forget-jobs {} --target {}": "test_conditions.py",
+    "advice._metadata: mds recover": OUTDATED,
+    "advice._metadata: mds recover #2": RECOVERED,
+    "advice._disks: rejoin {}": "old_folder a_restored_folder",
+    "advice._disks: retire {} --to NEW-ID": "replicas a_wiped_chunkserver",
+    "advice._disks: retire {} --forget": "replicas the_last_replica",
+    "advice._disks: copyset force --all": "replicas the_last_replica",
+    "advice._disks: copyset force --all --give-up": "lost_data copysets_of_a_lost_disk",
+    "advice._removal: volume delete {} --permanent": INHERITED,
+    "advice._removal: flatten {}": INHERITED,
+    "advice._removal: snapshot delete {}": "scrub bad_block_is_named",
+    "advice._space: volume delete VOLUME --permanent": "advice_steps full_pool",
+    "advice._space: volume delete VOLUME --permanent --id ID": "advice_steps full_pool",
+    "age.tell: mds recover #3": OUTDATED,
+    "age.tell_strangers: mds recover": "advice_steps empty_metadata_server",
+    "condition._remedy_for_loss: fs check {}": STAGE,
+    "condition._remedy_for_loss: fs trash empty {}": STAGE,
+    "condition._remedy_for_loss: fs set {} --stage none": STAGE,
+    "condition._remedy_for_loss: fs delete {}": "lost_data file_system_on_a_lost_disk",
+    "condition._replacement: iscsi unexport {}": REPLACED,
+    "condition._replacement: export {} IMAGE --skip-damaged": REPLACED,
+    "condition._replacement: volume delete {} --with-snapshots --permanent": REPLACED,
+    "condition._replacement: backup restore TARGET {} {}": REPLACED,
+    "condition._of_unfinished: volume delete {}": IMPORTS,
+    "condition.describe_restore: backup restore TARGET {} {}": "backup_restore interrupted_restore",
+    "condition.describe_restore: volume delete {}": "restore_lazy abandoned_restore",
+    "condition.of_lun: iscsi take {}": "conditions export_without_a_gateway",
+    "condition.of_lun: iscsi unexport {}": "conditions export_without_a_gateway",
+    "condition._of_job: volume forget-jobs {} --target {}": "conditions backup_run_records",
+    "expiry._authority: cluster renew-authority": "certificate_renewal ending_authority",
+    "expiry._authority: user renew": OVERDUE,
+    "expiry._own: user renew": OVERDUE,
+    "expiry._rejoin: join": EXPIRED,
+    "expiry._rejoin: user rotate {}": EXPIRED,
+    "faults._connection_hint: join": EXPIRED,
+    "faults._connection_hint: user rotate NAME": EXPIRED,
+    "faults._metadata: mds recover": RECOVERED,
+    "faults.of_file_services: fs serve{}": "fs_operations status_and_discovery",
+    "filesystems.faults: fs check {}": "fs_stage a_mount_passes_over",
+    "filesystems.faults: fs trash empty {}": "fs_stage a_mount_passes_over",
+    "filesystems.warnings: fs set {} --capacity SIZE": "fs_space the_capacity_gives_enospc",
+    "health._security: cluster init": SECURED,
+    "health._security: cluster secure": SECURED,
+    "held.remedy: volume accept {}": "mds_restored accept_held",
+    "incomplete.describe: fs check {} --deep": "fs_operations nightly_backup",
+    "obstacles.steps: volume move {} --cancel": REPLACED,
+    "obstacles._of_users: snapshot delete {}": REPLACED,
+    "obstacles._purge: volume recover {} --id {}": REPLACED,
+    "obstacles._purge: volume delete {} --with-snapshots --permanent": REPLACED,
+    "obstacles._unprotect: snapshot protect --off {}": REPLACED,
+    "ownership.hint_for: fs take-over {}": CLAIMS,
+    "ownership.hint_for: fs take-over {} #2": CLAIMS,
+    "problems._balance: cluster balance --resume": "disk_balance new_disk_is_filled",
+    "status._show_summary: mds recover": RECOVERED,
+    "unfinished.explain: volume delete {}": IMPORTS,
+    "unfinished.undo_remedy: snapshot rollback {}@{}": INHERITED,
+    "unfinished.rewrite_remedy: snapshot rollback {}@{}": "conditions rollback_is_a_fault",
+    "unfinished.rewrite_remedy: import IMAGE {} --overwrite": IMPORTS,
+    "unfinished.rewrite_remedy: volume accept {}": IMPORTS,
+    "volume_claims.problems: fs delete {}": CLAIMS,
+    "volume_claims.problems: fs set {} --stage none": "fs_move_claims lost_stage",
 }
-"""Files of tests/cluster."""
+"""By module, function and command: a file of tests/cluster, and how the test's name begins."""
 
 NOT_RUN = {
-    "fs move": "only that command prints it",
-    "replicate": "it runs in another cluster",
-    "scrub --wait {}": "only a race with the chunk cache omits a chunk",
-    "user renew": "it runs as the user whose certificate is overdue",
+    "age.why: mds recover": "it is the alternative to starting the chunkservers that it names",
+    "age.tell: mds recover": "tests/unit/mds/test_mds_recover_absent.py has this state",
+    "age.tell: mds recover #2": "tests/unit/mds/test_mds_recover.py has this state",
+    "expiry._user: user renew": "it runs as another user, as for expiry._own",
+    "health._security: cluster init #2": "only the Unix socket of that MDS shows it",
+    "health._security: join": "it runs on the machine of the MDS",
+    "health._disk_warnings: scrub --wait {}": "only a race with the chunk cache omits a chunk",
+    "ownership.require_claims: fs move": "only that command prints it",
+    "unfinished.rewrite_remedy: replicate": "it runs in another cluster",
 }
-"""These are not run, for these reasons. None follows a fault: the cluster is healthy with them."""
+"""These are not run from the text of the status, for these reasons."""
 
-SHOWING = re.compile(r"status|replicas|manual .*|cluster (check|operators)|\w+ (list|info)\b.*")
+SHOWING = re.compile(
+    r"status|replicas|manual .*|cluster (check|operators)|\w+ (list|info|show)\b.*"
+)
 """These commands change nothing."""
+SEES_END = re.compile(
+    r'await_health\(|await_end\(|\.healthy$|"healthy"|"--check"(?!, status)', re.M
+)
 
 
 def texts(node):
@@ -83,27 +135,47 @@ def texts(node):
             yield from texts(child)
 
 
+@functools.cache
 def advice():
-    paths = [path for pattern in SOURCES for path in (ROOT / "gateway").glob(pattern)]
-    found = [text for path in paths for text in texts(ast.parse(path.read_text()))]
-    assert "copygate" not in found, "write the command as one string"
-    return {command for text in found for command in commands_in(text)}
+    """Each command by the name of its place. The second in one function ends in #2."""
+    found, seen = {}, Counter()
+    for path in (path for pattern in SOURCES for path in (ROOT / "gateway").glob(pattern)):
+        for top in ast.parse(path.read_text()).body:
+            for node in top.body if isinstance(top, ast.ClassDef) else [top]:
+                strings = list(texts(node))
+                assert "copygate" not in strings, "write the command as one string"
+                for command in (one for text in strings for one in commands_in(text)):
+                    place = f"{path.stem}.{getattr(node, 'name', '')}: {command}"
+                    seen[place] += 1
+                    found[place + f" #{seen[place]}" * (seen[place] > 1)] = command
+    return found
 
 
-def test_every_advised_command_has_a_test():
-    changing = {command for command in advice() if not SHOWING.fullmatch(command)}
+def source_of(test):
+    file, name = test.split()
+    text = (ROOT / f"tests/cluster/test_{file}.py").read_text()
+    [source] = re.findall(rf"(?ms)^def (?:test_)?{name}.*?(?=\n\n\n|\Z)", text)
+    return source
+
+
+def test_all_advice_has_a_test():
+    changing = {place for place, command in advice().items() if not SHOWING.fullmatch(command)}
     assert changing == TESTS.keys() | NOT_RUN.keys()
 
 
-@pytest.mark.parametrize("command", TESTS)
-def test_named_file_follows_the_advice(command):
-    source = (ROOT / "tests/cluster" / TESTS[command]).read_text()
-    followed = re.findall(r'(?:follow_advice|advised)\(\s*[\w.]+,\s*f?"([^"{]+)', source)
-    assert any(words.strip() in command for words in followed)
+@pytest.mark.parametrize("place", TESTS)
+def test_named_test_follows_the_advice_and_sees_its_condition_end(place):
+    source, command = source_of(TESTS[place]), advice()[place]
+    calls = re.finditer(r'(?:follow_advice|advised)\(\s*[\w.]+,\s*f?"([^"{/]+)', source)
+    followed = [call.end() for call in calls if call[1].strip() in f"{command}$"]
+    if "follow_steps(" in source and f'"{command.partition(" {}")[0]}"' in source:
+        followed.append(source.index("follow_steps("))
+    assert followed, "the test does not run the command"
+    assert SEES_END.search(source, min(followed))
 
 
 def test_advised_commands_and_their_options_exist():
-    for line in advice():
+    for line in set(advice().values()):
         command, words = cli, line.replace("{}", " ").split()
         while isinstance(command, click.Group) and words:
             command = command.get_command(click.Context(command), words.pop(0))

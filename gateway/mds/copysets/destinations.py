@@ -76,7 +76,7 @@ class Destinations:
             why = (
                 f"the other disks of pool {pool_name} do not have enough free space; none can take "
                 f"copyset {name} ({format_size(replica.size)}) and keep {HEADROOM:.0%} free; add a "
-                "chunkserver or delete data"
+                "chunkserver or delete volumes with --permanent"
             )
         raise ClusterRefusalError(
             "FAILED_PRECONDITION", f"chunkserver {source} cannot be emptied: {why}"

@@ -112,7 +112,7 @@ def _too_little_space(
         return None
     return (
         f"the pool holds {format_size(data)}, but its disks have space for {wanted} replicas of "
-        f"only {format_size(fits)}; add chunkservers or delete data first"
+        f"only {format_size(fits)}; first add chunkservers or delete volumes with --permanent"
     )
 
 

@@ -64,7 +64,7 @@ def blocked(table: CopysetTable, pools: Mapping[int, Sequence[Blocked]]) -> list
         if lacks_space:
             why = (
                 f"no disk of pool {name} in a suitable zone can take the data and keep "
-                f"{HEADROOM:.0%} free; add a chunkserver or delete data"
+                f"{HEADROOM:.0%} free; add a chunkserver or delete volumes with --permanent"
             )
         found.append(f"{what}: {why}")
     return _some(found, "groups of replicas have no destination")

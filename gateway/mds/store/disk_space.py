@@ -179,7 +179,8 @@ class StoreSpace:
             raise NoSpaceError(
                 f"the disk of the metadata store is full: {lack}",
                 context={"folder": self._path.parent},
-                hint="delete volumes or free space on that disk; existing volumes remain usable",
+                hint="free space on that disk, or delete volumes with --permanent; existing "
+                "volumes remain usable",
             )
 
     def _pages(self, db: sqlite3.Connection) -> int:

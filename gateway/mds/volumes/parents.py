@@ -24,6 +24,7 @@ from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import epochs, leases, rules, sources, tree
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
+from gateway.volume_rules import AWAITS_DELETION
 
 DEPTH_MAX = 100
 """Snapshots that the data of a clone can be in."""
@@ -109,19 +110,38 @@ def descendants(txn: Transaction, snapshot: Place) -> Iterator[Place]:
             yield from descendants(txn, place)
 
 
+def users(txn: Transaction, file_id: int, snapshot: int | None = None) -> set[Place]:
+    """The clones and their snapshots that need this snapshot, or any snapshot of the volume."""
+    prefix = u64(file_id) if snapshot is None else _key((file_id, snapshot))
+    keys = (key for key, _ in txn.scan(Space.CLONES, prefix))
+    return {(int.from_bytes(key[16:24], "big"), int.from_bytes(key[24:], "big")) for key in keys}
+
+
 def explain_clones(txn: Transaction, path: str, info: ns.FileInfo) -> str:
     """Names the clones that need the snapshot, or any snapshot of the volume. "" if none does."""
     is_snapshot = tree.is_snapshot(info)
-    prefix = _key(place_of(info)) if is_snapshot else u64(info.id)
-    users = {int.from_bytes(key[16:24], "big") for key, _ in txn.scan(Space.CLONES, prefix)}
-    if not users:
+    places = users(txn, info.id, info.seqNum if is_snapshot else None)
+    if not places:
         return ""
-    names = sorted(clone for clone, _ in tree.by_id(txn, users).values())
-    return (
+    clones = tree.by_id(txn, {clone for clone, _ in places})
+    names = sorted(clone for clone, _ in clones.values())
+    needed = (
         f"{path} {'is' if is_snapshot else 'has snapshots that are'} needed by "
-        f"{', '.join(names[:4])}, cloned from it; run copygate flatten CLONE and delete the "
-        "clone's earlier snapshots, or delete the clone with copygate volume delete --permanent"
+        f"{', '.join(names[:4])}, cloned from it"
     )
+    if all(i in clones and _is_being_deleted(txn, clones[i][1], n) for i, n in places):
+        return f"{needed}; the clone or its snapshot is {AWAITS_DELETION}, so try again later"
+    return (
+        f"{needed}; delete the clone with copygate volume delete CLONE --permanent, or, unless it "
+        "has lost data, run copygate flatten CLONE and delete the clone's earlier snapshots"
+    )
+
+
+def _is_being_deleted(txn: Transaction, clone: ns.FileInfo, snapshot: int) -> bool:
+    if clone.fileStatus == ns.kFileDeleting:
+        return True
+    found = tree.snapshots(txn, clone.id) if snapshot else ()
+    return any(one.number == snapshot and one.deleting for one in found)
 
 
 def complete(txn: Transaction, info: ns.FileInfo, clock: leases.Clock) -> None:
