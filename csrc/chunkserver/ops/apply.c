@@ -99,6 +99,7 @@ static void stall(struct cg_op *op, int error) {
                strerror(error));
     }
     store->ops->stalled_count++;
+    store->ops->stalled_ns = cg_reactor_now(store->reactor);
     cg_stall_arm(store);
     release_file(op); // many may wait, and descriptors may be what is short
     cg_list_push_back(&store->ops->stalled, &op->stalled);
@@ -123,10 +124,6 @@ void cg_stall_timer(struct cg_timer *timer) {
     }
     while ((node = cg_list_pop_front(&again)) != NULL) {
         apply_next(CG_CONTAINER_OF(node, struct cg_op, stalled));
-    }
-    if (store->ops->stall_told && store->ops->stalled_count == 0 && store->disk_error == 0) {
-        store->ops->stall_told = false;
-        cg_log(CG_LOG_INFO, "the logged writes are applied: accepting writes again");
     }
 }
 

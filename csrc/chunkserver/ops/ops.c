@@ -6,7 +6,12 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/clock.h"
+#include "base/log.h"
 #include "chunkserver/ops/state.h"
+
+// Operations do not count as stalled while they are retried, so one moment proves nothing.
+#define STALL_OVER_NS (2 * CG_NS_PER_S)
 
 static void fail_waiting(struct cg_chunk *chunk, cg_status ops, cg_status reads) {
     cg_ops_fail_waiting(chunk, ops);
@@ -122,6 +127,10 @@ void cg_ops_tick(struct cg_store *store) {
     cg_fair_gate_wake(store->ops);
     if (store->ops->stalled_count > 0 || !cg_list_empty(&store->ops->unloadable)) {
         cg_stall_arm(store);
+    } else if (store->ops->stall_told && store->disk_error == 0 &&
+               cg_reactor_now(store->reactor) - store->ops->stalled_ns > STALL_OVER_NS) {
+        store->ops->stall_told = false;
+        cg_log(CG_LOG_INFO, "the logged writes are applied: accepting writes again");
     }
 }
 

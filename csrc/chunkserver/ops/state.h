@@ -39,6 +39,7 @@ struct cg_ops {
     uint32_t stalled_count;
     bool stalled_by_space; // rather than by something that passes soon
     bool stall_told;       // in the log, once until all is applied
+    uint64_t stalled_ns;   // when an operation last stalled
     struct cg_timer stall_timer;
 
     uint64_t slow_until_ns;         // writes go to the pool threads until then
