@@ -108,6 +108,10 @@ int cg_chunkserver_transfer(struct cg_chunkserver *server, uint32_t pool, uint32
 // As cg_copyset_log_probe; cg_chunkserver_copysets shows the answers. -ENOENT as above.
 int cg_chunkserver_probe(struct cg_chunkserver *server, uint32_t pool, uint32_t copyset);
 
+// Silences a replica until the next start, and leaves its files. -ENOENT if `member` is not here.
+int cg_chunkserver_silence(struct cg_chunkserver *server, uint32_t pool, uint32_t copyset,
+                           uint64_t member);
+
 // What another member lacks, as its leader estimates it.
 struct cg_chunkserver_lag {
     bool known;
@@ -176,6 +180,9 @@ int cg_chunkserver_scrub(struct cg_chunkserver *server, uint64_t request);
 // Copies replicas, in both directions, with at most `rate` bytes per second from now on; 0: as the
 // options say, which is never exceeded.
 void cg_chunkserver_limit_copies(struct cg_chunkserver *server, uint64_t rate);
+
+// Keeps so many free bytes from new data, besides the reserve.
+void cg_chunkserver_hold_back(struct cg_chunkserver *server, uint64_t bytes);
 
 // The known bad blocks, at most `max`; returns how many were copied.
 uint32_t cg_chunkserver_bad_blocks(struct cg_chunkserver *server, struct cg_bad_block *out,

@@ -199,6 +199,16 @@ void cg_chunkserver_limit_copies(struct cg_chunkserver *server, uint64_t rate) {
     cg_host_call(server, limit_copies, &rate);
 }
 
+static void hold_back(struct cg_host_call *call) {
+    const uint64_t *bytes = call->with;
+    call->server->store->options.held_back_bytes = *bytes;
+    cg_host_finish(call);
+}
+
+void cg_chunkserver_hold_back(struct cg_chunkserver *server, uint64_t bytes) {
+    cg_host_call(server, hold_back, &bytes);
+}
+
 struct bad_blocks {
     struct cg_bad_block *out;
     uint32_t max;

@@ -70,6 +70,8 @@ static void remove_copyset(struct cg_host_call *call) {
     removal->call = call;
     removal->forget = (struct cg_recovery_forget){.copyset = copyset, .done = forgotten};
     if (copyset != NULL && cg_copyset_member(copyset) == removal->member) {
+        // A state copy would otherwise wait for its last record, which a full log does not take.
+        cg_copyset_log_stop(cg_copyset_raft(copyset));
         cg_recovery_forget(call->server->recovery, &removal->forget);
     } else {
         forgotten(&removal->forget);
@@ -133,6 +135,24 @@ static void probe(struct cg_host_call *call) {
 int cg_chunkserver_probe(struct cg_chunkserver *server, uint32_t pool, uint32_t copyset) {
     struct member_change wanted = {.pool = pool, .copyset = copyset};
     return cg_host_call(server, probe, &wanted);
+}
+
+static void silence(struct cg_host_call *call) {
+    const struct member_change *wanted = call->with;
+    struct cg_copyset *copyset =
+        cg_store_copyset(call->server->store, wanted->pool, wanted->copyset);
+    if (copyset != NULL && cg_copyset_member(copyset) == wanted->member) {
+        cg_copyset_log_stop(cg_copyset_raft(copyset));
+    } else {
+        call->result = -ENOENT;
+    }
+    cg_host_finish(call);
+}
+
+int cg_chunkserver_silence(struct cg_chunkserver *server, uint32_t pool, uint32_t copyset,
+                           uint64_t member) {
+    struct member_change wanted = {.pool = pool, .copyset = copyset, .member = member};
+    return cg_host_call(server, silence, &wanted);
 }
 
 // The voter that has most of the log and answers; 0: there is no other one.

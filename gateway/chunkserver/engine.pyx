@@ -86,6 +86,7 @@ cdef extern from "chunkserver/log/copyset_log.h" nogil:
         uint64_t term
         uint64_t leader
         uint64_t last_index
+        uint64_t last_term
         uint64_t durable_index
         uint64_t commit_index
         uint64_t applied_index
@@ -320,6 +321,8 @@ cdef extern from "chunkserver/chunkserver.h" nogil:
     int cg_chunkserver_transfer(
         cg_chunkserver *server, uint32_t pool, uint32_t copyset, uint64_t member)
     int cg_chunkserver_probe(cg_chunkserver *server, uint32_t pool, uint32_t copyset)
+    int cg_chunkserver_silence(
+        cg_chunkserver *server, uint32_t pool, uint32_t copyset, uint64_t member)
     uint32_t cg_chunkserver_copysets(
         cg_chunkserver *server, cg_chunkserver_copyset *out, uint32_t max)
     int cg_chunkserver_raise_epochs(
@@ -332,6 +335,7 @@ cdef extern from "chunkserver/chunkserver.h" nogil:
         uint64_t file_id, uint64_t place, uint64_t sn, const uint64_t *snapshots, uint32_t count)
     int cg_chunkserver_scrub(cg_chunkserver *server, uint64_t request)
     void cg_chunkserver_limit_copies(cg_chunkserver *server, uint64_t rate)
+    void cg_chunkserver_hold_back(cg_chunkserver *server, uint64_t bytes)
     enum:
         CG_INVENTORY_PAGE
 
@@ -459,6 +463,7 @@ cdef _copyset(const cg_chunkserver_copyset *c):
             for i in range(log.peer_count)
         ),
         incomplete=c.incomplete,
+        last_term=log.last_term,
     )
 
 
@@ -782,6 +787,17 @@ cdef class Chunkserver:
             result = cg_chunkserver_probe(server, c_pool, c_copyset)
         self._leave(result)
 
+    def silence(self, pool: int, copyset: int, member: int) -> None:
+        """Stops a replica until the next start. OSError with ENOENT if that member is not here."""
+        cdef uint32_t c_pool = _in_range("pool", pool, _UINT32_MAX)
+        cdef uint32_t c_copyset = _in_range("copyset", copyset, _UINT32_MAX)
+        cdef uint64_t c_member = _in_range("member", member, _UINT64_MAX)
+        cdef int result
+        cdef cg_chunkserver *server = self._enter()
+        with nogil:
+            result = cg_chunkserver_silence(server, c_pool, c_copyset, c_member)
+        self._leave(result)
+
     def copysets(self) -> list[Copyset]:
         """The replicas here."""
         cdef uint32_t room = 64
@@ -977,6 +993,14 @@ cdef class Chunkserver:
         cdef cg_chunkserver *server = self._enter()
         with nogil:
             cg_chunkserver_limit_copies(server, c_rate)
+        self._leave(0)
+
+    def hold_back(self, size: int) -> None:
+        """Keeps so many free bytes from new data, besides the reserve."""
+        cdef uint64_t c_size = _in_range("size", size, _UINT64_MAX)
+        cdef cg_chunkserver *server = self._enter()
+        with nogil:
+            cg_chunkserver_hold_back(server, c_size)
         self._leave(0)
 
     def yield_leadership(self, yields: bool) -> None:

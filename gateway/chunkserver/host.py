@@ -30,6 +30,7 @@ from gateway.chunkserver.access import Access, option_of
 from gateway.chunkserver.descriptions import Descriptions
 from gateway.chunkserver.epochs import Epochs, Raised
 from gateway.chunkserver.full_disk import with_space
+from gateway.chunkserver.hold_back import HoldBack
 from gateway.chunkserver.identity import Identity, place_of
 from gateway.chunkserver.mds_mark import MdsMark
 from gateway.chunkserver.rejoin import check_whole
@@ -168,6 +169,7 @@ class Host:
         self._start_id = 0
         self._replicas = replicas.Replicas(engine)
         self._sizes = Sizes(settings.folder)
+        self._hold_back = HoldBack(engine)
         self._mds_mark = MdsMark(settings.folder)
         self._descriptions = Descriptions(settings.folder, self._mds, self._mds_mark.hear)
         self._following: asyncio.Task[None] | None = None
@@ -426,6 +428,7 @@ class Host:
             transport=reports.transport_report(stats),
             descriptions=None if stats.disk_error else self._descriptions.mark,
         )
+        self._hold_back.measure(request)
         self._tell_space(request.space)
         if self._access is not None:
             self._access.report(request)
@@ -440,6 +443,7 @@ class Host:
             await asyncio.to_thread(self._mds_mark.save)
         if stats.disk_error:
             return
+        await asyncio.to_thread(self._hold_back.obey, response)
         await self._obey(response)
         if response.scrub_request and stats.scrub.rate:
             await asyncio.to_thread(self._engine.scrub, response.scrub_request)
@@ -458,8 +462,8 @@ class Host:
             log.info("the disk has free space again")
             return
         log.warning(
-            "the disk is %s: %d MiB and %s inodes are left for new data; delete volumes, trim "
-            "unused blocks or free up disk space",
+            "the disk is %s: %d MiB and %s inodes are left for new data; add a disk, delete "
+            "volumes with --permanent, trim unused blocks or free up disk space",
             said,
             space.room_bytes >> 20,
             space.free_inodes if space.total_inodes else "unlimited",

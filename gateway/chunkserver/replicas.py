@@ -158,6 +158,8 @@ class Replicas:
         try:
             if step.kind == cl.ConfigurationStep.TRANSFER:
                 self._engine.transfer(pool, copyset, member)
+            elif step.kind == cl.ConfigurationStep.STOP:
+                self._engine.silence(pool, copyset, member)
             else:
                 self._engine.change_members(pool, copyset, CHANGES[step.kind], member)
         except OSError as error:

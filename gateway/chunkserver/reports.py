@@ -31,6 +31,9 @@ def copyset_report(copyset: Copyset, stored_bytes: int | None = None) -> cl.Copy
         last_index=copyset.last_index,
         silent=copyset.role == RETIRED or None,
         stored_bytes=stored_bytes,
+        last_term=copyset.last_term,
+        durable_index=copyset.durable_index,
+        incomplete=copyset.incomplete or None,
     )
     if not leads:
         return report

@@ -11,11 +11,12 @@ from functools import partial
 from typing import Any
 
 from gateway.errors import StorageError
-from gateway.mds.copysets import changes, chunkservers, copysets, identity, moves, reach
+from gateway.mds.copysets import changes, chunkservers, copysets, identity, moves, reach, survey
 from gateway.mds.copysets.destinations import Destinations
 from gateway.mds.copysets.liveness import Presence
 from gateway.mds.doors.context import Context
 from gateway.mds.schedulers import settings
+from gateway.mds.schedulers.scheduler import Scheduler
 from gateway.mds.store import Space, Transaction, get_u64, put_record, u32
 from gateway.mds.store.refusal import ClusterRefusalError
 from gateway.mds.volumes import epochs, prune, reclaim, snapshots
@@ -37,8 +38,9 @@ chunkservers report in the same second."""
 class Heartbeats:
     """The methods of ClusterService that chunkservers call."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, scheduler: Scheduler) -> None:
         self._context = context
+        self._scheduler = scheduler
         self._reclaim = reclaim.Reclaim()
         self._prune = prune.Prune()
         self._numbers: dict[int, tuple[int, int]] = {}
@@ -102,6 +104,7 @@ class Heartbeats:
                 request,
                 copysets_per_chunkserver=0 if behind else context.config.copysets_per_chunkserver,
                 reporting=fresh,
+                tight=survey.tight(context.liveness),
                 now_us=now_us,
                 heard=identity.Heard(
                     context.liveness.may_live(ids, now_ms),
@@ -159,6 +162,7 @@ class Heartbeats:
                 request,
                 copysets_per_chunkserver=context.table.lacks(request.chunkserver_id, wanted),
                 fresh=context.fresh,
+                tight=partial(survey.tight, context.liveness),
                 news=context.table.news(request.copysets),
                 pending=context.table.pending,
                 now_us=now_us,
@@ -191,6 +195,10 @@ class Heartbeats:
         response.heartbeat_interval_ms = context.pace()
         context.recovery.ask(request, response)
         response.steps.extend(context.transfers.steps(request.copysets, presence.seen_ms))
+        response.steps.extend(self._scheduler.stranded.stops(request.chunkserver_id, presence))
+        server = context.table.servers[request.chunkserver_id]
+        if (holds := self._scheduler.relief.holds_back(server, request.space)) is not None:
+            response.hold_back = holds
         return Reply(response)
 
     def _refuse_stale(self, request: cl.HeartbeatRequest) -> None:
@@ -329,24 +337,28 @@ def take_heartbeat(
     *,
     copysets_per_chunkserver: int,
     fresh: Callable[[], frozenset[int]],
+    tight: Callable[[], frozenset[int]] = frozenset,
     news: Collection[cl.CopysetReport],
     pending: changes.Pending,
     now_us: int,
 ) -> cl.HeartbeatResponse:
     """Notes what a chunkserver says; answers with the next steps of changes of members, and the
-    epochs it has not been told. New copysets are made on ``fresh`` chunkservers only; ``news`` are
-    the reports that may tell of other members."""
+    epochs it has not been told. New copysets are made on chunkservers that are ``fresh`` and not
+    ``tight``; ``news`` are the reports that may tell of other members."""
     record = chunkservers.reporter(txn, request)
     disk_error, known = request.disk_error[: chunkservers.TEXT_MAX], request.assignment_revision
     has_made = record.assigned_revision < known <= copysets.revision(txn)
-    if has_made or record.disk_error != disk_error:
+    # A disk that an earlier release has filled further must not refuse writes after the upgrade.
+    has_spare = request.space.HasField("tight") and not request.space.tight
+    if has_made or record.disk_error != disk_error or (has_spare and not record.holds_back):
         record.disk_error = disk_error
+        record.holds_back |= has_spare
         if has_made:  # else it has heard of more than this store, which was restored from a backup
             record.assigned_revision = known
         put_record(txn, Space.CHUNKSERVERS, u32(record.id), record)
     if copysets_per_chunkserver and not record.retiring and not record.disk_error:
         chunkservers.make_copysets(
-            txn, changes.pool_of(record), fresh() | {record.id}, copysets_per_chunkserver
+            txn, changes.pool_of(record), fresh() | {record.id}, copysets_per_chunkserver, tight()
         )
     steps = changes.follow(txn, request.copysets, news, pending=pending, now_us=now_us)
     changes.make_way(txn, record.id, request.copysets, pending)

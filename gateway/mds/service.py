@@ -40,7 +40,6 @@ class MetadataService:
     ) -> None:
         """``members`` as in Election."""
         self.context = context
-        self.heartbeats = Heartbeats(context)
         self.shared = Shared(context)
         self.scheduler = Scheduler(
             run=context.run,
@@ -50,6 +49,7 @@ class MetadataService:
             now_ms=context.now_ms,
             now_us=context.now_us,
         )
+        self.heartbeats = Heartbeats(context, self.scheduler)
         self.conditions = Conditions(context, self.shared)
         self.operators = Operators(
             context,

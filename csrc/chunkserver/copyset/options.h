@@ -53,8 +53,9 @@ struct cg_store_options {
     bool busy_on_flash;      // for simulators: writes are routed so, whatever is measured
     uint64_t reserve_bytes; // new blocks are refused when less is free; chunks/reserve.h holds most
                             // of it
-    uint64_t wal_bytes;     // 0: 1 GiB
-    uint64_t wal_segment_bytes;      // 0: the log's default
+    uint64_t held_back_bytes;   // kept from new blocks besides; may change while the store is open
+    uint64_t wal_bytes;         // 0: 1 GiB
+    uint64_t wal_segment_bytes; // 0: the log's default
     uint64_t checkpoint_interval_ns; // 0: 30 s
     uint64_t scrub_rate;             // bytes per second that the scrub reads at most; 0: no scrub
     uint64_t scrub_period_s;         // from the begin of one pass to the next; 0: a week

@@ -371,6 +371,7 @@ void cg_copyset_log_status(const struct cg_copyset_log *log, struct cg_copyset_l
         .leader = status->leader,
         .base_index = status->base_index,
         .last_index = log->index.last,
+        .last_term = log->proposed > 0 ? status->term : cg_raft_term_at(log->raft, log->index.last),
         .durable_index = status->durable_index,
         .commit_index = status->commit_index,
         .delivered_index = log->delivered,

@@ -206,6 +206,7 @@ struct cg_copyset_log_status {
     uint64_t leader; // member id; 0: unknown
     uint64_t base_index;
     uint64_t last_index;
+    uint64_t last_term; // of that entry
     uint64_t durable_index;
     uint64_t commit_index;
     uint64_t delivered_index;

@@ -52,6 +52,7 @@ def register(
     reporting: frozenset[int],
     now_us: int,
     heard: identity.Heard | None = None,
+    tight: Collection[int] = (),
 ) -> int:
     """Adds a chunkserver, or takes a new address of one that is known by its disk's uuid; returns
     its id. Makes copysets for the ones that are short of them, as soon as the zones allow.
@@ -83,7 +84,9 @@ def register(
         copysets.tell_everybody(txn)
     _note(txn, record, request, disk)
     if copysets_per_chunkserver:
-        make_copysets(txn, pool_of(record), reporting | {record.id}, copysets_per_chunkserver)
+        make_copysets(
+            txn, pool_of(record), reporting | {record.id}, copysets_per_chunkserver, tight
+        )
     return int(record.id)
 
 
@@ -190,12 +193,19 @@ def _take_address(
         copysets.tell_everybody(txn)
 
 
-def make_copysets(txn: Transaction, pool_id: int, reporting: frozenset[int], wanted: int) -> int:
+def make_copysets(
+    txn: Transaction,
+    pool_id: int,
+    reporting: frozenset[int],
+    wanted: int,
+    tight: Collection[int] = (),
+) -> int:
     """Makes the copysets that the chunkservers of a pool which are there are short of, some at a
     time: their next heartbeats make more. Returns how many.
 
     With several replicas one in the zone of a lost chunkserver gets none: it is the one to put into
-    the other's place, whose copysets it then has.
+    the other's place, whose copysets it then has. Disks that are ``tight`` get none either, except
+    for the first copysets of the pool.
     """
     everyone = servers(txn, reporting)
     takers = {
@@ -208,6 +218,8 @@ def make_copysets(txn: Transaction, pool_id: int, reporting: frozenset[int], wan
         missing = copysets.held(txn, pool_id) - takers.keys()
         lost = {everyone.zone(i) for i in missing if not everyone.records[i].retiring}
         served = [i for i, zone in takers.items() if zone in lost]
+    if txn.count(Space.COPYSETS, u32(pool_id)):
+        takers = {i: zone for i, zone in takers.items() if i not in tight}
     return copysets.create(txn, pool_id, takers, pool.get(txn, pool_id).copysets or wanted, served)
 
 

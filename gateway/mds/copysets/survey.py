@@ -10,7 +10,7 @@ from collections import Counter
 
 from gateway.mds.copysets import changes, copysets
 from gateway.mds.copysets.disks import Chunkserver
-from gateway.mds.copysets.liveness import Liveness, State, place_of
+from gateway.mds.copysets.liveness import Liveness, Presence, State, place_of
 from gateway.mds.copysets.table import CopysetTable
 from gateway.proto import store_pb2 as st
 
@@ -22,6 +22,16 @@ def is_lost(record: st.ChunkserverRecord, state: State) -> bool:
     if record.disk_error or state is State.OFFLINE:
         return True
     return record.port == changes.NO_PORT and state is not State.ONLINE
+
+
+def is_tight(presence: Presence) -> bool:
+    """Whether a disk is full or nearly so. What is left on it is for the chunks that it has."""
+    return not presence.has_room or (presence.space is not None and presence.space.tight)
+
+
+def tight(liveness: Liveness) -> frozenset[int]:
+    """The chunkservers whose disks were tight when they last reported."""
+    return frozenset(i for i, presence in list(liveness.seen.items()) if is_tight(presence))
 
 
 def size_of(liveness: Liveness, key: bytes) -> int:

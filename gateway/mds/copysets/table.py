@@ -53,6 +53,7 @@ class _Standing(NamedTuple):
     broken: bool
     made: int
     """The assignment revision up to which it has its replicas."""
+    tight: bool = False
 
 
 _GONE = _Standing(online=False, broken=False, made=0)
@@ -94,9 +95,11 @@ class CopysetTable:
         """Copysets that have to be looked at before ``_ready`` and ``_sound`` are right."""
         self._ready: set[bytes] = set()
         self._sound: set[bytes] = set()
+        self._cramped: set[bytes] = set()
+        """Those with a voter on a tight disk."""
         self._usable: dict[int, Usable] = {}
-        self._looked: tuple[int, frozenset[int]] = (-1, frozenset())
-        """At which version, and who was online."""
+        self._looked: tuple[int, frozenset[int], frozenset[int]] | None = None
+        """At which version, who was online, and who was tight."""
 
     def load(self, txn: Transaction) -> None:
         """Reads everything once. Damaged records are left out: nothing new is placed there."""
@@ -314,25 +317,28 @@ class CopysetTable:
                 found.append(report)
         return found
 
-    def usable(self, pool_id: int, online: frozenset[int]) -> Usable | None:
+    def usable(
+        self, pool_id: int, online: frozenset[int], tight: frozenset[int] = frozenset()
+    ) -> Usable | None:
         """The copysets of a pool that may take new chunks: those of which a majority is online and
-        has its replica; if there are none, those of which a majority is not broken for good (it may
-        come back within the deadline of the write that waits for the segment). None: there is
-        none."""
-        if self._looked == (self.version, online):
+        has its replica, if possible without a ``tight`` member; if there are none, those of which
+        a majority is not broken for good (it may come back within the deadline of the write that
+        waits for the segment). None: there is none."""
+        if self._looked == (self.version, online, tight):
             return self._usable.get(pool_id)
         standings = {
             i: _Standing(
                 i in online,
                 bool(server.disk_error),
                 min(server.assigned_revision, self._newest.get(i, 0)),
+                i in tight,
             )
             for i, server in self.servers.items()
         }
         for i in standings.keys() | self._standings.keys():
             if standings.get(i) != self._standings.get(i):
                 self._unsure |= self._held[i]
-        self._standings, self._looked = standings, (self.version, online)
+        self._standings, self._looked = standings, (self.version, online, tight)
         if self._unsure:
             self._look()
         return self._usable.get(pool_id)
@@ -343,12 +349,15 @@ class CopysetTable:
         for key in self._unsure:
             self._sound.discard(key)
             self._ready.discard(key)
+            self._cramped.discard(key)
             copyset = self._copysets.get(key)
             if copyset is None:
                 continue
             sound = ready = 0
             for chunkserver_id, revision in zip(copyset.voters, copyset.added, strict=True):
-                online, broken, made = standings[chunkserver_id]
+                online, broken, made, tight = standings[chunkserver_id]
+                if tight:
+                    self._cramped.add(key)
                 sound += not broken
                 ready += online and not broken and revision <= made
             wanted = copysets.majority(copyset.voters)
@@ -358,6 +367,8 @@ class CopysetTable:
                 self._ready.add(key)
         self._unsure.clear()
         usable = _by_pool(self._sound) | _by_pool(self._ready)
+        if self._cramped:
+            usable |= _by_pool(self._ready - self._cramped)
         self._usable = {
             pool_id: Usable(pool_id, ids, in_a_row=ids == list(range(1, len(ids) + 1)))
             for pool_id, ids in usable.items()

@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 from uuid import UUID
 
 from gateway.mds.config import MdsConfig
-from gateway.mds.copysets import changes, copysets, fencing, identity, pool
+from gateway.mds.copysets import changes, copysets, fencing, identity, pool, survey
 from gateway.mds.copysets.liveness import Liveness, Transfers
 from gateway.mds.copysets.table import CopysetTable, Usable
 from gateway.mds.rebuild import recover
@@ -105,6 +105,7 @@ class Context:
         self._heard_ms = self._hears_ms = now_ms()
         self._renewals: leases.Renewals = {}
         self._confirmed = asyncio.Event()
+        self._tight: frozenset[int] = frozenset()
         self._online: frozenset[int] = frozenset()
         self._chosen: dict[int, Usable | None] = {}
         self._chosen_when = (-1, -1)
@@ -218,9 +219,10 @@ class Context:
         when = (now_ms // 100, self.table.version)
         if self._chosen_when != when:
             self._online = self.liveness.writable(self.table.servers, now_ms)
+            self._tight = survey.tight(self.liveness)
             self._chosen, self._chosen_when = {}, when
         if pool_id not in self._chosen:
-            self._chosen[pool_id] = self.table.usable(pool_id, self._online)
+            self._chosen[pool_id] = self.table.usable(pool_id, self._online, self._tight)
         return self._chosen[pool_id]
 
     def epochs_told(self, pools: set[int]) -> int:

@@ -41,7 +41,7 @@ def recover(
     fair = fair_loads(cluster.staying, len(cluster.members), cluster.replicas)
     takers = [i for i, disk in cluster.staying.items() if disk.takes]
     free = {i for i in takers if cluster.gets[i] < cluster.limit}
-    roomiest = _roomiest(cluster)
+    best = roomiest(cluster)
     leaving = Counter(source for _, source in cluster.changing.values())
     for key, source, reason in needs:
         if key in cluster.changing:
@@ -53,8 +53,8 @@ def recover(
                 yield cluster.begin(Move(key, spare, 0, Reason.COUNT))
             continue
         replica = cluster.replica(key, source)
-        if all(disks.obstacle(i, replica) for i in roomiest):
-            cluster.blocked.append((key, source, reason, disks.lacks_space(replica, roomiest)))
+        if all(disks.obstacle(i, replica) for i in best):
+            cluster.blocked.append((key, source, reason, disks.lacks_space(replica, best)))
             continue
         if not free or not cluster.may_give(key):
             continue
@@ -69,7 +69,7 @@ def recover(
                 break
 
 
-def _roomiest(cluster: ClusterMap) -> list[int]:
+def roomiest(cluster: ClusterMap) -> list[int]:
     """The online disk with the most free space in each zone. A replica that none of them may
     receive has no destination."""
     online = [i for i, disk in cluster.staying.items() if disk.online]

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import contextmanager
@@ -30,6 +31,8 @@ from gateway.mds.schedulers.cluster_map import Blocked, ClusterMap, Move, Reason
 from gateway.mds.schedulers.leaders import balance_leaders
 from gateway.mds.schedulers.progress import Progress
 from gateway.mds.schedulers.recover import recover
+from gateway.mds.schedulers.relief import Relief, relievable
+from gateway.mds.schedulers.stranded import Stranded
 from gateway.mds.schedulers.usage import balance_usage
 from gateway.mds.store import Space, Transaction, get_record
 from gateway.mds.store.refusal import NotFitError, NotLeaderError
@@ -76,6 +79,8 @@ class Scheduler:
     now_ms: Callable[[], int]
     now_us: Callable[[], int]
     progress: Progress = field(init=False)
+    stranded: Stranded = field(init=False)
+    relief: Relief = field(init=False, default_factory=Relief)
     _watch: watch.Watch = field(init=False, default_factory=lambda: watch.Watch(STUCK_MS))
     _distrusted: dict[int, int] = field(init=False, default_factory=dict)
     """Until when some chunkservers get nothing."""
@@ -89,6 +94,7 @@ class Scheduler:
 
     def __post_init__(self) -> None:
         self.progress = Progress(self.table, self.liveness)
+        self.stranded = Stranded(self.table, self.liveness)
 
     async def run_always(self, interval_s: float) -> None:
         """Rounds without end."""
@@ -118,9 +124,14 @@ class Scheduler:
         with self._contained("checking the moves in progress"):
             await self.run(self._cancel_forbidden)
             await self.run(self._rescue)
+        with self._contained("releasing the space that disks hold back"):
+            await self.run(self._relieve)
         if (await self.run(settings.get)).paused:
             self._blocked = {}
+            self.stranded.rest()
             return False
+        with self._contained("rescuing copysets from full disks"):
+            await self.run(self._rescue_stranded)
         with self._contained("creating copysets"):
             while not starting and await self.run(self._widen) > 0:
                 pass
@@ -191,7 +202,8 @@ class Scheduler:
         for pool_id, record in self.table.pools.items():
             if not record.scatter_width:
                 continue
-            zones = {i: c.zone for i, c in self._map(pool_id).staying.items() if c.takes}
+            disks, tight = self._map(pool_id).staying, survey.tight(self.liveness)
+            zones = {i: c.zone for i, c in disks.items() if c.takes and i not in tight}
             zones = copysets.without_removals(txn, zones)
             wanted = (record.scatter_width, record.replicas, frozenset(zones))
             if self._wide.get(pool_id) == wanted:
@@ -254,6 +266,16 @@ class Scheduler:
 
     def _rescue(self, txn: Transaction) -> None:
         rescue.rescue(txn, self.table, self.liveness, self.now_ms(), self.now_us())
+
+    def _rescue_stranded(self, txn: Transaction) -> None:
+        self.stranded.rescue(txn, self._map, self.now_ms(), self.now_us())
+
+    def _relieve(self, _: Transaction) -> None:
+        by_pool, servers = defaultdict(list), self.table.servers
+        for i in survey.tight(self.liveness) & servers.keys():
+            by_pool[changes.pool_of(servers[i])].append(i)
+        released = [i for p, tight in by_pool.items() for i in relievable(self._map(p), tight)]
+        self.relief.note(released, self.now_ms())
 
     def _drop_silent(self, txn: Transaction) -> None:
         """Replicas that take no part any more go, where the others do without them. Then there are
@@ -335,7 +357,7 @@ class Scheduler:
             if i not in held or i not in leads or not self.liveness.is_steady(i, now_ms):
                 continue
             fair[i] = len(held[i]) / self.table.pools[changes.pool_of(server)].replicas
-            if not server.retiring and not server.disk_error:
+            if not server.retiring and not server.disk_error and self.liveness.seen[i].has_room:
                 above[i] = len(leads[i]) - fair[i]
         numbers = {i: len(leads[i]) for i in fair}
         return {i: leads[i] for i in fair}, above, imbalance(numbers, fair) > TOLERANCE

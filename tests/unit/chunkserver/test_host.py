@@ -154,6 +154,9 @@ class Engine:
     def limit_copies(self, rate: int) -> None:
         self.copy_rates.append(rate)
 
+    def hold_back(self, size: int) -> None:
+        self.held_back = size
+
     def yield_leadership(self, yields: bool) -> None:
         self.yields = yields
 
