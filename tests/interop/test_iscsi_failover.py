@@ -6,8 +6,10 @@ import signal
 import struct
 
 import pytest
-from support import isolation, scsi
+from support import iscsi, isolation, libiscsi, scsi
 from support.iscsi_service import PREFIX, Iscsi
+from support.iscsi_targets import Targets
+from support.libnbd import close, connect, nbd
 from support.process import free_port
 from support.raw_iscsi import LoginRefusedError, RawSession
 from support.stack import hanging
@@ -302,3 +304,64 @@ def test_gateway_whose_peer_was_unexported_keeps_waiting(targets, services):
             wait_until(lambda: _groups(session) == {1: scsi.UNAVAILABLE}, "the state", interval=0.2)
             assert not session.wait([write], 2) and session.connected
         assert session.wait([write]) and write.answer.status in (scsi.GOOD, scsi.BUSY)
+
+
+@pytest.fixture
+def machines(stack_factory):
+    """Targets of three machines with three disks each. Every third disk is in the same machine."""
+    if reason := iscsi.missing() or libiscsi.missing():
+        pytest.skip(reason)
+    stack = stack_factory(
+        replicas=3, mds_options=("--copysets", "6"), chunkserver_options=("--wal-size", "32M")
+    )
+    for number in range(6):
+        stack.add_chunkserver("--zone", f"z{number % 3 + 1}")
+    stack.copygate("cluster", "balance", "--pause")
+    with stack.new_session() as session:
+        wait_until(lambda: all(s.copysets for s in session.status().chunkservers), "copysets")
+    stack.wait_for_leaders()
+    made = Targets(stack)
+    yield made
+    made.close()
+
+
+def test_nbd_and_iscsi_fail_over_while_a_machine_is_off(machines):
+    stack = machines.stack
+    machines.volume("vm")
+    machines.volume()
+    first, second = machines.gateway("a", 1), machines.gateway("b", 2, standby=True)
+    earlier, server = connect(stack.gateway("vm").uri), stack.gateway("vm")
+    earlier.pwrite(OLD, 0)
+    with _connect(first) as session:
+        assert session.run(scsi.write16(0, 8), OLD).status == scsi.GOOD
+    first.kill()
+    for disk in stack.chunkservers[::3]:
+        disk.kill()
+
+    later = connect(server.uri)
+    later.pwrite(NEW, 4096)
+    for chunk in range(64):  # of every copyset that the segment uses
+        with pytest.raises(nbd.Error):
+            earlier.pwrite(OLD, (chunk << 24) + 4096)
+    assert later.pread(8192, 0) == OLD + NEW
+    close(later)
+
+    with _connect(second) as session:
+        wait_until(lambda: _take_over(session, 2).status == scsi.GOOD, "the failover")
+        assert session.run(scsi.write16(8, 8), NEW).status == scsi.GOOD
+        assert session.run(scsi.read16(0, 16), in_length=8192).data == OLD + NEW
+
+
+def test_failed_takeover_leaves_the_volume_to_the_active_gateway(machines):
+    stack = machines.stack
+    machines.volume()
+    first, second = machines.gateway("a", 1), machines.gateway("b", 2, standby=True)
+    with _connect(first) as active, _connect(second) as standby:
+        assert active.run(scsi.write16(0, 8), OLD).status == scsi.GOOD
+        members = [member["chunkserver"] for member in stack.copysets()[0]["members"]]
+        with hanging(*(stack.chunkservers[number - 1] for number in members[:2])):
+            assert _take_over(standby, 2).code == TRANSITION
+            wait_until(lambda: "cannot open the volume" in second.log.read_text(), "its end")
+        stack.wait_for_leaders()
+        for chunk in range(64):
+            assert active.run(scsi.write16(chunk << 15, 8), NEW).status == scsi.GOOD
