@@ -48,6 +48,8 @@ _APPS = ("app1", "app2")
 FAILOVER_S = 3.0
 # And for how long it may wait for a replica that is behind, where another one is away.
 CATCH_UP_S = 60.0
+# Zones x chunkservers in each. A zone has as many disks as a copyset has replicas.
+SHAPES = ("3x3", "4x3")
 
 
 class ProblemError(AssertionError):
@@ -63,11 +65,10 @@ class Campaign:
         self._options = options
         self._hosts = [f"cs{i + 1}" for i in range(options.chunkservers)]
         self._metadata = SHARING[: options.metadata_servers]
-        self._zones = (
-            {f"zone{i + 1}": [host, *self._hosts[i::3]] for i, host in enumerate(SHARING)}
-            if options.zones
-            else {}
-        )
+        count = options.zone_count
+        self._zones = {
+            f"zone{i + 1}": [*SHARING[i : i + 1], *self._hosts[i::count]] for i in range(count)
+        }
         self._volumes: VolumeChanges | None = None
         self._snapshots: Snapshots | None = None
         self._network = Network([*self._metadata, *self._hosts, *_APPS], folder, seed=seed)
@@ -224,6 +225,9 @@ class Campaign:
                 # Whoever has a lease goes on by it at first. IO has to go on without one, too.
                 late = fault.begin_s + fault.seconds - 2 * FAILOVER_S
                 events.append((late, order, lambda: None))
+            if fault.target in self._zones:
+                take_over = partial(self._take_over, text, concerned)
+                events.append((fault.begin_s + fault.seconds, order, take_over))
             if end is not None:
                 events.append((fault.begin_s + fault.seconds, order, end))
         events.sort(key=lambda event: event[:2])
@@ -255,6 +259,17 @@ class Campaign:
         if "rot" in kinds:
             self.cluster.scrub()
         self.say(f"  {text}: IO goes on after {took:.2f} s{during}")
+
+    def _take_over(self, what: str, away: Collection[str]) -> None:
+        """Replaces the exclusive writer. The zone stays away until the new one has written."""
+        writer = self._clients["writer"]
+        writer.kill()
+        writer.launch()
+        assert writer.daemon is not None
+        writer.daemon.wait_ready()
+        writer.mark()
+        self._wait_for_io(f"a takeover during {what}", self._options.resume, away)
+        self.say("  a new writer took over while the zone was away")
 
     def _wait_for_io(self, what: str, limit_s: float, without: Collection[str] = ()) -> float:
         """Waits until all clients' IO has gone on everywhere, but for those on some hosts; returns
@@ -371,8 +386,9 @@ def main() -> int:
     parser.add_argument(
         "--zones",
         action="store_true",
-        help="three, each with two chunkservers, a metadata server and a member of etcd",
+        help="several chunkservers in each; three have a metadata server and a member of etcd",
     )
+    parser.add_argument("--shape", choices=SHAPES, help="of --zones; default: from the seed")
     parser.add_argument("--snapshots", action="store_true", help="taken and read all the time")
     parser.add_argument("--secured", action="store_true", help="TLS, with frequent renewals")
     parser.add_argument("--megabytes", type=int, default=400, help="of each disk")
@@ -384,12 +400,14 @@ def main() -> int:
     parser.add_argument("--hold", action="store_true", help="stay as it is after a failure")
     parser.add_argument("--folder", type=Path, default=None, help="where everything goes")
     options = parser.parse_args()
-    if options.zones:
-        options.chunkservers, options.metadata_servers = 6, 3
     if reason := chaos_network.missing():
         print(reason, file=sys.stderr)
         return 2
     seed = options.seed if options.seed is not None else time.time_ns() % 1_000_000
+    options.zone_count = 0
+    if options.zones or options.shape:
+        options.zone_count, disks = map(int, (options.shape or SHAPES[seed % 2]).split("x"))
+        options.chunkservers, options.metadata_servers = options.zone_count * disks, 3
     folder = options.folder or Path(tempfile.mkdtemp(prefix="copygate-chaos-"))
     folder.mkdir(parents=True, exist_ok=True)
     print(f"seed {seed}, {options.rounds} rounds, files in {folder}", flush=True)

@@ -52,7 +52,7 @@ class Site:
     kinds: frozenset[str] = frozenset()  # nothing else happens; empty: everything does
     long: bool = False  # there is time for faults that take half a minute
     metadata_servers: Sequence[str] = ("mds",)  # each with a member of etcd, if there are several
-    zones: Sequence[str] = ()  # with chunkservers, a metadata server and a member of etcd each
+    zones: Sequence[str] = ()  # of chunkservers; three have a metadata server and a member of etcd
     skew_max_s: float = math.inf  # certificates do not tolerate every wrong clock
 
 
@@ -291,10 +291,12 @@ _HARMLESS = {
 
 
 def draw(seed: int, site: Site, rounds: int, episodes: int) -> list[list[Episode]]:
-    """The schedule: for each round its episodes. Every kind comes once before any comes twice."""
+    """The schedule: for each round its episodes. Every kind comes once before any comes twice.
+    If there are zones, one is away in each round."""
     pick = random.Random(f"schedule/{seed}")
     menu = _menu(site)
     unseen: list[tuple[int, _Maker]] = []
+    zones = [maker for weight, maker in _ZONES if (weight, maker) in menu]
     plan = []
     for _ in range(rounds):
         chosen = []
@@ -305,6 +307,8 @@ def draw(seed: int, site: Site, rounds: int, episodes: int) -> list[list[Episode
                 chosen.append((unseen.pop()[1](pick, site),))
             else:
                 chosen.append(_episode(pick, site, menu))
+        if zones and chosen and not any(first.target in site.zones for first, *_ in chosen):
+            chosen[-1] = (pick.choice(zones)(pick, site),)
         plan.append(chosen)
     return plan
 

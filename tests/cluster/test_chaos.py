@@ -62,15 +62,17 @@ def test_secured_cluster_survives_faults_while_certificates_are_renewed(data_fol
 def test_metadata_servers_members_of_etcd_and_zones_may_fail_one_at_a_time(
     data_folder: Path,
 ) -> None:
-    """Three zones, each with two chunkservers, a metadata server and a member of etcd. What fails
-    dies, hangs, or is cut off; clients are killed and open volumes, others are made and deleted."""
+    """Three zones, each with three chunkservers, a metadata server and a member of etcd. What
+    fails dies, hangs, or is cut off; clients are killed and open volumes, others are made and
+    deleted."""
     kinds = ("kill-zone", "isolate-zone", "isolate-mds", "stop-mds", "kill-client")
     printed = _campaign(
         data_folder,
-        *("--zones", "--rounds", "1", "--episodes", "5", "--seed", "541"),
+        *("--shape", "3x3", "--rounds", "1", "--episodes", "5", "--seed", "541"),
         *("--kinds", ",".join((*kinds, "kill-mds"))),
     )
     assert "replicas agree" in printed
     assert "all is as it was told" in printed
+    assert "took over while the zone was away" in printed
     for kind in kinds:
         assert f": {kind} " in printed, "the schedule has changed"
