@@ -399,7 +399,7 @@ static int engine_getevents(struct thread_data *td, unsigned least, unsigned mos
     while (result == 0 && job->completed.count < least && job->in_flight > 0) {
         result = wait_and_progress(job, FOREVER_US);
     }
-    if (result != 0) {
+    if (job->completed.count == 0) {
         return result;
     }
     unsigned count = min(job->completed.count, most);
