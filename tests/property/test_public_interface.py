@@ -92,8 +92,9 @@ def test_malformed_metadata_servers_are_refused(core: tuple, mds: bytes) -> None
     assert create(core, mds)[0] == -errno.EINVAL
 
 
-def test_missing_metadata_servers_are_refused(core: tuple) -> None:
-    """NULL is not a default."""
+def test_missing_metadata_servers_are_refused_without_a_cluster(core, monkeypatch, tmp_path):
+    monkeypatch.setenv("COPYGATE_CONFIG", "/dev/null")
+    monkeypatch.setenv("COPYGATE_RUN_FOLDER", str(tmp_path))
     assert create(core, None)[0] == -errno.EINVAL
 
 

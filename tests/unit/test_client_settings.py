@@ -8,6 +8,7 @@ import re
 
 import pytest
 from support import cbinding
+from support.tools import ROOT
 
 from gateway import config
 from gateway.config.client import Settings, complete
@@ -53,6 +54,7 @@ def file(tmp_path, monkeypatch):
     ("text", "expected"),
     [
         ("", None),
+        pytest.param((ROOT / "packaging/copygate.toml").read_text(), None, id="packaged"),
         ('[client]\n# mds = "a"\n[mds]\nreplicas = 3', None),
         ('[client]\nmds="a#b"#c', "a#b"),
         ("\t[ 'client' ] # c\n\n \"mds\"\t= 'a\\b'\n", "a\\b"),

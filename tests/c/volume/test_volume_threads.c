@@ -211,7 +211,7 @@ static void a_foreign_loop_drives_everything(void **state) {
 static void options_that_make_no_sense_are_refused(void **state) {
     (void)state;
     struct cg_client *client;
-    struct cg_client_options options = {.struct_size = sizeof(options)};
+    struct cg_client_options options = {.struct_size = sizeof(options), .mds = ""};
     assert_int_equal(cg_client_create(&options, &client), -EINVAL);
     options.mds = "nonsense";
     assert_int_equal(cg_client_create(&options, &client), -EINVAL);
