@@ -177,7 +177,9 @@ def _disks(status: Status) -> Iterator[str]:
         yield f"if the empty chunkserver {server.id} is gone: copygate retire {server.id} --forget"
     if lost and status.copysets.without_majority:
         yield "only if they are permanently lost: copygate copyset force --all"
-    gone = Counter(server.pool for server in [*away, *failed] if server.copysets)
+    # A copyset's replicas are in different zones.
+    zones = {(s.pool, s.zone or s.id) for s in [*away, *failed] if s.copysets}
+    gone = Counter(pool for pool, _ in zones)
     if status.copysets.without_majority and any(
         count >= replicas.get(pool or "", status.replicas) for pool, count in gone.items()
     ):

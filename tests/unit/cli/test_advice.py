@@ -100,3 +100,10 @@ def test_former_functions_still_take_dictionaries(capsys: Any) -> None:
     assert list(map(status.scrub_state, scrubs)) == ["running, 4 KiB", "-", "-"]
     status.show_bad(scrubs)
     assert capsys.readouterr().out.split()[-6:] == ["id", "4", "-", "1-2", "3", "metadata"]
+
+
+def test_giving_up_is_advised_only_if_as_many_zones_are_away_as_there_are_replicas():
+    gone = {"leaderless": 8, "without_majority": 8}
+    for zones, advised in (("aab", False), ("abc", True)):
+        found = described(*({"online": False, "zone": zone} for zone in zones), counted=gone)
+        assert any("--give-up" in step for step in found.next) == advised
