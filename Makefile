@@ -51,8 +51,14 @@ export MESON_NUM_PROCESSES := $(JOBS)
 SOURCES := $(shell find csrc docs gateway packaging/copygate packaging/monitoring systemd udev \
 	-name __pycache__ -prune -o -print 2>/dev/null) \
 	meson.build meson_options.txt pyproject.toml packaging/copygate.toml packaging/call_stubs.py
-# -g1 gives backtraces their line numbers. For variables too: meson configure build/c -Dc_args=-g
+# -g1 gives backtraces their line numbers. For variables too: meson configure build/plain -Dc_args=-g
 C_ONLY := -Dwerror=true -Dpython=false -Dtests=true -Dc_args=-g1
+# build/c has ASan and UBSan, and any report ends the test. Their checks make gcc's flow analysis give
+# false warnings, so only the builds without them have those warnings.
+FLOW_WARNINGS := array-bounds format-overflow format-truncation maybe-uninitialized nonnull restrict \
+	stringop-overflow stringop-overread stringop-truncation
+C_SANITIZED := -Dwerror=true -Dpython=false -Dtests=true -Db_sanitize=address,undefined -Db_lundef=false \
+	-Doptimization=1 '-Dc_args=-g1 -fno-sanitize-recover=all $(FLOW_WARNINGS:%=-Wno-%)'
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
@@ -119,14 +125,18 @@ demo-debian: ## Run the demo on the other Debian release, or RELEASE=bookworm or
 	@packaging/in-debian.sh $(RELEASE) make demo
 
 $(BUILD)/c/build.ninja: $(VENV)/.ready $(VENV)/.deps-test
-	meson setup $(BUILD)/c $(C_ONLY)
+	meson setup $(BUILD)/c $(C_SANITIZED)
+
+# For long simulations and benchmarks. Only what they need is compiled.
+$(BUILD)/plain/build.ninja: $(VENV)/.ready $(VENV)/.deps-test
+	meson setup $(BUILD)/plain $(C_ONLY)
 
 # The tiers are in tests/tiers.toml. The order of Python's sets is an input of the property tests.
 # Without cached bytecode, every worker rewrites the assertions of all test files again.
 RUN_TESTS := PYTHONHASHSEED=0 PYTHONDONTWRITEBYTECODE= \
-	$(BIN)/python tests/run_tests.py --c $(BUILD)/c --reports $(BUILD)/reports
+	$(BIN)/python tests/run_tests.py --c $(BUILD)/c --plain $(BUILD)/plain --reports $(BUILD)/reports
 QUICK_NEEDS := $(UNIT_NEEDS) $(BUILD)/c/build.ninja
-INTEGRATION_NEEDS := $(QUICK_NEEDS) $(TEST_NEEDS) $(VENV)/.deps-integration
+INTEGRATION_NEEDS := $(QUICK_NEEDS) $(TEST_NEEDS) $(VENV)/.deps-integration $(BUILD)/plain/build.ninja
 # A build beside running tests would make them miss deadlines.
 BUILD_RELEASES := PYTHONPATH=tests $(BIN)/python -P -m compat.releases
 
@@ -141,7 +151,7 @@ test-all: $(INTEGRATION_NEEDS) fio-engine $(if $(filter no,$(VM)),,$(VM_NEEDS)) 
 	@$(BUILD_RELEASES)
 	@$(RUN_TESTS) --tier quick --tier integration --tier slow -- $(PYTEST_ARGS)
 
-test-failed: $(QUICK_NEEDS) ## Only the tests that failed in the last run
+test-failed: $(QUICK_NEEDS) $(BUILD)/plain/build.ninja ## Only the tests that failed in the last run
 	@$(RUN_TESTS) --failed -- $(PYTEST_ARGS)
 
 test-seeds: $(TEST_NEEDS) ## The property tests with a new seed, or with SEED
@@ -200,7 +210,7 @@ test-ceph: $(TEST_NEEDS) $(VENV)/.deps-integration ## Serve linked volumes from 
 test-rdma: $(QUICK_NEEDS) $(TEST_NEEDS) $(VENV)/.deps-vm ## Run RDMA on Soft-RoCE in a virtual machine
 	$(BIN)/python tests/rdma/guest.py $(PYTEST_ARGS)
 
-test-c: $(BUILD)/c/build.ninja ## The C tests of all tiers
+test-c: $(BUILD)/c/build.ninja ## The C tests of all tiers, under ASan and UBSan
 	meson test -C $(BUILD)/c --print-errorlogs --timeout-multiplier 5
 	meson test -C $(BUILD)/c --print-errorlogs --timeout-multiplier 5 --setup least --suite limits
 
@@ -258,7 +268,7 @@ format: $(VENV)/.extra-lint ## Format Python and C
 	$(BIN)/ruff format .
 	$(BIN)/clang-format -i $(C_FILES)
 
-bench: $(TEST_NEEDS) fio-engine $(VENV)/.deps-bench $(BUILD)/c/build.ninja ## Run the benchmarks and compare with this machine's limits
+bench: $(TEST_NEEDS) fio-engine $(VENV)/.deps-bench $(BUILD)/plain/build.ninja ## Run the benchmarks and compare with this machine's limits
 	$(BIN)/python bench/run.py $(BENCH_ARGS)
 
 bench-mds: $(TEST_NEEDS) $(VENV)/.deps-integration ## Benchmark the metadata server of a large cluster and its failover
@@ -273,9 +283,9 @@ fuzz: $(BUILD)/fuzz/build.ninja ## Fuzz the parsers for FUZZ_SECONDS (60) each
 	packaging/fuzz.sh $(BUILD)/fuzz $(FUZZ_SECONDS)
 
 # The parts of make sim, longest first. They run side by side, and each prints its output when it ends.
-SIMULATE := $(BUILD)/c/tests/sim/simulate
-STORE_TEST := $(BUILD)/c/tests/c/chunkserver/test_store
-CATCH_UP_TEST := $(BUILD)/c/tests/c/chunkserver/test_catch_up
+SIMULATE := $(BUILD)/plain/tests/sim/simulate
+STORE_TEST := $(BUILD)/plain/tests/c/chunkserver/test_store
+CATCH_UP_TEST := $(BUILD)/plain/tests/c/chunkserver/test_catch_up
 SIM_PARTS := trio catch-up log-defects wild-log log trio-defects repack-defects power defects wild salvage no-space core \
 	catch-up-defects
 sim-core: RUN = $(SIMULATE) $(SIM_ARGS)
@@ -294,8 +304,8 @@ sim-catch-up-defects: RUN = $(CATCH_UP_TEST) --defects
 $(SIM_PARTS:%=sim-%): sim-%:
 	GLIBC_TUNABLES=glibc.malloc.hugetlb=1 $(RUN)
 
-sim: $(BUILD)/c/build.ninja ## Simulate Raft clusters, SIM_ARGS (--seeds 10000), and stores; check that injected defects are found
-	meson compile -C $(BUILD)/c tests/sim/simulate test_store_trio test_store_power test_store_no_space \
+sim: $(BUILD)/plain/build.ninja ## Simulate Raft clusters, SIM_ARGS (--seeds 10000), and stores; check that injected defects are found
+	meson compile -C $(BUILD)/plain tests/sim/simulate test_store_trio test_store_power test_store_no_space \
 		test_store_repack test_store_salvage test_catch_up
 	@$(MAKE) --no-print-directory --jobs=$(JOBS) --output-sync $(SIM_PARTS:%=sim-%)
 

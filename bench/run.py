@@ -190,7 +190,9 @@ def options() -> argparse.Namespace:
     parser.add_argument("--folder", type=Path, default=None, help="on the disk to measure")
     parser.add_argument("--output", type=Path, default=Path("build/bench.json"), help="JSON report")
     parser.add_argument("--only", default="", help=f"of {','.join(_PARTS)}")
-    parser.add_argument("--build", type=Path, default=Path("build/c"), help="meson's build folder")
+    parser.add_argument(
+        "--build", type=Path, default=Path("build/plain"), help="meson's build folder"
+    )
     parser.add_argument("--strict", action="store_true", help="exit 1 if a target is missed")
     arguments = parser.parse_args()
     if unknown := set(arguments.only.split(",")) - {"", *_PARTS}:

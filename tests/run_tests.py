@@ -5,6 +5,7 @@ Exits with 0 only if tests ran and none failed. With CI set, an unexpected skip 
 """
 
 import argparse
+import itertools
 import json
 import os
 import shutil
@@ -39,22 +40,29 @@ def c_tests(build):
     return ids
 
 
-def run_c(build, tests, reports, results):
-    for prefix, setup in C_SETUPS.items():
-        names = [test.partition("::")[2] for test in tests if tiers.covers(prefix, test)]
-        if not names:
+def is_long(test):
+    """The long simulations run without sanitizers, which would cost CI several minutes."""
+    return tiers.covers("c", test) and tiers.load().tier_of(test) != "quick"
+
+
+def run_c(options, tests, reports, results):
+    for (prefix, setup), plain in itertools.product(C_SETUPS.items(), (False, True)):
+        chosen = [test for test in tests if tiers.covers(prefix, test) and is_long(test) == plain]
+        if not (names := [test.partition("::")[2] for test in chosen]):
             continue
+        build = (options.plain or options.c) if plain else options.c
         log = (
             build
             / "meson-logs"
             / ("testlog.junit.xml" if not setup else f"testlog-{setup}.junit.xml")
         )
         log.unlink(missing_ok=True)
-        command = ["meson", "test", "-C", build, "--no-rebuild", "--print-errorlogs"]
+        command = ["meson", "test", "-C", build, "--print-errorlogs"]
+        command += [] if plain else ["--no-rebuild"]  # meson builds what these tests need
         command += [f"--num-processes={WORKERS['light']}", f"--timeout-multiplier={5 * PATIENCE}"]
         command += [f"--setup={setup}"] if setup else []
         status = subprocess.run([*command, *names], env=C_ENV, check=False).returncode
-        report = reports / f"{prefix}.xml"
+        report = reports / f"{prefix}{'-plain' if plain else ''}.xml"
         if log.exists():
             shutil.copy(log, report)
         results.add_run("meson test", status, report, lambda case, p=prefix: c_id(p, case))
@@ -103,7 +111,7 @@ def run_tiers(options, reports, results):
     ]
     selection = [f"--tier={tier}" for tier in options.tier]
     with compiling_python_tests(selection):
-        run_c(options.c, [t for t in known if table.tier_of(t) in options.tier], reports, results)
+        run_c(options, [t for t in known if table.tier_of(t) in options.tier], reports, results)
     has_heavy = any(table.tiers_in(entry) & {*options.tier} for entry in table.heavy)
     phases = tiers.PHASES if has_heavy else ["light"]
     run_python([*selection, *options.pytest], reports, results, phases)
@@ -113,7 +121,7 @@ def run_failed(options, tests, reports, results):
     in_c = [test for test in tests if any(tiers.covers(prefix, test) for prefix in C_SETUPS)]
     if in_c:
         c_tests(options.c)
-        run_c(options.c, in_c, reports, results)
+        run_c(options, in_c, reports, results)
     if in_python := [test for test in tests if test not in in_c]:
         phases = {tiers.load().phase_of(test) for test in in_python}
         run_python([*in_python, *options.pytest], reports, results, sorted(phases))
@@ -122,6 +130,7 @@ def run_failed(options, tests, reports, results):
 def parse_arguments():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--c", type=Path, required=True, help="meson's build directory")
+    parser.add_argument("--plain", type=Path, help="one without sanitizers, for long simulations")
     parser.add_argument("--reports", type=Path, required=True, help="directory for JUnit reports")
     which = parser.add_mutually_exclusive_group(required=True)
     which.add_argument("--tier", action="append", choices=tiers.TIERS, help="can be repeated")

@@ -1,8 +1,9 @@
 # The simulator of raft clusters. The core is built once more, with the defects that it can put in,
 # and so is what log mode runs over it, with the memory of simulated processes.
+# It is not instrumented: CI runs it in the build without sanitizers.
 simulated = static_library('simulated', raft_sources, log_sources, wal_sources,
   '../../csrc/base/buffer.c',
-  c_args: ['-DCG_RAFT_MUTATIONS', '-O2', '-include', meson.current_source_dir() / 'memory.h'],
+  c_args: ['-DCG_RAFT_MUTATIONS', '-O2', '-fno-sanitize=all', '-include', meson.current_source_dir() / 'memory.h'],
   include_directories: csrc_inc)
 simulate = executable('simulate',
   files('check.c', 'client.c', 'fault.c', 'linear.c', 'machine.c', 'main.c', 'mutations.c', 'neighbour.c',
@@ -11,7 +12,7 @@ simulate = executable('simulate',
     'sim.c', 'storage.c', '../../csrc/chunkserver/copyset/dedup.c',
     '../../csrc/chunkserver/copyset/epoch_table.c', '../../csrc/chunkserver/copyset/evicted_clients.c',
     '../c/chunkserver/simreactor.c'), simdisk_sources,
-  c_args: ['-DCG_RAFT_MUTATIONS', '-O2'],
+  c_args: ['-DCG_RAFT_MUTATIONS', '-O2', '-fno-sanitize=all'],
   link_args: ['-Wl,--wrap=cg_raft_next', '-Wl,--wrap=cg_raft_receive', '-Wl,--wrap=cg_wal_append'],
   link_with: simulated,
   include_directories: csrc_inc,

@@ -71,6 +71,15 @@ def run(project, *arguments, workers=0, **variables):
     return execute(project, *runner, *arguments, "--", f"-n{workers}", **variables)
 
 
+def test_long_c_tests_run_in_the_plain_build(project):
+    (project / "tests/tiers.toml").write_text(TABLE.replace('"c-least",', '"c-least", "c::good",'))
+    assert execute(project, "meson", "setup", "plain")[0] == 0
+    (project / "fixed").touch()
+    assert run(project, "--plain=plain", "--tier=integration")[0] == 0
+    assert "good" in (project / "plain/meson-logs/testlog.txt").read_text()
+    assert not (project / "build/meson-logs/testlog.txt").exists()
+
+
 def failures(lines):
     return sorted(line.removeprefix("failed: ") for line in lines if line.startswith("failed: "))
 
