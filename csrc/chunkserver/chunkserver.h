@@ -114,7 +114,7 @@ int cg_chunkserver_silence(struct cg_chunkserver *server, uint32_t pool, uint32_
 
 // What another member lacks, as its leader estimates it.
 struct cg_chunkserver_lag {
-    bool known;
+    bool needs_copy;     // of the state, also while it waits for its turn
     uint64_t left_bytes; // of the log, or of the state if it needs a copy
     uint64_t sent_bytes; // of the state; grows while the member copies
 };

@@ -206,11 +206,12 @@ struct copysets {
 
 static struct cg_chunkserver_lag lag_of(struct cg_chunkserver *server, struct cg_copyset *copyset,
                                         const struct cg_copyset_log_peer_status *peer) {
-    if (peer->progress.snapshot) {
-        return (struct cg_chunkserver_lag){0};
+    struct cg_recovery_progress copy;
+    if (cg_recovery_progress(server->recovery, copyset, peer->id, &copy)) {
+        return (struct cg_chunkserver_lag){
+            .needs_copy = true, .left_bytes = copy.left_bytes, .sent_bytes = copy.sent_bytes};
     }
     return (struct cg_chunkserver_lag){
-        .known = true,
         .left_bytes = cg_copyset_log_bytes_after(cg_copyset_raft(copyset), peer->progress.match),
     };
 }

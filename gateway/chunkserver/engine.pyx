@@ -282,7 +282,7 @@ cdef extern from "chunkserver/chunkserver.h" nogil:
         cg_recovery_stats_t copy
 
     struct cg_chunkserver_lag:
-        bint known
+        bint needs_copy
         uint64_t left_bytes
         uint64_t sent_bytes
 
@@ -457,8 +457,8 @@ cdef _copyset(const cg_chunkserver_copyset *c):
                 ),
                 copying=log.peer[i].progress.snapshot,
                 answered=log.peer[i].progress.answered,
-                left_bytes=c.lag[i].left_bytes if c.lag[i].known else None,
-                sent_bytes=c.lag[i].sent_bytes,
+                left_bytes=c.lag[i].left_bytes,
+                sent_bytes=c.lag[i].sent_bytes if c.lag[i].needs_copy else None,
             )
             for i in range(log.peer_count)
         ),

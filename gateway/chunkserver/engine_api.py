@@ -69,7 +69,7 @@ class Member(NamedTuple):
     learner: bool
 
 
-@fixed_length(attributes={"answered": False, "left_bytes": None, "sent_bytes": 0})
+@fixed_length(attributes={"answered": False, "left_bytes": None, "sent_bytes": None})
 class Progress(NamedTuple):
     """A member as its leader sees it."""
 
@@ -84,8 +84,8 @@ class Progress(NamedTuple):
     """It has answered since the last `probe`."""
     left_bytes: int | None
     """An estimate of what it lacks, of the log or of the state. None: not known."""
-    sent_bytes: int
-    """Of the state. It grows while the member copies."""
+    sent_bytes: int | None
+    """Of the state, in this round of its copy. None: it needs no copy."""
 
 
 @fixed_length(attributes={"incomplete": False, "last_term": 0})

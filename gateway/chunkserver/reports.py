@@ -42,15 +42,14 @@ def copyset_report(copyset: Copyset, stored_bytes: int | None = None) -> cl.Copy
     for member in copyset.members:
         report.members.add(member_id=member.id, learner=member.learner)
     for other in copyset.progress:
+        is_behind = other.copying or other.match < copyset.last_index
         report.progress.add(
             member_id=other.id,
             match_index=other.match,
             heard_ms_ago=other.heard_ms_ago,
             copying=other.copying,
-            left_bytes=other.left_bytes
-            if other.copying or other.match < copyset.last_index
-            else None,
-            sent_bytes=other.sent_bytes or None,
+            left_bytes=other.left_bytes if is_behind else None,
+            sent_bytes=other.sent_bytes,
         )
     return report
 

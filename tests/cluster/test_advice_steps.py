@@ -110,8 +110,9 @@ def test_full_pool_gets_space_from_each_advised_deletion(small_disk, stack_facto
 
     def fill():
         volume = cluster.volumes.create("large", "256M")
-        with pytest.raises(NoSpaceError):
+        with pytest.raises(NoSpaceError) as full:
             _write(cluster, "large", range(0, 256 * MIB, MIB))
+        assert "--permanent" in full.value.hint
         wait_until(lambda: cluster.status().state == "full", interval=0.1)
         return volume
 

@@ -3,17 +3,24 @@
 verified load goes on. Afterwards they are the same, byte for byte."""
 
 import os
+import re
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 from chaos import replicas
+from support.advice import await_health
 from support.cells import default_layout
 from support.libnbd import close, connect
 from support.stack import Stack
 from support.waiting import wait_until
+from support.web import Web
 from support.writer import Writer
+
+from gateway.core import Client
+from gateway.health import health
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -21,6 +28,8 @@ SIZE = 1 << 30
 MIB = 1 << 20
 CHUNK = 16 * MIB
 DATA_OFFSET = 65536  # of block 0 in a chunk file
+WRITTEN = 64 * MIB
+FIGURES = r"\d replicas?, [\d.]+ MiB left, [\d.]+ [KMiB]+/s, about \d+ (s|min)"
 
 
 @pytest.fixture
@@ -173,3 +182,52 @@ def test_flipped_bits_are_found_by_the_scrub_and_repaired_from_the_majority(trio
     writer.verify()
     writer.stop()
     _compare(stack)
+
+
+def _write_volume(stack):
+    with Client(stack.mds_address) as client, client.open_volume("disk") as volume:
+        for offset in range(0, WRITTEN, MIB):
+            volume.pwrite(os.urandom(MIB), offset)
+
+
+def _watch_repair(stack, session, web):
+    def measured():
+        repair = health.status(session).repair
+        return repair if repair and repair.seconds_left else None
+
+    repair = wait_until(measured, "a rate and a time", interval=0.2)
+    assert (repair.replicas, repair.unmeasured, repair.stalls) == (2, 0, ())
+    assert WRITTEN // 2 < repair.left < 2 * WRITTEN  # more than the copyset whose turn it is
+    assert repair.seconds_left >= repair.left // repair.rate
+    assert re.search(FIGURES, web.api().get("/").text)
+    assert re.search(f"repair: +{FIGURES}", stack.copygate("status").stdout)
+    assert stack.copygate_json("status")["repair"]["seconds_left"]
+    stack.copygate("cluster", "balance", "--copy-rate", "0")
+    wait_until(lambda: not health.status(session).repair, "the end", interval=0.2)
+
+
+def test_catch_up_and_rebuild_show_their_progress(stack_factory):
+    stack = stack_factory(
+        replicas=3, chunkserver_options=("--wal-size", "32M"), mds_options=("--copysets", "2")
+    )
+    stack.create_volume("disk", "1G")
+    _write_volume(stack)
+    *others, third = stack.chunkservers
+    with Web(stack) as web, stack.new_session() as session:
+        third.kill()
+        _write_volume(stack)
+        for daemon in others:  # after a checkpoint, the log no longer has the entries
+            daemon.stop()
+            daemon.start()
+        stack.copygate("cluster", "balance", "--copy-rate", "1M")
+        third.start()
+        _watch_repair(stack, session, web)
+        await_health(stack)
+
+        third.kill()
+        stack.copygate("cluster", "balance", "--copy-rate", "1M")
+        shutil.rmtree(stack.data_folders[2])
+        third.start()
+        wait_until(lambda: len(health.status(session).chunkservers) == 4, "the empty disk")
+        stack.copygate("retire", "3", "--to", "4")
+        _watch_repair(stack, session, web)

@@ -174,6 +174,17 @@ def test_named_test_follows_the_advice_and_sees_its_condition_end(place):
     assert SEES_END.search(source, min(followed))
 
 
+def test_advice_to_delete_volumes_for_space_bypasses_the_recycle_bin():
+    paths = [*(ROOT / "gateway").rglob("*.py"), *(ROOT / "gateway").rglob("*.pyx")]
+    for path in [*paths, ROOT / "packaging/monitoring/copygate-rules.yml"]:
+        if re.search("delete (volumes|data)", text := path.read_text()):
+            joined = re.sub(r'"\n\s*f?"', "", text)
+            for line in re.findall(
+                r"(?im)^(?! *(?:#|\"\"\")).*\bdelete (?:volumes|data)\b.*", joined
+            ):
+                assert "--permanent" in line, path
+
+
 def test_advised_commands_and_their_options_exist():
     for line in set(advice().values()):
         command, words = cli, line.replace("{}", " ").split()

@@ -52,6 +52,11 @@ class Lag:
         return self.halted_ms >= HALTED_MS
 
     @property
+    def needs_copy(self) -> bool:
+        """Whether it copies the state, or waits for its turn to do so."""
+        return self.progress.copying or self.progress.HasField("sent_bytes")
+
+    @property
     def left_bytes(self) -> int | None:
         """None if its leader is of a release that does not say."""
         return self.progress.left_bytes if self.progress.HasField("left_bytes") else None
@@ -121,7 +126,7 @@ class Lags:
 
     def is_stalled(self, lag: Lag) -> bool:
         """Whether a replica should advance and does not, so that waiting will not help."""
-        if not lag.progress.copying or is_unheard(lag):
+        if not lag.needs_copy or is_unheard(lag):
             return lag.idle_ms >= HALTED_MS
         return min(lag.idle_ms, lag.seen_ms - self.copied_ms(lag.chunkserver)) >= COPY_STALLED_MS
 
@@ -173,7 +178,7 @@ class Lags:
             lag.shrinking_ms = old.shrinking_ms + elapsed_ms
         elif old.shrinking_ms > WINDOW_MS:  # a new round brings the writes of the whole last one
             gained = gained * WINDOW_MS // old.shrinking_ms
-        is_copying = lag.progress.copying and (
+        is_copying = lag.needs_copy and (
             copied > 0 or gained > 0 or (lag.left_bytes is None and not is_unheard(lag))
         )
         if is_copying:
@@ -182,7 +187,7 @@ class Lags:
         if lag.highest_match <= old.highest_match:
             lag.highest_match = old.highest_match
             lag.halted_ms = old.halted_ms + elapsed_ms
-            is_new_phase = lag.progress.copying != old.progress.copying
+            is_new_phase = lag.needs_copy != old.needs_copy
             if responds and not (is_copying or is_new_phase):
                 lag.idle_ms = old.idle_ms + elapsed_ms
         if old.is_late and responds and lag.left_bytes is not None:
@@ -203,7 +208,7 @@ def is_unheard(lag: Lag) -> bool:
 def _is_late(
     lag: Lag, old: Lag | None, previous: cl.CopysetReport | None, *, same_term: bool
 ) -> bool:
-    if lag.progress.copying or not lag.progress.HasField("heard_ms_ago") or lag.is_halted:
+    if lag.needs_copy or not lag.progress.HasField("heard_ms_ago") or lag.is_halted:
         return True
     if previous is None:
         return lag.entries > FAR_BEHIND
@@ -217,12 +222,14 @@ def _advance(old: Lag, new: Lag) -> tuple[int, int]:
     """The bytes that a member has received between two reports, and by how many it has gained."""
     if old.left_bytes is None or new.left_bytes is None:
         return 0, 0
-    if old.progress.copying != new.progress.copying:  # the two estimates cannot be compared
-        rest = old.left_bytes if old.progress.copying else 0
+    if old.needs_copy != new.needs_copy:  # the two estimates cannot be compared
+        rest = old.left_bytes if old.needs_copy else 0
         return rest, max(0, rest - new.left_bytes)
-    if new.progress.copying:
+    if new.needs_copy:
         copied = new.progress.sent_bytes  # which begins at 0 with each round
         copied -= old.progress.sent_bytes if old.progress.sent_bytes <= copied else 0
+        if copied and new.left_bytes <= old.left_bytes:  # the estimate falls only chunk by chunk
+            return copied, copied
     elif old.progress.match_index:
         entries = new.progress.match_index - old.progress.match_index
         copied = entries * old.left_bytes // max(1, old.entries)

@@ -70,7 +70,7 @@ def _ends(table: CopysetTable, key: bytes) -> tuple[int, int]:
 def _left_of_new(liveness: Liveness, key: bytes, target: int, lags: Iterable[Lag]) -> int:
     """Until the leader has reached the new replica, it does not know what that lacks."""
     for lag in lags:
-        has_begun = lag.progress.copying or lag.progress.match_index
+        has_begun = lag.needs_copy or lag.progress.match_index
         if lag.chunkserver == target and has_begun and lag.left_bytes is not None:
             return lag.left_bytes
     return survey.still_to_copy(liveness, target, key)

@@ -166,7 +166,7 @@ def test_advice_fits_the_cause_of_a_stall(cluster):
 
 def test_copies_that_wait_for_their_turn_count_and_are_not_stalled(cluster):
     for number in COPYSETS:
-        cluster.needs_copy(number, left_bytes=1000 * MIB)
+        cluster.needs_copy(number, left_bytes=1000 * MIB, sent_bytes=0, copying=number < 3)
     cluster.run(1)
     assert str(cluster.status().repair) == "3 replicas, 2.93 GiB left, time unknown"
     cluster.run(90, lambda: cluster.copy(1))
@@ -180,18 +180,30 @@ def test_copies_that_wait_for_their_turn_count_and_are_not_stalled(cluster):
 
 
 def test_estimate_allows_for_writes_and_for_the_slowest_disk(cluster):
-    cluster.needs_copy(1, 3, left_bytes=1000 * MIB)
+    cluster.needs_copy(1, 3, left_bytes=2000 * MIB)
     cluster.needs_copy(2, 2, left_bytes=9000 * MIB)
+    cluster.needs_copy(3, 3, left_bytes=0)
+
+    def advance(written):
+        cluster.copy(1)
+        cluster.copy(3, sent=0, written=written)
+
     cluster.run(1)
-    cluster.run(10, lambda: (cluster.copy(1, written=8 * MIB), cluster.copy(2, 2, 100 * MIB)))
+    cluster.run(10, lambda: (advance(8 * MIB), cluster.copy(2, 2, 100 * MIB)))
     repair = cluster.status().repair
     assert repair.rate == 110 * MIB
-    assert repair.seconds_left == pytest.approx(980 / 2, abs=1)
+    assert repair.seconds_left == pytest.approx(1980 / 2, abs=1)
     cluster.behind.pop((2, 2))
-    cluster.run(100, lambda: cluster.copy(1, written=11 * MIB))
+    cluster.run(120, lambda: advance(11 * MIB))
     found = cluster.status()
     assert (found.repair.seconds_left, found.repair.outpaced) == (None, (3,))
     assert "--copy-rate" in found.next[0]
+
+
+def test_estimate_that_falls_chunk_by_chunk_gives_a_time(cluster):
+    cluster.needs_copy(1, left_bytes=100 * MIB)
+    cluster.run(90, lambda: cluster.copy(1, sent=MIB // 8, written=MIB // 8))
+    assert str(cluster.status().repair) == "1 replica, 100 MiB left, 128 KiB/s, about 13 min"
 
 
 def test_next_round_of_a_long_copy_keeps_an_estimate(cluster):
