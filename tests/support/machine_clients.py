@@ -24,6 +24,9 @@ class Load:
 
     def __init__(self, network, iqn, lun, portals):
         self.portals, self.writes = portals, 0
+        self.active_portal = None
+        """It has acknowledged the last write."""
+        self._portal = None
         self._network, self._iqn, self._lun = network, iqn, lun
         self._model, self._session, self._error = {}, None, None
         self._stop, self._verify = threading.Event(), threading.Event()
@@ -58,7 +61,7 @@ class Load:
                 block, data = rng.randrange(BLOCKS), rng.randbytes(SIZE)
                 self._compare(block)
                 self._execute(scsi.write10(block * SECTORS, SECTORS), data)
-                self._model[block] = data
+                self._model[block], self.active_portal = data, self._portal
                 self.writes += 1
         except (AssertionError, InterruptedError) as error:
             self._error = error
@@ -73,8 +76,8 @@ class Load:
         while not self._stop.is_set():
             with contextlib.suppress(OSError):
                 if self._session is None:
-                    portal = self.portals[next(self._turns) % len(self.portals)]
-                    self._session = RawSession(portal, self._iqn, lun=self._lun, timeout_s=3)
+                    self._portal = self.portals[next(self._turns) % len(self.portals)]
+                    self._session = RawSession(self._portal, self._iqn, lun=self._lun, timeout_s=3)
                 task = self._session.submit(cdb, data, in_length=in_length)
                 self._session.wait([task], 20)
                 if task.answer and task.answer.status == scsi.GOOD:

@@ -23,6 +23,7 @@ from support.tools import ROOT, run
 from support.waiting import LIMIT_S, wait_until
 
 HOST = "10.0.0.254"
+DISKS = 3
 HIERARCHY = "cgtests"  # as long as "systemd", which it replaces in a binary
 SCRIPTS = ROOT / "tests/systemd"
 _CLONE_NEWNET = 0x40000000
@@ -124,13 +125,13 @@ class Network:
         with ThreadPoolExecutor(1, initializer=self.move_thread_here) as pool:
             return pool.submit(function).result()
 
-    def add(self, *numbers, name=None, packages=None):
-        """New machines with Copygate installed, and a disk at /mnt/d1."""
+    def add(self, *numbers, name=None, packages=None, disks=DISKS):
+        """New machines with Copygate installed, and disks at /mnt/d1, /mnt/d2 and so on."""
         new = [Machine(self, n, name or f"node{n}", packages or self.packages) for n in numbers]
         self.machines += new
         boot(*new)
         with ThreadPoolExecutor() as pool:
-            list(pool.map(Machine.prepare, new))
+            list(pool.map(lambda machine: machine.prepare(disks), new))
         return new
 
 
@@ -148,7 +149,7 @@ class Machine:
         if packages is None:
             (self._home / "library").symlink_to(Path(sys.prefix, "lib"))
 
-    def prepare(self):
+    def prepare(self, disks):
         if self._packages is None:
             self.run(_FROM_CHECKOUT)
         else:
@@ -156,7 +157,8 @@ class Machine:
         if other := os.environ.get("TEST_ETCD"):
             shutil.copy(other, self._home / "disks/etcd")
             self.run("install /disks/etcd /usr/bin/etcd")
-        self.add_disk("/mnt/d1")
+        for number in range(1, disks + 1):
+            self.add_disk(f"/mnt/d{number}")
 
     def install(self, packages):
         copy = self._home / "disks/packages"
@@ -260,6 +262,11 @@ class Machine:
 
     def await_health(self):
         wait_until(lambda: self.status().get("healthy"), "a healthy cluster", interval=2, limits=2)
+
+
+def disk_options(count=DISKS):
+    """For `copygate setup`."""
+    return " ".join(f"--disk /mnt/d{number}" for number in range(1, count + 1))
 
 
 def boot(*machines):

@@ -7,12 +7,13 @@ from pathlib import Path
 import pytest
 from compat.releases import RELEASES
 from support.machine_clients import Load, Mailbox
-from support.machines import HOST, boot
+from support.machines import DISKS, HOST, boot
 from support.tools import ROOT, run
 from support.waiting import LIMIT_S, wait_until
 
 pytestmark = pytest.mark.timeout(30 * LIMIT_S)
 
+NAMES = [f"disk{number}" for number in range(1, DISKS + 1)]
 DISK = "/var/lib/copygate/chunkserver/disk1"
 CONFIG = """
 [client]
@@ -50,6 +51,10 @@ def set_up(machines):
     one, two, three = machines
     for machine in machines:
         machine.add_disk(DISK, fstab=machine is not two)
+        for port, name in enumerate(NAMES[1:], 6711):
+            machine.add_disk(DISK.replace("disk1", name))
+            listen = f"COPYGATE_CHUNKSERVER_LISTEN={machine.address}:{port}"
+            machine.run(f"echo {listen} >/etc/copygate/chunkserver-{name}.env")
         config = CONFIG.format(address=machine.address, smtp=HOST)
         machine.run("cat >/etc/copygate/copygate.toml", config)
         machine.run("echo COPYGATE_IDENTITY=/var/lib/copygate-identity >>/etc/copygate/environment")
@@ -57,8 +62,9 @@ def set_up(machines):
     token = one.copygate("cluster token --uses 2")["token"]
     for machine in (two, three):
         machine.copygate("join", token)
-    for machine in machines:
-        machine.run("systemctl enable --now copygate-chunkserver@disk1")
+    for name in NAMES:
+        for machine in machines:
+            machine.run(f"systemctl enable --now copygate-chunkserver@{name}")
     token = one.copygate("user create report --role monitor")["token"]["token"]
     two.copygate("--identity /var/lib/copygate-report/identity join", token)
     two.run("chown -R copygate: /var/lib/copygate-report")
@@ -104,7 +110,7 @@ def check_backups(machine):
 
 def test_cluster_keeps_its_disks_backups_and_alerts_after_an_upgrade(network):
     with network, Mailbox(network) as mailbox:
-        machines = network.add(1, 2, 3, packages=network.packages and released_packages())
+        machines = network.add(1, 2, 3, packages=network.packages and released_packages(), disks=0)
         one, two, three = machines
         set_up(machines)
         one.copygate("volume create vol1 1G")
@@ -121,7 +127,7 @@ def test_cluster_keeps_its_disks_backups_and_alerts_after_an_upgrade(network):
             assert "UNKNOWN" not in subject
             check_backups(one)
 
-            # node2 has no entry in /etc/fstab.
+            # The first disk of node2 has no entry in /etc/fstab.
             for machine in machines:
                 machine.cut()
             boot(two)
@@ -132,7 +138,7 @@ def test_cluster_keeps_its_disks_backups_and_alerts_after_an_upgrade(network):
             assert not two.run(f"ls -A {DISK}").stdout
             two.add_disk(DISK)
             one.await_health()
-            assert len(one.status()["chunkservers"]) == 3
+            assert len(one.status()["chunkservers"]) == 3 * DISKS
             load.check()
 
         if network.packages:

@@ -6,13 +6,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support.machine_clients import Load, Mailbox
-from support.machines import HOST, boot
+from support.machines import DISKS, HOST, boot, disk_options
 from support.waiting import LIMIT_S, wait_until
 
 pytestmark = pytest.mark.timeout(30 * LIMIT_S)
 
 NBD = "/run/copygate/nbd.sock"
-JOIN = "setup --join --disk /mnt/d1"
+SETUP = f"setup {disk_options()}"
+JOIN = f"setup --join {disk_options()}"
 MAIL = f"setup --mail-to ops@example.com --mail-from cg@example.com --smtp {HOST} --smtp-tls none"
 # Kills the command after the first step that no earlier run has made.
 KILLED = """
@@ -88,20 +89,23 @@ def run_job(unit, *machines):
 
 
 def test_one_machine_grows_to_three_and_survives_the_loss_of_the_first(network):
+    """CI runs this test, so its machines have only one disk."""
+    setup = f"setup {disk_options(1)}"
+    join = f"{setup} --join"
     with network:
-        one, two, three = network.add(1, 2, 3)
-        assert one.copygate("setup --disk /mnt/d1 --dry-run")["steps"]
+        one, two, three = network.add(1, 2, 3, disks=1)
+        assert one.copygate(f"{setup} --dry-run")["steps"]
         assert not one.succeeds("test -e /var/lib/copygate-setup")
-        first = one.copygate("setup --disk /mnt/d1")
+        first = one.copygate(setup)
         assert one.status()["security"] == "secured"
         one.run("curl --fail --location --silent http://127.0.0.1:6780/login")
         with export(network, one) as load:
             load.check()
-            second = two.copygate(JOIN, first["token"])
+            second = two.copygate(join, first["token"])
             assert not second["survives_machine_loss"]
             assert "no redundancy" in second["summary"][0]
-            assert three.copygate(JOIN, first["token"])["survives_machine_loss"]
-            assert not three.copygate(JOIN)["changed"]
+            assert three.copygate(join, first["token"])["survives_machine_loss"]
+            assert not three.copygate(join)["changed"]
 
             # The gateway has started when node1 was the only MDS.
             one.run("systemctl stop copygate-mds")
@@ -124,10 +128,47 @@ def test_one_machine_grows_to_three_and_survives_the_loss_of_the_first(network):
             assert two.copygate("web login")
 
 
+def test_io_continues_when_the_machine_of_the_active_path_is_switched_off(network):
+    with network:
+        one, two, three = machines = network.add(1, 2, 3)
+        token = one.copygate(SETUP)["token"]
+        for machine in (two, three):
+            machine.copygate(JOIN, token)
+        # The volume has chunks on every disk.
+        one.copygate("volume create guest 1G")
+        chunks = [f"{16 * number}M 4k" for number in range(64)]
+
+        def use_guest(machine, verb, pattern):
+            requests = " ".join(f"-c '{verb} -P {pattern} {chunk}'" for chunk in chunks)
+            machine.run(f"qemu-io -f raw {requests} 'nbd+unix:///guest?socket={NBD}'")
+
+        use_guest(one, "write", 1)
+        with export(network, one) as load:
+            add_path(load, two)
+            add_path(load, three)
+            for turn in (1, 2):
+                one.await_health()
+                load.check()
+                [active] = (m for m in machines if load.active_portal.startswith(f"{m.address}:"))
+                print(f"{active.name} is switched off", flush=True)
+                active.cut()
+                load.check()
+                assert not load.active_portal.startswith(f"{active.address}:")
+                other = machines[machines.index(active) - 1]
+                use_guest(other, "read", turn)
+                use_guest(other, "write", turn + 1)
+                other.copygate(f"snapshot create vol1@turn{turn}")
+                boot(active)
+            one.await_health()
+            load.check()
+        use_guest(one, "read", 3)
+        assert len(one.status()["chunkservers"]) == 3 * DISKS
+
+
 def test_life_of_a_cluster(network):
     with network, Mailbox(network) as mailbox:
         one, two, three = machines = network.add(1, 2, 3)
-        token = one.copygate("setup --disk /mnt/d1")["token"]
+        token = one.copygate(SETUP)["token"]
         one.copygate("fs create shared")
         mount(one)
         write_file(one, "alone")
@@ -204,7 +245,7 @@ def test_life_of_a_cluster(network):
             assert not three.succeeds("test -e /mnt/d1/copygate")
             three.run("sed -i s,/proc/absent,/disks/_mnt_d1, /etc/fstab; mount -a")
             three.await_health()
-            assert len(three.status()["chunkservers"]) == 3
+            assert len(three.status()["chunkservers"]) == 3 * DISKS
 
             print("loss of node1", flush=True)
             token = two.copygate("setup --new-token")["token"]
@@ -224,7 +265,7 @@ def test_life_of_a_cluster(network):
             [new] = network.add(1)
             assert "--replace" in new.refusal(JOIN, token)
             assert new.copygate(f"{JOIN} --replace node1")["survives_machine_loss"]
-            assert len(new.status()["chunkservers"]) == 3
+            assert len(new.status()["chunkservers"]) == 3 * DISKS
             two.cut()
             load.check()
             mount(new)
@@ -237,9 +278,9 @@ def test_life_of_a_cluster(network):
             four.copygate(JOIN, new.copygate("setup --new-token")["token"])
             assert not four.succeeds("test -e /etc/copygate/etcd -o -e /root/.config/copygate")
             assert not four.succeeds("grep -r 'PRIVATE KEY' /var/lib/copygate-setup")
-            four.add_disk("/mnt/d2")
-            four.copygate("setup --disk /mnt/d2")
-            assert len(new.status()["chunkservers"]) == 5
+            four.add_disk("/mnt/d4")
+            four.copygate("setup --disk /mnt/d4")
+            assert len(new.status()["chunkservers"]) == 4 * DISKS + 1
             assert new.copygate("setup --remove node4")["survives_machine_loss"]
             names = {user["name"] for user in new.copygate("user list")}
             assert names == {f"{kind}node{n}" for kind in ("", "admin@") for n in (1, 2, 3)}
@@ -258,7 +299,7 @@ def test_setup_resumes_after_a_kill_after_each_step(network):
         one, two, three = network.add(1, 2, 3)
 
         def step_by_step(machine, words, token="", check=lambda: None):
-            for count in range(50):
+            for count in range(70):
                 script = f"/opt/copygate/bin/python /shared/killed.py {words}"
                 done = machine.run(script, token, check=False)
                 print(done.stderr, end="", flush=True)
@@ -273,10 +314,10 @@ def test_setup_resumes_after_a_kill_after_each_step(network):
                 write = f"-c 'write {next(offsets)}G 4k' 'nbd+unix:///new?socket={NBD}'"
                 one.run(f"qemu-io -f raw {write}")
             else:
-                assert len(status["chunkservers"]) == 1
+                assert len(status["chunkservers"]) == DISKS
 
         offsets = itertools.count()
-        assert step_by_step(one, "setup --disk /mnt/d1") > 10
+        assert step_by_step(one, SETUP) > 10
         token = one.copygate("setup --new-token")["token"]
         one.copygate("volume create new 50G")
         with export(network, one) as load:
@@ -298,7 +339,7 @@ def test_adopted_machine_keeps_volumes_files_and_exports(network):
         with export(network, one) as load:
             load.check()
             assert one.copygate("iscsi sessions")["sessions"]
-            assert "--adopt" in one.refusal("setup --disk /mnt/d1")
+            assert "--adopt" in one.refusal(SETUP)
             assert "unmount" in one.refusal("setup --adopt")
             one.run("systemctl stop copygate-mount@shared")
             assert not one.succeeds("copygate check-disk /var/lib/copygate/chunkserver/disk1")
@@ -324,7 +365,7 @@ def test_late_disk_of_the_metadata_is_awaited(network):
     with network:
         [one] = network.add(1)
         source = one.add_disk("/var/lib/copygate")
-        one.copygate("setup --disk /mnt/d1")
+        one.copygate(SETUP)
         one.copygate("fs create shared")
         one.run(f"sed -i s,{source},/proc/absent, /etc/fstab")
         one.shut_down()
@@ -341,7 +382,7 @@ def test_late_disk_of_the_metadata_is_awaited(network):
 def test_etcd_certificate_is_renewed(network):
     with network:
         [one] = network.add(1)
-        one.copygate("setup --disk /mnt/d1")
+        one.copygate(SETUP)
         aged = """
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -364,7 +405,7 @@ Path(layout.ETCD_PEM).write_text(etcd.issue(cluster.servers[0], cluster.secrets,
 def test_second_machine_is_no_risk_and_can_be_removed(network):
     with network:
         one, two = network.add(1, 2)
-        two.copygate(JOIN, one.copygate("setup --disk /mnt/d1")["token"])
+        two.copygate(JOIN, one.copygate(SETUP)["token"])
         two.cut()
         with export(network, one) as load:
             load.check()
@@ -381,7 +422,7 @@ def test_purged_machine_returns_with_its_volumes(network):
         pytest.skip("needs packages: make test-systemd")
     with network:
         [one] = network.add(1)
-        one.copygate("setup --disk /mnt/d1")
+        one.copygate(SETUP)
         with export(network, one) as load:
             load.check()
             one.run("apt-get purge --yes 'copygate*'")
