@@ -1,21 +1,28 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Three replicas of a release are upgraded one at a time, under verified load.
+"""Three machines of a release, with three disks each, are upgraded in turn under verified load.
 
-The cluster has one copyset. Chunkservers are named by their IDs, 1 to 3.
+A machine is a zone. Each of the three copysets has its own disk in every machine. Of the two
+volumes, only one has snapshots, because they change how a chunkserver stores overwrites.
 """
+
+import contextlib
+import itertools
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from compat.releases import BUILD_TIMEOUT_S, CURRENT, RELEASES
-from compat.workload import BLOCK, KIB, MIB, Model
+from compat.workload import BLOCK, CHUNK, KIB, MIB, Model
 from support import deadlines, libnbd
 from support.cells import Layout, Region
-from support.stack import Stack
+from support.process import says
+from support.stack import REGISTERED, Stack
 from support.waiting import wait_until
 from support.writer import Writer
 
+from gateway.api import balance
 from gateway.api.copysets import Copysets
 from gateway.api.snapshots import Snapshots
-from gateway.base.session import Session
+from gateway.api.volumes import Volumes
 
 pytestmark = pytest.mark.timeout(BUILD_TIMEOUT_S)
 
@@ -25,139 +32,224 @@ def _long_deadlines(monkeypatch):
     monkeypatch.setattr("gateway.api.copysets.TRANSFER_TIMEOUT_S", deadlines.LONG_S)
 
 
+MACHINES, DISKS = ("z1", "z2", "z3"), 3
 LOG = 64 * MIB
 LARGE = 512 * KIB
 WINDOW = 12 * MIB
-SIZE = 8 * WINDOW
+CHUNKS = 2 * DISKS
+SIZE = CHUNKS * CHUNK
 
 
 class Overwriter(Writer):
-    """Sequential 512 KiB writes and small random requests, within one window of the volume.
+    """Sequential 512 KiB writes to the start of one chunk, and small random requests to all chunks.
 
-    The test moves the window on, so that later writes do not hide what an earlier step damaged.
+    The test changes the chunk, so that later writes do not hide what an earlier step damaged.
     """
 
-    window = 0
+    chunk = 0
     large_bytes = 0
 
+    def __init__(self, uri, seed):
+        regions = [Region(chunk * CHUNK, WINDOW // BLOCK) for chunk in range(CHUNKS)]
+        super().__init__(uri, Layout(BLOCK, regions), seed=seed, depth=4)
+
     def _choose(self):
-        start, cells = self.window * WINDOW // BLOCK, WINDOW // BLOCK
-        if self._random.random() < 0.5:
+        start, cells = self.chunk * WINDOW // BLOCK, WINDOW // BLOCK
+        if (draw := self._random.random()) < 0.5:
             kind, first, count = super()._choose()
-            return kind, start + first % (cells - count), count
+            return kind, first if draw < 0.1 else start + first % (cells - count), count
         self.large_bytes += LARGE
         return "write", start + self.large_bytes % WINDOW // BLOCK, LARGE // BLOCK
 
+    def await_large_bytes(self, total):
+        self._wait(lambda: self.large_bytes >= total, "large writes")
+
+
+class Cluster(Stack):
+    """All daemons run `release`. Until `upgrade`, they also restart with it."""
+
+    def __init__(self, folder, release):
+        options = ("--wal-size", str(LOG), "--scrub-rate", "1G")
+        super().__init__(
+            folder, replicas=3, chunkserver_options=options, mds_options=("--copysets", "1")
+        )
+        self.disks = {
+            name: [first] for name, first in zip(MACHINES, self.chunkservers, strict=True)
+        }
+        for machine in MACHINES * (DISKS - 1):
+            name = f"chunkserver-{len(self.chunkservers) + 1}"
+            disk = self._new_chunkserver(name, folder / name, ("--zone", machine))
+            self.disks[machine].append(disk)
+        servers = {name: self.gateway_daemon(name) for name in ("plain", "kept")}
+        self.writers = {name: Overwriter(one.uri, len(name)) for name, one in servers.items()}
+        for daemon in (self.mds, *self.chunkservers, *(one.daemon for one in self.gateways)):
+            daemon.argv[0] = str(release.copygate)
+        self.session = self.new_session()
+        self.snapshots = {}
+        self._turns = itertools.count()
+
+    def start(self):
+        """The first disk of the last machine gets all three copysets, and passes two of them on."""
+        self.mds.start()
+        balance.configure(self.session, paused=True)
+        *early, (first, *late) = self.disks.values()
+        for disks in ([*itertools.chain(*early)], [first], late):
+            start_together(disks)
+            wait_until(lambda: all(says(one.log, REGISTERED) for one in disks))  # noqa: B023
+        self.wait_for_leaders()
+        copysets = Copysets(self.session)
+        ids = sorted(one.id for one in self.session.status().chunkservers)
+        for copyset, target in zip(copysets.list()[1:], ids[-2:], strict=True):
+            copysets.move(copyset.copyset, ids[-3], target, wait=True)
+        assert sorted(m.chunkserver for one in copysets.list() for m in one.members) == ids
+        for name in self.writers:
+            self.create_volume(name, str(SIZE))
+        start_together([one.daemon for one in self.gateways])
+        return self
+
+    @contextlib.contextmanager
+    def load(self):
+        with contextlib.ExitStack() as running:
+            for writer in self.writers.values():
+                running.callback(writer.start().stop, verify=False)
+                running.callback(writer.resume)
+            yield
+
+    @contextlib.contextmanager
+    def paused(self):
+        for writer in self.writers.values():
+            writer.pause()
+        yield
+        for writer in self.writers.values():
+            writer.resume()
+
     def overwrite(self, length):
-        enough = self.large_bytes + length
-        self._wait(lambda: self.large_bytes >= enough, "large writes")
+        """In each volume."""
+        for writer, total in [(one, one.large_bytes + length) for one in self.writers.values()]:
+            writer.await_large_bytes(total)
 
+    def overwrite_next_chunk(self):
+        chunk = next(self._turns) % CHUNKS
+        for writer in self.writers.values():
+            writer.chunk = chunk
+        self.overwrite(2 * WINDOW)
 
-def wait_until_healthy(session, writer):
-    def healthy():
-        [copyset] = Copysets(session).list()
-        caught_up = all(m.role == "leader" or m.behind == 0 for m in copyset.members)
-        return copyset.state == "healthy" and caught_up
-
-    writer.pause()
-    wait_until(healthy, "all replicas to catch up", interval=0.05)
-    writer.resume()
-
-
-def upgrade(daemon):
-    assert daemon.stop() == 0
-    daemon.argv[0] = str(CURRENT.copygate)
-    daemon.start()
-
-
-def take_snapshot(session, writer, name):
-    """Returns its expected content."""
-    writer.pause()
-    writer.verify()
-    handle = libnbd.connect(writer.uri)
-    model = Model(SIZE, {i: bytes(handle.pread(MIB, i * MIB)) for i in range(SIZE // MIB)})
-    libnbd.close(handle)
-    Snapshots(session).create(name)
-    writer.resume()
-    return model
-
-
-def copy_state(stack, writer, receiver):
-    """Keeps the receiver down until the other logs have dropped the entries that it lacks."""
-    stack.chunkservers[receiver - 1].kill()
-    writer.overwrite(2 * LOG)
-    writer.window += 1
-    stack.chunkservers[receiver - 1].start()
-    wait_until(lambda: stack.chunkserver_metric("copied_bytes_total", receiver - 1), "a state copy")
-
-
-@pytest.mark.parametrize("kind", ["plain", "snapshots"])
-@pytest.mark.parametrize("release", RELEASES[2:], indirect=True)
-def test_rolling_upgrade_keeps_every_byte_under_large_overwrites(release, kind, data_folder):
-    stack = Stack(
-        data_folder,
-        replicas=3,
-        chunkserver_options=("--wal-size", str(LOG), "--scrub-rate", "1G"),
-        mds_options=("--copysets", "1"),
-    )
-    gateway = stack.gateway_daemon("disk")
-    for daemon in (stack.mds, *stack.chunkservers, gateway.daemon):
-        daemon.argv[0] = str(release.copygate)
-    writer = Overwriter(gateway.uri, Layout(BLOCK, [Region(0, SIZE // BLOCK)]), seed=1, depth=8)
-    session = Session(stack.mds_address, f"127.0.0.1:{stack.grpc_port}", identity="none")
-    snapshots = {}
-
-    def snapshot(name):
-        if kind == "snapshots":
-            snapshots[name] = take_snapshot(session, writer, name)
-
-    def verify_replica(chunkserver):
-        """Reads go to the leader. The chunkserver then also leads some overwrites."""
-
-        def leads():
-            # The MDS can still have a report from before the chunkserver's restart.
-            wait_until_healthy(session, writer)
-            Copysets(session).transfer_leader("1-1", chunkserver)
-            return stack.chunkserver_metric("leaders", chunkserver - 1)
-
-        wait_until(leads, f"chunkserver {chunkserver} to lead", interval=0.2)
-        writer.verify()
-        for name, model in snapshots.items():
-            model.compare(stack.mds_address, name)
-        writer.overwrite(2 * WINDOW)
-
-    with stack, session:
-        stack.create_volume("disk", str(SIZE))
-        gateway.daemon.start()
-        writer.start()
-        try:
-            writer.overwrite(2 * WINDOW)
-            snapshot("disk@old")
-            upgrade(stack.mds)
-
-            upgrade(stack.chunkservers[0])
-            verify_replica(1)
-            writer.window += 1
-            copy_state(stack, writer, receiver=1)  # both possible senders are old
-            verify_replica(1)
-
-            writer.window += 1
-            upgrade(stack.chunkservers[1])
-            verify_replica(2)
-            snapshot("disk@mixed")
-            writer.overwrite(2 * WINDOW)
-            writer.window += 1
-            copy_state(stack, writer, receiver=3)  # both possible senders are new
-            verify_replica(3)
-
-            writer.window += 1
-            upgrade(stack.chunkservers[2])
-            verify_replica(3)
-            writer.window += 1
-            for chunkserver in (1, 2):
-                verify_replica(chunkserver)
+    def take_snapshot(self, name):
+        writer = self.writers["kept"]
+        with self.paused():
             writer.verify()
-        finally:
-            writer.stop(verify=False)
-        assert writer.stats.reconnects == 0
-        stack.copygate("scrub", "--wait")
+            handle = libnbd.connect(writer.uri)
+            pages = {i: bytes(handle.pread(MIB, i * MIB)) for i in range(SIZE // MIB)}
+            libnbd.close(handle)
+            Snapshots(self.session).create(f"kept@{name}")
+        self.snapshots[f"kept@{name}"] = Model(SIZE, pages)
+
+    def metric(self, name, member):
+        port = int(member.address.rpartition(":")[2])
+        return self.chunkserver_metric(name, self.chunkserver_ports.index(port))
+
+    def lead(self, machine):
+        """Call it while the load is paused."""
+        copysets = Copysets(self.session)
+
+        def leads(name):
+            # The MDS can still have a report from before a chunkserver's restart.
+            copyset = copysets.get(name)
+            if copyset.state != "healthy" or any(m.behind for m in copyset.members):
+                return False
+            copysets.transfer_leader(name, replica(copyset, machine).chunkserver)
+            return self.metric("leaders", replica(copyset, machine))
+
+        def make_leader(copyset):
+            what = f"{machine} to lead {copyset.copyset}"
+            wait_until(lambda: leads(copyset.copyset), what, interval=0.05)
+
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(make_leader, copysets.list()))
+
+    def verify(self, machine):
+        """Reads go to the leaders. The machine then also leads some overwrites."""
+        with self.paused():
+            self.lead(machine)
+            for writer in self.writers.values():
+                writer.verify()
+            for name, model in self.snapshots.items():
+                model.compare(self.mds_address, name)
+        self.overwrite_next_chunk()
+
+    @contextlib.contextmanager
+    def state_copy(self, machine, position):
+        """Stop the machine inside. It stays down until one of its disks lacks entries that the
+        other logs have dropped. Its other disks catch up from the logs."""
+        copyset, volumes = Copysets(self.session).list()[position], Volumes(self.session)
+        for name, writer in self.writers.items():
+            writer.chunk = next(
+                chunk
+                for chunk in range(CHUNKS)
+                if volumes.locate(name, chunk * CHUNK).copyset.copyset == copyset.copyset
+            )
+        yield
+        self.overwrite(LOG)
+        for writer in self.writers.values():
+            writer.chunk = (writer.chunk + DISKS) % CHUNKS
+        start_together(self.disks[machine])
+        receiver = replica(copyset, machine)
+        wait_until(lambda: self.metric("copied_bytes_total", receiver), "a state copy")
+
+    def cut(self, machine):
+        for disk in self.disks[machine]:
+            disk.kill()
+
+
+def replica(copyset, machine):
+    [member] = (one for one in copyset.members if one.zone == machine)
+    return member
+
+
+def start_together(daemons):
+    for daemon in daemons:
+        daemon.launch()
+    for daemon in daemons:
+        daemon.wait_ready()
+
+
+def stop_and_install(daemons):
+    for daemon in daemons:
+        assert daemon.stop() == 0
+        daemon.argv[0] = str(CURRENT.copygate)
+
+
+def upgrade(daemons):
+    stop_and_install(daemons)
+    start_together(daemons)
+
+
+@pytest.mark.parametrize("release", RELEASES[2:], indirect=True)
+def test_rolling_upgrade_keeps_every_byte_under_large_overwrites(release, data_folder):
+    cluster = Cluster(data_folder, release)
+    one, two, three = MACHINES
+    with cluster.session, cluster:
+        with cluster.load():
+            cluster.overwrite_next_chunk()
+            cluster.take_snapshot("old")
+            upgrade([cluster.mds])
+
+            upgrade(cluster.disks[one])
+            cluster.verify(one)
+            with cluster.state_copy(one, 0):  # from an old sender to a new receiver
+                cluster.cut(one)
+            cluster.verify(one)
+
+            with cluster.state_copy(two, 1):  # the receiver leaves old and returns new
+                stop_and_install(cluster.disks[two])
+            cluster.verify(two)
+            cluster.take_snapshot("mixed")
+            with cluster.state_copy(three, 2):  # from a new sender to an old receiver
+                cluster.cut(three)
+            cluster.verify(three)
+
+            upgrade(cluster.disks[three])
+            for machine in (three, one, two):
+                cluster.verify(machine)
+        assert [writer.stats.reconnects for writer in cluster.writers.values()] == [0, 0]
+        cluster.copygate("scrub", "--wait")

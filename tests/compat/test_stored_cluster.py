@@ -4,7 +4,7 @@
 Each tests/golden/cluster-COMMIT.tar.xz has identities, CSI records and a file system. From 40912317
 on, it also has shadow files, iSCSI exports, a Ceph link and web tokens. From a93e1b36 on, it also
 has patches, volume descriptions, a staged and a moved file system, a password and the daily
-report's history.
+report's history. From de8bc43a on, it also has a backup of file metadata with a deleted directory.
 
 To write an archive, copy tests/compat into a built checkout of the release, and run as root:
 
@@ -51,11 +51,11 @@ from gateway.library.connection import Connection
 from gateway.security.identity import VARIABLE, Identity
 
 # Newest first: pytest groups the tests of a cluster by the index of its parameter.
-ARCHIVES = ("a93e1b36", "40912317", "f637c743")
-DATA_FORMATS = {"a93e1b36": 4, "40912317": 3, "f637c743": 2}
+ARCHIVES = ("de8bc43a", "a93e1b36", "40912317", "f637c743")
+DATA_FORMATS = {"de8bc43a": 4, "a93e1b36": 4, "40912317": 3, "f637c743": 2}
 STORED = (
     *("mds", "mds-backup", "chunkserver", "fs-0", "fs-1", "identities", "staged", "backups", "key"),
-    *("answers.json", exports.POOL_FILE, staged_files.BUCKET_FILE),
+    *("answers.json", "metadata-backups", exports.POOL_FILE, staged_files.BUCKET_FILE),
 )
 SMALL_LOG = ("--wal-size", "64M")
 TEN_YEARS_S = 10 * 365 * 86400
@@ -176,6 +176,19 @@ def store_moved_file_system(shares):
     return {"info": shares.fs("info", "moved"), "claim": claim.hex()}
 
 
+def store_file_metadata_backup(shares):
+    shares.fs("create", "saved", "--service", "default", "--capacity", "1G", "--trash", "500w")
+    point = shares.mount("saved")
+    (point / "file").write_bytes(b"saved")
+    (point / "empty").mkdir(0o751)
+    (point / "empty").rmdir()
+    shares.fs("unmount", point)
+    folder = shares.stack.folder
+    (folder / "metadata-backups").mkdir()
+    shares.stack.copygate("mds", "--data", folder / "mds", "backup", folder / "metadata-backups")
+    next((folder / "metadata-backups").glob("mds-*")).unlink()
+
+
 def store_password(stack):
     with Web(stack).session(stack.identities / "alice") as session:
         Logins(session).set_password(PASSWORD)
@@ -204,6 +217,7 @@ def make(archive):
             answers["fs"] = store_file_system(shares)
             answers["moved"] = store_moved_file_system(shares)
             answers["staged"] = staged_files.write(shares)
+            store_file_metadata_backup(shares)
             answers["tokens"] = store_web_tokens(stack)
             store_password(stack)
             answers["exports"] = exports.write(stack)
@@ -424,6 +438,20 @@ def test_descriptions_recover_the_volumes_that_a_metadata_backup_lacks(commit, t
         assert read(stack, answers["csi"]["clone"]) == b"kept"
     finally:
         stack.stop(clean=False)
+
+
+@needs_fuse
+@pytest.mark.parametrize("commit", ARCHIVES[:-3])
+def test_file_metadata_backup_restores_files_and_deleted_directories(commit, tmp_path):
+    unpack(commit, tmp_path)
+    shutil.rmtree(tmp_path / "fs-0")
+    [backup] = (tmp_path / "metadata-backups").glob("fs-0-*")
+    with SecuredStack(tmp_path, chunkserver_options=SMALL_LOG) as stack, Shares(stack) as shares:
+        start_file_service(shares, "--restore", backup)
+        shares.fs("trash", "restore", "saved", "/empty")
+        point = shares.mount("saved")
+        assert (point / "file").read_bytes() == b"saved"
+        assert (point / "empty").stat().st_mode & 0o777 == 0o751
 
 
 if __name__ == "__main__":

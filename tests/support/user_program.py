@@ -14,6 +14,7 @@ HEADERS = {
     "f637c743": ROOT / "tests/compat/headers/f637c743.h.txt",
     "40912317": ROOT / "tests/compat/headers/40912317.h.txt",
     "a93e1b36": ROOT / "tests/compat/headers/a93e1b36.h.txt",
+    "de8bc43a": ROOT / "tests/compat/headers/a93e1b36.h.txt",  # unchanged
     "current": ROOT / "csrc/include/copygate.h",
 }
 _WARNINGS = ("-Wall", "-Wextra", "-Wpedantic", "-Wconversion", "-Wcast-qual", "-Werror")
