@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from gateway.mds.copysets import copysets, recovery, survey
@@ -81,7 +81,7 @@ class Stranded:
         for key, case in cases.items():
             change = self._table.pending.changes.get(key)
             forced = change is not None and bool(change.survivor)
-            mark: Hashable = (case.survivor.applied_index, [r.durable_index for r in case.stuck])
+            mark = (case.survivor.applied_index, *(r.durable_index for r in case.stuck))
             stopped = all(report.silent for report in case.stuck)
             if not (self._watch.is_stuck(key, mark, now_ms) or forced):
                 continue
