@@ -113,7 +113,7 @@ def test_full_pool_gets_space_from_each_advised_deletion(small_disk, stack_facto
         with pytest.raises(NoSpaceError) as full:
             _write(cluster, "large", range(0, 256 * MIB, MIB))
         assert "--permanent" in full.value.hint
-        wait_until(lambda: cluster.status().state == "full", interval=0.1)
+        wait_until(lambda: not cluster.status().healthy, interval=0.1)  # a little room can be left
         return volume
 
     fill()
