@@ -785,15 +785,14 @@ static void add_successor(struct fixture *f) {
     assert_int_equal(0, result);
 }
 
-// The log cannot grow, and only the removal gives it space.
+// The replica's own entries keep the full log from being recycled.
 static void a_replica_is_removed_while_its_records_wait_for_the_log(void **state) {
     (void)state;
     struct fixture f;
-    begin_on(&f, 6, 0, 24U << 20);
-    append_until_stalled(&f);
+    begin(&f, 6, 0);
     struct cg_chunk_op what = a_write(1, 0, 8);
-    for (unsigned count = 0; !cg_wal_full(f.store->wal); count++) {
-        assert_true(count < 1000);
+    append(&f, 5, &what, 1, 1);
+    for (unsigned count = 0; count < 200; count++) {
         // Past the store's own limit, as the entries of several copysets can come.
         struct cg_log_entry *entry = make_entry(&f, 5, f.last + 1, &what, 1);
         const struct cg_raft_message message = {.type = CG_RAFT_APPEND,
@@ -807,7 +806,8 @@ static void a_replica_is_removed_while_its_records_wait_for_the_log(void **state
         cg_log_entry_unref(entry);
         turns(&f, 20);
     }
-    assert_false(cg_copyset_log_idle(copyset(&f)->log));
+    turns(&f, 3000);
+    assert_true(cg_wal_full(f.store->wal) && !cg_copyset_log_idle(copyset(&f)->log));
     remove_replica(&f);
     add_successor(&f);
     assert_true(cg_store_logs_idle(f.store));
