@@ -16,7 +16,7 @@ from support.tools import CLEAN_ENV, run
 SCRIPT = Path(__file__).with_name("command_lines.txt").read_text()
 SECTIONS = dict(re.findall(r"^release (\w+)\n(.*?)(?:\n\n|\n\Z)", SCRIPT, re.M | re.S))
 READY = re.compile(r"\bready\b|\bserving\b|nbd\+unix://")
-VOLUME_URI = re.compile(r"nbd\S*://\S*/(?:disk|vol1)\b\S*")
+VOLUME_URI = re.compile(r"nbd[+a-z]*://[\d.:]*/(?:disk|vol1)\b(?:\?socket=[^\s,']+)?")
 
 
 def serve(argv):
@@ -29,7 +29,7 @@ def serve(argv):
     daemon = Daemon(" ".join(argv), argv, log, is_ready, env=CLEAN_ENV)
     try:
         daemon.start()
-        for uri in VOLUME_URI.findall(log.read_text()):
+        for uri in set(VOLUME_URI.findall(log.read_text())):
             run("nbdinfo", "--size", uri)
     finally:
         daemon.kill()
