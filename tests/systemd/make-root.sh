@@ -14,9 +14,11 @@ mirror=$(apt-get indextargets --format '$(CODENAME) $(ORIGIN) $(REPO_URI)' 'Crea
 packages=(systemd-sysv dbus iproute2 procps adduser openssl ca-certificates curl python3 fuse3
     libnbd-bin qemu-utils nbdkit nbdkit-plugin-python libisal2 liburing2)
 # The maintainer scripts of tgt and etcd are part of the test, so these are only downloaded.
+# Each machine unpacks all that the cache has, so the installed packages leave it first.
 unshare --mount --pid --fork --mount-proc mmdebstrap --quiet --mode=root --variant=apt \
     --skip=cleanup/apt --aptopt="$root.apt.conf" --dpkgopt=force-unsafe-io \
     --include="${packages[*]}" --customize-hook='upload /etc/hosts /etc/hosts' \
+    --customize-hook='chroot "$1" apt-get clean' \
     --customize-hook='chroot "$1" apt-get --yes --download-only install tgt etcd-server etcd-client' \
     bookworm "$root.new" ${mirror:+"$mirror"}
 
