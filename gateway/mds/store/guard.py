@@ -61,6 +61,8 @@ def explain(
     replace = ["--set-aside"] if shared.schema not in (None, INCOMPLETE) else []
     options = [*etcd.options(), "--etcd-prefix", keys.prefix]
     restore = shlex.join(["copygate", "mds", *options, "restore", *replace, str(file)])
+    if file.name.startswith("filesystems"):  # of a file metadata service; the MDS refuses it
+        restore = f"copygate manual recovery (restore the file system's metadata from {file})"
     if found is Conflict.FOREIGN:
         context["in etcd"] = shared.origin.cluster
         hint = (
