@@ -13,8 +13,6 @@ from support.raw_iscsi import RawSession
 from support.stack import hanging
 from support.waiting import wait_until
 
-from gateway import core, errors
-
 NEVER = "3600"
 KEY_A, KEY_B = 0xA, 0xB
 OLD, NEW = b"o" * 4096, b"n" * 4096
@@ -284,8 +282,9 @@ def _stop(cluster):
 
 
 def _fail_to_take_over(cluster):
-    with core.Client(cluster.stack.mds_address) as client, pytest.raises(errors.CopygateError):
-        client.open_volume("disk", open_timeout=3)
+    """As a takeover that fails after its probe: the epoch is raised, but not confirmed."""
+    with cluster.stack.new_session() as session:
+        session.run(lambda mds: mds.raise_epoch("/disk"))
     wait_until(lambda: says(cluster.target.log, "LUN 1 is standby"), "the end of the writer")
 
 
