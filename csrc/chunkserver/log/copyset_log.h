@@ -254,7 +254,7 @@ void cg_copyset_log_installed(struct cg_copyset_log *log, const struct cg_copyse
                               void (*done)(void *user, int status), void *user);
 
 // Leader: `member` copies the state as of `index` or later: entries above it are kept longer, up to
-// three quarters of the log on disk, until `copied`, or leadership is lost.
+// three quarters of the log on disk, until it has caught up, its copy fails, or leadership is lost.
 void cg_copyset_log_snapshot_begun(struct cg_copyset_log *log, uint64_t member, uint64_t index);
 
 // Leader: the copying has ended, asked for by events.send_snapshot or not; with `ok` the member has

@@ -260,7 +260,8 @@ static int take_begin(struct cg_snapshot_receive *receive, const copygate_CopyRe
     receive->changes_from = reply->has_changes_from ? reply->changes_from : UINT64_MAX;
     receive->changes_only = reply->changes_only && receive->call.request.has_since;
     // These are writes that the disk has missed, and more of them accumulate while it waits.
-    if (receive->changes_only && receive->urgency == CG_URGENCY_YIELDS) {
+    uint64_t applied = cg_copyset_applied(receive->copyset);
+    if (applied > 0 && applied >= receive->changes_from && receive->urgency == CG_URGENCY_YIELDS) {
         receive->urgency = CG_URGENCY_KEEPS_RATE;
     }
     receive->state_length = reply->bytes;

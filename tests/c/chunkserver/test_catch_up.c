@@ -229,6 +229,26 @@ static void interrupt(struct replicamodel *model) {
     }
 }
 
+static void an_interrupted_copy_of_changes_does_not_yield_to_clients(uint64_t seed) {
+    struct replicamodel *model = create(seed);
+    model->rate = 256U << 10;
+    (void)miss_a_few_blocks(model);
+    model_start(model, away);
+    model_until(model, is_copying, "copying does not begin");
+    restart(model, away);
+    const struct cg_snapshot_receive *receive = NULL;
+    while (receive == NULL || receive->stage != CG_SNAPSHOT_WALKING) {
+        require(model, !is_following(model), "the copy was not interrupted");
+        model_turn(model);
+        receive = cg_snapshot_receive_of(model->member[away].recovery,
+                                         model_copyset(&model->member[away]));
+    }
+    require(model, receive->urgency == CG_URGENCY_KEEPS_RATE, "it yields");
+    model_until(model, is_following, "it does not catch up");
+    model_check_equal(model);
+    model_destroy(model);
+}
+
 // Writes, trims, deletions and snapshots of a part of the blocks, in several outages.
 static void changed_blocks_are_copied_whatever_fails(uint64_t seed) {
     struct replicamodel *model = create(seed);
@@ -269,6 +289,7 @@ static void run_seed(uint64_t seed) {
     }
     if (seed % 100 == 1) {
         whole_chunks_are_copied_if_the_record_is_lost(seed);
+        an_interrupted_copy_of_changes_does_not_yield_to_clients(seed);
         records_expire_while_all_members_follow(seed);
         a_replica_catches_up_if_its_link_is_faster_than_the_writes(seed);
     }
