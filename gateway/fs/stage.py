@@ -32,6 +32,7 @@ from gateway.volumes.space import DEFAULT_POOL
 STREAMS = 16
 TRIM_S = 15.0
 """A check or a backup holds the trims for longer. Then the volume stays."""
+RECLAIM_S = 30.0
 
 
 def bound(size: int | str | None) -> int:
@@ -98,12 +99,23 @@ def _empty(cluster: Session, link: BlockingLink, monitor: Monitor) -> None:
         with contextlib.closing(Slices.open(cluster, found.file_system)) as slices:
             slices.open_stage(cluster, found.file_system, read_only=True)
             drain(link, slices, monitor)
-        if stuck := link.describe().stuck_slices:
+        if stuck := stuck_slices(link, monitor):
             raise StorageError(
                 f"{stuck} slices cannot leave the stage",
                 hint="`copygate fs check` names their files; delete those, also from the trash, "
                 "and run this command again",
             )
+
+
+def stuck_slices(link: BlockingLink, monitor: Monitor) -> int:
+    """Counts them after the service has removed the files that were just deleted for good."""
+    deadline = time.monotonic() + RECLAIM_S
+    while (found := link.describe()).stuck_slices and time.monotonic() < deadline:
+        if found.totals.unlinked.inodes <= found.totals.held.inodes:
+            break
+        monitor.check()
+        time.sleep(0.2)
+    return found.stuck_slices
 
 
 def drain(link: BlockingLink, slices: Slices, monitor: Monitor) -> None:

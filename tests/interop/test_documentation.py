@@ -44,6 +44,7 @@ ELSEWHERE = {
     "copygate mds --data /srv/mds restore": "tests/cluster/test_mds_restored.py",
     "copygate mds recover": "tests/cluster/test_mds_restored.py",
     "copygate volume accept": "tests/cluster/test_mds_restored.py",
+    "chown -R copygate:": "tests/systemd/test_by_hand.py",
     "systemctl": "tests/cluster/test_systemd_boot.py",
     "nbdinfo 'nbd+unix:///vol1?socket=/run/copygate-nbd": "tests/cluster/test_systemd_boot.py",
     "nbdinfo --map=qemu:dirty-bitmap": "tests/cluster/test_nbd_bitmaps.py",
@@ -182,7 +183,7 @@ def test_commands_of_the_operators_manual(page: str, stack: Stack, tmp_path: Pat
     """Each page starts from a cluster without volumes."""
     (tmp_path / "backups").mkdir()
     replaced = {
-        "/srv/mds": str(stack.folder / "mds"),
+        "/var/lib/copygate/mds": str(stack.folder / "mds"),
         "/srv/backups": str(tmp_path / "backups"),
         "10.0.0.1:6700,10.0.0.2:6700,10.0.0.3:6700": stack.mds_address,
     }
