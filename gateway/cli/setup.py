@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import sys
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -60,6 +61,7 @@ _WARNING = "It is valid for one hour, and gives full access to the cluster."
     "--no-mount-check", is_flag=True,
     help="Accept any directory as a disk, also one on the root file system.",
 )  # fmt: skip
+@click.option("--yes", is_flag=True, help="Do not prompt for confirmation.")
 @click.option("--dry-run", is_flag=True, help="Only check the machine and print the steps.")
 @pass_app
 def setup(
@@ -75,6 +77,7 @@ def setup(
     new_token: bool,
     backup_target: str | None,
     no_mount_check: bool,
+    yes: bool,
     dry_run: bool,
     **mail: Any,
 ) -> None:
@@ -112,8 +115,12 @@ def setup(
         check_mounts=not no_mount_check,
         settings={table: values for table, values in settings.items() if values},
     )
+    operations: dict[str, run.Planner | None] = {}
+    chosen = {option: planner for option, planner in operations.items() if planner}
     if join + adopt + bool(remove) > 1 or (new_token and (dry_run or request != Request())):
         raise click.UsageError("give only one of --join, --adopt, --remove and --new-token")
+    if chosen and (len(chosen) > 1 or new_token or request != Request()):
+        raise click.UsageError(f"{next(iter(chosen))} cannot be combined with these options")
     if new_token:
         token = run.new_token()
         app.emit({"token": token}, lambda: click.echo(token))
@@ -125,8 +132,16 @@ def setup(
             return str(click.prompt("Join token", hide_input=True, err=True))
         return read_text(token_file or sys.stdin.buffer, "the token")
 
+    def confirm(loss: str) -> None:
+        notice(loss)
+        if not yes:
+            app.confirm("Continue?")
+
+    start = partial(run.set_up, request, read_token)
+    for planner in chosen.values():
+        start = partial(run.carry_out, planner)
     with progress_bar(app) as bar:
-        outcome = run.set_up(request, read_token, dry_run=dry_run, notice=notice, progress=bar)
+        outcome = start(dry_run=dry_run, notice=notice, progress=bar, confirm=confirm)
     app.emit(outcome, lambda: _show(outcome, dry_run=dry_run))
 
 
@@ -135,7 +150,7 @@ def _show(outcome: Outcome, *, dry_run: bool) -> None:
         click.echo("\n  ".join(["nothing was changed; the steps would be:", *outcome.steps]))
     elif not outcome.steps:
         click.echo("nothing to do")
-    for line in outcome.summary:
+    for line in outcome.losses if dry_run else outcome.summary:
         click.echo(line)
     if outcome.token is not None:
         click.echo(f"For the web page: copygate web login\n{_NEXT}\n{_WARNING}\n\n{outcome.token}")

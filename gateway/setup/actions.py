@@ -72,20 +72,20 @@ def patiently(attempt: Callable[[], T]) -> T:
         cancellation.sleep(1)
 
 
-def _session(*preferred: str) -> Session:
+def session(*preferred: str) -> Session:
     return state.session(state.load().servers, *preferred)
 
 
-def _as_admin(operation: Callable[[Session], T]) -> T:
-    with _session("token", "admin") as admin:
+def as_admin(operation: Callable[[Session], T]) -> T:
+    with session("token", "admin") as admin:
         return patiently(lambda: operation(admin))
 
 
 class Actions:
-    """Has a method for each Step.action."""
+    """The actions that several plans use. Each one can be repeated."""
 
     def __init__(self, notice: NoticeCallback, progress: ProgressCallback | None = None) -> None:
-        self._notice, self._progress = notice, progress
+        self.notice, self.progress = notice, progress
 
     def join(self, token: str, machine: Machine) -> None:
         contents = token_text.decode(token)
@@ -102,7 +102,7 @@ class Actions:
             )
         try:
             with Session(identity=identity.NONE) as anonymous:
-                join.join(anonymous, token, target=target, name=name, notice=self._notice)
+                join.join(anonymous, token, target=target, name=name, notice=self.notice)
         except AccessError as error:
             error.hint = JOIN_HINT
             raise
@@ -124,7 +124,7 @@ class Actions:
             except BusyError as error:
                 raise ChangedError(error.message) from error
 
-        with _session("token", "machine") as mds:
+        with session("token", "machine") as mds:
             patiently(attempt)
         self.keep_copy(cluster)
 
@@ -135,12 +135,12 @@ class Actions:
             except ExistsError:  # an interrupted attempt has lost the key
                 Users(admin).rotate(name, output=state.IDENTITIES[kind])
 
-        _as_admin(attempt)
+        as_admin(attempt)
 
     def revoke(self, name: str) -> None:
         for user in (f"admin@{name}", name):
             with contextlib.suppress(NotFoundError):
-                _as_admin(lambda admin: Users(admin).delete(user))  # noqa: B023
+                as_admin(lambda admin: Users(admin).delete(user))  # noqa: B023
 
     def dismiss(self, name: str) -> None:
         """The identity is renamed first, so that no later run uses it after its deletion."""
@@ -148,7 +148,7 @@ class Actions:
         if token.exists():
             token.rename(used)
         own = identity.Identity(used).name
-        with _session("used token") as admin, contextlib.suppress(AccessError):
+        with session("used token") as admin, contextlib.suppress(AccessError):
             users = Users(admin)
             names = [one.name for one in patiently(users.list)]
             lost = [one for one in names if one.rpartition("-")[0] == f"setup-{name}"]
@@ -184,9 +184,9 @@ class Actions:
 
     def start(self, unit: str) -> None:
         systemd.start(unit)
-        self._record_start(unit)
+        self.record_start(unit)
 
-    def _record_start(self, unit: str) -> None:
+    def record_start(self, unit: str) -> None:
         applied = state.load().applied
         state.save(state.APPLIED, replace(applied, units=(*applied.units, unit)))
 
@@ -209,31 +209,31 @@ class Actions:
         if len(cluster.servers) == SERVERS:
             patiently(lambda: etcd.promote(own, others))
         ETCD_BOOTSTRAP.unlink()
-        self._record_start(layout.ETCD)
+        self.record_start(layout.ETCD)
 
     def prune_etcd(self, cluster: Cluster) -> None:
         patiently(lambda: etcd.prune(cluster, cluster.servers))
 
     def adopt(self) -> None:
         systemd.systemctl("disable", "--now", "copygate.service")
-        adoption.move_to_etcd(self._notice)
+        adoption.move_to_etcd(self.notice)
 
     def found(self, machine: Machine) -> None:
         """An adopted cluster has chunkservers, so `init` leaves it open until `secure`."""
-        with _session("admin") as admin:
+        with session("admin") as admin:
             created = patiently(
                 lambda: Security(admin).init(
                     admin=f"admin@{machine.name}", name=machine.name, hosts=[machine.address]
                 )
             )
         if created.allow_plain:
-            _as_admin(lambda admin: Security(admin).secure(force=True))
+            as_admin(lambda admin: Security(admin).secure(force=True))
 
     def raise_replicas(self) -> None:
         """Before the new disks start, or they would receive the only replica of some data."""
-        wanted = max(SERVERS, _as_admin(Session.status).replicas)
+        wanted = max(SERVERS, as_admin(Session.status).replicas)
         request = SetPoolReplicasRequest(pool="default", replicas=wanted, ahead=True)
-        _as_admin(lambda admin: admin.call(request))
+        as_admin(lambda admin: admin.call(request))
 
     def replicate(self) -> None:
         def attempt(admin: Session) -> None:
@@ -244,20 +244,20 @@ class Actions:
                     hint="see `copygate status`, then run `copygate setup` again",
                 )
             Pools(admin).set_replicas(
-                pool.name, pool.replicas, progress=self._progress, notice=self._notice
+                pool.name, pool.replicas, progress=self.progress, notice=self.notice
             )
 
-        _as_admin(attempt)
+        as_admin(attempt)
 
     def retire(self, chunkserver: int) -> None:
-        _as_admin(lambda admin: Copysets(admin).retire(chunkserver))
+        as_admin(lambda admin: Copysets(admin).retire(chunkserver))
 
     def drain(self, chunkservers: Sequence[int]) -> None:
         for one in chunkservers:
-            _as_admin(lambda admin: Copysets(admin).retire(one, wait=True, notice=self._notice))  # noqa: B023
+            as_admin(lambda admin: Copysets(admin).retire(one, wait=True, notice=self.notice))  # noqa: B023
 
     def forget(self, chunkserver: int) -> None:
-        _as_admin(lambda admin: Copysets(admin).forget(chunkserver))
+        as_admin(lambda admin: Copysets(admin).forget(chunkserver))
 
     def await_stop(self, server: Server | None) -> None:
         """A running machine must read the record before it loses its identity."""
@@ -335,5 +335,5 @@ class Actions:
             user=values.get("smtp_user"),
             password_file=values.get("smtp_password_file"),
         )
-        with _session("machine") as mds:
+        with session("machine") as mds:
             mailing.mail_test(mds, server, smtp.parse_addresses(to, "to"))

@@ -234,14 +234,3 @@ class Facts:
     etcd_certificate_is_due: bool = True
     stale_units: tuple[str, ...] = ()
     """They have started before the present certificate for etcd was written."""
-
-
-@dataclass(frozen=True, slots=True)
-class Step:
-    """A call of the method `action` of actions.Actions. Each one can be repeated."""
-
-    action: str
-    text: str
-    arguments: tuple[Any, ...] = field(default=(), repr=False)
-    replans: bool = False
-    """The following steps are known only after this one."""

@@ -36,9 +36,10 @@ from gateway.setup.actions import (
     ChangedError,
     patiently,
 )
-from gateway.setup.model import SERVERS, Request, Step
+from gateway.setup.model import SERVERS, Request
 from gateway.setup.observe import observe
 from gateway.setup.plan import plan
+from gateway.setup.step import Step
 
 log = logging.getLogger("gateway.setup")
 
@@ -47,6 +48,8 @@ WAIT_S = 900
 SETTLE_S = 60
 RECHECK_S = 3600
 _STATE = "setup's state directory"
+Planner = Callable[[], list[Step]]
+"""Observes the machine, and returns the steps that are still missing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +61,12 @@ class Outcome:
     summary: tuple[str, ...] = ()
     token: str | None = field(default=None, repr=False, metadata=OMIT_IF_NONE)
     """For the next machines."""
+    losses: tuple[str, ...] = ()
+    """What the steps can lose, and need a confirmation for."""
+
+
+def _refuse(loss: str) -> None:
+    raise InvalidArgumentError(f"this needs a confirmation: {loss}")
 
 
 def set_up(
@@ -67,31 +76,56 @@ def set_up(
     dry_run: bool,
     notice: NoticeCallback,
     progress: ProgressCallback | None = None,
+    confirm: Callable[[str], None] = _refuse,
 ) -> Outcome:
     """Calls `read_token` only if this machine has yet to join. `notice` precedes each step."""
     _check_system()
     before = state.load()
     if request.join and before.machine is None and not before.seeds:
         request = replace(request, token=checked_token(read_token()))
-    steps = plan(request, observe(request))  # a refusal leaves no trace
+    outcome = carry_out(
+        _planner(request), dry_run=dry_run, notice=notice, progress=progress, confirm=confirm
+    )
+    after = state.load().machine
+    is_new = after and after.is_founder and not (before.machine and before.machine.is_done)
+    return replace(outcome, token=new_token()) if is_new and not dry_run else outcome
+
+
+def _planner(request: Request) -> Planner:
+    return lambda: plan(request, observe(request))
+
+
+def carry_out(
+    planner: Planner,
+    *,
+    dry_run: bool,
+    notice: NoticeCallback,
+    progress: ProgressCallback | None = None,
+    confirm: Callable[[str], None] = _refuse,
+) -> Outcome:
+    """Runs any operation. `confirm` gets each Step.loss, and raises unless the user agrees."""
+    _check_system()
+    steps = planner()  # a refusal leaves no trace
     if dry_run:
-        return Outcome(False, tuple(step.text for step in steps))
+        return Outcome(False, tuple(step.text for step in steps), losses=_losses(steps))
     done: list[Step] = []
     if steps:
         with _locked():
-            done = _converge(request, Actions(notice, progress), notice)
+            done = _converge(planner, Actions(notice, progress), confirm)
+    outcome = Outcome(bool(done), tuple(step.text for step in done), losses=_losses(done))
     after = state.load()
     if after.machine is None or after.cluster is None:
-        return Outcome(True, tuple(step.text for step in done), summary=("This machine has left.",))
+        return replace(outcome, summary=("This machine has left.",))
     status = _status(after, SETTLE_S if done else 0)
-    is_new = after.machine.is_founder and not (before.machine and before.machine.is_done)
-    return Outcome(
-        changed=bool(done),
-        steps=tuple(step.text for step in done),
+    return replace(
+        outcome,
         survives_machine_loss=summary.is_redundant(after.cluster, status),
         summary=tuple(summary.describe(after.cluster, status)),
-        token=new_token() if is_new else None,
     )
+
+
+def _losses(steps: list[Step]) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(step.loss for step in steps if step.loss))
 
 
 def checked_token(text: str) -> str:
@@ -126,22 +160,27 @@ def _locked() -> Iterator[None]:
         os.close(descriptor)
 
 
-def _converge(request: Request, actions: Actions, notice: NoticeCallback) -> list[Step]:
+def _converge(planner: Planner, actions: Actions, confirm: Callable[[str], None]) -> list[Step]:
     done: list[Step] = []
+    agreed: set[str] = set()
     deadline = time.monotonic() + WAIT_S
     while True:
-        steps = plan(request, observe(request))
+        steps = planner()
+        if losses := [loss for loss in _losses(steps) if loss not in agreed]:
+            confirm("\n".join(losses))
+            agreed.update(losses)
+            continue  # the facts may have changed before the answer
         with contextlib.suppress(ChangedError):
             for step in steps:
-                if step.action != "wait" or step not in done:
-                    notice(step.text)
+                if step.action is not Actions.wait or step not in done:
+                    actions.notice(step.text)
                     done.append(step)
                 elif time.monotonic() > deadline:
                     raise DeadlineError(
                         f"the setup of {step.arguments[0]} has not finished",
                         hint="run `copygate setup` there; if that machine is lost, use --replace",
                     )
-                getattr(actions, step.action)(*step.arguments)
+                step.run(actions)
             if not (steps and steps[-1].replans):
                 return done
 
@@ -169,7 +208,7 @@ def follow() -> None:
             if is_done and (time.monotonic() >= due_s or revision not in (0, followed)):
                 followed = revision
                 with _locked():
-                    _converge(Request(), Actions(log.info), log.info)
+                    _converge(_planner(Request()), Actions(log.info), _refuse)
                 _renew_admin(local)
                 due_s = time.monotonic() + RECHECK_S
             problem = ""

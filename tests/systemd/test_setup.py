@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from support.machine_clients import Load, Mailbox
 from support.machines import DISKS, HOST, boot, disk_options
+from support.machines_killed import KILLED
 from support.waiting import LIMIT_S, wait_until
 
 pytestmark = pytest.mark.timeout(30 * LIMIT_S)
@@ -15,27 +16,6 @@ NBD = "/run/copygate/nbd.sock"
 SETUP = f"setup {disk_options()}"
 JOIN = f"setup --join {disk_options()}"
 MAIL = f"setup --mail-to ops@example.com --mail-from cg@example.com --smtp {HOST} --smtp-tls none"
-# Kills the command after the first step that no earlier run has made.
-KILLED = """
-import os
-from pathlib import Path
-from gateway.cli.main import main
-from gateway.setup import run
-Actions, made = run.Actions, Path("/run/steps")
-made.touch()
-class Dying:
-    def __init__(self, *arguments):
-        self.actions = Actions(*arguments)
-    def __getattr__(self, name):
-        def step(*arguments):
-            getattr(self.actions, name)(*arguments)
-            if (line := f"{name}{arguments!r}") not in (before := made.read_text()):
-                made.write_text(before + line)
-                os.kill(os.getpid(), 9)
-        return step
-run.Actions = Dying
-main()
-"""
 
 
 def export(network, machine):

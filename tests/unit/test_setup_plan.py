@@ -4,117 +4,29 @@
 import tomllib
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
-from types import SimpleNamespace as Fake
 
 import pytest
-from support.tools import ROOT
+from support.setup_facts import (
+    FIRST,
+    GIB,
+    JOIN,
+    LIVES,
+    PACKAGED,
+    actions,
+    after,
+    blank,
+    disk,
+    finish,
+    joined,
+    member,
+    remote,
+)
 
 from gateway.errors import ConfigError, CopygateError
 from gateway.setup import etcd, layout, run, summary
-from gateway.setup.actions import Actions
-from gateway.setup.model import Cluster, Facts, Machine, Place, Remote, Request, Secrets, Server
+from gateway.setup.model import Remote, Request, Secrets, Server
 from gateway.setup.plan import plan
 from gateway.setup.settings import with_settings
-
-GIB = 1 << 30
-PACKAGED = (ROOT / "packaging/copygate.toml").read_text()
-FIRST = Request(disks=("/mnt/d1",))
-JOIN = replace(FIRST, join=True)
-SECRETS = Secrets("certificate", "key")
-
-
-def disk(**changes):
-    return {"/mnt/d1": replace(Place(mount_point="/mnt/d1", free_bytes=100 * GIB), **changes)}
-
-
-def blank(number=1, **changes):
-    machine = Machine(f"node{number}", f"10.0.0.{number}", f"new{number}")
-    facts = Facts(machine, places=disk(), files={layout.CONFIG: PACKAGED})
-    return replace(facts, **{"cached": Cluster(secrets=SECRETS)} | changes)
-
-
-def remote(count, down=(), used=GIB, replicas=None):
-    """A cluster of `count` machines, each with the chunkserver of its number."""
-    numbers, has_three = range(1, count + 1), count >= 3
-    replicas = replicas or (3 if has_three else 1)
-    servers = tuple(Server(f"node{n}", f"10.0.0.{n}", f"u{n}", 50 * GIB, True) for n in numbers[:3])
-    disks = [
-        Fake(id=n, server=f"node{n}", zone=n, online=n not in down, used=used, copysets=1)
-        for n in (numbers if has_three else [1])
-    ]
-    for one in disks:
-        one.pool, one.retiring = "default", False
-    members = [Fake(chunkserver=d.id, online=d.online, role="voter") for d in disks[-replicas:]]
-    pool = Fake(name="default", used=used, replicas=replicas, state="healthy")
-    pool.tolerated_failures = replicas // 2
-    states = [
-        Fake(address=one.mds, state="away" if n in down else "follows")
-        for n, one in enumerate(servers, 1)
-    ]
-    status = Fake(chunkservers=disks, pools=[pool], metadata_servers=states, etcd=())
-    status.ready, status.faults = not down, ()
-    return Remote(
-        Cluster(7, servers, has_three=has_three, is_replicated=has_three, secrets=SECRETS),
-        status,
-        copysets=(Fake(copyset="1-1", members=members),),
-        machines=frozenset(f"node{n}" for n in numbers),
-    )
-
-
-def joined(number, cluster):
-    return blank(number, cached=None, has_joined=True, identities={"token"}, remote=cluster)
-
-
-def after(facts, step):  # noqa: PLR0911
-    """The facts that a step leaves."""
-    values, applied = step.arguments, facts.applied
-    match step.action:
-        case "save_machine":
-            return replace(facts, machine=values[0])
-        case "keep_copy":
-            return replace(facts, cached=values[0])
-        case "store":
-            assert values[1] == (facts.remote.cluster.revision if facts.remote else 0)
-            answer = replace(facts.remote or Remote(values[0]), cluster=values[0])
-            return replace(facts, cached=values[0], remote=answer)
-        case "write":
-            return replace(facts, files={**facts.files, values[0]: values[1]})
-        case "configure":
-            files, config = {**facts.files, layout.CONFIG: values[0]}, tomllib.loads(values[0])
-            applied = replace(applied, settings=values[1])
-            return replace(facts, files=files, config=config, applied=applied)
-        case "start" | "join_etcd":
-            unit = values[0] if step.action == "start" else layout.ETCD
-            return replace(facts, applied=replace(applied, units=(*applied.units, unit)))
-    identities = {
-        "enrol": facts.identities | {*values[:1]} if step.action == "enrol" else None,
-        "found": facts.identities | {"admin", "machine"},
-        "dismiss": facts.identities - {"token"},
-    }.get(step.action, facts.identities)
-    is_due = facts.etcd_certificate_is_due and step.action != "certify"
-    return replace(facts, identities=identities, etcd_certificate_is_due=is_due)
-
-
-def finish(request, facts):
-    for step in plan(request, facts):
-        assert hasattr(Actions, step.action)
-        facts = after(facts, step)
-    return facts
-
-
-def actions(request, facts):
-    return [step.action for step in plan(request, facts)]
-
-
-LIVES = {
-    "first": (FIRST, blank()),
-    "adopted": (Request(adopt=True), blank(stores={"mds", "chunkserver"})),
-    "second": (JOIN, joined(2, remote(1))),
-    "third": (JOIN, joined(3, remote(2))),
-    "fourth": (JOIN, joined(4, remote(3))),
-    "same name": (replace(JOIN, replace="node1"), joined(1, remote(3, down=[1]))),
-    "other name": (replace(JOIN, replace="node1"), joined(9, remote(3, down=[1]))),
-}
 
 
 @pytest.mark.parametrize("life", LIVES)
@@ -140,7 +52,7 @@ def test_second_machine_starts_its_disks_only_with_the_third():
 def test_no_disk_of_a_new_machine_starts_while_there_is_one_replica():
     request, facts = LIVES["third"]
     for step in plan(request, facts):
-        if step.action == "raise_replicas":
+        if step.name == "raise_replicas":
             break
         facts = after(facts, step)
     assert not facts.remote.cluster.has_three
@@ -189,13 +101,6 @@ def test_backup_settings_reach_another_server_with_their_key():
     assert second.config["backup"] == third.config["backup"]
     assert second.config["backup"]["keep"] == "7d"
     assert second.files[second.config["backup"]["key_file"]] == "secret"
-
-
-def member(cluster):
-    third = finish(*LIVES["third"])
-    servers = (*cluster.cluster.servers[:2], third.cached.servers[2])
-    record = replace(third.cached, servers=servers)
-    return replace(third, cached=record, remote=replace(cluster, cluster=record))
 
 
 REPLACE = replace(JOIN, replace="node1")
