@@ -194,7 +194,9 @@ class _Planner(Draft):
             self.add(text, Actions.found, machine)
             self.store("store the cluster's record", cluster)
         elif facts.remote and self.stored < cluster.revision:
-            self.store("store the cluster's record again", cluster)
+            # With its own revision, so that a server with a newer copy replaces it in turn.
+            self.add("store the cluster's record again", Actions.store, cluster, self.stored)
+            self.stored = cluster.revision
         self.start(layout.FS, "copygate-mds-backup.timer")
         self.start(*(t for table, t in layout.TIMERS.items() if table in cluster.secrets.settings))
 

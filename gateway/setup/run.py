@@ -199,13 +199,14 @@ def _status(local: state.Local, settle_s: float) -> Status | None:
 
 def follow() -> None:
     """Applies the changes that setup makes on other machines, and renews certificates. Forever."""
-    due_s, followed, problem = 0.0, 0, ""
+    due_s, problem = 0.0, ""
+    followed: int | None = None
     while True:
         try:
             local = state.load()
             is_done = local.machine is not None and local.machine.is_done
-            revision = _revision(local) if is_done else 0
-            if is_done and (time.monotonic() >= due_s or revision not in (0, followed)):
+            revision = _revision(local) if is_done else None
+            if is_done and (time.monotonic() >= due_s or revision not in (None, followed)):
                 followed = revision
                 with _locked():
                     _converge(_planner(Request()), Actions(log.info), _refuse)
@@ -219,11 +220,12 @@ def follow() -> None:
         time.sleep(FOLLOW_S)
 
 
-def _revision(local: state.Local) -> int:
-    """0 after any failure, so that etcd's certificate is renewed without the cluster."""
+def _revision(local: state.Local) -> int | None:
+    """0 after a restore of the metadata. None after any failure, so that etcd's certificate is
+    renewed without the cluster."""
     with contextlib.suppress(CopygateError), state.session(local.servers, "machine") as mds:
         return state.fetch(mds)[0].revision
-    return 0
+    return None
 
 
 def _renew_admin(local: state.Local) -> None:

@@ -25,6 +25,8 @@ COPY = "copy.sqlite"
 """Of what is in etcd."""
 MEMBERS = "etcd-members.json"
 """The members of etcd that the server has discovered."""
+SETUP_RECORD = b"setup/cluster"
+"""In Space.CLUSTER; see gateway/mds/security/setup_records.py."""
 PREFIX = "mds-"
 SUFFIX = ".sqlite"
 TIME_FORMAT = "%Y%m%dT%H%M%SZ"
@@ -176,6 +178,16 @@ def _mark_as_backup(db: sqlite3.Connection) -> None:
     db.execute("INSERT OR REPLACE INTO kv (space, key, value) VALUES (?, ?, ?)", row)
 
 
+def _delete_secrets(db: sqlite3.Connection) -> bool:
+    """Returns whether there were any.
+
+    A restore must not revive a login that was revoked since. Setup's record has the keys of etcd
+    and of the volume backups. The servers store their own copies of it again after a restore.
+    """
+    query = "DELETE FROM kv WHERE space = ? OR (space = ? AND key = ?)"
+    return db.execute(query, (int(Space.LOGINS), int(Space.CLUSTER), SETUP_RECORD)).rowcount > 0
+
+
 def copy(source: Path, target: Path, *, verify: bool = True) -> None:
     """Copies a store that may be in use. The target is complete and durable, or absent."""
     temporary = target.with_name(f"{target.name}.tmp-{os.getpid()}")
@@ -185,12 +197,13 @@ def copy(source: Path, target: Path, *, verify: bool = True) -> None:
             with opened(source) as db, opened(temporary) as new:
                 db.backup(new)
                 new.execute("PRAGMA journal_mode = DELETE")
-                if verify:  # restoring it must not revive a login that was revoked since
-                    new.execute("DELETE FROM kv WHERE space = ?", (int(Space.LOGINS),))
+                has_remains = verify and _delete_secrets(new)
+                if verify:
                     _mark_as_backup(new)
                     new.commit()
-            if verify:
-                check(temporary)
+                    check(temporary)  # first, because VACUUM could hide damage
+                if has_remains:  # unused pages can also have earlier versions of the records
+                    new.execute("VACUUM")
             descriptor = os.open(temporary, os.O_RDONLY | os.O_CLOEXEC)
             try:
                 os.fsync(descriptor)

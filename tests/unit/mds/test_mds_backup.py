@@ -14,7 +14,10 @@ from gateway.errors import (
     InvalidArgumentError,
     StorageError,
 )
+from gateway.mds.security import setup_records
 from gateway.mds.store import Space, backup
+from gateway.mds.store.sqlite import SqliteStore
+from gateway.proto import security_pb2 as sec
 
 GIB = 1 << 30
 
@@ -55,6 +58,35 @@ async def test_a_backup_of_a_running_server_can_be_restored(served, tmp_path):
     await served.start(store=new / backup.STORE)
     names = {v.name for v in await served.client.list("/")}
     assert {"disk", *(f"early{n}" for n in range(5))} <= names
+
+
+async def test_backup_has_no_trace_of_the_secrets_of_setup(tmp_path):
+    def write(txn, name, revision, secret):
+        record = sec.SetupRecord(revision=revision, secret=secret)
+        request = sec.SetSetupRequest(name=name, record=record, if_revision=revision - 1)
+        setup_records.write(txn, request, 0)
+
+    def read(txn, name):
+        return setup_records.read(txn, sec.GetSetupRequest(name=name, with_secret=True), 0).record
+
+    source = tmp_path / backup.STORE
+    store = await SqliteStore.open(source)
+    await store.run(lambda txn: write(txn, "cluster", 1, b"present-key" * 1000))
+    await store.run(lambda txn: write(txn, "mail", 1, b"sent"))
+    await store.close()
+    with backup.opened(source) as db:  # some builds of SQLite leave deleted rows in the file
+        db.executescript("PRAGMA secure_delete = 0; CREATE TABLE old (value)")
+        db.execute("INSERT INTO old VALUES (?)", (b"former-key" * 10000,))
+        db.executescript("DROP TABLE old")
+    data = (file := backup.save(tmp_path, tmp_path / "copy")).read_bytes()
+    for secret in (b"present-key", b"former-key"):
+        assert secret in source.read_bytes()
+        assert secret not in data
+    backup.restore(file, tmp_path, set_aside=True)
+    store = await SqliteStore.open(source)
+    records = await store.run(lambda txn: [read(txn, name) for name in setup_records.NAMES])
+    await store.close()
+    assert [(one.revision, one.secret) for one in records] == [(0, b""), (1, b"sent")]
 
 
 async def test_what_is_there_is_replaced_only_when_told_to(served, tmp_path):
