@@ -26,7 +26,7 @@ _SMALL_GIB = 2
 _LARGE_GIB = 256
 _CACHED_GIB = 0.25
 # By table: the replicas of the volumes, their logs and shadows, and the peers' file.
-_NEEDED_GIB = {"nbd": 26, "iscsi": 26, "replicas": 31, "changing": 31, "aged": 9, "neighbours": 10}
+_NEEDED_GIB = {"nbd": 26, "iscsi": 26, "replicas": 31, "changing": 31, "aged": 9, "neighbours": 16}
 _RAMP_STEP_S = 4
 _NEIGHBOURS_LOG = "256M"  # so that a short run spans checkpoints
 _SELDOM_PER_S = 20
@@ -37,6 +37,8 @@ _REST_S = 45  # repacking begins with the periodic checkpoint
 _REST_MAX_S = 180
 _IDLE_S = 3
 _READERS_S = 60  # after a read, a chunk takes no backlog for this long (chunks/backlog_use.c)
+
+_Add = Callable[[str, str, Run], None]  # records a run by its load and its side
 
 
 @dataclasses.dataclass
@@ -329,28 +331,47 @@ class BlockBench:
 
     def _neighbours(self) -> None:
         """Measures the whole table. Each round runs every load alone and beside its neighbour."""
-        sizes = dict.fromkeys(("quiet", "busy1", "busy2", "busy3"), self._size(_SMALL_GIB))
         runs: Results = {
             key: {OURS: [], ALONE: []} for key, load in LOADS.items() if load.table == "neighbours"
         }
-        with Up(self.folder, 1, sizes, options=("--wal-size", _NEIGHBOURS_LOG)) as up:
-            quiet, *busy = (self._filled(up.nbd(name)) for name in sizes)
-            for _ in range(self.rounds):
-                self._neighbours_round(runs, quiet, busy)
-        for key, sides in runs.items():
-            self._record(key, sides)
 
-    def _neighbours_round(self, runs: Results, quiet: Server, busy: list[Server]) -> None:
         def add(key: str, name: str, run: Run) -> None:
             runs[key][name].append(run)
             self._say(f"{key}: {name}: {run['iops']:,.0f}/s")
 
-        writer = [quiet], self._job(LOADS["quiet-beside-64k"], quiet)
-        reader = [quiet], self._job(LOADS["quiet-reader"], quiet)
-        seldom = [quiet], dataclasses.replace(writer[1], per_second=_SELDOM_PER_S)
+        for replicas, names in ((1, ("quiet", "busy1", "busy2", "busy3")), (3, ("quiet", "busy"))):
+            sizes = dict.fromkeys(names, self._size(_SMALL_GIB))
+            with Up(self.folder, replicas, sizes, options=("--wal-size", _NEIGHBOURS_LOG)) as up:
+                quiet, *busy = (self._filled(up.nbd(name)) for name in sizes)
+                for _ in range(self.rounds):
+                    self._reader_round(add, quiet, busy[0], "three-" if replicas == 3 else "")
+                    if replicas == 1:
+                        self._writer_round(add, quiet, busy)
+        for key, sides in runs.items():
+            self._record(key, sides)
+
+    def _reader_round(self, add: _Add, quiet: Server, busy: Server, prefix: str) -> None:
+        keys = f"{prefix}quiet-reader", f"{prefix}busy-beside-reader"
+        reader = [quiet], self._job(LOADS[keys[0]], quiet)
+        load = [busy], self._job(LOADS[keys[1]], busy)
         self._settle()
         drop_cached(quiet.folder, sync=False)
-        add("quiet-reader", ALONE, *run_together(reader))
+        add(keys[0], ALONE, *run_together(reader))
+        run_together(([busy], self._job(LOADS[keys[1]], busy, _RAMP_STEP_S / 2)))
+        [alone] = run_together(load)
+        add(keys[1], ALONE, alone)
+        drop_cached(quiet.folder, sync=False)
+        for key, run in zip(keys, run_together(reader, load), strict=True):
+            add(key, OURS, run)
+        if not prefix:
+            seldom = [quiet], dataclasses.replace(reader[1], per_second=_SELDOM_PER_S)
+            add("busy-beside-seldom-reader", ALONE, alone)
+            add("busy-beside-seldom-reader", OURS, run_together(load, seldom)[0])
+
+    def _writer_round(self, add: _Add, quiet: Server, busy: list[Server]) -> None:
+        writer = [quiet], self._job(LOADS["quiet-beside-64k"], quiet)
+        seldom = [quiet], dataclasses.replace(writer[1], per_second=_SELDOM_PER_S)
+        self._settle()
         [writer_alone] = run_together(writer)
         for quiet_key, key, volumes in (
             ("quiet-beside-4k", "busy-4k", busy[:1]),
@@ -360,10 +381,9 @@ class BlockBench:
             load = volumes, self._job(LOADS[key], busy[0])
             run_together((volumes, self._job(LOADS[key], busy[0], _RAMP_STEP_S / 2)))
             add(quiet_key, ALONE, writer_alone)
-            add(key, ALONE, *run_together(load))
+            [alone] = run_together(load)
+            add(key, ALONE, alone)
             for name, run in zip((quiet_key, key), run_together(writer, load), strict=True):
                 add(name, OURS, run)
-        add("busy-beside-seldom", ALONE, runs["busy-64k"][ALONE][-1])
+        add("busy-beside-seldom", ALONE, alone)
         add("busy-beside-seldom", OURS, run_together(load, seldom)[0])
-        drop_cached(quiet.folder, sync=False)
-        add("quiet-reader", OURS, run_together(reader, load)[0])

@@ -148,7 +148,11 @@ LOADS = {
     "quiet-beside-three": _beside("randwrite", 4, 1, "beside three volumes with 64 KiB writes"),
     "busy-three": _beside("randwrite", 64, 32, "sum of three volumes beside the quiet writer"),
     "quiet-reader": _beside("randread", 4, 1, "beside 64 KiB writes at depth 32"),
+    "busy-beside-reader": _beside("randwrite", 64, 32, "beside the quiet reader"),
+    "three-quiet-reader": _beside("randread", 4, 1, "beside 64 KiB writes, three replicas"),
+    "three-busy-beside-reader": _beside("randwrite", 64, 32, "beside the reader, three replicas"),
     "busy-beside-seldom": _beside("randwrite", 64, 32, "beside 20 writes a second"),
+    "busy-beside-seldom-reader": _beside("randwrite", 64, 32, "beside 20 reads a second"),
 }  # fmt: skip
 
 PARTS = ("block", *dict.fromkeys(part for load in LOADS.values() for part in load.parts), *LOADS)
@@ -241,8 +245,12 @@ GOALS = (
     Goal("busy-4k", 0.4),
     Goal("busy-three", 0.4),
     Goal("busy-beside-seldom", 0.85),
+    Goal("quiet-reader", 0.25),
+    Goal("busy-beside-reader", 0.5),
+    Goal("three-quiet-reader", 0.25),
+    Goal("three-busy-beside-reader", 0.5),
+    Goal("busy-beside-seldom-reader", 0.85),
     Goal("quiet-beside-three", None),
-    Goal("quiet-reader", None),
     Goal("python-against-nbdkit", None),
     Goal("nbd-sequential-4k", None),
     Goal("aged-read-4k", None),

@@ -51,7 +51,15 @@ struct cg_local_header {
     _Atomic uint64_t closed;
     _Atomic uint64_t epoch_generation;
     uint64_t lease_count; // CG_LOCAL_LEASES
-    uint8_t reserved[4096 - 48];
+    uint64_t has_load;    // a struct cg_local_load follows the leases; 0 before release 0.6.0
+    uint8_t reserved[4096 - 56];
+};
+
+// The last volume that wrote with a deep queue. Until `until_ns` (CLOCK_BOOTTIME), other volumes
+// send their uncached reads as requests, so that fair admission sees them. It is only a hint.
+struct cg_local_load {
+    _Atomic uint64_t file_id;
+    _Atomic uint64_t until_ns;
 };
 
 // A copyset's lease. Found by its group from cg_local_lease_place on, in a table without holes

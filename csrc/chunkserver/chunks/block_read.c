@@ -103,7 +103,7 @@ static void report(const struct cg_block_read *read) {
     }
 }
 
-static void attempt(struct cg_block_read *read);
+static bool attempt(struct cg_block_read *read);
 
 // Where in the file what comes next is, and how much of it in one piece, at most.
 static uint64_t next_piece(const struct cg_block_read *read, uint32_t *length) {
@@ -308,13 +308,13 @@ static void open_failed(struct cg_block_read *read, int error) {
     }
 }
 
-static void read_file(struct cg_block_read *read) {
+static bool read_file(struct cg_block_read *read) {
     struct cg_chunk *chunk = read->chunk;
     struct cg_store *store = chunk->copyset->store;
     int result = cg_chunk_open(chunk, false);
     if (result != 0) {
         open_failed(read, result);
-        return;
+        return false;
     }
     // What the page cache has costs no hand-over.
     while (!passes_cache(read) && read->filled < read->count * CG_BLOCK_SIZE) {
@@ -329,15 +329,16 @@ static void read_file(struct cg_block_read *read) {
     }
     if (read->filled == read->count * CG_BLOCK_SIZE) {
         read_backlog(read);
-        return;
+        return false;
     }
     read->file = cg_chunk_file_ref(chunk->file);
     submit(read);
+    return true;
 }
 
 // ---- The beginning
 
-static void attempt(struct cg_block_read *read) {
+static bool attempt(struct cg_block_read *read) {
     struct cg_chunk *chunk = read->chunk;
     read->changes = chunk->changes;
     read->file_stamp = chunk->slot->file_stamp;
@@ -347,7 +348,7 @@ static void attempt(struct cg_block_read *read) {
         read->snapshot == 0 && !cg_blockmap_any(chunk->slot->allocated, read->first, read->count);
     if (!chunk->exists || holes) {
         filled(read);
-        return;
+        return false;
     }
     int logged = prepare_gather(read);
     if (logged < 0) {
@@ -355,15 +356,16 @@ static void attempt(struct cg_block_read *read) {
     } else if ((uint32_t)logged == read->count) {
         read_backlog(read);
     } else {
-        read_file(read);
+        return read_file(read);
     }
+    return false;
 }
 
-void cg_block_read_start(struct cg_block_read *read) {
+bool cg_block_read_start(struct cg_block_read *read) {
     assert(read->chunk->refs > 0 && read->chunk->state == CG_CHUNK_READY && read->count > 0);
     read->attempts = 0;
     read->raced = false;
     read->file = NULL;
     read->gather = NULL;
-    attempt(read);
+    return attempt(read);
 }

@@ -317,7 +317,8 @@ struct cg_block_read {
     uint32_t unreadable; // blocks that the disk did not give back
 };
 
-void cg_block_read_start(struct cg_block_read *read);
+// True if the read waits for the chunk's file: `done` has not been called yet.
+bool cg_block_read_start(struct cg_block_read *read);
 
 // The CRC-32C of all that was read, combined from the blocks' stored ones. Only inside `done`, with
 // SUCCESS.

@@ -34,7 +34,8 @@ struct cg_local_share {
     bool revoked; // the header could not be written: there are no leases any more
     struct cg_local_slot *slots;
     struct cg_local_lease *leases;
-    size_t length;           // of both
+    struct cg_local_load *load;
+    size_t length;           // of all three
     uint32_t lease_count;    // places taken
     uint32_t epochs_pending; // being raised
     int header_fd;           // these two are read-only: what clients get
@@ -117,6 +118,7 @@ static int make_header(struct cg_local_share *share, int folder, uint32_t slots,
         .data_offset = data_offset,
         .epoch_generation = share->epoch_generation,
         .lease_count = CG_LOCAL_LEASES,
+        .has_load = 1,
     };
     ssize_t written = pwrite(share->writable_fd, &header, sizeof(header), 0);
     if (written != sizeof(header)) {
@@ -139,6 +141,7 @@ static int make_slots(struct cg_local_share *share, uint32_t slots) {
     close(fd);
     if (result == 0) {
         share->leases = (struct cg_local_lease *)(share->slots + slots);
+        share->load = (struct cg_local_load *)(share->leases + CG_LOCAL_LEASES);
     }
     return result;
 }
@@ -156,7 +159,7 @@ int cg_local_share_create(const char *folder, uint32_t slots, uint32_t data_offs
     share->header_fd = -1;
     share->slots_fd = -1;
     share->length = (size_t)slots * sizeof(struct cg_local_slot) +
-                    CG_LOCAL_LEASES * sizeof(struct cg_local_lease);
+                    CG_LOCAL_LEASES * sizeof(struct cg_local_lease) + sizeof(struct cg_local_load);
     share->listener.fd = -1;
     cg_list_init(&share->connections);
     int folder_fd = open(folder, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -236,6 +239,12 @@ void cg_local_share_lease(struct cg_local_share *share, uint64_t group, uint64_t
         place = (place + 1) & (CG_LOCAL_LEASES - 1);
     }
     atomic_store(&share->leases[place].until_ns, share->revoked ? 0 : until_ns);
+}
+
+void cg_local_share_busy(struct cg_local_share *share, uint64_t file_id, uint64_t duration_ns) {
+    atomic_store_explicit(&share->load->file_id, file_id, memory_order_relaxed);
+    atomic_store_explicit(&share->load->until_ns, cg_boottime_ns() + duration_ns,
+                          memory_order_relaxed);
 }
 
 // ---- The door

@@ -48,6 +48,9 @@ static inline void cg_local_share_epoch_raised(struct cg_local_share *share) {
 // replica. 0, or no call: not at all.
 void cg_local_share_lease(struct cg_local_share *share, uint64_t group, uint64_t until_ns);
 
+// The volume `file_id` is a busy writer for `duration_ns` from now; see struct cg_local_load.
+void cg_local_share_busy(struct cg_local_share *share, uint64_t file_id, uint64_t duration_ns);
+
 // Brackets whatever makes a slot and its chunk file disagree. Begin before the write is
 // acknowledged, end when file and slot agree again. They nest: `pending` counts per chunk and
 // belongs to the caller.

@@ -8,11 +8,10 @@
 
 #define REQUEST_COST (12U << 10) // the bytes that take a disk as long as a request does
 
-// A volume is busy for BUSY_NS after its demand exceeded both QUIET_DEMAND and the mean demand of
-// the other busy volumes, divided by QUIET_DIVISOR.
+// A queue is deep if it exceeds both QUIET_DEMAND and the mean demand of the other busy volumes,
+// divided by QUIET_DIVISOR.
 #define QUIET_DEMAND  (128U << 10)
 #define QUIET_DIVISOR 4U
-#define BUSY_NS       (100 * CG_NS_PER_MS)
 
 // Each answer to a quiet volume keeps the window in force for a further third of the time that the
 // busy volumes' queue takes. A writer that pauses for longer keeps a quarter of its rate anyway.
@@ -39,6 +38,8 @@ struct cg_fair_volume {
     uint64_t generation;
     uint64_t progress_ns; // when a busy ticket was last admitted or answered
     uint64_t busy_until_ns;
+    uint64_t reading; // the cost of its reads that wait for the disk
+    uint64_t deep_reads_until_ns;
     bool busy; // as of its last write
 };
 
@@ -73,7 +74,11 @@ void cg_fair_destroy(struct cg_fair *fair) {
 
 // ---- Volumes
 
-// Reuses an idle volume that is no longer busy, so the table is bounded by the writes in flight.
+static bool volume_is_idle(const struct cg_fair_volume *volume) {
+    return volume->demand == 0 && volume->reading == 0;
+}
+
+// Reuses an idle volume that is no longer busy, so the table is bounded by the requests in flight.
 static struct cg_fair_volume *volume_alloc(struct cg_fair *fair, uint64_t now_ns) {
     if (!cg_list_empty(&fair->idle)) {
         struct cg_fair_volume *old = CG_CONTAINER_OF(fair->idle.next, struct cg_fair_volume, node);
@@ -91,7 +96,7 @@ static struct cg_fair_volume *volume_get(struct cg_fair *fair, uint64_t id, uint
     CG_LIST_FOREACH (node, bucket) {
         struct cg_fair_volume *volume = CG_CONTAINER_OF(node, struct cg_fair_volume, bucket);
         if (volume->id == id) {
-            if (volume->demand == 0) {
+            if (volume_is_idle(volume)) {
                 cg_list_remove(&volume->node);
             }
             return volume;
@@ -123,13 +128,24 @@ static void volume_count(struct cg_fair *fair, const struct cg_fair_volume *volu
     }
 }
 
+static bool is_deep(const struct cg_fair *fair, uint64_t queue) {
+    return queue > QUIET_DEMAND && queue * QUIET_DIVISOR * fair->busy_volumes >= fair->busy_demand;
+}
+
+static void volume_put(struct cg_fair *fair, struct cg_fair_volume *volume) {
+    if (volume_is_idle(volume) && volume->busy) {
+        cg_list_push_back(&fair->idle, &volume->node);
+    } else if (volume_is_idle(volume)) {
+        cg_list_push_front(&fair->idle, &volume->node);
+    }
+}
+
 static void volume_add_demand(struct cg_fair *fair, struct cg_fair_volume *volume, uint32_t cost,
                               uint64_t now_ns) {
     volume_uncount(fair, volume);
     volume->demand += cost;
-    if (volume->demand > QUIET_DEMAND &&
-        volume->demand * QUIET_DIVISOR * fair->busy_volumes >= fair->busy_demand) {
-        volume->busy_until_ns = now_ns + BUSY_NS;
+    if (is_deep(fair, volume->demand)) {
+        volume->busy_until_ns = now_ns + CG_FAIR_BUSY_NS;
     }
     volume->busy = now_ns < volume->busy_until_ns || !cg_list_empty(&volume->waiting);
     volume_count(fair, volume);
@@ -143,17 +159,26 @@ static void volume_drop_demand(struct cg_fair *fair, struct cg_fair_volume *volu
     if (cg_list_empty(&volume->waiting)) {
         cg_list_remove(&volume->node);
     }
-    if (volume->demand == 0 && volume->busy) {
-        cg_list_push_back(&fair->idle, &volume->node);
-    } else if (volume->demand == 0) {
-        cg_list_push_front(&fair->idle, &volume->node);
-    }
+    volume_put(fair, volume);
 }
 
 // ---- The window
 
 static bool quiet_expected(const struct cg_fair *fair, uint64_t now_ns) {
-    return fair->quiet_writes > 0 || now_ns < fair->quiet_until_ns;
+    return fair->quiet_requests > 0 || now_ns < fair->quiet_until_ns;
+}
+
+static void quiet_begin(struct cg_fair *fair, uint64_t volume_id, uint64_t now_ns) {
+    fair->quiet_active = quiet_expected(fair, now_ns);
+    fair->quiet_requests++;
+    fair->quiet_volume_id = volume_id;
+}
+
+static void quiet_end(struct cg_fair *fair, uint64_t now_ns) {
+    assert(fair->quiet_requests > 0);
+    fair->quiet_requests--;
+    fair->quiet_until_ns = min_u64(max_u64(fair->quiet_until_ns, now_ns) + fair->linger_ns,
+                                   now_ns + LINGER_ANSWERS * fair->linger_ns);
 }
 
 // The window is lifted whenever the rate without it has to be measured again.
@@ -255,13 +280,11 @@ bool cg_fair_enter(struct cg_fair *fair, struct cg_fair_ticket *ticket, uint64_t
                                       .busy = volume->busy};
     cg_list_init(&ticket->node);
     if (!ticket->busy) {
-        fair->quiet_active = quiet_expected(fair, now_ns);
-        fair->quiet_writes++;
-        fair->quiet_volume_id = volume_id;
+        quiet_begin(fair, volume_id, now_ns);
         return true;
     }
     if (volume_id == fair->quiet_volume_id) {
-        fair->quiet_active = false; // a volume does not yield to its own first writes
+        fair->quiet_active = false; // a volume does not yield to its own first requests
     }
     if (cg_list_empty(&volume->waiting) && volume_has_room(fair, volume, now_ns)) {
         admit_busy(fair, ticket, now_ns);
@@ -282,10 +305,7 @@ void cg_fair_leave(struct cg_fair *fair, struct cg_fair_ticket *ticket, uint64_t
     }
     struct cg_fair_round *round = round_advance(fair, now_ns);
     if (!ticket->busy) {
-        assert(fair->quiet_writes > 0);
-        fair->quiet_writes--;
-        fair->quiet_until_ns = min_u64(max_u64(fair->quiet_until_ns, now_ns) + fair->linger_ns,
-                                       now_ns + LINGER_ANSWERS * fair->linger_ns);
+        quiet_end(fair, now_ns);
     } else if (ticket->generation == volume->generation) {
         release_admitted(fair, volume, ticket->cost);
         volume->progress_ns = now_ns;
@@ -294,6 +314,41 @@ void cg_fair_leave(struct cg_fair *fair, struct cg_fair_ticket *ticket, uint64_t
     cg_list_remove(&ticket->node);
     ticket->volume = NULL;
     volume_drop_demand(fair, volume, ticket->cost);
+}
+
+void cg_fair_read_begin(struct cg_fair *fair, struct cg_fair_read *read, uint64_t volume_id,
+                        uint32_t bytes, uint64_t now_ns) {
+    assert(read->volume == NULL);
+    struct cg_fair_volume *volume = volume_get(fair, volume_id, now_ns);
+    if (volume == NULL) {
+        return;
+    }
+    *read = (struct cg_fair_read){.volume = volume, .cost = bytes + REQUEST_COST};
+    volume->reading += read->cost;
+    if (is_deep(fair, volume->reading)) {
+        volume->deep_reads_until_ns = now_ns + CG_FAIR_BUSY_NS;
+    }
+    read->quiet = now_ns >= max_u64(volume->busy_until_ns, volume->deep_reads_until_ns) &&
+                  cg_list_empty(&volume->waiting);
+    if (read->quiet) {
+        round_advance(fair, now_ns);
+        quiet_begin(fair, volume_id, now_ns);
+    }
+}
+
+void cg_fair_read_end(struct cg_fair *fair, struct cg_fair_read *read, uint64_t now_ns) {
+    struct cg_fair_volume *volume = read->volume;
+    if (volume == NULL) {
+        return;
+    }
+    if (read->quiet) {
+        round_advance(fair, now_ns);
+        quiet_end(fair, now_ns);
+    }
+    assert(volume->reading >= read->cost);
+    volume->reading -= read->cost;
+    read->volume = NULL;
+    volume_put(fair, volume);
 }
 
 struct cg_fair_ticket *cg_fair_next(struct cg_fair *fair, uint64_t now_ns) {

@@ -4,9 +4,9 @@
 // docs/internals/decisions/0092-fair-admission.md.
 //
 // A volume with a deep queue of writes is busy, and the others are quiet. While quiet volumes write
-// in close succession, the busy ones share a window of unanswered writes, and the rest of their
-// queues waits here instead of in front of the disk. The window is the smallest that leaves them
-// half of the rate that they reach without it.
+// or read from the disk in close succession, the busy ones share a window of unanswered writes, and
+// the rest of their queues waits here instead of in front of the disk. The window is the smallest
+// that leaves them half of the rate that they reach without it. Reads never wait.
 //
 // A volume's writes are admitted in their order of arrival. A write waits only while its own volume
 // has an admitted write, so no volume can starve another.
@@ -19,6 +19,8 @@
 #include "base/list.h"
 
 #define CG_FAIR_BUCKETS 256U
+// A volume remains busy for so long after its queue was last deep.
+#define CG_FAIR_BUSY_NS UINT64_C(100000000)
 // Admitted writes that block their volume for so long no longer count. They wait for something
 // other than the disk, such as a repair or a majority.
 #define CG_FAIR_STUCK_NS UINT64_C(100000000)
@@ -34,6 +36,14 @@ struct cg_fair_ticket {
     bool busy;                     // its volume was busy when it entered
 };
 
+// One read that waits for the disk, from cg_fair_read_begin to cg_fair_read_end. Zero it before
+// its first use.
+struct cg_fair_read {
+    struct cg_fair_volume *volume; // NULL: it has not begun
+    uint32_t cost;
+    bool quiet;
+};
+
 // A measurement of the busy volumes' rate.
 struct cg_fair_round {
     uint64_t active_ns; // in which they had admitted writes
@@ -43,14 +53,14 @@ struct cg_fair_round {
 // All amounts are costs, and rates are costs per nanosecond.
 struct cg_fair {
     struct cg_list bucket[CG_FAIR_BUCKETS];
-    struct cg_list idle;    // volumes without writes, the reusable ones first
+    struct cg_list idle;    // volumes without requests, the reusable ones first
     struct cg_list blocked; // volumes with waiting writes
 
     uint32_t busy_volumes;  // that have unanswered writes
     uint64_t busy_demand;   // of these writes
     uint64_t busy_admitted; // of the admitted tickets that are busy
 
-    uint32_t quiet_writes;    // unanswered
+    uint32_t quiet_requests;  // unanswered
     uint64_t quiet_until_ns;  // the next one is expected until then
     bool quiet_active;        // the last one came as expected
     uint64_t quiet_volume_id; // of the last one
@@ -78,6 +88,14 @@ bool cg_fair_enter(struct cg_fair *fair, struct cg_fair_ticket *ticket, uint64_t
 // The write is answered, whether it was admitted or still waits. Ignores a ticket that has not
 // entered.
 void cg_fair_leave(struct cg_fair *fair, struct cg_fair_ticket *ticket, uint64_t now_ns);
+
+// A read of `bytes` has missed the page cache. It counts like a quiet volume's write, unless its
+// volume is busy or has a deep queue of reads.
+void cg_fair_read_begin(struct cg_fair *fair, struct cg_fair_read *read, uint64_t volume_id,
+                        uint32_t bytes, uint64_t now_ns);
+
+// The disk has answered. Ignores a read that has not begun.
+void cg_fair_read_end(struct cg_fair *fair, struct cg_fair_read *read, uint64_t now_ns);
 
 // Admits one waiting write, or returns NULL. While writes wait, call it after cg_fair_leave, and at
 // least every CG_FAIR_STUCK_NS.

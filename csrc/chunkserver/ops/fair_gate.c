@@ -5,6 +5,7 @@
 // number and its request window are all checked later.
 #include <assert.h>
 
+#include "chunkserver/chunks/local_share.h"
 #include "chunkserver/ops/state.h"
 
 #define POLL_NS (CG_FAIR_STUCK_NS / 2)
@@ -77,12 +78,26 @@ bool cg_fair_gate_enter(struct cg_op *op) {
     }
     struct cg_ops *ops = op->store->ops;
     uint32_t bytes = op->buffer != NULL ? op->request.size : 0;
-    if (cg_fair_enter(&ops->fair, &op->ticket, op->request.file_id, bytes,
-                      cg_reactor_now(op->store->reactor))) {
-        return true;
+    bool admitted = cg_fair_enter(&ops->fair, &op->ticket, op->request.file_id, bytes,
+                                  cg_reactor_now(op->store->reactor));
+    if (op->ticket.busy && op->store->share != NULL) {
+        cg_local_share_busy(op->store->share, op->request.file_id, CG_FAIR_BUSY_NS);
     }
-    arm_timer(ops);
-    return false;
+    if (!admitted) {
+        arm_timer(ops);
+    }
+    return admitted;
+}
+
+// Snapshots are read by backups, which can wait, and by clones, which may be the busy writer.
+void cg_fair_gate_read_begin(struct cg_read *read) {
+    const struct cg_query *query = &read->query;
+    struct cg_store *store = read->store;
+    if (!store->options.no_fair_admission && !query->local && query->file_id != 0 &&
+        query->snapshot == 0) {
+        cg_fair_read_begin(&store->ops->fair, &read->fair, query->file_id, query->size,
+                           cg_reactor_now(store->reactor));
+    }
 }
 
 void cg_fair_gate_leave(struct cg_op *op) {

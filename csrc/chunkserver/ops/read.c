@@ -34,6 +34,7 @@ static struct cg_read *read_alloc(struct cg_store *store) {
     read->chunk = NULL;
     read->buffer = NULL;
     read->wait.repaired = false;
+    read->fair.volume = NULL;
     store->ops->reads_active++;
     return read;
 }
@@ -95,6 +96,7 @@ static bool try_read(struct cg_read *read);
 
 static void blocks_done(struct cg_block_read *blocks, cg_status status) {
     struct cg_read *read = CG_CONTAINER_OF(blocks, struct cg_read, blocks);
+    cg_fair_read_end(&read->store->ops->fair, &read->fair, cg_reactor_now(read->store->reactor));
     if (blocks->raced) {
         cg_buffer_unref(read->buffer);
         read->buffer = NULL;
@@ -136,7 +138,9 @@ static void read_data(struct cg_read *read, uint32_t first, uint32_t count) {
     read->blocks.snapshot = read->query.snapshot;
     read->blocks.data = read->buffer->data;
     read->blocks.done = blocks_done;
-    cg_block_read_start(&read->blocks);
+    if (cg_block_read_start(&read->blocks)) {
+        cg_fair_gate_read_begin(read);
+    }
 }
 
 static void answer_status(struct cg_read *read, uint32_t first, uint32_t count) {

@@ -135,6 +135,7 @@ struct cg_read {
     struct cg_chunk *chunk;
     struct cg_buffer *buffer;
     struct cg_block_read blocks;
+    struct cg_fair_read fair;
     struct cg_log_read asked;
 };
 
@@ -179,6 +180,8 @@ void cg_fair_gate_destroy(struct cg_ops *ops);
 bool cg_fair_gate_enter(struct cg_op *op);
 // The operation is answered. May be called again.
 void cg_fair_gate_leave(struct cg_op *op);
+// The read has missed the page cache. Call cg_fair_read_end when the disk has answered.
+void cg_fair_gate_read_begin(struct cg_read *read);
 // Admits the waiting operations that have room, at the end of this iteration.
 void cg_fair_gate_wake(struct cg_ops *ops);
 // Ends the copyset's waiting operations.

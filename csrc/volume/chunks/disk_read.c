@@ -196,6 +196,10 @@ bool vol_disk_read(struct vol_io *io) {
                                        piece.length, &slot->pending) != 0) {
         return false;
     }
+    if (piece.length < CG_LOCAL_LONG && cg_local_contended(&slot->pending)) {
+        cg_local_end(volume->local, &slot->pending, NULL);
+        return false;
+    }
     uint64_t at = cg_reactor_now(volume->reactor) + WAIT_NS;
     at = at < transfer->deadline_ns ? at : transfer->deadline_ns;
     slot->buffer = cg_buffer_alloc(client->disk->buffers, piece.length);

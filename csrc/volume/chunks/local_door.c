@@ -134,12 +134,16 @@ static bool map_parts(struct local_map *map, int header_fd, int slots_fd) {
         return false;
     }
     map->length = (size_t)header->slot_count * sizeof(struct cg_local_slot) +
-                  CG_LOCAL_LEASES * sizeof(struct cg_local_lease);
+                  CG_LOCAL_LEASES * sizeof(struct cg_local_lease) +
+                  (header->has_load != 0 ? sizeof(struct cg_local_load) : 0);
     map->slots = map_file(slots_fd, map->length);
     if (map->slots == NULL) {
         return false;
     }
     map->leases = (const struct cg_local_lease *)(map->slots + header->slot_count);
+    if (header->has_load != 0) {
+        map->load = (const struct cg_local_load *)(map->leases + CG_LOCAL_LEASES);
+    }
     return true;
 }
 

@@ -24,7 +24,8 @@ struct local_map {
     const struct cg_local_header *header;
     const struct cg_local_slot *slots;
     const struct cg_local_lease *leases; // behind the slots
-    size_t length;                       // of both
+    const struct cg_local_load *load;    // behind the leases; NULL: the chunkserver has none
+    size_t length;                       // of all three
     struct local_map *next_retired;
     unsigned retired_phase;
 };

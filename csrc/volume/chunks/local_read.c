@@ -66,6 +66,13 @@ bool cg_local_seems_cached(const struct cg_local_pending *pending) {
     return preadv2(pending->fd, &iov, 1, last, RWF_NOWAIT) == 1;
 }
 
+bool cg_local_contended(const struct cg_local_pending *pending) {
+    const struct cg_local_load *load = pending->chunk->map->load;
+    return load != NULL &&
+           atomic_load(&load->file_id) != atomic_load(&pending->chunk->slot->file_id) &&
+           cg_boottime_ns() < atomic_load(&load->until_ns);
+}
+
 // From the page cache, else from the disk if it may take its time.
 static int read_file(const struct cg_local_pending *pending, uint8_t *data, uint64_t wait_ns) {
     // Even a read that does not wait starts to fill the page cache.
@@ -77,7 +84,7 @@ static int read_file(const struct cg_local_pending *pending, uint8_t *data, uint
         (ssize_t)pending->length) {
         return 0;
     }
-    if (wait_ns == 0 || pending->length > CG_LOCAL_DISK_MAX) {
+    if (wait_ns == 0 || pending->length > CG_LOCAL_DISK_MAX || cg_local_contended(pending)) {
         return -EAGAIN;
     }
     const uint8_t *read =

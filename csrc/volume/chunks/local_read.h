@@ -84,6 +84,10 @@ int cg_local_begin(struct cg_local_reader *reader, uint64_t key, uint32_t offset
 // Whether the page cache seems to have the data. A miss makes the kernel read one page only.
 bool cg_local_seems_cached(const struct cg_local_pending *pending);
 
+// Whether another volume is a busy writer on the chunk's disk. An uncached read then goes by
+// request, because the chunkserver can protect only the reads that it sees.
+bool cg_local_contended(const struct cg_local_pending *pending);
+
 // `data` has been read; NULL: it has not. Returns 0 or -EAGAIN, as cg_local_try.
 int cg_local_end(struct cg_local_reader *reader, struct cg_local_pending *pending, void *data);
 

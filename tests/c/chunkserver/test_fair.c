@@ -40,13 +40,17 @@ static const struct disk *const DISKS[] = {&NVME, &VIRTUAL, &BATCHED, &SLOW};
 struct load {
     uint32_t bytes, depth;
     uint64_t per_s; // 0: as many as possible
+    bool reads;     // from the disk
+    bool of_first;  // it belongs to the first load's volume
 };
 
-static const struct load QUIET = {4 * KIB, 1, 0};
-static const struct load BUSY = {64 * KIB, 32, 0};
+static const struct load QUIET = {.bytes = 4 * KIB, .depth = 1};
+static const struct load BUSY = {.bytes = 64 * KIB, .depth = 32};
+static const struct load READER = {.bytes = 4 * KIB, .depth = 1, .reads = true};
 
 struct request {
     struct cg_fair_ticket ticket;
+    struct cg_fair_read read;
     unsigned volume;
     bool sent;
     uint64_t due_ns; // of its arrival or its answer
@@ -94,14 +98,20 @@ static void arrive(struct sim *sim, struct request *request) {
     request->sent = true;
     request->due_ns = NEVER;
     request->number = sim->arrived[request->volume]++;
-    if (sim->unfair || cg_fair_enter(&sim->fair, &request->ticket, request->volume + 1,
-                                     sim->loads[request->volume].bytes, sim->now_ns)) {
+    const struct load *load = &sim->loads[request->volume];
+    uint64_t id = load->of_first ? 1 : request->volume + 1;
+    if (load->reads && !sim->unfair) {
+        cg_fair_read_begin(&sim->fair, &request->read, id, load->bytes, sim->now_ns);
+    }
+    if (sim->unfair || load->reads ||
+        cg_fair_enter(&sim->fair, &request->ticket, id, load->bytes, sim->now_ns)) {
         submit(sim, request);
     }
 }
 
 static void answer(struct sim *sim, struct request *request) {
     cg_fair_leave(&sim->fair, &request->ticket, sim->now_ns);
+    cg_fair_read_end(&sim->fair, &request->read, sim->now_ns);
     request->sent = false;
     request->due_ns = sim->now_ns + vary(sim, sim->disk.think_ns);
     uint64_t per_s = sim->loads[request->volume].per_s;
@@ -176,7 +186,8 @@ static void quiet_and_busy_volume_both_keep_a_share(void **state) {
         shares(DISKS[i], (struct load[]){QUIET, BUSY}, 2, true, share);
         assert_true(share[0] < 0.1);
         for (uint32_t kib = 4; kib <= 64; kib *= 4) {
-            shares(DISKS[i], (struct load[]){QUIET, {kib * KIB, 32, 0}}, 2, false, share);
+            shares(DISKS[i], (struct load[]){QUIET, {.bytes = kib * KIB, .depth = 32}}, 2, false,
+                   share);
             assert_true(share[0] >= 0.25);
             assert_true(share[1] >= 0.4);
         }
@@ -188,8 +199,10 @@ static void seldom_writer_costs_a_busy_volume_little(void **state) {
     for (unsigned i = 0; i < COUNT(DISKS); i++) {
         for (uint32_t kib = 4; kib <= 1024; kib *= 16) {
             double share[2];
-            shares(DISKS[i], (struct load[]){{4 * KIB, 1, 20}, {kib * KIB, 32, 0}}, 2, false,
-                   share);
+            shares(DISKS[i],
+                   (struct load[]){{.bytes = 4 * KIB, .depth = 1, .per_s = 20},
+                                   {.bytes = kib * KIB, .depth = 32}},
+                   2, false, share);
             assert_true(share[1] >= 0.85);
         }
     }
@@ -198,11 +211,12 @@ static void seldom_writer_costs_a_busy_volume_little(void **state) {
 static void writer_with_pauses_is_protected_from_a_long_queue(void **state) {
     (void)state;
     double share[2];
-    shares(&SLOW, (struct load[]){{4 * KIB, 1, 100}, BUSY}, 2, false, share);
+    shares(&SLOW, (struct load[]){{.bytes = 4 * KIB, .depth = 1, .per_s = 100}, BUSY}, 2, false,
+           share);
     assert_true(share[0] >= 0.9 && share[1] >= 0.4);
     struct disk pausing = VIRTUAL;
     pausing.think_ns = 6 * CG_NS_PER_MS;
-    shares(&pausing, (struct load[]){QUIET, {1024 * KIB, 32, 0}}, 2, false, share);
+    shares(&pausing, (struct load[]){QUIET, {.bytes = 1024 * KIB, .depth = 32}}, 2, false, share);
     assert_true(share[0] >= 0.25 && share[1] >= 0.4);
 }
 
@@ -210,7 +224,8 @@ static void busy_volumes_share_the_window_evenly(void **state) {
     (void)state;
     for (unsigned i = 0; i < COUNT(DISKS); i++) {
         double share[4];
-        shares(DISKS[i], (struct load[]){QUIET, BUSY, BUSY, {64 * KIB, 64, 0}}, 4, false, share);
+        shares(DISKS[i], (struct load[]){QUIET, BUSY, BUSY, {.bytes = 64 * KIB, .depth = 64}}, 4,
+               false, share);
         assert_true(share[0] >= 0.2);
         assert_true(share[1] + share[2] + share[3] >= 0.4);
         assert_true(share[1] >= 0.8 * share[3] && share[2] >= 0.8 * share[3]);
@@ -228,7 +243,8 @@ static void busy_volumes_are_not_slowed_without_a_quiet_one(void **state) {
 
 static void small_writes_at_depth_are_quiet_beside_a_file_copy(void **state) {
     (void)state;
-    const struct load loads[] = {{4 * KIB, 32, 0}, {1024 * KIB, 32, 0}};
+    const struct load loads[] = {{.bytes = 4 * KIB, .depth = 32},
+                                 {.bytes = 1024 * KIB, .depth = 32}};
     double share[2];
     shares(&VIRTUAL, loads, 2, false, share);
     assert_true(share[0] >= 0.2 && share[1] >= 0.4);
@@ -238,7 +254,7 @@ static void many_quiet_volumes_do_not_starve_a_busy_one(void **state) {
     (void)state;
     struct load loads[VOLUMES_MAX] = {BUSY};
     for (unsigned i = 1; i < VOLUMES_MAX; i++) {
-        loads[i] = (struct load){4 * KIB, 4, 0};
+        loads[i] = (struct load){.bytes = 4 * KIB, .depth = 4};
     }
     double off[VOLUMES_MAX], on[VOLUMES_MAX];
     shares(&VIRTUAL, loads, VOLUMES_MAX, true, off);
@@ -249,13 +265,13 @@ static void many_quiet_volumes_do_not_starve_a_busy_one(void **state) {
 static void window_stays_wide_if_the_disk_has_no_queue(void **state) {
     (void)state;
     double share[2];
-    shares(&DISTANT, (struct load[]){QUIET, {4 * KIB, 32, 0}}, 2, false, share);
+    shares(&DISTANT, (struct load[]){QUIET, {.bytes = 4 * KIB, .depth = 32}}, 2, false, share);
     assert_true(share[0] >= 0.95 && share[1] >= 0.75);
 }
 
 static void window_follows_a_disk_that_changes_its_speed(void **state) {
     (void)state;
-    const struct load loads[] = {QUIET, {16 * KIB, 32, 0}};
+    const struct load loads[] = {QUIET, {.bytes = 16 * KIB, .depth = 32}};
     const struct disk *const phases[] = {&VIRTUAL, &SLOW, &VIRTUAL};
     struct sim sim;
     start(&sim, phases[0], loads, 2);
@@ -271,11 +287,36 @@ static void window_follows_a_disk_that_changes_its_speed(void **state) {
     cg_fair_destroy(&sim.fair);
 }
 
+static void quiet_reader_keeps_a_share_beside_a_busy_writer(void **state) {
+    (void)state;
+    for (unsigned i = 0; i < COUNT(DISKS); i++) {
+        double share[2];
+        shares(DISKS[i], (struct load[]){READER, BUSY}, 2, false, share);
+        assert_true(share[0] >= 0.25 && share[1] >= 0.45);
+    }
+}
+
+static void seldom_deep_and_own_reads_cost_a_busy_writer_little(void **state) {
+    (void)state;
+    const struct load readers[] = {
+        {.bytes = 4 * KIB, .depth = 1, .per_s = 20, .reads = true},
+        {.bytes = 64 * KIB, .depth = 32, .reads = true},
+        {.bytes = 4 * KIB, .depth = 1, .reads = true, .of_first = true},
+    };
+    for (unsigned i = 0; i < COUNT(readers); i++) {
+        double off[2], on[2];
+        shares(&VIRTUAL, (struct load[]){BUSY, readers[i]}, 2, true, off);
+        shares(&VIRTUAL, (struct load[]){BUSY, readers[i]}, 2, false, on);
+        assert_true(on[0] >= 0.95 * off[0]);
+    }
+}
+
 // ---- Single writes
 
 // Volume 1 is quiet, and has a write in flight. The window applies.
 static void start_limited(struct sim *sim) {
-    static const struct load loads[] = {{4 * KIB, 1, 0}, {64 * KIB, 32, 0}};
+    static const struct load loads[] = {{.bytes = 4 * KIB, .depth = 1},
+                                        {.bytes = 64 * KIB, .depth = 32}};
     start(sim, &VIRTUAL, loads, 2);
     sim->disk.run_ms = 200;
     run(sim);
@@ -296,7 +337,7 @@ static void stuck_writes_block_their_volume_for_a_limited_time(void **state) {
         cg_fair_leave(&sim.fair, &sim.request[i].ticket, sim.now_ns);
     }
     assert_false(cg_fair_has_waiting(&sim.fair));
-    assert_int_equal(sim.fair.busy_admitted + sim.fair.busy_demand + sim.fair.quiet_writes, 0);
+    assert_int_equal(sim.fair.busy_admitted + sim.fair.busy_demand + sim.fair.quiet_requests, 0);
     cg_fair_destroy(&sim.fair);
 }
 
@@ -353,6 +394,8 @@ int main(void) {
         cmocka_unit_test(many_quiet_volumes_do_not_starve_a_busy_one),
         cmocka_unit_test(window_stays_wide_if_the_disk_has_no_queue),
         cmocka_unit_test(window_follows_a_disk_that_changes_its_speed),
+        cmocka_unit_test(quiet_reader_keeps_a_share_beside_a_busy_writer),
+        cmocka_unit_test(seldom_deep_and_own_reads_cost_a_busy_writer_little),
         cmocka_unit_test(stuck_writes_block_their_volume_for_a_limited_time),
         cmocka_unit_test(volume_does_not_yield_to_its_own_writes),
         cmocka_unit_test(any_number_of_volumes_is_told_apart_in_bounded_memory),

@@ -111,7 +111,7 @@ static void finish(struct simstore *s) {
     assert_answered_once();
     const struct cg_ops *ops = s->store->ops;
     assert_int_equal(ops->ops_active, 0);
-    assert_int_equal(ops->fair.busy_admitted + ops->fair.busy_demand + ops->fair.quiet_writes, 0);
+    assert_int_equal(ops->fair.busy_admitted + ops->fair.busy_demand + ops->fair.quiet_requests, 0);
 }
 
 static void raise_epoch(struct simstore *s, uint64_t id) {
