@@ -44,7 +44,7 @@ BACKLOG = click.option(
 )  # fmt: skip
 FAIR_ADMISSION = click.option(
     "--fair-admission/--no-fair-admission", default=True,
-    help="Whether to slow busy volumes down while other volumes on the disk write (default: yes).",
+    help="Whether to slow busy volumes down while other volumes use the disk (default: yes).",
 )  # fmt: skip
 
 

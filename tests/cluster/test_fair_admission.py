@@ -2,6 +2,7 @@
 """A busy volume beside a quiet one, with real processes. The C test `fair` checks the rates."""
 
 import contextlib
+import os
 import re
 import threading
 import urllib.request
@@ -68,6 +69,39 @@ def test_writes_that_wait_end_with_their_gateway_and_spare_the_next_writer(stack
         successor = libnbd.connect(stack.gateway("busy").uri)
         write_burst(successor, 3)
     assert same(successor.pread(DEPTH * SIZE, 0), bytes([3]) * (DEPTH * SIZE))
+
+
+def test_uncached_local_reads_of_a_quiet_volume_delay_a_busy_one(stack_factory):
+    stack = stack_factory()
+    for name in ("quiet", "busy"):
+        stack.create_volume(name, "1G")
+    reader, busy = (libnbd.connect(stack.gateway(name).uri) for name in ("quiet", "busy"))
+    reader.pwrite(b"\7" * (8 << 20), 0)
+    files = wait_until(lambda: list(stack.folder.glob("chunkserver*/chunks/*/chunk_*")))
+    for _ in range(10):  # the gateway gets the file
+        reader.pread(4096, 0)
+    done = threading.Event()
+
+    def read():
+        while not done.is_set():
+            for path in files:
+                with path.open("rb") as file:
+                    os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            for offset in reversed(range(0, 8 << 20, 1 << 20)):
+                assert reader.pread(4096, offset) == b"\7" * 4096
+
+    def some_waited():
+        for _ in range(20):
+            write_burst(busy, 1)
+        return stack.chunkserver_metric("delayed_writes_total") > 10 * DEPTH
+
+    with ThreadPoolExecutor(1) as pool:
+        reading = pool.submit(read)
+        try:
+            wait_until(some_waited, "delayed writes", interval=0)
+        finally:
+            done.set()
+        reading.result()
 
 
 @pytest.mark.parametrize("is_on", [True, False])
