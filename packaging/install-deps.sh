@@ -71,11 +71,17 @@ if ! command -v dpkg-query >/dev/null || ! command -v apt-get >/dev/null; then
     exit 0
 fi
 
+# The installed packages and what they provide. Proxmox's QEMU provides qemu-utils, and conflicts with it.
+declare -A present=()
+while read -r status names; do
+    [[ "$status" == installed ]] || continue
+    for name in ${names//,/ }; do present[$name]=yes; done
+done < <(dpkg-query -W -f='${db:Status-Status} ${Package} ${Provides}\n')
+
 missing=()
 for group in "${groups[@]}"; do
     for package in ${packages[$group]}; do
-        status=$(dpkg-query -W -f='${db:Status-Status}' "$package" 2>/dev/null || true)
-        [[ "$status" == installed ]] || missing+=("$package")
+        [[ -n "${present[$package]:-}" ]] || missing+=("$package")
     done
 done
 if [[ ${#missing[@]} -eq 0 ]]; then
@@ -107,7 +113,7 @@ if [[ ${#quiet[@]} -gt 0 && ! -e "$policy" ]]; then
         "${as_root[@]}" tee "$policy" >/dev/null
     "${as_root[@]}" chmod 0755 "$policy"
 fi
-install=("${apt[@]}" install --yes --no-install-recommends "${missing[@]}")
+install=("${apt[@]}" install --yes --no-remove --no-install-recommends "${missing[@]}")
 # The lists of packages may be missing or old: fetch them only when the first try fails.
 if ! "${install[@]}" </dev/null; then
     echo "install-deps: updating the package lists and retrying"

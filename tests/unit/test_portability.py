@@ -39,7 +39,7 @@ def test_without_apt_the_packages_are_named_and_the_build_continues(tmp_path):
 
 @pytest.mark.parametrize("sudo", [{}, {"sudo": "exit 1"}], ids=["no sudo", "sudo refuses"])
 def test_without_root_the_missing_packages_are_named_and_the_build_continues(tmp_path, sudo):
-    query = 'case "$3" in fio) ;; *) printf installed ;; esac'
+    query = "echo installed libnbd0 libnbd-bin, qemu-utils, e2fsprogs; echo config-files fio"
     env = path_with(tmp_path, dpkg_query=query, apt_get="exit 100", **sudo)
     # In a new user namespace, root is nobody but can still read its files.
     as_user = ("unshare", "--map-user=65534", "--map-group=65534") if os.geteuid() == 0 else ()
@@ -49,3 +49,13 @@ def test_without_root_the_missing_packages_are_named_and_the_build_continues(tmp
     said = run(*as_user, which("make"), "-C", ROOT, f"VENV={tmp_path}", stamp, env=env).stderr
     assert "still missing: fio\n" in said
     assert not stamp.exists(), "a later run as root would install nothing"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root installs packages")
+def test_installer_counts_provided_packages_and_lets_apt_remove_none(tmp_path):
+    query = "echo 'installed pve-qemu-kvm qemu-system-x86 (= 9.0), qemu-utils'"
+    env = path_with(tmp_path, dpkg_query=query, apt_get='echo apt "$@"')
+    (tmp_path / "env").symlink_to(which("env"))
+    [call] = re.findall(r"(?m)^apt .*", run(INSTALL_DEPS, "demo", env=env).stdout)
+    assert {"--no-remove", "fio"} <= set(call.split())
+    assert "qemu-utils" not in call
