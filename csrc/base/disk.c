@@ -25,6 +25,7 @@
 #include "base/log.h"
 #include "base/quota.h"
 
+#define ZFS_MAGIC   0x2fc12fc1U // linux/magic.h lacks it
 #define FILE_MODE   0640
 #define FOLDER_MODE 0750
 
@@ -424,9 +425,16 @@ static int take_lock(struct real_disk *disk) {
 }
 
 // For the files that do not go through disk_open.
-static void prepare_btrfs(struct real_disk *disk, const char *folder) {
+static void prepare_file_system(struct real_disk *disk, const char *folder) {
     struct statfs fs;
-    disk->btrfs = fstatfs(disk->folder, &fs) == 0 && (uint32_t)fs.f_type == BTRFS_SUPER_MAGIC;
+    uint32_t type = fstatfs(disk->folder, &fs) == 0 ? (uint32_t)fs.f_type : 0;
+    if (type == ZFS_MAGIC) {
+        cg_log(CG_LOG_WARNING,
+               "%s is on ZFS, which cannot reserve space: even overwrites fail when its pool is "
+               "full; use ext4, XFS or Btrfs",
+               folder);
+    }
+    disk->btrfs = type == BTRFS_SUPER_MAGIC;
     int status = disk->btrfs ? disable_copy_on_write(disk->folder) : 0;
     if (status < 0) {
         cg_log(CG_LOG_WARNING, "cannot disable copy on write for %s: %s", folder,
@@ -449,7 +457,7 @@ int cg_disk_open(const char *folder, struct cg_reactor *reactor, struct cg_disk 
         cg_disk_close(&disk->base);
         return status;
     }
-    prepare_btrfs(disk, folder);
+    prepare_file_system(disk, folder);
     *out = &disk->base;
     return 0;
 }
