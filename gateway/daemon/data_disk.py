@@ -7,7 +7,7 @@ import json
 import os
 import pwd
 import subprocess
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import quote
@@ -26,6 +26,7 @@ STORE_FILE = "identity"
 class Mount:
     target: Path
     kind: str
+    options: tuple[str, ...] = ()
 
 
 def mounts(*, fstab: bool = False) -> list[Mount]:
@@ -36,11 +37,18 @@ def mounts(*, fstab: bool = False) -> list[Mount]:
     command = ["findmnt", "--list", "--json", "--output=TARGET,FSTYPE,OPTIONS"]
     command.append("--fstab" if fstab else "--task=1")
     listed = subprocess.run(command, capture_output=True, check=False).stdout
-    return [
-        Mount(Path(one["target"]), one["fstype"])
+    found = (
+        Mount(Path(one["target"]), one["fstype"], tuple((one["options"] or "").split(",")))
         for one in json.loads(listed or "{}").get("filesystems", ())
-        if "noauto" not in (one["options"] or "").split(",")
-    ]
+    )
+    return [one for one in found if "noauto" not in one.options]
+
+
+def needed_to_boot(directories: Iterable[Path], fstab: Sequence[Mount]) -> list[Path]:
+    """The mount points of `directories` without which systemd enters its emergency mode."""
+    found = (mount_of(directory, fstab) for directory in directories)
+    needed = {one.target for one in found if not {"nofail", "_netdev"}.intersection(one.options)}
+    return sorted(needed - {Path("/"), Path("/var")})
 
 
 def mount_of(path: Path, among: Iterable[Mount]) -> Mount:

@@ -11,8 +11,11 @@ from gateway.proto.cluster_pb2 import ClusterStatusResponse
 
 def problems(report: ClusterStatusResponse) -> Iterator[Problem]:
     for one in report.failed_units:
+        what = f"the last run of {one.unit} on {one.host} failed ({one.failure})"
+        if one.unit == "copygate-backup-share":
+            what = f"the backup share is not mounted or not writable on {one.host}"
         yield Problem(
-            f"the last run of {one.unit} on {one.host} failed ({one.failure})",
+            what,
             f"there, see `journalctl -u {one.unit}`, and then run `systemctl start {one.unit}`",
             serious=False,
             key=f"unit {one.unit} {one.host}",

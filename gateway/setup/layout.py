@@ -27,6 +27,7 @@ SHARED = {
 """The keys that name a file, and the name of its copy in /etc/copygate/shared on each server."""
 NOT_SHARED = {"metrics_file", "state_dir", *(key for _, key in SHARED)}
 TIMERS = {"backup": "copygate-backup.timer", "report": "copygate-report.timer"}
+SHARE_TIMER = "copygate-backup-share.timer"
 ETCD, MDS, FS = "copygate-etcd.service", "copygate-mds.service", "copygate-fs.service"
 WEB, FOLLOWER = "copygate-web.service", "copygate-setup.service"
 GATEWAYS = ("copygate-nbd.service", "copygate-iscsi.service", WEB)
@@ -126,11 +127,14 @@ def _of_jobs(server: Server, cluster: Cluster, command: str) -> dict[str, str]:
         wanted[_drop_in("copygate-report.service")] = f"{_HEADER}[Service]\n{lines}"
     if "backup" in shared.settings:
         access, check = f"{_HEADER}[Service]\nEnvironmentFile=-{ETC}/shared/{S3_ENV}\n", ""
+        share = _HEADER
         if (target := shared.settings["backup"]["target"]).startswith("/"):
             access += f"ReadWritePaths=-{checked_path(target)}\n"
             test = f'[ "$$(findmnt -N 1 -no TARGET -T {target})" != / ]'  # not the sandbox's mounts
             refusal = f'echo "no share is mounted at {target}"; exit 1'
             check = f"ExecStartPre=+/bin/sh -c '{test} || {{ {refusal}; }}'\n"
+            share = f"{access}{check}ExecStartPre=/usr/bin/test -w {target} -a -r {target}\n"
+        wanted[_drop_in("copygate-backup-share.service")] = share
         wanted[_drop_in(WEB)] = access
         timed = f"{access}ExecCondition={duty}\n{check}[Unit]\nAfter=remote-fs.target\n"
         wanted[_drop_in("copygate-backup.service")] = timed

@@ -76,7 +76,6 @@ class _Planner(Draft):
         if self.server is not None:
             self._start_server(self.server)
         self._start_disks()
-        self.start(*layout.GATEWAYS)
         self._finish()
         if self._request.remove:
             self._remove(self._request.remove)
@@ -199,6 +198,8 @@ class _Planner(Draft):
             self.stored = cluster.revision
         self.start(layout.FS, "copygate-mds-backup.timer")
         self.start(*(t for table, t in layout.TIMERS.items() if table in cluster.secrets.settings))
+        if cluster.secrets.settings.get("backup", {}).get("target", "").startswith("/"):
+            self.start(layout.SHARE_TIMER)
 
     def _start_disks(self) -> None:
         machine, cluster = self.machine, self.cluster
@@ -209,6 +210,7 @@ class _Planner(Draft):
         is_due = self.cluster.has_three if self.server else cluster.is_replicated
         if machine.is_founder or is_due:
             self.start(*(disk.unit for disk in machine.disks))
+        self.start(*layout.GATEWAYS)  # before the copies, which can take hours
         if machine.replaced_disks and not machine.is_done:
             for disk in self.remote[1].chunkservers:
                 if disk.id in machine.replaced_disks:

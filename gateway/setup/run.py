@@ -16,7 +16,7 @@ from gateway.api.security import Security
 from gateway.base import token as token_text
 from gateway.base.progress import NoticeCallback, ProgressCallback
 from gateway.base.results import OMIT_IF_NONE
-from gateway.daemon import folder
+from gateway.daemon import data_disk, folder
 from gateway.errors import (
     BusyError,
     ConfigError,
@@ -36,7 +36,7 @@ from gateway.setup.actions import (
     ChangedError,
     patiently,
 )
-from gateway.setup.model import SERVERS, Request
+from gateway.setup.model import SERVERS, Machine, Request
 from gateway.setup.observe import observe
 from gateway.setup.plan import plan
 from gateway.setup.step import Step
@@ -120,8 +120,14 @@ def carry_out(
     return replace(
         outcome,
         survives_machine_loss=summary.is_redundant(after.cluster, status),
-        summary=tuple(summary.describe(after.cluster, status)),
+        summary=(*summary.describe(after.cluster, status), *_boot_warnings(after.machine)),
     )
+
+
+def _boot_warnings(machine: Machine) -> Iterator[str]:
+    directories = (Path(disk.data).resolve() for disk in machine.disks)
+    for target in data_disk.needed_to_boot(directories, data_disk.mounts(fstab=True)):
+        yield f"Warning: add nofail to {target} in /etc/fstab, or a dead disk stops the boot."
 
 
 def _losses(steps: list[Step]) -> tuple[str, ...]:

@@ -2,6 +2,7 @@
 """`copygate setup` on machines with systemd, with the commands of the manual."""
 
 import itertools
+import re
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -68,6 +69,11 @@ def run_job(unit, *machines):
         machine.run(f"systemctl start copygate-{unit}")
 
 
+def lack_share(machine):
+    warnings = " ".join(machine.status().get("warnings", ()))
+    return set(re.findall(r"backup share [^;]* on (\w+)", warnings))
+
+
 def test_one_machine_grows_to_three_and_survives_the_loss_of_the_first(network):
     """CI runs this test, so its machines have only one disk."""
     setup = f"setup {disk_options(1)}"
@@ -97,6 +103,10 @@ def test_one_machine_grows_to_three_and_survives_the_loss_of_the_first(network):
 
             one.add_disk("/mnt/backups")
             one.copygate("setup --backup-target /mnt/backups")
+            wait_until(lambda: lack_share(one) == {"node2", "node3"}, "the checks", interval=1)
+            two.add_disk("/mnt/backups")
+            two.run("chown copygate /mnt/backups; systemctl start copygate-backup-share")
+            assert lack_share(one) == {"node3"}
             one.run("umount /mnt/backups; chown copygate /mnt/backups")
             assert not one.succeeds("systemctl start copygate-backup")
             assert "copygate-backup on node1 failed" in " ".join(two.status()["warnings"])

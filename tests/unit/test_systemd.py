@@ -16,7 +16,8 @@ from gateway.cli.main import COMMANDS
 
 UNITS = sorted((ROOT / "systemd").glob("*.service"))
 TIMERS = sorted((ROOT / "systemd").glob("*.timer"))
-NIGHTLY = [timer for timer in TIMERS if timer.stem != "copygate-report"]
+DAEMONS = [unit for unit in UNITS if unit.stem != "copygate-shutdown"]
+NIGHTLY = [one for one in TIMERS if one.stem not in ("copygate-report", "copygate-backup-share")]
 HARDENED = [
     *("NoNewPrivileges=yes", "CapabilityBoundingSet=", "ProtectSystem=strict", "ProtectHome=yes"),
     *("PrivateTmp=yes", "PrivateDevices=yes", "ProtectProc=invisible", "RestrictNamespaces=yes"),
@@ -32,23 +33,24 @@ FOR_ROOT = [
 """Of a unit that deals with the machine's own devices and mounts."""
 
 
-@pytest.mark.parametrize("unit", UNITS, ids=lambda unit: unit.name)
+@pytest.mark.parametrize("unit", DAEMONS, ids=lambda unit: unit.name)
 def test_it_is_hardened_and_its_command_exists(unit: Path) -> None:
     lines = unit.read_text().splitlines()
     is_root = unit.stem in ("copygate-attach@", "copygate-mount@", "copygate-setup")
     wanted = FOR_ROOT if is_root else HARDENED
-    if unit.stem in ("copygate-report", "copygate-job-failed@"):  # a timer runs them again
+    if unit.stem in ("copygate-report", "copygate-job-failed@", "copygate-backup-share"):
+        # A timer runs them again.
         wanted = [line for line in wanted if not line.startswith("Restart=")]
     assert [line for line in wanted if line not in lines] == []
     if " nbd serve " in unit.read_text():  # for its record of clients
         assert "StateDirectory=copygate-nbd" in lines
-    if unit.stem == "copygate-etcd":
+    if unit.stem in ("copygate-etcd", "copygate-backup-share"):
         return
     (start,) = [line.removeprefix("ExecStart=") for line in lines if line.startswith("ExecStart=")]
     assert shlex.split(start)[1] in COMMANDS
 
 
-@pytest.mark.parametrize("unit", UNITS, ids=lambda unit: unit.name)
+@pytest.mark.parametrize("unit", DAEMONS, ids=lambda unit: unit.name)
 def test_it_waits_for_the_addresses_of_a_cluster(unit: Path) -> None:
     """They cannot be bound earlier, and after five tries within seconds systemd gives up."""
     lines = unit.read_text().splitlines()
@@ -57,9 +59,9 @@ def test_it_waits_for_the_addresses_of_a_cluster(unit: Path) -> None:
 
 
 def test_every_unit_that_reaches_chunkservers_has_a_drop_in_for_rdma():
-    others = {"copygate-mds", "copygate-mds-backup", "copygate-report"}
+    others = {"copygate-mds", "copygate-mds-backup", "copygate-report", "copygate-backup-share"}
     others |= {"copygate-etcd", "copygate-setup", "copygate-job-failed@"}
-    assert set(DROP_INS) == {unit.stem for unit in UNITS} - others
+    assert set(DROP_INS) == {unit.stem for unit in DAEMONS} - others
 
 
 @pytest.mark.parametrize("unit", DROP_INS)
