@@ -6,19 +6,27 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from gateway.api import export_confirmation, export_connections, export_script, export_state
+from gateway.api import (
+    export_confirmation,
+    export_connections,
+    export_script,
+    export_state,
+    gateway_portals,
+)
 from gateway.api.export_confirmation import Unconfirmed
 from gateway.api.export_connections import ExportConnections, RefusedLogin
 from gateway.api.export_script import ConnectScript
-from gateway.api.export_state import ExportList
+from gateway.api.export_state import ExportGateway, ExportList
 from gateway.api.volumes import Volumes
 from gateway.base.results import NOT_IN_JSON, OMIT_IF_NONE
 from gateway.base.session import Session
 from gateway.errors import CopygateError, InvalidArgumentError, NotFoundError, UnavailableError
 from gateway.iscsi import control, records, rules
+from gateway.iscsi.all_gateways import Omitted, parse_network
 from gateway.iscsi.export_records import former_export, list_exports, put_change, remove_export
 from gateway.iscsi.host import default_gateway
 from gateway.iscsi.plan import Account
@@ -60,6 +68,9 @@ class Exported:
     """The volume had no block size, and got this one from its partition table or file system."""
     gateway_running: bool = field(default=True, metadata=NOT_IN_JSON)
     """Whether the gateway runs, on any machine."""
+    paths: tuple[ExportGateway, ...] | None = field(default=None, metadata=OMIT_IF_NONE)
+    """With `all_gateways`: the target's gateways, and those that could not be added."""
+    omitted: tuple[Omitted, ...] | None = field(default=None, metadata=OMIT_IF_NONE)
 
     @property
     def urls(self) -> list[str]:
@@ -147,6 +158,8 @@ class Exports:
         only_new: bool = False,
         add_local: bool = True,
         if_revision: int | None = None,
+        all_gateways: bool = False,
+        network: str | None = None,
     ) -> Exported:
         """Exports a volume or snapshot, or changes its export; omitted settings keep their values.
 
@@ -161,7 +174,18 @@ class Exports:
         Without `gateway`, a new target gets this machine's gateway or the cluster's only one. A
         target that exists keeps its gateways, except that `portals` at new addresses add this
         machine's gateway if `add_local` is true. An ambiguous change raises InvalidArgumentError.
+
+        `all_gateways` adds every running gateway with its address in `network`, which is by default
+        that of the target's portals or of other exports. It implies `allow_remote`.
         """
+        if all_gateways and (gateway is not None or portals or group is not None):
+            raise InvalidArgumentError(
+                "--all-gateways cannot be combined with --gateway, --portal or --group",
+                hint="choose the addresses with --network",
+            )
+        if network is not None and not all_gateways:
+            raise InvalidArgumentError("--network requires --all-gateways")
+        subnet = None if network is None else parse_network(network)
         rules.check_chap_choice(disable=no_chap, enable=bool(chap or mutual_chap))
         if block_size not in (None, *rules.BLOCK_SIZES):
             raise InvalidArgumentError(f"the block size must be 512 or 4096, not {block_size}")
@@ -194,6 +218,7 @@ class Exports:
             self._check_gateway(gateway)
         around = self._surroundings(add_local) if gateway is None else None
         serving = self._gateways_by_target()
+        gateways = gateway_portals.of_cluster(session) if all_gateways else None
         done = put_change(
             session,
             change,
@@ -201,6 +226,7 @@ class Exports:
             only_new=only_new,
             around=around,
             if_revision=if_revision,
+            choose_gateways=partial(gateways.choose, network=subnet) if gateways else None,
         )
         here = self._local("settle", revision=done.revision, iqn=done.iqn)
         result = Exported(
@@ -215,6 +241,10 @@ class Exports:
                 session, done.iqn, done.revision, serving.get(done.iqn, ())
             ),
         )
+        if done.choice is not None:
+            export_confirmation.wait(session, done.iqn, done.revision, done.choice.portals)
+            paths = self.connections(change.volume).export.gateways
+            result = replace(result, paths=paths, omitted=done.choice.omitted)
         targets = here["targets"] if here is not None and here["gateway"] == done.gateway else []
         target = next((target for target in targets if target["iqn"] == done.iqn), None)
         if target is None:

@@ -9,7 +9,10 @@ from dataclasses import dataclass
 from gateway.api.export_state import is_running
 from gateway.base.session import Session
 from gateway.iscsi import rules
+from gateway.iscsi.all_gateways import Choice, Gateways
 from gateway.proto.export_pb2 import ListExportsRequest
+from gateway.proto.iscsi_pb2 import ExportRecord
+from gateway.rpc.endpoint import host_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,3 +49,24 @@ def proposals(session: Session, preferred: str = "") -> list[GatewayPortal]:
         if not report.addresses:
             ranked.append(((False, 1, True), GatewayPortal(name, None, None, False, 0)))
     return [found for _, found in sorted(ranked, key=lambda one: one[0])]
+
+
+def of_cluster(session: Session) -> Gateways:
+    """Prefers the network in which this client reaches the metadata servers."""
+    reply = session.call(ListExportsRequest())
+    return Gateways(
+        running=filter(is_running, reply.gateways),
+        stopped=(one.gateway for one in reply.gateways if not is_running(one)),
+        records=[entry.record for entry in reply.exports],
+        preferred=map(host_of, session.grpc_address.split(",")),
+    )
+
+
+def networks(session: Session, target: ExportRecord | None = None) -> list[Choice]:
+    """The networks in which the target, or a new one, would gain several paths, the best first."""
+    found: list[Choice] = []
+    for choice in of_cluster(session).choices(target or ExportRecord()):
+        is_new = not any(choice.portals.items() <= one.portals.items() for one in found)
+        if len(choice.portals) > 1 and is_new:
+            found.append(choice)
+    return found

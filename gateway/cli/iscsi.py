@@ -113,6 +113,16 @@ _RUN_DIR = click.option(
     "only one of the cluster).",
 )  # fmt: skip
 @click.option(
+    "--all-gateways", is_flag=True,
+    help="Add every running gateway, for multipath. Repeat it to add new machines. This implies "
+    "--allow-remote.",
+)  # fmt: skip
+@click.option(
+    "--network", metavar="ADDRESS/BITS",
+    help="With --all-gateways, put the new portals into this network (default: that of the "
+    "target's portals, of other exports, or of the cluster).",
+)  # fmt: skip
+@click.option(
     "--group", type=int, metavar="N",
     help="Target port group of the gateway (default: a free number).",
 )  # fmt: skip
@@ -146,8 +156,8 @@ def export(
     VOLUME can be a snapshot (VOLUME@NAME), which is exported read-only. Settings that you omit keep
     their values, and repeating the command changes nothing.
 
-    To add another gateway to the same target, use --gateway and --portal. To clear the list of
-    allowed initiators, use `--acl any`.
+    For a path through every machine, use --all-gateways. To add one gateway to the target, use
+    --gateway and --portal. To clear the list of allowed initiators, use `--acl any`.
     """
     from gateway.cli.iscsi_change import account  # noqa: PLC0415 - imports protobuf
     from gateway.iscsi.rules import check_chap_choice  # noqa: PLC0415
@@ -171,7 +181,10 @@ def export(
             err=True,
         )
     app.emit(result, lambda: _show_export(result))
-    return max(_report_unconfirmed(result.unconfirmed), 1 if result.reason else 0)
+    for one in result.omitted or ():
+        click.echo(f"copygate: warning: gateway {one.gateway} was omitted: {one.reason}", err=True)
+    has_failed = result.reason or any(path.reason for path in result.paths or ())
+    return max(_report_unconfirmed(result.unconfirmed), 1 if has_failed else 0)
 
 
 def _report_unconfirmed(gateways: Sequence[Unconfirmed]) -> int:
@@ -195,7 +208,12 @@ def _show_export(result: Exported) -> None:
     click.echo(f"{result.volume} {verb}: {result.iqn}")
     if result.detected_block_size:
         click.echo(f"  block size: {result.detected_block_size} bytes, detected from the content")
-    if result.state == "serving":
+    if result.paths:
+        click.echo(f"  LUN: {result.lun}")
+        for path in result.paths:
+            state = f"{path.state}: {path.reason}" if path.reason else path.state
+            click.echo(f"  {path.gateway} at {', '.join(path.portals)}: {state}")
+    elif result.state == "serving":
         for url in result.urls:
             click.echo(f"  serving at {url}")
     elif result.state == "recorded":

@@ -20,7 +20,7 @@ from gateway.iscsi import rules
 
 ADDRESSES_MAX = 32
 _SCANNED_MAX = 1024
-_SIOCGIFCONF, _SIOCGIFFLAGS = 0x8912, 0x8913
+_SIOCGIFCONF, _SIOCGIFFLAGS, _SIOCGIFNETMASK = 0x8912, 0x8913, 0x891B
 _IFF_RUNNING = 0x40
 _IFREQ_SIZE = struct.calcsize("16sLLHBBB0L")
 _UNSTABLE = 0x01 | 0x08 | 0x20 | 0x40
@@ -37,6 +37,20 @@ def of_this_machine() -> list[tuple[str, str]]:
                 found.append((address, interface.decode(errors="replace")))
     found.sort(key=lambda one: (one[0].is_loopback, one[0].version))
     return [(str(address), interface) for address, interface in found[:ADDRESSES_MAX]]
+
+
+def prefix_bits(ip: str, interface: str) -> int | None:
+    """The length of the subnet's prefix. None if the address has just been removed."""
+    address = ipaddress.ip_address(ip)
+    with contextlib.suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        if address.version == 4:
+            request = struct.pack("16sH2x4s", interface.encode(), socket.AF_INET, address.packed)
+            answer = fcntl.ioctl(sock, _SIOCGIFNETMASK, request.ljust(_IFREQ_SIZE, b"\0"))
+            return int.from_bytes(answer[20:24], "big").bit_count()
+        for line in Path("/proc/net/if_inet6").read_bytes().splitlines()[:_SCANNED_MAX]:
+            if line.startswith(address.packed.hex().encode()):
+                return int(line.split()[2], 16)
+    return None
 
 
 def unreachable(portals: Iterable[str]) -> dict[str, str]:

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from gateway.base.session import Session
@@ -11,6 +11,7 @@ from gateway.client._requests import get_former_export
 from gateway.errors import BusyError, ExistsError, NotFoundError
 from gateway.images.block_size import detect_unrecorded
 from gateway.iscsi import records, rules
+from gateway.iscsi.all_gateways import Choice
 from gateway.iscsi.records import Change, Surroundings
 from gateway.proto import export_pb2 as ex
 from gateway.proto.iscsi_pb2 import ExportRecord
@@ -32,6 +33,7 @@ class Recorded:
     """The gateway that was set; otherwise the local one if it serves the target, or the first."""
     lun_reused: bool = False
     detected_block_size: int | None = None
+    choice: Choice | None = None
 
 
 def list_exports(session: Session) -> tuple[int, Sequence[ex.ExportEntry]]:
@@ -76,8 +78,12 @@ def put_change(
     only_new: bool = False,
     around: Surroundings | None = None,
     if_revision: int | None = None,
+    choose_gateways: Callable[[ExportRecord], Choice] | None = None,
 ) -> Recorded:
-    """Records a change. A new export takes omitted settings from the volume's last one."""
+    """Records a change. A new export takes omitted settings from the volume's last one.
+
+    `choose_gateways` adds gateways to the target in the same change.
+    """
     wanted, around = change, around or Surroundings()
     for attempt in range(CHANGE_TRIES):
         revision, entries = list_exports(session)
@@ -110,13 +116,20 @@ def put_change(
             record, former.iqn = former, record.iqn
             del record.luns[:]
         others = [other for other in shown if other.iqn != record.iqn]
-        change = replace(change, gateway=records.choose_gateway(record, change, around))
-        new = records.changed(record, change, others)
+        new, choice = record, choose_gateways(record) if choose_gateways else None
+        if choice is None:
+            change = replace(change, gateway=records.choose_gateway(record, change, around))
+        for name, portals in choice.portals.items() if choice else ():
+            path = replace(change, gateway=name, portals=portals, allow_remote=True)
+            new = records.changed(new, path, others)
+        new = records.changed(new, change, others)
         names = [entry.gateway for entry in new.gateways]
         gateway = change.gateway or next((n for n in names if n == around.local), names[0])
         number = next(lun.lun for lun in new.luns if lun.volume == change.volume)
         if full is not None and new == record:
-            return Recorded(record.iqn, revision, changed=False, lun=number, gateway=gateway)
+            return Recorded(
+                record.iqn, revision, changed=False, lun=number, gateway=gateway, choice=choice
+            )
         automatic = change.lun is None and records.find([record], change.volume) is None
         try:
             expected = full.revision if full else 0
@@ -131,6 +144,7 @@ def put_change(
                 gateway=gateway,
                 lun_reused=reused,
                 detected_block_size=detected,
+                choice=choice,
             )
         except BusyError:
             if attempt + 1 == CHANGE_TRIES:

@@ -307,7 +307,8 @@ class Gateway:
         report.revision = max(self._done, 0)
         report.withdrawing = max(self._leaving.values(), default=0)
         for ip, interface in addresses.of_this_machine():
-            report.addresses.add(ip=ip, interface=interface)
+            bits = addresses.prefix_bits(ip, interface)
+            report.addresses.add(ip=ip, interface=interface, prefix_bits=bits)
         for iqn in self._records:
             target = self._targets.get(iqn)
             reason = self._problems.get(iqn) or (target.reason if target else None)

@@ -39,6 +39,8 @@ class ExportSettings(Body):
     read_only: bool | None = None
     allow_remote: bool = False
     anyone: bool | None = None
+    all_gateways: bool = False
+    network: str | None = None
 
 
 def find(user: User, name: str) -> ExportConnections | None:

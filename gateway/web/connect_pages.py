@@ -8,10 +8,13 @@ from urllib.parse import quote
 
 from fastapi import APIRouter, Request, Response
 
+from gateway.api import gateway_portals
 from gateway.api.export_script import ConnectScript
 from gateway.api.gateway_portals import GatewayPortal
 from gateway.client.mds import DEFAULT_OWNER
 from gateway.errors import InvalidArgumentError, NotFoundError
+from gateway.iscsi import records
+from gateway.iscsi.all_gateways import Choice
 from gateway.iscsi.export_records import former_export, list_exports
 from gateway.volumes import namespace
 from gateway.web import api_exports
@@ -27,6 +30,13 @@ def _portals(request: Request, user: User) -> list[GatewayPortal]:
     return api_exports.list_gateway_portals(user, request) if user.is_admin else []
 
 
+def _networks(user: User, path: str = "") -> list[Choice]:
+    if not user.is_admin:
+        return []
+    target = records.find((one.record for one in list_exports(user.session)[1]), path)
+    return gateway_portals.networks(user.session, target)
+
+
 def _former_gateway(user: User, path: str) -> str | None:
     record = former_export(user.session, path, as_before=True)
     return record.gateways[0].gateway if record and record.gateways else None
@@ -34,9 +44,14 @@ def _former_gateway(user: User, path: str) -> str | None:
 
 @router.get("/connect")
 def connect(request: Request, user: User, selection: Selected) -> Response:
-    page = api_exports.list_exports(user, selection)
-    portals = _portals(request, user)
-    return render(request, "connect", page=page, pools=pool_names(user), portals=portals)
+    return render(
+        request,
+        "connect",
+        page=api_exports.list_exports(user, selection),
+        pools=pool_names(user),
+        portals=_portals(request, user),
+        networks=_networks(user),
+    )
 
 
 @router.get("/connect/{name:path}")
@@ -76,5 +91,6 @@ def connect_volume(
         former=_former_gateway(user, path) if user.is_admin and not exported else None,
         targets=list_exports(user.session)[1] if user.is_admin and not exported else (),
         pools=pool_names(user) if user.is_admin and exported else (),
+        networks=_networks(user, path),
         portals=_portals(request, user),
     )

@@ -27,7 +27,8 @@ function valuesOf(form) {
   const values = JSON.parse(form.dataset.values ?? "{}");
   for (const field of form.querySelectorAll("[name]")) values[field.name] = valueOf(field);
   // The form states who will have access, which replaces the command's confirmation.
-  if (values.portals) values.allow_remote = !LOOPBACK.test(values.portals);
+  if (values.portals || values.network) values.allow_remote = !LOOPBACK.test(values.portals);
+  values.all_gateways = Boolean(values.network);
   return values;
 }
 
@@ -59,6 +60,7 @@ function update(form) {
   for (const part of form.querySelectorAll("[data-if]")) {
     const value = values[part.dataset.if.replace("!", "")];
     part.hidden = Boolean(value?.length ?? value) === part.dataset.if.startsWith("!");
+    for (const field of part.querySelectorAll("input")) field.disabled = part.hidden;
   }
   for (const field of form.querySelectorAll("[data-size]")) field.setCustomValidity(sizeProblem(field.value.trim()));
   const typed = form.querySelector("[data-confirm]");
