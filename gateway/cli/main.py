@@ -76,6 +76,7 @@ COMMANDS = {
     "export": "gateway.cli.image:export_image",
     "bench": "gateway.cli.bench:bench",
     "status": "gateway.cli.status:status",
+    "top": "gateway.cli.top:top",
     "report": "gateway.cli.report:report",
     "copyset": "gateway.cli.copyset:copyset",
     "cluster": "gateway.cli.balance:cluster",
@@ -102,6 +103,7 @@ TOPICS = {
     "Backup and replication": ("backup", "replicate", "replicas", "promote"),
     "Cluster administration": (
         "status",
+        "top",
         "report",
         "cluster",
         "join",

@@ -22,6 +22,7 @@ from gateway.health import (
     repair,
     restores,
     scrub,
+    single_paths,
     volumes,
 )
 from gateway.health.space import CRITICAL_FRACTION, describe_space, is_critical
@@ -178,6 +179,7 @@ def describe(
         volume_conditions=conditions,
         volume_problems=volumes.count(report.conditions, conditions),
         volumes_unchecked=report.conditions.incomplete,
+        single_path_exports=single_paths.describe(report.conditions),
     )
     found = _with_file_systems(found, report.file_services)
     found = replace(

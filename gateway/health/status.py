@@ -10,6 +10,7 @@ from gateway.health.condition import VolumeCondition
 from gateway.health.filesystems import EtcdSpace, FileSystemHealth
 from gateway.health.repair import Repair
 from gateway.health.scrub import Scrub
+from gateway.health.single_paths import SinglePathExport
 from gateway.units import format_period
 
 
@@ -326,6 +327,8 @@ class Status:
     """The fullest one, if the services have several."""
     repair: Repair | None = None
     """None unless replicas catch up or are rebuilt."""
+    single_path_exports: tuple[SinglePathExport, ...] = ()
+    """The iSCSI exports that would stop with one machine, in a cluster of several."""
 
     @property
     def unserved_file_services(self) -> tuple[str, ...]:

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 
 from gateway.base.session import Session
 from gateway.errors import UnsupportedError
+from gateway.health import single_paths
 from gateway.health.condition import PROBLEMS, Condition, VolumeCondition, assess
 from gateway.health.status import Status
 from gateway.proto.conditions_pb2 import ConditionReport, GetConditionsRequest
@@ -58,3 +59,4 @@ def warnings(status: Status) -> Iterator[tuple[str, str]]:
                 yield problem.what, problem.hint
     for code, number in (+left).items():
         yield f"{number} more volumes: {PROBLEMS[code]}", "see: copygate volume list --recursive"
+    yield from single_paths.warnings(status.single_path_exports)

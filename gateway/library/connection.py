@@ -25,7 +25,7 @@ from gateway.base.progress import NoticeCallback, ProgressCallback
 from gateway.base.session import Session
 from gateway.config.client import DEFAULT_OWNER, Settings, complete
 from gateway.health import health
-from gateway.health.activity import Activity, recent_activity
+from gateway.health.activity import Activity, VolumeLoad, recent_activity, volume_load
 from gateway.library.filesystems import FileSystems
 from gateway.report.gather import daily_report
 from gateway.report.result import DailyReport
@@ -78,6 +78,10 @@ class Connection:
     def activity(self) -> Activity:
         """The IOPS, bandwidth and latency of the whole cluster in the last 10 minutes."""
         return recent_activity(self._session)
+
+    def volume_load(self) -> list[VolumeLoad]:
+        """The present IO of each open volume, as `copygate top` shows it. The busiest is first."""
+        return volume_load(self._session)
 
     def report(self) -> DailyReport:
         """The last 24 hours, as `copygate report` shows them. Needs the role admin or monitor."""

@@ -50,7 +50,7 @@ from gateway.errors import (
     UnsupportedError,
 )
 from gateway.fs.report import FileSystemInfo
-from gateway.health.activity import Activity
+from gateway.health.activity import Activity, VolumeLoad
 from gateway.health.condition import Condition
 from gateway.health.status import Pool, Status
 from gateway.library.connection import Connection, connect
@@ -139,6 +139,7 @@ __all__ = [
     "VolumeDetails",
     "VolumeFile",
     "VolumeInfo",
+    "VolumeLoad",
     "Volumes",
     "connect",
     "to_json",

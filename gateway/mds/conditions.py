@@ -8,13 +8,13 @@ import contextlib
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import Any
 
 from google.protobuf.message import DecodeError, Message
 
 from gateway.errors import StorageError
-from gateway.health import condition, health, paths
+from gateway.health import condition, health, paths, single_paths
 from gateway.health.scrub import SHOWS_PRESENT
 from gateway.mds import failed_units, status
 from gateway.mds.copysets import pool
@@ -80,7 +80,13 @@ class Conditions:
         await self._find_losses()
         is_complete = await self._watchlist.load(LOAD_S)
         prefixes = tuple(path.rstrip("/") + "/" for path in scope)
-        gather = partial(self._report, targets=self._targets(), cluster=cluster, prefixes=prefixes)
+        gather = partial(
+            self._report,
+            targets=self._targets(),
+            hosts={g.gateway: g.installation.host or g.gateway for g in self._shared.gateways()},
+            cluster=cluster,
+            prefixes=prefixes,
+        )
         report = await self._context.store.run(gather)
         report.incomplete = not is_complete
         return report
@@ -88,7 +94,9 @@ class Conditions:
     def _report(
         self,
         txn: Transaction,
+        *,
         targets: paths.Targets,
+        hosts: dict[str, str],
         cluster: cl.ClusterStatusResponse,
         prefixes: tuple[str, ...],
     ) -> co.ConditionReport:
@@ -112,6 +120,10 @@ class Conditions:
         for lun in gone:
             report.volumes.add(volume=lun.volume, now_s=gatherer.now_s, luns=[lun])
         report.unlisted.update(+unlisted)
+        if len({one.server for one in cluster.chunkservers}) > 1 or len({*hosts.values()}) > 1:
+            for path, machine in single_paths.find(chain.from_iterable(luns.values()), hosts):
+                if not prefixes or any(f"{p}/".startswith(prefixes) for p in _with_volume(path)):
+                    report.single_paths[path] = machine
         return report
 
     async def selector(self, level: str) -> Selector:
@@ -302,6 +314,11 @@ class _Gatherer:
         found = self._txn.scan(Space.SESSIONS, u64(info.id), skip_damaged=True)
         sessions = (parse(st.SessionRecord, value) for _, value in found)
         return (session for session in sessions if leases.is_live(session, self._clock))
+
+
+def _with_volume(path: str) -> tuple[str, str]:
+    """A scope can name a snapshot, or its volume."""
+    return path, path.rpartition("@")[0]
 
 
 def _may_fill(session: st.SessionRecord, source: st.SourceRecord | None) -> bool:

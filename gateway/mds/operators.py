@@ -76,7 +76,11 @@ class Operators:
 
     async def _status(self, request: Any, _: bytes, peer: Peer) -> Reply:
         if request.activity_only:
-            return Reply(self._activity())
+            response = self._activity()
+            if request.load:
+                load = self._context.activity.load(self._context.now_ms() * 1000)
+                response.activity.load.CopyFrom(load)
+            return Reply(response)
         response = await self.status(locate=True)
         if request.conditions:
             await self.add_conditions(response, request.scope)

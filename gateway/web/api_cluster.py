@@ -14,7 +14,7 @@ from gateway.api.users import UserInfo
 from gateway.errors import NotFoundError
 from gateway.fs.registry import DIRECTORY
 from gateway.fs.report import FileSystemInfo
-from gateway.health.activity import Activity
+from gateway.health.activity import Activity, VolumeLoad
 from gateway.health.status import Chunkserver, Pool, Status
 from gateway.library.filesystems import FileSystems
 from gateway.web.jobs import Job
@@ -47,6 +47,12 @@ def get_problems(user: User) -> problems.Report:
 def get_activity(user: User) -> Activity:
     """The IO of all clients in the last ten minutes."""
     return user.cluster.activity()
+
+
+@route(router, "GET /volume-load")
+def list_volume_load(user: User, selection: Selected) -> Page[VolumeLoad]:
+    """As `copygate top`."""
+    return selection.page(user.cluster.volume_load())
 
 
 @route(router, "GET /pools")

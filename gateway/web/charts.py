@@ -7,7 +7,7 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from gateway.health.activity import Activity
+from gateway.health.activity import Activity, format_latency
 from gateway.units import format_size
 
 SPAN_S = 600
@@ -22,15 +22,11 @@ class Chart:
     latest: dict[str, str]
 
 
-def _latency(value: float) -> str:
-    return f"{value:.0f} µs" if value < 1000 else f"{value / 1000:,.1f} ms"
-
-
 def of(activity: Activity) -> list[Chart]:
     return [
         _chart(activity, "IOPS", "iops", "{:,.0f}".format),
         _chart(activity, "Bandwidth", "bandwidth", lambda value: f"{format_size(int(value))}/s"),
-        _chart(activity, "Latency", "latency_us", _latency),
+        _chart(activity, "Latency", "latency_us", format_latency),
     ]
 
 

@@ -70,6 +70,12 @@ def volumes(
     )
 
 
+@router.get("/load")
+def load(request: Request, user: User, selection: Selected) -> Response:
+    page = api_cluster.list_volume_load(user, selection)
+    return render(request, "load", sort="-iops", page=page)
+
+
 @router.get("/directories")
 def directories(request: Request, user: User, selection: Selected) -> Response:
     return render(request, "directories", page=api_volumes.list_directories(user, selection))

@@ -13,6 +13,7 @@ import jinja2
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
+from gateway.health.activity import format_latency
 from gateway.units import format_period, format_size
 from gateway.volumes.retention import format_interval, format_rule
 from gateway.web.site import site_of
@@ -21,7 +22,9 @@ _DETAILS = re.compile(r"^iqn\.[^:]*:| \(pid \d+\)|, \S+$")
 """What a list omits of an initiator's name, or of the description of a client."""
 
 
-def render(request: Request, template: str, **values: object) -> Response:
+def render(request: Request, template: str, *, sort: str = "", **values: object) -> Response:
+    """`sort` is the order that a list has by default."""
+
     def query(**changes: object) -> str:
         merged = {**request.query_params, **changes}
         return "?" + urlencode({key: value for key, value in merged.items() if value})
@@ -33,7 +36,7 @@ def render(request: Request, template: str, **values: object) -> Response:
             cluster_name=site_of(request).cluster_name(),
             section=request.scope["path"].lstrip("/").partition("/")[0],
             user=getattr(request.state, "user", None),
-            params=request.query_params,
+            params={"sort": sort, **request.query_params},
             query=query,
             **values,
         )
@@ -60,6 +63,7 @@ def _environment() -> jinja2.Environment:
     environment.filters.update(
         size=format_size,
         period=format_period,
+        latency=format_latency,
         relative=_relative,
         interval=format_interval,
         keep=lambda rules: ",".join(format_rule(rule.count, rule.period_s) for rule in rules),

@@ -1,10 +1,14 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """IO activity, from the IO core through the MDS to the library."""
 
+import json
+
 import copygate
 import pytest
 from support.secured import SecuredStack
 from support.waiting import wait_until
+
+from gateway.library.connection import Connection
 
 
 def test_io_of_open_and_closed_volumes_is_shown_to_every_reader(tmp_path):
@@ -33,3 +37,32 @@ def test_io_of_open_and_closed_volumes_is_shown_to_every_reader(tmp_path):
         for identity in (stack.user("watcher", ["monitor"]), stack.user("other", read=["b"])):
             with connect(identity) as user:
                 assert totals(user) == expected
+
+
+def test_top_sorts_the_volumes_and_shows_a_user_only_its_own(tmp_path):
+    def top(*options):
+        return json.loads(stack.copygate("top", "--json", *options).stdout)
+
+    def is_measured():
+        with admin.volumes.open("small", "r+b") as small, admin.volumes.open("big", "r+b") as big:
+            for _ in range(20):
+                small.write(b"x" * 4096)
+            big.write(b"x" * (1 << 20))
+        # The load of a closed volume is shown for five seconds.
+        found[:] = top(), top("--sort", "Bandwidth"), user.volume_load()
+        return [*map(len, found)] == [2, 2, 1]
+
+    found = []
+    with SecuredStack(tmp_path) as stack:
+        admin = Connection(stack.session)
+        for name in ("small", "big"):
+            admin.volumes.create(name, "64M")
+        grpc, identity = f"127.0.0.1:{stack.grpc_port}", stack.user("other", read=["big"])
+        with copygate.connect(stack.mds_address, mds_grpc=grpc, identity=identity) as user:
+            wait_until(is_measured)
+    by_iops, by_bandwidth, (own,) = found
+    assert [one["volume"] for one in by_iops] == ["/small", "/big"]
+    assert [one["volume"] for one in by_bandwidth] == ["/big", "/small"]
+    assert by_iops[0]["write_bandwidth"] == pytest.approx(4096 * by_iops[0]["iops"], rel=0.01)
+    assert (own.volume, own.read_latency_us) == ("/big", None)
+    assert own.latency_us == own.write_latency_us > 0

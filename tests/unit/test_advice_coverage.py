@@ -89,6 +89,7 @@ TESTS = {
     "ownership.hint_for: fs take-over {}": CLAIMS,
     "ownership.hint_for: fs take-over {} #2": CLAIMS,
     "problems._balance: cluster balance --resume": "disk_balance new_disk_is_filled",
+    "single_paths.: iscsi export VOLUME --all-gateways": "iscsi_all_gateways single_path",
     "status._show_summary: mds recover": RECOVERED,
     "unfinished.explain: volume delete {}": IMPORTS,
     "unfinished.undo_remedy: snapshot rollback {}@{}": INHERITED,

@@ -14,13 +14,13 @@ from support.libiscsi import INITIATOR, Session
 from support.process import free_address, free_port
 from support.stack import Stack
 from support.tools import run
-from support.waiting import LIMIT_S
+from support.waiting import LIMIT_S, wait_until
 from support.web import Web
 
 pytestmark = pytest.mark.timeout(5 * LIMIT_S)
 
 PAGES = ("", "volumes", "connect", "recycle-bin", "disks", "filesystems", "backups", "users")
-PAGES += ("directories", "backups/history", "audit", "account")
+PAGES += ("directories", "load", "backups/history", "audit", "account")
 MARKUP = "<img src=x onerror=alert(1)>\"'$(id)`{size}[a]{{7*7}}"
 
 
@@ -285,6 +285,27 @@ def test_overview_shows_moves_of_volumes_and_replicas(page, stack, tmp_path):
         stack.copygate("pool", "set", "default", "--replicas", "2", "--yes", "--no-wait")
         expect(page.locator("#work")).to_contain_text("Copyset")
         review(page, "moves")
+
+
+def test_load_page_is_sorted_by_a_click(page, stack):
+    def names_after_io():
+        for _ in range(20):
+            small.write(b"x" * 4096)
+        big.write(b"x" * (1 << 20))
+        page.reload()
+        return page.locator("td a.name").all_inner_texts()
+
+    with Web(stack) as web, web.session() as session:
+        volumes = copygate.Volumes(session)
+        paths = [volumes.create(name, "1G").path for name in ("small", "big")]
+        with volumes.open(paths[0], "r+b") as small, volumes.open(paths[1], "r+b") as big:
+            log_in(page, web.link())
+            follow(page, "Load")
+            wait_until(lambda: names_after_io() == ["small", "big"], interval=0.3)
+            review(page, "load-by-volume")
+            follow(page, "Bandwidth")
+            wait_until(lambda: names_after_io() == ["big", "small"], interval=0.3)
+            expect(page.locator("[aria-sort=descending]")).to_have_text("Bandwidth")
 
 
 def test_form_leads_to_the_powershell_script(page, up):

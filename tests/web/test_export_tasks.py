@@ -5,14 +5,12 @@ import contextlib
 import shlex
 
 import pytest
-from chaos.network import Namespace
 from playwright.sync_api import expect
 from support import isolation, scsi
 from support.browsing import dialog, follow, log_in, review
-from support.iscsi_service import PREFIX, READY
-from support.libiscsi import INITIATOR, IscsiError, Session
-from support.process import Daemon, free_address, says
-from support.tools import CLEAN_ENV, COPYGATE, run
+from support.gateway_machine import GatewayMachine
+from support.libiscsi import INITIATOR, IscsiError
+from support.process import free_address
 from support.up import Up
 from support.waiting import LIMIT_S, wait_until
 
@@ -21,37 +19,7 @@ pytestmark = [
     pytest.mark.skipif(bool(isolation.missing()), reason=str(isolation.missing())),
 ]
 
-TARGET, OTHER = f"{PREFIX}:sql", "iqn.1991-05.com.microsoft:other"
-
-
-class Machine:
-    """A gateway in a network of its own, where port 3260 is free."""
-
-    def __init__(self, up, number, run_dir):
-        self.space, self.portal = Namespace(), f"10.213.72.{number}:3260"
-        for command in (
-            "link set lo up",
-            "link add lan type veth peer name unplugged",
-            f"address add 10.213.72.{number}/24 dev lan",
-            "link set lan up",
-            "link set unplugged up",
-            "link add idle type veth peer name idle2",
-            "address add 10.0.0.1/24 dev idle",
-        ):
-            run(*self.space.argv(["ip", *command.split()]))
-        log = up.folder / f"gate{number}.log"
-        argv = [COPYGATE, "--mds", up.ready["mds"], "iscsi", "serve"]
-        argv += ["--gateway", f"gate{number}", "--run-dir", str(run_dir)]
-        self.daemon = Daemon(
-            log.stem, self.space.argv(argv), log, lambda: says(log, READY), env=CLEAN_ENV
-        )
-
-    def log_in(self, secret, **options):
-        session = self.space.run(
-            lambda: Session(self.portal, TARGET, chap=("initiator", secret), **options)
-        )
-        session.clear_attentions()
-        return session
+OTHER = "iqn.1991-05.com.microsoft:other"
 
 
 @pytest.fixture
@@ -67,10 +35,7 @@ def cluster(tmp_path, page):
 @pytest.fixture
 def start_gateway(cluster, page, tmp_path_factory):
     def start(number):
-        machine = Machine(cluster, number, tmp_path_factory.mktemp("i"))
-        stack.callback(machine.space.close)
-        machine.daemon.start()
-        stack.callback(machine.daemon.stop)
+        machine = stack.enter_context(GatewayMachine(cluster, number, tmp_path_factory.mktemp("i")))
         portals = f"{cluster.ready['web']}/api/v1/gateway-portals"
         wait_until(lambda: machine.portal in page.request.get(portals).text())
         return machine
@@ -114,6 +79,31 @@ def test_first_export_for_windows_succeeds_with_the_proposed_values(page, cluste
     expect(page.locator("#list")).to_contain_text("Nothing matches")
     page.get_by_label("Filter by condition").select_option("fault")
     expect(page.locator("#list")).to_contain_text("not served")
+
+
+def test_form_exports_on_all_gateways_unless_one_is_chosen(page, cluster, start_gateway):
+    gates = [start_gateway(number) for number in (1, 2, 3)]
+    follow(page, "Connect")
+    assert ", ".join(gate.portal for gate in gates) in page.locator(".access").inner_text()
+    assert "--all-gateways --network 10.213.72.0/24 --acl" in page.locator(".command").inner_text()
+    page.locator("[name=name]").fill("desktop")
+    page.get_by_label("Size").fill("64M")
+    page.locator("[name=gateway]").select_option(label="gate2: 10.213.72.2 (lan)")
+    follow(page, "Create and connect", "button")
+    assert "IsMultipathEnabled" not in page.locator("#script pre").text_content()
+    follow(page, "Overview")
+    expect(page.locator("#health")).to_contain_text("/desktop would stop with the machine host2")
+    review(page, "single-path")
+
+    secret = _export(page)
+    assert "IsMultipathEnabled" in page.locator("#script pre").text_content()
+    for gate in gates:
+        gate.log_in(secret).logout()
+
+    page.goto(f"{cluster.ready['web']}/connect/desktop")
+    with dialog(page, "add-gateway"):
+        review(page, "dialog-all-gateways")
+    expect(page.locator("#target").get_by_text("serving")).to_have_count(3)
 
 
 @pytest.mark.parametrize("way", ["form", "command"])

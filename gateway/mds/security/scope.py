@@ -108,7 +108,7 @@ def narrow_status(scope: Scope, status: cl.ClusterStatusResponse) -> None:
         if field.name not in _STATUS_FIELDS:
             status.ClearField(field.name)  # type: ignore[arg-type]
     lists: tuple[Any, ...] = (status.sessions, status.restores, status.missed_schedules)
-    for entries in lists:
+    for entries in (*lists, status.activity.load.volumes):
         _keep(entries, lambda entry: allows(scope, entry.volume, write=False))
     if not scope:  # the handler has applied any other scope
         status.ClearField("conditions")

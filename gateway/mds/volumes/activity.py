@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The cluster's recent IO, from the cumulative counters that clients report. In memory only."""
+"""The recent IO of the cluster and its volumes, from clients' counters. In memory only."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections import OrderedDict
 from dataclasses import dataclass
 
 from gateway.proto import nameserver2_pb2 as ns
-from gateway.proto.cluster_pb2 import ActivityReport, HeartbeatRequest
+from gateway.proto.cluster_pb2 import ActivityReport, HeartbeatRequest, LoadReport
 
 STEP_S = 5
 STEP_US = STEP_S * 1_000_000
@@ -19,6 +19,7 @@ FORGET_AFTER_US = 1200 * 1_000_000
 OPENINGS_MAX = 1 << 16
 ESTIMATES_KEPT = 6
 TEXT_MAX = 127
+PATH_MAX = 1024
 
 _FIELDS = ("reads", "writes", "read_bytes", "write_bytes", "read_ns", "write_ns")
 _ZEROS = (0,) * len(_FIELDS)
@@ -36,6 +37,10 @@ class _Opening:
     only recent ones count because clocks drift."""
     session_id: str = ""
     transport: ns.Transport | None = None
+    volume: str = ""
+    rates: tuple[float, ...] = _ZEROS
+    """Per second, between the last two reports."""
+    current_until_us: int = 0
 
 
 def transport_of(report: ns.IoCounters | HeartbeatRequest) -> ns.Transport | None:
@@ -71,11 +76,25 @@ class ActivityLog:
         estimates = (*last.opened_us, now_us - io.ageUs)[-ESTIMATES_KEPT:]
         opened_us = min(estimates)
         # The first totals of an older opening cover an unknown past, and are only a baseline.
+        added = list(_ZEROS)
         if totals != last.totals and (last.age_us or opened_us >= self._knows_since_us):
             added = [max(0, new - old) for new, old in zip(totals, last.totals, strict=True)]
             self._spread(added, opened_us + last.age_us, opened_us + io.ageUs, now_us)
+        period_us = io.ageUs - last.age_us
+        # The next report is due after about one period. A client that has died sends none.
+        current_us = STEP_US + 2 * (max(period_us, STEP_US) if last.age_us else STEP_US)
+        if isinstance(request, ns.CloseFileRequest):  # so that brief openings add up correctly
+            period_us, current_us = max(period_us, STEP_US), STEP_US
         self._openings[key] = _Opening(
-            now_us, io.ageUs, totals, estimates, request.sessionID[:TEXT_MAX], transport_of(io)
+            now_us,
+            io.ageUs,
+            totals,
+            estimates,
+            request.sessionID[:TEXT_MAX],
+            transport_of(io),
+            last.volume or "".join(filter(str.isprintable, request.fileName[:PATH_MAX])),
+            tuple(amount * 1e6 / period_us for amount in added),
+            now_us + current_us,
         )
         self._openings.move_to_end(key)
         self._forget(now_us)
@@ -87,6 +106,18 @@ class ActivityLog:
         report = ActivityReport(step_s=STEP_S, end_s=round((date_us - now_us + end_us) / 1e6))
         for step in shown:
             report.steps.add(**dict(zip(_FIELDS, self._steps.get(step, _ZEROS), strict=True)))
+        return report
+
+    def load(self, now_us: int) -> LoadReport:
+        """The present rates of each volume that is open or has just been closed."""
+        rates: dict[str, list[tuple[float, ...]]] = {}
+        for opening in self._openings.values():
+            if now_us < opening.current_until_us:
+                rates.setdefault(opening.volume, []).append(opening.rates)
+        report = LoadReport()
+        for volume, some in rates.items():
+            sums = dict(zip(_FIELDS, map(sum, zip(*some, strict=True)), strict=True))
+            report.volumes.add(volume=volume, per_second=ActivityReport.Step(**sums))
         return report
 
     def transports(self) -> dict[str, ns.Transport | None]:

@@ -143,6 +143,7 @@ NOT_RUN = {
     "needs an attachment of the CSI driver": ("csi attachment list", "csi attachment withdraw"),
     "needs a separate NBD server": ("nbd upgrade",),
     "needs a token from an earlier command": ("join", "web token revoke"),
+    "depends on the IO of the moment; GET /volume-load has its keys": ("top",),
     "needs a mail server": ("report mail",),
     "needs systemd": ("check-disk", "report unit-result", "setup", "setup duty", "setup follow"),
     "needs a second cluster": ("promote", "replicate"),

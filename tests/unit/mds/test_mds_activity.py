@@ -61,3 +61,25 @@ def test_transport_of_a_session_is_its_last_report_bounded_and_printable(log):
     told = ns.Transport(rdma=1, tcp=2, reason="mtu", detail="\x1b[2J" + "x" * 1000)
     assert report(1, told) == ns.Transport(rdma=1, tcp=2, reason="mtu", detail="[2J" + "x" * 123)
     assert report(2, None) is None  # a successor with RDMA off has taken the session over
+
+
+def load(log, at):
+    return {one.volume: round(one.per_second.reads) for one in log.load(at * S).volumes}
+
+
+def test_load_of_a_volume_adds_its_clients_and_ends_when_they_fall_silent(log):
+    for at in (5, 10):
+        note(log, at, at, 100 * at)
+        note(log, at, at, 20 * at, opening=2)
+    assert load(log, 14) == {"/a": 120}
+    note(log, 15, 15, 1000)
+    assert load(log, 16) == {"/a": 20}
+    assert load(log, 26) == {"/a": 0}
+    assert load(log, 31) == {}
+
+
+def test_brief_openings_count_with_their_totals_and_not_with_their_rates(log):
+    for at in range(1, 21):
+        counters = ns.IoCounters(opening=at, ageUs=S // 100, reads=50)
+        log.note(ns.CloseFileRequest(fileName="/a\x1b", counters=counters), at * S)
+    assert load(log, 20) == {"/a": 50}
