@@ -42,7 +42,7 @@ from gateway.rpc.endpoint import parse_endpoint
 from gateway.rpc.sockets import accepts
 from gateway.security import identity
 from gateway.security.directory import SERVICE_USER
-from gateway.setup import adoption, etcd, layout, state, systemd
+from gateway.setup import addresses, adoption, etcd, layout, state, systemd
 from gateway.setup.model import SERVERS, Cluster, Machine, Secrets, Server, Tables
 from gateway.setup.settings import with_settings
 
@@ -188,13 +188,16 @@ class Actions:
 
     def record_start(self, unit: str) -> None:
         applied = state.load().applied
-        state.save(state.APPLIED, replace(applied, units=(*applied.units, unit)))
+        if unit not in applied.units:
+            state.save(state.APPLIED, replace(applied, units=(*applied.units, unit)))
 
     def restart(self, unit: str) -> None:
         systemd.systemctl("try-restart", unit)
 
     def certify(self, server: Server, authority: Secrets) -> None:
-        self.write(layout.ETCD_PEM, etcd.issue(server, authority, datetime.now(UTC)))
+        """With all addresses, because the route to a later server is not known yet."""
+        sources = (*addresses.own(), *addresses.sources(state.load().cluster))
+        self.write(layout.ETCD_PEM, etcd.issue(server, authority, datetime.now(UTC), sources))
 
     def join_etcd(self, own: Server, cluster: Cluster) -> None:
         """The second member stays a learner: of two voters, the loss of either would stop etcd."""

@@ -236,6 +236,7 @@ def check_new_server(cluster: Cluster, status: Status, facts: Facts) -> None:
             if cluster.has_own_etcd
             else "this cluster uses an external etcd: set the etcd keys in [mds] first"
         )
+    _check_etcd_version(cluster, facts)
     problems = {one.address: one.problem for one in status.etcd}
     for other in cluster.servers[:-1]:
         if not _is_up(other.address, status) or problems.get(other.etcd_url):
@@ -252,6 +253,18 @@ def check_new_server(cluster: Cluster, status: Status, facts: Facts) -> None:
                     f"{other.name} take {format_size(other.free_bytes)}",
                     hint=f"add a --disk on {other.name}, or delete volumes with --permanent",
                 )
+
+
+def _check_etcd_version(cluster: Cluster, facts: Facts) -> None:
+    """etcd works at the version of its oldest member, and rejects a member that is older still."""
+    known = facts.remote.etcd_versions if facts.remote else {}
+    versions = [known[one.name] for one in cluster.servers[:-1] if one.name in known]
+    if versions and facts.etcd_version and facts.etcd_version < min(versions):
+        own, needed = (".".join(map(str, one)) for one in (facts.etcd_version, min(versions)))
+        raise ConfigError(
+            f"this machine has etcd {own}, which cannot join the servers' etcd {needed}",
+            hint="install the release of Debian that the other servers have",
+        )
 
 
 def check_removal(name: str, machine: Machine, remote: Remote, status: Status) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TypeVar
 
 import grpc.aio
+from cryptography import x509
 from google.protobuf.message import Message
 
 from gateway.base.loop import wait
@@ -33,21 +34,30 @@ def new_authority() -> Secrets:
     return Secrets(authority.certificate.decode(), authority.key.decode())
 
 
-def issue(server: Server, secrets: Secrets, now: datetime) -> str:
-    """A certificate and its key, for the member and for its machine's clients."""
+def issue(server: Server, secrets: Secrets, now: datetime, sources: Sequence[str] = ()) -> str:
+    """A certificate and its key, for the member and for its machine's clients.
+
+    etcd accepts a peer only from an address in its certificate, so that also lists `sources`.
+    """
     authority = certificates.Authority(secrets.etcd_certificate.encode(), secrets.etcd_key.encode())
     # Of the roles, only a gateway's certificate has addresses.
-    subject = certificates.Subject(server.name, frozenset({"gateway"}), 1, (server.address,))
+    subject = certificates.Subject(
+        server.name, frozenset({"gateway"}), 1, (server.address, *sources)
+    )
     key = certificates.new_key()
     issued = authority.issue(subject, certificates.signing_request(key), now, LIFETIME)
     return (issued + key).decode()
 
 
-def is_due(pem: str | None, position: int, now: datetime) -> bool:
+def is_due(pem: str | None, position: int, now: datetime, sources: Sequence[str] = ()) -> bool:
     """A renewal restarts the MDS, so each server's is a week after that of the one before."""
     try:
         start, _ = certificates.validity((pem or "").encode())
-    except ValueError:
+        extensions = x509.load_pem_x509_certificate((pem or "").encode()).extensions
+        names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (ValueError, x509.ExtensionNotFound):
+        return True
+    if not set(sources) <= set(map(str, names.get_values_for_type(x509.IPAddress))):
         return True
     return not start <= now < start + RENEW_AFTER + timedelta(weeks=position)
 
@@ -64,13 +74,13 @@ def admit(own: Server, cluster: Cluster) -> str:
             if len(cluster.servers) == SERVERS:
                 promote(other, others)
         request = et.MemberAddRequest(peer_urls=[own.peer_url], is_learner=True)
-        _call(others, "Cluster/MemberAdd", request, et.MemberChangeResponse)
+        call(others, "Cluster/MemberAdd", request, et.MemberChangeResponse)
     return ",".join(f"{one.member}={one.peer_url}" for one in cluster.servers)
 
 
 def prune(cluster: Cluster, through: Sequence[Server]) -> list[et.Member]:
     """Removes the members of former servers, and returns the others."""
-    members, urls = _members(through), {one.peer_url for one in cluster.servers}
+    members, urls = list_members(through), {one.peer_url for one in cluster.servers}
     for member in list(members):
         is_unstarted = not member.name and urls.isdisjoint(member.peer_urls)
         if any(
@@ -78,7 +88,7 @@ def prune(cluster: Cluster, through: Sequence[Server]) -> list[et.Member]:
             for one in cluster.former
         ):
             request = et.MemberRequest(id=member.id)
-            _call(through, "Cluster/MemberRemove", request, et.MemberChangeResponse)
+            call(through, "Cluster/MemberRemove", request, et.MemberChangeResponse)
             members.remove(member)
     return members
 
@@ -86,25 +96,33 @@ def prune(cluster: Cluster, through: Sequence[Server]) -> list[et.Member]:
 def promote(server: Server, through: Sequence[Server]) -> None:
     """etcd would also give a vote to a learner that has just died, and then lack its quorum."""
     probe(server)
-    for member in _members(through):
+    for member in list_members(through):
         if member.is_learner and server.peer_url in member.peer_urls:
             request = et.MemberRequest(id=member.id)
-            _call(through, "Cluster/MemberPromote", request, et.MemberChangeResponse)
+            call(through, "Cluster/MemberPromote", request, et.MemberChangeResponse)
 
 
 def probe(server: Server) -> None:
     """Checks that a member answers and has a leader."""
-    _call([server], STATUS, et.StatusRequest(), et.StatusResponse)
+    call([server], STATUS, et.StatusRequest(), et.StatusResponse)
 
 
-def _members(through: Sequence[Server]) -> list[et.Member]:
+def list_members(through: Sequence[Server]) -> list[et.Member]:
     request = et.MemberListRequest()
-    return list(_call(through, "Cluster/MemberList", request, et.MemberListResponse).members)
+    return list(call(through, "Cluster/MemberList", request, et.MemberListResponse).members)
 
 
-def _call(servers: Sequence[Server], method: str, request: Message, kind: type[M]) -> M:
+def call(
+    servers: Sequence[Server],
+    method: str,
+    request: Message,
+    kind: type[M],
+    files: tuple[Path, Path] = (Path(ETCD_CA), Path(ETCD_PEM)),
+) -> M:
+    """Returns the first answer. `files` has the authority, and the certificate with its key."""
+
     async def ask(url: str) -> M:
-        member = Member(url, EtcdConfig((url,), Path(ETCD_CA), Path(ETCD_PEM), Path(ETCD_PEM)))
+        member = Member(url, EtcdConfig((url,), files[0], files[1], files[1]))
         try:
             return await member.ask(method, request, kind)
         finally:

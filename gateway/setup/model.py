@@ -74,6 +74,10 @@ class Machine:
     replaced_disks: tuple[int, ...] = ()
     """The IDs of the chunkservers of `replaces`."""
     is_done: bool = False
+    pending: str = ""
+    """The options of an operation that has begun. Until it ends, the machine follows no record."""
+    stage: int = 0
+    """How far that operation has come, where no other fact shows it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,6 +206,8 @@ class Remote:
     """The users with the role chunkserver."""
     gateways: frozenset[str] = frozenset()
     """The iSCSI gateways that exports name."""
+    etcd_versions: Mapping[str, tuple[int, int]] = field(default_factory=dict)
+    """Of the servers that have answered a joining machine, by name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,6 +237,7 @@ class Facts:
     busy_ports: frozenset[int] = frozenset()
     has_address: bool = True
     missing_packages: frozenset[str] = frozenset()
+    etcd_version: tuple[int, int] | None = None
     etcd_certificate_is_due: bool = True
     stale_units: tuple[str, ...] = ()
     """They have started before the present certificate for etcd was written."""

@@ -6,13 +6,10 @@ from __future__ import annotations
 import contextlib
 import errno
 import importlib.util
-import ipaddress
-import json
 import os
 import secrets
 import shutil
 import socket
-import subprocess
 import sys
 import time
 import tomllib
@@ -34,7 +31,7 @@ from gateway.iscsi.export_records import list_exports
 from gateway.rpc import resolve
 from gateway.rpc.endpoint import parse_endpoint
 from gateway.security.identity import PEM_FILE
-from gateway.setup import etcd, layout, state, systemd
+from gateway.setup import addresses, etcd, etcd_version, layout, state, systemd
 from gateway.setup.model import (
     FS_PORT,
     MDS_PORT,
@@ -73,6 +70,8 @@ def observe(request: Request) -> Facts:
     members = [one.uid for one in cached.servers] if cached else []
     position = members.index(machine.uid) if machine and machine.uid in members else 0
     is_fresh = machine is None or not machine.is_done
+    has_address = addresses.is_usable(address)
+    sources = addresses.sources(cached) if has_address else ()
     return Facts(
         fresh=Machine(socket.gethostname(), address, secrets.token_hex(4)),
         command=str(Path(sys.prefix, "bin/copygate")),
@@ -88,12 +87,13 @@ def observe(request: Request) -> Facts:
         stores=frozenset(name for name, path in state.STORES.items() if path.exists()),
         active_units=active,
         has_mounts=is_fresh and any(one.kind == "fuse.copygate" for one in data_disk.mounts()),
-        busy_ports=frozenset(_busy_ports(address) if is_fresh or request.disks else ()),
-        has_address=_is_reachable(address),
+        busy_ports=frozenset(busy_ports(address) if is_fresh or request.disks else ()),
+        has_address=has_address,
         missing_packages=frozenset(_missing_packages() if is_fresh else ()),
         etcd_certificate_is_due=etcd.is_due(
-            files.get(layout.ETCD_PEM), position, datetime.now(UTC)
+            files.get(layout.ETCD_PEM), position, datetime.now(UTC), sources
         ),
+        etcd_version=etcd_version.installed() if is_fresh else None,
         stale_units=tuple(unit for unit in (layout.MDS, layout.FS) if _is_stale(unit, active)),
     )
 
@@ -124,26 +124,14 @@ def _own_address(request: Request, seeds: Sequence[str]) -> str:
     """The address towards the cluster, or else the machine's only one. Empty if there is none."""
     for server in token_text.decode(request.token).addresses if request.token else seeds:
         return resolve.source_towards(resolve.resolve(parse_endpoint(server))[0])
-    command = ["ip", "-json", "address", "show", "up", "scope", "global"]
-    with contextlib.suppress(OSError, subprocess.CalledProcessError):
-        links = json.loads(subprocess.check_output(command))
-        found = [one for link in links for one in link.get("addr_info", ()) if one]
-        found = [one for one in found if one["family"] == "inet"] or found
-        return str(found[0]["local"]) if len(found) == 1 else ""
-    return ""
+    found = addresses.own()
+    found = [one for one in found if ":" not in one] or found
+    return found[0] if len(found) == 1 else ""
 
 
-def _is_reachable(address: str) -> bool:
-    with contextlib.suppress(ValueError):
-        ip = ipaddress.ip_address(address)
-        is_special = ip.is_loopback or ip.is_unspecified or ip.is_link_local or ip.is_multicast
-        return str(ip) == address and not is_special and resolve.is_own(address)
-    return False
-
-
-def _busy_ports(address: str) -> Iterator[int]:
+def busy_ports(address: str) -> Iterator[int]:
     for port in (*range(MDS_PORT, FS_PORT + 1), WEB_PORT):
-        host = address if port != WEB_PORT and _is_reachable(address) else "127.0.0.1"
+        host = address if port != WEB_PORT and addresses.is_usable(address) else "127.0.0.1"
         with socket.socket(resolve.family_of(host)) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
@@ -213,6 +201,8 @@ def _remote(request: Request, local: state.Local, identities: frozenset[str]) ->
             [one.mds for one in cluster.servers], "token", "admin", "machine"
         ) as mds:
             remote = replace(remote, status=health.status(mds))
+            if "token" in identities and not (machine and cluster.server(machine)):
+                remote = replace(remote, etcd_versions=etcd_version.of_servers(cluster))
             return _with_details(remote, mds) if identities & {"token", "admin"} else remote
     except UnavailableError:
         if machine is None:

@@ -1,0 +1,37 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""This machine's IP addresses."""
+
+from __future__ import annotations
+
+import contextlib
+import ipaddress
+import json
+import subprocess
+
+from gateway.rpc import resolve
+from gateway.rpc.endpoint import Endpoint
+from gateway.setup.model import PEER_PORT, Cluster
+
+
+def own() -> list[str]:
+    """Those of global scope."""
+    command = ["ip", "-json", "address", "show", "up", "scope", "global"]
+    with contextlib.suppress(OSError, subprocess.CalledProcessError):
+        links = json.loads(subprocess.check_output(command))
+        return [one["local"] for link in links for one in link.get("addr_info", ()) if one]
+    return []
+
+
+def is_usable(address: str) -> bool:
+    """Whether this machine has the address, and others could reach it there."""
+    with contextlib.suppress(ValueError):
+        ip = ipaddress.ip_address(address)
+        is_special = ip.is_loopback or ip.is_unspecified or ip.is_link_local or ip.is_multicast
+        return str(ip) == address and not is_special and resolve.is_own(address)
+    return False
+
+
+def sources(cluster: Cluster | None) -> tuple[str, ...]:
+    """The addresses from which this machine connects to the servers."""
+    peers = (Endpoint(one.address, PEER_PORT) for one in (cluster.servers if cluster else ()))
+    return tuple(filter(is_usable, map(resolve.source_towards, peers)))
