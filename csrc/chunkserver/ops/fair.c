@@ -19,14 +19,20 @@
 #define LINGER_MAX_NS  (10 * CG_NS_PER_MS)
 #define LINGER_ANSWERS 4U // whose time can accumulate
 
+// With replicas, a reader's next reads go to other leaders, whose disks get the same writes. It is
+// expected back after so many reads that take as long as its last one here.
+#define AWAY_READS  3U
+#define AWAY_MAX_NS (200 * CG_NS_PER_MS)
+
 #define ROUND_NS (10 * CG_NS_PER_MS) // at least
 // The rate without the window is valid for so many times as long as its measurement took.
 #define VALID_ROUNDS 32U
 #define VALID_MAX_NS (5 * CG_NS_PER_S)
 
 // The part of that rate which the busy volumes keep.
-#define SHARE_MIN 0.5
-#define SHARE_MAX 0.85
+#define SHARE_MIN          0.5
+#define SHARE_BESIDE_READS 0.625 // a read needs less of the disk than a write
+#define SHARE_MAX          0.85
 
 struct cg_fair_volume {
     struct cg_list bucket;
@@ -168,7 +174,8 @@ static bool quiet_expected(const struct cg_fair *fair, uint64_t now_ns) {
     return fair->quiet_requests > 0 || now_ns < fair->quiet_until_ns;
 }
 
-static void quiet_begin(struct cg_fair *fair, uint64_t volume_id, uint64_t now_ns) {
+static void quiet_begin(struct cg_fair *fair, uint64_t volume_id, bool reads, uint64_t now_ns) {
+    fair->quiet_reads = reads;
     fair->quiet_active = quiet_expected(fair, now_ns);
     fair->quiet_requests++;
     fair->quiet_volume_id = volume_id;
@@ -177,8 +184,9 @@ static void quiet_begin(struct cg_fair *fair, uint64_t volume_id, uint64_t now_n
 static void quiet_end(struct cg_fair *fair, uint64_t now_ns) {
     assert(fair->quiet_requests > 0);
     fair->quiet_requests--;
-    fair->quiet_until_ns = min_u64(max_u64(fair->quiet_until_ns, now_ns) + fair->linger_ns,
-                                   now_ns + LINGER_ANSWERS * fair->linger_ns);
+    uint64_t until_ns = min_u64(max_u64(fair->quiet_until_ns, now_ns) + fair->linger_ns,
+                                now_ns + LINGER_ANSWERS * fair->linger_ns);
+    fair->quiet_until_ns = max_u64(fair->quiet_until_ns, until_ns);
 }
 
 // The window is lifted whenever the rate without it has to be measured again.
@@ -218,7 +226,8 @@ static void open_round_end(struct cg_fair *fair, double rate, uint64_t now_ns) {
 static void limited_round_end(struct cg_fair *fair, double rate) {
     double demand = (double)max_u64(fair->limited.peak_demand, REQUEST_COST);
     double part = fair->window / demand;
-    double share = clamp(SHARE_MIN + part * part * part, SHARE_MIN, SHARE_MAX);
+    double least = fair->quiet_reads ? SHARE_BESIDE_READS : SHARE_MIN;
+    double share = clamp(least + part * part * part, least, SHARE_MAX);
     double step = clamp((1 + share * fair->open_rate / rate) / 2, 0.75, 1.25);
     fair->window = clamp(fair->window * step, REQUEST_COST, demand);
 }
@@ -280,7 +289,7 @@ bool cg_fair_enter(struct cg_fair *fair, struct cg_fair_ticket *ticket, uint64_t
                                       .busy = volume->busy};
     cg_list_init(&ticket->node);
     if (!ticket->busy) {
-        quiet_begin(fair, volume_id, now_ns);
+        quiet_begin(fair, volume_id, false, now_ns);
         return true;
     }
     if (volume_id == fair->quiet_volume_id) {
@@ -323,7 +332,8 @@ void cg_fair_read_begin(struct cg_fair *fair, struct cg_fair_read *read, uint64_
     if (volume == NULL) {
         return;
     }
-    *read = (struct cg_fair_read){.volume = volume, .cost = bytes + REQUEST_COST};
+    *read =
+        (struct cg_fair_read){.volume = volume, .began_ns = now_ns, .cost = bytes + REQUEST_COST};
     volume->reading += read->cost;
     if (is_deep(fair, volume->reading)) {
         volume->deep_reads_until_ns = now_ns + CG_FAIR_BUSY_NS;
@@ -332,7 +342,7 @@ void cg_fair_read_begin(struct cg_fair *fair, struct cg_fair_read *read, uint64_
                   cg_list_empty(&volume->waiting);
     if (read->quiet) {
         round_advance(fair, now_ns);
-        quiet_begin(fair, volume_id, now_ns);
+        quiet_begin(fair, volume_id, true, now_ns);
     }
 }
 
@@ -344,6 +354,8 @@ void cg_fair_read_end(struct cg_fair *fair, struct cg_fair_read *read, uint64_t 
     if (read->quiet) {
         round_advance(fair, now_ns);
         quiet_end(fair, now_ns);
+        uint64_t away_ns = min_u64((now_ns - read->began_ns) * AWAY_READS, AWAY_MAX_NS);
+        fair->quiet_until_ns = max_u64(fair->quiet_until_ns, now_ns + away_ns);
     }
     assert(volume->reading >= read->cost);
     volume->reading -= read->cost;

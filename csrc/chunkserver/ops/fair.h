@@ -6,7 +6,7 @@
 // A volume with a deep queue of writes is busy, and the others are quiet. While quiet volumes write
 // or read from the disk in close succession, the busy ones share a window of unanswered writes, and
 // the rest of their queues waits here instead of in front of the disk. The window is the smallest
-// that leaves them half of the rate that they reach without it. Reads never wait.
+// that leaves them at least half of the rate that they reach without it. Reads never wait.
 //
 // A volume's writes are admitted in their order of arrival. A write waits only while its own volume
 // has an admitted write, so no volume can starve another.
@@ -40,6 +40,7 @@ struct cg_fair_ticket {
 // its first use.
 struct cg_fair_read {
     struct cg_fair_volume *volume; // NULL: it has not begun
+    uint64_t began_ns;
     uint32_t cost;
     bool quiet;
 };
@@ -64,6 +65,7 @@ struct cg_fair {
     uint64_t quiet_until_ns;  // the next one is expected until then
     bool quiet_active;        // the last one came as expected
     uint64_t quiet_volume_id; // of the last one
+    bool quiet_reads;         // the last one was a read
     uint64_t linger_ns;
 
     struct cg_fair_round open, limited; // without and with the window

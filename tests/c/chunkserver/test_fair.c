@@ -292,8 +292,17 @@ static void quiet_reader_keeps_a_share_beside_a_busy_writer(void **state) {
     for (unsigned i = 0; i < COUNT(DISKS); i++) {
         double share[2];
         shares(DISKS[i], (struct load[]){READER, BUSY}, 2, false, share);
-        assert_true(share[0] >= 0.25 && share[1] >= 0.45);
+        assert_true(share[0] >= 0.25 && share[1] >= 0.55);
     }
+}
+
+static void reader_that_visits_other_leaders_is_protected(void **state) {
+    (void)state;
+    struct disk visiting = SLOW;
+    visiting.think_ns = 15 * CG_NS_PER_MS;
+    double share[2];
+    shares(&visiting, (struct load[]){READER, BUSY}, 2, false, share);
+    assert_true(share[0] >= 0.4 && share[1] >= 0.55);
 }
 
 static void seldom_deep_and_own_reads_cost_a_busy_writer_little(void **state) {
@@ -395,6 +404,7 @@ int main(void) {
         cmocka_unit_test(window_stays_wide_if_the_disk_has_no_queue),
         cmocka_unit_test(window_follows_a_disk_that_changes_its_speed),
         cmocka_unit_test(quiet_reader_keeps_a_share_beside_a_busy_writer),
+        cmocka_unit_test(reader_that_visits_other_leaders_is_protected),
         cmocka_unit_test(seldom_deep_and_own_reads_cost_a_busy_writer_little),
         cmocka_unit_test(stuck_writes_block_their_volume_for_a_limited_time),
         cmocka_unit_test(volume_does_not_yield_to_its_own_writes),
