@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Assembles the pages and the API, and answers their errors."""
 
+import functools
 import json
+import logging
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any
@@ -14,7 +16,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp
 
 from gateway.base.results import to_json
-from gateway.errors import CopygateError
+from gateway.errors import CopygateError, InvalidArgumentError
 from gateway.web import (
     account,
     api_backups,
@@ -77,8 +79,29 @@ def _convert(error: Exception) -> CopygateError:
     return error if isinstance(error, CopygateError) else internal_error()
 
 
+@functools.lru_cache(maxsize=1)  # open pages repeat their requests
+def _log_withheld(text: str) -> None:
+    logging.getLogger("gateway.web").warning("cannot check a login: %s", text)
+
+
+def _for_stranger(error: CopygateError) -> CopygateError:
+    """The errors of the cluster name its addresses, users and files."""
+    if isinstance(error, HttpError | InvalidArgumentError):
+        return error
+    _log_withheld(str(error))
+    vague = HttpError(
+        status_of(error),
+        "the metadata server cannot be reached or used",
+        "for the reason, see `copygate status` or the web server's log",
+    )
+    vague.exit_code = error.exit_code
+    return vague
+
+
 async def _answer_error(request: Request, raised: Exception) -> Response:
     error = _convert(raised)
+    if not hasattr(request.state, "user"):
+        error = _for_stranger(error)
     status = status_of(error)
     if request.method == "GET" and not request.scope["path"].startswith("/api/"):
         response = render(request, "login" if status == 401 else "error", error=error, code=status)

@@ -39,6 +39,8 @@ class Checks:
         self._url = urlsplit(settings.url)
         # The port is not compared, because an SSH tunnel or a proxy changes it.
         self._hosts = {self._url.hostname, settings.listen.host, "localhost", "127.0.0.1", "::1"}
+        # With HTTPS, the certificate defeats DNS rebinding, so browsers may use any name.
+        self._takes_any_host = settings.tls_cert is not None
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         async def send_with_headers(message: Message) -> None:
@@ -64,7 +66,7 @@ class Checks:
 
     def _check(self, request: Request) -> None:
         scope, host = request.scope, request.headers.get("host", "").lower()
-        if re.sub(r":\d+$", "", host).strip("[]") not in self._hosts:
+        if not self._takes_any_host and re.sub(r":\d+$", "", host).strip("[]") not in self._hosts:
             raise HttpError(421, "unknown host name", "start the web server with --url for it")
         if (origin := request.headers.get("origin")) is None:
             # Browsers name the origin of every change.

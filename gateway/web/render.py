@@ -29,13 +29,14 @@ def render(request: Request, template: str, *, sort: str = "", **values: object)
         merged = {**request.query_params, **changes}
         return "?" + urlencode({key: value for key, value in merged.items() if value})
 
+    site, user = site_of(request), getattr(request.state, "user", None)
     page = _environment().get_template(f"{template}.html")
     return HTMLResponse(
         page.render(
-            base=site_of(request).settings.prefix,
-            cluster_name=site_of(request).cluster_name(),
+            base=site.settings.prefix,
+            cluster_name=site.cluster_name() if user else site.settings.cluster_name or "",
             section=request.scope["path"].lstrip("/").partition("/")[0],
-            user=getattr(request.state, "user", None),
+            user=user,
             params={"sort": sort, **request.query_params},
             query=query,
             **values,

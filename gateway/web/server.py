@@ -6,21 +6,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import os
 import threading
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import replace
-from pathlib import Path
 
 import uvicorn
 
 from gateway import cancellation
 from gateway.base.session import Session
 from gateway.daemon import background
-from gateway.errors import ConfigError, CopygateError, UnavailableError
-from gateway.rpc.sockets import bind_error, bind_tcp, socket_reason
-from gateway.security import pem
+from gateway.errors import CopygateError, UnavailableError
+from gateway.rpc.sockets import bind_error, bind_tcp
 from gateway.web.app import create_app
+from gateway.web.certificate import Certificate
 from gateway.web.settings import Settings
 from gateway.web.site import Site
 
@@ -77,25 +75,11 @@ def _configure(site: Site) -> uvicorn.Config:
         proxy_headers=False,
         server_header=False,
         timeout_graceful_shutdown=STOP_S,
-        ssl_ciphers="ECDHE+AESGCM:ECDHE+CHACHA20",
     )
     if settings.tls_cert is not None:
-        _load_certificate(config, settings.tls_cert, settings.tls_key or settings.tls_cert)
+        config.load()
+        config.ssl = Certificate(settings.tls_cert, settings.tls_key or settings.tls_cert).context
     return config
-
-
-def _load_certificate(config: uvicorn.Config, certificate: Path, key: Path) -> None:
-    """OpenSSL reads a copy in memory, because it does not accept the encodings of Windows."""
-    with os.fdopen(os.memfd_create("tls"), "wb", buffering=0) as copy:
-        copy.write(pem.read(certificate, pem.CERTIFICATE, "the TLS certificate"))
-        copy.write(pem.read(key, pem.KEY, "the TLS key"))
-        config.ssl_certfile = f"/proc/self/fd/{copy.fileno()}"
-        try:
-            config.load()
-        except OSError as error:
-            raise ConfigError(
-                f"cannot use {certificate} with the key in {key}: {socket_reason(error)}"
-            ) from error
 
 
 def _announce(site: Site, stop: threading.Event) -> None:

@@ -1,8 +1,11 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Starting the web server, and its logins when the cluster changes."""
 
+import re
 import socket
+import ssl
 from concurrent.futures import ThreadPoolExecutor, as_completed
+from importlib.metadata import version
 
 import pytest
 from compat.releases import BUILD_TIMEOUT_S, RELEASES, HistoryMissingError, build_release
@@ -103,6 +106,44 @@ def test_https_works_with_files_from_windows(stack, tmp_path):
         browser.verify = str(authority)
         assert "Secure" in browser.log_in(web.link()).headers["set-cookie"]
         assert browser("GET /login")["kind"] == "browser"
+
+
+def test_renewed_certificate_is_served_and_a_damaged_one_is_not(stack, tmp_path):
+    def renew(*kind):
+        request = ("req", "-x509", "-newkey", *kind, "-nodes", "-subj", "/CN=web", "-keyout", "-")
+        file.write_text(text := run("openssl", *request).stdout)
+        return text[text.index("-----BEGIN CERTIFICATE") :]
+
+    def served():
+        return ssl.get_server_certificate(("127.0.0.1", web.port))
+
+    file = tmp_path / "identity.pem"
+    first = renew("rsa:2048")
+    with Web(stack, "--tls-cert", file) as web:
+        file.write_text(first)  # without its key
+        wait_until(lambda: served() == first and "previous certificate" in web.log.read_text())
+        second = renew("ec", "-pkeyopt", "ec_paramgen_curve:P-256")
+        wait_until(lambda: served() == second, interval=0.2)
+
+
+def test_page_reveals_nothing_without_a_login(stack):
+    def answers():
+        stranger = Http(web.url)
+        stranger.cookies["any"] = "cookie"
+        yield from (stranger.get(path) for path in ("/", "/login", "/missing", "/api/v1/status"))
+        yield from (Http(web.url, "cgw_wrong").get(path) for path in ("/", "/api/v1/status"))
+        yield Http(web.url).log_in("cgw_wrong")
+        yield Http(web.url).post("/login/password", json=PASSWORD)
+
+    with Web(stack) as web:
+        name = re.search(r'id="cluster">(\S+) \((\w+)\)', web.api().get("/").text)
+        found = [*answers()]
+        stack.mds.stop()
+        found += answers()
+        assert {401, 503} <= {one.status_code for one in found}
+        for fact in (*name.groups(), stack.grpc_port, version("copygate")):
+            assert not [one.url for one in found if re.search(rf"\b{fact}\b", one.text)], fact
+        assert str(stack.grpc_port) in web.log.read_text().partition("cannot check a login")[2]
 
 
 def test_login_of_a_plain_caller_ends_with_plain_connections(web, secured):
