@@ -150,6 +150,8 @@ class Cluster:
     """The second machine starts its disks. Earlier, it would only add a way to lose data."""
     is_replicated: bool = False
     secrets: Secrets = field(default_factory=Secrets)
+    serves_web: bool = False
+    """The servers offer the web page at their addresses. Not in an adopted or earlier cluster."""
 
     def server(self, machine: Machine) -> Server | None:
         return next((one for one in self.servers if one.uid == machine.uid), None)

@@ -3,6 +3,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
+from gateway.health import single_paths
 from gateway.health.status import Status
 from gateway.setup.model import SERVERS, Cluster
 
@@ -14,6 +17,13 @@ def is_redundant(cluster: Cluster, status: Status | None) -> bool:
     answering = sum(one.state != "away" for one in status.metadata_servers)
     pools = [pool for pool in status.pools if pool.state != "unused"]
     return answering == SERVERS and all(pool.tolerated_failures for pool in pools)
+
+
+def _of_exports(status: Status) -> Iterator[tuple[str, str]]:
+    """The data survives a machine, but these exports may not."""
+    yield from single_paths.warnings(status.single_path_exports)
+    problems = (problem for one in status.volume_conditions for problem in one.condition.problems)
+    yield from ((one.what, one.hint) for one in problems if one.code == "path_lost")
 
 
 def describe(cluster: Cluster, status: Status | None) -> list[str]:
@@ -38,6 +48,7 @@ def describe(cluster: Cluster, status: Status | None) -> list[str]:
             "The disks of other machines are used when the third has joined.",
             *(f"Fault: {fault}" for fault in status.faults),
         ]
+    lines += [f"Warning: {what}; {hint}" for what, hint in _of_exports(status)]
     unfinished = (one.name for one in cluster.servers if not one.is_ready)
     lines += [
         f"The setup of {name} is unfinished: run `copygate setup` there." for name in unfinished

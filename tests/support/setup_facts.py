@@ -47,6 +47,7 @@ def remote(count, down=(), used=GIB, replicas=None):
     ]
     status = Fake(chunkservers=disks, pools=[pool], metadata_servers=states, etcd=())
     status.ready, status.faults = not down, ()
+    status.single_path_exports = status.volume_conditions = ()
     return Remote(
         Cluster(7, servers, has_three=has_three, is_replicated=has_three, secrets=SECRETS),
         status,
