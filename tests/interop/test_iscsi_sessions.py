@@ -19,6 +19,7 @@ from support.libiscsi import (
     Command,
     Session,
 )
+from support.raw_iscsi import PARAMETERS, RawSession
 from support.waiting import PATIENCE, wait_until
 
 pytestmark = pytest.mark.shared_stack
@@ -71,6 +72,20 @@ def test_initiator_that_stops_reading_does_not_hold_up_others(target: Target) ->
         stuck.wait(asked)
         assert [c.answer.status for c in asked if c.answer] == [scsi.GOOD] * 64
         stuck.logout()
+
+
+def test_segment_longer_than_the_socket_buffer_does_not_hold_up_others(target: Target) -> None:
+    """tgtd 1.0.85 alone would repeat its write until the initiator reads."""
+    length, portal = 15 << 20, f"127.0.0.1:{target.ports[0]}"
+    data = random.Random(1).randbytes(length)
+    parameters = PARAMETERS | {"MaxRecvDataSegmentLength": str(length)}
+    with target.session() as other, RawSession(portal, target.name, parameters=parameters) as stuck:
+        assert stuck.run(scsi.write16(0, length // 512), data).status == scsi.GOOD
+        asked = [stuck.submit(scsi.read16(0, length // 512), in_length=length) for _ in range(3)]
+        wait_until(lambda: ZERO_WINDOW in dict(_tcp_timers(target.ports[0])), "a full socket")
+        assert _read(other, 0) == data[:4096]
+        assert stuck.wait(asked)
+        assert all(task.data == data for task in asked)
 
 
 def test_session_dropped_with_commands_in_flight_leaves_nothing_behind(target: Target) -> None:

@@ -7,10 +7,9 @@
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/syscall.h>
-#include <unistd.h>
 
 #include "base/crc32c.h"
+#include "frontends/tgt/iscsi/buffers.h"
 #include "frontends/tgt/iscsi/flow.h"
 
 #define DIGEST     4U
@@ -67,7 +66,7 @@ static ssize_t receive_held(struct digests *digests, int fd, size_t start) {
     size_t digest = digest_length(digests, in);
     assert(in->done >= start && in->length + digest - start <= sizeof(digests->held));
     ssize_t got =
-        syscall(SYS_read, fd, digests->held + (in->done - start), in->length + digest - in->done);
+        buffers_read(fd, digests->held + (in->done - start), in->length + digest - in->done);
     if (got <= 0) {
         return got;
     }
@@ -105,7 +104,7 @@ ssize_t digests_read(struct digests *digests, int fd, void *data, size_t length)
             continue;
         }
         if (in->done < direct) {
-            got = syscall(SYS_read, fd, to, least(length - total, direct - in->done));
+            got = buffers_read(fd, to, least(length - total, direct - in->done));
             if (got > 0) {
                 in->crc = digests->of_data ? cg_crc32c(in->crc, to, (size_t)got) : 0;
                 in->done += (size_t)got;
@@ -127,7 +126,7 @@ ssize_t digests_read(struct digests *digests, int fd, void *data, size_t length)
 
 static ssize_t send_segment(struct digests *digests, int fd, const void *data, size_t length) {
     struct segment *out = &digests->out;
-    ssize_t sent = syscall(SYS_write, fd, data, least(length, out->length - out->done));
+    ssize_t sent = buffers_write(fd, data, least(length, out->length - out->done));
     if (sent <= 0) {
         return sent;
     }
@@ -157,8 +156,8 @@ ssize_t digests_write(struct digests *digests, int fd, const void *data, size_t 
     const uint32_t crc = htole32(out->crc);
     size_t end = out->length + digest_length(digests, out);
     while (out->done < end) {
-        ssize_t part = syscall(SYS_write, fd, (const uint8_t *)&crc + (out->done - out->length),
-                               end - out->done);
+        ssize_t part =
+            buffers_write(fd, (const uint8_t *)&crc + (out->done - out->length), end - out->done);
         if (part < 0) {
             return sent > 1 ? sent - 1 : -1;
         }

@@ -5,6 +5,7 @@
 #include <assert.h>
 #include <errno.h>
 #include <netinet/in.h>
+#include <netinet/tcp.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -18,7 +19,7 @@
 #include "frontends/tgt/iscsi/target_list.h"
 #include "frontends/tgt/iscsi/text.h"
 #include "frontends/tgt/lun/client.h"
-#include "frontends/tgt/tgtd/cork.h"
+#include "frontends/tgt/tgtd/events.h"
 #include "frontends/tgt/tgtd/login.h"
 #include "frontends/tgt/tgtd/tgt_abi.h"
 
@@ -67,7 +68,7 @@ bool bs_socket_use_digests(int fd, bool header, bool data) {
 
 ssize_t bs_socket_read(int fd, void *data, size_t length) {
     if (digests_of(fd) == NULL) {
-        return syscall(SYS_read, fd, data, length);
+        return buffers_read(fd, data, length);
     }
     ssize_t got = digests_read(digests[fd], fd, data, length);
     if (got < 0 && errno == EBADMSG) {
@@ -81,16 +82,12 @@ ssize_t bs_socket_read(int fd, void *data, size_t length) {
 
 ssize_t bs_socket_write(int fd, const void *data, size_t length) {
     return digests_of(fd) != NULL ? digests_write(digests[fd], fd, data, length)
-                                  : syscall(SYS_write, fd, data, length);
+                                  : buffers_write(fd, data, length);
 }
 
 // A connection that has logged in.
 struct session {
     struct flow *flow;
-    struct bs_cork cork;
-    uint8_t out[FLOW_SEND_MAX]; // what is sent in place of tgtd's header
-    size_t length;
-    size_t sent;
     size_t data;                // bytes that tgtd has still to write behind its header
     struct text_exchange *text; // NULL until the first text request
     bool echoes;                // tgtd is writing the NOP-In that stands for a text response
@@ -109,7 +106,8 @@ static void end(int fd) {
     struct session *session = session_of(fd);
     if (session != NULL) {
         sessions[fd] = NULL;
-        bs_cork_destroy(&session->cork);
+        bs_events_end(fd);
+        buffers_end(fd);
         flow_destroy(session->flow);
         free(session->text);
         free(session);
@@ -128,16 +126,21 @@ void bs_session_begin(int fd, const uint8_t *login, const struct negotiation *ne
     }
     session->flow = flow;
     session->segment = negotiation_segment(negotiation);
-    bs_cork_init(&session->cork, fd);
     strcpy(session->target, target);
     sessions[fd] = session;
     highest_session = fd > highest_session ? fd : highest_session;
+    if (!buffers_begin(fd) || !bs_events_begin(fd)) {
+        end(fd);
+        shutdown(fd, SHUT_RDWR);
+    }
+    // tgtd has corked the socket for its last login response.
+    (void)syscall(SYS_setsockopt, fd, IPPROTO_TCP, TCP_CORK, &(int){0}, sizeof(int));
 }
 
 bool bs_session_cork(int fd, bool on) {
     struct session *session = session_of(fd);
-    if (session != NULL) {
-        bs_cork_set(&session->cork, on);
+    if (session != NULL && !on) {
+        buffers_end_pdu(fd);
     }
     return session != NULL;
 }
@@ -145,73 +148,58 @@ bool bs_session_cork(int fd, bool on) {
 void bs_sessions_close(const char *target) {
     for (int fd = 0; fd <= highest_session; fd++) {
         if (sessions[fd] != NULL && strcmp(sessions[fd]->target, target) == 0) {
-            shutdown(fd, SHUT_RDWR);
+            buffers_disconnect(fd);
         }
     }
 }
 
-// Sends the rest of `pdus`, which have session->length bytes. False: tgtd must try again.
-static bool session_flush(int fd, struct session *session, const uint8_t *pdus) {
-    while (session->sent < session->length) {
-        ssize_t sent = bs_socket_write(fd, pdus + session->sent, session->length - session->sent);
-        if (sent < 0 && errno != EINTR) {
+// The buffers take everything, but digests_write takes one segment at a time.
+static bool session_send(int fd, const uint8_t *pdus, size_t length) {
+    for (size_t done = 0; done < length;) {
+        ssize_t sent = bs_socket_write(fd, pdus + done, length - done);
+        if (sent < 0) {
             return false;
         }
-        session->sent += sent > 0 ? (size_t)sent : 0;
+        done += (size_t)sent;
     }
     return true;
 }
 
 // Sends the response to a text request. tgtd passes the whole text of its NOP-In in one call.
 static bool session_send_text(int fd, struct session *session, const char *text, size_t length) {
-    if (session->sent == session->length) {
-        char address[INET6_ADDRSTRLEN + 2];
-        struct discovery_asker asker = {
-            .target = session->target,
-            .address = address,
-            .local = bs_peer_is_local(fd, address, sizeof(address)),
-            .admitted = true,
-        };
-        char *list = bs_target_list_read();
-        session->length = text_respond(session->text, text, length, list != NULL ? list : "",
-                                       &asker, session->segment);
-        session->sent = 0;
-        free(list);
-    }
-    if (!session_flush(fd, session, session->text->response)) {
-        return false;
-    }
+    char address[INET6_ADDRSTRLEN + 2];
+    struct discovery_asker asker = {
+        .target = session->target,
+        .address = address,
+        .local = bs_peer_is_local(fd, address, sizeof(address)),
+        .admitted = true,
+    };
+    char *list = bs_target_list_read();
+    size_t response = text_respond(session->text, text, length, list != NULL ? list : "", &asker,
+                                   session->segment);
+    free(list);
     session->echoes = false;
     session->data = 0;
-    return true;
+    return session_send(fd, session->text->response, response);
 }
 
-// As write, of a whole header. What tgtd sees of it is all or nothing.
-static ssize_t write_header(int fd, struct session *session, const uint8_t *header) {
-    if (session->sent == session->length) {
-        session->length = flow_send(session->flow, header, session->out);
-        session->sent = 0;
-        uint8_t request[FLOW_HEADER];
-        if (flow_take_text(session->flow, header, request)) {
-            assert(session->length == FLOW_HEADER);
-            session->length = 0;
-            if (session->text == NULL &&
-                (session->text = calloc(1, sizeof(*session->text))) == NULL) {
-                return -1;
-            }
-            memcpy(session->text->request, request, FLOW_HEADER);
-            memcpy(session->text->echo, session->out, FLOW_HEADER);
-            session->echoes = true;
-        }
+// Sends what takes the place of one of tgtd's headers.
+static bool session_send_header(int fd, struct session *session, const uint8_t *header) {
+    uint8_t out[FLOW_SEND_MAX];
+    uint8_t request[FLOW_HEADER];
+    size_t length = flow_send(session->flow, header, out);
+    session->data = flow_data_length(header);
+    if (!flow_take_text(session->flow, header, request)) {
+        return session_send(fd, out, length);
     }
-    size_t data = flow_data_length(header);
-    bool is_empty_text = session->echoes && data == 0;
-    if (!(is_empty_text ? session_send_text(fd, session, "", 0)
-                        : session_flush(fd, session, session->out))) {
-        return -1;
+    assert(length == FLOW_HEADER);
+    if (session->text == NULL && (session->text = calloc(1, sizeof(*session->text))) == NULL) {
+        return false;
     }
-    session->data = data;
-    return FLOW_HEADER;
+    memcpy(session->text->request, request, FLOW_HEADER);
+    memcpy(session->text->echo, out, FLOW_HEADER);
+    session->echoes = true;
+    return session->data > 0 || session_send_text(fd, session, "", 0);
 }
 
 // ---- Before libc's
@@ -225,7 +213,6 @@ CG_API ssize_t read(int fd, void *data, size_t length) {
     if (got <= 0 || session == NULL) {
         return got;
     }
-    bs_cork_heard(&session->cork);
     if (!flow_hear(session->flow, data, (size_t)got)) {
         char peer[INET6_ADDRSTRLEN + 2];
         (void)bs_address_of(fd, true, peer, sizeof(peer));
@@ -251,7 +238,7 @@ CG_API ssize_t write(int fd, const void *data, size_t length) {
         return bs_socket_write(fd, data, length);
     }
     if (session->data == 0 && length == FLOW_HEADER) {
-        return write_header(fd, session, data);
+        return session_send_header(fd, session, data) ? (ssize_t)length : -1;
     }
     if (session->echoes) {
         return session_send_text(fd, session, data, length) ? (ssize_t)length : -1;

@@ -8,8 +8,9 @@
 //   login.c      until an initiator has logged in
 //   flow.c       from then on: how much it may send
 //   text.c       from then on: text requests
-//   cork.c       from then on: several replies share a packet
-//   digest.c     from then on, below the others: header and data digests
+//   digest.c     from then on, below those: header and data digests
+//   buffers.c    from then on, at the socket: reads ahead, and collects replies
+//   events.c     from then on: tells tgtd's loop what the buffers can do
 //
 // Threads of libraries such as librbd call these functions too. All state is therefore kept by
 // descriptor, exists only for tgtd's connections, and is cleared before the descriptor is closed.
@@ -21,11 +22,8 @@
 #include <stdint.h>
 #include <sys/types.h>
 
+#include "frontends/tgt/iscsi/buffers.h"
 #include "frontends/tgt/iscsi/negotiation.h"
-
-// Connections beyond are not looked at. This is Linux's default ceiling, because an engine may have
-// a socket for each pair of volume and server.
-#define BS_DESCRIPTORS_MAX (1 << 20)
 
 // Switches on the digests that a login has negotiated. Returns false without memory.
 bool bs_socket_use_digests(int fd, bool header, bool data);
@@ -37,7 +35,8 @@ ssize_t bs_socket_write(int fd, const void *data, size_t length);
 // The connection has logged in; `login` is the header of tgtd's answer.
 void bs_session_begin(int fd, const uint8_t *login, const struct negotiation *negotiation);
 
-// tgtd sets or clears TCP_CORK. False: the socket is no session's, and nothing was done.
+// tgtd sets TCP_CORK before a PDU, and clears it afterwards. A session's socket is never corked.
+// False: the socket is no session's, and nothing was done.
 bool bs_session_cork(int fd, bool on);
 
 // Disconnects all sessions of a target. tgtd then closes them as if the initiators had.

@@ -5,6 +5,11 @@ foreach name : ['cdb', 'copy', 'digest', 'discovery', 'flow', 'identity', 'machi
     timeout: 60)
 endforeach
 
+test('tgt-buffers',
+  executable('test_tgt_buffers', 'test_buffers.c', '../../../../csrc/frontends/tgt/tgtd/events.c',
+    dependencies: [tgt_pure_dep, cmocka_dep]),
+  timeout: 60)
+
 # With tgtd's functions made up.
 test('tgt-canary',
   executable('test_tgt_canary', 'test_canary.c', '../../../../csrc/frontends/tgt/tgtd/canary.c',
