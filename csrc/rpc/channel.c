@@ -254,7 +254,14 @@ static void withdraw(struct cg_channel *channel, struct cg_rpc_call *call, int s
 
 static void time_is_up(struct cg_timer *timer) {
     struct cg_rpc_call *call = CG_CONTAINER_OF(timer, struct cg_rpc_call, timer);
-    withdraw(call->channel, call, -ETIMEDOUT);
+    struct cg_reactor *reactor = call->channel->reactor;
+    uint64_t more_ns = call->overdue != NULL ? call->overdue(call) : 0;
+    if (call->state == CALL_ENDING) {
+        return; // `overdue` has disconnected
+    }
+    if (more_ns == 0 || cg_timer_arm(reactor, timer, cg_reactor_now(reactor) + more_ns) != 0) {
+        withdraw(call->channel, call, -ETIMEDOUT);
+    }
 }
 
 void cg_channel_cancel(struct cg_channel *channel, struct cg_rpc_call *call) {

@@ -46,12 +46,15 @@ struct cg_rpc_call {
     const struct iovec *receive_iov; // where the reply's attachment goes
     int receive_iovcnt;
     uint32_t receive_capacity; // a longer attachment fails the call with -EMSGSIZE
-    uint64_t timeout_ns;       // from cg_channel_call to `done`; never 0
+    uint64_t timeout_ns;       // from cg_channel_call to `overdue` or `done`; never 0
     bool one_way;              // no reply is awaited: status 0 once the socket has the request
     bool skips_attachment_crc; // of the request, for a method with checks_attachment (server.h)
     // Both attachments pass through a private copy. For a retry after -EBADMSG, whose cause may be
     // that somebody else writes to the caller's memory during the call.
     bool copies;
+    // Called when the time is up; may be NULL. Returns how many nanoseconds longer to wait for the
+    // reply, or 0 for -ETIMEDOUT. It may make calls and disconnect, but not cancel or destroy.
+    uint64_t (*overdue)(struct cg_rpc_call *call);
     void (*done)(struct cg_rpc_call *call);
 
     // The result, valid from `done` on.
@@ -85,7 +88,8 @@ struct cg_rpc_call {
     uint8_t head_inline[CG_RPC_HEAD_INLINE];
 };
 
-#define CG_CHANNEL_INFLIGHT_MAX 65536U
+#define CG_CHANNEL_INFLIGHT_MAX   65536U
+#define CG_CHANNEL_SILENCE_MAX_NS UINT64_C(8000000000)
 
 struct cg_server;
 
@@ -139,8 +143,21 @@ void cg_channel_cancel(struct cg_channel *channel, struct cg_rpc_call *call);
 void cg_channel_disconnect(struct cg_channel *channel, int status);
 
 // The server is not the one that the caller needs, or it hangs. If its host name has another
-// address, disconnects with -ECONNRESET, and the next call connects to that address.
-void cg_channel_try_next_address(struct cg_channel *channel);
+// address, disconnects with -ECONNRESET, and the next call connects to that address. Returns
+// whether it did.
+bool cg_channel_try_next_address(struct cg_channel *channel);
+
+// The reactor's time of the last reply, even if no call awaited it any more; 0: none yet.
+uint64_t cg_channel_heard_ns(const struct cg_channel *channel);
+
+// Records that a reply has been due since `due_ns`. Returns for how long the connection has been
+// silent while a reply was due, to this call or to an earlier one that has ended.
+uint64_t cg_channel_silence_ns(struct cg_channel *channel, uint64_t due_ns);
+
+// Whether a silent connection should be replaced: the peer's machine does not acknowledge what was
+// sent, or the silence has lasted CG_CHANNEL_SILENCE_MAX_NS. Otherwise the server is only slow or
+// stopped, and a new connection would add to its work. RDMA does not tell, and always should.
+bool cg_channel_is_stuck(const struct cg_channel *channel, uint64_t silence_ns);
 
 // Bytes that have ever come by this channel: whether they grow tells a busy connection from a dead
 // one.

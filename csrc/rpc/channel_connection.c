@@ -34,6 +34,7 @@ static void close_socket(struct cg_channel *channel) {
     channel->sender.blocked = false;
     channel->hung_up = false;
     channel->checksums = false;
+    channel->silent_ns = 0;
     if (channel->upgrade != NULL) {
         cg_upgrade_disconnected(channel->upgrade);
     }
@@ -74,6 +75,32 @@ void cg_channel_disconnect(struct cg_channel *channel, int status) {
     end_all_queued(channel, status);
 }
 
+// ---- Silence
+
+uint64_t cg_channel_heard_ns(const struct cg_channel *channel) {
+    return channel->heard_ns;
+}
+
+uint64_t cg_channel_silence_ns(struct cg_channel *channel, uint64_t due_ns) {
+    uint64_t now = cg_reactor_now(channel->reactor);
+    uint64_t since = due_ns > channel->heard_ns ? due_ns : channel->heard_ns;
+    if (since >= now || channel->state == CHANNEL_IDLE) {
+        return 0;
+    }
+    if (channel->silent_ns == 0 || since < channel->silent_ns) {
+        channel->silent_ns = since;
+    }
+    return now - channel->silent_ns;
+}
+
+bool cg_channel_is_stuck(const struct cg_channel *channel, uint64_t silence_ns) {
+    if (channel->state == CHANNEL_IDLE || channel->state == CHANNEL_CONNECTING) {
+        return false; // connecting has its own timeout
+    }
+    return silence_ns >= CG_CHANNEL_SILENCE_MAX_NS || channel->stream.rdma != NULL ||
+           cg_socket_is_retransmitting(channel->stream.watch.fd);
+}
+
 // ---- Connecting
 
 static bool take_next_address(struct cg_channel *channel) {
@@ -81,11 +108,13 @@ static bool take_next_address(struct cg_channel *channel) {
            cg_host_name_next(channel->host_name, cg_reactor_now(channel->reactor), &channel->peer);
 }
 
-void cg_channel_try_next_address(struct cg_channel *channel) {
+bool cg_channel_try_next_address(struct cg_channel *channel) {
     // After a failed attempt, cg_channel_connect moves on by itself.
-    if (!channel->peer_failed && take_next_address(channel)) {
+    bool moves = !channel->peer_failed && take_next_address(channel);
+    if (moves) {
         cg_channel_disconnect(channel, -ECONNRESET);
     }
+    return moves;
 }
 
 // Nothing was sent, and the status must say so: -ETIMEDOUT would mean "it may have taken effect".

@@ -69,6 +69,8 @@ struct cg_channel {
     void (*connected)(void *context);
     void *connected_context;
     uint64_t generation;
+    uint64_t heard_ns;  // the last reply
+    uint64_t silent_ns; // since when this connection owes a reply and has sent none; 0: unknown
 
     struct cg_upgrade *upgrade; // NULL: no RDMA
     struct cg_list *held;       // takes the items of new calls while it moves; else NULL

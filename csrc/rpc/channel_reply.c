@@ -50,6 +50,8 @@ static void take_text(struct cg_rpc_call *call, const struct cg_receiver_frame *
 
 static int end_reply(struct cg_receiver *receiver, struct cg_receiver_frame *frame) {
     struct cg_channel *channel = channel_of(receiver);
+    channel->heard_ns = cg_reactor_now(channel->reactor);
+    channel->silent_ns = 0;
     struct cg_rpc_call *call = cg_channel_find(channel, frame->meta.correlation_id);
     if (call == NULL) {
         return 0;

@@ -34,3 +34,11 @@ void cg_socket_tune(int fd, int family) {
     unsigned limit = UNACKNOWLEDGED_MS;
     (void)setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &limit, sizeof(limit));
 }
+
+bool cg_socket_is_retransmitting(int fd) {
+    struct tcp_info info = {0};
+    socklen_t length = sizeof(info);
+    // Without a route, TCP counts probes instead. Any acknowledgement resets that count.
+    return getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &length) == 0 &&
+           (info.tcpi_retransmits > 0 || info.tcpi_probes > 0);
+}

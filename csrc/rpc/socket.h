@@ -5,11 +5,15 @@
 #define CG_RPC_SOCKET_H
 
 #include <errno.h>
+#include <stdbool.h>
 #include <sys/socket.h>
 
 // TCP: no delay, keep-alive, an end for sends that nobody acknowledges. Unix: large buffers.
 // Failure to set one is not an error: the connection works without.
 void cg_socket_tune(int fd, int family);
+
+// Whether TCP is waiting for an acknowledgement that is overdue. False for other descriptors.
+bool cg_socket_is_retransmitting(int fd);
 
 static inline ssize_t cg_socket_receive(int fd, struct iovec *iov, int count, int flags) {
     struct msghdr message = {.msg_iov = iov, .msg_iovlen = (size_t)count};

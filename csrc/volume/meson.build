@@ -44,6 +44,7 @@ volume_sources = files(
   'mds/mds_link_messages.c',
   'mds/mds_map_messages.c',
   'mds/mds_messages.c',
+  'mds/mds_overdue.c',
   'mds/mds_process.c',
   'mds/mds_state_messages.c',
   'open.c',

@@ -107,13 +107,14 @@ struct vol_request {
     struct vol_refusal refusal;
     uint32_t chunk_offset;
     uint32_t length;
-    uint32_t timeouts;
+    uint32_t timeouts; // tries that were sent, and then lost or given up
     uint32_t overloads;
     uint32_t redirects;
     uint32_t failures; // tries that got no answer
     uint32_t doubts;   // tries that a chunkserver may have executed, or may still execute
     uint8_t kind;      // enum vol_kind
     bool in_flight;
+    bool overdue;               // the last try is counted as a timeout
     bool as_writer;             // the last try carried the epoch that the handle writes with
     bool inherits;              // when it began, parents had what the chunk lacks
     bool lacks;                 // READ: the answer says which blocks the chunk has
@@ -208,7 +209,6 @@ struct vol_server {
     struct cg_channel *channel;
     struct cg_list outstanding; // requests, in the order in which they were sent
     struct cg_timer watch;      // looks after them
-    uint64_t heard_ns;          // when it last answered anything
     uint64_t ask_at_ns;         // while away: not to be asked before
     uint64_t pause_ns;          // while away: from one question to the next
     bool away;                  // its connection was lost, or it is silent
@@ -224,6 +224,11 @@ struct vol_server {
 // Without an answer for this long a server of our own store is doubted: its heartbeats would have
 // told, and the others may have chosen another leader.
 #define VOL_DOUBT_NS (400 * CG_NS_PER_MS)
+
+// CurveBS may apply a write twice if it is moved to another leader, so it gets libcurve's timeout.
+static inline uint64_t vol_doubt_ns(const struct cg_volume *volume) {
+    return volume->native ? VOL_DOUBT_NS : CG_NS_PER_S;
+}
 
 // The client's connection to a chunkserver. NULL when the address makes no sense or memory is
 // short. `source`: the server is the process that runs a lazy restore.
@@ -249,10 +254,9 @@ void vol_server_track_refusal(struct vol_server *server, const struct cg_rpc_cal
 // What a call to a server ended with: whether that means vol_server_lost.
 bool vol_server_is_loss(int status);
 
-// A call that left at `sent_ns` was not answered in time. If nothing else came either, the
-// connection is given up: after an outage TCP sends again ever more rarely, a new connection does
-// not wait for that. True: so it was; its other calls end with -ECONNRESET, later.
-bool vol_server_timed_out(struct vol_server *server, uint64_t sent_ns);
+// For cg_rpc_call.overdue: how much longer to wait for a call that left at `sent_ns`, at most until
+// `limit_ns`. Closes the connection if it is stuck; its calls then end with -ECONNRESET, later.
+uint64_t vol_server_patience(struct vol_server *server, uint64_t sent_ns, uint64_t limit_ns);
 
 // Whether it may be asked which copysets it leads; if it is away, the asker must then call
 // vol_server_heard or vol_server_unanswered when the question has ended.

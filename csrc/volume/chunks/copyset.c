@@ -10,7 +10,6 @@
 #include "volume/chunks/chunks.h"
 #include "volume/loop/client.h"
 
-#define PEERS_TIMEOUT_NS (1 * CG_NS_PER_S) // the old ones may come back meanwhile
 #define PEERS_PAUSE_NS   (100 * CG_NS_PER_MS)
 #define COPYSET_GIVEN_UP (-1001) // a status of gateway/mds/doors/topology.py
 
@@ -157,7 +156,7 @@ void vol_copyset_fetch_peers(struct vol_copyset *copyset) {
     call->pool = copyset->pool;
     call->copysets = &copyset->id;
     call->copyset_count = 1;
-    call->deadline_ns = now + PEERS_TIMEOUT_NS;
+    call->deadline_ns = now + CG_MDS_PATIENCE_NS;
     call->done = on_peers;
     cg_mds_call_start(call);
 }

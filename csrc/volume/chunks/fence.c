@@ -8,6 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/log.h"
 #include "gateway/proto/chunk.pb.h"
@@ -26,6 +27,7 @@ struct epoch_update {
     struct cg_timer timer;
     struct vol_takeover *takeover;
     struct vol_server *server;
+    uint64_t sent_ns;
     uint64_t unreachable_ns; // since when; 0: it is not
     struct vol_refusal refusal;
     bool in_flight;
@@ -252,6 +254,18 @@ static void on_update(struct cg_rpc_call *call) {
     }
 }
 
+static uint64_t on_update_overdue(struct cg_rpc_call *call) {
+    struct epoch_update *update = CG_CONTAINER_OF(call, struct epoch_update, call);
+    uint64_t limit_ns =
+        MIN(update->takeover->deadline_ns, update->sent_ns + CG_CHANNEL_SILENCE_MAX_NS);
+    // On CurveBS a closed connection would count as a dead chunkserver, which is not fenced.
+    if (!update->takeover->volume->native) {
+        uint64_t now = cg_reactor_now(update->takeover->volume->reactor);
+        return now < limit_ns ? limit_ns - now : 0;
+    }
+    return vol_server_patience(update->server, update->sent_ns, limit_ns);
+}
+
 static void send_update(struct epoch_update *update) {
     struct vol_takeover *takeover = update->takeover;
     struct cg_volume *volume = takeover->volume;
@@ -271,7 +285,9 @@ static void send_update(struct epoch_update *update) {
     update->call.request_fields = curve_chunkserver_UpdateEpochRequest_fields;
     update->call.request = &m;
     update->call.timeout_ns = left < EPOCH_TIMEOUT_NS ? left : EPOCH_TIMEOUT_NS;
+    update->call.overdue = on_update_overdue;
     update->call.done = on_update;
+    update->sent_ns = now;
     update->in_flight = true;
     vol_access_present(volume, update->server);
     cg_channel_call(update->server->channel, &update->call);

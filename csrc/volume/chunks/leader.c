@@ -13,8 +13,8 @@
 #include "gateway/proto/cli2.pb.h"
 #include "volume/chunks/chunks.h"
 
-// The search follows CurveBS's client. Each round asks the replicas for their leader, with a
-// timeout of 500 ms, and rounds are 100 ms apart. Every fifth round also fetches the copyset's
+// The search follows CurveBS's client. Each round asks the replicas for their leader, unless they
+// still owe an answer, and rounds are 100 ms apart. Every fifth round also fetches the copyset's
 // members from the metadata server.
 #define GET_LEADER_TIMEOUT_NS (500 * CG_NS_PER_MS)
 #define CURVEBS_ROUND_NS      (100 * CG_NS_PER_MS)
@@ -129,11 +129,12 @@ static void settle(struct vol_copyset *copyset) {
     struct cg_volume *volume = copyset->volume;
     vol_copyset_stop_looking(copyset);
     // What another server, which does not answer, was asked to do: the new leader knows by client
-    // and sequence whether it has been done.
-    for (uint32_t i = 0; volume->native && i < volume->sending.prepared; i++) {
+    // and sequence whether it has been done. CurveBS does not, so there only overdue requests move.
+    for (uint32_t i = 0; i < volume->sending.prepared; i++) {
         struct vol_request *request = &volume->sending.requests[i];
         if (request->in_flight && request->copyset == copyset && request->sent_to != leader &&
-            (request->sent_to->away || now_of(copyset) - request->sent_ns >= VOL_DOUBT_NS)) {
+            ((volume->native && request->sent_to->away) ||
+             now_of(copyset) - request->sent_ns >= vol_doubt_ns(volume))) {
             vol_request_move(request);
         }
     }
@@ -178,10 +179,18 @@ static void on_answer(struct cg_rpc_call *call) {
     if (call->status == 0 && pb_decode(&stream, curve_chunkserver_GetLeaderResponse2_fields, &m) &&
         m.leader.has_address) {
         take_answer(query->copyset, server, m.leader.address);
-    } else if (vol_server_is_loss(call->status) ||
-               (call->status == -ETIMEDOUT && vol_server_timed_out(server, peer->sent_ns))) {
+    } else if (vol_server_is_loss(call->status)) {
         vol_server_unanswered(server);
     }
+}
+
+static uint64_t on_overdue(struct cg_rpc_call *call) {
+    struct asked_peer *peer = CG_CONTAINER_OF(call, struct asked_peer, call);
+    if (cg_channel_heard_ns(peer->server->channel) < peer->sent_ns) {
+        vol_server_lost(peer->server);
+    }
+    return vol_server_patience(peer->server, peer->sent_ns,
+                               peer->sent_ns + CG_CHANNEL_SILENCE_MAX_NS);
 }
 
 static struct vol_leader_query *query_of(struct vol_copyset *copyset) {
@@ -227,6 +236,7 @@ static void ask_peers(struct vol_copyset *copyset) {
         peer->call.request_fields = curve_chunkserver_GetLeaderRequest2_fields;
         peer->call.request = &m;
         peer->call.timeout_ns = GET_LEADER_TIMEOUT_NS;
+        peer->call.overdue = on_overdue;
         peer->call.done = on_answer;
         cg_channel_call(server->channel, &peer->call);
     }

@@ -16,8 +16,7 @@
 #define BYTES_MAX  ((size_t)64 << 20) // a TiB takes 64 KiB, or 320 KiB if its copysets are listed
 
 #define START_NS   (100 * CG_NS_PER_MS) // the first IO's requests to the MDS go first
-#define CALL_NS    (5 * CG_NS_PER_S)
-#define PAUSE_NS   (20 * CG_NS_PER_MS) // between pages, so that the MDS serves other requests
+#define PAUSE_NS   (20 * CG_NS_PER_MS)  // between pages, so that the MDS serves other requests
 #define RETRY_NS   CG_NS_PER_S
 #define REFUSED_NS (30 * CG_NS_PER_S) // the MDS may be upgraded or repaired
 // Replicas move, and only IO to a copyset would otherwise update its addresses.
@@ -266,7 +265,7 @@ static void preload_call(struct cg_volume *volume, enum cg_mds_op op,
     call->path = volume->path;
     call->opened_id = volume->opened_id;
     call->epoch = volume->exclusive ? volume->epoch : 0;
-    call->deadline_ns = cg_reactor_now(volume->reactor) + CALL_NS;
+    call->deadline_ns = cg_reactor_now(volume->reactor) + CG_MDS_PATIENCE_NS;
     call->done = done;
     cg_mds_call_start(call);
 }

@@ -9,6 +9,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/log.h"
 #include "base/varint.h"
@@ -19,11 +20,15 @@
 #include "volume/chunks/parents.h"
 #include "volume/home.h"
 
-// The retry schedule follows CurveBS's client. An attempt times out after 1 s, doubling up to 8 s.
-// A failed attempt is repeated after 100 ms, and a redirected one after 10 ms. After an overload
-// reply, the pause doubles from 100 ms up to 8 s.
-#define RPC_TIMEOUT_NS     (1 * CG_NS_PER_S)
-#define RPC_TIMEOUT_MAX    3U // doublings: 8 s
+// A reply is overdue after 1 s, doubling up to 8 s, but is still awaited (on_overdue). A failed
+// attempt is repeated after 100 ms, and a redirected one after 10 ms. After an overload reply, the
+// pause doubles from 100 ms up to 8 s.
+#define RPC_TIMEOUT_NS  (1 * CG_NS_PER_S)
+#define RPC_TIMEOUT_MAX 3U // doublings: 8 s
+// An attempt is repeated after this time even if its server lives. Ours ignore the repetition of a
+// change, but CurveBS applies it again.
+#define ATTEMPT_NS         (8 * CG_NS_PER_S)
+#define ATTEMPT_MAX_NS     (32 * CG_NS_PER_S)
 #define RETRY_DELAY_NS     (100 * CG_NS_PER_MS)
 #define REDIRECT_DELAY_NS  (10 * CG_NS_PER_MS)
 #define REDIRECTS_AT_ONCE  3U // of one request; later redirects are followed after a pause
@@ -54,6 +59,7 @@ static const uint8_t zeros[VOL_REQUEST_CURVEBS];
 static const struct cg_rpc_method read_snapshot = {CHUNK_SERVICE, "ReadChunkSnapshot"};
 
 static void on_reply(struct cg_rpc_call *call);
+static uint64_t on_overdue(struct cg_rpc_call *call);
 static void on_timer(struct cg_timer *timer);
 
 // Requests are initialized one ahead of their use, so an idle volume touches little memory, and the
@@ -66,6 +72,7 @@ static void prepare_request(struct cg_volume *volume) {
     struct vol_request *request = &sending->requests[sending->prepared++];
     memset(request, 0, sizeof(*request));
     request->volume = volume;
+    request->call.overdue = on_overdue;
     request->call.done = on_reply;
     cg_list_init(&request->unsettled);
     cg_list_init(&request->call.node);
@@ -341,6 +348,7 @@ void vol_request_send(struct vol_request *request) {
     request->as_writer = volume->send_epoch;
     request->doubts++;
     request->in_flight = true;
+    request->overdue = false;
     request->copyset->outstanding++;
     vol_server_sent(server, request);
     vol_local_sending(request);
@@ -372,10 +380,12 @@ static uint64_t growing_delay(uint64_t first, uint32_t times) {
 }
 
 // The pause before another attempt at a leader that did not respond. A Copygate chunkserver may
-// soon be elected again, so its pause starts short. With CurveBS it is constant.
+// soon be elected again, so its pause starts short.
 static uint64_t failure_delay(struct vol_request *request) {
-    return request->volume->native ? growing_delay(REDIRECT_DELAY_NS, request->failures++)
-                                   : RETRY_DELAY_NS;
+    uint64_t first = request->volume->native ? REDIRECT_DELAY_NS : RETRY_DELAY_NS;
+    uint64_t delay = first << MIN(request->failures, DELAY_DOUBLINGS);
+    request->failures++;
+    return vol_scatter(request->volume, delay);
 }
 
 // The attempt has failed at the presumed leader, so this looks the leader up. A different leader
@@ -703,6 +713,24 @@ static void on_damage(struct vol_request *request) {
     retry_after(request, failure_delay(request));
 }
 
+// A second attempt would only queue behind the first, so the request waits on. If another server
+// takes over, leader.c moves it there.
+static uint64_t on_overdue(struct cg_rpc_call *call) {
+    struct vol_request *request = CG_CONTAINER_OF(call, struct vol_request, call);
+    struct cg_volume *volume = request->volume;
+    if (!request->overdue) {
+        request->overdue = true;
+        cg_count(&volume->metrics.timeouts, 1);
+        vol_local_failed(request);
+    }
+    bool is_void = vol_io_error(volume) != 0 ||
+                   (request->transfer->view != volume->shared.view && !must_settle(request));
+    bool longest = !volume->native || request->sent_to->source || request->timeouts > 0;
+    uint64_t limit_ns = MIN(request->sent_ns + (longest ? ATTEMPT_MAX_NS : ATTEMPT_NS),
+                            request->transfer->deadline_ns);
+    return vol_server_patience(request->sent_to, request->sent_ns, is_void ? 0 : limit_ns);
+}
+
 // Handles an attempt that got no valid reply.
 static void on_failure(struct vol_request *request, int status) {
     struct cg_volume *volume = request->volume;
@@ -725,12 +753,10 @@ static void on_failure(struct vol_request *request, int status) {
         on_refused(request);
         return;
     }
-    if (status == -ETIMEDOUT) {
-        cg_count(&volume->metrics.timeouts, 1);
+    if (status == -ETIMEDOUT || status == -ECONNRESET) {
         request->timeouts++;
     }
-    if (vol_server_is_loss(status) ||
-        (status == -ETIMEDOUT && vol_server_timed_out(request->sent_to, request->sent_ns))) {
+    if (vol_server_is_loss(status)) {
         vol_server_lost(request->sent_to);
     }
     reroute(request, failure_delay(request));

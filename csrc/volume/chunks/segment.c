@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// Segment -> chunks. A segment is asked for once at a time; those who need it wait. It goes on only
-// while somebody waits: every waiter has its own deadline.
+// Segment -> chunks. A segment is asked for once at a time; those who need it wait. It is asked
+// again only while somebody waits: every waiter has its own deadline.
 #include <assert.h>
 #include <errno.h>
 #include <inttypes.h>
@@ -15,9 +15,6 @@
 #include "volume/chunks/preload.h"
 #include "volume/chunks/witness.h"
 #include "volume/loop/client.h"
-
-// One attempt at the metadata servers; repeated while somebody waits.
-#define FETCH_TIMEOUT_NS (2 * CG_NS_PER_S)
 
 // vol_segments_need_mds looks no further into a long trim or block status.
 #define PREDICTED_MAX 64U
@@ -79,6 +76,13 @@ static bool is_hole(struct vol_segment *segment) {
         segment->state = VOL_SEGMENT_UNKNOWN;
     }
     return segment->state == VOL_SEGMENT_HOLE;
+}
+
+// However late an answer is, it holds for a transfer that began before the question.
+static bool is_answered_hole(const struct vol_transfer *transfer, uint64_t index) {
+    const struct vol_hole_answer *answer = transfer->volume->map.answer;
+    return answer != NULL && answer->first == index && answer->woken == transfer &&
+           transfer->before_question;
 }
 
 static bool is_among_holes(const struct cg_volume *volume, uint64_t index) {
@@ -159,7 +163,8 @@ static enum vol_found look_up(const struct vol_transfer *transfer, uint64_t inde
         return VOL_FOUND_CHUNK;
     }
     // Whether or not the deallocation took effect, the segment has no data. It may have changes.
-    bool empty = is_hole(segment) || (segment->emptied && !transfer->changes);
+    bool empty = is_hole(segment) || is_answered_hole(transfer, index) ||
+                 (segment->emptied && !transfer->changes);
     return empty && !allocates(transfer, index) ? VOL_FOUND_HOLE : VOL_FOUND_WAIT;
 }
 
@@ -171,6 +176,9 @@ enum vol_found vol_segment_find(struct vol_transfer *transfer, uint64_t chunk_in
         return found;
     }
     struct vol_segment *segment = *segment_out;
+    // A call that was started in this iteration is sent at its end.
+    transfer->before_question = segment->call == NULL ||
+                                segment->call->sent_ns == cg_reactor_now(transfer->volume->reactor);
     vol_transfer_wait(transfer, &segment->waiters, false);
     if (!transfer->waiting) {
         return VOL_FOUND_ERROR;
@@ -211,13 +219,21 @@ bool vol_segments_need_mds(struct cg_volume *volume, const struct cg_io *io) {
     return false;
 }
 
-void vol_segment_wake(struct vol_segment *segment) {
+static void wake_waiters(struct vol_segment *segment, struct vol_hole_answer *answer) {
     struct cg_list ready;
     cg_list_init(&ready);
     cg_list_splice_back(&ready, &segment->waiters);
     while (!cg_list_empty(&ready)) {
-        vol_transfer_advance(CG_CONTAINER_OF(ready.next, struct vol_transfer, node));
+        struct vol_transfer *transfer = CG_CONTAINER_OF(ready.next, struct vol_transfer, node);
+        if (answer != NULL) {
+            answer->woken = transfer;
+        }
+        vol_transfer_advance(transfer);
     }
+}
+
+void vol_segment_wake(struct vol_segment *segment) {
+    wake_waiters(segment, NULL);
 }
 
 static void end_call(struct vol_segment *segment) {
@@ -307,7 +323,7 @@ static void fetch_peers(struct vol_segment *segment, uint32_t pool) {
     call->pool = pool;
     call->copysets = segment->copyset_ids;
     call->copyset_count = count;
-    call->deadline_ns = cg_reactor_now(segment->volume->reactor) + FETCH_TIMEOUT_NS;
+    call->deadline_ns = cg_reactor_now(segment->volume->reactor) + CG_MDS_PATIENCE_NS;
     call->done = on_peers;
     cg_mds_call_start(call);
 }
@@ -350,15 +366,15 @@ static void on_hole(struct vol_segment *segment, const struct cg_mds_call *call)
         volume->map.holes_end = end;
         volume->map.holes_until_boot_ns = call->sent_boot_ns + promise_ns;
     }
-    struct vol_hole_answer answer = {segment->index, end, call->sent_ns};
-    segment->hole_until_boot_ns = promised ? call->sent_boot_ns + promise_ns : UINT64_MAX;
+    struct vol_hole_answer answer = {segment->index, end, call->sent_ns, NULL};
+    segment->hole_until_boot_ns = promised ? call->sent_boot_ns + promise_ns : 0;
     end_call(segment);
     // Beyond that only the exclusive writer may remember it: for others it changes without their
     // knowing, as it does for everybody where a clone of CurveBS's is being filled.
     segment->state = VOL_SEGMENT_HOLE;
     vol_preload_begin_now(volume);
     volume->map.answer = &answer;
-    vol_segment_wake(segment);
+    wake_waiters(segment, &answer);
     volume->map.answer = NULL;
     bool lasting = (volume->exclusive || promised) && !vol_clone_has(volume, segment->index);
     if (!lasting && segment->state == VOL_SEGMENT_HOLE) {
@@ -433,7 +449,7 @@ static void fetch(struct vol_segment *segment, bool allocate) {
     call->offset = segment->index * volume->segment_size;
     call->allocate = allocate;
     call->epoch = volume->send_epoch ? volume->epoch : 0;
-    call->deadline_ns = cg_reactor_now(volume->reactor) + FETCH_TIMEOUT_NS;
+    call->deadline_ns = cg_reactor_now(volume->reactor) + CG_MDS_PATIENCE_NS;
     call->done = on_segment;
     cg_mds_call_start(call);
 }

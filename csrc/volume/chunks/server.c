@@ -8,6 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/log.h"
 #include "volume/chunks/chunks.h"
@@ -20,7 +21,8 @@
 #define PAUSE_FIRST_NS (50 * CG_NS_PER_MS)
 #define PAUSE_MAX_NS   (800 * CG_NS_PER_MS)
 #define PAUSE_NAMED_NS (100 * CG_NS_PER_MS)
-#define QUESTION_NS    (1 * CG_NS_PER_S) // longer than one takes
+#define QUESTION_NS    (1 * CG_NS_PER_S)    // longer than one takes
+#define OVERDUE_NS     (500 * CG_NS_PER_MS) // how often an overdue call checks its connection
 #define CONNECT_NS     (500 * CG_NS_PER_MS)
 
 static void on_watch(struct cg_timer *timer);
@@ -89,7 +91,6 @@ static uint64_t now_of(const struct vol_server *server) {
 }
 
 void vol_server_heard(struct vol_server *server) {
-    server->heard_ns = now_of(server);
     if (server->away) {
         server->away = false;
         cg_log(CG_LOG_WARNING, "the chunkserver at %s responds again", server->address);
@@ -149,12 +150,13 @@ void vol_server_lost(struct vol_server *server) {
     }
 }
 
-bool vol_server_timed_out(struct vol_server *server, uint64_t sent_ns) {
-    if (server->heard_ns >= sent_ns) {
-        return false;
+uint64_t vol_server_patience(struct vol_server *server, uint64_t sent_ns, uint64_t limit_ns) {
+    uint64_t silence_ns = cg_channel_silence_ns(server->channel, sent_ns);
+    if (silence_ns >= OVERDUE_NS && cg_channel_is_stuck(server->channel, silence_ns)) {
+        cg_channel_disconnect(server->channel, -ECONNRESET);
     }
-    cg_channel_disconnect(server->channel, -ECONNRESET);
-    return true;
+    uint64_t now = now_of(server);
+    return now < limit_ns ? MIN(limit_ns - now, OVERDUE_NS) : 0;
 }
 
 bool vol_server_may_ask(struct vol_server *server) {
@@ -203,17 +205,17 @@ static void on_watch(struct cg_timer *timer) {
     }
     uint64_t now = now_of(server);
     (void)cg_timer_arm(server->client->reactor, timer, now + WATCH_NS);
-    bool silent = now - server->heard_ns >= VOL_DOUBT_NS;
     CG_LIST_FOREACH (node, &server->outstanding) {
         const struct vol_request *request = CG_CONTAINER_OF(node, struct vol_request, node);
         if (now - request->sent_ns < VOL_DOUBT_NS) {
             return;
         }
-        // On CurveBS a repeated write may be done twice: there it is waited for as libcurve does.
-        if (!request->volume->native) {
+        uint64_t doubt_ns = vol_doubt_ns(request->volume);
+        if (now - request->sent_ns < doubt_ns) {
             continue;
         }
-        if (silent && !server->away) {
+        // Also the reply to a call that has ended is a sign of life.
+        if (!server->away && now - cg_channel_heard_ns(server->channel) >= doubt_ns) {
             vol_server_lost(server);
             server->ask_at_ns = now; // it may only be slow: it is asked at once, with the others
         }

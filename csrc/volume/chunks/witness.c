@@ -140,7 +140,7 @@ static void witness_ask_mds(struct cg_volume *volume) {
     call->path = volume->path;
     call->opened_id = volume->opened_id;
     call->epoch = volume->epoch;
-    call->deadline_ns = cg_reactor_now(volume->reactor) + QUESTION_NS;
+    call->deadline_ns = cg_reactor_now(volume->reactor) + CG_MDS_PATIENCE_NS;
     call->done = witness_on_mds;
     cg_mds_call_start(call);
 }

@@ -93,6 +93,7 @@ struct vol_transfer {
     bool withdrawn : 1;       // it changes data, and must make no further request
     bool witness : 1;         // it asks the witness, and needs no lease
     bool holes_confirmed : 1; // by a request that was sent after the transfer began
+    bool before_question : 1; // it waits for a segment, and began before the MDS was asked
     uint64_t segment_kept;    // 1 + the index of the one that was not given back to it
     void (*done)(struct vol_transfer *transfer);
     union {
@@ -305,6 +306,7 @@ struct vol_hole_answer {
     uint64_t first;
     uint64_t end;
     uint64_t asked_ns;
+    const struct vol_transfer *woken; // the segment's waiter that goes on now
 };
 
 // segment.c, trim.c: where the data is.

@@ -8,6 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "base/clock.h"
@@ -16,13 +17,15 @@
 #include "rpc/endpoint.h"
 #include "rpc/server.h"
 
-// The retry schedule follows CurveBS's client. An attempt times out after 500 ms, doubling up to
-// 2 s, and is repeated after 100 ms. After two failures, the call moves to the next server.
-#define RPC_TIMEOUT_NS     (500 * CG_NS_PER_MS)
-#define RPC_TIMEOUT_MAX_NS (2 * CG_NS_PER_S)
+// A failed attempt is repeated at the next server, and after a pause once all have failed. A late
+// reply is no failure: see mds_overdue.c.
+#define CONNECT_NS         (500 * CG_NS_PER_MS)
+#define OVERDUE_MAX_NS     (2 * CG_NS_PER_S)
 #define RETRY_PAUSE_NS     (100 * CG_NS_PER_MS)
 #define FAILURES_TO_SWITCH 2U
 #define WATCH_DOUBLINGS    3U
+#define RETRY_DOUBLINGS    2U
+#define ROUNDS_TO_DOUBLE   10U               // the first second has short pauses, for a failover
 #define RECONNECT_NS       (1 * CG_NS_PER_S) // as often as an identity is reread
 
 // A local address towards the first server and a port that nobody else has: CurveBS's metadata
@@ -79,7 +82,7 @@ static int add_server(struct cg_mds *mds, const char *text, bool *resolved) {
         cg_log(CG_LOG_WARNING, "cannot resolve the host name of the metadata server %s", text);
     }
     struct cg_channel_options options = {
-        .connect_timeout_ns = RPC_TIMEOUT_NS,
+        .connect_timeout_ns = CONNECT_NS,
         .host_name = is_name ? text : NULL,
         .identity = mds->identity,
         .server_roles = CG_ROLE_MDS,
@@ -100,6 +103,7 @@ static int add_server(struct cg_mds *mds, const char *text, bool *resolved) {
 int cg_mds_create(struct cg_mds *mds, struct cg_reactor *reactor, const char *servers,
                   const char *owner, const char *root_password, struct cg_identity *identity) {
     *mds = (struct cg_mds){.reactor = reactor, .identity = identity, .client_socket = -1};
+    mds->random = (uint32_t)(cg_wall_us() ^ (uintptr_t)mds) + (uint32_t)getpid();
     char *list = strdup(servers);
     mds->owner = strdup(owner);
     mds->root_password = root_password != NULL ? strdup(root_password) : NULL;
@@ -195,14 +199,18 @@ static void next_server(struct cg_mds_call *call) {
 }
 
 static void pause_before_retry(struct cg_mds_call *call) {
-    uint64_t pause = RETRY_PAUSE_NS;
+    struct cg_mds *mds = call->mds;
+    unsigned rounds = call->refused / mds->count;
+    unsigned doublings = MIN(rounds / ROUNDS_TO_DOUBLE, RETRY_DOUBLINGS);
     if (call->op == CG_MDS_WATCH) {
         // Every open volume asks, and nobody waits for it: all together they would keep a server
         // that is about to lead from it.
-        unsigned rounds = call->refused / call->mds->count;
-        pause <<= rounds < WATCH_DOUBLINGS ? rounds : WATCH_DOUBLINGS;
+        doublings = MIN(rounds, WATCH_DOUBLINGS);
     }
-    uint64_t at = cg_reactor_now(call->mds->reactor) + pause;
+    // Up to half is cut off, so that clients that have failed together do not return together.
+    uint64_t pause = RETRY_PAUSE_NS << doublings;
+    mds->random = mds->random * 1664525U + 1013904223U;
+    uint64_t at = cg_reactor_now(mds->reactor) + pause - (pause * (mds->random >> 24) >> 9);
     if (at > call->deadline_ns) {
         at = call->deadline_ns;
     }
@@ -280,25 +288,16 @@ static void after_failure(struct cg_mds_call *call, int status) {
     struct cg_mds *mds = call->mds;
     record_failure(call, status);
     mds->down = true;
-    if (status == -ETIMEDOUT && mds->heard_ns[call->server] < call->sent_ns) {
-        // After an outage TCP sends again ever more rarely; a new connection does not wait for it.
-        cg_channel_disconnect(mds->channels[call->server], -ECONNRESET);
+    if (status == -ETIMEDOUT || status == -EPROTO || status == -ECONNRESET) {
+        call->timeout_ns = MIN(2 * call->timeout_ns, OVERDUE_MAX_NS);
     }
     if (status == -ETIMEDOUT || status == -EPROTO) {
         call->refused = 0;
         call->tls_failures = 0;
-        call->timeout_ns *= 2;
-        if (call->timeout_ns > RPC_TIMEOUT_MAX_NS) {
-            call->timeout_ns = RPC_TIMEOUT_MAX_NS;
-        }
         if (++call->failures >= FAILURES_TO_SWITCH) {
             next_server(call);
         }
-        if (status == -EPROTO) {
-            pause_before_retry(call);
-        } else {
-            try_once(call);
-        }
+        pause_before_retry(call);
         return;
     }
     // It refuses, went away, or answers with an error of the RPC layer: not the leader.
@@ -352,6 +351,9 @@ static void on_reply(struct cg_rpc_call *rpc) {
         if (status == 0) {
             snprintf(call->last_text, sizeof(call->last_text), "%s", rpc->error_text);
             call->mds->down = false;
+            if (cg_reactor_now(call->mds->reactor) < call->due_ns + CG_MDS_OVERDUE_NS) {
+                call->mds->addresses_left = 0;
+            }
             finish(call, 0);
             return;
         }
@@ -365,15 +367,15 @@ static void try_once(struct cg_mds_call *call) {
         finish(call, call->denied ? -EACCES : -ETIMEDOUT);
         return;
     }
-    uint64_t left = call->deadline_ns - now;
     call->server = call->mds->current;
-    uint64_t timeout = call->timeout_ns;
+    call->due_ns = now;
     if (cg_mds_is_state(call->op)) {
-        timeout += call->state->wait_ms * CG_NS_PER_MS;
+        call->due_ns += call->state->wait_ms * CG_NS_PER_MS;
     } else if (call->op == CG_MDS_WATCH) {
-        timeout += call->wait_ms * CG_NS_PER_MS;
+        call->due_ns += call->wait_ms * CG_NS_PER_MS;
     }
-    call->rpc.timeout_ns = timeout < left ? timeout : left;
+    call->rpc.timeout_ns = MIN(call->due_ns + call->timeout_ns, call->deadline_ns) - now;
+    call->rpc.overdue = cg_mds_on_overdue;
     call->rpc.done = on_reply;
     call->in_flight = true;
     call->sent_boot_ns = cg_boottime_ns();
@@ -392,7 +394,7 @@ void cg_mds_call_start(struct cg_mds_call *call) {
     assert(!call->active && call->mds->count > 0);
     call->active = true;
     call->cancelled = false;
-    call->timeout_ns = RPC_TIMEOUT_NS;
+    call->timeout_ns = CG_MDS_OVERDUE_NS;
     call->failures = 0;
     call->refused = 0;
     call->tls_failures = 0;

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// Calls to the metadata servers: asynchronous, retried with CurveBS's constants, moved on to the
-// next server when one does not answer. All functions belong to the reactor's thread.
+// Calls to the metadata servers: asynchronous, retried, and moved to another server when that one
+// leads. All functions belong to the reactor's thread.
 #ifndef CG_VOLUME_MDS_H
 #define CG_VOLUME_MDS_H
 
@@ -9,6 +9,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "base/clock.h"
 #include "base/reactor.h"
 #include "rpc/channel.h"
 #include "volume/mds/refusal.h"
@@ -31,6 +32,20 @@
 #define CG_MDS_PAGE_MAX     4096U      // segments in a page of the segment map
 #define CG_MDS_TICKET_MAX   2048U      // bytes
 
+// A reply is overdue after this time, which doubles for each attempt that the call has lost.
+#define CG_MDS_OVERDUE_NS (500 * CG_NS_PER_MS)
+// The deadline of a call that is repeated until it succeeds, and the limit of any one attempt.
+#define CG_MDS_PATIENCE_NS (30 * CG_NS_PER_S)
+
+// Asks a server whether it leads, while another one is silent.
+struct cg_mds_probe {
+    struct cg_rpc_call rpc;
+    struct cg_mds *mds;
+    uint64_t sent_ns;
+    unsigned silent; // that other server
+    bool in_flight;
+};
+
 // The servers, and who we are to them. One per client.
 struct cg_mds {
     struct cg_reactor *reactor;
@@ -39,9 +54,12 @@ struct cg_mds {
     uint64_t heard_ns[CG_MDS_SERVERS_MAX];            // when it last answered anything
     uint64_t reconnected_ns[CG_MDS_SERVERS_MAX];      // after a refusal
     struct cg_identity *identity;                     // the client's; NULL: plain TCP
+    struct cg_mds_probe probes[CG_MDS_SERVERS_MAX];
     unsigned count;
     unsigned current;
-    bool down;        // a try has failed since the last answer
+    unsigned addresses_left; // of a host name, for their silence, since the last prompt answer
+    uint32_t random;         // jitter
+    bool down;               // a try has failed or met silence since the last answer
     uint64_t cluster; // that the open volumes are of; other clusters' servers are not listened to
     char *owner;
     char *root_password; // NULL: not root
@@ -301,6 +319,7 @@ struct cg_mds_call {
     struct cg_timer timer;
     uint64_t timeout_ns;
     uint64_t sent_ns;
+    uint64_t due_ns;       // `sent_ns` plus the time that the server was asked to wait
     unsigned server;       // index that the try in flight went to
     unsigned failures;     // at this server in a row
     unsigned refused;      // servers in a row that could not be reached
@@ -325,6 +344,11 @@ void cg_mds_call_free(struct cg_mds_call *call);
 // The errno for a StatusCode: 0, or -ENOENT, -EACCES, -ENOSPC, -ESTALE, -EINVAL, -EBUSY, -EAGAIN,
 // -EIO.
 int cg_mds_status_errno(int32_t status);
+
+// ---- mds_overdue.c
+
+// The `overdue` callback of a call's `rpc`.
+uint64_t cg_mds_on_overdue(struct cg_rpc_call *rpc);
 
 // ---- mds_messages.c: the wire
 

@@ -259,7 +259,7 @@ static void a_connection_on_which_nothing_comes_is_given_up(void **state) {
     io.user = &done;
     io.done = count_done;
     cg_submit(bench->volume, &io);
-    usleep(2500000); // two time-outs, and the lease's next refresh
+    usleep(10500000); // the longest silence, from the next refresh of the lease on
     for (unsigned i = 0; i < 2; i++) {
         fake_stop_server(&bench->fake, servers[i], false);
     }

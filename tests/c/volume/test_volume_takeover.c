@@ -89,7 +89,7 @@ static void a_first_write_ends_with_its_time_and_the_next_one_tries_again(void *
     assert_int_equal(cg_pread(bench->volume, data, sizeof(data), 0), 0);
     set_hook(bench, NULL);
     int result = -ETIMEDOUT;
-    for (unsigned i = 0; i < 30 && result == -ETIMEDOUT; i++) {
+    for (unsigned i = 0; i < 50 && result == -ETIMEDOUT; i++) { // a takeover has 10 s
         result = cg_pwrite(bench->volume, data, sizeof(data), 0);
     }
     assert_int_equal(result, 0);
