@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Awaitable
 from types import SimpleNamespace
 from typing import TypeVar, cast
 
@@ -44,6 +45,7 @@ from gateway.security.identity import Identity
 log = logging.getLogger(__name__)
 
 M = TypeVar("M", bound=Message)
+T = TypeVar("T")
 
 DETAIL_KEY = "copygate-detail-bin"
 LEADER_KEY = "copygate-leader-bin"
@@ -51,8 +53,8 @@ LEADER_KEY = "copygate-leader-bin"
 INSTALLATION_KEY = "copygate-installation-bin"
 """In the same refusal: the server's serialized Installation."""
 TRY_S = 2.0
-"""One of several servers that is silent for longer is left, if the call may be made twice. The next
-one gets twice as long: all may be busy."""
+"""If one of several servers takes longer over a call that may be made twice, the others are asked
+whether they lead. The call moves only if one does, and that one gets twice as long."""
 PAUSE_S = 0.1
 PAUSE_MAX_S = 0.2
 """Between two rounds of asking all servers, at first and later."""
@@ -216,9 +218,13 @@ class Servers:
         while True:
             address = self._current
             left_s = deadline - loop.time()
-            try_s = min(left_s, patience_s + wait_s) if repeatable else left_s
             try:
-                answer = await _try(self._link(address), name, request, kind, try_s, login=login)
+                attempt = _try(self._link(address), name, request, kind, left_s, login=login)
+                answer = await (
+                    self._unless_replaced(attempt, address, patience_s + wait_s)
+                    if repeatable
+                    else attempt
+                )
                 self._heard = loop.time()
                 return answer
             except grpc.aio.AioRpcError as error:
@@ -248,6 +254,47 @@ class Servers:
                 await asyncio.sleep(min(backoff.take(), max(0, deadline - PAUSE_S - loop.time())))
                 if not interval_s:
                     tried.clear()
+
+    async def _unless_replaced(self, attempt: Awaitable[T], address: str, patience_s: float) -> T:
+        """Awaits an attempt at `address`. Once another server leads, fails as a standby would."""
+        call = asyncio.ensure_future(attempt)
+        searches: list[asyncio.Task[str]] = []
+        try:
+            await asyncio.wait([call], timeout=patience_s)
+            if not call.done():
+                others = [other for other in self._addresses if other != address]
+                searches = [asyncio.create_task(self._find_leader(o, address)) for o in others]
+                await asyncio.wait([call, *searches], return_when=asyncio.FIRST_COMPLETED)
+            if call.done():
+                return call.result()
+            leader = next(search.result() for search in searches if search.done())
+            raise _error(grpc.StatusCode.DEADLINE_EXCEEDED, "another server leads", leader)
+        finally:
+            for task in (call, *searches):
+                task.cancel()
+
+    async def _find_leader(self, first: str, silent: str) -> str:
+        """Asks `first`, and whom it names, until one of them leads."""
+        backoff, address = Backoff(TRY_S / 8, TRY_S / 2, spread=0.5), first
+        while True:
+            try:
+                await _try(self._link(address), *LOOK, self._timeout_s)
+            except grpc.aio.AioRpcError as error:
+                if error.code() not in _LOST:  # only a leader checks access
+                    return address
+                named = _leader(error)
+                if (
+                    address == first
+                    and named
+                    and named not in (silent, *self._addresses)
+                    and host_of(named) not in ANYWHERE
+                ):
+                    address = named
+                else:
+                    address = first
+                    await asyncio.sleep(backoff.take())
+            else:
+                return address
 
     def _link(self, address: str) -> Link:
         if address not in self._links:
@@ -332,8 +379,9 @@ async def _try(
             log.warning("repeating %s: %s; if this recurs, check the network", method, error)
 
 
-def _error(code: grpc.StatusCode, details: str) -> grpc.aio.AioRpcError:
-    return grpc.aio.AioRpcError(code, grpc.aio.Metadata(), grpc.aio.Metadata(), details)
+def _error(code: grpc.StatusCode, details: str, leader: str = "") -> grpc.aio.AioRpcError:
+    trailing = grpc.aio.Metadata(*([(LEADER_KEY, leader.encode())] if leader else []))
+    return grpc.aio.AioRpcError(code, grpc.aio.Metadata(), trailing, details)
 
 
 def _text(metadata: grpc.aio.Metadata | None, key: str) -> str | None:

@@ -293,6 +293,49 @@ async def test_servers_that_are_all_slow_are_waited_for(monkeypatch):
         await slow.stop(None)
 
 
+@pytest.mark.parametrize("is_replaced", [False, True])
+async def test_slow_leader_is_asked_once_and_left_only_for_a_successor(monkeypatch, is_replaced):
+    monkeypatch.setattr("gateway.client.servers.TRY_S", 0.02)
+    slow_calls, looks, release = [], [], asyncio.Event()
+
+    async def slow(request, _):
+        slow_calls.append(request)
+        await release.wait()
+        return ns.ListDirResponse(statusCode=ns.kOK, next="first").SerializeToString()
+
+    async def standby(request, context):
+        looks.append(request)
+        if len(looks) >= 3 and is_replaced:
+            return ns.ListDirResponse(statusCode=ns.kOK).SerializeToString()
+        if len(looks) >= 3:
+            release.set()
+        return await context.abort(grpc.StatusCode.UNAVAILABLE, "standby", ((LEADER_KEY, b""),))
+
+    class Everything(grpc.GenericRpcHandler):
+        def __init__(self, answer):
+            self.answer = answer
+
+        def service(self, _):
+            return grpc.unary_unary_rpc_method_handler(self.answer)
+
+    running = [grpc.aio.server(handlers=[Everything(answer)]) for answer in (slow, standby)]
+    addresses = [f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}" for server in running]
+    servers = Servers(",".join(addresses), timeout_s=LIMIT_S)
+    try:
+        for server in running:
+            await server.start()
+        request = ns.ListDirRequest(fileName="/", owner="alice", date=1)
+        name = "/curve.mds.CurveFSService/ListDir"
+        response, _ = await servers.call(name, request, ns.ListDirResponse)
+        assert response.next == ("" if is_replaced else "first")
+        assert servers.current == addresses[is_replaced]
+        assert len(slow_calls) <= 1
+    finally:
+        await servers.close()
+        for server in running:
+            await server.stop(None)
+
+
 @pytest.mark.parametrize(("interval_s", "pauses"), [(0.0, 3), (0.01, 6)])
 async def test_a_command_asks_all_servers_before_it_pauses(monkeypatch, interval_s, pauses):
     """One that follows names the leader that has just died: it was asked every other time only.
