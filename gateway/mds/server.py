@@ -24,7 +24,7 @@ from gateway.mds.config import MdsConfig
 from gateway.mds.doors.admission import DATA_PATH, Admission
 from gateway.mds.doors.announce import Announcer
 from gateway.mds.doors.context import monotonic_ms, wall_clock_us
-from gateway.mds.doors.gate import Gate
+from gateway.mds.doors.gate import DROPPABLE, Gate
 from gateway.mds.doors.grpc_port import GrpcPort
 from gateway.mds.doors.grpc_server import GrpcServer
 from gateway.mds.doors.guard import Guard
@@ -50,7 +50,7 @@ gets it back after that time, and not after 5 ms."""
 FAILED_PAUSE_S = 1.0
 """Another server gets to lead meanwhile."""
 POLICY_S = 0.5
-LIMITS = ServerLimits(body_max=1 << 20, large_bytes_max=64 << 20, connections=1024)
+LIMITS = ServerLimits(body_max=1 << 20, large_bytes_max=64 << 20, connections=1024, inflight=256)
 """A metadata request is small: the longest one is libcurve's list of copysets."""
 
 
@@ -179,6 +179,7 @@ class MdsServer:
             lambda: self._gate.cluster,
             acceptor=self._acceptors[0],
             on_checksum_error=self._checksum_errors.inc,
+            droppable=DROPPABLE,
         )
         stack.push_async_callback(baidu.close)
         methods = methods + metrics.timed(self._gate.grpc_methods(), self._duration)

@@ -9,7 +9,7 @@ import logging
 import socket
 import sys
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -28,6 +28,8 @@ WAITING_BODY = 4 << 10
 """The longest body of a request that waits without counting as one that is worked on."""
 LARGE_BODY = 64 << 10
 """Bytes from which on a body counts against ServerLimits.large_bytes_max."""
+INFLIGHT_WHEN_BUSY = 2
+"""Requests that each connection may have in progress once the server has ServerLimits.inflight."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +51,8 @@ class ServerLimits:
     """A frame that has begun must be complete after this; an idle connection may stay."""
     reply_timeout_s: float = 30.0
     """A peer that does not read its replies for this long is disconnected."""
+    inflight: int = sys.maxsize
+    """From this many requests on, all connections get the same share: see INFLIGHT_WHEN_BUSY."""
 
 
 class _Budget:
@@ -103,9 +107,17 @@ class BaiduServer:
         *,
         acceptor: Acceptor | None = None,
         on_checksum_error: Callable[[], None] = lambda: None,
+        droppable: Container[str] | None = None,
     ) -> None:
         """``cluster`` is what all replies say of whose server this is. With ``acceptor``, TCP
-        connections can use TLS; the handlers must then check each call's Peer."""
+        connections can use TLS; the handlers must then check each call's Peer.
+
+        With ``droppable``, the end of a peer's input means that it has gone. Its requests that have
+        not started are discarded, and calls of the methods with these names are cancelled. Other
+        calls finish, so that no change is left half done.
+        """
+        self._droppable = droppable
+        self._inflight = 0
         self._acceptor = acceptor
         self._on_checksum_error = on_checksum_error
         self._cluster = cluster
@@ -224,7 +236,8 @@ class _Connection(asyncio.Protocol):
         """That body's claim on the budget, if it is large."""
         self._timer: asyncio.TimerHandle | None = None
         """Runs while the peer owes its first byte, the rest of a header or the rest of a body."""
-        self._calls: set[asyncio.Task[None]] = set()
+        self._calls: dict[asyncio.Task[None], str] = {}
+        """With the names of their methods."""
         self._waiting = 0
         self._checksums = False
         """A request has had them, so all later frames must."""
@@ -276,6 +289,8 @@ class _Connection(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         self._at_eof = True
+        if self._server._droppable is not None:
+            self._drop_work(self._server._droppable)
         self._advance()
         return True  # the peer has no more to ask, but may wait for answers
 
@@ -283,7 +298,9 @@ class _Connection(asyncio.Protocol):
         """After an orderly end between two frames, the calls that run may finish."""
         self._lost = True
         self._writable.set()
-        if exc is not None or (self._within_frame and not self._is_full()):
+        if self._server._droppable is not None:
+            self._drop_work(self._server._droppable)
+        elif exc is not None or (self._within_frame and not self._is_full()):
             self._close()
         self._drop_input()
         self._advance()
@@ -324,7 +341,9 @@ class _Connection(asyncio.Protocol):
         return True
 
     def _is_full(self) -> bool:
-        return len(self._calls) - self._waiting >= self._limits.inflight_per_connection
+        own = len(self._calls) - self._waiting
+        is_busy = self._server._inflight >= self._limits.inflight
+        return own >= (INFLIGHT_WHEN_BUSY if is_busy else self._limits.inflight_per_connection)
 
     def _start_calls(self) -> bool:
         """Returns True when it needs more input, and False when it waits for a call to finish or
@@ -363,18 +382,20 @@ class _Connection(asyncio.Protocol):
             and self._waiting < self._limits.waiting_per_connection
         )
         self._waiting += waits
+        self._server._inflight += not waits
         call = self._loop.create_task(
             self._call(head, message, attachment), name=f"{head.service}.{head.method}"[:128]
         )
-        self._calls.add(call)
+        self._calls[call] = head.method
         call.add_done_callback(partial(self._done, self._turn, header.body_size, waits))
         self._header = self._turn = None
 
     def _done(
         self, turn: asyncio.Future[None] | None, size: int, waited: bool, call: asyncio.Task[None]
     ) -> None:
-        self._calls.discard(call)
+        del self._calls[call]
         self._waiting -= waited
+        self._server._inflight -= not waited
         if turn is not None:
             self._server._budget.give(turn, size)
         if not call.cancelled() and (error := call.exception()) is not None:
@@ -401,6 +422,12 @@ class _Connection(asyncio.Protocol):
             self._server._budget.give(self._turn, self._header.body_size)
         self._header = self._turn = None
         self._buffer.clear()
+
+    def _drop_work(self, droppable: Container[str]) -> None:
+        self._drop_input()
+        for call, method in self._calls.items():
+            if method in droppable:
+                call.cancel()
 
     def _close(self) -> None:
         """Cancels the calls. Replies that have been written are still sent."""

@@ -38,6 +38,9 @@ HEARTBEATS_PER_S = 200
 """Of all chunkservers: if there are many, each reports less often. News they tell at once."""
 LEADER_SILENCE_MS = 2000
 """For so long, or three heartbeats if that is longer, a silent leader still counts as one."""
+BULK_MAX = 16
+"""Transactions of bulk calls that the store has at a time. A heartbeat or the renewal of a lease
+waits for no more than these."""
 
 
 def wall_clock_us() -> int:
@@ -105,6 +108,7 @@ class Context:
         self._heard_ms = self._hears_ms = now_ms()
         self._renewals: leases.Renewals = {}
         self._confirmed = asyncio.Event()
+        self._bulk = asyncio.Semaphore(BULK_MAX)
         self._tight: frozenset[int] = frozenset()
         self._online: frozenset[int] = frozenset()
         self._chosen: dict[int, Usable | None] = {}
@@ -177,6 +181,12 @@ class Context:
             return function(txn)
 
         return await self.store.run(transaction)
+
+    async def run_bulk(self, function: Callable[[Transaction], T]) -> T:
+        """As Store.run, for a call of gate.BULK. If that is cancelled before its turn, the
+        transaction does not run."""
+        async with self._bulk:
+            return await self.store.run(function)
 
     def note_served(self) -> None:
         """A chunkserver's heartbeat was served: so clients can renew their leases."""

@@ -34,6 +34,19 @@ WAITS = {
     "FollowDescriptions",
 }
 """Methods whose calls may wait for something to happen."""
+BULK = {
+    "GetOrAllocateSegment",
+    "GetSnapShotFileSegment",
+    "GetChunkServerListInCopySets",
+    "ListSegments",
+    "ListSnapShot",
+    "ListDir",
+}
+"""Methods that clients call in large numbers, or that take long. Other calls overtake them
+(Context.run_bulk), so none may depend on its order among the calls of other connections."""
+DROPPABLE = BULK | {"GetFileInfo", "GetState", "AwaitState", "WatchFile"}
+"""Their calls are cancelled when the connection closes. Each transaction of theirs is complete in
+itself, and nothing else follows from it."""
 
 
 class Gate:

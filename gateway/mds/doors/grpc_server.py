@@ -45,6 +45,8 @@ REPLY_MAX = 64 << 20
 CALLS_MAX = 1024
 """Calls of one service at a time; and as many that may wait for something to happen. So neither
 clients nor long polls keep a chunkserver's heartbeat out."""
+VITAL = {"Heartbeat", "RegisterChunkserver", "RefreshSession"}
+"""These methods have a limit of their own, which other calls of their service cannot use up."""
 DETAIL_MAX = 2000
 
 
@@ -75,9 +77,10 @@ class GrpcServer:
             ],
         )
         answers: dict[str, Answer] = {}
-        places: dict[tuple[str, bool], _Places] = {}
+        places: dict[tuple[str, bool, bool], _Places] = {}
         for method in methods:
-            taken = places.setdefault((method.service, method.waits), _Places())
+            kind = method.service, method.waits, method.name in VITAL
+            taken = places.setdefault(kind, _Places())
             for prefix in ("", AS_USER):
                 answer = _answer(method, taken, peer_of or _peer, as_user=bool(prefix))
                 answers[f"/{prefix}{method.service}/{method.name}"] = answer

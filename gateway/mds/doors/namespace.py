@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from google.protobuf.message import Message
@@ -14,6 +14,7 @@ from gateway.mds.doors import sessions
 from gateway.mds.doors.answers import answer
 from gateway.mds.doors.call import Call
 from gateway.mds.doors.context import Context
+from gateway.mds.doors.gate import BULK
 from gateway.mds.security import scope
 from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import RefusalError
@@ -450,7 +451,7 @@ def _handler(context: Context, name: str) -> Handler:
             )
             return function(txn, call, request)
 
-        work = _unheld(context, transaction)
+        work = _unheld(context.run_bulk if name in BULK else context.store.run, transaction)
         reply = await answer(name, work, response_type, request, peer)
         status = getattr(reply.message, "statusCode", ns.kOK)
         if not needs_fit and status in (ns.kFileNotExists, ns.kDirNotExist):
@@ -464,10 +465,13 @@ def _handler(context: Context, name: str) -> Handler:
     return handle
 
 
-async def _unheld(context: Context, transaction: Callable[[Transaction], Message]) -> Message:
+async def _unheld(
+    run: Callable[[Callable[[Transaction], Message]], Awaitable[Message]],
+    transaction: Callable[[Transaction], Message],
+) -> Message:
     """Runs it, again if something that was promised to readers holds it up."""
     while True:
         try:
-            return await context.store.run(transaction)
+            return await run(transaction)
         except holes.HeldError as held:
             await asyncio.sleep(held.ms / 1000)

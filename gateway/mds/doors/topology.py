@@ -37,7 +37,7 @@ def methods(context: Context) -> list[Method]:
         wanted = request
         await context.fit()
         try:
-            return Reply(await context.store.run(lambda txn: chunkservers_in_copysets(txn, wanted)))
+            return Reply(await context.run_bulk(lambda txn: chunkservers_in_copysets(txn, wanted)))
         except StorageError as error:
             log.error("a topology request from %s failed: %s", peer, error)
             failed = topo.GetChunkServerListInCopySetsResponse(statusCode=STORE_FAILED)
