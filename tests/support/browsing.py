@@ -12,10 +12,10 @@ from support.waiting import LIMIT_S
 
 
 @contextlib.contextmanager
-def chromium():
-    """Debian's Chromium, which can reach only the loopback address."""
+def chromium(host="127.0.0.1"):
+    """Debian's Chromium, which can reach only this address."""
     expect.set_options(timeout=LIMIT_S * 500)
-    offline = ["--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
+    offline = ["--no-proxy-server", f"--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE {host}"]
     with (
         sync_playwright() as playwright,
         playwright.chromium.launch(executable_path=shutil.which("chromium"), args=offline) as made,
@@ -28,14 +28,27 @@ def log_in(page, link):
     expect(page.locator("h1")).to_have_text("Overview")
 
 
+def screenshot(page, name):
+    if directory := os.environ.get("COPYGATE_TEST_SCREENSHOTS"):
+        page.screenshot(path=f"{directory}/{name}.png", full_page=True)
+
+
+def overflowing_tables(page):
+    """The excess width of each table in a window of 1280 pixels, which has Windows' scroll bar."""
+    page.set_viewport_size({"width": 1280 - 17, "height": 760})
+    found = page.locator("table").evaluate_all(
+        "all => all.map(({ parentNode: p }) => [p.ariaLabel, p.scrollWidth - p.clientWidth])"
+    )
+    return {label: excess for label, excess in found if excess > 0}
+
+
 def review(page, name):
     """Checks accessibility and width, in light on a desktop and in dark on a phone."""
     before = page.viewport_size
     for scheme, width in (("dark", 360), ("light", 1280)):
         page.emulate_media(color_scheme=scheme)
         page.set_viewport_size({"width": width, "height": 760})
-        if directory := os.environ.get("COPYGATE_TEST_SCREENSHOTS"):
-            page.screenshot(path=f"{directory}/{scheme}-{name}.png", full_page=True)
+        screenshot(page, f"{scheme}-{name}")
         found = Axe().run(page, options={"resultTypes": ["violations"], "preload": False})
         impacts = {violation["impact"] for violation in found.response["violations"]}
         assert not impacts & {"serious", "critical"}, found.generate_report()
