@@ -17,7 +17,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from gateway.client import _requests
+from gateway.client import _curvebs, _requests
 from gateway.client._capabilities import Capability, learn
 from gateway.client.link import identity_for
 from gateway.client.servers import Servers
@@ -83,12 +83,6 @@ _BY_STATUS: dict[int, type[CopygateError]] = {
     ns.kSharedStateFollowers: BusyError,
     ns.kStorageError: StorageError,
     ns.KInternalError: StorageError,
-}
-_CURVEBS_HINTS = {
-    ns.kFileLengthNotSupported: "use whole GiB, usually at least 10, within the free space",
-    ns.kExtentUnitError: "use a whole number of GiB",
-    ns.kFileUnderSnapShot: "delete the volume's snapshot; see: copygate snapshot list VOLUME",
-    ns.kOwnerAuthFail: "check --owner, the root password and this machine's clock",
 }
 
 
@@ -742,8 +736,8 @@ class MdsClient:
             # CurveBS's servers say no more.
             if (described.name, status) == ("FindFileMountPoint", ns.kFileNotExists):
                 return response  # no client has the volume open
-            what = f"the metadata server refused {described.name}"
-            raise error(what, context={"code": label}, hint=_CURVEBS_HINTS.get(status, ""))
+            what, hint = _curvebs.explain(described.name, request, status)
+            raise error(what, context={"code": label}, hint=hint)
         return response
 
     def _complete(self, request: Any) -> None:
