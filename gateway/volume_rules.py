@@ -14,6 +14,8 @@ from typing import TypeAlias
 from gateway import held, unfinished
 from gateway.proto import nameserver2_pb2 as ns
 
+INCONSISTENT = "cannot take a consistent snapshot"
+"""Begins the refusal of a snapshot whose writers could not be paused in time."""
 AWAITS_DELETION = "still being deleted"
 """In a refusal that ends by itself, when a deletion in the background is complete."""
 

@@ -18,7 +18,7 @@ from gateway.backup.operations.results import LostRange
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.base.results import OMIT_IF_NONE
 from gateway.base.session import Session
-from gateway.base.timeouts import STORE_TIMEOUT
+from gateway.base.timeouts import STORE_TIMEOUT, ProgressDeadline
 from gateway.client._capabilities import Capability
 from gateway.client._requests import delete_request
 from gateway.errors import BusyError, CopygateError, ExistsError, InvalidArgumentError, NoSpaceError
@@ -324,7 +324,7 @@ class _Import:
             if existing.link is not None:  # a full Ceph pool would allow only the erasure
                 volume.pwrite(volume.pread(512, 0), 0)
             else:
-                rewriting.check_reachable(volume)
+                rewriting.check_reachable(volume, self.monitor)
             with rewriting.marked(
                 session, self.path, volume, IMPORT, self.monitor, take_over=self.take_over
             ):
@@ -372,9 +372,10 @@ class _Import:
 
     def _await_space(self, existing: Volume, awaited: int) -> None:
         """Chunkservers free the space some time after they have acknowledged the erasure."""
-        deadline, has_told = time.monotonic() + float(STORE_TIMEOUT), False
-        while awaited and time.monotonic() < deadline:
-            if (space.free_bytes(self.session, existing.pool) or 0) >= awaited:
+        deadline, has_told = ProgressDeadline(float(STORE_TIMEOUT)), False
+        while awaited:
+            lacking = awaited - (space.free_bytes(self.session, existing.pool) or 0)
+            if lacking <= 0 or deadline.has_expired(lacking):
                 return
             if not has_told:
                 self.monitor.notify(f"waiting until the former data of {self.path} is freed")
@@ -390,7 +391,7 @@ class _Import:
         if free is None or disk.data_bytes() <= free:
             return 0
         # A disk without free space first refills its reserve from what the erasure frees.
-        reusable = usage.unshared(self.session, self.path) if existing and free else 0
+        reusable = usage.unshared(self.session, self.path, self.monitor) if existing and free else 0
         needed = disk.data_bytes() - reusable
         if needed <= free:
             return disk.data_bytes()

@@ -164,9 +164,7 @@ class Replication:
             if to_identity is None:
                 _check_shared_identity(other, path)
             sites = Site(here, reader), Site(other, writer)
-            transfer = Transfer(
-                *sites, path, rate=limit, keep=rules, sleep=monitor.sleep, pool=pool, notice=notice
-            )
+            transfer = Transfer(*sites, path, rate=limit, keep=rules, pool=pool, monitor=monitor)
             sent = transfer.run(lambda done: monitor.report("replicate", done, 100, "percent"))
         return Replicated(
             **dataclasses.asdict(sent),

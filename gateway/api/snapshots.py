@@ -23,7 +23,7 @@ from gateway.records import Snapshot
 from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.transfer.rollback import check_rollback, roll_back
 from gateway.units import parse_period
-from gateway.volumes import namespace, snapshots
+from gateway.volumes import namespace, scanning, snapshots
 from gateway.volumes.names import MARK, volume_path
 from gateway.volumes.namespace import DEPTH_MAX
 from gateway.volumes.retention import parse_keep
@@ -146,13 +146,20 @@ class Snapshots:
         """Lists the snapshots of one volume or of all volumes, oldest first for each volume."""
         return [snapshot_info(s) for found in self._by_volume(volume).values() for s in found]
 
-    def usage(self, volume: str | None = None) -> builtins.list[SnapshotUsage]:
+    @cancellation.operation
+    def usage(
+        self,
+        volume: str | None = None,
+        *,
+        progress: ProgressCallback | None = None,
+        cancel: threading.Event | None = None,
+    ) -> builtins.list[SnapshotUsage]:
         """Like `list`, but also queries the chunkservers for the space of each snapshot."""
         self._session.capabilities.require(Capability.SNAPSHOTS, "the usage of snapshots")
-        usages = []
+        usages, monitor = [], Monitor(progress, cancel)
         for path, found in self._by_volume(volume).items():
             readable = [s for s in found if not s.is_being_deleted]
-            counts = held_alone(self._session, path, readable) if readable else []
+            counts = held_alone(self._session, path, readable, monitor) if readable else []
             held = {s.number: count for s, count in zip(readable, counts, strict=True)}
             for s in found:
                 usages.append(SnapshotUsage(**vars(snapshot_info(s)), exclusive=held.get(s.number)))
@@ -170,12 +177,20 @@ class Snapshots:
         """Protects a snapshot from deletion, or removes the protection."""
         self._session.run(lambda mds: mds.protect_snapshot(name, protected=protected))
 
-    def diff(self, older: str, newer: str | None = None) -> SnapshotDiff:
+    @cancellation.operation
+    def diff(
+        self,
+        older: str,
+        newer: str | None = None,
+        *,
+        progress: ProgressCallback | None = None,
+        cancel: threading.Event | None = None,
+    ) -> SnapshotDiff:
         """Compares the snapshot `older` with a later snapshot, or by default with its volume.
 
         Every range that was written counts as changed, even if its data is the same.
         """
-        session = self._session
+        session, monitor = self._session, Monitor(progress, cancel)
         base = snapshots.find(session, older)
         volume = base.path.rpartition(MARK)[0]
         path = volume_path(newer) if newer else volume
@@ -184,7 +199,7 @@ class Snapshots:
             session.core() as client,
             client.open_volume(path, read_only=True, allow_mixed=True) as opened,
         ):
-            changed = union(opened.changes(base.number, opened.info().size, 0))
+            changed = union(scanning.changes(opened, base.number, opened.info().size, monitor))
         ranges = tuple(ByteRange(offset, length) for offset, length in changed)
         return SnapshotDiff(base.path, path, sum(r.length for r in ranges), ranges)
 

@@ -126,7 +126,8 @@ class VolumeDetails(VolumeInfo):
     """A volume, its data and its clients."""
 
     used: int | None
-    """Bytes written and not trimmed, on one replica. None: the chunkservers do not respond."""
+    """Bytes written and not trimmed, on one replica. None: the chunkservers do not respond, or are
+    CurveBS's."""
     clients: tuple[str, ...] = field(metadata=json_key("sessions"))
     """The clients that have the volume open."""
     limits: tuple[Limit, ...] = field(default=(), kw_only=True)
@@ -220,12 +221,16 @@ class Volumes:
         """Returns a volume or a snapshot. Raises NotFoundError."""
         return volume_info(namespace.get(self._session, name), volume_path(name))
 
-    def details(self, name: str) -> VolumeDetails:
+    @cancellation.operation
+    def details(
+        self, name: str, *, progress: ProgressCallback | None = None, cancel: Event | None = None
+    ) -> VolumeDetails:
         """Like `get`, but also returns the volume's clients and queries the chunkservers."""
         found = namespace.get(self._session, name)
         clients = tuple(namespace.clients(self._session, name))
         reasons: dict[str, str] = {}
-        used = used_bytes(self._session, [volume_path(name)], reasons)[volume_path(name)]
+        path = volume_path(name)
+        used = used_bytes(self._session, [path], reasons, Monitor(progress, cancel))[path]
         if found.link is not None:  # opening it has reported the image's present name and size
             found = namespace.get(self._session, name)
         (info,) = self._with_conditions([volume_info(found, volume_path(name))])
@@ -310,12 +315,16 @@ class Volumes:
         deleted = walk(self._session, f"/{RECYCLE_BIN}")
         return [volume_info(item, item.original_path or item.name) for _, item in deleted]
 
-    def used(self, *names: str) -> dict[str, int | None]:
+    @cancellation.operation
+    def used(
+        self, *names: str, progress: ProgressCallback | None = None, cancel: Event | None = None
+    ) -> dict[str, int | None]:
         """Queries the chunkservers for the bytes written to each volume, on one replica.
 
-        The keys are full paths. A value is None if the volume cannot be read.
+        The keys are full paths. A value is None if the volume cannot be read, and on CurveBS.
         """
-        return used_bytes(self._session, [volume_path(name) for name in names])
+        paths = [volume_path(name) for name in names]
+        return used_bytes(self._session, paths, monitor=Monitor(progress, cancel))
 
     def resize(self, name: str, size: int | str, *, force: bool = False) -> VolumeInfo:
         """Extends a volume to `size`, or by it if the text begins with "+". It can stay in use.

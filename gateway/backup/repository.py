@@ -33,6 +33,8 @@ log = logging.getLogger(__name__)
 
 SILENT = timedelta(minutes=10)
 """A backup that has written nothing for so long has ended."""
+OBJECT_MAX = 1 << 32
+"""Bytes of an unpacked object. The map of a backup takes about 35 MB for each TiB of data."""
 _RELEASED = 0
 """The process ID in the plan of a backup whose writer has stopped."""
 
@@ -55,10 +57,16 @@ class Repository:
 
     def read(self, name: str) -> bytes:
         """The content of an object."""
-        return self.seal.open(name, self.target.get(name))
+        return self.seal.open(name, self.target.get(name), OBJECT_MAX)
 
     def write(self, name: str, content: bytes) -> None:
-        """Writes an object."""
+        """Writes an object. Refuses one that could not be read again."""
+        if len(content) > OBJECT_MAX:
+            raise InvalidArgumentError(
+                "the volume has too much data for one backup",
+                context={"object": name, "bytes": len(content), "limit": OBJECT_MAX},
+                hint="spread the data over several volumes",
+            )
         self.target.put(name, self.seal.close(name, content))
 
     def write_piece(self, name: str, content: bytes | memoryview) -> int:

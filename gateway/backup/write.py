@@ -8,7 +8,7 @@ import logging
 import mmap
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import asdict
 from queue import SimpleQueue
 from typing import TYPE_CHECKING
@@ -18,8 +18,10 @@ from gateway.backup.layout import Part, Piece, Range
 from gateway.backup.records import Backup, Origin, Plan
 from gateway.backup.repository import Repository
 from gateway.backup.turns import Turns
+from gateway.base.progress import Monitor
 from gateway.base.streams import Rate, parallel
-from gateway.errors import AccessError, NotFoundError, StorageError
+from gateway.errors import AccessError, CopygateError, NotFoundError, StorageError
+from gateway.volumes import scanning
 
 if TYPE_CHECKING:
     from gateway.core import Volume
@@ -30,6 +32,25 @@ NOTE_PIECES = 8
 NOTE_S = 60.0
 """What was written is noted after so many pieces, and so often: more is not done again after an
 interruption."""
+
+
+@contextlib.contextmanager
+def kept_alive(repository: Repository, plan: Plan) -> Iterator[None]:
+    """For long steps that write nothing, during which others would take the backup for dead."""
+    over = threading.Event()
+
+    def note() -> None:
+        while not over.wait(NOTE_S):
+            with contextlib.suppress(CopygateError):
+                repository.note(plan.id, [])
+
+    thread = threading.Thread(target=note, name="backup", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        over.set()
+        thread.join()
 
 
 class Writer:
@@ -45,7 +66,10 @@ class Writer:
         rate: int,
         sleep: Callable[[float], None] = time.sleep,
         origin: Origin | None = None,
+        monitor: Monitor = scanning.QUIET,
     ) -> None:
+        """`monitor` gets the progress of the scan for data."""
+        self._monitor = monitor
         self._repository = repository
         self._plan = plan
         self._origin = origin or Origin()
@@ -63,9 +87,10 @@ class Writer:
     def run(self, changed: list[Range] | None, report: Callable[[int], None]) -> Backup:
         """``changed`` since the base, None: all is read. ``report`` is told percentages."""
         plan, repository = self._plan, self._repository
-        base, noted = self._base(), repository.noted(plan.id)
-        there = [*(base or []), *noted]
-        lost = repository.lost(there)
+        with kept_alive(repository, plan):
+            base, noted = self._base(), repository.noted(plan.id)
+            there = [*(base or []), *noted]
+            lost = repository.lost(there)
         if lost or base is None:
             log.warning(
                 "%s has lost or damaged objects that older backups need; this backup writes the "
@@ -80,8 +105,10 @@ class Writer:
             gone = [p[:2] for piece in base if piece.name in lost for p in piece.parts]
             kept, worn = layout.without(base, changed := layout.union([*changed, *gone]))
             wanted = sorted(changed + worn)
-        data = ((e.offset, e.length) for e in self._volume.block_status(plan.size, 0) if not e.zero)
-        cuts = list(layout.cut(layout.intersection(wanted, data)))
+        with kept_alive(repository, plan):
+            extents = scanning.data(self._volume, self._monitor, wanted)
+            data = [(extent.offset, extent.length) for extent in extents]
+            cuts = list(layout.cut(layout.intersection(wanted, data)))
         done = {piece.parts: piece for piece in noted if piece.name not in lost}
         written = [done[parts] for parts in cuts if parts in done]
         left = [parts for parts in cuts if parts not in done]

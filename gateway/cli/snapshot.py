@@ -12,7 +12,7 @@ from gateway.api.snapshots import SnapshotInfo, Snapshots, SnapshotUsage, snapsh
 from gateway.backup.layout import union
 from gateway.base.results import to_json
 from gateway.cli.app import PERIOD, SNAPSHOT, VOLUME, App, pass_app, table, volume_path
-from gateway.cli.progress import progress_bar
+from gateway.cli.progress import progress_bar, query_bar
 from gateway.cli.rollback import printed_notes
 from gateway.units import format_size
 from gateway.volumes import deletions
@@ -101,7 +101,8 @@ def list_snapshots(app: App, volume: str | None, used: bool) -> None:
     Deleting a snapshot frees the space that only this snapshot uses. Space that several snapshots
     share is freed when the last of them is deleted.
     """
-    found = Snapshots(app).usage(volume) if used else Snapshots(app).list(volume)
+    with query_bar(app) as bar:
+        found = Snapshots(app).usage(volume, progress=bar) if used else Snapshots(app).list(volume)
     columns = ["snapshot", ">size", *([">exclusive"] if used else []), "created", "state"]
     app.emit(found, lambda: table(columns, map(_row, found), "no snapshots"))
 
@@ -167,7 +168,8 @@ def diff(app: App, older: str, newer: str | None) -> None:
     The command compares the snapshot with its volume or with a later snapshot. Every range that was
     written counts as changed, even if its data is the same.
     """
-    found = Snapshots(app).diff(older, newer)
+    with query_bar(app) as bar:
+        found = Snapshots(app).diff(older, newer, progress=bar)
 
     def human() -> None:
         rows = ((r.offset, r.length) for r in found.ranges)

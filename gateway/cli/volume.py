@@ -17,6 +17,8 @@ from gateway.cli.limit import summary, volume_limit
 from gateway.cli.link import link, unlink
 from gateway.cli.locate import locate
 from gateway.cli.move import move
+from gateway.cli.progress import query_bar
+from gateway.client._capabilities import Capability
 from gateway.errors import AccessError
 from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.units import format_size
@@ -166,7 +168,9 @@ def list_volumes(
         else volumes.list(folder, recursive=recursive, after=after, limit=most and most + 1)
     )
     found = listed[:most]
-    written = volumes.used(*(e.path for e in found if e.type != "folder")) if used else {}
+    with query_bar(app) as bar:
+        paths = [e.path for e in found if used and e.type != "folder"]
+        written = volumes.used(*paths, progress=bar)
     if used and any(e.type != "folder" and e.link for e in found):
         # Opening a linked volume has reported its image's present name and size.
         again = volumes.list(folder, recursive=recursive, after=after, limit=most)
@@ -185,7 +189,9 @@ def list_volumes(
         columns += ["pool", "owner", "created", ">id", *([] if deleted else ["condition"])]
         table(columns, rows, empty)
         if not (used or deleted) and any(e.type != "folder" and e.allocated for e in found):
-            click.echo("address space is not disk usage: --used shows the written data", err=True)
+            is_ours = Capability.SERVICES in app.capabilities
+            advice = ": --used shows the written data" if is_ours else ""
+            click.echo(f"address space is not disk usage{advice}", err=True)
         if len(listed) > len(found):
             last = found[-1].path.rpartition("/")[2]
             next_page = "" if recursive or deleted else f"--after {shlex.quote(last)}, or "
@@ -199,7 +205,8 @@ def list_volumes(
 @pass_app
 def info(app: App, name: str) -> None:
     """Show the size, pool, clients and condition of a volume."""
-    found = Volumes(app).details(name)
+    with query_bar(app) as bar:
+        found = Volumes(app).details(name, progress=bar)
     stripes = f"{found.stripe_count} of {format_size(found.stripe_unit)}"
     used = _used(found.used)
     if ceph := found.link:

@@ -12,6 +12,7 @@ from gateway.api.volumes import Volumes
 from gateway.base.progress import Monitor
 from gateway.base.session import Session
 from gateway.base.streams import parallel
+from gateway.base.timeouts import ProgressDeadline
 from gateway.errors import (
     BusyError,
     CopygateError,
@@ -81,9 +82,9 @@ def turn_off(cluster: Session, link: BlockingLink, monitor: Monitor) -> None:
         except CopygateError as error:
             error.message += "; new writes are no longer staged"
             raise
-        deadline = time.monotonic() + TRIM_S
+        deadline = ProgressDeadline(TRIM_S)
         while (found := link.describe()).totals.trims and not found.sessions:
-            if time.monotonic() > deadline:
+            if deadline.has_expired(found.totals.trims):
                 break
             monitor.check()
             time.sleep(0.2)
@@ -109,9 +110,11 @@ def _empty(cluster: Session, link: BlockingLink, monitor: Monitor) -> None:
 
 def stuck_slices(link: BlockingLink, monitor: Monitor) -> int:
     """Counts them after the service has removed the files that were just deleted for good."""
-    deadline = time.monotonic() + RECLAIM_S
-    while (found := link.describe()).stuck_slices and time.monotonic() < deadline:
-        if found.totals.unlinked.inodes <= found.totals.held.inodes:
+    deadline = ProgressDeadline(RECLAIM_S)
+    while (found := link.describe()).stuck_slices:
+        unlinked = found.totals.unlinked
+        is_done = unlinked.inodes <= found.totals.held.inodes
+        if is_done or deadline.has_expired(unlinked.inodes + unlinked.stored):
             break
         monitor.check()
         time.sleep(0.2)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from gateway.base.progress import Monitor
 from gateway.base.streams import parallel, workers
 from gateway.images.disk import CHUNK, ZEROS, Disk, Range, data_runs
+from gateway.volumes import scanning
 
 if TYPE_CHECKING:
     from gateway.core import Volume
@@ -28,13 +29,14 @@ def as_disk(volume: Volume, monitor: Monitor, salvage: Salvage | None = None) ->
     """An open volume as the source of a copy. With `salvage`, lost data reads as zeros."""
     size = volume.info().size
 
-    def ranges() -> Iterator[Range]:
-        extents = ((extent.offset, extent.length) for extent in volume.data_extents(size, 0))
-        for found in salvage.data_ranges(0, size) if salvage else extents:
+    def ranges(shown: Monitor = scanning.QUIET) -> Iterator[Range]:
+        extents = scanning.data(volume, shown, [(0, size)])
+        found = ((extent.offset, extent.length) for extent in extents)
+        for one in salvage.data_ranges(0, size) if salvage else found:
             monitor.check()
-            yield found
+            yield one
 
-    first = list(islice(ranges(), _RANGES_KEPT))
+    first = list(islice(ranges(monitor), _RANGES_KEPT))
     read = salvage.read if salvage else volume.pread
     return Disk(size, ranges if len(first) == _RANGES_KEPT else lambda: first, read)
 
@@ -59,12 +61,14 @@ def read_chunks(
 def erase(volume: Volume, monitor: Monitor, start: int = 0) -> None:
     """Makes the volume read as zeros from `start` on. It erases each GiB that has data."""
     size = volume.info().size
-    while (extent := next(volume.data_extents(size - start, start), None)) is not None:
-        first = extent.offset - extent.offset % _GIB
-        end = min(first + _GIB, size)
-        volume.write_zeroes(end - max(first, start), max(first, start))
-        start = end
-        monitor.check()
+    for extent in volume.data_extents(size - start, start):
+        if extent.offset >= start:
+            first = extent.offset - extent.offset % _GIB
+            end = min(first + _GIB, size)
+            volume.write_zeroes(end - max(first, start), max(first, start))
+            start = end
+            scanning.report(monitor, end, size, "erase")
+    scanning.report(monitor, size, size, "erase")
 
 
 def write_disk(disk: Disk, volume: Volume, threads: int, monitor: Monitor) -> None:

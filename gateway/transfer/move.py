@@ -161,9 +161,8 @@ class Move:
             if number not in self._state.copied:
                 known = Pass(base, self._checkpoint(snapshot))
                 with contextlib.suppress(NotFoundError), self._open(client, snapshot) as source:
-                    self._expected[number] = move_copy.data_bytes(
-                        move_copy.plan(source, None, known)
-                    )
+                    planned = move_copy.plan(source, None, known, self._monitor)
+                    self._expected[number] = planned.data_bytes
             base = number
 
     def _check_space(self, pool: str) -> None:
@@ -235,7 +234,8 @@ class Move:
             if self._state.snapshots_full:
                 return
             before, name = self._done, self._state.own_prefix + secrets.token_hex(3)
-            taken = snapshots.create(self._session, f"{self._path}{MARK}{name}")
+            names = [f"{self._path}{MARK}{name}"]
+            (taken,) = snapshots.create_patiently(self._session, names, self._monitor)
             self._expected[taken.number] = self._expected.pop(0, 0)
             self._copy_snapshots(client)
             if self._done - before <= SMALL_PASS:
@@ -332,13 +332,13 @@ class Move:
             ) as copy,
         ):
             self._call("NoteMove", snapshot=number, offset=known.start, openings=openings)
-            planned = move_copy.plan(source, copy, known)
+            planned = move_copy.plan(source, copy, known, self._monitor)
             # A snapshot that is deleted forgets what has changed since.
             self._call("NoteMove", snapshot=number, offset=known.start, openings=openings)
             numbers = {s.seqNum for s in self._state.snapshots}
             if not {known.base or 0, number} <= {0, *numbers}:
                 return None
-            self._expected[number] = move_copy.data_bytes(planned)
+            self._expected[number] = planned.data_bytes
             compare = known.base is None and bool(before.copy.newestSnapshot)
             # During the final pass, users are waiting for the volume.
             rate, polite = (self._rate, True) if snapshot is not None else (Rate(0), False)

@@ -4,16 +4,18 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Generator, Sequence
+from collections.abc import Generator
 from typing import TYPE_CHECKING, NamedTuple
 
 from gateway.backup.layout import intersection, union
 from gateway.backup.turns import Turns
 from gateway.base.streams import Rate, parallel
-from gateway.transfer.replication import Step, steps
 from gateway.transfer.rollback import write_differences
+from gateway.transfer.steps import Step, Steps
+from gateway.volumes import scanning
 
 if TYPE_CHECKING:
+    from gateway.base.progress import Monitor
     from gateway.core import Volume
 
 STREAMS = 16
@@ -28,7 +30,7 @@ class Pass(NamedTuple):
     """The offset up to which an interrupted pass has come."""
 
 
-def plan(source: Volume, copy: Volume | None, known: Pass) -> list[Step]:
+def plan(source: Volume, copy: Volume | None, known: Pass, monitor: Monitor) -> Steps:
     """The ranges in which the copy may differ from the source, in order.
 
     Without `copy`, this assumes that nothing was written to it since the base.
@@ -36,21 +38,16 @@ def plan(source: Volume, copy: Volume | None, known: Pass) -> list[Step]:
     size = source.info().size
     wanted = [(0, size)]
     if known.base is not None:
-        written = copy.changes(known.base, size, 0) if copy is not None else []
-        wanted = union([*source.changes(known.base, size, 0), *written])
+        written = scanning.changes(copy, known.base, size, monitor) if copy is not None else []
+        wanted = union(scanning.changes(source, known.base, size, monitor) + written)
     remaining = [(known.start, size - known.start)] if known.start < size else []
-    return list(steps(source, intersection(wanted, remaining), size))
-
-
-def data_bytes(planned: Sequence[Step]) -> int:
-    """How many bytes these steps read."""
-    return sum(step.length for step in planned if not step.zero)
+    return Steps(source, list(intersection(wanted, remaining)), monitor)
 
 
 def run(
     source: Volume,
     copy: Volume,
-    planned: Sequence[Step],
+    planned: Steps,
     rate: Rate,
     *,
     compare: bool,

@@ -14,7 +14,7 @@ import itertools
 import re
 import secrets
 import time
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple
@@ -35,17 +35,17 @@ from gateway.errors import (
     UnsupportedError,
 )
 from gateway.proto.cluster_pb2 import SetBlockSizeRequest
+from gateway.transfer.steps import Step, Steps
 from gateway.unfinished import PART as PART  # noqa: PLC0414
 from gateway.unfinished import REPLICAS, REPLICATION
 from gateway.volume_rules import Operation
-from gateway.volumes import namespace, permission, rewriting, snapshots
+from gateway.volumes import namespace, permission, rewriting, scanning, snapshots
 from gateway.volumes.names import BLOCK_SIZE_4KN, MARK, block_size_warning, torn_warning
 from gateway.volumes.writing import open_for_writing
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from gateway.base.progress import NoticeCallback
     from gateway.base.session import Session
     from gateway.client.mds import Volume as VolumeRecord
     from gateway.core import Client, Volume
@@ -56,8 +56,6 @@ FOLDER = REPLICAS
 KEEP, LAST = "-keep", "-last"
 """The endings of the names of states that were sent with and without retention rules."""
 NAME = re.compile(r"replica-\w+-\d{8}T\d{6}Z-")
-PIECE = 1 << 20
-"""Bytes that are read and written at a time."""
 STREAMS = 64
 """The other cluster may be far: many small writes have to be under way."""
 NOTE_S = 60.0
@@ -120,8 +118,8 @@ class Sent:
 
 class Transfer:
     """Of one volume to one other cluster. ``keep``: which old states stay there; None leaves
-    those that were sent with rules. ``sleep`` does the waiting, and can raise to cancel. ``pool``
-    is that of a new replica; None keeps the redundancy of the volume."""
+    those that were sent with rules. ``pool`` is that of a new replica; None keeps the redundancy of
+    the volume."""
 
     def __init__(
         self,
@@ -131,14 +129,13 @@ class Transfer:
         *,
         rate: int = 0,
         keep: Sequence[SnapshotSchedule.Keep] | None = None,
-        sleep: Callable[[float], None] = time.sleep,
         pool: str | None = None,
-        notice: NoticeCallback | None = None,
+        monitor: Monitor = scanning.QUIET,
     ) -> None:
-        self._pool, self._notice = pool, notice
+        self._pool, self._monitor, self._notice = pool, monitor, monitor.notice
         self._source, self._target = source, target
         self._path, self._replica = path, replica_path(path)
-        self._rate, self._keep, self._sleep = Rate(rate, sleep), keep, sleep
+        self._rate, self._keep = Rate(rate, monitor.sleep), keep
         ours, theirs = (site.session.status().cluster_uuid for site in (source, target))
         if ours == theirs:
             raise InvalidArgumentError(
@@ -199,7 +196,7 @@ class Transfer:
                         snapshots.delete(self._source.session, here.pop(name).path)
             last = f"{self._prefix}{datetime.now(UTC):%Y%m%dT%H%M%SZ}-{secrets.token_hex(3)}"
             last += KEEP if self._keep else LAST
-            here[last] = _take(self._source.session, f"{self._path}{MARK}{last}")
+            here[last] = _take(self._source.session, f"{self._path}{MARK}{last}", self._monitor)
         if here[last].may_be_torn and self._notice is not None:
             self._notice(torn_warning(here[last].path))
         part = max((there[name] for name in noted), key=lambda s: s.number, default=None)
@@ -293,7 +290,7 @@ class Transfer:
                         context={"replica": self._replica, "by": error.context.get("by", "")},
                         hint="wait, or stop the client; the replica's snapshots are always usable",
                     ) from error
-            self._sleep(0.5)
+            self._monitor.sleep(0.5)
 
     def _grow(self, there: Volume, size: int) -> None:
         info, deadline = there.info(), time.monotonic() + PATIENCE_S
@@ -302,7 +299,7 @@ class Transfer:
                 lambda mds: mds.resize(self._replica, size, own_id=info.volume_id)
             )
         while there.info().size < size and time.monotonic() < deadline:
-            self._sleep(0.1)  # an open volume learns its size with the next lease
+            self._monitor.sleep(0.1)  # an open volume learns its size with the next lease
 
     def _copy(
         self,
@@ -317,7 +314,7 @@ class Transfer:
         with self._source.client.open_volume(
             state.path, read_only=True, io_timeout=PATIENCE_S
         ) as here:
-            wanted, done = _differing(here, there, base), 0
+            wanted, done = _differing(here, there, base, self._monitor), 0
             if base is not None and self._prepare() != base:
                 raise BusyError(
                     "the latest snapshot common to both clusters was deleted during the transfer",
@@ -326,19 +323,19 @@ class Transfer:
                 )
             if part is not None:
                 done = int(part.name.rpartition("-")[2])
-                again = there.changes(part.number, done, 0) if done else []
+                again = scanning.changes(there, part.number, done, self._monitor)
                 wanted = union([*again, *intersection(wanted, [(done, state.size - done)])])
-            planned = list(steps(here, wanted, state.size))
+            planned = Steps(here, wanted, self._monitor)
             copied, noted = 0, time.monotonic()
             # Closing stops the threads before the volumes are closed.
             with (
                 self._marked(there),
-                contextlib.closing(self._write(here, there, planned)) as lengths,
+                contextlib.closing(self._write(here, there, planned)) as completed,
             ):
-                for count, length in enumerate(lengths, 1):
-                    copied += length
-                    report(100 * count // len(planned))
-                    at = planned[count].offset if count < len(planned) else 0
+                for count, step in enumerate(completed, 1):
+                    copied += 0 if step.zero else step.length
+                    report(100 * count // planned.count)
+                    at = step.offset + step.length if count < planned.count else 0
                     if at > done and time.monotonic() - noted > NOTE_S:
                         self._note(there, f"{state.name}{PART}{at}")
                         noted = time.monotonic()
@@ -351,20 +348,19 @@ class Transfer:
 
     def _write(
         self, here: Volume, there: Volume, planned: Iterable[Step]
-    ) -> Generator[int, None, None]:
-        """Tells how many bytes each step has copied."""
-
+    ) -> Generator[Step, None, None]:
+        """Yields each step when it and all earlier ones are done."""
         turns = Turns(here)
 
-        def copy(step: Step) -> int:
+        def copy(step: Step) -> Step:
             if step.zero:
                 for extent in there.data_extents(step.length, step.offset):
                     there.write_zeroes(extent.length, extent.offset)
-                return 0
+                return step
             self._rate.take(step.length)
             with turns.work(step.offset):
                 there.pwrite(here.pread(step.length, step.offset), step.offset)
-            return step.length
+            return step
 
         return parallel(copy, planned, STREAMS)
 
@@ -372,7 +368,7 @@ class Transfer:
         """Takes a snapshot of the replica. Raises FencedError if somebody else may have written."""
         target = self._target.session
         there.flush()
-        made = _take(target, f"{self._replica}{MARK}{name}")
+        made = _take(target, f"{self._replica}{MARK}{name}", self._monitor)
         if namespace.get(target, self._replica).epoch != there.info().epoch:
             snapshots.delete(target, made.path)
             raise FencedError(
@@ -421,16 +417,13 @@ def _delete(session: Session, unwanted: Iterable[Snapshot]) -> tuple[str, ...]:
     return tuple(deleted)
 
 
-def _take(session: Session, path: str) -> Snapshot:
-    made = snapshots.create(session, path)
-    if made.is_pending:
+def _take(session: Session, path: str, monitor: Monitor) -> Snapshot:
+    (made,) = snapshots.create_patiently(session, [path], monitor)
+    try:
+        return snapshots.await_final(session, made, monitor)
+    except BaseException:
         snapshots.delete(session, path)
-        raise BusyError(
-            "cannot finalize the snapshot: the volume's writer does not respond",
-            context={"snapshot": path},
-            hint="see `copygate volume info`",
-        )
-    return made
+        raise
 
 
 def _was_promoted(new: Session, old: Session, path: str) -> bool:
@@ -460,35 +453,16 @@ def _make_folders(session: Session, path: str) -> None:
             namespace.create_directory(session, "/" + "/".join(names[:depth]))
 
 
-def _differing(here: Volume, there: Volume, base: Base | None) -> list[Range]:
+def _differing(here: Volume, there: Volume, base: Base | None, monitor: Monitor) -> list[Range]:
     """Where the replica may have something else than the state ``here``."""
     size = here.info().size
     if base is None:
         return [(0, size)]
     if base == (0, 0):
-        own = (e for v in (here, there) for e in v.block_status(size, 0) if not e.inherited)
-        return union((extent.offset, extent.length) for extent in own)
-    return union([*here.changes(base.here, size, 0), *there.changes(base.there, size, 0)])
-
-
-class Step(NamedTuple):
-    """A range to copy, or to make zero."""
-
-    offset: int
-    length: int
-    zero: bool
-
-
-def steps(here: Volume, wanted: Iterable[Range], size: int) -> Iterator[Step]:
-    """The ranges in order, in pieces with data or without."""
-    ranges = list(wanted)
-    extents = here.block_status(size, 0) if ranges else []
-    found = [
-        Step(*part, zero)
-        for zero in (False, True)
-        for part in intersection(ranges, ((e.offset, e.length) for e in extents if e.zero == zero))
-    ]
-    for step in sorted(found):
-        limit = step.length if step.zero else PIECE
-        for offset in range(step.offset, step.offset + step.length, limit):
-            yield Step(offset, min(limit, step.offset + step.length - offset), step.zero)
+        ours, theirs = (
+            [(e.offset, e.length) for e in scanning.data(one, monitor, [(0, size)]) if e.inherited]
+            for one in (here, there)
+        )
+        return scanning.gaps(list(intersection(ours, theirs)), size)
+    changed = scanning.changes(here, base.here, size, monitor)
+    return union(changed + scanning.changes(there, base.there, size, monitor))

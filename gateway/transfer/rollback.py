@@ -17,7 +17,7 @@ from gateway.images.volume import erase
 from gateway.unfinished import ROLLBACK, undo_remedy
 from gateway.units import format_size
 from gateway.volume_rules import Operation
-from gateway.volumes import namespace, permission, rewriting, snapshots, space, usage
+from gateway.volumes import namespace, permission, rewriting, scanning, snapshots, space, usage
 from gateway.volumes.names import MARK, torn_warning
 from gateway.volumes.writing import open_for_writing
 
@@ -71,13 +71,13 @@ def roll_back(
         volume = stack.enter_context(
             open_for_writing(session, client, path, take_over=take_over, allow_mixed=True)
         )
-        changed = union(volume.changes(snapshot.number, snapshot.size, 0))
-        monitor.check()
+        changed = union(scanning.changes(volume, snapshot.number, snapshot.size, monitor))
         kept, record = None, namespace.get(session, path)
-        rewriting.check_reachable(volume)
-        needed = _data_in(old, changed)
+        rewriting.check_reachable(volume, monitor)
+        needed = _data_in(old, changed, monitor)
         if not keep or record.rewrite:
-            needed = _without(needed, usage.unshared_ranges(session, volume, path))
+            unshared = usage.unshared_ranges(session, volume, path, monitor)
+            needed = list(intersection(needed, scanning.gaps(unshared, volume.info().size)))
         free = space.free_bytes(session, record.pool, in_place=True)
         _check_space(free, old, volume, needed, monitor)
         _check_readable(session, snapshot, old, changed, monitor)
@@ -110,17 +110,9 @@ def _advice(path: str, snapshot: Snapshot, kept: Snapshot | None) -> str:
     )
 
 
-def _data_in(old: Volume, changed: list[Range]) -> list[Range]:
-    extents = old.block_status(old.info().size, 0) if changed else []
-    data = ((extent.offset, extent.length) for extent in extents if not extent.zero)
+def _data_in(old: Volume, changed: list[Range], monitor: Monitor) -> list[Range]:
+    data = [(extent.offset, extent.length) for extent in scanning.data(old, monitor, changed)]
     return list(intersection(changed, data))
-
-
-def _without(ranges: list[Range], others: list[Range]) -> list[Range]:
-    starts = [0, *map(sum, others)]
-    ends = [*(offset for offset, _ in others), 1 << 63]
-    gaps = ((start, end - start) for start, end in zip(starts, ends, strict=True) if end > start)
-    return list(intersection(ranges, gaps))
 
 
 def _check_space(
@@ -131,8 +123,7 @@ def _check_space(
     if free is None or most <= free:
         return
     needed = 0
-    for offset, length in _pieces(ranges):
-        monitor.check()
+    for offset, length in _reported(ranges, monitor, "measure"):
         needed += sum(
             len(data) for _, data in _differences(old, volume, offset, length) if any(data)
         )
@@ -152,8 +143,9 @@ def _check_readable(
         servers = session.status().chunkservers
     except UnsupportedError:
         return
-    for offset, length in _pieces(changed) if any(s.scrub.bad_blocks for s in servers) else ():
-        monitor.check()
+    if not any(server.scrub.bad_blocks for server in servers):
+        return
+    for offset, length in _reported(changed, monitor, "verify"):
         try:
             old.pread(length, offset)
         except StorageError as error:
@@ -174,12 +166,11 @@ def _alternatives(session: Session, damaged: Snapshot) -> str:
 
 
 def _write(old: Volume, volume: Volume, changed: list[Range], monitor: Monitor) -> int:
-    pieces = list(_pieces(changed))
-    total = sum(length for _, length in pieces)
+    pieces, total = _pieces(changed), sum(length for _, length in changed)
     written = done = 0
     restored = parallel(lambda piece: write_differences(old, volume, *piece), pieces, PARALLEL)
     with contextlib.closing(restored):  # stops the threads before the volumes are closed
-        for (_, length), count in zip(pieces, restored, strict=True):
+        for (_, length), count in zip(_pieces(changed), restored, strict=True):
             written += count
             done += length
             monitor.report("rollback", done, total)
@@ -193,6 +184,14 @@ def _pieces(ranges: list[Range]) -> Iterator[Range]:
     for offset, length in ranges:
         for start in range(offset, offset + length, PIECE):
             yield start, min(PIECE, offset + length - start)
+
+
+def _reported(ranges: list[Range], monitor: Monitor, step: str) -> Iterator[Range]:
+    done, total = 0, sum(length for _, length in ranges)
+    for offset, length in _pieces(ranges):
+        yield offset, length
+        done += length
+        scanning.report(monitor, done, total, step)
 
 
 def write_differences(old: Volume, volume: Volume, offset: int, length: int) -> int:

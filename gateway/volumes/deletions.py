@@ -6,6 +6,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
+from gateway.base.timeouts import ProgressDeadline
 from gateway.errors import BusyError
 from gateway.volume_rules import AWAITS_DELETION
 
@@ -14,15 +15,19 @@ _POLL_S = 0.2
 
 
 def after_clones(delete: Callable[[], None], notify: Callable[[str], None]) -> None:
-    """Repeats `delete` for up to a minute while only clones that are being deleted prevent it."""
-    deadline = None
+    """Repeats `delete` while only clones that are being deleted prevent it, and those advance."""
+    deadline, reason = ProgressDeadline(WAIT_S), ""
     while True:
         try:
             return delete()
         except BusyError as error:
-            if AWAITS_DELETION not in str(error) or (deadline and time.monotonic() > deadline):
+            if AWAITS_DELETION not in error.message:
                 raise
-            if deadline is None:
-                deadline = time.monotonic() + WAIT_S
+            if not reason:
                 notify("waiting for the deletion of a clone or its snapshot")
+            if error.message != reason:  # it says how far the deletions are
+                deadline.renew()
+            elif deadline.has_expired():
+                raise
+            reason = error.message
         time.sleep(_POLL_S)

@@ -13,7 +13,7 @@ from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import BusyError, CopygateError, UnsupportedError
 from gateway.proto.cluster_pb2 import MarkRollbackRequest, MarkRollbackResponse
 from gateway.unfinished import RECOVERY
-from gateway.volumes import namespace, permission
+from gateway.volumes import namespace, permission, scanning
 from gateway.volumes.writing import open_for_writing
 
 if TYPE_CHECKING:
@@ -30,9 +30,9 @@ def check(session: Session, path: str, *, take_over: bool) -> None:
     permission.check(session, path, volume_rules.rewrite(take_over=take_over, resumes=resumes))
 
 
-def check_reachable(volume: Volume) -> None:
+def check_reachable(volume: Volume, monitor: Monitor) -> None:
     """Queries every chunk of the volume. Raises if a copyset is lost or does not respond."""
-    for _ in volume.data_extents(volume.info().size, 0):
+    for _ in scanning.data(volume, monitor):
         pass
 
 

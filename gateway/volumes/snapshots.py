@@ -3,16 +3,27 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
+from functools import partial
 from uuid import UUID
 
+from gateway.base.progress import Monitor
 from gateway.base.session import Session
 from gateway.client._capabilities import Capability
 from gateway.client._requests import delete_snapshot_request
-from gateway.errors import InvalidArgumentError, NotFoundError
+from gateway.errors import BusyError, InvalidArgumentError, NotFoundError
 from gateway.records import Snapshot
+from gateway.volume_rules import INCONSISTENT
 from gateway.volumes import namespace
 from gateway.volumes.names import MARK, volume_path
+
+WRITER_S = 60.0
+"""How long a copy waits for a silent writer. The lease of a dead one lasts up to 25 s, and begins
+again when the MDS restarts."""
+POLL_S = 0.2
+RETRY_S = 15.0
+"""Between attempts to pause several writers. Each attempt delays the writes of those that live."""
 
 
 def create(session: Session, name: str) -> Snapshot:
@@ -23,6 +34,37 @@ def create(session: Session, name: str) -> Snapshot:
 def create_group(session: Session, names: Sequence[str]) -> list[Snapshot]:
     """Creates snapshots at one point in time, or none. Of several, none is pending."""
     return list(session.run(lambda mds: mds.create_snapshots(names)))
+
+
+def create_patiently(session: Session, names: Sequence[str], monitor: Monitor) -> list[Snapshot]:
+    """As `create_group`, but outlasts the lease of a dead client that cannot be paused."""
+    deadline = time.monotonic() + WRITER_S
+    while True:
+        try:
+            return create_group(session, names)
+        except BusyError as error:
+            if INCONSISTENT not in error.message or time.monotonic() > deadline:
+                raise
+            monitor.notify(f"still waiting: {error.message}")
+        monitor.sleep(RETRY_S)
+
+
+def await_final(session: Session, snapshot: Snapshot, monitor: Monitor) -> Snapshot:
+    """Returns the snapshot when it can no longer change. Raises BusyError if it stays pending."""
+    deadline = time.monotonic() + WRITER_S
+    if snapshot.is_pending:
+        monitor.notify(f"waiting until the writer confirms {snapshot.path}, or its lease expires")
+    while snapshot.is_pending:
+        if time.monotonic() > deadline:
+            raise BusyError(
+                "the snapshot is pending: it may still receive writes from a client",
+                context={"snapshot": snapshot.path},
+                hint="the volume's writer does not respond; see `copygate volume info`",
+            )
+        monitor.sleep(POLL_S)
+        again = partial(find, session, snapshot.path, if_uuid=str(UUID(bytes=snapshot.uuid)))
+        snapshot = monitor.persist(again, WRITER_S)
+    return snapshot
 
 
 def of_volume(session: Session, name: str) -> list[Snapshot]:

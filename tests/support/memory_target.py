@@ -56,6 +56,9 @@ class MemoryVolume:
             found.append(Extent(at, self._block, zero, zero))
         return found
 
+    def data_extents(self, length: int, offset: int) -> list[Extent]:
+        return [extent for extent in self.block_status(length, offset) if not extent.hole]
+
     def stats(self) -> VolumeStats:
         """Nobody else uses it."""
         return VolumeStats(*[0] * len(VolumeStats._fields))

@@ -19,7 +19,7 @@ from gateway.backup.operations import volume_pools
 from gateway.backup.operations.results import CreatedBackup, backup_info
 from gateway.backup.repository import Backup, Plan, Repository
 from gateway.backup.target import UnansweredError
-from gateway.backup.write import Writer
+from gateway.backup.write import Writer, kept_alive
 from gateway.base.progress import Monitor
 from gateway.base.session import Session
 from gateway.base.timeouts import STORE_TIMEOUT
@@ -47,7 +47,9 @@ class Job:
         """Backs up "/volume@snapshot"."""
         session, began = self.session, time.monotonic()
         with self._exclusive(path.rpartition(MARK)[0]):
-            plan, resumed = backup_plan.begin(session, self.repository, path, full=self.full)
+            plan, resumed = backup_plan.begin(
+                session, self.repository, path, self.monitor, full=self.full
+            )
             return _result(self._write(plan, resumed=resumed), began, resumed=resumed)
 
     def back_up_volumes(self, volumes: Sequence[str]) -> tuple[CreatedBackup, ...]:
@@ -61,7 +63,9 @@ class Job:
         with contextlib.ExitStack() as stack:
             stack.enter_context(self._exclusive(*volumes))
             resumed = {volume for volume in volumes if self._resume(volume)}
-            waiting = stack.enter_context(backup_plan.new_snapshots(session, repository, volumes))
+            waiting = stack.enter_context(
+                backup_plan.new_snapshots(session, repository, volumes, self.monitor)
+            )
             for volume in volumes:
                 self.monitor.check()
                 full = self.full and volume not in resumed  # only a full backup was resumed
@@ -100,10 +104,12 @@ class Job:
             if (placed := volume_pools.placement_of(session, snapshot)) is not None:
                 placement.write(repository, plan.id, placed, snapshot.block_size)
             origin = next_origin(repository.backups(), plan, session.status().cluster_uuid)
-            changed = backup_plan.changes(session, repository, plan, opened)
+            with kept_alive(repository, plan):
+                changed = backup_plan.changes(session, repository, plan, opened, monitor)
             writer = Writer(
                 repository, plan, opened,
                 streams=self.streams, rate=self.rate, sleep=monitor.sleep, origin=origin,
+                monitor=monitor,
             )  # fmt: skip
             backup = writer.run(changed, lambda n: monitor.report("backup", n, 100, "percent"))
         if plan.taken:

@@ -13,19 +13,20 @@ from typing import TYPE_CHECKING
 from gateway.backup.history import position
 from gateway.backup.layout import Range, union
 from gateway.backup.repository import Plan, Repository, new_id
-from gateway.errors import BusyError, CopygateError, NotFoundError, StorageError
-from gateway.volumes import namespace, snapshots
+from gateway.errors import CopygateError, NotFoundError, StorageError
+from gateway.volumes import namespace, scanning, snapshots
 from gateway.volumes.names import MARK
 from gateway.volumes.snapshots import find
 
 if TYPE_CHECKING:
+    from gateway.base.progress import Monitor
     from gateway.base.session import Session
     from gateway.core import Volume
     from gateway.records import Snapshot
 
 
 def begin(
-    session: Session, repository: Repository, path: str, *, full: bool = False
+    session: Session, repository: Repository, path: str, monitor: Monitor, *, full: bool = False
 ) -> tuple[Plan, bool]:
     """Begins a backup of "/volume", for which a snapshot is taken, or of "/volume@name"; or goes on
     with one that was interrupted, then it is True. A `full` backup has no base."""
@@ -33,9 +34,10 @@ def begin(
     if plan is not None:
         return plan, True
     if MARK in path:
-        plan = _plan(session, find(session, path), new_id(datetime.now(UTC)), taken=False)
+        snapshot = snapshots.await_final(session, find(session, path), monitor)
+        plan = _plan(session, snapshot, new_id(datetime.now(UTC)), taken=False)
         return start(session, repository, plan, full=full), False
-    with new_snapshots(session, repository, [path]) as waiting:
+    with new_snapshots(session, repository, [path], monitor) as waiting:
         plan = start(session, repository, waiting[0], full=full)
         waiting.clear()
     return plan, False
@@ -54,7 +56,7 @@ def interrupted(session: Session, repository: Repository, path: str, *, full: bo
 
 @contextlib.contextmanager
 def new_snapshots(
-    session: Session, repository: Repository, volumes: Sequence[str]
+    session: Session, repository: Repository, volumes: Sequence[str], monitor: Monitor
 ) -> Iterator[list[Plan]]:
     """Takes snapshots of the volumes at one moment, and yields a plan for each.
 
@@ -63,9 +65,10 @@ def new_snapshots(
     """
     ids = [new_id(datetime.now(UTC)) for _ in volumes]
     names = [f"{volume}{MARK}{_own(repository)}{ids[0]}" for volume in volumes]
-    taken = snapshots.create_group(session, names)
+    taken = snapshots.create_patiently(session, names, monitor)
     waiting = None
     try:
+        taken = [snapshots.await_final(session, snapshot, monitor) for snapshot in taken]
         waiting = [_plan(session, s, i, taken=True) for s, i in zip(taken, ids, strict=True)]
         yield waiting
     finally:
@@ -75,12 +78,6 @@ def new_snapshots(
 
 
 def _plan(session: Session, snapshot: Snapshot, backup: str, *, taken: bool) -> Plan:
-    if snapshot.is_pending:
-        raise BusyError(
-            "the snapshot is pending: it may still receive writes from a client",
-            context={"snapshot": snapshot.path},
-            hint="the volume's writer does not respond; see `copygate volume info`",
-        )
     volume = snapshot.path.rpartition(MARK)[0]
     return Plan(
         id=backup,
@@ -123,7 +120,7 @@ def _is_since(base: Plan, plan: Plan, snapshots: dict[str, Snapshot]) -> bool:
 
 
 def changes(
-    session: Session, repository: Repository, plan: Plan, snapshot: Volume
+    session: Session, repository: Repository, plan: Plan, snapshot: Volume, monitor: Monitor
 ) -> list[Range] | None:
     """What has changed since the plan's base; None: that cannot be told any more."""
     if not plan.base:
@@ -136,7 +133,7 @@ def changes(
         return []
     if not _is_since(base, plan, _snapshots(session, plan.volume)):
         return None
-    found = union(snapshot.changes(base.snapshot_number, plan.size, 0))
+    found = union(scanning.changes(snapshot, base.snapshot_number, plan.size, monitor))
     # Its versions may have been forgotten while we asked.
     return found if _is_since(base, plan, _snapshots(session, plan.volume)) else None
 

@@ -29,6 +29,7 @@ from gateway.mds.volumes.groups import Member, TryAgainError, Wanted
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
+from gateway.volume_rules import INCONSISTENT
 
 log = logging.getLogger(__name__)
 
@@ -79,9 +80,7 @@ class Groups:
                 )
             except TryAgainError as error:
                 if now_s() + PAUSE_S >= deadline:
-                    raise RefusalError(
-                        ns.kFileOccupied, f"cannot take a consistent snapshot: {error}"
-                    ) from None
+                    raise RefusalError(ns.kFileOccupied, f"{INCONSISTENT}: {error}") from None
             await asyncio.sleep(PAUSE_S)
 
     async def take_due(self) -> None:

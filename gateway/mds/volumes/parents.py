@@ -130,7 +130,11 @@ def explain_clones(txn: Transaction, path: str, info: ns.FileInfo) -> str:
         f"{', '.join(names[:4])}, cloned from it"
     )
     if all(i in clones and _is_being_deleted(txn, clones[i][1], n) for i, n in places):
-        return f"{needed}; the clone or its snapshot is {AWAITS_DELETION}, so try again later"
+        done = sum(_deleted_below(txn, clone) for _, clone in clones.values())
+        return (
+            f"{needed}; the clone or its snapshot is {AWAITS_DELETION} (at {done >> 30} GiB), so "
+            "try again later"
+        )
     return (
         f"{needed}; delete the clone with copygate volume delete CLONE --permanent, or, unless it "
         "has lost data, run copygate flatten CLONE and delete the clone's earlier snapshots"
@@ -142,6 +146,15 @@ def _is_being_deleted(txn: Transaction, clone: ns.FileInfo, snapshot: int) -> bo
         return True
     found = tree.snapshots(txn, clone.id) if snapshot else ()
     return any(one.number == snapshot and one.deleting for one in found)
+
+
+def _deleted_below(txn: Transaction, clone: ns.FileInfo) -> int:
+    """The offset that the deletion of the volume, or of its snapshots, has reached."""
+    if clone.fileStatus == ns.kFileDeleting:
+        left = txn.scan(Space.SEGMENTS, u64(clone.id), limit=1, skip_damaged=True)
+        return next((int.from_bytes(key[8:], "big") for key, _ in left), clone.length)
+    record = get_record(txn, Space.PRUNES, u64(clone.id), st.PruneRecord)
+    return record.done_below if record is not None else 0
 
 
 def complete(txn: Transaction, info: ns.FileInfo, clock: leases.Clock) -> None:

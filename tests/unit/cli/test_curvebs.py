@@ -51,6 +51,26 @@ def test_volume_commands_work_for_any_owner(session):
     assert [(v.path, v.size) for v in volumes.list("d")] == [("/d/b", 11 * GIB)]
 
 
+def test_refusals_name_the_volume_and_the_reason(curve, session):
+    volumes = Volumes(session)
+    with pytest.raises(ExistsError, match="/a already exists"):
+        volumes.create("a", "10G")
+    with pytest.raises(NotFoundError, match="directory /d does not exist"):
+        volumes.create("d/v", "10G")
+    with pytest.raises(NotFoundError, match="/b does not exist"):
+        volumes.get("b")
+    curve.opened.add("/a")
+    for call in (lambda: volumes.delete("a"), lambda: volumes.rename("a", "b")):
+        with pytest.raises(BusyError, match="/a is in use"):
+            call()
+
+
+def test_address_space_is_not_reported_as_written_data(session):
+    with Volumes(session).open("a", "r+b") as file:
+        file.write(bytes(range(256)) * 16)
+    assert Volumes(session).details("a").used is None
+
+
 def test_leader_is_found_behind_a_standby(curve, standby):
     async def stand_by():
         standby.front.close()

@@ -1,15 +1,17 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Clones: their records, where their data are, and what cannot be deleted because of them."""
 
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 from support.waiting import eventually
 
 from gateway.errors import BusyError, ExistsError, InvalidArgumentError, NotFoundError
-from gateway.mds.store import Space
+from gateway.mds.store import Space, put_record, u64
 from gateway.mds.volumes import sources, tree
 from gateway.proto import nameserver2_pb2 as ns
+from gateway.proto import store_pb2 as st
 from gateway.proto import topology_pb2 as topo
 
 GIB = 1 << 30
@@ -91,6 +93,21 @@ async def test_what_a_clone_needs_cannot_be_deleted(mds, family):
         return True
 
     await eventually(is_free)
+
+
+async def test_refusal_says_how_far_the_deletion_of_a_clones_snapshot_is(mds, family):
+    made = await mds.client.clone("/disk@monday", "/copy")
+    await segment(mds, "/copy", 2, allocate=True)
+    number = (await mds.client.create_snapshot("/copy@early")).number
+    await mds.client.detach_clone("/copy", made.id)
+    await eventually(lambda: flat(mds, "/copy"))
+    await mds.client.delete_snapshot("/copy@early")
+    for done in (1, 2):
+        record = st.PruneRecord(seq_num=number + 2, deleted=[number], done_below=done * GIB)
+        put = partial(put_record, space=Space.PRUNES, key=u64(made.id), record=record)
+        await mds.server.store.run(put)
+        with pytest.raises(BusyError, match=rf"being deleted \(at {done} GiB"):
+            await mds.client.delete_snapshot("/disk@monday")
 
 
 async def test_who_needs_a_snapshot_is_looked_up_and_only_searched_in_old_stores(mds, family):
