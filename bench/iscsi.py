@@ -55,19 +55,24 @@ def build_initiator(build: Path) -> Path:
     return build.absolute() / _LOAD
 
 
-def _command(program: Path, urls: Sequence[str], job: Job, seconds: int | None) -> list[str]:
-    """`seconds` None: the span once, in order."""
+def load_command(
+    program: Path, urls: Sequence[str], job: Job, seconds: int | None, parts: int = 1
+) -> list[str]:
+    """`seconds` None: the span once, in order. A request is sent as `parts` commands."""
     order = "random" if job.rw.startswith("rand") else "sequential"
-    words = ["write" if "write" in job.rw else "read", order, str(_bytes(job.block))]
+    words = ["write" if "write" in job.rw else "read", order, f"{_bytes(job.block)}/{parts}"]
     words += [str(job.depth), str(_bytes(job.span))]
     return [str(program), *words, "once" if seconds is None else str(seconds), *urls]
 
 
-def run_load(program: Path, urls: Sequence[str], job: Job, pids: Mapping[str, int]) -> Result:
+def run_load(
+    program: Path, urls: Sequence[str], job: Job, pids: Mapping[str, int], parts: int = 1
+) -> Result:
     """One timed run of the load generator, with a session to each URL."""
     seconds = max(1, round(job.seconds or 0))
     meter = CpuMeter(pids)
-    done = json.loads(run(*_command(program, urls, job, seconds), timeout=seconds + 120).stdout)
+    words = load_command(program, urls, job, seconds, parts)
+    done = json.loads(run(*words, timeout=seconds + 120).stdout)
     # The half second before it counts is in the meter, too.
     ios = int(done["ios"] * (1 + 0.5 / seconds))
     cpu = meter.per_io(ios)
@@ -244,7 +249,7 @@ class IscsiLoads:
         counted: dict[str, float] = {}
         for process, pid in self._pids(name).items():
             load = subprocess.Popen(
-                _command(self._load, self._urls(name), job, 2),
+                load_command(self._load, self._urls(name), job, 2),
                 stdout=subprocess.PIPE,
                 cwd=self._folder,
             )
@@ -260,7 +265,7 @@ class IscsiLoads:
         fill = Job("write", "1m", 4, "1g", io_size="1g")
         for name in (ISCSI_TWO, RDWR):
             say(f"  filling: {name}")
-            run(*_command(self._load, self._urls(name), fill, None), timeout=600)
+            run(*load_command(self._load, self._urls(name), fill, None), timeout=600)
         say(f"  filling: {OURS_C}")
         self._one(OURS_C, fill)
         found: dict[str, Any] = {}

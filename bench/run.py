@@ -22,12 +22,14 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 
 import block_loads
+import deployed_loads
 from availability import measure_availability
 from block import BlockBench
 from catch_up import measure_catch_up
 from checksums import measure_checksums
 from csi import measure_csi
 from daily import measure_up
+from deployed import measure_deployed
 from filesystem import measure_filesystem, measure_names
 from fio_engine import measure_fio_engine
 from fs_objects import measure_objects
@@ -57,7 +59,7 @@ _PARTS = (*block_loads.PARTS, "random", "sequential", "up", "split", "windows", 
 _PARTS += ("csi", "ceph", "web", "status", "steady", "iscsi-copy", "iscsi-portal", "fio-engine")
 _PARTS += ("fs", "fs-large", "fs-names", "fs-s3", "fs-services")
 _PARTS += ("replica-pauses", "replica-failover", "replica-idle", "replica-tls")  # parts of replicas
-_PARTS += ("rpc", "checksums", "rdma", "availability", "catch-up")
+_PARTS += ("rpc", "checksums", "rdma", "availability", "catch-up", *deployed_loads.PARTS)
 
 
 def sustained_bytes(quick: bool) -> int:
@@ -178,7 +180,12 @@ def measure_block(
 
     if keys := block_loads.select(only):
         BlockBench(folder, arguments.build, keys, save=record, **report["settings"]).measure()
-    return block_loads.judge_block(report["block"])
+    for part in deployed_loads.select(only):
+        settings = arguments.rounds, 1 if arguments.quick else arguments.seconds
+        report["deployed"] |= measure_deployed(folder, arguments.build, part, *settings)
+        save(arguments.output, report)
+    deployed = deployed_loads.judge_deployed(report["deployed"])
+    return block_loads.judge_block(report["block"]) + deployed
 
 
 def options() -> argparse.Namespace:
@@ -213,7 +220,8 @@ def main() -> int:
     print(f"Measuring {about['copygate']}")
     details: dict[str, Any] = {}
     settings = {name: getattr(arguments, name) for name in ("rounds", "seconds", "quick")}
-    report = {"machine": about, "settings": settings, "block": {}, "details": details}
+    report = {"machine": about, "settings": settings, "details": details}
+    report |= {"block": {}, "deployed": {}}
     try:
         targets = measure_block(folder, only, arguments, report)
         if not only or only & {"random", "sequential"}:

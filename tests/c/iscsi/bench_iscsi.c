@@ -3,8 +3,9 @@
 // Load on iSCSI LUNs: fio in Debian is built without its iscsi engine, and iscsi-perf only reads.
 // One session per URL, all driven by one thread; prints one JSON object.
 //
-// Usage: bench_iscsi read|write random|sequential BLOCK DEPTH SPAN SECONDS URL...
-//   BLOCK, SPAN: bytes; DEPTH: commands in flight per session
+// Usage: bench_iscsi read|write random|sequential BLOCK[/PARTS] DEPTH SPAN SECONDS URL...
+//   BLOCK, SPAN: bytes; DEPTH: requests in flight per session
+//   PARTS: a request is sent as so many commands at once, and ends with the last of them
 //   SECONDS: or "once": each block of SPAN once, in order
 //   URL: iscsi://HOST:PORT/IQN/LUN
 #include <errno.h>
@@ -23,6 +24,7 @@
 
 #define SESSIONS_MAX 16
 #define DEPTH_MAX    512U
+#define PARTS_MAX    16U
 // A command that takes longer than this is a failure of the target.
 #define COMMAND_TIMEOUT_S 60
 // Not counted: connections and caches settle.
@@ -32,7 +34,8 @@ struct session;
 
 struct command {
     struct session *session;
-    struct scsi_iovec iov;
+    struct scsi_iovec iov[PARTS_MAX];
+    unsigned unanswered; // parts
     uint64_t began_ns;
 };
 
@@ -50,6 +53,7 @@ static bool writes;
 static bool random_order;
 static bool once;
 static uint32_t block;
+static unsigned parts = 1;
 static uint64_t blocks;
 static uint64_t counted_from_ns;
 static uint64_t ends_ns;
@@ -82,6 +86,9 @@ static void on_done(struct iscsi_context *iscsi, int status, void *data, void *u
         fail("read", "fewer bytes than asked for");
     }
     scsi_free_scsi_task(task);
+    if (--command->unanswered > 0) {
+        return;
+    }
     uint64_t now = cg_now_ns();
     if (command->began_ns >= counted_from_ns && now <= ends_ns) {
         cg_histogram_add(&latency, now - command->began_ns);
@@ -93,23 +100,31 @@ static void on_done(struct iscsi_context *iscsi, int status, void *data, void *u
     }
 }
 
-static void submit(struct command *command) {
+static void submit_part(struct command *command, struct scsi_iovec *iov, uint64_t lba) {
     struct session *session = command->session;
-    uint64_t lba = next_block(session) * (block / session->sector);
     struct scsi_task *task;
-    command->began_ns = cg_now_ns();
     if (writes) {
-        task = iscsi_write16_task(session->iscsi, session->lun, lba, command->iov.iov_base, block,
+        task = iscsi_write16_task(session->iscsi, session->lun, lba, iov->iov_base, block / parts,
                                   (int)session->sector, 0, 0, 0, 0, 0, on_done, command);
     } else {
-        task = iscsi_read16_task(session->iscsi, session->lun, lba, block, (int)session->sector, 0,
-                                 0, 0, 0, 0, on_done, command);
+        task = iscsi_read16_task(session->iscsi, session->lun, lba, block / parts,
+                                 (int)session->sector, 0, 0, 0, 0, 0, on_done, command);
         if (task != NULL) {
-            scsi_task_set_iov_in(task, &command->iov, 1);
+            scsi_task_set_iov_in(task, iov, 1);
         }
     }
     if (task == NULL) {
         fail("submit", iscsi_get_error(session->iscsi));
+    }
+}
+
+static void submit(struct command *command) {
+    uint64_t first = next_block(command->session) * parts;
+    command->began_ns = cg_now_ns();
+    command->unanswered = parts;
+    for (unsigned i = 0; i < parts; i++) {
+        submit_part(command, &command->iov[i],
+                    (first + i) * (block / parts / command->session->sector));
     }
 }
 
@@ -139,7 +154,7 @@ static void log_in(struct session *session, const char *text) {
         fail(text, "no answer to READ CAPACITY 16");
     }
     session->sector = capacity->block_length;
-    if (session->sector == 0 || block % session->sector != 0 ||
+    if (session->sector == 0 || block % (parts * session->sector) != 0 ||
         (capacity->returned_lba + 1) * session->sector < blocks * block) {
         fail(text, "the LUN is smaller than SPAN, or BLOCK is no multiple of its blocks");
     }
@@ -153,13 +168,15 @@ static void begin(struct session *session, unsigned index, unsigned depth) {
     for (unsigned i = 0; i < session->inflight; i++) {
         struct command *command = &session->commands[i];
         command->session = session;
-        command->iov.iov_len = block;
-        command->iov.iov_base = aligned_alloc(4096, ((size_t)block + 4095) / 4096 * 4096);
-        if (command->iov.iov_base == NULL) {
+        uint8_t *data = aligned_alloc(4096, ((size_t)block + 4095) / 4096 * 4096);
+        if (data == NULL) {
             fail("buffers", "no memory");
         }
         // No pattern that a store could treat as zeros.
-        memset(command->iov.iov_base, (int)(1 + (i + index) % 255), block);
+        memset(data, (int)(1 + (i + index) % 255), block);
+        for (unsigned j = 0; j < parts; j++) {
+            command->iov[j] = (struct scsi_iovec){data + j * (block / parts), block / parts};
+        }
         submit(command);
     }
 }
@@ -207,13 +224,17 @@ static bool choice(const char *text, const char *yes, const char *no) {
 
 int main(int argc, char **argv) {
     if (argc < 8 || argc - 7 > SESSIONS_MAX) {
-        fprintf(
-            stderr,
-            "usage: bench_iscsi read|write random|sequential BLOCK DEPTH SPAN SECONDS URL...\n");
+        fprintf(stderr, "usage: bench_iscsi read|write random|sequential BLOCK[/PARTS] DEPTH SPAN "
+                        "SECONDS URL...\n");
         return 2;
     }
     writes = choice(argv[1], "write", "read");
     random_order = choice(argv[2], "random", "sequential");
+    char *slash = strchr(argv[3], '/');
+    if (slash != NULL) {
+        *slash = '\0';
+        parts = (unsigned)number(slash + 1, "PARTS", PARTS_MAX);
+    }
     block = (uint32_t)number(argv[3], "BLOCK", 16U << 20);
     unsigned depth = (unsigned)number(argv[4], "DEPTH", DEPTH_MAX);
     blocks = number(argv[5], "SPAN", UINT64_MAX) / block;
