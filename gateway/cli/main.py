@@ -77,6 +77,7 @@ COMMANDS = {
     "bench": "gateway.cli.bench:bench",
     "status": "gateway.cli.status:status",
     "top": "gateway.cli.top:top",
+    "machine": "gateway.cli.machine:machine",
     "report": "gateway.cli.report:report",
     "copyset": "gateway.cli.copyset:copyset",
     "cluster": "gateway.cli.balance:cluster",
@@ -104,6 +105,7 @@ TOPICS = {
     "Cluster administration": (
         "status",
         "top",
+        "machine",
         "report",
         "cluster",
         "join",

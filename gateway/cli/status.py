@@ -11,6 +11,7 @@ import click
 from gateway.base.from_json import from_json
 from gateway.base.results import to_json
 from gateway.cli.app import App, pairs, pass_app, table
+from gateway.cli.machine import show_disks
 from gateway.cli.pool import show_pools
 from gateway.health import advice, daemons, health
 from gateway.health import scrub as api_scrub
@@ -66,6 +67,7 @@ def _show(found: Status) -> None:
         table((*columns, "zone", "pool"), map(_row, found.chunkservers), "no chunkservers")
     places = [(s.id, api_scrub.summary(s.scrub), _place(s)) for s in found.chunkservers]
     _section(("chunkserver", "last scrub", "data directory and address"), places)
+    show_disks(one for one in found.chunkservers if one.devices)
     for server in found.chunkservers:
         if server.refused:
             click.echo(f"\nthe MDS refused to admit chunkserver {server.id}: {server.refused}")

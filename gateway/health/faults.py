@@ -153,7 +153,7 @@ def silent(servers: Iterable[Chunkserver]) -> Iterator[Problem]:
             continue
         for server in down:
             yield Problem(
-                f"chunkserver {server.id} ({server.address or 'unknown'}, {server.data}) "
+                f"chunkserver {server.id} ({server.address or 'unknown'}, {server.place}) "
                 f"is {server.state}",
                 hint or "start the chunkserver; if it runs, its log says what it waits for",
                 key=f"silent {server.id}",
@@ -231,7 +231,7 @@ def of_disk(server: Chunkserver) -> Iterator[Problem]:
     name = f"chunkserver {server.id}"
     if server.disk_error:
         yield Problem(
-            f"the disk of {name} ({server.data}) failed: {server.disk_error}",
+            f"the disk of {name} ({server.place}) failed: {server.disk_error}",
             "replace the disk; its replicas are re-created on other chunkservers",
             key=f"disk {server.id}",
         )

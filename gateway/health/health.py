@@ -15,6 +15,7 @@ from gateway.health import (
     advice,
     daemons,
     descriptions,
+    devices,
     failed_units,
     faults,
     filesystems,
@@ -141,6 +142,7 @@ def describe(
         warnings=(
             *_pool_warnings(pools),
             *_disk_warnings(servers),
+            *(f"{one.what}; {one.hint}" for one in devices.problems(servers)),
             *descriptions.warnings(report.descriptions),
             *(f"{one.what}; {one.hint}" for one in failed_units.problems(report)),
             *_missed(report.missed_schedules),
@@ -277,6 +279,8 @@ def _chunkserver(
         unreachable=unreachable.chunkservers.get(server.id) if unreachable else self_check,
         self_check=self_check,
         transport=_transport(server),
+        mount_point=server.disk.mount_point or None,
+        devices=devices.describe(server.disk),
     )
 
 

@@ -44,6 +44,30 @@ class Transport:
 
 
 @dataclass(frozen=True, slots=True)
+class Device:
+    """A physical disk, as its machine last reported it."""
+
+    name: str
+    model: str | None
+    serial: str | None
+    health: str
+    """The SMART verdict: good, worn, failing or unknown."""
+    reason: str | None
+    """Why it is worn or failing."""
+    wear_percent: int | None
+    """The used part of an SSD's rated endurance."""
+
+    @property
+    def label(self) -> str:
+        """What identifies the disk in its bay."""
+        return (self.model or self.name) + f", serial number {self.serial}" * bool(self.serial)
+
+    @property
+    def verdict(self) -> str:
+        return f"{self.health}: {self.reason}" if self.reason else self.health
+
+
+@dataclass(frozen=True, slots=True)
 class Chunkserver:
     """A chunkserver as of its last heartbeat."""
 
@@ -77,6 +101,15 @@ class Chunkserver:
     """Why the chunkserver cannot connect to its own address. It then yields leadership."""
     transport: Transport | None = field(default=None, metadata=OMIT_IF_NONE)
     """None if RDMA is off."""
+    mount_point: str | None = None
+    devices: tuple[Device, ...] = ()
+    """Several for software RAID or LVM, and none before the machine's first report."""
+
+    @property
+    def place(self) -> str:
+        """The data directory, and its disks if they are known."""
+        known = (f" on {self.server}, {one.label}" for one in self.devices if one.serial)
+        return self.data + "".join(known)
 
     @property
     def needed(self) -> bool:

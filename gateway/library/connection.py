@@ -15,6 +15,7 @@ from gateway.api.clones import Clones
 from gateway.api.exports import Exports
 from gateway.api.images import Images
 from gateway.api.limits import Limits
+from gateway.api.machines import list_machines
 from gateway.api.pools import Pools
 from gateway.api.replication import Replication
 from gateway.api.security import Security
@@ -26,6 +27,7 @@ from gateway.base.session import Session
 from gateway.config.client import DEFAULT_OWNER, Settings, complete
 from gateway.health import health
 from gateway.health.activity import Activity, VolumeLoad, recent_activity, volume_load
+from gateway.health.machines import Machine
 from gateway.library.filesystems import FileSystems
 from gateway.report.gather import daily_report
 from gateway.report.result import DailyReport
@@ -74,6 +76,10 @@ class Connection:
     def status(self) -> health.Status:
         """The health, capacity and servers of the cluster."""
         return health.status(self._session)
+
+    def machines(self) -> list[Machine]:
+        """As `copygate machine list`. Needs the role admin or monitor."""
+        return list_machines(self._session)
 
     def activity(self) -> Activity:
         """The IOPS, bandwidth and latency of the whole cluster in the last 10 minutes."""

@@ -52,6 +52,7 @@ from gateway.errors import (
 from gateway.fs.report import FileSystemInfo
 from gateway.health.activity import Activity, VolumeLoad
 from gateway.health.condition import Condition
+from gateway.health.machines import Machine
 from gateway.health.status import Pool, Status
 from gateway.library.connection import Connection, connect
 from gateway.library.filesystems import FileSystems
@@ -102,6 +103,7 @@ __all__ = [
     "LinkInfo",
     "LocalIdentity",
     "LostRange",
+    "Machine",
     "MoveResult",
     "NoSpaceError",
     "NotFoundError",

@@ -94,10 +94,11 @@ def leads(value: bool) -> str:
 def describe(status: cl.ClusterStatusResponse, schedule: cl.ScheduleResponse) -> str:
     """The cluster's state, as text for Prometheus."""
     volumes, copysets = _volumes(status.sessions), _copysets(status.copysets)
-    verdict = _health(health.describe(status, "", {}))
+    found = health.describe(status, "", {})
     return render(
         [
-            *verdict,
+            *_health(found),
+            *_disks(found),
             *_totals(status),
             *_certificates(status),
             volumes,
@@ -145,6 +146,26 @@ def _health(status: Status) -> list[Metric]:
             metric.add_metric([pool.name], value_of(pool))
         found.append(metric)
     return found
+
+
+def _disks(status: Status) -> list[Metric]:
+    labels = ["chunkserver", "machine", "mount_point", "device", "model", "serial"]
+    verdicts = GaugeMetricFamily(
+        "copygate_mds_disk_health",
+        "1 for the SMART verdict of each physical disk: good, worn, failing or unknown.",
+        labels=[*labels, "health"],
+    )
+    wear = GaugeMetricFamily(
+        "copygate_mds_disk_wear_ratio", "Used part of an SSD's rated endurance.", labels=labels
+    )
+    for server in (one for one in status.chunkservers if one.needed and one.address):
+        for one in server.devices:
+            values = [str(server.id), server.server, server.mount_point or "", one.name]
+            values += [one.model or "", one.serial or ""]
+            verdicts.add_metric([*values, one.health], 1)
+            if one.wear_percent is not None:
+                wear.add_metric(values, one.wear_percent / 100)
+    return [verdicts, wear]
 
 
 def _totals(status: cl.ClusterStatusResponse) -> list[Metric]:

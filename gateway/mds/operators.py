@@ -9,7 +9,7 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from gateway.mds import failed_units, status
+from gateway.mds import devices, failed_units, status
 from gateway.mds.conditions import Conditions
 from gateway.mds.copysets import changes, chunkservers, copysets, moves, recovery, topology
 from gateway.mds.copysets.destinations import Destinations
@@ -134,6 +134,7 @@ class Operators:
                 status.locate_bad_blocks(txn, response)
                 response.restores.extend(restores.incomplete(txn))
             response.failed_units.extend(failed_units.current(txn, clock.date_us // 1_000_000))
+            devices.add_to(txn, response, clock.date_us // 1_000_000)
             damaged = context.store.damage.current(txn)
             response.damaged_records.extend(seal.describe(*record) for record in damaged)
             missed = dict(islice(self._groups.missed.items(), MISSED_TOLD))

@@ -49,9 +49,9 @@ if get_option('python')
   py_proto_dir = py.get_install_dir() / 'gateway/proto'
 
   custom_target(
-    input: ['attributes.proto', 'cluster.proto', 'conditions.proto', 'daemons.proto', 'export.proto',
-      'limits.proto', 'moves.proto', 'nameserver2.proto', 'pools.proto', 'shared_state.proto',
-      'timeline.proto', 'web.proto'],
+    input: ['attributes.proto', 'cluster.proto', 'conditions.proto', 'daemons.proto', 'devices.proto',
+      'export.proto', 'limits.proto', 'moves.proto', 'nameserver2.proto', 'pools.proto',
+      'shared_state.proto', 'timeline.proto', 'web.proto'],
     output: 'calls.pyi',
     command: [py, files('../../packaging/call_stubs.py'), '@INPUT@'],
     capture: true,

@@ -8,7 +8,7 @@ import time
 from gateway import cancellation
 from gateway.base.session import Session
 from gateway.errors import CopygateError, UnsupportedError
-from gateway.health import failed_units, health
+from gateway.health import devices, failed_units, health
 from gateway.health.status import Status
 from gateway.proto.cluster_pb2 import ClusterStatusRequest, ClusterStatusResponse
 from gateway.proto.timeline_pb2 import GetTimelineRequest, GetTimelineResponse
@@ -80,8 +80,8 @@ def _gather(
         certificates=certificates,
         warnings=tuple(warning for warning in status.warnings if warning not in shown),
     )
-    jobs = (Fault(one.key, one.what, one.hint) for one in failed_units.problems(response))
-    return report, [*jobs, *faults]
+    alerts = (*failed_units.problems(response), *devices.problems(status.chunkservers))
+    return report, [*(Fault(one.key, one.what, one.hint) for one in alerts), *faults]
 
 
 def cluster_name(status: Status) -> str:

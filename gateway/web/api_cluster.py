@@ -15,6 +15,7 @@ from gateway.errors import NotFoundError
 from gateway.fs.registry import DIRECTORY
 from gateway.fs.report import FileSystemInfo
 from gateway.health.activity import Activity, VolumeLoad
+from gateway.health.machines import Machine
 from gateway.health.status import Chunkserver, Pool, Status
 from gateway.library.filesystems import FileSystems
 from gateway.web.jobs import Job
@@ -59,6 +60,12 @@ def list_volume_load(user: User, selection: Selected) -> Page[VolumeLoad]:
 def list_pools(user: User, selection: Selected) -> Page[Pool]:
     """As `copygate pool list`."""
     return selection.page(user.cluster.pools.list())
+
+
+@route(router, "GET /machines")
+def list_machines(user: User, selection: Selected) -> Page[Machine]:
+    """As `copygate machine list`."""
+    return selection.page(user.cluster.machines())
 
 
 @route(router, "GET /chunkservers")

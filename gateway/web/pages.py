@@ -133,6 +133,11 @@ def recycle_bin(request: Request, user: User, selection: Selected) -> Response:
     return render(request, "recycle-bin", page=api_volumes.list_deleted(user, selection))
 
 
+@router.get("/machines")
+def machines(request: Request, user: User) -> Response:
+    return render(request, "machines", machines=user.cluster.machines())
+
+
 @router.get("/disks")
 def disks(request: Request, user: User, selection: Selected) -> Response:
     status = user.cluster.status()

@@ -125,6 +125,12 @@ groups:
         annotations:
           summary: "{{ $value }} blocks of chunkserver {{ $labels.chunkserver }} cannot be repaired"
           action: "Run `copygate status` to locate the blocks. Overwrite them, or restore from a backup."
+      - alert: CopygateDiskFailing
+        expr: copygate_mds_disk_health{health=~"worn|failing"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk at {{ $labels.mount_point }} on {{ $labels.machine }} is {{ $labels.health }}"
+          action: "Replace the disk with the serial number {{ $labels.serial }}."
       - alert: CopygateDiskSlow
         expr: >
           histogram_quantile(0.99, sum by (le, chunkserver, instance)

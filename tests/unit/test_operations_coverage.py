@@ -28,7 +28,7 @@ UNCHANGING = """
     attached, backup check, backup export, backup serve, cluster check, cluster operators,
     cluster audit, audit_events, volumes.search_directories,
     completion, csi mounts, export, fs backups, iscsi connect-script, iscsi sessions, replicas,
-    manual, report, report mail, top, volume locate,
+    machines, manual, report, report mail, top, volume locate,
     activity, volume_load, close, report,
     backups, backups.check, backups.export_image, backups.latest, backups.overdue,
     backups.serve, exports.connect_script, exports.connections, exports.gateways, exports.sessions,
@@ -130,7 +130,7 @@ REASONS = {
     "fs unmount": "the checkers end their mounts with signals, which includes the worse case",
     "mds migrate": "it works on stopped servers, and a campaign keeps its kind of store",
     "nbd upgrade": "it replaces a process and changes no stored state",
-    "setup, setup duty, setup follow, check-disk, report unit-result": (
+    "setup, setup duty, setup follow, check-disk, report unit-result, machine report-disks": (
         "they need machines with systemd, which only tests/systemd has"
     ),
     "snapshot schedule, snapshots.set_schedule, snapshots.remove_schedule": (

@@ -17,7 +17,8 @@ from gateway.cli.main import COMMANDS
 UNITS = sorted((ROOT / "systemd").glob("*.service"))
 TIMERS = sorted((ROOT / "systemd").glob("*.timer"))
 DAEMONS = [unit for unit in UNITS if unit.stem != "copygate-shutdown"]
-NIGHTLY = [one for one in TIMERS if one.stem not in ("copygate-report", "copygate-backup-share")]
+FREQUENT = ("copygate-report", "copygate-backup-share", "copygate-disk-health")
+NIGHTLY = [one for one in TIMERS if one.stem not in FREQUENT]
 HARDENED = [
     *("NoNewPrivileges=yes", "CapabilityBoundingSet=", "ProtectSystem=strict", "ProtectHome=yes"),
     *("PrivateTmp=yes", "PrivateDevices=yes", "ProtectProc=invisible", "RestrictNamespaces=yes"),
@@ -37,8 +38,8 @@ FOR_ROOT = [
 def test_it_is_hardened_and_its_command_exists(unit: Path) -> None:
     lines = unit.read_text().splitlines()
     is_root = unit.stem in ("copygate-attach@", "copygate-mount@", "copygate-setup")
-    wanted = FOR_ROOT if is_root else HARDENED
-    if unit.stem in ("copygate-report", "copygate-job-failed@", "copygate-backup-share"):
+    wanted = FOR_ROOT if is_root or unit.stem == "copygate-disk-health" else HARDENED
+    if unit.stem in (*FREQUENT, "copygate-job-failed@"):
         # A timer runs them again.
         wanted = [line for line in wanted if not line.startswith("Restart=")]
     assert [line for line in wanted if line not in lines] == []
@@ -60,7 +61,7 @@ def test_it_waits_for_the_addresses_of_a_cluster(unit: Path) -> None:
 
 def test_every_unit_that_reaches_chunkservers_has_a_drop_in_for_rdma():
     others = {"copygate-mds", "copygate-mds-backup", "copygate-report", "copygate-backup-share"}
-    others |= {"copygate-etcd", "copygate-setup", "copygate-job-failed@"}
+    others |= {"copygate-etcd", "copygate-setup", "copygate-job-failed@", "copygate-disk-health"}
     assert set(DROP_INS) == {unit.stem for unit in DAEMONS} - others
 
 

@@ -115,6 +115,7 @@ def narrow_status(scope: Scope, status: cl.ClusterStatusResponse) -> None:
     _narrow_file_services(scope, status)
     for server in status.chunkservers:
         server.data_directory = ""
+        server.ClearField("disk")
         if server.HasField("scrub"):
             _keep(server.scrub.bad, lambda block: allows(scope, block.volume, write=False))
 

@@ -35,7 +35,11 @@ PROBLEM = 'copygate_mds_volume_problems{{problem="{}"}}'
 SERVING = 'copygate_iscsi_target_serving{target="iqn.a"}'
 NO_CONDITIONS = {PROBLEM.format(code): "_x61" for code in PROBLEMS}
 
+SMART = 'copygate_mds_disk_health{{machine="a",health="{}"}}'
+
 WELL = {
+    SMART.format("unknown"): "1x60",
+    SMART.format("worn"): "_x61",
     "copygate_mds_file_service_available": "1x60",
     f'{FILES}le="1"}}': "0+100x60",
     f'{FILES}le="5"}}': "0+100x60",
@@ -121,6 +125,7 @@ CASES = {
     "CopygateMovesPaused": {"copygate_mds_moves_paused": "0x20 1x40"},
     "CopygateEtcdNearlyFull": {ETCD_USED: "10x30 90x30"},
     "CopygateDiskFailed": {f"copygate_chunkserver_disk_error{{{DISK}}}": "0x30 5x30"},
+    "CopygateDiskFailing": {SMART.format("worn"): "_x30 1x30"},
     "CopygateDiskNearlyFull": {f"copygate_chunkserver_room_bytes{{{DISK}}}": "50x30 9x30"},
     "CopygateBadBlocks": {f"copygate_chunkserver_bad_blocks{{{DISK}}}": "0x20 1x40"},
     "CopygateDiskSlow": {f'{WAL}le="0.2"}}': "0+100x30 3000+50x30"},

@@ -1,0 +1,103 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""`copygate machine`: the services and disks of each machine."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+import click
+
+from gateway.api import machines
+from gateway.cli.app import App, pairs, pass_app, table
+from gateway.health.machines import Machine
+from gateway.health.status import Chunkserver, Device
+from gateway.units import format_size
+
+_UNKNOWN = (Device("", None, None, "unknown", None, None),)
+
+
+@click.group()
+def machine() -> None:
+    """Show the machines, their disks, and whether they can be switched off."""
+
+
+@machine.command("list")
+@pass_app
+def list_machines(app: App) -> None:
+    """List the machines with their services, version, disks and space.
+
+    A machine can be switched off if clients would continue without it. Switch off only one, and
+    then look again.
+    """
+    found = machines.list_machines(app)
+    app.emit(found, lambda: _show_list(found))
+
+
+@machine.command()
+@click.argument("name", metavar="MACHINE")
+@click.option("--check", is_flag=True, help="Exit with status 1 unless it can be switched off now.")
+@pass_app
+def info(app: App, name: str, check: bool) -> int:
+    """Show the services and disks of a machine."""
+    found = machines.get_machine(app, name)
+    app.emit(found, lambda: _show(found))
+    return int(check and not found.can_switch_off)
+
+
+@machine.command("report-disks", hidden=True)
+@pass_app
+def report_disks(app: App) -> None:
+    """Send the SMART data of this machine's disks. copygate-disk-health.service runs this."""
+    machines.report_disks(app)
+
+
+def _show_list(found: Sequence[Machine]) -> None:
+    rows = []
+    for one in found:
+        kinds = dict.fromkeys(s.kind for s in one.services if s.kind != "chunkserver")
+        space = len(one.disks), format_size(one.used), format_size(one.capacity)
+        answer = "yes" if one.can_switch_off else "no"
+        rows.append((one.name, one.state, _version(one), " ".join(kinds) or "-", *space, answer))
+    columns = "machine", "state", "version", "services", ">disks", ">used", ">capacity"
+    table((*columns, "can be switched off"), rows, "no machines")
+    if reasons := [f"{one.name}: {reason}" for one in found for reason in one.obstacles]:
+        click.echo("\n".join(["", *reasons]))
+
+
+def _show(found: Machine) -> None:
+    answer = "yes" if found.can_switch_off else f"no: {'; '.join(found.obstacles)}"
+    space = f"{format_size(found.used)} of {format_size(found.capacity)} used"
+    facts = ("machine", found.name), ("state", found.state), ("version", _version(found))
+    pairs([*facts, ("space", space), ("can be switched off", answer)])
+    rows = [
+        (f"{s.kind} {s.name}", s.state, s.version or "-", "needed" if s.needs_restart else "-")
+        for s in found.services
+    ]
+    click.echo()
+    table(("service", "state", "version", "restart"), rows, "no services")
+    show_disks(found.disks)
+
+
+def _version(found: Machine) -> str:
+    return (found.version or "unknown") + " (restart needed)" * found.needs_restart
+
+
+def show_disks(disks: Iterable[Chunkserver]) -> None:
+    """Prints a table with a row for each physical disk, if there are any."""
+    rows = [
+        (
+            one.id,
+            one.server,
+            one.mount_point or one.data,
+            d.model or "-",
+            d.serial or "-",
+            d.verdict,
+        )
+        for one in disks
+        for d in one.devices or _UNKNOWN
+    ]
+    if rows:
+        click.echo()
+        table(
+            ("chunkserver", "machine", "mount point", "model", "serial number", "SMART"), rows, ""
+        )

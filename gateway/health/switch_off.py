@@ -1,0 +1,127 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Decides what would stop working if some services were stopped now. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from gateway.health import filesystems, paths
+from gateway.health.status import Status
+from gateway.proto.cluster_pb2 import CopysetStatus
+from gateway.proto.export_pb2 import GatewayReport
+from gateway.proto.iscsi_pb2 import ExportRecord
+
+ServiceId = tuple[str, str]
+"""A kind (etcd, mds, chunkserver, fs or iscsi), and an address, ID or gateway name."""
+_NAMED = 3
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """The state of a cluster's services."""
+
+    status: Status
+    copysets: Sequence[CopysetStatus] = ()
+    exports: Sequence[ExportRecord] = ()
+    gateways: Sequence[GatewayReport] = ()
+    """Those that run."""
+
+    @property
+    def targets(self) -> paths.Targets:
+        return {one.gateway: {t.iqn: t for t in one.targets} for one in self.gateways}
+
+
+@dataclass(frozen=True, slots=True)
+class Obstacle:
+    what: str
+    is_permanent: bool = False
+    """The cluster lacks this redundancy even when it is healthy, so waiting does not help."""
+
+
+def obstacles(survey: Survey, stopping: Collection[ServiceId]) -> list[Obstacle]:
+    """Empty if all clients would continue without these services."""
+
+    def names(kind: str) -> set[str]:
+        return {name for its_kind, name in stopping if its_kind == kind}
+
+    status = survey.status
+    servers = {one.address: not one.problem for one in status.metadata_servers}
+    members = {one.address: not one.problem for one in status.etcd}
+    found = [Obstacle(status.not_fit)] if status.not_fit else []
+    found += _too_few("etcd would lose its quorum", members, names("etcd"), len(members) // 2 + 1)
+    found += _too_few("no other metadata server runs", servers, names("mds"), 1)
+    for name in sorted({one.name for one in status.file_services if one.needed}):
+        own = (one for one in status.file_services if one.name == name)
+        running = {one.address: one.state in ("leads", "standby") for one in own}
+        what = f"{filesystems.service_title(name)} has no standby elsewhere"
+        found += _too_few(what, running, names("fs"), 1)
+    found += _of_copysets(survey, set(map(int, names("chunkserver"))))
+    found += _of_exports(survey, names("iscsi"))
+    return found
+
+
+def _too_few(
+    what: str, is_up: Mapping[str, bool], stopping: set[str], needed: int
+) -> Iterator[Obstacle]:
+    others = [up for name, up in is_up.items() if name not in stopping]
+    if len(others) < len(is_up) and sum(others) < needed:
+        yield Obstacle(what, is_permanent=len(others) < needed)
+
+
+def _of_copysets(survey: Survey, stopping: set[int]) -> Iterator[Obstacle]:
+    """A new replica can get its vote at any moment, so the majority must hold with it too."""
+    cut_off = {one.id for one in survey.status.chunkservers if one.self_check}
+    lacking, weakened = 0, 0
+    for copyset in survey.copysets:
+        others = [one for one in copyset.members if one.chunkserver_id not in stopping]
+        if len(others) == len(copyset.members):
+            continue
+        voters = sum(not one.learner for one in copyset.members)
+        online = [one for one in others if one.online and one.chunkserver_id not in cut_off]
+        current = sum(not (one.learner or one.lagging or one.copying) for one in online)
+        promoted = current + sum(one.learner for one in online)
+        if voters <= 2 and 2 * sum(not one.learner for one in others) <= voters:
+            lacking += 1
+        elif 2 * current <= voters or 2 * promoted <= len(copyset.members):
+            weakened += 1
+    if lacking:
+        yield Obstacle(f"{lacking} copysets have fewer than three replicas", is_permanent=True)
+    if weakened:
+        yield Obstacle(
+            f"{weakened} copysets would lose their majority: a replica is offline, behind or moving"
+        )
+
+
+def _of_exports(survey: Survey, stopping: set[str]) -> Iterator[Obstacle]:
+    targets = survey.targets
+    single, down, unused = [], [], []
+    for record in survey.exports:
+        own = stopping.intersection(one.gateway for one in record.gateways)
+        for lun in record.luns if own else ():
+            facts = paths.describe(record, lun, targets, str)
+            up = {
+                one.gateway
+                for one in facts.paths
+                if one.state != paths.DOWN or one.problem.startswith(paths.STRANDS)
+            }
+            hosts = {gateway: targets[gateway][record.iqn].recent_hosts for gateway in up}
+            if own <= targets.keys() - up:  # a gateway without a report may still serve
+                continue
+            if len(own) == len(record.gateways):
+                single.append(lun.volume)
+            elif up <= own:
+                down.append(lun.volume)
+            elif max(hosts.get(one, 0) for one in own) > sum(hosts[one] for one in up - own):
+                unused.append(lun.volume)
+    if single:
+        yield Obstacle(f"no other machine exports {listed(single)}", is_permanent=True)
+    if down:
+        yield Obstacle(f"the other iSCSI paths of {listed(down)} are down")
+    if unused:
+        yield Obstacle(f"a host of {listed(unused)} is logged in only here", is_permanent=True)
+
+
+def listed(names: Sequence[str]) -> str:
+    more = f" and {len(names) - _NAMED} more" if len(names) > _NAMED else ""
+    return ", ".join(names[:_NAMED]) + more
