@@ -42,6 +42,15 @@ _WARNING = "It is valid for one hour, and gives full access to the cluster."
 )  # fmt: skip
 @click.option("--replace", metavar="MACHINE", help="With --join, take the place of a dead machine.")
 @click.option("--remove", metavar="MACHINE", help="Move a machine's data away, and remove it.")
+@click.option(
+    "--replace-disk", metavar="DIRECTORY",
+    help="Rebuild the data of the disk that was mounted here. First mount an empty one there.",
+)  # fmt: skip
+@click.option("--remove-disk", metavar="DIRECTORY", help="Move a disk's data away, and release it.")
+@click.option(
+    "--restart", is_flag=True,
+    help="After an upgrade, restart this machine's outdated services in a safe order.",
+)  # fmt: skip
 @click.option("--adopt", is_flag=True, help="Take over the cluster of copygate.service in place.")
 @click.option("--new-token", is_flag=True, help="Only print a token for --join.")
 @click.option(
@@ -73,6 +82,9 @@ def setup(
     token_file: Path | None,
     replace: str | None,
     remove: str | None,
+    replace_disk: str | None,
+    remove_disk: str | None,
+    restart: bool,
     adopt: bool,
     new_token: bool,
     backup_target: str | None,
@@ -94,7 +106,8 @@ def setup(
     if click.get_current_context().invoked_subcommand is not None:
         return
     from gateway.backup import location  # noqa: PLC0415 - slow imports
-    from gateway.setup import run  # noqa: PLC0415
+    from gateway.setup import disk_change, run  # noqa: PLC0415
+    from gateway.setup import restart as restarts  # noqa: PLC0415
     from gateway.setup.model import Request  # noqa: PLC0415
 
     settings = {"report": {key: value for key, value in mail.items() if value is not None}}
@@ -103,7 +116,14 @@ def setup(
         settings["backup"] = {"target": backup_target}
     elif backup_target is not None:
         settings["backup"] = {"target": str(location.parse_directory(backup_target).resolve())}
-    if "" in (*disks, address, replace, remove):  # as from an unset shell variable
+    if "" in (
+        *disks,
+        address,
+        replace,
+        remove,
+        replace_disk,
+        remove_disk,
+    ):  # as from an unset shell variable
         raise click.UsageError("an option has an empty value")
     request = Request(
         disks=tuple(str(Path(disk).resolve()) for disk in disks),
@@ -115,11 +135,19 @@ def setup(
         check_mounts=not no_mount_check,
         settings={table: values for table, values in settings.items() if values},
     )
-    operations: dict[str, run.Planner | None] = {}
+    operations: dict[str, run.Planner | None] = {
+        "--restart": partial(restarts.steps, dry_run=dry_run) if restart else None,
+        "--replace-disk": partial(disk_change.replacement_steps, replace_disk, request)
+        if replace_disk
+        else None,
+        "--remove-disk": partial(disk_change.removal_steps, remove_disk) if remove_disk else None,
+    }
     chosen = {option: planner for option, planner in operations.items() if planner}
     if join + adopt + bool(remove) > 1 or (new_token and (dry_run or request != Request())):
         raise click.UsageError("give only one of --join, --adopt, --remove and --new-token")
-    if chosen and (len(chosen) > 1 or new_token or request != Request()):
+    if chosen and (
+        len(chosen) > 1 or new_token or request != Request(check_mounts=not no_mount_check)
+    ):
         raise click.UsageError(f"{next(iter(chosen))} cannot be combined with these options")
     if new_token:
         token = run.new_token()

@@ -62,13 +62,17 @@ def mount_unit(target: Path) -> str:
     return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
 
 
+def record_of(data: Path) -> Path:
+    return RECORDS / quote(str(data), safe="")
+
+
 def prepare(data: Path) -> Path:
     """Checks the disk of a data directory, and creates the directory for the units' user.
 
     Returns the mount point. If the disk is missing, this asks systemd to mount it, and raises
     UnavailableError.
     """
-    record, real, present = RECORDS / quote(str(data), safe=""), data.resolve(), mounts()
+    record, real, present = record_of(data), data.resolve(), mounts()
     recorded = Path(record.read_text().removesuffix("\n")) if record.exists() else Path("/")
     missing = {recorded, mount_of(real, mounts(fstab=True)).target}
     for target in sorted(missing - {Path("/"), *(one.target for one in present)}):

@@ -36,6 +36,11 @@ class Installed:
             replaced_by=_version(self._current) if is_replaced else None,
         )
 
+    def installed_s(self) -> float:
+        """When the present files were installed, in seconds since 1970."""
+        linked_s = self._current.lstat().st_ctime if self._current.is_symlink() else 0
+        return max(linked_s, (self._current / _MARKER).stat().st_ctime)
+
 
 def _identity(site: Path) -> tuple[Path, int, int] | None:
     try:

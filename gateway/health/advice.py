@@ -164,14 +164,20 @@ def _disks(status: Status) -> Iterator[str]:
         yield f"replace the disk of chunkserver {server.id}: {server.disk_error}"
     replicas = {pool.name: pool.replicas for pool in status.pools}
     lost = [
-        str(server.id)
+        server
         for server in [*away, *failed]
         if server.copysets and replicas.get(server.pool or "", status.replicas) > 1
     ]
-    if lost:
+    if lost and status.etcd and lost[0].data.endswith("/copygate"):  # the layout of setup
+        path = shlex.quote(lost[0].data.removesuffix("/copygate"))
+        yield (
+            f"if the disk at {path} on {lost[0].server} is lost: mount an empty one there, then "
+            f"run on that machine: copygate setup --replace-disk {path}"
+        )
+    elif lost:
         yield (
             f"if {'its disk is' if len(lost) == 1 else 'their disks are'} lost: start a "
-            f"chunkserver on an empty disk, then run: copygate retire {lost[0]} --to NEW-ID"
+            f"chunkserver on an empty disk, then run: copygate retire {lost[0].id} --to NEW-ID"
         )
     for server in [s for s in away if not s.copysets][:SHOWN]:
         yield f"if the empty chunkserver {server.id} is gone: copygate retire {server.id} --forget"

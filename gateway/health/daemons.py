@@ -53,9 +53,13 @@ def _clients(sessions: Iterable[SessionStatus], installed: Mapping[str, str]) ->
     for process in (session.process for session in sessions):
         if process.program:
             version, newest = process.version or None, installed.get(process.host)
-            is_older = bool(version and newest and _numbers(version) < _numbers(newest))
+            is_outdated = bool(version and newest and is_older(version, newest))
             name = f"{process.program} (pid {process.pid})"
-            yield Daemon("client", name, process.host or None, version, newest, is_older)
+            yield Daemon("client", name, process.host or None, version, newest, is_outdated)
+
+
+def is_older(version: str, other: str) -> bool:
+    return _numbers(version) < _numbers(other)
 
 
 def _numbers(version: str) -> tuple[int, ...]:

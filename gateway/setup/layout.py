@@ -30,7 +30,8 @@ TIMERS = {"backup": "copygate-backup.timer", "report": "copygate-report.timer"}
 SHARE_TIMER = "copygate-backup-share.timer"
 ETCD, MDS, FS = "copygate-etcd.service", "copygate-mds.service", "copygate-fs.service"
 WEB, FOLLOWER = "copygate-web.service", "copygate-setup.service"
-GATEWAYS = ("copygate-nbd.service", "copygate-iscsi.service", WEB)
+ISCSI = "copygate-iscsi.service"
+GATEWAYS = ("copygate-nbd.service", ISCSI, WEB)
 _ETCD_KEYS = ("etcd", "etcd_ca", "etcd_cert", "etcd_key", "etcd_user", "etcd_password_file")
 _DISK_KEYS = ("wal_size", "backlog", "chunk_cache", "scrub_rate")
 _HEADER = "# Written by `copygate setup`, which replaces any changes.\n"
@@ -86,8 +87,13 @@ def _drop_in(unit: str) -> str:
     return f"{UNITS}/{unit}.d/{DROP_IN}"
 
 
+def paths_of(disk: Disk) -> tuple[str, str]:
+    """The environment file and the drop-in of its unit."""
+    return f"{ETC}/chunkserver-disk{disk.number}.env", _drop_in(disk.unit)
+
+
 def _of_disk(machine: Machine, disk: Disk, facts: Facts) -> dict[str, str]:
-    path = f"{ETC}/chunkserver-disk{disk.number}.env"
+    path, drop_in = paths_of(disk)
     variables = {
         "DATA": disk.data,
         "COPYGATE_CHUNKSERVER_LISTEN": written(machine.address, disk.port),
@@ -95,7 +101,7 @@ def _of_disk(machine: Machine, disk: Disk, facts: Facts) -> dict[str, str]:
     }
     return {
         path: with_variables(facts.files.get(path, ""), variables),
-        _drop_in(disk.unit): f"{_HEADER}[Service]\nReadWritePaths=-{disk.data}\n",
+        drop_in: f"{_HEADER}[Service]\nReadWritePaths=-{disk.data}\n",
     }
 
 

@@ -83,7 +83,7 @@ def observe(request: Request) -> Facts:
         identities=identities,
         config=tables,
         files=files,
-        places=dict(_places(paths if is_fresh or request != Request() else ())),
+        places=dict(places(paths if is_fresh or request != Request() else ())),
         stores=frozenset(name for name, path in state.STORES.items() if path.exists()),
         active_units=active,
         has_mounts=is_fresh and any(one.kind == "fuse.copygate" for one in data_disk.mounts()),
@@ -141,7 +141,7 @@ def busy_ports(address: str) -> Iterator[int]:
                     yield port
 
 
-def _places(paths: Sequence[str]) -> Iterator[tuple[str, Place]]:
+def places(paths: Sequence[str]) -> Iterator[tuple[str, Place]]:
     if not (paths := [path for path in paths if path.startswith("/")]):
         return
     present, at_boot = data_disk.mounts(), {one.target for one in data_disk.mounts(fstab=True)}

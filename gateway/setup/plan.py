@@ -7,6 +7,7 @@ A step is planned because its result is absent, so the same function starts, res
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import count
 
 from gateway.errors import AccessError, InvalidArgumentError
 from gateway.setup import checks, layout
@@ -47,7 +48,9 @@ def _machine(request: Request, facts: Facts) -> Machine:
         replaces=request.replace,
     )
     for path in request.disks:
-        disk = Disk(len(machine.disks) + 1, f"{path.rstrip('/')}/copygate")
+        units = {*facts.applied.units, *(known.unit for known in machine.disks)}
+        candidates = (Disk(number, f"{path.rstrip('/')}/copygate") for number in count(1))
+        disk = next(one for one in candidates if one.unit not in units)  # a removal leaves a gap
         if all(known.data != disk.data for known in machine.disks):
             checks.check_disk(path, disk.port, request, facts)
             machine = replace(machine, disks=(*machine.disks, disk))

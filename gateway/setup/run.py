@@ -27,7 +27,7 @@ from gateway.errors import (
 )
 from gateway.health import health
 from gateway.health.status import Status
-from gateway.setup import state, summary
+from gateway.setup import restart, restart_actions, state, summary
 from gateway.setup.actions import (
     FOLLOW_S,
     JOIN_HINT,
@@ -216,8 +216,11 @@ def follow() -> None:
                 followed = revision
                 with _locked():
                     _converge(_planner(Request()), Actions(log.info), _refuse)
+                    _converge(restart.deferred_steps, Actions(log.info), _refuse)
                 _renew_admin(local)
-                due_s = time.monotonic() + RECHECK_S
+                due_s = time.monotonic() + (
+                    3 * FOLLOW_S if restart_actions.is_deferred() else RECHECK_S
+                )
             problem = ""
         except (CopygateError, OSError) as error:
             if str(error) != problem and not isinstance(error, BusyError):

@@ -12,7 +12,7 @@ from typing import Any
 
 from gateway.api import join
 from gateway.base.session import Session
-from gateway.errors import ProtocolError
+from gateway.errors import ConfigError, ProtocolError
 from gateway.proto import security_pb2 as sec
 from gateway.security import identity
 from gateway.setup.model import DATA, Applied, Cluster, Disk, Machine, Secrets, Server
@@ -59,6 +59,15 @@ def load() -> Local:
         cluster and _cluster(cluster),
         _read(SEEDS) or (),
     )
+
+
+def finished_machine() -> Machine:
+    if (machine := load().machine) is None or not machine.is_done:
+        raise ConfigError(
+            "this needs a machine that `copygate setup` has set up completely",
+            hint="for other clusters, see: copygate manual reference/cluster-by-hand",
+        )
+    return machine
 
 
 def save(name: str, value: Machine | Applied | Cluster | list[str]) -> None:

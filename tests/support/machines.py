@@ -19,6 +19,8 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from compat.releases import RELEASES
+
 from support.tools import ROOT, run
 from support.waiting import LIMIT_S, wait_until
 
@@ -68,6 +70,18 @@ def shared_root():
         if not root.exists() or root.stat().st_ctime < script.stat().st_mtime:
             run(script, root, HIERARCHY, timeout=5 * LIMIT_S)
     return root
+
+
+def released_packages():
+    """Built once, from the history. TEST_OLD_DEBS names a directory that has them."""
+    if given := os.environ.get("TEST_OLD_DEBS"):
+        return Path(given).absolute()
+    source = ROOT / "build/systemd" / RELEASES[-1]
+    if not (source / "dist").exists():
+        source.mkdir(exist_ok=True)
+        script = f"git -C {ROOT} archive {RELEASES[-1]} | tar -xC {source} && make -C {source} deb"
+        run("sh", "-ec", script, timeout=20 * LIMIT_S)
+    return source / "dist"
 
 
 class Network:

@@ -1,14 +1,10 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The units in a cluster that was set up by hand. With packages, the last release sets it up."""
 
-import os
-from pathlib import Path
 
 import pytest
-from compat.releases import RELEASES
 from support.machine_clients import Load, Mailbox
-from support.machines import DISKS, HOST, boot
-from support.tools import ROOT, run
+from support.machines import DISKS, HOST, boot, released_packages
 from support.waiting import LIMIT_S, wait_until
 
 pytestmark = pytest.mark.timeout(30 * LIMIT_S)
@@ -33,18 +29,6 @@ target = "/var/tmp/backups"
 all_volumes = true
 keep_last = 1
 """
-
-
-def released_packages():
-    """Built once, from the history. TEST_OLD_DEBS names a directory that has them."""
-    if given := os.environ.get("TEST_OLD_DEBS"):
-        return Path(given).absolute()
-    source = ROOT / "build/systemd" / RELEASES[-1]
-    if not (source / "dist").exists():
-        source.mkdir(exist_ok=True)
-        script = f"git -C {ROOT} archive {RELEASES[-1]} | tar -xC {source} && make -C {source} deb"
-        run("sh", "-ec", script, timeout=20 * LIMIT_S)
-    return source / "dist"
 
 
 def set_up(machines):

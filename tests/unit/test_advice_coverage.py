@@ -102,6 +102,7 @@ TESTS = {
 """By module, function and command: a file of tests/cluster, and how the test's name begins."""
 
 NOT_RUN = {
+    "advice._disks: setup --replace-disk {}": "tests/systemd/test_daily_work.py runs it",
     "age.why: mds recover": "it is the alternative to starting the chunkservers that it names",
     "age.tell: mds recover": "tests/unit/mds/test_mds_recover_absent.py has this state",
     "age.tell: mds recover #2": "tests/unit/mds/test_mds_recover.py has this state",
