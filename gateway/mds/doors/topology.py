@@ -8,7 +8,7 @@ import logging
 from google.protobuf.message import Message
 
 from gateway.errors import StorageError
-from gateway.mds.copysets import chunkservers, copysets
+from gateway.mds.copysets import chunkservers, copysets, identity
 from gateway.mds.copysets.changes import NO_PORT
 from gateway.mds.doors.context import Context
 from gateway.mds.store import Transaction
@@ -43,7 +43,12 @@ def methods(context: Context) -> list[Method]:
             failed = topo.GetChunkServerListInCopySetsResponse(statusCode=STORE_FAILED)
             return Reply(failed, detail=str(error))
 
-    return methods_of(topo.DESCRIPTOR.services_by_name["TopologyService"], lambda _: handle)
+    async def cluster_info(_request: Message, _: bytes, _peer: Peer) -> Reply:
+        uuid = await context.store.run(identity.cluster_uuid)
+        return Reply(topo.GetClusterInfoResponse(statusCode=OK, clusterId=uuid))
+
+    handlers = {"GetChunkServerListInCopySets": handle, "GetClusterInfo": cluster_info}
+    return methods_of(topo.DESCRIPTOR.services_by_name["TopologyService"], handlers.__getitem__)
 
 
 def chunkservers_in_copysets(

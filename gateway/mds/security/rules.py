@@ -154,7 +154,10 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "UpdateLink": lambda r: _change_file(r) if r.writer or r.released else _io(r, write=False),
         "ChangeOwner": _unscoped(ADMIN),
     },
-    "curve.mds.topology.TopologyService": {"GetChunkServerListInCopySets": Rule(READERS)},
+    "curve.mds.topology.TopologyService": {
+        "GetChunkServerListInCopySets": Rule(READERS),
+        "GetClusterInfo": Rule(READERS),
+    },
     "copygate.SharedStateService": {
         "GetState": _state,
         "SetState": _change_file,

@@ -31,7 +31,7 @@ TABLE = {
     "admin monitor gateway writer reader": """
         GetFileInfo ListDir GetAllocatedSize GetFileSize FindFileMountPoint ListSnapShot GetState
         CheckSnapShotStatus GetSnapShotFileSegment GetOrAllocateSegment ListSegments ListExports
-        GetChunkServerListInCopySets GetTopology PoolLimits GetAttributes
+        GetChunkServerListInCopySets GetClusterInfo GetTopology PoolLimits GetAttributes
         CreateLogin GetLogin ListLogins RevokeLogin WebServers FindVolumes GetConditions
         GetPassword SetPassword RemovePassword ListClients""",
     "admin gateway writer reader": """

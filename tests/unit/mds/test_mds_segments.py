@@ -167,6 +167,13 @@ async def test_concurrent_allocations_give_one_segment_an_offset(mds):
     assert (await mds.client.info("disk")).allocated == 10 * GIB
 
 
+async def test_libcurve_gets_the_cluster_id(mds):
+    call = "GetClusterInfo", topo.GetClusterInfoRequest(), topo.GetClusterInfoResponse
+    response, _ = await mds.baidu.call("curve.mds.topology.TopologyService", *call)
+    assert response.statusCode == 0
+    assert response.clusterId == (await mds.client.status()).cluster_uuid != ""
+
+
 @pytest.mark.parametrize(("pool", "copysets"), [(1, [1, 99]), (2, [1])])
 async def test_unknown_copyset_is_answered_as_curvebs_does(mds, pool, copysets):
     await mds.add_chunkserver()

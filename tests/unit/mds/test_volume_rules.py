@@ -115,7 +115,7 @@ UNGUARDED = {
         GetFileInfo ListDir GetAllocatedSize GetFileSize FindFileMountPoint ListSnapShot
         CheckSnapShotStatus GetSnapShotFileSegment GetChunkServerListInCopySets ListExports
         GetExport Status ListCopysets ListDaemons ListPools GetTopology GetAttributes FindVolumes
-        AuthorizeIo GetConditions GetTimeline ListClients ListAuditEvents""",
+        AuthorizeIo GetClusterInfo GetConditions GetTimeline ListClients ListAuditEvents""",
     "records a job's result, which every state must be able to show": "RecordJob ForgetJobs",
     "creates a volume, or says where its restore is served": """
         CreateFile CreateCloneFile CreateLink RestoreFile""",
