@@ -180,8 +180,18 @@ def _show(outcome: Outcome, *, dry_run: bool) -> None:
         click.echo("nothing to do")
     for line in outcome.losses if dry_run else outcome.summary:
         click.echo(line)
+    if (web := outcome.web) is not None:
+        if web.link:
+            click.echo(f"\nTo log in to the web page once, open within an hour:\n  {web.link}")
+        else:
+            click.echo(f"The web page is at {web.url}. For a link, run: copygate web login")
+        click.echo(
+            f"The browser warns about its certificate, whose SHA-256 is:\n  {web.fingerprint}"
+        )
+    elif outcome.token is not None:
+        click.echo("For the web page: copygate web login")
     if outcome.token is not None:
-        click.echo(f"For the web page: copygate web login\n{_NEXT}\n{_WARNING}\n\n{outcome.token}")
+        click.echo(f"\n{_NEXT}\n{_WARNING}\n\n{outcome.token}")
 
 
 @setup.command(hidden=True)

@@ -9,8 +9,18 @@ from typing import Any
 from gateway import config
 from gateway.api.system_files import unit as with_command
 from gateway.rpc.endpoint import written
-from gateway.security.identity import SYSTEM_DIRECTORY, VARIABLE
-from gateway.setup.model import DATA, FS_PORT, Cluster, Disk, Facts, Machine, Server, checked_path
+from gateway.security.identity import PEM_FILE, SYSTEM_DIRECTORY, VARIABLE
+from gateway.setup.model import (
+    DATA,
+    FS_PORT,
+    WEB_PORT,
+    Cluster,
+    Disk,
+    Facts,
+    Machine,
+    Server,
+    checked_path,
+)
 from gateway.setup.settings import with_variables
 
 ETC, UNITS = "/etc/copygate", "/etc/systemd/system"
@@ -34,6 +44,7 @@ ISCSI = "copygate-iscsi.service"
 GATEWAYS = ("copygate-nbd.service", ISCSI, WEB)
 _ETCD_KEYS = ("etcd", "etcd_ca", "etcd_cert", "etcd_key", "etcd_user", "etcd_password_file")
 _DISK_KEYS = ("wal_size", "backlog", "chunk_cache", "scrub_rate")
+_WEB_KEYS = ("listen", "url", "tls_cert", "tls_key", "behind_proxy")
 _HEADER = "# Written by `copygate setup`, which replaces any changes.\n"
 
 
@@ -51,6 +62,8 @@ def settings(machine: Machine, cluster: Cluster, facts: Facts) -> dict[str, dict
     if "etcd" in facts.config.get("fs", {}) and "etcd" not in facts.applied.settings.get("fs", {}):
         # The user has given it an etcd of its own.
         tables["fs"] = {"listen": tables["fs"]["listen"]}
+    if web := _web(server, cluster, facts):
+        tables["web"] = web
     for table in TIMERS.keys() & cluster.secrets.settings.keys():
         values = cluster.secrets.settings[table]
         tables[table] = {key: value for key, value in values.items() if key not in NOT_SHARED}
@@ -66,6 +79,19 @@ def settings(machine: Machine, cluster: Cluster, facts: Facts) -> dict[str, dict
             tables["iscsi"]["gateway"] = name  # the exports name it
     config.check(tables, "the cluster's record")
     return tables
+
+
+def _web(server: Server, cluster: Cluster, facts: Facts) -> dict[str, Any]:
+    """HTTPS at the server's address, unless the user has said where the page is."""
+    own = {
+        "listen": written(server.address, WEB_PORT),
+        "tls_cert": f"{SYSTEM_DIRECTORY}/{PEM_FILE}",
+    }
+    given = facts.config.get("web", {})
+    if applied := facts.applied.settings.get("web"):
+        return own if given.get("listen") == applied["listen"] else dict(applied)
+    is_untouched = all(given.get(key) in (None, own.get(key)) for key in _WEB_KEYS)
+    return own if cluster.serves_web and is_untouched else {}
 
 
 def files(machine: Machine, cluster: Cluster, facts: Facts) -> dict[str, str]:

@@ -61,7 +61,8 @@ def observe(request: Request) -> Facts:
             files[path] = _shared_file(Path(path), key)
     machine, cached = local.machine, local.cluster
     if cached is None and (machine.is_founder if machine else not request.join):
-        cached = Cluster(secrets=etcd.new_authority())
+        is_new = not (machine.adopts if machine else request.adopt)
+        cached = Cluster(secrets=etcd.new_authority(), serves_web=is_new)
     address = machine.address if machine else request.address or _own_address(request, local.seeds)
     paths = [*request.disks, request.settings.get("backup", {}).get("target", "")]
     paths += [disk.data.removesuffix("/copygate") for disk in (machine.disks if machine else ())]
@@ -130,8 +131,9 @@ def _own_address(request: Request, seeds: Sequence[str]) -> str:
 
 
 def busy_ports(address: str) -> Iterator[int]:
-    for port in (*range(MDS_PORT, FS_PORT + 1), WEB_PORT):
-        host = address if port != WEB_PORT and addresses.is_usable(address) else "127.0.0.1"
+    own = address if addresses.is_usable(address) else "127.0.0.1"
+    ports = (*range(MDS_PORT, FS_PORT + 1), WEB_PORT)
+    for host, port in (*((own, port) for port in ports), ("127.0.0.1", WEB_PORT)):
         with socket.socket(resolve.family_of(host)) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:

@@ -27,7 +27,7 @@ from gateway.errors import (
 )
 from gateway.health import health
 from gateway.health.status import Status
-from gateway.setup import restart, restart_actions, state, summary
+from gateway.setup import restart, restart_actions, state, summary, web_page
 from gateway.setup.actions import (
     FOLLOW_S,
     JOIN_HINT,
@@ -40,6 +40,7 @@ from gateway.setup.model import SERVERS, Machine, Request
 from gateway.setup.observe import observe
 from gateway.setup.plan import plan
 from gateway.setup.step import Step
+from gateway.setup.web_page import WebPage
 
 log = logging.getLogger("gateway.setup")
 
@@ -63,6 +64,7 @@ class Outcome:
     """For the next machines."""
     losses: tuple[str, ...] = ()
     """What the steps can lose, and need a confirmation for."""
+    web: WebPage | None = field(default=None, metadata=OMIT_IF_NONE)
 
 
 def _refuse(loss: str) -> None:
@@ -109,6 +111,7 @@ def carry_out(
     if dry_run:
         return Outcome(False, tuple(step.text for step in steps), losses=_losses(steps))
     done: list[Step] = []
+    before = state.load().machine
     if steps:
         with _locked():
             done = _converge(planner, Actions(notice, progress), confirm)
@@ -121,6 +124,7 @@ def carry_out(
         outcome,
         survives_machine_loss=summary.is_redundant(after.cluster, status),
         summary=(*summary.describe(after.cluster, status), *_boot_warnings(after.machine)),
+        web=web_page.describe(after, with_link=not (before and before.is_done)),
     )
 
 

@@ -84,7 +84,8 @@ def test_one_machine_grows_to_three_and_survives_the_loss_of_the_first(network):
         assert not one.succeeds("test -e /var/lib/copygate-setup")
         first = one.copygate(setup)
         assert one.status()["security"] == "secured"
-        one.run("curl --fail --location --silent http://127.0.0.1:6780/login")
+        authority = "--cacert /var/lib/copygate-identity/ca-cert.pem"
+        one.run(f"curl --fail --silent {authority} {first['web']['link']}")
         with export(network, one) as load:
             load.check()
             second = two.copygate(join, first["token"])
