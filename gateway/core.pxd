@@ -186,5 +186,6 @@ cdef class Volume:
 
     cdef cg_volume *enter(self) except NULL
     cdef int leave(self) except -1
-    cdef list extents(self, uint64_t since, uint64_t length, uint64_t offset, uint32_t most)
+    cdef list some_extents(self, uint64_t since, uint64_t length, uint64_t offset, uint32_t most)
+    cdef list extents(self, uint64_t since, uint64_t length, uint64_t offset)
     cdef object failure(self, int result, str operation, object offset, object length)

@@ -596,6 +596,16 @@ cdef class Client:
         self.close()
 
 
+cdef extent_of(uint64_t offset, uint64_t length, uint32_t flags):
+    # A fragmented volume has millions of extents: this skips the checks of Extent().
+    extent = tuple.__new__(
+        Extent, (offset, length, bool(flags & CG_EXTENT_HOLE), bool(flags & CG_EXTENT_ZERO))
+    )
+    if flags & CG_EXTENT_PARENTS:
+        extent.__dict__["inherited"] = True
+    return extent
+
+
 cdef class Volume:
     """An open volume, from :meth:`Client.open_volume`."""
 
@@ -881,69 +891,72 @@ cdef class Volume:
         finally:
             PyBuffer_Release(&expected)
 
-    cdef list extents(self, uint64_t since, uint64_t length, uint64_t offset, uint32_t most):
-        # (offset, length, flags) of the range; ``since`` 0: what is allocated. ``most`` is 1 for only
-        # the first extent, or 512 for all.
+    cdef list some_extents(self, uint64_t since, uint64_t length, uint64_t offset, uint32_t most):
+        # (offset, length, flags) of the first ``most`` extents of the range, up to 512. ``since`` 0:
+        # what is allocated.
         cdef cg_extent extents[512]
         cdef int count
         cdef int i
-        cdef cg_volume *volume
+        cdef cg_volume *volume = self.enter()
+        with nogil:
+            if since == 0:
+                count = cg_block_status(volume, length, offset, extents, most)
+            else:
+                count = cg_changes(volume, since, length, offset, extents, most)
+        self.leave()
+        if count < 0:
+            raise self.failure(count, "block status", offset, length)
+        found = []
+        for i in range(count):
+            if extents[i].offset != offset or extents[i].length == 0:
+                raise errors.ProtocolError(
+                    "the core returned extents with a gap", context={"volume": self.path}
+                )
+            found.append((offset, extents[i].length, extents[i].flags))
+            offset += extents[i].length
+        return found
+
+    cdef list extents(self, uint64_t since, uint64_t length, uint64_t offset):
+        # As some_extents, for the whole range.
         cdef uint64_t end = offset + length
         if end < offset:
             raise errors.InvalidArgumentError("the range extends beyond 2**64 bytes")
         found = []
-        while offset < end and not (most == 1 and found):
-            volume = self.enter()
-            with nogil:
-                if since == 0:
-                    count = cg_block_status(volume, end - offset, offset, extents, most)
-                else:
-                    count = cg_changes(volume, since, end - offset, offset, extents, most)
-            self.leave()
-            if count < 0:
-                raise self.failure(count, "block status", offset, end - offset)
-            for i in range(count):
-                if extents[i].offset != offset or extents[i].length == 0:
-                    raise errors.ProtocolError(
-                        "the core returned extents with a gap", context={"volume": self.path}
-                    )
-                found.append((offset, extents[i].length, extents[i].flags))
-                offset += extents[i].length
+        while offset < end:
+            found += self.some_extents(since, end - offset, offset, 512)
+            offset = found[-1][0] + found[-1][1]
         return found
 
     def block_status(self, uint64_t length, uint64_t offset):
         """Returns the :class:`Extent` list that covers the range, in order."""
-        found = []
-        for start, size, flags in self.extents(0, length, offset, 512):
-            # A fragmented volume has millions of extents: this skips the checks of Extent().
-            extent = tuple.__new__(
-                Extent, (start, size, bool(flags & CG_EXTENT_HOLE), bool(flags & CG_EXTENT_ZERO))
-            )
-            if flags & CG_EXTENT_PARENTS:
-                extent.__dict__["inherited"] = True
-            found.append(extent)
-        return found
+        found = self.extents(0, length, offset)
+        return [extent_of(start, size, flags) for start, size, flags in found]
 
     def data_extents(self, uint64_t length, uint64_t offset):
         """Yields the :class:`Extent` objects of the range that are not holes, in order.
 
-        Unlike :meth:`block_status`, it keeps only those of 1 GiB in memory, and each GiB has its own
-        deadline. No extent crosses a multiple of 1 GiB. A hole of any length takes one step.
+        Unlike :meth:`block_status`, it keeps only a few hundred in memory. No extent crosses a
+        multiple of 1 GiB.
         """
+        cdef uint64_t gib = 1 << 30
         cdef uint64_t end = offset + length
-        cdef uint64_t step
+        cdef uint64_t step = gib
+        cdef uint64_t start, stop
         while offset < end:
-            step = min((1 << 30) - offset % (1 << 30), end - offset)
-            found = self.block_status(step, offset)
-            for extent in found:
-                if not extent.hole:
-                    yield extent
-            offset += step
-            if found[-1].hole and offset < end:
+            # The steps grow, because a caller that wants only the first extent must not wait long.
+            found = self.some_extents(0, min(step - offset % gib, end - offset), offset, 512)
+            step = min(4 * step, 1024 * gib)
+            for start, size, flags in found:
+                offset = start + size
+                while start < offset and not flags & CG_EXTENT_HOLE:
+                    stop = min(start - start % gib + gib, offset)
+                    yield extent_of(start, stop - start, flags)
+                    start = stop
+            if len(found) == 1 and flags & CG_EXTENT_HOLE and offset < end:
                 # It begins inside the hole, because a long run of data would be slow to measure.
-                start, size, flags = self.extents(0, end - offset + 1, offset - 1, 1)[0]
+                start, size, flags = self.some_extents(0, end - offset + 1, offset - 1, 1)[0]
                 if flags & CG_EXTENT_HOLE:
-                    offset = start + size
+                    offset, step = start + size, gib
 
     def changes(self, uint64_t since, uint64_t length, uint64_t offset):
         """Returns what of the range may differ from the volume's snapshot of the number ``since``, as
@@ -952,6 +965,6 @@ cdef class Volume:
             raise errors.InvalidArgumentError("snapshot numbers start at 1")
         return [
             (start, size)
-            for start, size, flags in self.extents(since, length, offset, 512)
+            for start, size, flags in self.extents(since, length, offset)
             if flags & CG_EXTENT_CHANGED
         ]

@@ -355,7 +355,8 @@ enum cg_op {
     // `length` bytes. Otherwise fails with -EILSEQ and writes nothing. `length` is at most 1 MiB.
     // No other write through this open volume comes between the two steps.
     CG_OP_COMPARE_AND_WRITE = 5,
-    // Fills `extents` with the allocation of the range.
+    // Fills `extents` with the allocation of the range. For this operation and the next, the timeout
+    // limits the time without progress.
     CG_OP_BLOCK_STATUS = 6,
     // Fills `extents` with the differences between the open volume or snapshot and its earlier
     // snapshot number `since`, which must still exist. Fails with -ENOTSUP on CurveBS and Ceph.

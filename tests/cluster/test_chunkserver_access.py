@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.chunk_caller import BLOCK, CHUNKS, OPERATIONS, Caller, Reply, chunk_request
+from support.chunk_caller import BLOCK, CHUNK, CHUNKS, OPERATIONS, Caller, Reply, chunk_request
 from support.descriptors import any_readable
 from support.pki import Authority
 from support.waiting import wait_until
@@ -35,7 +35,7 @@ METHODS = {
     for service in module.DESCRIPTOR.services_by_name.values()
     for method in service.methods
 }
-READS = ["ReadChunk", "ReadChunkSnapshot", "GetBlockStatus"]
+READS = ["ReadChunk", "ReadChunkSnapshot", "GetBlockStatus", "ScanChunks"]
 CHANGES = ["WriteChunk", "WriteZeroesChunk", "TrimChunk", "CompareAndWriteChunk"]
 RAFT = ["Step", "Ping", "LogEntry", "CopyState", "CopyBegin", "CopyBytes", "CopyChunks"]
 RAFT += ["CopyChanges", "CopyBlocks", "CopyEnd"]
@@ -277,6 +277,41 @@ def test_parent_can_be_read_only_at_the_cloned_snapshot(site):
         assert clone.chunk("GetBlockStatus", **parent, changedSince=2).refused
         for name in ["ReadChunk", *CHANGES]:
             assert clone.chunk(name, **parent).refused, name
+
+
+def test_scan_reveals_nothing_of_another_volume_or_snapshot(site):
+    mine, absent, other = (MINE, 0), (500, CHUNK), (OTHER, 0)
+    first_block = b"\2\1" + bytes(511)
+    with site.caller("reader") as reader:
+        assert reader.scan(absent, mine, absent, fileId=MINE).data == b"\0" + first_block + b"\0"
+        assert reader.scan(mine, other, absent, fileId=MINE).data == first_block
+        assert reader.scan(other, mine, fileId=MINE).refused
+        assert reader.scan(other, fileId=OTHER).refused
+        assert reader.scan(mine, fileId=MINE, sn=2).refused
+        assert reader.scan(mine, fileId=MINE, changedSince=2).refused
+
+
+def test_scan_seals_its_snapshot_and_checks_the_epoch(site):
+    mine = {"chunkId": MINE, "fileId": MINE}
+    with site.caller("gateway") as gateway:
+        assert gateway.scan((500, 0), (501, CHUNK), fileId=MINE, sn=1).data == bytes(2)
+        late = gateway.chunk("WriteChunk", **mine, sn=1)
+        assert late.status == chunk_pb2.CHUNK_OP_STATUS_BACKWARD
+        site.servers[0].raise_epochs([(MINE, 2)])
+        fenced = gateway.scan((500, 0), fileId=MINE, strictEpoch=True, epoch=1)
+        assert (fenced.status, fenced.data) == (chunk_pb2.CHUNK_OP_STATUS_EPOCH_TOO_OLD, b"")
+
+
+def test_scan_is_bounded_and_refuses_malformed_lists(site):
+    invalid = chunk_pb2.CHUNK_OP_STATUS_INVALID_REQUEST
+    with site.caller("gateway") as gateway:
+        assert gateway.scan(*[(500 + i, 0) for i in range(512)], fileId=MINE).data == bytes(512)
+        assert len(gateway.scan(*[(MINE, 0)] * 512, fileId=MINE).data) == 16 * 513
+        for chunks in ([], [(500, 0)] * 513, [(500, 0), (501, 1)], [(500, 2**64 - CHUNK)]):
+            assert gateway.scan(*chunks).status == invalid
+        assert gateway.scan((500, 0), size=BLOCK).status == invalid
+        message, _ = chunk_request("ScanChunks", chunkId=0, size=CHUNK)
+        assert gateway.call(CHUNKS, "ScanChunks", message, bytes(17)).status == invalid
 
 
 def test_bad_ticket_grants_nothing(site):

@@ -28,6 +28,10 @@ test('fuzz-corpus-versions',
     dependencies: store_dep),
   args: corpus_versions, timeout: 120)
 
+test('fuzz-corpus-scan',
+  executable('corpus_scan', 'fuzz_scan.c', c_args: ['-DCORPUS_RUNNER'], dependencies: rpc_dep),
+  args: files('corpus/scan/answers'), timeout: 60)
+
 if get_option('fuzz')
   if cc.get_id() != 'clang'
     error('-Dfuzz=true needs clang: CC=clang-14 meson setup ...')
@@ -46,6 +50,10 @@ if get_option('fuzz')
     link_args: ['-fsanitize=fuzzer,address,undefined'])
   executable('fuzz_nbd', 'fuzz_nbd.c', '../../csrc/frontends/nbd/handshake.c',
     '../../csrc/frontends/nbd/message.c',
+    include_directories: csrc_inc,
+    c_args: ['-fsanitize=fuzzer,address,undefined', '-g'],
+    link_args: ['-fsanitize=fuzzer,address,undefined'])
+  executable('fuzz_scan', 'fuzz_scan.c',
     include_directories: csrc_inc,
     c_args: ['-fsanitize=fuzzer,address,undefined', '-g'],
     link_args: ['-fsanitize=fuzzer,address,undefined'])

@@ -3,6 +3,7 @@
 
 import socket
 import ssl
+import struct
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -14,10 +15,12 @@ from support.waiting import LIMIT_S
 CHUNKS = "curve.chunkserver.ChunkService"
 EAUTH = 1004
 BLOCK = 4096
+CHUNK = 16 << 20
 OPERATIONS = {
     "ReadChunk": chunk_pb2.CHUNK_OP_READ,
     "ReadChunkSnapshot": chunk_pb2.CHUNK_OP_READ_SNAP,
     "GetBlockStatus": chunk_pb2.CHUNK_OP_BLOCK_STATUS,
+    "ScanChunks": chunk_pb2.CHUNK_OP_BLOCK_STATUS,
     "WriteChunk": chunk_pb2.CHUNK_OP_WRITE,
     "WriteZeroesChunk": chunk_pb2.CHUNK_OP_WRITE_ZEROES,
     "TrimChunk": chunk_pb2.CHUNK_OP_TRIM,
@@ -91,6 +94,12 @@ class Caller:
     def chunk(self, method: str, fill: bytes = b"x", **fields: int | None) -> Reply:
         """Calls a method that takes a ChunkRequest; see `chunk_request`."""
         return self.call(CHUNKS, method, *chunk_request(method, fill, **fields))
+
+    def scan(self, *chunks: tuple[int, int], **fields: int | None) -> Reply:
+        """Calls ScanChunks for pairs of a chunk's ID and its offset in the volume."""
+        message, _ = chunk_request("ScanChunks", **({"chunkId": 0, "size": CHUNK} | fields))
+        listed = b"".join(struct.pack("<QQ", *chunk) for chunk in chunks)
+        return self.call(CHUNKS, "ScanChunks", message, listed)
 
     def _read(self, count: int) -> bytes:
         data = b""

@@ -146,6 +146,11 @@ struct cg_query {
 
 void cg_store_read(struct cg_store *store, const struct cg_query *query);
 
+// True if the copyset has no such chunk, which is found without the disk and without the cache of
+// chunks. False: it has the chunk, or only cg_store_read can tell. This does not prove leadership:
+// the result is as recent as the copyset's last read or mutation that has succeeded.
+bool cg_copyset_lacks_chunk(struct cg_copyset *copyset, uint64_t id);
+
 // ---- Waiting for damage to be repaired (cg_store_events.repair)
 
 // Bad blocks of a chunk that are to be fetched from another replica, or its metadata with all

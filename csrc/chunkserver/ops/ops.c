@@ -149,6 +149,13 @@ bool cg_ops_busy(const struct cg_store *store, uint32_t reads) {
     return moving(store->ops) > 0 || store->ops->reads_active > reads;
 }
 
+// A chunk stays in memory from its first entry until a checkpoint has put it into the table.
+bool cg_copyset_lacks_chunk(struct cg_copyset *copyset, uint64_t id) {
+    return cg_copyset_leads(copyset) && !copyset->paused && copyset->store->disk_error == 0 &&
+           cg_copyset_recovered(copyset) && cg_chunk_find(copyset, id) == NULL &&
+           cg_chunk_table_find(&copyset->table, id) == NULL;
+}
+
 bool cg_ops_stalled(const struct cg_store *store) {
     return store->ops->stalled_count > 0;
 }

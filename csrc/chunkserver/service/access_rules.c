@@ -22,6 +22,7 @@ static const struct {
     {CHUNKS, "ReadChunk", WITH_TICKET},
     {CHUNKS, "ReadChunkSnapshot", WITH_TICKET},
     {CHUNKS, "GetBlockStatus", WITH_TICKET},
+    {CHUNKS, "ScanChunks", WITH_TICKET},
     {CHUNKS, "WriteChunk", WITH_TICKET},
     {CHUNKS, "WriteZeroesChunk", WITH_TICKET},
     {CHUNKS, "TrimChunk", WITH_TICKET},

@@ -16,9 +16,7 @@ static void release_buffer(void *argument) {
     cg_buffer_unref(argument);
 }
 
-// Answers what is not to be answered with what was read. A read may have waited for the others to
-// confirm that this replica leads, and another owner may have come meanwhile.
-static bool refused(struct cg_server_request *request, const struct cg_read_result *result) {
+bool cg_service_refused(struct cg_server_request *request, const struct cg_read_result *result) {
     if (result->status == CG_STATUS(REDIRECTED)) {
         cg_service_redirect(request, result->leader);
         return true;
@@ -97,7 +95,7 @@ static bool reuses_crcs(struct cg_server_request *request) {
 static void read_done(void *user, const struct cg_read_result *result) {
     struct cg_server_request *request = user;
     const struct cg_chunk_call *call = cg_call_of(request);
-    if (refused(request, result)) {
+    if (cg_service_refused(request, result)) {
         return;
     }
     if (result->status != CG_STATUS(SUCCESS) || call->request.size == 0) {
@@ -123,19 +121,29 @@ static bool shows_snapshot(const struct cg_chunk_request *r) {
     return r->op_type == CG_OP_TYPE(READ_SNAP) || r->op_type == CG_OP_TYPE(BLOCK_STATUS);
 }
 
-static void sealed(void *user, const struct cg_mutation_result *result);
+// Not sealed again: of a volume that is gone for good no number is kept.
+static void sealed(void *user, const struct cg_mutation_result *result) {
+    struct cg_server_request *request = user;
+    if (result->status == CG_STATUS(REDIRECTED)) {
+        cg_service_redirect(request, result->leader);
+    } else if (result->status != CG_STATUS(SUCCESS)) {
+        cg_service_answer(request, result->status, result->index);
+    } else {
+        cg_call_of(request)->sealed(request);
+    }
+}
 
-// What a snapshot shows must not change any more. But a write that its client has given up may
-// still be on its way, or one of a client that does not know of the snapshot. So the copyset learns
-// the volume's number first, and refuses them. False: it knows it.
-static bool seal(struct cg_server_request *request) {
-    const struct cg_chunk_call *call = cg_call_of(request);
+void cg_service_seal(struct cg_server_request *request,
+                     void (*then)(struct cg_server_request *request)) {
+    struct cg_chunk_call *call = cg_call_of(request);
     const struct cg_chunk_request *r = &call->request;
     uint64_t shown = shows_snapshot(r) && r->sn > r->changed_since ? r->sn : r->changed_since;
     uint64_t id = r->file_id | CG_NUMBER_BIT;
     if (r->file_id == 0 || shown == 0 || cg_copyset_epoch(call->copyset, id) > shown) {
-        return false;
+        then(request);
+        return;
     }
+    call->sealed = then;
     struct cg_mutation mutation = {
         .kind = CG_MUTATE_EPOCH,
         .copyset = call->copyset,
@@ -145,16 +153,12 @@ static bool seal(struct cg_server_request *request) {
         .user = request,
     };
     cg_store_mutate(cg_service_of(request)->store, &mutation);
-    return true;
 }
 
-// `local`: as it is here, whoever leads.
-static void query(struct cg_server_request *request, enum cg_read_kind kind, bool local,
-                  void (*done)(void *user, const struct cg_read_result *result)) {
+struct cg_query cg_service_query(struct cg_server_request *request, enum cg_read_kind kind) {
     const struct cg_chunk_call *call = cg_call_of(request);
-    struct cg_query asked = {
+    return (struct cg_query){
         .kind = kind,
-        .local = local,
         .copyset = call->copyset,
         .chunk_id = call->request.chunk_id,
         .file_id = call->request.file_id,
@@ -166,17 +170,21 @@ static void query(struct cg_server_request *request, enum cg_read_kind kind, boo
         .own_only = cg_access_grants(request) != NULL,
         .tells_holes = call->request.clone,
         .tells_crc = reuses_crcs(request),
-        .done = done,
         .user = request,
     };
-    cg_store_read(cg_service_of(request)->store, &asked);
 }
 
+// `local`: as it is here, whoever leads.
 static void ask(struct cg_server_request *request, enum cg_read_kind kind, bool local,
                 void (*done)(void *user, const struct cg_read_result *result)) {
-    if (local || !seal(request)) {
-        query(request, kind, local, done);
-    }
+    struct cg_query query = cg_service_query(request, kind);
+    query.local = local;
+    query.done = done;
+    cg_store_read(cg_service_of(request)->store, &query);
+}
+
+static void ask_data(struct cg_server_request *request) {
+    ask(request, CG_READ_DATA, false, read_done);
 }
 
 void cg_service_read(struct cg_server_request *request) {
@@ -184,7 +192,7 @@ void cg_service_read(struct cg_server_request *request) {
         struct cg_service *service = cg_service_of(request);
         service->stats.reads++;
         service->stats.read_bytes += cg_call_of(request)->request.size;
-        ask(request, CG_READ_DATA, false, read_done);
+        cg_service_seal(request, ask_data);
     }
 }
 
@@ -198,7 +206,7 @@ void cg_service_read_snapshot(struct cg_server_request *request) {
     }
     cg_service_of(request)->stats.reads++;
     cg_service_of(request)->stats.read_bytes += cg_call_of(request)->request.size;
-    ask(request, CG_READ_DATA, false, read_done);
+    cg_service_seal(request, ask_data);
 }
 
 // ---- GetBlockStatus
@@ -207,7 +215,7 @@ static void status_done(void *user, const struct cg_read_result *result) {
     static const uint8_t nothing[CG_BLOCKMAP_BYTES];
     struct cg_server_request *request = user;
     const struct cg_chunk_request *r = &cg_call_of(request)->request;
-    if (refused(request, result)) {
+    if (cg_service_refused(request, result)) {
         return;
     }
     bool hole = result->status == CG_STATUS(CHUNK_NOTEXIST);
@@ -219,24 +227,14 @@ static void status_done(void *user, const struct cg_read_result *result) {
     answer_runs(request, result->index, &runs, NULL, NULL);
 }
 
+static void ask_status(struct cg_server_request *request) {
+    ask(request, CG_READ_STATUS, false, status_done);
+}
+
 void cg_service_block_status(struct cg_server_request *request) {
     if (cg_service_begin(request, CG_OP_TYPE(BLOCK_STATUS), false)) {
         cg_service_of(request)->stats.others++;
-        ask(request, CG_READ_STATUS, false, status_done);
-    }
-}
-
-// Not sealed again: of a volume that is gone for good no number is kept.
-static void sealed(void *user, const struct cg_mutation_result *result) {
-    struct cg_server_request *request = user;
-    if (result->status == CG_STATUS(REDIRECTED)) {
-        cg_service_redirect(request, result->leader);
-    } else if (result->status != CG_STATUS(SUCCESS)) {
-        cg_service_answer(request, result->status, result->index);
-    } else if (cg_call_of(request)->request.op_type == CG_OP_TYPE(BLOCK_STATUS)) {
-        query(request, CG_READ_STATUS, false, status_done);
-    } else {
-        query(request, CG_READ_DATA, false, read_done);
+        cg_service_seal(request, ask_status);
     }
 }
 

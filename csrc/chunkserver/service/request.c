@@ -129,9 +129,9 @@ int cg_service_prepare_data(struct cg_server_request *request) {
     return 0;
 }
 
-static bool place_is_good(const struct cg_service *service, const struct cg_chunk_request *r) {
+bool cg_service_offset_is_valid(const struct cg_service *service, uint64_t volume_offset) {
     uint32_t chunk_size = cg_store_chunk_size(service->store);
-    return r->volume_offset % chunk_size == 0 && r->volume_offset / chunk_size < UINT32_MAX - 1;
+    return volume_offset % chunk_size == 0 && volume_offset / chunk_size < UINT32_MAX - 1;
 }
 
 // The operation type of a method has to be the request's: CurveBS answers 2002 otherwise.
@@ -163,7 +163,8 @@ bool cg_service_begin(struct cg_server_request *request, uint32_t op_type, bool 
         // A heartbeat will tell of a new segment. No turn is kept, which would hold others back.
         status = CG_STATUS(OVERLOAD);
     } else if ((uint64_t)r->offset + r->size > cg_store_chunk_size(service->store) ||
-               (r->has & CG_REQUEST_CLONE) || !place_is_good(service, r)) {
+               (r->has & CG_REQUEST_CLONE) ||
+               !cg_service_offset_is_valid(service, r->volume_offset)) {
         status = CG_STATUS(INVALID_REQUEST);
     } else {
         call->copyset = cg_store_copyset(service->store, r->pool, r->copyset);

@@ -26,6 +26,7 @@ void cg_service_init(struct cg_service *service, struct cg_store *store, struct 
         {chunk_service, "CompareAndWriteChunk", cg_service_prepare_data,
          cg_service_compare_and_write, service},
         {chunk_service, "GetBlockStatus", cg_service_prepare, cg_service_block_status, service},
+        {chunk_service, "ScanChunks", cg_service_prepare, cg_service_scan, service},
         {chunk_service, "GetChunkInfo", NULL, cg_service_chunk_info, service},
         {chunk_service, "GetChunkHash", NULL, cg_service_chunk_hash, service},
         {chunk_service, "UpdateEpoch", NULL, cg_service_update_epoch, service},

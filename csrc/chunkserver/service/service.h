@@ -15,7 +15,7 @@
 #include "chunkserver/store/store.h"
 #include "rpc/server.h"
 
-#define CG_SERVICE_METHODS 16U
+#define CG_SERVICE_METHODS 17U
 
 struct cg_service_stats {
     uint64_t reads, writes, others, overloads, errors;

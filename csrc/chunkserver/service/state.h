@@ -15,6 +15,7 @@ struct cg_chunk_call {
     struct cg_copyset *copyset;
     uint32_t data_offset; // of the data to write, in the request's buffer
     bool no_buffer;       // the pool was exhausted when the attachment was to be received
+    void (*sealed)(struct cg_server_request *request); // see cg_service_seal
 };
 
 _Static_assert(sizeof(struct cg_chunk_call) <= CG_SERVER_SCRATCH, "a call fits into the scratch");
@@ -44,6 +45,9 @@ static inline uint64_t cg_service_place(const struct cg_chunk_request *request) 
     return (request->has & CG_REQUEST_VOLUME_OFFSET) ? cg_place_of_offset(request->volume_offset)
                                                      : 0;
 }
+
+// Whether a chunk can begin at this offset of a volume.
+bool cg_service_offset_is_valid(const struct cg_service *service, uint64_t volume_offset);
 
 // Whether the request's epoch has become too old while it waited.
 bool cg_service_fenced(struct cg_server_request *request);
@@ -76,6 +80,22 @@ void cg_service_read_snapshot(struct cg_server_request *request);
 void cg_service_block_status(struct cg_server_request *request);
 void cg_service_chunk_info(struct cg_server_request *request);
 void cg_service_chunk_hash(struct cg_server_request *request);
+
+// What a snapshot shows must not change any more. But a write that its client has given up may
+// still be on its way, or one of a client that does not know of the snapshot. So the copyset learns
+// the volume's number first, and refuses them. Calls `then`, or answers the request with an error.
+void cg_service_seal(struct cg_server_request *request,
+                     void (*then)(struct cg_server_request *request));
+
+// The query that the request describes, without `done`.
+struct cg_query cg_service_query(struct cg_server_request *request, enum cg_read_kind kind);
+
+// Answers what is not to be answered with what was read. A read may have waited for the others to
+// confirm that this replica leads, and another owner may have come meanwhile.
+bool cg_service_refused(struct cg_server_request *request, const struct cg_read_result *result);
+
+// ---- scan.c
+void cg_service_scan(struct cg_server_request *request);
 
 // ---- control.c
 void cg_service_update_epoch(struct cg_server_request *request);

@@ -5,6 +5,7 @@
 //   transfer.c   cuts a transfer into requests, and waits for segments and slots
 //   segment.c    which chunks a segment has; allocation on the first write
 //   preload.c    loads the whole segment map in the background
+//   scan.c       block status and changes, for many chunks at once
 //   witness.c    confirms that a writer's holes are still holes
 //   request.c    sends one request, interprets the reply, and retries
 //   line.c       the order of requests when a chunkserver is overloaded
@@ -31,6 +32,7 @@
 #define VOL_SOURCE_POOL UINT32_MAX // of lazy restores (gateway/mds/volumes/sources.py)
 
 struct vol_parent;
+struct vol_scan_ask;
 struct vol_server;
 
 extern const struct vol_engine vol_chunks_engine;
@@ -129,6 +131,9 @@ struct vol_request {
     int iovcnt;
     struct iovec *iov_heap; // when iov is too small
     struct iovec iov[VOL_REQUEST_IOV];
+    struct vol_scan_ask *ask; // BLOCK_STATUS
+    // BLOCK_STATUS: it is ScanChunks, whose attachments are iov[0] and, of the reply, iov[1].
+    bool bulk;
     const uint8_t *runs; // BLOCK_STATUS, valid while the transfer is told
     uint32_t runs_length;
     bool hole; // READ, BLOCK_STATUS: the chunk does not exist
@@ -371,6 +376,7 @@ struct vol_segment {
     uint32_t *copyset_ids;       // of `call`
     struct vol_trim *trim;       // NULL: nothing trimmed
     uint64_t hole_until_boot_ns; // who does not write asks again then whether it is a hole
+    uint64_t hole_asked_ns;      // it was a hole at some time after this; 0: not known
     struct vol_parents *parents; // of a clone; NULL: none has the segment
     struct vol_chunk chunks[];
 };
@@ -391,6 +397,11 @@ enum vol_found {
 // Looks the chunk up; on VOL_FOUND_CHUNK `segment` is set, on VOL_FOUND_HOLE it may be.
 enum vol_found vol_segment_find(struct vol_transfer *transfer, uint64_t chunk_index,
                                 struct vol_segment **segment);
+
+// As vol_segment_find for the segment `index`. If that takes the MDS, it only returns
+// VOL_FOUND_WAIT, with the segment.
+enum vol_found vol_segment_look_up(const struct vol_transfer *transfer, uint64_t index,
+                                   struct vol_segment **segment);
 
 // vol_engine.needs_mds.
 bool vol_segments_need_mds(struct cg_volume *volume, const struct cg_io *io);

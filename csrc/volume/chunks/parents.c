@@ -239,7 +239,9 @@ static struct vol_origin *begin_origin(const struct vol_transfer *transfer,
     return origin;
 }
 
-bool vol_parents_known(struct vol_transfer *transfer, struct vol_segment *segment, uint32_t chunk) {
+// Whether it is known which parent has which block. False: the transfer waits, or has failed.
+static bool origin_known(struct vol_transfer *transfer, struct vol_segment *segment,
+                         uint32_t chunk) {
     struct cg_volume *volume = segment->volume;
     struct vol_origin *origin = segment->parents->origins[chunk];
     if (origin != NULL && origin->known && !origin->own && volume->exclusive) {
@@ -351,24 +353,6 @@ uint32_t vol_parents_split(const struct vol_segment *segment, const struct cg_pi
     return length;
 }
 
-bool vol_parents_add_status(struct vol_io *io, const struct vol_segment *segment, uint32_t chunk,
-                            uint32_t offset, uint64_t length) {
-    const struct vol_origin *origin = segment->parents->origins[chunk];
-    while (length > 0) {
-        if (origin == NULL || !origin->known) { // it had to go for others
-            return vol_status_add(io, length, VOL_EXTENT_PARENTS);
-        }
-        uint8_t parent;
-        uint32_t run = same_parent(origin, offset, length, true, &parent);
-        if (!vol_status_add(io, run, parent == NOWHERE ? VOL_EXTENT_HOLE : VOL_EXTENT_PARENTS)) {
-            return false;
-        }
-        offset += run;
-        length -= run;
-    }
-    return true;
-}
-
 // ---- Reading
 
 bool vol_parents_pass(struct vol_transfer *transfer, const struct cg_piece *piece,
@@ -376,24 +360,13 @@ bool vol_parents_pass(struct vol_transfer *transfer, const struct cg_piece *piec
     const struct cg_volume *volume = segment->volume;
     const struct vol_parents *parents = segment->parents;
     uint32_t chunk = (uint32_t)(piece->chunk_index % volume->chunks_per_segment);
-    bool asks = transfer->kind == VOL_BLOCK_STATUS;
-    // Another writer may have allocated the segment.
-    if (asks && !vol_witness_admit(transfer)) {
-        return false;
-    }
     if (!vol_parents_stay(volume)) {
         vol_transfer_wait(transfer, &transfer->volume->sending.unsure, false);
         return false;
     }
-    bool maps = asks || parents->count > 1 || volume->exclusive;
-    if (maps && !vol_parents_known(transfer, segment, chunk)) {
+    bool maps = parents->count > 1 || volume->exclusive;
+    if (maps && !origin_known(transfer, segment, chunk)) {
         return false;
-    }
-    if (asks) {
-        struct vol_io *io = CG_CONTAINER_OF(transfer, struct vol_io, transfer);
-        bool room = vol_parents_add_status(io, segment, chunk, piece->chunk_offset, piece->length);
-        transfer->cursor = room ? transfer->cursor + piece->length : transfer->length;
-        return true;
     }
     struct cg_piece part = *piece;
     uint8_t parent = 1;

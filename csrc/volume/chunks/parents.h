@@ -73,7 +73,7 @@ void vol_parents_changing(const struct vol_request *request);
 uint32_t vol_parents_split(const struct vol_segment *segment, const struct cg_piece *piece,
                            const struct vol_parent **parent);
 
-// The transfer's next bytes, which read or ask what there is, are to come from parents. True: they
+// The transfer's next bytes are to be read from parents. True: they
 // are seen to, go on. False: it waits, or has failed.
 bool vol_parents_pass(struct vol_transfer *transfer, const struct cg_piece *piece,
                       struct vol_segment *segment);
@@ -81,14 +81,6 @@ bool vol_parents_pass(struct vol_transfer *transfer, const struct cg_piece *piec
 // READ of a clone's chunk: what the answer says that the chunk lacks is read from parents, as a
 // part of the same transfer. Before the request ends. 0, -ENOMEM or -EPROTO.
 int vol_parents_read_missing(struct vol_request *request);
-
-// BLOCK_STATUS: which parent has which block of the chunk is known. False: it has to wait, or has
-// failed.
-bool vol_parents_known(struct vol_transfer *transfer, struct vol_segment *segment, uint32_t chunk);
-// BLOCK_STATUS: adds what parents have of these bytes, which the chunk lacks. False when the
-// caller's array is full.
-bool vol_parents_add_status(struct vol_io *io, const struct vol_segment *segment, uint32_t chunk,
-                            uint32_t offset, uint64_t length);
 
 // VOL_ORIGIN: asks the next parent for its map of a chunk; an answer.
 bool vol_origin_ask(struct vol_transfer *transfer);

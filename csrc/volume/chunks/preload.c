@@ -70,7 +70,7 @@ void vol_preload_check_session(struct cg_volume *volume) {
 
 // ---- Lookup
 
-static struct cg_mds_chunk listed_chunk(const struct cg_mds_listed *listed, uint32_t i) {
+struct cg_mds_chunk vol_listed_chunk(const struct cg_mds_listed *listed, uint32_t i) {
     return (struct cg_mds_chunk){
         .chunk_id = listed->chunks != NULL ? listed->chunks[i] : listed->first_chunk + i,
         .copyset_id = listed->copysets != NULL
@@ -106,7 +106,7 @@ uint64_t vol_preload_holes_end(const struct cg_volume *volume, uint64_t index) {
 static struct cg_mds_chunk *listed_expand(const struct cg_mds_listed *listed, uint32_t count) {
     struct cg_mds_chunk *chunks = malloc(count * sizeof(*chunks));
     for (uint32_t i = 0; chunks != NULL && i < count; i++) {
-        chunks[i] = listed_chunk(listed, i);
+        chunks[i] = vol_listed_chunk(listed, i);
     }
     return chunks;
 }
@@ -151,7 +151,7 @@ bool vol_preload_answer(const struct cg_volume *volume, uint64_t index,
 
 // ---- Pages
 
-static bool page_is_valid(const struct cg_volume *volume, const struct cg_mds_page *page) {
+bool vol_page_is_valid(const struct cg_volume *volume, const struct cg_mds_page *page) {
     uint32_t chunks = volume->chunks_per_segment;
     uint32_t previous = page->first;
     for (uint32_t i = 0; i < page->count; i++) {
@@ -181,7 +181,8 @@ static int page_add_copysets(struct cg_volume *volume, const struct cg_mds_page 
     for (uint32_t i = 0; i < page->count; i++) {
         const struct cg_mds_listed *listed = &page->segments[i];
         for (uint32_t k = 0; k < volume->chunks_per_segment; k++) {
-            if (vol_copyset_get(volume, listed->pool, listed_chunk(listed, k).copyset_id) == NULL) {
+            if (vol_copyset_get(volume, listed->pool, vol_listed_chunk(listed, k).copyset_id) ==
+                NULL) {
                 return -ENOMEM;
             }
         }
@@ -197,7 +198,7 @@ static int page_add_copysets(struct cg_volume *volume, const struct cg_mds_page 
 static int page_take(struct cg_volume *volume, struct cg_mds_page *page) {
     struct vol_preload *preload = &volume->preload;
     assert(page->first == preload->end);
-    if (!page_is_valid(volume, page)) {
+    if (!vol_page_is_valid(volume, page)) {
         return -EPROTO;
     }
     size_t bytes = page_bytes(page);

@@ -30,4 +30,10 @@ uint64_t vol_preload_holes_end(const struct cg_volume *volume, uint64_t index);
 // caller frees `answer` with cg_mds_call_free.
 bool vol_preload_answer(const struct cg_volume *volume, uint64_t index, struct cg_mds_call *answer);
 
+// Whether a page is in order and describes whole segments.
+bool vol_page_is_valid(const struct cg_volume *volume, const struct cg_mds_page *page);
+
+// Chunk `i` of a segment in a valid page.
+struct cg_mds_chunk vol_listed_chunk(const struct cg_mds_listed *listed, uint32_t i);
+
 #endif

@@ -14,7 +14,9 @@
 #include "base/log.h"
 #include "base/varint.h"
 #include "gateway/proto/chunk.pb.h"
+#include "rpc/chunk_scan.h"
 #include "rpc/chunk_status.h"
+#include "rpc/server.h"
 #include "volume/chunks/chunks.h"
 #include "volume/chunks/clone.h"
 #include "volume/chunks/parents.h"
@@ -57,6 +59,7 @@ static const struct cg_rpc_method methods[] = {
 static const uint8_t zeros[VOL_REQUEST_CURVEBS];
 
 static const struct cg_rpc_method read_snapshot = {CHUNK_SERVICE, "ReadChunkSnapshot"};
+static const struct cg_rpc_method scan_chunks = {CHUNK_SERVICE, "ScanChunks"};
 
 static void on_reply(struct cg_rpc_call *call);
 static uint64_t on_overdue(struct cg_rpc_call *call);
@@ -224,7 +227,15 @@ void vol_request_start(struct vol_request *request) {
     if (request->transfer->buffered && request->kind == VOL_WRITE) {
         call->send_buffer = ((const struct cg_buffered *)request->transfer->iov)->buffer;
     }
-    if (request->kind == VOL_READ) {
+    if (request->bulk) {
+        call->method = &scan_chunks;
+        call->send_iov = &request->iov[0];
+        call->send_iovcnt = 1;
+        call->send_length = (uint32_t)request->iov[0].iov_len;
+        call->receive_iov = &request->iov[1];
+        call->receive_iovcnt = 1;
+        call->receive_capacity = (uint32_t)request->iov[1].iov_len;
+    } else if (request->kind == VOL_READ) {
         call->receive_iov = request->iov;
         if (request->iov_heap != NULL) {
             call->receive_iov = request->iov_heap;
@@ -568,6 +579,11 @@ static void on_missing_chunk(struct vol_request *request) {
 
 // A chunkserver describes a missing chunk as one run of absent blocks.
 static bool may_be_missing(const struct vol_request *request) {
+    if (request->bulk) {
+        uint32_t empty;
+        cg_scan_reply_count(request->iov[1].iov_base, request->call.received_length, &empty);
+        return empty > 0;
+    }
     const uint8_t *end = request->runs + request->runs_length;
     uint64_t run = 1;
     return request->kind == VOL_BLOCK_STATUS && request->runs_length > 0 &&
@@ -736,6 +752,10 @@ static void on_failure(struct vol_request *request, int status) {
     struct cg_volume *volume = request->volume;
     if (status == -ECANCELED) {
         finish(request, vol_io_error(volume) != 0 ? vol_io_error(volume) : -ESHUTDOWN);
+        return;
+    }
+    if (status == -EREMOTEIO && request->bulk && request->call.error_code == CG_RPC_ENOMETHOD) {
+        finish(request, -ENOTSUP); // an earlier release
         return;
     }
     if (status == -EMSGSIZE) {

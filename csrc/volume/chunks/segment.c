@@ -6,6 +6,7 @@
 #include <errno.h>
 #include <inttypes.h>
 #include <stdlib.h>
+#include <sys/param.h>
 
 #include "base/log.h"
 #include "gateway/proto/nameserver2.pb.h"
@@ -18,6 +19,8 @@
 
 // vol_segments_need_mds looks no further into a long trim or block status.
 #define PREDICTED_MAX 64U
+
+#define AHEAD_MAX 16U // segments; see look_ahead
 
 static void fetch(struct vol_segment *segment, bool allocate);
 static int take_chunks(struct vol_segment *segment, const struct cg_mds_call *call);
@@ -139,9 +142,8 @@ static void take_preloaded(struct vol_segment *segment) {
     cg_mds_call_free(&answer);
 }
 
-// As vol_segment_find, but only returns VOL_FOUND_WAIT, with the segment, if it takes the MDS.
-static enum vol_found look_up(const struct vol_transfer *transfer, uint64_t index,
-                              struct vol_segment **segment_out) {
+enum vol_found vol_segment_look_up(const struct vol_transfer *transfer, uint64_t index,
+                                   struct vol_segment **segment_out) {
     struct cg_volume *volume = transfer->volume;
     if (!is_known(volume, index) && !allocates(transfer, index)) {
         if (!is_among_holes(volume, index)) {
@@ -168,10 +170,36 @@ static enum vol_found look_up(const struct vol_transfer *transfer, uint64_t inde
     return empty && !allocates(transfer, index) ? VOL_FOUND_HOLE : VOL_FOUND_WAIT;
 }
 
+// CurveBS cannot list segments, so a block status query asks for several at a time.
+static bool looks_ahead(const struct vol_transfer *transfer) {
+    const struct cg_volume *volume = transfer->volume;
+    return transfer->kind == VOL_BLOCK_STATUS && !volume->native && volume->clone == NULL;
+}
+
+static bool was_hole(const struct vol_segment *segment, struct vol_transfer *transfer) {
+    return CG_CONTAINER_OF(transfer, struct vol_io, transfer)->began_ns <= segment->hole_asked_ns;
+}
+
+static void look_ahead(struct vol_transfer *transfer, uint64_t index) {
+    struct cg_volume *volume = transfer->volume;
+    uint64_t passed = index - MIN(index, transfer->offset / volume->segment_size);
+    uint64_t last = MIN(index + MIN(passed, AHEAD_MAX),
+                        (transfer->offset + transfer->length - 1) / volume->segment_size);
+    for (uint64_t next = index + 1; next <= last; next++) {
+        struct vol_segment *segment = is_known(volume, next) ? NULL : segment_get(volume, next);
+        if (segment != NULL && !was_hole(segment, transfer)) {
+            fetch(segment, false);
+        }
+    }
+}
+
 enum vol_found vol_segment_find(struct vol_transfer *transfer, uint64_t chunk_index,
                                 struct vol_segment **segment_out) {
     uint64_t index = chunk_index / transfer->volume->chunks_per_segment;
-    enum vol_found found = look_up(transfer, index, segment_out);
+    enum vol_found found = vol_segment_look_up(transfer, index, segment_out);
+    if (found == VOL_FOUND_WAIT && looks_ahead(transfer) && was_hole(*segment_out, transfer)) {
+        return VOL_FOUND_HOLE;
+    }
     if (found != VOL_FOUND_WAIT) {
         return found;
     }
@@ -186,13 +214,16 @@ enum vol_found vol_segment_find(struct vol_transfer *transfer, uint64_t chunk_in
     if (segment->call == NULL) {
         fetch(segment, allocates(transfer, segment->index));
     }
+    if (looks_ahead(transfer)) {
+        look_ahead(transfer, index);
+    }
     return VOL_FOUND_WAIT;
 }
 
 static bool segment_needs_mds(const struct vol_transfer *transfer, uint64_t index) {
     const struct cg_volume *volume = transfer->volume;
     struct vol_segment *segment = NULL;
-    enum vol_found found = look_up(transfer, index, &segment);
+    enum vol_found found = vol_segment_look_up(transfer, index, &segment);
     return found == VOL_FOUND_WAIT ||
            (found == VOL_FOUND_HOLE && !vol_witness_confirms(volume) && !vol_lease_holds(volume));
 }
@@ -359,6 +390,7 @@ static void on_hole(struct vol_segment *segment, const struct cg_mds_call *call)
     struct cg_volume *volume = segment->volume;
     uint64_t end = call->unallocated_until / volume->segment_size;
     bool promised = call->unallocated_for_ms > 0;
+    segment->hole_asked_ns = call->sent_ns;
     // A tenth less: the metadata server has another clock.
     uint64_t promise_ns = call->unallocated_for_ms * CG_NS_PER_MS / 10 * 9;
     if (volume->clone == NULL && end > segment->index && (volume->exclusive || promised)) {

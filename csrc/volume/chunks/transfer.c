@@ -3,10 +3,10 @@
 #include <errno.h>
 #include <string.h>
 
-#include "base/varint.h"
 #include "volume/chunks/chunks.h"
 #include "volume/chunks/clone.h"
 #include "volume/chunks/parents.h"
+#include "volume/chunks/scan.h"
 #include "volume/chunks/witness.h"
 
 // The longest piece that one request may carry.
@@ -73,6 +73,7 @@ bool vol_transfer_request(struct vol_transfer *transfer, const struct cg_piece *
     request->segment_offset = segment_offset(volume, piece);
     request->volume_offset = transfer->offset + transfer->cursor;
     request->kind = transfer->kind;
+    request->bulk = false;
     int error = vol_request_slice(request, transfer->cursor, piece->length);
     if (error != 0) {
         cg_list_push_front(&volume->sending.free, &request->node);
@@ -116,7 +117,7 @@ static bool pass_unallocated(struct vol_transfer *transfer, const struct cg_piec
     if (vol_clone_has(volume, piece->chunk_index / volume->chunks_per_segment)) {
         return vol_clone_pass(transfer);
     }
-    if (segment != NULL && vol_inherits(segment) && !transfer->changes) {
+    if (segment != NULL && vol_inherits(segment)) {
         return vol_parents_pass(transfer, piece, segment);
     }
     if (!vol_witness_admit(transfer)) {
@@ -126,11 +127,6 @@ static bool pass_unallocated(struct vol_transfer *transfer, const struct cg_piec
     return true;
 }
 
-// BLOCK_STATUS: what the chunk lacks may be there all the same.
-static bool adds_parents(const struct vol_transfer *transfer, const struct vol_segment *segment) {
-    return transfer->kind == VOL_BLOCK_STATUS && vol_inherits(segment) && !transfer->changes;
-}
-
 bool vol_chunks_submit(struct vol_transfer *transfer) {
     struct cg_volume *volume = transfer->volume;
     if (vol_kind_changes(transfer->kind) && vol_snapshots_hold(transfer)) {
@@ -138,6 +134,9 @@ bool vol_chunks_submit(struct vol_transfer *transfer) {
     }
     if (transfer->kind == VOL_ORIGIN) {
         return transfer->witness ? vol_witness_submit(transfer) : vol_origin_ask(transfer);
+    }
+    if (transfer->kind == VOL_BLOCK_STATUS && volume->native) {
+        return vol_scan_submit(transfer);
     }
     struct cg_piece piece;
     cg_split_next(&volume->layout, transfer->offset + transfer->cursor,
@@ -154,7 +153,7 @@ bool vol_chunks_submit(struct vol_transfer *transfer) {
         transfer->error = -ENOMEM;
         return false;
     }
-    if (transfer->kind == VOL_BLOCK_STATUS && !volume->native) {
+    if (transfer->kind == VOL_BLOCK_STATUS) {
         // CurveBS does not tell; what is allocated may hold data.
         struct vol_io *io = CG_CONTAINER_OF(transfer, struct vol_io, transfer);
         bool room = vol_status_add(io, piece.length, VOL_EXTENT_DATA);
@@ -164,91 +163,24 @@ bool vol_chunks_submit(struct vol_transfer *transfer) {
     if (transfer->trims && vol_trim_whole(transfer, segment)) {
         return false;
     }
-    uint32_t chunk = (uint32_t)(piece.chunk_index % volume->chunks_per_segment);
     if (transfer->missing && vol_inherits(segment)) {
         return vol_parents_pass(transfer, &piece, segment);
-    }
-    if (adds_parents(transfer, segment) && !vol_parents_known(transfer, segment, chunk)) {
-        return false;
     }
     const struct vol_parent *parent = NULL;
     if (transfer->kind == VOL_READ && vol_inherits(segment)) {
         piece.length = vol_parents_split(segment, &piece, &parent);
     }
-    bool made = vol_transfer_request(transfer, &piece, segment, parent);
-    // Answers of BLOCK_STATUS are put together in order: one at a time.
-    return made && transfer->kind != VOL_BLOCK_STATUS;
-}
-
-// What the answer says of the `length` bytes from `offset` in the chunk on. False when the caller's
-// array is full.
-static bool add_run(struct vol_transfer *transfer, const struct vol_request *request,
-                    uint32_t offset, uint64_t length, bool set) {
-    struct vol_io *io = CG_CONTAINER_OF(transfer, struct vol_io, transfer);
-    const struct vol_segment *segment = request->segment;
-    if (!set && adds_parents(transfer, segment)) {
-        uint64_t chunk = request->segment_offset / transfer->volume->layout.chunk_size;
-        return vol_parents_add_status(io, segment, (uint32_t)chunk, offset, length);
-    }
-    // Flattening has ended since the request began, and may have filled what the chunk lacked.
-    bool filled = request->inherits && !transfer->changes;
-    return vol_status_add(io, length, set || filled ? VOL_EXTENT_DATA : VOL_EXTENT_HOLE);
-}
-
-// Takes the runs of a BLOCK_STATUS answer: the lowest bit says allocated, the rest is blocks.
-static int take_runs(struct vol_transfer *transfer, const struct vol_request *request) {
-    const uint8_t *at = request->runs;
-    const uint8_t *end = at + request->runs_length;
-    // The first run begins at the block that holds the first byte.
-    uint64_t skip = request->chunk_offset % VOL_BLOCK;
-    uint64_t left = request->length;
-    while (left > 0) {
-        uint64_t run = 0;
-        at = at == end ? NULL : cg_varint_get(at, end, &run);
-        if (at == NULL || (run >> 1) == 0 || (run >> 1) > UINT32_MAX) {
-            return -EIO;
-        }
-        uint64_t bytes = (run >> 1) * VOL_BLOCK - skip;
-        skip = 0;
-        if (bytes > left) {
-            bytes = left;
-        }
-        uint32_t offset = request->chunk_offset + (uint32_t)(request->length - left);
-        left -= bytes;
-        if (!add_run(transfer, request, offset, bytes, (run & 1) != 0)) {
-            transfer->cursor = transfer->length;
-            return 0;
-        }
-    }
-    return 0;
-}
-
-static int take_status(struct vol_transfer *transfer, const struct vol_request *request) {
-    if (!request->hole) {
-        return take_runs(transfer, request);
-    }
-    if (!add_run(transfer, request, request->chunk_offset, request->length, false)) {
-        transfer->cursor = transfer->length;
-    }
-    return 0;
+    return vol_transfer_request(transfer, &piece, segment, parent);
 }
 
 void vol_transfer_request_done(struct vol_transfer *transfer, struct vol_request *request,
                                int result) {
-    if (transfer->kind == VOL_BLOCK_STATUS && result == 0) {
-        result = take_status(transfer, request);
-    } else if (transfer->kind == VOL_ORIGIN && !transfer->witness && result == 0) {
+    if (transfer->kind == VOL_BLOCK_STATUS) {
+        vol_scan_request_done(transfer, request, result);
+        return;
+    }
+    if (transfer->kind == VOL_ORIGIN && !transfer->witness && result == 0) {
         result = vol_origin_take(transfer, request);
     }
-    transfer->pending--;
-    if (result != 0) {
-        vol_transfer_fail(transfer, result);
-        return;
-    }
-    if (transfer->kind == VOL_BLOCK_STATUS && transfer->pending == 0 && transfer->error == 0 &&
-        !transfer->waiting && transfer->cursor < transfer->length) {
-        vol_transfer_advance(transfer);
-        return;
-    }
-    vol_transfer_end_if_done(transfer);
+    vol_transfer_part_done(transfer, result);
 }

@@ -216,6 +216,14 @@ static bool trim_blocks(struct vol_transfer *transfer, const struct cg_io *io) {
     return transfer->length > 0;
 }
 
+static void start_timeout(struct vol_io *state) {
+    const struct cg_volume *volume = state->transfer.volume;
+    const struct cg_io *io = vol_io_public(state);
+    uint64_t timeout_ns =
+        io->timeout_ms != 0 ? io->timeout_ms * CG_NS_PER_MS : volume->io_timeout_ns;
+    state->transfer.deadline_ns = cg_reactor_now(volume->reactor) + timeout_ns;
+}
+
 static void vol_io_start(struct vol_io *state) {
     struct vol_transfer *transfer = &state->transfer;
     struct cg_volume *volume = transfer->volume;
@@ -228,9 +236,7 @@ static void vol_io_start(struct vol_io *state) {
         vol_io_end(state, 0);
         return;
     }
-    uint64_t timeout_ns =
-        io->timeout_ms != 0 ? io->timeout_ms * CG_NS_PER_MS : volume->io_timeout_ns;
-    transfer->deadline_ns = cg_reactor_now(volume->reactor) + timeout_ns;
+    start_timeout(state);
     transfer->offset = io->offset;
     transfer->length = io->length;
     transfer->iov = io->iov;
@@ -298,6 +304,10 @@ void vol_io_begin(struct cg_volume *volume, struct cg_io *io) {
     }
 }
 
+void vol_status_progress(struct vol_io *state) {
+    start_timeout(state);
+}
+
 bool vol_status_add(struct vol_io *state, uint64_t length, enum vol_extent extent) {
     static const uint32_t flags_of[] = {
         [VOL_EXTENT_HOLE] = CG_EXTENT_HOLE | CG_EXTENT_ZERO,
@@ -306,6 +316,7 @@ bool vol_status_add(struct vol_io *state, uint64_t length, enum vol_extent exten
     };
     struct cg_io *io = vol_io_public(state);
     uint32_t flags = flags_of[extent];
+    vol_status_progress(state);
     if (io->op == CG_OP_CHANGES) {
         flags = extent == VOL_EXTENT_HOLE ? 0 : CG_EXTENT_CHANGED;
     }

@@ -39,8 +39,11 @@ enum vol_extent {
     VOL_EXTENT_PARENTS, // data that only a parent of a clone has
 };
 
-// BLOCK_STATUS: adds what is known about the next `length` bytes. False when the caller's array is
-// full.
+// BLOCK_STATUS has made progress, so its timeout begins again.
+void vol_status_progress(struct vol_io *io);
+
+// BLOCK_STATUS: adds what is known about the next `length` bytes, which is progress. False when the
+// caller's array is full.
 bool vol_status_add(struct vol_io *io, uint64_t length, enum vol_extent extent);
 
 // Writes the part of `iov` from `skip` on that has `length` bytes to `out` (NULL: only counts it).

@@ -8,13 +8,13 @@ endforeach
 fake_cluster = static_library('fake-cluster', 'fake.c', 'fake_handlers.c', 'fake_source.c', 'fake_state.c',
   dependencies: [volume_dep])
 foreach name : ['io', 'faults', 'leaders', 'threads', 'clone', 'foreign', 'state', 'takeover',
-    'metrics', 'handover', 'snapshots', 'parents', 'throttle', 'withdraw', 'slow']
+    'metrics', 'handover', 'snapshots', 'parents', 'scan', 'throttle', 'withdraw', 'slow']
   test('volume-' + name,
     executable('test_volume_' + name, 'test_volume_' + name + '.c',
       link_with: fake_cluster,
       dependencies: [volume_dep, cmocka_dep]),
     # The smallest limits allow one IO at a time, so none could wait behind another.
-    suite: name in ['throttle', 'withdraw', 'slow'] ? [] : ['limits'], timeout: 120)
+    suite: name in ['scan', 'throttle', 'withdraw', 'slow'] ? [] : ['limits'], timeout: 120)
 endforeach
 test('volume-golden',
   executable('test_volume_golden', 'test_golden.c', 'fake.c',
