@@ -60,6 +60,9 @@ STREAMS = 64
 """The other cluster may be far: many small writes have to be under way."""
 NOTE_S = 60.0
 """How often it is noted how far a copy is."""
+DELETING_MAX = 30
+"""Each note deletes the previous one. A large replica takes longer for that than NOTE_S, and the
+notes that are being deleted count towards its limit of snapshots."""
 SESSION_S = 30.0
 """For so long a process that was killed may still seem to write the replica."""
 PATIENCE_S = 60.0
@@ -337,7 +340,9 @@ class Transfer:
                     report(100 * count // planned.count)
                     at = step.offset + step.length if count < planned.count else 0
                     if at > done and time.monotonic() - noted > NOTE_S:
-                        self._note(there, f"{state.name}{PART}{at}")
+                        existing = snapshots.of_volume(self._target.session, self._replica)
+                        if sum(one.is_being_deleted for one in existing) < DELETING_MAX:
+                            self._note(there, f"{state.name}{PART}{at}")
                         noted = time.monotonic()
             self._note(there, state.name)
         return copied

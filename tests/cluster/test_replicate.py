@@ -6,6 +6,7 @@ import random
 import subprocess
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -279,6 +280,24 @@ def test_copies_that_never_begin_leave_one_snapshot(sites: tuple[Site, Site]) ->
     here.run("volume", "rename", "vol1", "old")
     here.run("volume", "create", "vol1", "64M")
     assert "another volume" in here.run("replicate", "vol1", "--to", there.mds, status=2).stderr
+
+
+def test_slow_deletions_do_not_use_up_the_snapshots_of_a_replica(sites, monkeypatch):
+    here, there = sites
+    here.change(1, 10)
+    deleted, of_volume = [], replica.snapshots.of_volume
+
+    def listing(session, path):
+        return [replace(s, is_being_deleted=s.path in deleted) for s in of_volume(session, path)]
+
+    monkeypatch.setattr(replica, "NOTE_S", 0.0)
+    monkeypatch.setattr(replica, "DELETING_MAX", 2)
+    monkeypatch.setattr(replica.snapshots, "delete", lambda _, path: deleted.append(path))
+    monkeypatch.setattr(replica.snapshots, "of_volume", listing)
+    with Session(here.mds) as session:
+        Replication(session).replicate("vol1", there.mds)
+    assert len(deleted) == 3
+    assert same(there.read(there.last()), here.content)
 
 
 def test_an_interrupted_copy_goes_on_where_it_was(
