@@ -65,7 +65,7 @@ C_SANITIZED := -Dwerror=true -Dpython=false -Dtests=true -Db_sanitize=address,un
 .PHONY: help deps venv build demo demo-debian test test-integration test-all test-failed test-seeds test-c \
 	test-python test-arm64 test-lowest test-asan test-tsan lint lint-test-calls \
 	format surface reference man fio-engine deb image lock test-packages test-systemd \
-	test-kubernetes test-ceph test-rdma bench bench-mds \
+	test-kubernetes test-ceph test-rdma bench bench-mds bench-scale \
 	sim fuzz crash chaos operations exports fs-faults power boot check-tgt-abi install-plugin clean
 
 help: ## List the targets
@@ -274,6 +274,9 @@ bench: $(TEST_NEEDS) fio-engine $(VENV)/.deps-bench $(BUILD)/plain/build.ninja #
 bench-mds: $(TEST_NEEDS) $(VENV)/.deps-integration ## Benchmark the metadata server of a large cluster and its failover
 	$(BIN)/python bench/metadata.py
 	$(BIN)/python bench/failover.py
+
+bench-scale: $(TEST_NEEDS) $(VENV)/.deps-integration ## Time commands on volumes with thousands of segments, and measure the memory
+	$(BIN)/python bench/scale.py $(BENCH_ARGS)
 
 $(BUILD)/fuzz/build.ninja: $(VENV)/.ready $(VENV)/.deps-fuzz
 	CC=clang meson setup $(BUILD)/fuzz -Dfuzz=true -Dpython=false -Dtests=true
