@@ -68,7 +68,7 @@ REPEATABLE = {
     *("CreateSnapShot", "ListSnapShot", "ProtectSnapShot", "UnprotectSnapShot"),
     *("FetchAuthority", "Reissue", "SetBlockSize", "GetTimeline"),
     *("GetLogin", "ListLogins", "AuthorizeIo", "WebServers", "FindVolumes", "GetPassword"),
-    *("ListLosses", "RecordUnit"),
+    *("ListLosses", "RecordUnit", "RecordDisks"),
     *("ListClients", "ListAuditEvents", "GetSetup"),
 }
 """Methods that may be called again when it is not known what became of a call."""

@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError, Message
 from gateway.errors import StorageError
 from gateway.health import condition, health, paths, single_paths
 from gateway.health.scrub import SHOWS_PRESENT
-from gateway.mds import failed_units, status
+from gateway.mds import devices, failed_units, status
 from gateway.mds.copysets import pool
 from gateway.mds.doors.answers import answer
 from gateway.mds.doors.context import Context
@@ -34,6 +34,7 @@ from gateway.proto import conditions_pb2 as co
 from gateway.proto import iscsi_pb2
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
+from gateway.proto.devices_pb2 import RecordDisksResponse
 from gateway.proto.pools_pb2 import PoolReport
 from gateway.rpc.service import Handler, Peer, Reply
 from gateway.unfinished import CLONE, RECOVERY, ROLLBACK, operation_of, rewrite_of, rewrite_remedy
@@ -65,6 +66,7 @@ class Conditions:
             "RecordJob": partial(self._serve, "RecordJob", self._record, co.RecordJobResponse),
             "ForgetJobs": partial(self._serve, "ForgetJobs", self._forget, co.ForgetJobsResponse),
             "RecordUnit": self._record_unit,
+            "RecordDisks": self._record_disks,
         }
 
     async def _find_losses(self) -> None:
@@ -203,6 +205,11 @@ class Conditions:
         now_s = self._context.now_us() // 1_000_000
         await self._context.run(lambda txn: failed_units.record(txn, request, now_s))
         return Reply(request)
+
+    async def _record_disks(self, request: Any, _: bytes, _peer: Peer) -> Reply:
+        now_s = self._context.now_us() // 1_000_000
+        await self._context.run(lambda txn: devices.record(txn, request, now_s))
+        return Reply(RecordDisksResponse())
 
     def _forget(self, txn: Transaction, request: Any) -> Message:
         info = tree.find_volume(txn, request.fileName, self._context.caller(request)).info

@@ -62,10 +62,10 @@ def load() -> Local:
 
 
 def finished_machine() -> Machine:
-    if (machine := load().machine) is None or not machine.is_done:
+    if (machine := load().machine) is None or not machine.is_done or machine.pending:
         raise ConfigError(
             "this needs a machine that `copygate setup` has set up completely",
-            hint="for other clusters, see: copygate manual reference/cluster-by-hand",
+            hint="see `copygate setup`, or `copygate manual reference/cluster-by-hand`",
         )
     return machine
 

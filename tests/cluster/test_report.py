@@ -6,6 +6,7 @@ import pytest
 from support.etcd import Etcd, make_certificates
 from support.mail import MailServer, body
 from support.secured import SecuredStack
+from support.smart import FAILING, FAILING_SERIAL, report_disks
 from support.waiting import wait_until
 
 from gateway.report.gather import daily_report
@@ -73,6 +74,10 @@ def test_fault_is_mailed_once_across_a_failover(tmp_path, stack_factory, request
         stack.copygate("report", "unit-result", "copygate-backup")
         [alert] = mail()
         assert "fault ended" in alert["Subject"]
+
+        report_disks(stack, FAILING)
+        [alert] = mail()
+        assert FAILING_SERIAL in body(alert)
 
         for one in stack.metadata_servers:
             one.kill()

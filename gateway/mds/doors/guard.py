@@ -96,6 +96,10 @@ class Guard:
             if peer.principal is not None and not self._context.users.initialised:
                 raise NoAuthorityError  # a chunkserver's other roles cannot be checked
             raise DeniedError(_lacks_role(method, rule, peer))
+        if rule.own_chunkserver is not None and roles == rules.CHUNKSERVERS:
+            record = self._context.table.servers.get(rule.own_chunkserver)
+            if record is None or caller.user is None or record.server != caller.user.name:
+                raise DeniedError(f"a machine may not call {method.name} for another's chunkserver")
         scoped = caller.user if roles == {"client"} else None
         try:
             await opened.follow(self._context, request, partial(_is_visible, scoped))

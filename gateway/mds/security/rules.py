@@ -35,6 +35,8 @@ class Rule:
     """The path may also be a directory above the scope."""
     public: bool = False
     """The caller needs no certificate."""
+    own_chunkserver: int | None = None
+    """The role `chunkserver` counts only if this chunkserver's machine has the caller's name."""
 
 
 Maker = Callable[[Any], Rule]
@@ -102,6 +104,13 @@ def _create_clone(request: Any) -> Rule:
 def _schedule(request: Any) -> Rule:
     changes = request.HasField("paused") or request.HasField("copy_rate") or request.spread_leaders
     return _ADMINISTER if changes else _OBSERVE
+
+
+def _retire(request: Any) -> Rule:
+    """`setup` replaces and removes disks also on machines without an administrator."""
+    if request.cancel or request.HasField("target"):
+        return _ADMINISTER
+    return Rule(ADMIN | CHUNKSERVERS, audited=True, own_chunkserver=request.chunkserver_id)
 
 
 def _unless_look(request: Any) -> Rule:
@@ -188,7 +197,7 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "ReportDescriptions": _REPORT,
         "Status": Rule(READERS | CHUNKSERVERS),
         "ListCopysets": Rule(OBSERVERS | CHUNKSERVERS),
-        "ListDaemons": Rule(OBSERVERS | METADATA_SERVERS),
+        "ListDaemons": Rule(OBSERVERS | METADATA_SERVERS | CHUNKSERVERS),
         "ReportFileService": Rule(ALL_VOLUMES),
         "ListPools": _OBSERVE,
         "GetTimeline": Rule(OBSERVERS | METADATA_SERVERS),  # its faults name volumes of every scope
@@ -211,9 +220,10 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "GetConditions": lambda r: Rule(READERS, reads=tuple(r.paths)),
         "RecordJob": _io,
         "RecordUnit": Rule(ALL_VOLUMES | METADATA_SERVERS),
+        "RecordDisks": Rule(ADMIN | CHUNKSERVERS),
         "ForgetJobs": _change_file,
         "PoolLimits": lambda r: _ADMINISTER if r.HasField("change") else Rule(READERS),
-        "RetireChunkserver": _ADMINISTER,
+        "RetireChunkserver": _retire,
     },
     "copygate.web.WebService": {
         "CreateLogin": Rule(READERS, audited=True),

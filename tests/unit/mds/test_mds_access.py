@@ -44,7 +44,9 @@ TABLE = {
     "admin gateway": "RestoreFile GetExport GetAccess ReportFileService RedeemLink LogIn",
     "admin monitor chunkserver": "ListCopysets",
     "admin monitor": "ListPools Schedule GetMove GetSecurity ListUsers",
-    "admin monitor mds": "ListDaemons GetTimeline",
+    "admin monitor mds": "GetTimeline",
+    "admin monitor mds chunkserver": "ListDaemons",
+    "admin chunkserver": "RecordDisks",
     "admin mds gateway": "GetSetup RecordUnit",
     "mds": "SetSetup",
     "admin": """
