@@ -37,6 +37,10 @@ ELSEWHERE = {
     "copygate copyset": "tests/cluster/test_replicas.py",
     "copygate volume move": "tests/cluster/test_volume_move.py",
     "copygate retire": "tests/cluster/test_replicas.py",
+    **dict.fromkeys(
+        ("mount /mnt/d1", "copygate setup --replace-disk", "copygate setup --remove-disk"),
+        "tests/systemd/test_daily_work.py",
+    ),
     "copygate rejoin": "tests/cluster/test_old_folder.py",
     **dict.fromkeys(
         ("node1# copygate setup", "node2# copygate setup"), "tests/systemd/test_setup.py"
