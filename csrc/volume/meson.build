@@ -9,6 +9,7 @@ volume_sources = files(
   'chunks/disk_read.c',
   'chunks/engine.c',
   'chunks/fence.c',
+  'chunks/holes.c',
   'chunks/leader.c',
   'chunks/line.c',
   'chunks/local_disk.c',

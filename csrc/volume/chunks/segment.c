@@ -12,6 +12,7 @@
 #include "gateway/proto/nameserver2.pb.h"
 #include "volume/chunks/chunks.h"
 #include "volume/chunks/clone.h"
+#include "volume/chunks/holes.h"
 #include "volume/chunks/parents.h"
 #include "volume/chunks/preload.h"
 #include "volume/chunks/witness.h"
@@ -204,6 +205,9 @@ enum vol_found vol_segment_find(struct vol_transfer *transfer, uint64_t chunk_in
         return found;
     }
     struct vol_segment *segment = *segment_out;
+    if (segment->call == NULL && vol_holes_wait(transfer)) {
+        return transfer->waiting ? VOL_FOUND_WAIT : VOL_FOUND_ERROR;
+    }
     // A call that was started in this iteration is sent at its end.
     transfer->before_question = segment->call == NULL ||
                                 segment->call->sent_ns == cg_reactor_now(transfer->volume->reactor);
@@ -269,6 +273,7 @@ void vol_segment_wake(struct vol_segment *segment) {
 
 static void end_call(struct vol_segment *segment) {
     if (segment->call != NULL) {
+        segment->volume->map.fetches -= segment->call->op != CG_MDS_DEALLOCATE;
         cg_mds_call_cancel(segment->call);
         cg_mds_call_free(segment->call);
         free(segment->call);
@@ -473,6 +478,7 @@ static void fetch(struct vol_segment *segment, bool allocate) {
     holder->had_source = vol_clone_has(volume, segment->index) || volume->ancestry.needed;
     struct cg_mds_call *call = &holder->mds;
     segment->call = call;
+    volume->map.fetches++;
     call->mds = &volume->client->mds;
     call->op = CG_MDS_SEGMENT;
     call->path = volume->path;
@@ -487,6 +493,7 @@ static void fetch(struct vol_segment *segment, bool allocate) {
 }
 
 void vol_segments_wake(struct cg_volume *volume) {
+    vol_holes_wake(volume);
     for (uint32_t i = 0; i < volume->map.slots; i++) {
         if (volume->map.segments[i] != NULL) {
             vol_segment_wake(volume->map.segments[i]);
@@ -509,6 +516,7 @@ void vol_segments_forget(struct cg_volume *volume) {
 }
 
 void vol_segments_stop(struct cg_volume *volume) {
+    vol_holes_stop(volume);
     for (uint32_t i = 0; i < volume->map.slots; i++) {
         struct vol_segment *segment = volume->map.segments[i];
         if (segment != NULL) {
@@ -525,6 +533,8 @@ void vol_segments_free(struct cg_volume *volume) {
             free(volume->map.segments[i]);
         }
     }
+    free(volume->map.holes);
+    volume->map.holes = NULL;
     free(volume->map.segments);
     volume->map.segments = NULL;
     volume->map.slots = 0;

@@ -318,6 +318,8 @@ struct vol_map {
     uint64_t holes_until_boot_ns; // as long as that holds for who does not write; CLOCK_BOOTTIME
     // While the waiters of a hole are woken: the answer of the metadata server.
     const struct vol_hole_answer *answer;
+    struct vol_holes *holes; // holes.c; NULL until it is needed
+    unsigned fetches;        // segments for which the metadata server is being asked
     unsigned trims;
     unsigned returns; // segments that are being given back
     bool kept;        // none is given back: the session is being passed on

@@ -88,11 +88,12 @@ struct fake {
     uint32_t chunk_size;   // 0: 1 MiB
     uint32_t segment_size; // 0: 4 MiB
     uint64_t stripe_unit, stripe_count;
-    uint32_t lease_us; // 0: 5 s
-    bool watch_renews; // WatchFile renews the lease
-    int mds_count;     // 0: 1
-    int peer_count;    // 0: 1
-    const char *owner; // NULL: any
+    uint32_t lease_us;   // 0: 5 s
+    bool lists_segments; // it has ListSegments
+    bool watch_renews;   // WatchFile renews the lease
+    int mds_count;       // 0: 1
+    int peer_count;      // 0: 1
+    const char *owner;   // NULL: any
     // A lazy clone: chunks without data have the source's.
     const char *clone_source; // NULL: none
     uint64_t clone_length;

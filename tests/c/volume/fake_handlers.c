@@ -325,6 +325,46 @@ static void on_segment(struct fake *fake, const struct fake_call *call, struct f
     fake_reply_with(reply, curve_mds_GetOrAllocateSegmentResponse_fields, &m);
 }
 
+struct listing {
+    const struct fake *fake;
+    uint32_t first;
+    uint32_t end;
+};
+
+static bool encode_listed(pb_ostream_t *stream, const pb_field_t *field, void *const *arg) {
+    const struct listing *listing = *arg;
+    for (uint32_t i = listing->first; i < listing->end; i++) {
+        curve_mds_ListedSegment m = {.index = i,
+                                     .logicalPoolID = 1,
+                                     .firstChunk = listing->fake->segments[i],
+                                     .has_firstCopyset = true,
+                                     .firstCopyset = 1,
+                                     .has_spread = true,
+                                     .spread = 2};
+        if (m.firstChunk != 0 &&
+            !(pb_encode_tag_for_field(stream, field) &&
+              pb_encode_submessage(stream, curve_mds_ListedSegment_fields, &m))) {
+            return false;
+        }
+    }
+    return true;
+}
+
+static void on_list_segments(struct fake *fake, const struct fake_call *call,
+                             struct fake_reply *reply) {
+    curve_mds_ListSegmentsRequest request = curve_mds_ListSegmentsRequest_init_zero;
+    fake_decode(call, curve_mds_ListSegmentsRequest_fields, &request);
+    struct listing listing = {fake, request.first, (uint32_t)(fake->size / fake->segment_size)};
+    curve_mds_ListSegmentsResponse m = {
+        .statusCode = curve_mds_StatusCode_kOK,
+        .segments = {.funcs.encode = encode_listed, .arg = &listing},
+        .has_end = true,
+        .end = listing.end,
+        .has_last = true,
+        .last = true};
+    fake_reply_with(reply, curve_mds_ListSegmentsResponse_fields, &m);
+}
+
 static void on_deallocate(struct fake *fake, const struct fake_call *call, struct fake_reply *reply,
                           struct fake_log *entry) {
     curve_mds_DeAllocateSegmentRequest request = curve_mds_DeAllocateSegmentRequest_init_zero;
@@ -654,6 +694,8 @@ static void dispatch(struct fake *fake, struct fake_call *call, const chunk_requ
         fake_reply_with(reply, curve_mds_CloseFileResponse_fields, &m);
     } else if (strcmp(method, "GetOrAllocateSegment") == 0) {
         on_segment(fake, call, reply, entry);
+    } else if (strcmp(method, "ListSegments") == 0 && fake->lists_segments) {
+        on_list_segments(fake, call, reply);
     } else if (strcmp(method, "DeAllocateSegment") == 0) {
         on_deallocate(fake, call, reply, entry);
     } else if (strcmp(method, "GetChunkServerListInCopySets") == 0) {

@@ -141,6 +141,84 @@ static void late_hole_serves_only_the_reads_before_the_question(void **state) {
     }
 }
 
+// Holds up a reader's connection, so that all its reads are submitted before the first answer.
+static enum fake_verdict first_question_is_slow(struct fake_seen *seen) {
+    if (is(seen, "GetOrAllocateSegment")) {
+        seen->delay_ms = atomic_exchange(&slow_ms, 0);
+    }
+    return FAKE_SERVE;
+}
+
+static void many_reads_of_holes_share_a_question(void **state) {
+    (void)state;
+    enum { READS = 60, WRITTEN = 40 };
+    for (int lists = 0; lists <= 1; lists++) {
+        struct bench *bench = bench_new(true);
+        bench->fake.size = (1 + READS) * 4 * MIB;
+        bench->fake.lists_segments = lists;
+        bench_with_data(bench, 0);
+        struct cg_volume *writer = bench->volume;
+        open_volume(bench, CG_OPEN_READ_ONLY, 0);
+        AWAIT(fake_count(&bench->fake, "ListSegments") >= 2); // both handles have their maps
+        uint8_t data[4096] = {8};
+        assert_int_equal(cg_pwrite(writer, data, sizeof(data), (1 + WRITTEN) * 4 * MIB), 0);
+        unsigned asked = fake_count(&bench->fake, "GetOrAllocateSegment");
+        atomic_store(&slow_ms, 100);
+        set_hook(bench, first_question_is_slow);
+        static struct pending reads[READS];
+        for (unsigned i = 0; i < READS; i++) {
+            reads[i].data[0] = 1;
+            submit(bench->volume, &reads[i], CG_OP_READ, (1 + i) * 4 * MIB);
+        }
+        for (unsigned i = 0; i < READS; i++) {
+            assert_int_equal(result_of(&reads[i]), 0);
+            assert_int_equal(reads[i].data[0], i == WRITTEN ? 8 : 0);
+        }
+        asked = fake_count(&bench->fake, "GetOrAllocateSegment") - asked;
+        assert_int_equal(asked, lists ? 8 + 1 : READS);
+        cg_volume_close(writer);
+        bench_end(bench);
+    }
+}
+
+// The single questions stay unanswered meanwhile, so later reads also wait for a page.
+static enum fake_verdict pages_are_slow(struct fake_seen *seen) {
+    seen->delay_ms = is(seen, "ListSegments") ? 1000 : 0;
+    return is(seen, "GetOrAllocateSegment") ? FAKE_DROP : FAKE_SERVE;
+}
+
+static void late_page_serves_only_the_reads_before_the_question(void **state) {
+    (void)state;
+    enum { READS = 12 };
+    struct bench *bench = bench_new(true);
+    bench->fake.lists_segments = true;
+    bench_with_data(bench, 0);
+    struct cg_client *writers_client = bench->client;
+    struct cg_volume *writer = bench->volume;
+    start_client(bench, CG_CLIENT_OWN_THREAD);
+    open_volume(bench, CG_OPEN_READ_ONLY, 3000);
+    AWAIT(fake_count(&bench->fake, "ListSegments") >= 2);
+    set_hook(bench, pages_are_slow);
+    static struct pending reads[READS];
+    for (unsigned i = 0; i < READS; i++) {
+        submit(bench->volume, &reads[i], CG_OP_READ, (1 + i) * 4 * MIB);
+    }
+    AWAIT(fake_count(&bench->fake, "ListSegments") >= 3);
+    set_hook(bench, NULL);
+    uint8_t data[4096] = {8};
+    assert_int_equal(cg_pwrite(writer, data, sizeof(data), 60 * MIB), 0);
+    struct pending after = {0};
+    submit(bench->volume, &after, CG_OP_READ, 60 * MIB);
+    assert_int_equal(result_of(&after), 0);
+    assert_int_equal(after.data[0], 8);
+    cg_volume_close(writer);
+    cg_client_destroy(writers_client);
+    for (unsigned i = 0; i < READS; i++) {
+        assert_int_equal(result_of(&reads[i]), i < 8 ? -ETIMEDOUT : 0);
+    }
+    bench_end(bench);
+}
+
 // ---- Chunkservers
 
 static void slow_disk_receives_each_write_once(void **state) {
@@ -251,6 +329,8 @@ int main(int argc, char **argv) {
         cmocka_unit_test(frozen_mds_is_left_when_another_leads),
         cmocka_unit_test(late_renewal_counts_from_its_request),
         cmocka_unit_test(late_hole_serves_only_the_reads_before_the_question),
+        cmocka_unit_test(many_reads_of_holes_share_a_question),
+        cmocka_unit_test(late_page_serves_only_the_reads_before_the_question),
         cmocka_unit_test(slow_disk_receives_each_write_once),
         cmocka_unit_test(slow_chunkservers_confirm_the_epoch_and_name_the_leader),
         cmocka_unit_test(frozen_curvebs_leader_is_left_when_another_leads),
