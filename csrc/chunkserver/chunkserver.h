@@ -152,6 +152,12 @@ int cg_chunkserver_prune(struct cg_chunkserver *server, uint32_t pool, uint32_t 
                          uint64_t chunk, uint64_t file_id, uint64_t place, uint64_t sn,
                          const uint64_t *snapshots, uint32_t count);
 
+// Sets `lacks[i]` to 1 if the copyset has no chunk `ids[i]`, and to 0 if it has or may have it.
+// Reads no disk. The result is as recent as the last of the two calls above that has succeeded in
+// the copyset. -EPERM: this server has no replica of it.
+int cg_chunkserver_lacks(struct cg_chunkserver *server, uint32_t pool, uint32_t copyset,
+                         const uint64_t *ids, uint32_t count, uint8_t *lacks);
+
 #define CG_INVENTORY_PAGE 512U
 
 struct cg_chunkserver_chunk {

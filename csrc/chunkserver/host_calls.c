@@ -179,6 +179,30 @@ int cg_chunkserver_reclaim(struct cg_chunkserver *server, uint32_t pool, uint32_
     return cg_host_call(server, reclaim, &reclaimed);
 }
 
+struct lacked_chunks {
+    uint32_t pool;
+    uint32_t copyset;
+    const uint64_t *ids;
+    uint32_t count;
+    uint8_t *lacks;
+};
+
+static void find_lacked(struct cg_host_call *call) {
+    const struct lacked_chunks *with = call->with;
+    struct cg_copyset *copyset = cg_store_copyset(call->server->store, with->pool, with->copyset);
+    call->result = copyset != NULL ? 0 : -EPERM;
+    for (uint32_t i = 0; copyset != NULL && i < with->count; i++) {
+        with->lacks[i] = cg_copyset_lacks_chunk(copyset, with->ids[i]);
+    }
+    cg_host_finish(call);
+}
+
+int cg_chunkserver_lacks(struct cg_chunkserver *server, uint32_t pool, uint32_t copyset,
+                         const uint64_t *ids, uint32_t count, uint8_t *lacks) {
+    struct lacked_chunks lacked = {pool, copyset, ids, count, lacks};
+    return cg_host_call(server, find_lacked, &lacked);
+}
+
 static void scrub(struct cg_host_call *call) {
     const uint64_t *request = call->with;
     call->result = cg_store_scrub(call->server->store, *request);

@@ -333,6 +333,9 @@ cdef extern from "chunkserver/chunkserver.h" nogil:
     int cg_chunkserver_prune(
         cg_chunkserver *server, uint32_t pool, uint32_t copyset, uint64_t chunk,
         uint64_t file_id, uint64_t place, uint64_t sn, const uint64_t *snapshots, uint32_t count)
+    int cg_chunkserver_lacks(
+        cg_chunkserver *server, uint32_t pool, uint32_t copyset, const uint64_t *ids,
+        uint32_t count, uint8_t *lacks)
     int cg_chunkserver_scrub(cg_chunkserver *server, uint64_t request)
     void cg_chunkserver_limit_copies(cg_chunkserver *server, uint64_t rate)
     void cg_chunkserver_hold_back(cg_chunkserver *server, uint64_t bytes)
@@ -890,6 +893,30 @@ cdef class Chunkserver:
             self._leave(result)
         finally:
             free(numbers)
+
+    def lacks(self, pool: int, copyset: int, chunks: Sequence[int]) -> bytes:
+        """For each chunk, 1 if the copyset does not have it, and 0 if it may have it. That is as
+        recent as the last `reclaim` or `prune` that has succeeded in the copyset."""
+        cdef uint32_t c_pool = pool
+        cdef uint32_t c_copyset = copyset
+        cdef uint32_t count = len(chunks)
+        cdef bytearray found = bytearray(count + 1)
+        cdef uint8_t *lacks = <uint8_t *><char *>found
+        cdef uint64_t *ids = <uint64_t *>calloc(count + 1, sizeof(uint64_t))
+        cdef cg_chunkserver *server
+        cdef int result
+        if ids == NULL:
+            raise MemoryError
+        try:
+            for i, chunk in enumerate(chunks):
+                ids[i] = chunk
+            server = self._enter()
+            with nogil:
+                result = cg_chunkserver_lacks(server, c_pool, c_copyset, ids, count, lacks)
+            self._leave(result)
+        finally:
+            free(ids)
+        return bytes(found[:count])
 
     def metrics(self) -> str:
         """The counters now, as text for Prometheus."""

@@ -15,20 +15,20 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import errno
 import logging
 import os
 import random
 import time
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from gateway.chunkserver import addresses, memory, replicas, reports
 from gateway.chunkserver.access import Access, option_of
+from gateway.chunkserver.cleanup import Cleanup
 from gateway.chunkserver.descriptions import Descriptions
-from gateway.chunkserver.epochs import Epochs, Raised
+from gateway.chunkserver.epochs import Epochs
 from gateway.chunkserver.full_disk import with_space
 from gateway.chunkserver.hold_back import HoldBack
 from gateway.chunkserver.identity import Identity, place_of
@@ -65,9 +65,6 @@ log = logging.getLogger("gateway.chunkserver")
 CALL_TIMEOUT_S = 5.0
 RETRY_FIRST_S = 0.05
 RETRY_MAX_S = 5.0
-# Deleting a chunk is a durable write: a few at once keep the log's group commit busy.
-RECLAIM_PARALLEL = 4
-RECLAIM_BATCH = 256
 # An election concerns many copysets: what changes within this time goes into one report.
 REPORT_GAP_S = 0.05
 # An address or a disk is free for us some heartbeats after another one was silent: for so long a
@@ -178,6 +175,7 @@ class Host:
         self._assignment_revision: int | None = None
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
+        self._cleanup = Cleanup(engine, self._mds)
         self._chores: asyncio.Task[None] | None = None
         self._deleting: asyncio.Task[None] | None = None
         self._self_check = SelfCheck(engine, identity)
@@ -237,6 +235,7 @@ class Host:
         asyncio.get_running_loop().remove_reader(self._engine.event_fd)
         for task in (self._task, self._chores, self._deleting, self._checks, self._following):
             await background.stop(task)
+        await self._cleanup.stop()
         await self._descriptions.close()
         if self._access is not None:
             await self._access.stop()
@@ -497,8 +496,7 @@ class Host:
         try:
             epochs = [(item.file_id, item.epoch) for item in response.epochs]
             await self._epochs.hear(epochs, response.epoch_revision)
-            await self._reclaim(list(response.reclaim)[:RECLAIM_BATCH])
-            await self._prune(response.prunes)
+            await self._cleanup.obey(self._id, response)
             if response.inventory.descriptions:
                 await self._descriptions.send()
             for wanted in response.inventory.copysets:
@@ -528,76 +526,3 @@ class Host:
                 page.purged.add(first=first, last=last)
             more = await self._mds.report_inventory(page)
             start = after
-
-    async def _reclaim(self, chunks: list[cluster_pb2.ChunkId]) -> None:
-        if not chunks:
-            return
-        epochs = sorted({(c.file_id, c.epoch) for c in chunks if c.epoch})
-        # In the logs of the copysets that are led here they have to be before the deletions, or a
-        # client that is cut off makes a chunk anew; the others' leaders see to theirs.
-        if epochs and await self._epochs.raise_now(epochs) is Raised.NOT_HERE:
-            return  # the MDS names the chunks again
-
-        def delete(chunk: cluster_pb2.ChunkId) -> None:
-            self._engine.reclaim(
-                chunk.logical_pool_id, chunk.copyset_id, chunk.chunk_id, **_owner(chunk)
-            )
-
-        done = await self._do_each(chunks, delete, "delete")
-        if done:
-            request = cluster_pb2.ReclaimDoneRequest(chunkserver_id=self._id, chunks=done)
-            await self._mds.reclaim_done(request)
-            log.info("deleted %d chunks that are no longer in use", len(done))
-
-    async def _prune(self, wanted: Iterable[cluster_pb2.VersionPrune]) -> None:
-        """Has chunks forget what was kept for deleted snapshots."""
-        request = cluster_pb2.PruneDoneRequest(chunkserver_id=self._id)
-        for one in wanted:
-
-            def prune(chunk: cluster_pb2.ChunkId, one: cluster_pb2.VersionPrune = one) -> None:
-                self._engine.prune(
-                    chunk.logical_pool_id,
-                    chunk.copyset_id,
-                    chunk.chunk_id,
-                    one.seq_num,
-                    one.snapshots,
-                    **_owner(chunk),
-                )
-
-            done = await self._do_each(one.chunks, prune, "prune deleted snapshots from")
-            if done:
-                request.done.add(seq_num=one.seq_num, chunks=done)
-        if request.done:
-            await self._mds.prune_done(request)
-
-    async def _do_each(
-        self,
-        chunks: Iterable[cluster_pb2.ChunkId],
-        act: Callable[[cluster_pb2.ChunkId], None],
-        what: str,
-    ) -> list[cluster_pb2.ChunkId]:
-        """Returns those with which it was done; the MDS names the others again in a later
-        heartbeat, to whoever leads then."""
-        done: list[cluster_pb2.ChunkId] = []
-        slots = asyncio.Semaphore(RECLAIM_PARALLEL)
-
-        async def one(chunk: cluster_pb2.ChunkId) -> None:
-            async with slots:
-                try:
-                    await asyncio.to_thread(act, chunk)
-                except (OSError, CopygateError) as error:
-                    if getattr(error, "errno", None) != errno.EPERM:
-                        log.warning(
-                            "cannot %s chunk %d: %s", what, chunk.chunk_id, reason_of(error)
-                        )
-                else:
-                    done.append(chunk)
-
-        await asyncio.gather(*(one(chunk) for chunk in chunks))
-        return done
-
-
-def _owner(chunk: cluster_pb2.ChunkId) -> dict[str, Any]:
-    """Whose a chunk is, as far as it is known."""
-    known = chunk.HasField("volume_offset")
-    return {"file_id": chunk.file_id, "volume_offset": chunk.volume_offset if known else None}

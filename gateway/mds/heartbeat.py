@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import time
 from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any
@@ -30,6 +31,8 @@ log = logging.getLogger(__name__)
 LEADERS_WAIT_MAX_S = 2.5
 """A start waits no longer for leaders' reports: well below the time-out of its call."""
 
+SWEEP_PAUSE_MAX_S = 0.02
+
 AT_ONCE = 2
 """Heartbeats in the store's queue. Clients come before the others: just after a start a thousand
 chunkservers report in the same second."""
@@ -46,6 +49,7 @@ class Heartbeats:
         self._numbers: dict[int, tuple[int, int]] = {}
         """By chunkserver: its start, and the number of its newest heartbeat."""
         self._turns = asyncio.Semaphore(AT_ONCE)
+        self._sweeping = asyncio.Lock()
         self._positions: dict[int, int] = {}
         self._saved_positions: dict[int, int] = {}
 
@@ -292,6 +296,8 @@ class Heartbeats:
             self._reclaim.done(txn, request)
 
         await self._context.run(transaction)
+        if request.HasField("sweep"):
+            return await self._sweep(partial(self._reclaim.page, sweep=request.sweep))
         return Reply(cl.ReclaimDoneResponse())
 
     async def _prune_done(self, request: Any, _: bytes, peer: Peer) -> Reply:
@@ -300,7 +306,17 @@ class Heartbeats:
             self._prune.done(txn, request)
 
         await self._context.run(transaction)
+        if request.HasField("sweep"):
+            return await self._sweep(partial(self._prune.page, sweep=request.sweep))
         return Reply(cl.PruneDoneResponse())
+
+    async def _sweep(self, page: Callable[..., Any]) -> Reply:
+        """One page at a time, each followed by a pause, so that other requests come first."""
+        async with self._sweeping:
+            began = time.monotonic()
+            response = await self._context.run(partial(page, given_up=self._context.table.given_up))
+            await asyncio.sleep(min(time.monotonic() - began, SWEEP_PAUSE_MAX_S))
+        return Reply(response)
 
     async def _report_inventory(self, request: Any, _: bytes, peer: Peer) -> Reply:
         return Reply(self._context.recovery.take(request))

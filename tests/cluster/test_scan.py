@@ -130,5 +130,5 @@ def test_many_segments_are_scanned_and_deleted_in_bulk_despite_a_silent_leader(s
         stack.copygate("snapshot", "delete", "v@a")
         wait_until(lambda: not stack.copygate_json("snapshot", "list", "v"), interval=0.5)
         assert len(chunk_files()) == 3 * len(offsets)
-        stack.copygate("volume", "delete", "v", "--permanent", "--yes")
+        stack.copygate("volume", "delete", "v", "--permanent")
         wait_until(lambda: not chunk_files(), interval=0.2)

@@ -5,16 +5,20 @@ The leaders of their copysets are told in the answers to their heartbeats, as fo
 (reclaim.py): some segments of a volume at a time, again and again until all of their chunks have;
 then the next ones. How far that is, is a record; what is done behind it is kept in memory, and is
 done again after a restart, which does no harm.
+
+A chunkserver that has done some then sweeps: it asks for the rest of its share page by page, and
+waits neither for heartbeats nor for the other chunkservers.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from collections.abc import Set as AbstractSet
 
 from gateway.mds.store import Space, Transaction, get_record, parse, put_record, u64
 from gateway.mds.volumes import layout, losses, parents, rules, tree
+from gateway.mds.volumes.reclaim import copysets_of
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
@@ -25,6 +29,11 @@ VOLUMES_READ = 16
 """Volumes that are looked at for it, whose chunks are told of at a time."""
 SEGMENTS_READ = 32
 """Segments of each."""
+PAGE_SEGMENTS = 256
+PAGE_CHUNKS = 4096
+"""A page of a sweep ends at either limit."""
+ADVANCE_READS = 128
+"""Times that SEGMENTS_READ are read in one transaction to find how far a prune is done."""
 
 _Places = dict[int, int]
 
@@ -73,9 +82,13 @@ class Prune:
         """By volume and its number when the prune began, then by segment: a bit for each chunk."""
         self._after: dict[int, bytes] = {}
         """By chunkserver: the volume behind which the next answer begins."""
+        self._behind: set[tuple[int, int]] = set()
+        """Keys of `_done` whose record may lag behind what is done."""
 
     def wanted(self, txn: Transaction, request: cl.HeartbeatRequest) -> list[cl.VersionPrune]:
         """What a chunkserver has to do now, in the copysets that it leads."""
+        for file_id, seq_num in list(self._behind)[:1]:
+            self._advance(txn, file_id, seq_num)
         records = self._next(txn, request.chunkserver_id)
         if not records:
             self._done.clear()
@@ -86,7 +99,8 @@ class Prune:
         for key, value in records.items():
             file_id, record = int.from_bytes(key, "big"), parse(st.PruneRecord, value)
             told = cl.VersionPrune(seq_num=record.seq_num, snapshots=record.snapshots)
-            for chunk in self._left(txn, file_id, record, led):
+            segments = _segments(txn, file_id, record.done_below, SEGMENTS_READ)
+            for chunk in self._left(file_id, record, segments, led):
                 if not room:
                     break
                 told.chunks.append(chunk)
@@ -97,6 +111,30 @@ class Prune:
             if not room:
                 break
         return found
+
+    def page(
+        self, txn: Transaction, sweep: cl.Sweep, given_up: AbstractSet[tuple[int, int]]
+    ) -> cl.PruneDoneResponse:
+        """The next chunks of a sweep. Its position is a volume's ID and an offset in the volume."""
+        first = int.from_bytes(sweep.position[:8], "big")
+        after = u64(first - 1) if first else None
+        found = next(txn.scan(Space.PRUNES, after=after, limit=1, skip_damaged=True), None)
+        if found is None:
+            return cl.PruneDoneResponse()
+        file_id, record = int.from_bytes(found[0], "big"), parse(st.PruneRecord, found[1])
+        start = int.from_bytes(sweep.position[8:16], "big") if file_id == first else 0
+        led, done = copysets_of(sweep), self._done[file_id, record.seq_num]
+        response = cl.PruneDoneResponse(position=u64(file_id + 1))
+        told = response.prunes.add(seq_num=record.seq_num, snapshots=record.snapshots)
+        segments = _segments(txn, file_id, max(start, record.done_below), PAGE_SEGMENTS)
+        for offset, segment in segments:
+            if given_up:
+                done[offset] = done.get(offset, 0) | losses.chunk_bits(segment, given_up)
+            told.chunks.extend(self._left(file_id, record, [(offset, segment)], led))
+            response.position = u64(file_id) + u64(offset + rules.SEGMENT_SIZE)
+            if len(told.chunks) >= PAGE_CHUNKS:
+                break
+        return response
 
     def skip(
         self, txn: Transaction, chunkserver_id: int, given_up: AbstractSet[tuple[int, int]]
@@ -119,10 +157,14 @@ class Prune:
         return found
 
     def _left(
-        self, txn: Transaction, file_id: int, record: st.PruneRecord, led: set[tuple[int, int]]
+        self,
+        file_id: int,
+        record: st.PruneRecord,
+        segments: Iterable[tuple[int, st.SegmentRecord]],
+        led: set[tuple[int, int]],
     ) -> Iterator[cl.ChunkId]:
         done = self._done[file_id, record.seq_num]
-        for offset, segment in _segments(txn, file_id, record.done_below, SEGMENTS_READ):
+        for offset, segment in segments:
             pool_id, bits = segment.logical_pool_id, done.get(offset, 0)
             for index, (chunk_id, copyset_id) in enumerate(layout.unpack(segment)):
                 if (pool_id, copyset_id) in led and not bits >> index & 1:
@@ -146,18 +188,27 @@ class Prune:
                 self._advance(txn, file_id, told.seq_num)
 
     def _advance(self, txn: Transaction, file_id: int, seq_num: int) -> None:
+        self._behind.discard((file_id, seq_num))
         record = get_record(txn, Space.PRUNES, u64(file_id), st.PruneRecord)
         if record is None or record.seq_num != seq_num:
             self._done.pop((file_id, seq_num), None)
             return
         places, before = self._done[file_id, seq_num], record.done_below
-        everything = (1 << rules.CHUNKS_PER_SEGMENT) - 1
-        for offset, _ in _segments(txn, file_id, before, SEGMENTS_READ):
-            if places.get(offset, 0) != everything:
+        for _ in range(ADVANCE_READS):
+            if not _pass_done(txn, file_id, record, places):
                 break
-            record.done_below = offset + rules.SEGMENT_SIZE
-        if record.done_below == before:
-            return
-        _go_on(txn, file_id, record)
-        for offset in [offset for offset in places if offset < record.done_below]:
-            del places[offset]
+        else:
+            self._behind.add((file_id, seq_num))
+        if record.done_below != before:
+            _go_on(txn, file_id, record)
+
+
+def _pass_done(txn: Transaction, file_id: int, record: st.PruneRecord, places: _Places) -> bool:
+    """Moves `done_below` past some segments that are done. Returns whether more may follow."""
+    everything, before = (1 << rules.CHUNKS_PER_SEGMENT) - 1, record.done_below
+    for offset, _ in _segments(txn, file_id, before, SEGMENTS_READ):
+        if places.get(offset, 0) != everything:
+            return False
+        del places[offset]
+        record.done_below = offset + rules.SEGMENT_SIZE
+    return record.done_below != before

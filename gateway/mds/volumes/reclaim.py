@@ -5,6 +5,8 @@ One record a segment. The leaders of its copysets are told its chunks in the ans
 heartbeats, again and again until all are gone; then the record goes. Which ones are gone already is
 kept in memory: after a restart they are named once more, and to delete a chunk that is not there
 is done at once.
+
+A chunkserver that has deleted some then sweeps: it asks for the rest of its share page by page.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ GONE = 0
 CHUNKS_TOLD = 512
 """Chunks in the answer to a heartbeat."""
 RECORDS_READ = 64
-"""Records that are read for it."""
+"""Records that are read for it, or for a page of a sweep. One transaction may delete them all."""
 TIMES_TOLD = 3
 """Who deletes none of those that it was told so often is told others: its copysets may be stuck."""
 PARTLY_GONE_MAX = 100_000
@@ -53,6 +55,11 @@ def chunk_ids(txn: Transaction) -> Iterator[int]:
     for _, value in txn.scan(Space.RECLAIM, skip_damaged=True):
         for chunk_id, _ in layout.unpack(parse(st.ReclaimRecord, value).segment):
             yield chunk_id
+
+
+def copysets_of(sweep: cl.Sweep) -> set[tuple[int, int]]:
+    """The pools and IDs of the copysets that the chunkserver leads."""
+    return {divmod(key, 1 << 32) for key in sweep.copysets}
 
 
 def _prefix(file_id: int, volume_offset: int) -> bytes:
@@ -94,6 +101,21 @@ class Reclaim:
             place.after, place.times_told = last, 0
         return found
 
+    def page(
+        self, txn: Transaction, sweep: cl.Sweep, given_up: AbstractSet[tuple[int, int]]
+    ) -> cl.ReclaimDoneResponse:
+        """The next chunks of a sweep. Its position is the key of the last record that was read."""
+        response, led, after = cl.ReclaimDoneResponse(), copysets_of(sweep), sweep.position
+        records = txn.scan(Space.RECLAIM, after=after, limit=RECORDS_READ, skip_damaged=True)
+        for key, value in list(records):
+            if key not in self._gone and len(self._gone) >= PARTLY_GONE_MAX // 2:
+                break  # far ahead of the others: what is deleted there might be forgotten
+            record = parse(st.ReclaimRecord, value)
+            response.chunks.extend(self._of(key, record, led))
+            response.position = key
+            self._skip_lost(txn, key, record.segment, given_up)
+        return response
+
     def skip(
         self, txn: Transaction, chunkserver_id: int, given_up: AbstractSet[tuple[int, int]]
     ) -> None:
@@ -101,9 +123,17 @@ class Reclaim:
         after = self._places[chunkserver_id].after
         records = txn.scan(Space.RECLAIM, after=after, limit=RECORDS_READ, skip_damaged=True)
         for key, value in list(records):
-            segment = parse(st.ReclaimRecord, value).segment
-            if bits := losses.chunk_bits(segment, given_up):
-                self._note(txn, key, bits, (1 << len(layout.unpack(segment))) - 1)
+            self._skip_lost(txn, key, parse(st.ReclaimRecord, value).segment, given_up)
+
+    def _skip_lost(
+        self,
+        txn: Transaction,
+        key: bytes,
+        segment: st.SegmentRecord,
+        given_up: AbstractSet[tuple[int, int]],
+    ) -> None:
+        if given_up and (bits := losses.chunk_bits(segment, given_up)):
+            self._note(txn, key, bits, (1 << len(layout.unpack(segment))) - 1)
 
     def _look(
         self, txn: Transaction, led: set[tuple[int, int]], after: bytes

@@ -141,6 +141,9 @@ class Engine:
             raise OSError(5, "input/output error")
         self.calls.append((pool, copyset, chunk, sn, list(snapshots), file_id, volume_offset))
 
+    def lacks(self, _pool: int, _copyset: int, chunks: Sequence[int]) -> bytes:
+        return bytes(len(chunks))
+
     def count(self, **changes: Any) -> None:
         """Changes what `stats` says."""
         self.counters = self.counters._replace(**changes)
@@ -503,6 +506,11 @@ class ScriptedMds:
             removals=self.removals,
             heartbeat_interval_ms=self.next_interval_ms,
         )
+
+    async def call(self, request: cluster_pb2.ReclaimDoneRequest):
+        """As an MDS of an earlier release, it ignores the sweep."""
+        await self.reclaim_done(request)
+        return cluster_pb2.ReclaimDoneResponse()
 
     async def reclaim_done(self, request: cluster_pb2.ReclaimDoneRequest) -> None:
         done = [chunk.chunk_id for chunk in request.chunks]

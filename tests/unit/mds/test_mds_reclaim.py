@@ -94,6 +94,36 @@ def test_copyset_in_which_nothing_can_be_deleted_holds_up_no_other(store):
     assert left(store) == 0
 
 
+def sweep(store: MemoryStore, state: reclaim.Reclaim, *led: int, lost=frozenset()) -> int:
+    """Deletes all that a sweep names, and returns the number of chunks."""
+    page, count = cl.ReclaimDoneResponse(position=b""), 0
+    while page.HasField("position"):
+        asked = cl.Sweep(copysets=[1 << 32 | number for number in led], position=page.position)
+        page = store.run(lambda txn, asked=asked: state.page(txn, asked, lost))
+        done(store, state, page.chunks)
+        count += len(page.chunks)
+    return count
+
+
+def test_sweep_waits_for_no_other_chunkserver_and_passes_lost_copysets(store):
+    count = 2 * reclaim.RECORDS_READ + 1
+    give_up(store, count)
+    state = reclaim.Reclaim()
+    assert sweep(store, state, 1, 2) == count * 32
+    assert (sweep(store, state, 1, 2), left(store)) == (0, count)
+    assert sweep(store, state, 3, lost={(1, 4)}) == count * 16
+    assert left(store) == 0
+
+
+def test_sweep_stops_before_its_deletions_would_be_forgotten(store, monkeypatch):
+    monkeypatch.setattr(reclaim, "RECORDS_READ", 2)
+    monkeypatch.setattr(reclaim, "PARTLY_GONE_MAX", 8)
+    give_up(store, 20)
+    state = reclaim.Reclaim()
+    swept = [sweep(store, state, *led) for _ in range(5) for led in ((1, 2), (3, 4))]
+    assert (sum(swept), left(store)) == (20 * 64, 0)
+
+
 def test_damaged_record_is_made_anew_from_its_key(store):
     give_up(store, 1)
     [key] = store.run(lambda txn: [key for key, _ in txn.scan(Space.RECLAIM)])
