@@ -2,10 +2,15 @@
 """IO activity, from the IO core through the MDS to the library."""
 
 import json
+import os
+import select
+import signal
+import subprocess
 
 import copygate
 import pytest
 from support.secured import SecuredStack
+from support.tools import COPYGATE
 from support.waiting import wait_until
 
 from gateway.library.connection import Connection
@@ -66,3 +71,28 @@ def test_top_sorts_the_volumes_and_shows_a_user_only_its_own(tmp_path):
     assert by_iops[0]["write_bandwidth"] == pytest.approx(4096 * by_iops[0]["iops"], rel=0.01)
     assert (own.volume, own.read_latency_us) == ("/big", None)
     assert own.latency_us == own.write_latency_us > 0
+
+
+def test_top_refreshes_in_a_terminal_and_outlasts_an_outage(stack):
+    def shows(text):
+        if select.select([screen], [], [], 0)[0]:
+            output.extend(os.read(screen, 1 << 16))
+        return text.encode() in output
+
+    stack.create_volume("busy", "64M")
+    (screen, terminal), output = os.openpty(), bytearray()
+    grpc = f"127.0.0.1:{stack.grpc_port}"
+    argv = [COPYGATE, "--mds", stack.mds_address, "--mds-grpc", grpc, "top"]
+    with subprocess.Popen(argv, stdout=terminal, stderr=terminal, env=stack.env) as top:
+        try:
+            wait_until(lambda: shows("no volume is open"))
+            stack.mds.stop()
+            wait_until(lambda: shows("trying again"))
+            stack.mds.start()
+            with copygate.connect(stack.mds_address, mds_grpc=grpc) as cg, cg.volumes.open("busy"):
+                wait_until(lambda: shows("/busy"))
+        finally:
+            top.send_signal(signal.SIGINT)
+    os.close(screen)
+    os.close(terminal)
+    assert top.returncode == 130

@@ -107,7 +107,9 @@ async function submit(form) {
   alert.textContent = "";
   try {
     for (const step of stepsOf(form)) {
-      for (const { gateway } of (await send(step, values)).unconfirmed ?? []) {
+      const { omitted, unconfirmed } = await send(step, values);
+      for (const { gateway, reason } of omitted ?? []) done += ` Gateway ${gateway} was omitted: ${reason}.`;
+      for (const { gateway } of unconfirmed ?? []) {
         done += ` Gateway ${gateway} has not confirmed this, so hosts may keep their earlier access through it.`;
       }
       step.disabled = true;
