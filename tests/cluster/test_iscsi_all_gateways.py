@@ -10,8 +10,11 @@ from support import isolation
 from support.advice import await_end, follow_advice
 from support.gateway_machine import GatewayMachine
 from support.libiscsi import IscsiError
+from support.secured import SecuredStack
 from support.up import Up
 from support.waiting import wait_until
+
+from gateway.library.connection import Connection
 
 pytestmark = pytest.mark.skipif(bool(isolation.missing()), reason=str(isolation.missing()))
 
@@ -61,3 +64,20 @@ def test_single_path_is_named_until_the_export_has_all_gateways(tmp_path, tmp_pa
         assert "gate3 was omitted" in done.stderr
         # The gateways' own prefix keeps the target in its network.
         assert "10.1.0.0/16" in cluster.exports.create("log", all_gateways=True).omitted[0].reason
+
+
+def test_user_is_told_only_of_its_own_single_paths(tmp_path):
+    def named(identity):
+        status = stack.copygate_json("--identity", identity, "status")
+        return [one["volume"] for one in status["single_path_exports"]]
+
+    with SecuredStack(tmp_path) as stack:
+        stack.add_chunkserver("--server", "other")
+        admin = Connection(stack.session)
+        for name in ("mine", "mine2"):
+            admin.volumes.create(name, "4M")
+        admin.snapshots.create("mine@s")
+        for name in ("mine", "mine@s", "mine2"):
+            admin.exports.create(name)
+        assert named(stack.admin) == ["/mine", "/mine2", "/mine@s"]
+        assert named(stack.user("user", read=["mine"])) == ["/mine", "/mine@s"]
