@@ -52,6 +52,18 @@ _WARNING = "It is valid for one hour, and gives full access to the cluster."
     help="After an upgrade, restart this machine's outdated services in a safe order.",
 )  # fmt: skip
 @click.option("--adopt", is_flag=True, help="Take over the cluster of copygate.service in place.")
+@click.option(
+    "--only-server", is_flag=True, help="Give up the other servers, and continue with this one."
+)
+@click.option(
+    "--rebuild", is_flag=True,
+    help="With --disk, make a new server for the disks of a cluster that has lost all of them. "
+    "Alone, finish that, or replace an etcd that has lost its data.",
+)  # fmt: skip
+@click.option(
+    "--from-backup", "backups", multiple=True, type=_FILE, metavar="FILE",
+    help="With --rebuild, on the first machine: a backup mds-TIME.sqlite or fs-TIME.sqlite.",
+)  # fmt: skip
 @click.option("--new-token", is_flag=True, help="Only print a token for --join.")
 @click.option(
     "--backup-target", metavar="DIRECTORY|s3://BUCKET",
@@ -86,6 +98,9 @@ def setup(
     remove_disk: str | None,
     restart: bool,
     adopt: bool,
+    only_server: bool,
+    rebuild: bool,
+    backups: tuple[str, ...],
     new_token: bool,
     backup_target: str | None,
     no_mount_check: bool,
@@ -106,7 +121,8 @@ def setup(
     if click.get_current_context().invoked_subcommand is not None:
         return
     from gateway.backup import location  # noqa: PLC0415 - slow imports
-    from gateway.setup import disk_change, run  # noqa: PLC0415
+    from gateway.setup import disk_change, run, survivor  # noqa: PLC0415
+    from gateway.setup import rebuild as rebuilding  # noqa: PLC0415
     from gateway.setup import restart as restarts  # noqa: PLC0415
     from gateway.setup.model import Request  # noqa: PLC0415
 
@@ -125,6 +141,8 @@ def setup(
         remove_disk,
     ):  # as from an unset shell variable
         raise click.UsageError("an option has an empty value")
+    if (rebuild and (replace or adopt or remove)) or (backups and (join or not rebuild)):
+        raise click.UsageError("--rebuild takes --disk, and either --join or --from-backup")
     request = Request(
         disks=tuple(str(Path(disk).resolve()) for disk in disks),
         address=address,
@@ -132,6 +150,8 @@ def setup(
         replace=replace,
         remove=remove,
         adopt=adopt,
+        rebuild=rebuild and bool(disks),
+        backups=backups,
         check_mounts=not no_mount_check,
         settings={table: values for table, values in settings.items() if values},
     )
@@ -141,6 +161,8 @@ def setup(
         if replace_disk
         else None,
         "--remove-disk": partial(disk_change.removal_steps, remove_disk) if remove_disk else None,
+        "--only-server": survivor.steps if only_server else None,
+        "--rebuild": rebuilding.steps if rebuild and not disks else None,
     }
     chosen = {option: planner for option, planner in operations.items() if planner}
     if join + adopt + bool(remove) > 1 or (new_token and (dry_run or request != Request())):

@@ -14,7 +14,7 @@ from gateway.errors import (
     NotFoundError,
 )
 from gateway.health.status import Chunkserver, Pool, Status
-from gateway.setup import layout
+from gateway.setup import kept_disks, layout
 from gateway.setup.model import (
     DISK_PORT,
     ETCD_PORT,
@@ -59,12 +59,13 @@ def check_request(request: Request, facts: Facts) -> None:
     elif (
         (request.join and machine.is_founder)
         or (request.adopt and not machine.adopts)
+        or (request.rebuild and not machine.rebuilds)
         or request.replace not in (None, machine.replaces)
         or request.address not in (None, machine.address)
     ):
         raise ExistsError(
             f"this machine is already {machine.name} at {machine.address} in a cluster",
-            hint="omit --join, --replace, --adopt and --address, or use another machine",
+            hint="omit --join, --replace, --adopt, --rebuild and --address, or use another machine",
         )
     elif request.remove and not machine.is_done:
         raise BusyError("this machine's own setup is unfinished", hint="run: copygate setup")
@@ -90,6 +91,8 @@ def _check_fresh(request: Request, facts: Facts) -> None:
     for table, key in (("client", "mds"), ("mds", "listen"), ("fs", "listen")):
         if key in facts.config.get(table, {}):
             raise ConfigError(f"{key} is set in [{table}] of {layout.CONFIG}", hint=_BY_HAND)
+    if request.rebuild and "etcd" in facts.config.get("mds", {}):
+        raise ConfigError("--rebuild makes a new etcd", hint="remove the etcd keys from [mds]")
     if "admin" in facts.identities or ("machine" in facts.identities and not request.join):
         raise ExistsError(
             "this machine already has an identity",
@@ -141,9 +144,8 @@ def check_disk(path: str, port: int, request: Request, facts: Facts) -> None:
             f"--disk {path} is not a directory",
             hint="create a file system on the disk, add it to /etc/fstab, and mount it",
         )
-    if place.has_data:
-        raise ExistsError(f"{path}/copygate is not empty", hint="use an empty disk")
-    if place.free_bytes < DISK_OVERHEAD:
+    kept_disks.check_disk(path, place, request, facts)
+    if place.free_bytes < DISK_OVERHEAD and not place.has_data:
         raise NoSpaceError(f"{path} has less than {format_size(DISK_OVERHEAD)} free")
     if request.check_mounts:
         if place.mount_point != path or path == "/":
@@ -179,8 +181,19 @@ def disks_of(name: str | None, status: Status) -> list[Chunkserver]:
     return [one for one in status.chunkservers if one.server == name]
 
 
-def check_joining(machine: Machine, remote: Remote, status: Status, free_bytes: int) -> None:
-    """For any machine that joins."""
+def check_joining(
+    machine: Machine, facts: Facts, remote: Remote, status: Status, free_bytes: int
+) -> tuple[int, ...]:
+    """For any machine that joins. Returns the chunkservers whose replicas it must rebuild."""
+    if remote.cluster.rebuilding and not machine.rebuilds:
+        raise BusyError(
+            "the cluster is being rebuilt from its data disks",
+            hint="add --rebuild if this machine has some of them; otherwise join afterwards",
+        )
+    if machine.rebuilds and not remote.cluster.rebuilding:
+        raise InvalidArgumentError(
+            "the cluster is not being rebuilt", hint="use --replace with the machine's former name"
+        )
     if abs(remote.clock_ahead_s) > CLOCK_SKEW_S:
         raise ConfigError(
             f"this machine's clock differs from the cluster's by {abs(remote.clock_ahead_s)} s",
@@ -192,25 +205,31 @@ def check_joining(machine: Machine, remote: Remote, status: Status, free_bytes: 
                 f"{machine.address} is the address of {other.name}",
                 hint=f"if that machine is lost, add --replace {other.name}",
             )
-    if machine.name in remote.machines and machine.name != machine.replaces:
+    is_taken = machine.name in remote.machines or remote.cluster.named(machine.name)
+    if is_taken and machine.name != machine.replaces:
         raise ExistsError(
             f"the cluster already has a machine {machine.name}",
             hint=f"change the host name; if that machine is lost, add --replace {machine.name}",
         )
-    if (old := machine.replaces) is None:
-        return
-    _check_known(old, remote)
+    if (old := machine.replaces) is not None:
+        _check_known(old, remote)
+    kept = kept_disks.chunkservers(machine, facts, remote, status)
+    if old is None:
+        return ()
     server, disks = remote.cluster.named(old), disks_of(old, status)
     if any(one.online for one in disks) or (server and _is_up(server.address, status)):
         raise BusyError(
             f"{old} is running, or has stopped only seconds ago",
             hint="turn it off for good, and wait until `copygate status` shows that",
         )
-    _check_no_loss(old, remote, status)
-    if (used := sum(pool.used for pool, _ in _short_of_zones(old, status))) > free_bytes:
+    lost = tuple(one.id for one in disks if one not in kept)
+    _check_no_loss(old, lost, remote)
+    free_bytes += sum(one.used for one in kept)
+    if lost and (used := sum(pool.used for pool, _ in _short_of_zones(old, status))) > free_bytes:
         raise NoSpaceError(
             f"{old} had {format_size(used)}, but these disks take {format_size(free_bytes)}"
         )
+    return lost
 
 
 def _short_of_zones(name: str, status: Status) -> Iterator[tuple[Pool, int]]:
@@ -282,7 +301,7 @@ def check_removal(name: str, machine: Machine, remote: Remote, status: Status) -
             f"iSCSI exports use the gateway {name}",
             hint=f"for each, run: copygate iscsi unexport VOLUME --gateway {name}",
         )
-    _check_no_loss(name, remote, status)
+    _check_no_loss(name, [one.id for one in disks_of(name, status)], remote)
     for pool, zones in _short_of_zones(name, status):
         raise BusyError(
             f"without {name}, pool {pool.name} has {zones} zones for {pool.replicas} replicas",
@@ -296,9 +315,8 @@ def _check_known(name: str, remote: Remote) -> None:
         raise NotFoundError(f"there is no machine {name}; there are: {', '.join(sorted(known))}")
 
 
-def _check_no_loss(name: str, remote: Remote, status: Status) -> None:
+def _check_no_loss(name: str, ids: Sequence[int], remote: Remote) -> None:
     """Only a majority of a copyset is certain to have all acknowledged writes."""
-    ids = {one.id for one in disks_of(name, status)}
     for copyset in remote.copysets:
         voters = [member for member in copyset.members if member.role != "learner"]
         has_majority = 2 * sum(member.online for member in voters) > len(voters)

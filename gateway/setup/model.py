@@ -72,7 +72,10 @@ class Machine:
     adopts: bool = False
     replaces: str | None = None
     replaced_disks: tuple[int, ...] = ()
-    """The IDs of the chunkservers of `replaces`."""
+    """The IDs of the chunkservers of `replaces`, except those whose disks this machine has."""
+    rebuilds: str = ""
+    """The UUID of the cluster whose disks it has brought to --rebuild."""
+    backups: tuple[str, ...] = ()
     is_done: bool = False
     pending: str = ""
     """The options of an operation that has begun. Until it ends, the machine follows no record."""
@@ -152,6 +155,8 @@ class Cluster:
     secrets: Secrets = field(default_factory=Secrets)
     serves_web: bool = False
     """The servers offer the web page at their addresses. Not in an adopted or earlier cluster."""
+    rebuilding: str = ""
+    """The UUID of the cluster whose metadata has yet to be recovered from the disks."""
 
     def server(self, machine: Machine) -> Server | None:
         return next((one for one in self.servers if one.uid == machine.uid), None)
@@ -180,6 +185,10 @@ class Request:
     check_mounts: bool = True
     settings: Tables = field(default_factory=dict)
     """New keys of [backup] and [report]."""
+    rebuild: bool = False
+    backups: tuple[str, ...] = ()
+    repairs: bool = field(default=True, compare=False)
+    """A lost member of etcd is replaced. That is for the user to start."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,6 +202,9 @@ class Place:
     has_data: bool = False
     """Its subdirectory for a chunkserver is not empty."""
     free_bytes: int = 0
+    cluster: str = ""
+    disk: str = ""
+    """The UUIDs in that subdirectory, if a chunkserver has used it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,6 +220,8 @@ class Remote:
     """The users with the role chunkserver."""
     gateways: frozenset[str] = frozenset()
     """The iSCSI gateways that exports name."""
+    disks: Mapping[str, int] = field(default_factory=dict)
+    """The IDs of the chunkservers, by the UUID of their disk."""
     etcd_versions: Mapping[str, tuple[int, int]] = field(default_factory=dict)
     """Of the servers that have answered a joining machine, by name."""
 
@@ -240,6 +254,10 @@ class Facts:
     has_address: bool = True
     missing_packages: frozenset[str] = frozenset()
     etcd_version: tuple[int, int] | None = None
+    lacks_etcd_member: bool = False
+    backups: Mapping[str, str] = field(default_factory=dict)
+    """The cluster's UUID in each of Request.backups; empty for a file metadata service's."""
+    now_s: int = 0
     etcd_certificate_is_due: bool = True
     stale_units: tuple[str, ...] = ()
     """They have started before the present certificate for etcd was written."""

@@ -23,6 +23,8 @@ from gateway.api.copysets import Copysets
 from gateway.api.users import Users
 from gateway.base import token as token_text
 from gateway.base.session import Session
+from gateway.chunkserver.identity import Identity
+from gateway.chunkserver.rejoin import disk_of
 from gateway.daemon import data_disk
 from gateway.errors import ConfigError, CopygateError, NotFoundError, UnavailableError
 from gateway.health import health
@@ -31,7 +33,16 @@ from gateway.iscsi.export_records import list_exports
 from gateway.rpc import resolve
 from gateway.rpc.endpoint import parse_endpoint
 from gateway.security.identity import PEM_FILE
-from gateway.setup import addresses, etcd, etcd_version, layout, state, systemd
+from gateway.setup import (
+    addresses,
+    etcd,
+    etcd_repair,
+    etcd_version,
+    layout,
+    rebuild_actions,
+    state,
+    systemd,
+)
 from gateway.setup.model import (
     FS_PORT,
     MDS_PORT,
@@ -73,6 +84,8 @@ def observe(request: Request) -> Facts:
     is_fresh = machine is None or not machine.is_done
     has_address = addresses.is_usable(address)
     sources = addresses.sources(cached) if has_address else ()
+    may_repair = request.repairs and not is_fresh
+    server = cached.server(machine) if machine and cached and cached.has_own_etcd else None
     return Facts(
         fresh=Machine(socket.gethostname(), address, secrets.token_hex(4)),
         command=str(Path(sys.prefix, "bin/copygate")),
@@ -91,6 +104,11 @@ def observe(request: Request) -> Facts:
         busy_ports=frozenset(busy_ports(address) if is_fresh or request.disks else ()),
         has_address=has_address,
         missing_packages=frozenset(_missing_packages() if is_fresh else ()),
+        lacks_etcd_member=bool(
+            may_repair and server and cached and etcd_repair.lacks_member(server, cached)
+        ),
+        backups={p: rebuild_actions.cluster_of(Path(p)) for p in request.backups if not machine},
+        now_s=int(time.time()),
         etcd_certificate_is_due=etcd.is_due(
             files.get(layout.ETCD_PEM), position, datetime.now(UTC), sources
         ),
@@ -155,7 +173,10 @@ def places(paths: Sequence[str]) -> Iterator[tuple[str, Place]]:
         is_persistent = mount.target in {Path("/"), *at_boot} or _has_unit(mount.target)
         has_data = data.exists() and (not data.is_dir() or any(data.iterdir()))
         free = shutil.disk_usage(path).free
-        yield text, Place(True, str(mount.target), mount.kind, is_persistent, has_data, free)
+        place = Place(True, str(mount.target), mount.kind, is_persistent, has_data, free)
+        with contextlib.suppress(CopygateError):
+            place = replace(place, disk=disk_of(data), cluster=Identity(data).record.cluster_uuid)
+        yield text, place
 
 
 def _has_unit(target: Path) -> bool:
@@ -213,10 +234,13 @@ def _remote(request: Request, local: state.Local, identities: frozenset[str]) ->
 
 
 def _with_details(remote: Remote, admin: Session) -> Remote:
+    if remote.cluster.rebuilding:  # the metadata server lists nothing yet
+        return remote
     exports = (entry.record for entry in list_exports(admin)[1])
     return replace(
         remote,
         copysets=tuple(Copysets(admin).list()),
+        disks={one.uuid: one.id for one in admin.status().chunkservers},
         machines=frozenset(one.name for one in Users(admin).list() if "chunkserver" in one.roles),
         gateways=frozenset(one.gateway for record in exports for one in record.gateways),
     )

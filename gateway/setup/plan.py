@@ -9,8 +9,8 @@ from __future__ import annotations
 from dataclasses import replace
 from itertools import count
 
-from gateway.errors import AccessError, InvalidArgumentError
-from gateway.setup import checks, layout
+from gateway.errors import AccessError, InvalidArgumentError, UnavailableError
+from gateway.setup import checks, etcd_repair, kept_disks, layout, rebuild_actions
 from gateway.setup.actions import Actions
 from gateway.setup.draft import Draft, unreachable
 from gateway.setup.model import (
@@ -35,7 +35,10 @@ def plan(request: Request, facts: Facts) -> list[Step]:
     if request.join and facts.machine is None and not facts.has_joined:
         text = "join with the token, and learn this machine's place in the cluster"
         return [Step(text, Actions.join, request.token or "", machine).replanning()]
-    return _Planner(request, facts, machine).plan()
+    steps = _Planner(request, facts, machine).plan()
+    if machine.rebuilds and machine.is_founder and facts.machine is None:
+        steps[0] = steps[0].confirmed(kept_disks.describe_rebuild(facts))
+    return steps
 
 
 def _machine(request: Request, facts: Facts) -> Machine:
@@ -54,6 +57,9 @@ def _machine(request: Request, facts: Facts) -> Machine:
         if all(known.data != disk.data for known in machine.disks):
             checks.check_disk(path, disk.port, request, facts)
             machine = replace(machine, disks=(*machine.disks, disk))
+    if request.rebuild and facts.machine is None:
+        cluster = kept_disks.cluster_of(machine, facts)
+        machine = replace(machine, rebuilds=cluster, backups=request.backups)
     return machine
 
 
@@ -78,6 +84,8 @@ class _Planner(Draft):
         self.write_files(self._request.settings)
         if self.server is not None:
             self._start_server(self.server)
+        if self.server is not None and not self.cluster.rebuilding:
+            self._start_services()
         self._start_disks()
         self._finish()
         if self._request.remove:
@@ -93,6 +101,14 @@ class _Planner(Draft):
         if machine.is_founder and not cluster.servers:
             has_own_etcd = "etcd" not in facts.config.get("mds", {})
             self.cluster = replace(cluster, servers=(own,), has_own_etcd=has_own_etcd)
+            if machine.rebuilds:  # with a revision above that of any machine that has survived
+                self.cluster = replace(
+                    self.cluster,
+                    rebuilding=machine.rebuilds,
+                    revision=facts.now_s,
+                    has_three=True,
+                    is_replicated=True,
+                )
         elif not machine.is_done and self.server is None:
             remote, status = self.remote
             is_admin = "token" in facts.identities
@@ -105,8 +121,7 @@ class _Planner(Draft):
             if serves and (unfinished := [one for one in others.servers if not one.is_ready]):
                 return unfinished[0]
             if facts.machine is None:
-                checks.check_joining(machine, remote, status, free)
-                replaced = tuple(one.id for one in checks.disks_of(machine.replaces, status))
+                replaced = checks.check_joining(machine, facts, remote, status, free)
                 machine = replace(machine, replaced_disks=replaced)
             if serves:
                 cluster = replace(others, servers=(*others.servers, own))
@@ -123,7 +138,8 @@ class _Planner(Draft):
 
     def _enrol(self) -> None:
         """The machine's own identity comes last, because it marks this part as done."""
-        name, old = self.machine.name, self.machine.replaces
+        name = self.machine.name
+        old = name if self.machine.rebuilds else self.machine.replaces  # a backup can have it
         roles = ("mds", *_MACHINE_ROLES) if self.server else _MACHINE_ROLES
         if "admin" not in self.facts.identities:
             if old:
@@ -183,6 +199,7 @@ class _Planner(Draft):
                 if machine.is_done and (is_renewed or unit in facts.stale_units):
                     self.add(f"restart {unit}, for the new certificate", Actions.restart, unit)
             if machine.is_done:
+                self._readmit(server)
                 self.start(layout.ETCD)
             elif layout.ETCD not in facts.applied.units:
                 vote = "" if len(cluster.servers) != 2 else ", without a vote"
@@ -190,6 +207,9 @@ class _Planner(Draft):
         if machine.adopts and layout.MDS not in facts.applied.units:
             text = "stop copygate.service, which interrupts its clients; move its metadata to etcd"
             self.add(text, Actions.adopt)
+        if machine.backups and layout.MDS not in facts.applied.units and not machine.is_done:
+            text = f"restore {' and '.join(machine.backups)}"
+            self.add(text, rebuild_actions.restore, machine.backups, machine.name)
         self.start(layout.MDS)
         if machine.is_founder and not machine.is_done and not self.stored:
             text = f"secure the cluster, and make root the administrator admin@{machine.name}"
@@ -199,13 +219,38 @@ class _Planner(Draft):
             # With its own revision, so that a server with a newer copy replaces it in turn.
             self.add("store the cluster's record again", Actions.store, cluster, self.stored)
             self.stored = cluster.revision
-        self.start(layout.FS, "copygate-mds-backup.timer")
+
+    def _start_services(self) -> None:
+        machine, cluster = self.machine, self.cluster
+        if machine.rebuilds:  # it refuses to serve while the file systems' metadata is missing
+            self._launch(layout.FS)
+        else:
+            self.start(layout.FS)
+        self.start("copygate-mds-backup.timer")
         self.start(*(t for table, t in layout.TIMERS.items() if table in cluster.secrets.settings))
         if cluster.secrets.settings.get("backup", {}).get("target", "").startswith("/"):
             self.start(layout.SHARE_TIMER)
 
+    def _readmit(self, server: Server) -> None:
+        if self.facts.lacks_etcd_member:
+            if self.facts.remote is None:
+                raise UnavailableError(
+                    "this server has lost its member of etcd, and no metadata server answers",
+                    hint="start the other servers; if they have no data of etcd either, run "
+                    "`copygate setup --rebuild` on one",
+                )
+            self.add("join etcd again", etcd_repair.readmit, server, self.cluster)
+
+    def _launch(self, *units: str) -> None:
+        for unit in units:
+            if unit not in self.facts.applied.units:
+                self.add(f"enable and start {unit}", rebuild_actions.launch, unit)
+
     def _start_disks(self) -> None:
         machine, cluster = self.machine, self.cluster
+        if cluster.rebuilding:  # only the recovery admits them
+            self._launch(*(disk.unit for disk in machine.disks))
+            return
         grows = self.server is not None and len(cluster.servers) == SERVERS and not machine.is_done
         if grows and not cluster.has_three:
             self.add("set three replicas; the volumes stay in service", Actions.raise_replicas)
@@ -224,6 +269,8 @@ class _Planner(Draft):
         if grows and not cluster.is_replicated:
             self.add("wait until all data has three replicas", Actions.replicate)
             self.store("record the three replicas", replace(self.cluster, is_replicated=True))
+        elif grows and not machine.replaces:  # after --only-server
+            self.add("wait until all data has three replicas", Actions.replicate)
 
     def _finish(self) -> None:
         if (server := self.server) is not None and not server.is_ready:

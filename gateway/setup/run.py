@@ -27,7 +27,7 @@ from gateway.errors import (
 )
 from gateway.health import health
 from gateway.health.status import Status
-from gateway.setup import restart, restart_actions, state, summary, web_page
+from gateway.setup import former, restart, restart_actions, state, summary, web_page
 from gateway.setup.actions import (
     FOLLOW_S,
     JOIN_HINT,
@@ -47,6 +47,8 @@ log = logging.getLogger("gateway.setup")
 WAIT_S = 900
 """For the setup of another machine."""
 SETTLE_S = 60
+DISCOVERY_S = 10
+"""For the MDS to find a new member of etcd."""
 RECHECK_S = 3600
 _STATE = "setup's state directory"
 Planner = Callable[[], list[Step]]
@@ -119,7 +121,9 @@ def carry_out(
     after = state.load()
     if after.machine is None or after.cluster is None:
         return replace(outcome, summary=("This machine has left.",))
-    status = _status(after, SETTLE_S if done else 0)
+    is_short = after.cluster.has_three and len(after.cluster.servers) < SERVERS
+    can_settle = done and not (is_short or after.cluster.rebuilding)
+    status = _status(after, SETTLE_S if can_settle else 0)
     return replace(
         outcome,
         survives_machine_loss=summary.is_redundant(after.cluster, status),
@@ -191,7 +195,9 @@ def _converge(planner: Planner, actions: Actions, confirm: Callable[[str], None]
                         hint="run `copygate setup` there; if that machine is lost, use --replace",
                     )
                 step.run(actions)
-            if not (steps and steps[-1].replans):
+                if step.replans:
+                    break
+            else:
                 return done
 
 
@@ -202,7 +208,11 @@ def _status(local: state.Local, settle_s: float) -> Status | None:
         while True:
             with contextlib.suppress(UnavailableError):
                 status = health.status(mds)
-            if (status and status.ready) or time.monotonic() >= deadline:
+            if status and status.ready:
+                if not (local.cluster and summary.etcd_problems(local.cluster, status)):
+                    return status
+                deadline = min(deadline, time.monotonic() + DISCOVERY_S)
+            if time.monotonic() >= deadline:
                 return status
             cancellation.sleep(1)
 
@@ -216,10 +226,14 @@ def follow() -> None:
             local = state.load()
             is_done = local.machine is not None and local.machine.is_done
             revision = _revision(local) if is_done else None
+            if is_done and (revision is None or revision != followed) and former.steps():
+                with _locked():
+                    _converge(former.steps, Actions(log.info), _refuse)
+                continue
             if is_done and (time.monotonic() >= due_s or revision not in (None, followed)):
                 followed = revision
                 with _locked():
-                    _converge(_planner(Request()), Actions(log.info), _refuse)
+                    _converge(_planner(Request(repairs=False)), Actions(log.info), _refuse)
                     _converge(restart.deferred_steps, Actions(log.info), _refuse)
                 _renew_admin(local)
                 due_s = time.monotonic() + (

@@ -51,8 +51,8 @@ def load() -> Local:
     machine, applied, cluster = _read(MACHINE), _read(APPLIED), _read(CLUSTER)
     if machine is not None:
         disks = tuple(Disk(**one) for one in machine["disks"])
-        replaced = tuple(machine["replaced_disks"])
-        machine = _known(Machine, machine | {"disks": disks, "replaced_disks": replaced})
+        lists = {key: tuple(machine.get(key, ())) for key in ("replaced_disks", "backups")}
+        machine = _known(Machine, machine | lists | {"disks": disks})
     return Local(
         machine,
         Applied(tuple(applied["units"]), applied["settings"]) if applied else Applied(),
@@ -117,12 +117,15 @@ def put(mds: Session, name: str, record: sec.SetupRecord, if_revision: int) -> N
 def fetch(mds: Session) -> tuple[Cluster, int]:
     """The cluster's record, and by how many seconds this machine's clock is ahead."""
     reply = get(mds, "cluster")
-    record, ahead_s = reply.record, int(time.time()) - reply.now_s
+    return decode(reply.record), int(time.time()) - reply.now_s
+
+
+def decode(record: sec.SetupRecord) -> Cluster:
     if not record.revision:
-        return Cluster(), ahead_s
+        return Cluster()
     try:
         rest = {"revision": record.revision, "secrets": json.loads(record.secret or b"{}")}
-        return _cluster(json.loads(record.public) | rest), ahead_s
+        return _cluster(json.loads(record.public) | rest)
     except (KeyError, TypeError, ValueError) as error:
         raise ProtocolError(f"the cluster's setup record is invalid: {error}") from error
 

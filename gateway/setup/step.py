@@ -40,7 +40,7 @@ class Step:
         return self.action.__name__
 
     def replanning(self) -> Step:
-        """For the last step of a plan, if the following ones are known only after it."""
+        """The plan is made again after this step. Only a dry run shows any later ones."""
         step = copy.copy(self)
         step.replans = True
         return step

@@ -16,6 +16,8 @@ def is_redundant(cluster: Cluster, status: Status | None) -> bool:
         return False
     answering = sum(one.state != "away" for one in status.metadata_servers)
     pools = [pool for pool in status.pools if pool.state != "unused"]
+    if cluster.rebuilding or etcd_problems(cluster, status):
+        return False
     return answering == SERVERS and all(pool.tolerated_failures for pool in pools)
 
 
@@ -27,6 +29,11 @@ def _of_exports(status: Status) -> Iterator[tuple[str, str]]:
 
 
 def describe(cluster: Cluster, status: Status | None) -> list[str]:
+    if cluster.rebuilding:
+        return [
+            "The rebuild is unfinished. When all machines with data disks have joined, run on "
+            f"{cluster.servers[0].name}: copygate setup --rebuild"
+        ]
     if status is None:
         return ["No metadata server answers. Start the other machines, and see `copygate status`."]
     if is_redundant(cluster, status):
@@ -40,6 +47,11 @@ def describe(cluster: Cluster, status: Status | None) -> list[str]:
         weak = (p for p in status.pools if p.state != "unused" and not p.tolerated_failures)
         lines += [f"  pool {pool.name} has only {pool.replicas} of 3 replicas" for pool in weak]
         lines += [f"  {fault}" for fault in status.faults]
+        lines += etcd_problems(cluster, status)
+        if len(cluster.servers) < SERVERS:
+            lines.append(
+                "  there are fewer than three servers; to add one: copygate setup --new-token"
+            )
     else:
         first = cluster.servers[0].name
         lines = [
@@ -58,3 +70,13 @@ def describe(cluster: Cluster, status: Status | None) -> list[str]:
     if "report" not in cluster.secrets.settings and cluster.secrets.etcd_key:
         lines.append("For alerts: copygate setup --mail-to ADDRESS --mail-from ADDRESS --smtp HOST")
     return lines
+
+
+def etcd_problems(cluster: Cluster, status: Status) -> list[str]:
+    """The status does not list a server that etcd has no member for."""
+    working = {one.address for one in status.etcd if not one.problem}
+    return [
+        f"  etcd does not answer on {one.name}; if it has lost its data, run there: copygate setup"
+        for one in cluster.servers
+        if cluster.has_own_etcd and one.etcd_url not in working
+    ]

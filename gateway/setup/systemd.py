@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import subprocess
+from collections.abc import Sequence
 
 from gateway.errors import CopygateError, DeadlineError
 
@@ -43,3 +44,13 @@ def start(unit: str) -> None:
     """A unit that already runs may have an earlier configuration, so it is restarted."""
     systemctl("enable", unit)
     systemctl("restart", unit)
+
+
+def run(unit: str, properties: Sequence[str], command: Sequence[str]) -> None:
+    """Starts a command as a unit that disappears when it ends."""
+    options = ["--quiet", "--collect", f"--unit={unit}", *(f"--property={p}" for p in properties)]
+    done = subprocess.run(
+        ["systemd-run", *options, *command], capture_output=True, text=True, check=False
+    )
+    if done.returncode:
+        raise CopygateError(f"cannot start {unit}: {done.stderr.strip()}")

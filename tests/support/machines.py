@@ -191,6 +191,13 @@ class Machine:
             )
         return source
 
+    def take_disks(self, old, count):
+        """Mounts the data disks of a machine that is off."""
+        for number in range(1, count + 1):
+            name = f"disks/_mnt_d{number}"
+            (old._home / name).rename(self._home / name)
+            self.add_disk(f"/mnt/d{number}")
+
     @property
     def is_on(self):
         return self._process is not None and self._process.poll() is None

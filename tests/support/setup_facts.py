@@ -45,13 +45,15 @@ def remote(count, down=(), used=GIB, replicas=None):
         Fake(address=one.mds, state="away" if n in down else "follows")
         for n, one in enumerate(servers, 1)
     ]
-    status = Fake(chunkservers=disks, pools=[pool], metadata_servers=states, etcd=())
-    status.ready, status.faults = not down, ()
+    status = Fake(chunkservers=disks, pools=[pool], metadata_servers=states)
+    status.etcd = [Fake(address=one.etcd_url, problem=None) for one in servers]
     status.single_path_exports = status.volume_conditions = ()
+    status.ready, status.faults, status.cluster = not down, (), "ours"
     return Remote(
         Cluster(7, servers, has_three=has_three, is_replicated=has_three, secrets=SECRETS),
         status,
         copysets=(Fake(copyset="1-1", members=members),),
+        disks={f"disk{one.id}": one.id for one in disks},
         machines=frozenset(f"node{n}" for n in numbers),
     )
 
@@ -78,8 +80,8 @@ def after(facts, step):  # noqa: PLR0911
             files, config = {**facts.files, layout.CONFIG: values[0]}, tomllib.loads(values[0])
             applied = replace(applied, settings=values[1])
             return replace(facts, files=files, config=config, applied=applied)
-        case "start" | "join_etcd":
-            unit = values[0] if step.name == "start" else layout.ETCD
+        case "start" | "launch" | "join_etcd":
+            unit = layout.ETCD if step.name == "join_etcd" else values[0]
             return replace(facts, applied=replace(applied, units=(*applied.units, unit)))
     identities = {
         "enrol": facts.identities | {*values[:1]} if step.name == "enrol" else None,

@@ -27,14 +27,9 @@ def newest_copy(servers, directory):
     return max(copies, key=lambda copy: int(copy[1].rpartition("-")[2]))
 
 
-def rebuild_etcd(servers):
-    stop, start, check, resume = scripts("recovery.md", "etcd")
-    entries = ",".join(one.run(stop).stdout.strip() for one in servers)
-    for one in servers:
-        one.run(start.replace("ENTRY1,ENTRY2,ENTRY3", entries))
-    wait_until(lambda: servers[0].succeeds(check), "the new etcd", interval=1)
-    for one in servers:
-        one.run(resume)
+def empty_etcd(servers):
+    delete, serve = scripts("recovery.md", "A file system's metadata")
+    servers[0].run(delete + delete.replace("copygate-fs/", "copygate/"))
     server, copy = newest_copy(servers, "mds")
     server.copygate(f"mds restore {copy}")
 
@@ -42,8 +37,7 @@ def rebuild_etcd(servers):
     server.run(f"mv {copy} /var/lib/copygate/saved")
     for one in servers:
         one.run("systemctl stop copygate-fs; mkdir /root/fs; mv /var/lib/copygate/fs/* /root/fs")
-    servers[0].run(f"{check} etcdctl del --prefix copygate-fs/")
-    [serve] = scripts("recovery.md", "A file system's metadata")
+    servers[0].run(delete)
     serve = serve.strip().replace("FILE", "/var/lib/copygate/saved")
     server.run(f"systemd-run --unit by-hand {serve}")
     serving = "journalctl -u by-hand | grep 'serving file systems'"
@@ -70,7 +64,7 @@ def replace_authority(servers):
         one.run(restart)
 
 
-def test_data_survives_a_new_etcd_and_a_new_authority(network):
+def test_data_survives_an_emptied_etcd_and_a_new_authority(network):
     with network:
         first, *others = servers = network.add(1, 2, 3)
         token = first.copygate("setup --disk /mnt/d1")["token"]
@@ -79,7 +73,7 @@ def test_data_survives_a_new_etcd_and_a_new_authority(network):
         first.copygate("volume create vol1 1G")
         first.run(f"qemu-io -f raw -c 'write -P 7 0 64k' {URI}")
         first.copygate("fs create shared")
-        for procedure in (rebuild_etcd, replace_authority):
+        for procedure in (empty_etcd, replace_authority):
             procedure(servers)
             for one in servers:
                 one.await_health()

@@ -34,15 +34,32 @@ async def owners(store: Store, copysets: AbstractSet[CopysetKey]) -> Owners:
     def step(txn: Transaction) -> bytes:
         key = b""
         for key, value in txn.scan(Space.SEGMENTS, after=after, limit=STEP, skip_damaged=True):
-            segment = parse(st.SegmentRecord, value)
-            used = {(segment.logical_pool_id, where) for _, where in layout.unpack(segment)}
-            if common := {one for one in used if one in copysets}:
-                found[int.from_bytes(key[:8], "big")] |= common
+            _note(found, key, value, copysets)
         return key
 
     while copysets and (after := await store.run(step)):
         pass
     return dict(found)
+
+
+def owners_at_once(txn: Transaction, copysets: AbstractSet[CopysetKey]) -> Owners:
+    """As `owners`, for a store that serves nobody else."""
+    found: defaultdict[int, set[CopysetKey]] = defaultdict(set)
+    for key, value in txn.scan(Space.SEGMENTS, skip_damaged=True) if copysets else ():
+        _note(found, key, value, copysets)
+    return dict(found)
+
+
+def _note(
+    found: defaultdict[int, set[CopysetKey]],
+    key: bytes,
+    value: bytes,
+    copysets: AbstractSet[CopysetKey],
+) -> None:
+    segment = parse(st.SegmentRecord, value)
+    used = {(segment.logical_pool_id, where) for _, where in layout.unpack(segment)}
+    if common := {one for one in used if one in copysets}:
+        found[int.from_bytes(key[:8], "big")] |= common
 
 
 def _with_clones(txn: Transaction, found: Owners) -> dict[Place, set[CopysetKey]]:

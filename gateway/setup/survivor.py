@@ -1,0 +1,119 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""`setup --only-server`: the one server that is left gives up the others."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from gateway.errors import BusyError, InvalidArgumentError
+from gateway.setup import etcd_repair, survey, survivor_actions
+from gateway.setup.actions import Actions
+from gateway.setup.draft import Draft
+from gateway.setup.model import Facts, Request, Server
+from gateway.setup.observe import observe
+from gateway.setup.step import Step
+from gateway.setup.survey import Damage
+
+OPTION = "--only-server"
+
+
+@dataclass(frozen=True, slots=True)
+class Found:
+    damage: Damage
+    running: tuple[str, ...] = ()
+    """The other servers that accept a connection."""
+    is_alone: bool = False
+    """This server's member of etcd leads, and is the only one."""
+
+
+def steps() -> list[Step]:
+    facts = observe(Request(repairs=False))
+    draft, own, others = _servers(facts)
+    return plan(
+        facts,
+        Found(
+            survey.local_damage([one.name for one in others]),
+            survey.running(others),
+            draft.cluster.has_own_etcd and survey.etcd_members(own) == (own.member,),
+        ),
+    )
+
+
+def plan(facts: Facts, found: Found) -> list[Step]:
+    """Pure. The record changes last, because until then it tells which servers are given up."""
+    draft, own, others = _servers(facts)
+    machine, names = draft.machine, [one.name for one in others]
+    if not others:
+        _mark(draft, "", "record that this is the only server")
+        return draft.steps
+    if found.running and not (machine.pending and found.is_alone):
+        if machine.pending:
+            _mark(draft, "", f"abandon {OPTION}")
+            return [draft.steps[0].replanning()]
+        raise BusyError(
+            f"{found.running[0]} is running, so this is not the only server",
+            hint="turn it off for good; for one lost server, use --join --replace",
+        )
+    if own != draft.cluster.servers[0] and not draft.cluster.has_three:
+        raise InvalidArgumentError(
+            f"this machine has no data, because the cluster had only the disks of {names[0]}",
+            hint="with those disks, run `copygate setup --rebuild` on a new machine",
+        )
+    loss = _describe(names, found.damage)
+    if not machine.pending:
+        _mark(draft, OPTION, f"begin to give up {' and '.join(names)}")
+        draft.steps[-1] = draft.steps[-1].confirmed(loss)
+    for name in names:
+        draft.cluster = draft.cluster.without(name)
+    draft.write_files()
+    restarts = draft.cluster.has_own_etcd and not (found.is_alone and facts.remote)
+    if restarts:
+        text = "restart etcd with this server as its only member"
+        draft.add(text, etcd_repair.restart_alone, own)
+    draft.add("wait for the metadata server", survivor_actions.await_mds)
+    if restarts or facts.remote is None:
+        draft.steps[-1] = draft.steps[-1].replanning()
+    for name in names:
+        draft.add(f"revoke the identities of {name}", Actions.revoke, name)
+    if copysets := found.damage.copysets:
+        text = f"continue {len(copysets)} copysets with their surviving replica"
+        force = Step(text, survivor_actions.force, copysets, found.damage.disks)
+        draft.steps.append(force.confirmed(loss))
+    draft.add("retire the lost disks", survivor_actions.retire, found.damage.disks)
+    draft.store(f"record that {own.name} is the only server", draft.cluster)
+    _mark(draft, "", "record that the recovery is complete")
+    return draft.steps
+
+
+def _servers(facts: Facts) -> tuple[Draft, Server, list[Server]]:
+    machine = facts.machine
+    draft = Draft(facts, machine) if machine and machine.is_done else None
+    if draft is None or (own := draft.server) is None:
+        raise InvalidArgumentError(
+            f"run {OPTION} on the one of the first three machines that is left",
+            hint="if none is, see `copygate manual recovery` for --rebuild",
+        )
+    if draft.machine.pending not in ("", OPTION):
+        raise BusyError(f"`copygate setup {draft.machine.pending}` is unfinished")
+    return draft, own, [one for one in draft.cluster.servers if one != own]
+
+
+def _mark(draft: Draft, pending: str, text: str) -> None:
+    if draft.machine.pending != pending:
+        draft.machine = replace(draft.machine, pending=pending)
+        draft.add(text, Actions.save_machine, draft.machine)
+
+
+def _describe(names: Sequence[str], damage: Damage) -> str:
+    lines = [f"This gives up {' and '.join(names)} for good, with the data on their disks."]
+    if damage.outdated:
+        lines.append("These volumes can lose the writes that had not reached the surviving disks:")
+        lines += [f"  {path}" for path in damage.outdated]
+    elif not damage.unreadable:
+        lines.append("No volume loses a write.")
+    if damage.unreadable:
+        lines.append("These volumes have data of which no replica is left:")
+        lines += [f"  {path}" for path in damage.unreadable]
+    lines.append("If this server was down before the others, all later changes are lost too.")
+    return "\n".join(lines)

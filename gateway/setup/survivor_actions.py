@@ -1,0 +1,89 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The steps of `setup --only-server` that concern the chunkservers."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection
+
+from gateway import cancellation
+from gateway.api import recovery
+from gateway.api.copysets import Copyset, Copysets
+from gateway.base.session import Session
+from gateway.errors import BusyError
+from gateway.mds.store import guard
+from gateway.setup import state
+from gateway.setup.actions import Actions, as_admin
+
+RETURN_S = 60
+"""For the chunkservers of the other machines to find the metadata server."""
+
+
+def await_mds(actions: Actions) -> None:
+    """Updates metadata that is older than the chunkservers, as after an outage of this server."""
+
+    def attempt(admin: Session) -> None:
+        if not (reason := admin.status().not_fit):
+            return
+        if not guard.origin_of_copy(state.STORES["copy"]).is_behind:
+            raise BusyError(reason)
+        report(actions, recovery.recover_metadata(admin, incomplete=True, notice=actions.notice))
+
+    as_admin(attempt)
+
+
+def report(actions: Actions, result: recovery.Recovery) -> None:
+    for line in result.unknown:
+        actions.notice(f"could not be determined: {line}")
+    if any(volume.held for volume in result.unknown_volumes):
+        actions.notice("some volumes are held; see `copygate manual recovery` under Held volumes")
+
+
+def force(actions: Actions, agreed: Collection[str], lost: Collection[int]) -> None:
+    """Leaves the copysets that lack a majority only because a further machine is down."""
+    deadline = time.monotonic() + RETURN_S
+    while True:
+        await_mds(actions)  # a forced copyset can show that the metadata lacks some of its chunks
+        listed = as_admin(lambda admin: Copysets(admin).list())
+        weak = [one for one in listed if one.copyset in agreed and _is_weak(one, lost)]
+        is_late = time.monotonic() > deadline
+        ready = [one for one in weak if (any if is_late else all)(_online(one, lost))]
+        if not weak or (is_late and not ready):
+            break
+        if due := [c.copyset for c in ready if not (c.change and c.change.stage == "forcing")]:
+            as_admin(lambda admin: Copysets(admin).force(due))
+        cancellation.sleep(1)
+    if weak:
+        raise BusyError(
+            f"{len(weak)} copysets, such as {weak[0].copyset}, have no replica online",
+            hint="start the chunkservers that `copygate status` names, or give up their data as "
+            "in `copygate manual recovery`; then run this command again",
+        )
+
+
+def _online(copyset: Copyset, lost: Collection[int]) -> list[bool]:
+    """For each voter that is not lost."""
+    voters = (one for one in copyset.members if one.role != "learner")
+    return [one.online for one in voters if one.chunkserver not in lost]
+
+
+def _is_weak(copyset: Copyset, lost: Collection[int]) -> bool:
+    voters = sum(one.role != "learner" for one in copyset.members)
+    return 0 < 2 * len(_online(copyset, lost)) <= voters
+
+
+def retire(actions: Actions, lost: Collection[int]) -> None:
+    """A disk can still be a member of copysets that have kept their majority."""
+
+    def attempt(admin: Session) -> None:
+        copysets = Copysets(admin)
+        for number in lost:
+            if not (held := copysets.list(chunkserver=number)):
+                copysets.forget(number)
+                continue
+            actions.notice(
+                f"chunkserver {number} is still a member of {len(held)} copysets; when the new "
+                f"machines have joined, run: copygate retire {number} --wait, and then --forget"
+            )
+
+    as_admin(attempt)

@@ -1,0 +1,202 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The planners that repair a cluster: a lost member of etcd, kept disks, one survivor, none."""
+
+from dataclasses import replace
+from types import SimpleNamespace as Fake
+
+import pytest
+from support.setup_facts import (
+    FIRST,
+    JOIN,
+    actions,
+    after,
+    blank,
+    disk,
+    finish,
+    joined,
+    member,
+    remote,
+)
+
+from gateway.errors import CopygateError
+from gateway.setup import former, layout, rebuild, summary, survivor
+from gateway.setup.model import Remote, Request
+from gateway.setup.plan import plan
+from gateway.setup.survey import Damage
+
+REPLACE = replace(JOIN, replace="node1")
+REBUILD = replace(FIRST, rebuild=True)
+DAMAGE = Damage((1, 2), ("1-1",), ("/vol1",), ("/scratch",))
+FOUND = survivor.Found(DAMAGE)
+
+
+def used(facts, number=1, cluster="ours"):
+    """The machine has the full disk of this chunkserver."""
+    places = disk(has_data=True, free_bytes=0, cluster=cluster, disk=f"disk{number}")
+    return replace(facts, places=places)
+
+
+def names(steps):
+    return [step.name for step in steps]
+
+
+def test_lost_member_of_etcd_is_replaced_and_nothing_else_changes():
+    assert actions(Request(), replace(member(remote(3)), lacks_etcd_member=True)) == ["readmit"]
+
+
+def test_cluster_without_a_member_of_etcd_is_not_called_redundant():
+    three = remote(3)
+    del three.status.etcd[1]
+    assert not summary.is_redundant(three.cluster, three.status)
+    assert "on node2" in " ".join(summary.describe(three.cluster, three.status))
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_reinstalled_machine_keeps_its_disk(replicas):
+    cluster = remote(4, down=[4], replicas=replicas)
+    planned = actions(replace(JOIN, replace="node4"), used(joined(4, cluster), 4))
+    assert "start" in planned
+    assert not {"retire", "forget"} & set(planned)
+
+
+def test_reinstalled_machine_rebuilds_only_the_disk_that_it_lacks():
+    cluster = remote(3, down=[1])
+    cluster.status.chunkservers.append(Fake(**vars(cluster.status.chunkservers[0]) | {"id": 7}))
+    steps = plan(REPLACE, used(joined(1, cluster)))
+    assert [step.arguments for step in steps if step.name == "retire"] == [(7,)]
+
+
+def alone():
+    return replace(member(remote(3)), remote=None)
+
+
+def give_up(facts, stop_after=None):
+    """Runs --only-server as run.py does. Returns the facts, and the steps that were made."""
+    made, answer = [], Remote(facts.cached)
+    while True:
+        for step in survivor.plan(facts, replace(FOUND, is_alone=facts.remote is not None)):
+            made.append(step)
+            facts = replace(facts, remote=answer) if step.name == "restart_alone" else facts
+            facts = after(facts, step)
+            if len(made) == stop_after:
+                return facts, made
+            if step.replans:
+                break
+        else:
+            return facts, made
+
+
+def test_survivor_names_the_volumes_before_its_first_step():
+    steps = survivor.plan(alone(), FOUND)
+    assert all(word in steps[0].loss for word in ("node1", "node2", "/vol1", "/scratch"))
+    assert [step.loss for step in steps if step.name == "force"] == [steps[0].loss]
+
+
+def test_survivor_forgets_the_old_servers_before_they_can_answer_it():
+    order = names(give_up(alone())[1])
+    assert order.index("configure") < order.index("restart_alone")
+    assert order.index("revoke") < order.index("force") < order.index("store")
+
+
+def test_survivor_resumes_after_each_step():
+    whole, made = give_up(alone())
+    assert [one.name for one in whole.remote.cluster.servers] == ["node3"]
+    assert survivor.plan(whole, FOUND) == plan(Request(), whole) == []
+    for count in range(1, len(made)):
+        assert give_up(give_up(alone(), count)[0])[0] == whole
+
+
+def test_survivor_gives_way_if_a_server_returns_before_etcd_has_changed():
+    marked, _ = give_up(alone(), 1)
+    [step] = survivor.plan(marked, replace(FOUND, running=("node1",)))
+    assert after(marked, step).machine == alone().machine
+
+
+def test_third_server_after_the_survivor_waits_for_the_replicas():
+    three = remote(3)
+    two = replace(three.cluster, servers=three.cluster.servers[:2])
+    assert "replicate" in actions(JOIN, joined(9, replace(three, cluster=two)))
+
+
+def test_old_server_withdraws_only_for_a_later_record():
+    old = member(remote(3))
+    without = old.cached.without("node3")
+    earlier = replace(without, former=(), revision=1)
+    later = replace(earlier, revision=old.cached.revision + 1)
+    for record, expected in ((old.cached, []), (earlier, []), (without, ["withdraw"])):
+        assert names(former.plan(old.machine, old.cached, [record])) == expected
+    assert former.plan(old.machine, old.cached, [old.cached, later])
+
+
+def rebuilding():
+    return finish(REBUILD, used(blank(now_s=1000)))
+
+
+def joining(facts):
+    return replace(facts, remote=replace(facts.remote, cluster=rebuilding().cached, machines=()))
+
+
+def test_rebuild_restores_before_the_mds_starts_and_starts_no_client():
+    backups = {"/mds": "ours", "/fs": ""}
+    request, facts = replace(REBUILD, backups=tuple(backups)), used(blank(backups=backups))
+    steps = plan(request, facts)
+    assert "after their backup" in steps[0].loss
+    assert "all file systems are lost" in plan(REBUILD, used(blank()))[0].loss
+    assert steps[names(steps).index("restore") + 1].arguments == (layout.MDS,)
+    whole = finish(request, facts)
+    assert not {layout.FS, *layout.GATEWAYS} & set(whole.applied.units)
+    assert plan(request, whole) == []
+    for step in steps:
+        facts = after(facts, step)
+        assert finish(Request(), facts) == whole, step.text
+
+
+def test_end_of_a_rebuild_starts_the_gateways_everywhere():
+    first = rebuilding()
+    second = finish(replace(REBUILD, join=True), used(joining(joined(2, remote(1))), 2))
+    empty = Fake(cluster="new", not_fit=None, replicas=1)
+    assert names(rebuild.plan(first, rebuild.Found(empty))) == ["recover"]
+    first = replace(first, remote=Remote(second.cached))
+    [step] = rebuild.plan(first, rebuild.Found(Fake(cluster="ours", not_fit=None, replicas=3)))
+    record = after(first, step).cached
+    assert record.revision > 1000
+    second = finish(Request(), replace(second, remote=Remote(record)))
+    assert {layout.FS, *layout.GATEWAYS} <= set(second.applied.units)
+
+
+def test_new_etcd_needs_a_confirmation_and_is_not_made_twice():
+    assert rebuild.plan(alone(), rebuild.Found())[0].loss
+    assert rebuild.plan(member(remote(3)), rebuild.Found()) == []
+
+
+def retired():
+    cluster = remote(3, down=[1])
+    cluster.status.chunkservers[0].retiring = True
+    return used(joined(1, cluster))
+
+
+DOWN = joined(1, remote(3, down=[1]))
+REFUSALS = {
+    "another cluster, theirs": lambda: plan(REPLACE, used(DOWN, cluster="theirs")),
+    "disk of node2": lambda: plan(REPLACE, used(DOWN, 2)),
+    "given up": lambda: plan(REPLACE, retired()),
+    "not empty": lambda: plan(JOIN, used(blank())),
+    "lost its member": lambda: plan(Request(), replace(alone(), lacks_etcd_member=True)),
+    "node1 is running": lambda: survivor.plan(alone(), replace(FOUND, running=("node1",))),
+    "only the disks of node1": lambda: survivor.plan(finish(JOIN, joined(2, remote(1))), FOUND),
+    "first three": lambda: survivor.plan(finish(JOIN, joined(4, remote(3))), FOUND),
+    "no chunkserver's data": lambda: plan(REBUILD, blank()),
+    "/mds belongs": lambda: plan(REBUILD, used(blank(backups={"/mds": "theirs"}))),
+    "at most one": lambda: plan(REBUILD, used(blank(backups={"/a": "", "/b": ""}))),
+    "is being rebuilt": lambda: plan(JOIN, joining(joined(2, remote(1)))),
+    "not being rebuilt": lambda: plan(replace(REBUILD, join=True), used(joined(2, remote(1)))),
+    "already node3": lambda: plan(REBUILD, member(remote(3))),
+    "still has its quorum": lambda: rebuild.plan(alone(), rebuild.Found(with_quorum=("node1",))),
+    "newer metadata": lambda: rebuild.plan(alone(), rebuild.Found(silent=("node1",))),
+}
+
+
+@pytest.mark.parametrize("word", REFUSALS)
+def test_unsafe_recovery_is_refused(word):
+    with pytest.raises(CopygateError, match=word):
+        REFUSALS[word]()
