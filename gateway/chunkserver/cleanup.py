@@ -68,7 +68,7 @@ class Cleanup:
     async def _sweep_from(self, position: bytes) -> cl.Sweep:
         copysets = await asyncio.to_thread(self._engine.copysets)
         led = [one.pool << 32 | one.copyset for one in copysets if one.ready]
-        return cl.Sweep(copysets=led, position=position)
+        return cl.Sweep(copysets=led, position=position, uuid=self._engine.uuid)
 
     async def _sweep_deletions(self, server: int) -> None:
         page, count = cl.ReclaimDoneResponse(position=b""), 0

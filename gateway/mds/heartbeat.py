@@ -292,7 +292,7 @@ class Heartbeats:
 
     async def _reclaim_done(self, request: Any, _: bytes, peer: Peer) -> Reply:
         def transaction(txn: Transaction) -> None:
-            chunkservers.known(txn, request.chunkserver_id, None)
+            chunkservers.known(txn, request.chunkserver_id, _disk_of(request))
             self._reclaim.done(txn, request)
 
         await self._context.run(transaction)
@@ -302,7 +302,7 @@ class Heartbeats:
 
     async def _prune_done(self, request: Any, _: bytes, peer: Peer) -> Reply:
         def transaction(txn: Transaction) -> None:
-            chunkservers.known(txn, request.chunkserver_id, None)
+            chunkservers.known(txn, request.chunkserver_id, _disk_of(request))
             self._prune.done(txn, request)
 
         await self._context.run(transaction)
@@ -345,6 +345,11 @@ class Heartbeats:
                 self._saved_positions |= positions
         except StorageError as error:
             log.error("cannot record the log positions of the chunkservers: %s", error)
+
+
+def _disk_of(request: cl.ReclaimDoneRequest | cl.PruneDoneRequest) -> str | None:
+    """A sweep deletes what it is told, so it must not be told by another cluster's MDS."""
+    return request.sweep.uuid if request.HasField("sweep") else None
 
 
 def take_heartbeat(

@@ -3,12 +3,15 @@
 
 import asyncio
 from types import SimpleNamespace
+from uuid import UUID
 
 import pytest
 from support.waiting import eventually
 
 from gateway.chunkserver.cleanup import Cleanup
+from gateway.errors import CopygateError
 from gateway.mds.volumes import prune
+from gateway.proto import cluster_pb2 as cl
 from gateway.proto import nameserver2_pb2 as ns
 
 GIB = 1 << 30
@@ -20,6 +23,7 @@ class Engine:
 
     def __init__(self, *led):
         self.led, self.pruned, self.failing = led, set(), set()
+        self.uuid = str(UUID(int=1))
 
     def copysets(self):
         return [SimpleNamespace(pool=1, copyset=number, ready=True) for number in self.led]
@@ -78,3 +82,15 @@ async def test_one_heartbeat_of_each_leader_prunes_all_volumes(mds, beat, lead):
     assert first.pruned | second.pruned | successor.pruned >= existing
     assert len(first.pruned) < 2 * SEGMENTS * 32 / 2, "absent chunks take no call"
     assert [await snapshots_left() for _ in range(8)][-1] == 0
+
+
+@pytest.mark.parametrize("request_type", [cl.ReclaimDoneRequest, cl.PruneDoneRequest])
+async def test_chunkserver_of_another_cluster_gets_no_page(mds, request_type):
+    """The IDs of chunkservers, volumes and chunks repeat in every cluster."""
+    await mds.add_chunkserver()
+    ours, theirs = (
+        request_type(chunkserver_id=1, sweep=cl.Sweep(uuid=str(UUID(int=disk)))) for disk in (1, 2)
+    )
+    await mds.client.call(ours)
+    with pytest.raises(CopygateError, match="has the disk"):
+        await mds.client.call(theirs)
