@@ -140,6 +140,7 @@ class Supervisor:
         self._process: asyncio.subprocess.Process | None = None
         self._task: asyncio.Task[None] | None = None
         self._last_line = ""
+        self._retry = asyncio.Event()
 
     @property
     def pid(self) -> int | None:
@@ -161,6 +162,12 @@ class Supervisor:
         """Starts the child, and goes on trying when that fails; returns at once."""
         self.failure = "starting"
         self._supervise_it(None, None)
+
+    def retry_now(self) -> None:
+        """Ends the pause after a failed start, whose cause may be gone."""
+        if self.failure is not None:
+            self.failure = "starting"
+            self._retry.set()
 
     def kill(self) -> None:
         """Ends the child at once; it is started again."""
@@ -272,6 +279,8 @@ class Supervisor:
                 if process is not None:
                     await terminate(process, self.name, self._stop_timeout_s)
                 process = reader = None
-                await asyncio.sleep(pause_s)
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(self._retry.wait(), pause_s)
+                self._retry.clear()
             else:
                 log.info("%s is running, pid %d", self.name, process.pid)

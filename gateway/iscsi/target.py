@@ -198,6 +198,8 @@ class Target:
 
     def change(self, wanted: Wanted) -> None:
         """Changes what is wanted; what did not change is not touched."""
+        if wanted.portals != self._wanted.portals:
+            self._supervisor.retry_now()
         if wanted != self._wanted:
             self.problem, self._is_enforced, self._changed_s = "changing", False, time.monotonic()
             self._changed.set()

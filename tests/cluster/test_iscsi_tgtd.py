@@ -197,6 +197,16 @@ async def test_units_and_portals_come_and_go(
     assert target.restarts == 0
 
 
+async def test_target_reports_no_old_failure_after_its_portal_was_corrected(start, tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        target = start(wanted(tmp_path, portals=frozenset({f"127.0.0.1:{other.getsockname()[1]}"})))
+        await target.settled(LIMIT_S)
+        assert "cannot listen" in target.reason
+        target.change(wanted(tmp_path))
+        await target.settled(LIMIT_S)
+        assert target.serves, target.reason
+
+
 async def test_after_a_kill_it_is_started_and_set_up_again(
     start: Callable[[Wanted], Target], tmp_path: Path
 ) -> None:
