@@ -117,6 +117,11 @@ def _unless_look(request: Any) -> Rule:
     return Rule(ADMIN, audited=not request.look)
 
 
+def _delete_user(request: Any) -> Rule:
+    """The service checks that `own_credential_id` and the user are the caller's."""
+    return Rule(ADMIN | CHUNKSERVERS if request.own_credential_id else ADMIN, audited=True)
+
+
 def _unscoped(roles: frozenset[str]) -> Maker:
     return lambda request: Rule(roles, writes=(request.fileName,), audited=True)
 
@@ -262,7 +267,7 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "CreateUser": _ADMINISTER,
         "ChangeUser": _ADMINISTER,
         "RotateUser": _ADMINISTER,
-        "DeleteUser": _ADMINISTER,
+        "DeleteUser": _delete_user,
         "GetSetup": lambda r: Rule(METADATA_SERVERS | (set() if r.with_secret else ALL_VOLUMES)),
         "SetSetup": lambda r: Rule(METADATA_SERVERS, audited=r.name != "mail"),
     },

@@ -86,7 +86,7 @@ class SecurityService:
             "ListUsers": self._transaction(partial(_list_users, self._expiries)),
             "ChangeUser": self._transaction(accounts.change),
             "RotateUser": self._with_token(accounts.rotate),
-            "DeleteUser": self._transaction(accounts.delete),
+            "DeleteUser": self._delete_user,
             "GetAccess": self._get_access,
             "CheckIn": self._check_in,
             "Renew": self._renew,
@@ -205,6 +205,11 @@ class SecurityService:
     async def _renew(self, request: sec.RenewRequest, peer: Peer) -> Message:
         name, now_s = self._holder(request.credential_id, peer).name, self._now_s()
         return await self._store.run(lambda txn: accounts.renew(txn, name, request, now_s))
+
+    async def _delete_user(self, request: sec.DeleteUserRequest, peer: Peer) -> Message:
+        if (own := request.own_credential_id) and self._holder(own, peer).name != request.name:
+            raise tokens.refused("only an administrator can delete another user")
+        return await self._transaction(accounts.delete)(request, peer)
 
     def _holder(self, credential_id: int, peer: Peer) -> users.User:
         """A caller on the Unix socket may name any credential, also one that has expired."""
