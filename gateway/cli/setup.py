@@ -23,6 +23,7 @@ _FILE = click.Path(dir_okay=False, exists=True, resolve_path=True)
 _NEXT = (
     "On each further machine, run `copygate setup --join --disk DIRECTORY` and paste this token."
 )
+_RETURN = "On each other machine, run `copygate setup --replace-secrets --join` with this token."
 _WARNING = "It is valid for one hour, and gives full access to the cluster."
 
 
@@ -33,7 +34,8 @@ _WARNING = "It is valid for one hour, and gives full access to the cluster."
 )  # fmt: skip
 @click.option(
     "--address", metavar="IP",
-    help="Permanent address of this machine (default: its only one, or that towards the cluster).",
+    help="Address of this machine (default: its only one, or that towards the cluster). Given "
+    "alone after the setup, it moves the machine there.",
 )  # fmt: skip
 @click.option("--join", is_flag=True, help="Join a cluster instead of creating one.")
 @click.option(
@@ -63,6 +65,12 @@ _WARNING = "It is valid for one hour, and gives full access to the cluster."
 @click.option(
     "--from-backup", "backups", multiple=True, type=_FILE, metavar="FILE",
     help="With --rebuild, on the first machine: a backup mds-TIME.sqlite or fs-TIME.sqlite.",
+)  # fmt: skip
+@click.option("--reset", is_flag=True, help="Undo a cluster or a join that holds no data.")
+@click.option(
+    "--replace-secrets", is_flag=True,
+    help="After a leak, replace the authorities of the cluster and of etcd. Run it on one server, "
+    "and then with --join on each other machine.",
 )  # fmt: skip
 @click.option("--new-token", is_flag=True, help="Only print a token for --join.")
 @click.option(
@@ -101,6 +109,8 @@ def setup(
     only_server: bool,
     rebuild: bool,
     backups: tuple[str, ...],
+    reset: bool,
+    replace_secrets: bool,
     new_token: bool,
     backup_target: str | None,
     no_mount_check: bool,
@@ -123,6 +133,7 @@ def setup(
     from gateway.backup import location  # noqa: PLC0415 - slow imports
     from gateway.setup import disk_change, run, survivor  # noqa: PLC0415
     from gateway.setup import rebuild as rebuilding  # noqa: PLC0415
+    from gateway.setup import reset as resetting  # noqa: PLC0415
     from gateway.setup import restart as restarts  # noqa: PLC0415
     from gateway.setup.model import Request  # noqa: PLC0415
 
@@ -163,6 +174,7 @@ def setup(
         "--remove-disk": partial(disk_change.removal_steps, remove_disk) if remove_disk else None,
         "--only-server": survivor.steps if only_server else None,
         "--rebuild": rebuilding.steps if rebuild and not disks else None,
+        "--reset": resetting.steps if reset else None,
     }
     chosen = {option: planner for option, planner in operations.items() if planner}
     if join + adopt + bool(remove) > 1 or (new_token and (dry_run or request != Request())):
@@ -171,6 +183,8 @@ def setup(
         len(chosen) > 1 or new_token or request != Request(check_mounts=not no_mount_check)
     ):
         raise click.UsageError(f"{next(iter(chosen))} cannot be combined with these options")
+    if replace_secrets and (chosen or new_token or request != Request(join=join)):
+        raise click.UsageError("--replace-secrets cannot be combined with these options")
     if new_token:
         token = run.new_token()
         app.emit({"token": token}, lambda: click.echo(token))
@@ -188,14 +202,17 @@ def setup(
             app.confirm("Continue?")
 
     start = partial(run.set_up, request, read_token)
+    if replace_secrets:
+        start = partial(run.replace_secrets, read_token if join else None)
     for planner in chosen.values():
         start = partial(run.carry_out, planner)
     with progress_bar(app) as bar:
         outcome = start(dry_run=dry_run, notice=notice, progress=bar, confirm=confirm)
-    app.emit(outcome, lambda: _show(outcome, dry_run=dry_run))
+    advice = _RETURN if replace_secrets else _NEXT
+    app.emit(outcome, lambda: _show(outcome, advice, dry_run=dry_run))
 
 
-def _show(outcome: Outcome, *, dry_run: bool) -> None:
+def _show(outcome: Outcome, advice: str, *, dry_run: bool) -> None:
     if dry_run and outcome.steps:
         click.echo("\n  ".join(["nothing was changed; the steps would be:", *outcome.steps]))
     elif not outcome.steps:
@@ -213,7 +230,7 @@ def _show(outcome: Outcome, *, dry_run: bool) -> None:
     elif outcome.token is not None:
         click.echo("For the web page: copygate web login")
     if outcome.token is not None:
-        click.echo(f"\n{_NEXT}\n{_WARNING}\n\n{outcome.token}")
+        click.echo(f"\n{advice}\n{_WARNING}\n\n{outcome.token}")
 
 
 @setup.command(hidden=True)

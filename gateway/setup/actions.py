@@ -102,10 +102,12 @@ class Actions:
             )
         try:
             with Session(identity=identity.NONE) as anonymous:
-                join.join(anonymous, token, target=target, name=name, notice=self.notice)
+                made = join.join(anonymous, token, target=target, name=name, notice=self.notice)
         except AccessError as error:
             error.hint = JOIN_HINT
             raise
+        if made.created and target == state.IDENTITIES["machine"]:
+            (state.DIRECTORY / state.ENROLLED).touch()
         state.save(state.SEEDS, list(contents.addresses))
 
     def wait(self, _name: str) -> None:
@@ -152,7 +154,7 @@ class Actions:
             users = Users(admin)
             names = [one.name for one in patiently(users.list)]
             lost = [one for one in names if one.rpartition("-")[0] == f"setup-{name}"]
-            for user in sorted(lost, key=lambda one: one == own):
+            for user in sorted({*lost, own}, key=lambda one: one == own):  # also if renamed
                 users.delete(user)
         shutil.rmtree(used)
 

@@ -35,22 +35,37 @@ from gateway.setup.model import (
 from gateway.units import format_size
 
 CLOCK_SKEW_S = 60
+SERVER_PORTS = (MDS_PORT, MDS_PORT + 1, ETCD_PORT, PEER_PORT, FS_PORT)
 DISK_OVERHEAD = 2 << 30
 """For a chunkserver's log and reserve."""
 _HOST_FILE_SYSTEMS = ("ext4", "xfs", "btrfs")
 _BY_HAND = "setup does not change a cluster that was set up by hand"
+_UNDO = "undo its setup with: copygate setup --reset"
 _UP_CARRIED = {"data", "volume", "iscsi", "web", "timeout", "group", "allow_remote", "run_dir"}
 _UP_CARRIED |= {"wal_size", "backlog", "chunk_cache", "scrub_rate"}
 
 
+def check_address(address: str, *, is_usable: bool) -> None:
+    if not is_usable:
+        raise InvalidArgumentError(
+            f"{address} is not an address at which others can reach this machine"
+            if address
+            else "cannot choose among this machine's addresses",
+            hint="give --address with one of those in `ip address`, other than loopback",
+        )
+
+
 def check_request(request: Request, facts: Facts) -> None:
     """The options must fit what the machine already is."""
-    machine = facts.machine
+    if (machine := facts.machine) is not None:
+        machine.check_nothing_pending()
     if machine is None:
         if request.remove:
             raise InvalidArgumentError("run --remove on a machine that `copygate setup` has set up")
         if facts.has_joined and not request.join:
-            raise InvalidArgumentError("this machine has begun to join", hint="add --join")
+            raise InvalidArgumentError(
+                "this machine has begun to join", hint=f"add --join, or {_UNDO}"
+            )
         if not (request.disks or request.adopt):
             raise InvalidArgumentError(
                 "this machine has not been set up", hint="name its data disk: --disk /mnt/d1"
@@ -65,7 +80,8 @@ def check_request(request: Request, facts: Facts) -> None:
     ):
         raise ExistsError(
             f"this machine is already {machine.name} at {machine.address} in a cluster",
-            hint="omit --join, --replace, --adopt, --rebuild and --address, or use another machine",
+            hint="to change the address, give only --address; otherwise omit --join, --replace, "
+            f"--adopt and --rebuild, or {_UNDO}",
         )
     elif request.remove and not machine.is_done:
         raise BusyError("this machine's own setup is unfinished", hint="run: copygate setup")
@@ -73,13 +89,7 @@ def check_request(request: Request, facts: Facts) -> None:
 
 def _check_fresh(request: Request, facts: Facts) -> None:
     checked_name(facts.fresh.name)
-    if not facts.has_address:
-        raise InvalidArgumentError(
-            f"{facts.fresh.address} is not an address at which others can reach this machine"
-            if facts.fresh.address
-            else "cannot choose among this machine's addresses",
-            hint="give --address with one of those in `ip address`, other than loopback",
-        )
+    check_address(facts.fresh.address, is_usable=facts.has_address)
     if request.adopt:
         _check_adoption(facts)
     elif facts.stores or "copygate.service" in facts.active_units:
@@ -101,7 +111,7 @@ def _check_fresh(request: Request, facts: Facts) -> None:
     if not facts.has_joined:  # then it is not known yet whether it becomes a server
         check_packages(facts, is_server=not request.join)
     ports = [] if request.adopt else [WEB_PORT] * ("listen" not in facts.config.get("web", {}))
-    _check_ports([*ports, MDS_PORT, MDS_PORT + 1, ETCD_PORT, PEER_PORT, FS_PORT], facts)
+    check_ports([*ports, *SERVER_PORTS], facts)
 
 
 def check_packages(facts: Facts, *, is_server: bool) -> None:
@@ -129,7 +139,7 @@ def _check_adoption(facts: Facts) -> None:
         )
 
 
-def _check_ports(ports: Sequence[int], facts: Facts) -> None:
+def check_ports(ports: Sequence[int], facts: Facts) -> None:
     if busy := sorted(facts.busy_ports.intersection(ports)):
         raise BusyError(
             f"TCP port {busy[0]} is in use", hint=f"find the program with: ss -ltnp src :{busy[0]}"
@@ -158,7 +168,7 @@ def check_disk(path: str, port: int, request: Request, facts: Facts) -> None:
             raise ConfigError(f"{path} is {place.kind}", hint=f"use ext4, XFS or Btrfs, {skip}")
     if port >= FS_PORT:
         raise InvalidArgumentError(f"a machine can have at most {FS_PORT - DISK_PORT} disks")
-    _check_ports([port], facts)
+    check_ports([port], facts)
 
 
 def check_target(target: str, place: Place) -> None:
@@ -217,7 +227,7 @@ def check_joining(
     if old is None:
         return ()
     server, disks = remote.cluster.named(old), disks_of(old, status)
-    if any(one.online for one in disks) or (server and _is_up(server.address, status)):
+    if any(one.online for one in disks) or (server and is_up(server.address, status)):
         raise BusyError(
             f"{old} is running, or has stopped only seconds ago",
             hint="turn it off for good, and wait until `copygate status` shows that",
@@ -241,7 +251,7 @@ def _short_of_zones(name: str, status: Status) -> Iterator[tuple[Pool, int]]:
             yield pool, len(zones)
 
 
-def _is_up(address: str, status: Status) -> bool:
+def is_up(address: str, status: Status) -> bool:
     answering = (one.address for one in status.metadata_servers if one.state != "away")
     return any(one.rpartition(":")[0].strip("[]") == address for one in answering)
 
@@ -258,7 +268,7 @@ def check_new_server(cluster: Cluster, status: Status, facts: Facts) -> None:
     _check_etcd_version(cluster, facts)
     problems = {one.address: one.problem for one in status.etcd}
     for other in cluster.servers[:-1]:
-        if not _is_up(other.address, status) or problems.get(other.etcd_url):
+        if not is_up(other.address, status) or problems.get(other.etcd_url):
             raise BusyError(
                 f"{other.name} does not answer, so a new member could cost etcd its quorum",
                 hint=f"start it; if it is lost, use --replace {other.name}",
@@ -290,7 +300,9 @@ def check_removal(name: str, machine: Machine, remote: Remote, status: Status) -
     _check_known(name, remote)
     cluster = remote.cluster
     if name == machine.name:
-        raise InvalidArgumentError("a machine cannot remove itself", hint="use another machine")
+        raise InvalidArgumentError(
+            "a machine cannot remove itself", hint="use another machine, or --reset"
+        )
     if (server := cluster.named(name)) and (cluster.has_three or server == cluster.servers[0]):
         raise BusyError(
             f"{name} has a vote in etcd; without it, one failure would cost the quorum",

@@ -6,8 +6,10 @@ from __future__ import annotations
 import contextlib
 import secrets
 import shutil
+import time
 from pathlib import Path
 
+from gateway import cancellation
 from gateway.base.loop import wait
 from gateway.errors import UnavailableError
 from gateway.fs.service import server as file_service
@@ -22,6 +24,7 @@ from gateway.setup.model import DATA, SERVERS, Cluster, Server
 
 COPIES = {"mds": state.STORES["copy"], "fs": DATA / "fs" / file_service.COPY}
 """Each service's own copy of what it has in etcd."""
+START_S = 30
 
 
 def has_log() -> bool:
@@ -55,7 +58,7 @@ def readmit(actions: Actions, own: Server, cluster: Cluster) -> None:
 
 def _replace_member(own: Server, others: list[Server]) -> str:
     """Returns ETCD_INITIAL_CLUSTER, which lists only the present members."""
-    members = etcd.list_members(others)
+    members = _settled_members(own, others)
     for member in members:
         # etcd takes one learner at a time. One that has never started is added again in its turn.
         if own.peer_url in member.peer_urls or not member.name:
@@ -66,6 +69,17 @@ def _replace_member(own: Server, others: list[Server]) -> str:
     names = {member.name for member in members}
     present = [own, *(one for one in others if one.member in names)]
     return ",".join(f"{one.member}={one.peer_url}" for one in present)
+
+
+def _settled_members(own: Server, others: list[Server]) -> list[et.Member]:
+    """Gives another server that is returning at the same moment the time to start its member."""
+    deadline = time.monotonic() + START_S
+    while True:
+        members = etcd.list_members(others)
+        is_settled = all(one.name or own.peer_url in one.peer_urls for one in members)
+        if is_settled or time.monotonic() > deadline:
+            return members
+        cancellation.sleep(1)
 
 
 def _set_aside(actions: Actions) -> None:

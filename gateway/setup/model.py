@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from gateway.api.copysets import Copyset
-from gateway.errors import InvalidArgumentError
+from gateway.errors import BusyError, InvalidArgumentError
 from gateway.health.status import Status
 from gateway.rpc.endpoint import written
 
@@ -81,6 +81,12 @@ class Machine:
     """The options of an operation that has begun. Until it ends, the machine follows no record."""
     stage: int = 0
     """How far that operation has come, where no other fact shows it."""
+
+    def check_nothing_pending(self) -> None:
+        if self.pending:
+            raise BusyError(
+                "an earlier command is unfinished", hint=f"run: copygate setup {self.pending}"
+            )
 
 
 @dataclass(frozen=True, slots=True)

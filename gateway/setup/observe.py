@@ -26,7 +26,14 @@ from gateway.base.session import Session
 from gateway.chunkserver.identity import Identity
 from gateway.chunkserver.rejoin import disk_of
 from gateway.daemon import data_disk
-from gateway.errors import ConfigError, CopygateError, NotFoundError, UnavailableError
+from gateway.errors import (
+    AccessError,
+    ConfigError,
+    CopygateError,
+    ForeignError,
+    NotFoundError,
+    UnavailableError,
+)
 from gateway.health import health
 from gateway.iscsi import launch
 from gateway.iscsi.export_records import list_exports
@@ -63,7 +70,7 @@ _FILES = (
 )
 
 
-def observe(request: Request) -> Facts:
+def observe(request: Request, *, asks_cluster: bool = True) -> Facts:
     local, files = state.load(), _files()
     tables = configuration()
     for table, key in layout.SHARED:
@@ -92,7 +99,7 @@ def observe(request: Request) -> Facts:
         machine=machine,
         applied=local.applied,
         cached=cached,
-        remote=_remote(request, local, identities),
+        remote=_remote(request, local, identities) if asks_cluster else None,
         has_joined=bool(local.seeds),
         identities=identities,
         config=tables,
@@ -115,6 +122,14 @@ def observe(request: Request) -> Facts:
         etcd_version=etcd_version.installed() if is_fresh else None,
         stale_units=tuple(unit for unit in (layout.MDS, layout.FS) if _is_stale(unit, active)),
     )
+
+
+def observe_despite_denial() -> Facts:
+    """For an operation that revokes this machine's identity, or follows its revocation."""
+    try:
+        return observe(Request())
+    except (AccessError, ForeignError):
+        return observe(Request(), asks_cluster=False)
 
 
 def configuration() -> Tables:

@@ -9,6 +9,7 @@ import os
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
+from functools import cache, partial
 from pathlib import Path
 
 from gateway import cancellation
@@ -23,11 +24,23 @@ from gateway.errors import (
     CopygateError,
     DeadlineError,
     InvalidArgumentError,
+    OperationCancelledError,
     UnavailableError,
 )
 from gateway.health import health
 from gateway.health.status import Status
-from gateway.setup import former, restart, restart_actions, state, summary, web_page
+from gateway.setup import (
+    former,
+    readdress,
+    rekey,
+    rekey_actions,
+    reset,
+    restart,
+    restart_actions,
+    state,
+    summary,
+    web_page,
+)
 from gateway.setup.actions import (
     FOLLOW_S,
     JOIN_HINT,
@@ -50,6 +63,7 @@ SETTLE_S = 60
 DISCOVERY_S = 10
 """For the MDS to find a new member of etcd."""
 RECHECK_S = 3600
+_TOKEN_USED = f"the token was used, and the join undone; {JOIN_HINT}"
 _STATE = "setup's state directory"
 Planner = Callable[[], list[Step]]
 """Observes the machine, and returns the steps that are still missing."""
@@ -87,12 +101,51 @@ def set_up(
     before = state.load()
     if request.join and before.machine is None and not before.seeds:
         request = replace(request, token=checked_token(read_token()))
-    outcome = carry_out(
-        _planner(request), dry_run=dry_run, notice=notice, progress=progress, confirm=confirm
-    )
+    planner = _planner(request)
+    if request.address and readdress.is_wanted(request, before.machine):
+        planner = partial(readdress.steps, request.address)
+    try:
+        outcome = carry_out(
+            planner, dry_run=dry_run, notice=notice, progress=progress, confirm=confirm
+        )
+    except CopygateError as error:
+        if request.join and not dry_run:
+            _abandon_join(error, notice)
+        raise
     after = state.load().machine
     is_new = after and after.is_founder and not (before.machine and before.machine.is_done)
     return replace(outcome, token=new_token()) if is_new and not dry_run else outcome
+
+
+def _abandon_join(error: CopygateError, notice: NoticeCallback) -> None:
+    """After a refusal. An outage or an interruption leaves the join to be resumed."""
+    local = state.load()
+    is_refusal = not isinstance(error, UnavailableError | OperationCancelledError)
+    if is_refusal and local.machine is None and local.seeds:
+        with _locked():
+            if state.load().machine is None:
+                reset.ABANDON.run(Actions(notice))
+                error.hint = "; ".join(filter(None, (error.hint, _TOKEN_USED)))
+
+
+def replace_secrets(
+    read_token: Callable[[], str] | None,
+    *,
+    dry_run: bool,
+    notice: NoticeCallback,
+    progress: ProgressCallback | None = None,
+    confirm: Callable[[str], None] = _refuse,
+) -> Outcome:
+    """Without `read_token`, this is the first machine. Others may be waiting, so it does not."""
+    planner: Planner = rekey.steps_first
+    if read_token is not None:
+        planner = partial(rekey.steps_further, cache(lambda: checked_token(read_token())))
+    outcome = carry_out(
+        planner, dry_run=dry_run, notice=notice, progress=progress, confirm=confirm, settle_s=0
+    )
+    if read_token is None and not dry_run and (machine := state.load().machine):
+        return replace(outcome, token=rekey_actions.token_for_others(machine))
+    return outcome
 
 
 def _planner(request: Request) -> Planner:
@@ -106,6 +159,7 @@ def carry_out(
     notice: NoticeCallback,
     progress: ProgressCallback | None = None,
     confirm: Callable[[str], None] = _refuse,
+    settle_s: float = SETTLE_S,
 ) -> Outcome:
     """Runs any operation. `confirm` gets each Step.loss, and raises unless the user agrees."""
     _check_system()
@@ -120,10 +174,10 @@ def carry_out(
     outcome = Outcome(bool(done), tuple(step.text for step in done), losses=_losses(done))
     after = state.load()
     if after.machine is None or after.cluster is None:
-        return replace(outcome, summary=("This machine has left.",))
+        return replace(outcome, summary=("This machine is in no cluster.",))
     is_short = after.cluster.has_three and len(after.cluster.servers) < SERVERS
     can_settle = done and not (is_short or after.cluster.rebuilding)
-    status = _status(after, SETTLE_S if can_settle else 0)
+    status = _status(after, settle_s if can_settle else 0)
     return replace(
         outcome,
         survives_machine_loss=summary.is_redundant(after.cluster, status),

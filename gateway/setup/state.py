@@ -19,6 +19,8 @@ from gateway.setup.model import DATA, Applied, Cluster, Disk, Machine, Secrets, 
 
 DIRECTORY = Path("/var/lib/copygate-setup")
 MACHINE, APPLIED, CLUSTER, SEEDS = "machine.json", "applied.json", "cluster.json", "joined.json"
+ENROLLED = "enrolled"
+"""Exists if the token has created the machine's own identity, which a refusal must delete."""
 IDENTITIES = {
     "machine": identity.SYSTEM_DIRECTORY,
     "admin": Path("/root/.config/copygate/identity"),
@@ -67,6 +69,7 @@ def finished_machine() -> Machine:
             "this needs a machine that `copygate setup` has set up completely",
             hint="see `copygate setup`, or `copygate manual reference/cluster-by-hand`",
         )
+    machine.check_nothing_pending()
     return machine
 
 

@@ -1,0 +1,156 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Plans `setup --address` on a machine that has been set up with another address."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from gateway.errors import BusyError, ExistsError, NotFoundError
+from gateway.rpc.endpoint import parse_endpoint, written
+from gateway.setup import addresses, checks, layout, readdress_actions, services, state
+from gateway.setup.actions import Actions
+from gateway.setup.draft import Draft, unreachable
+from gateway.setup.model import Facts, Machine, Request, Server
+from gateway.setup.observe import observe
+from gateway.setup.readdress_actions import Move
+from gateway.setup.settings import with_variables
+from gateway.setup.step import Step
+
+OPTION = "--address"
+_RESTARTED = 1
+
+
+def is_wanted(request: Request, machine: Machine | None) -> bool:
+    """Only the option alone moves a machine, so that a repeated first command never does."""
+    if not (machine and machine.is_done and request.address):
+        return False
+    differs = request.address != machine.address or machine.pending.startswith(OPTION)
+    return differs and request == Request(address=request.address)
+
+
+def steps(address: str) -> list[Step]:
+    local = state.load()
+    if (machine := local.machine) is None:
+        raise NotFoundError("this machine has been reset")
+    is_alone = local.cluster and [one.uid for one in local.cluster.servers] == [machine.uid]
+    # A single server that has lost its address cannot answer, so it is not waited for.
+    asks = not is_alone or addresses.is_usable(machine.address)
+    facts = observe(Request(), asks_cluster=asks)
+    move = readdress_actions.observe_move(address, asks_cluster=asks)
+    return plan(facts, machine, move)
+
+
+def plan(facts: Facts, machine: Machine, move: Move) -> list[Step]:
+    """Pure."""
+    if not machine.pending.startswith(OPTION):
+        machine.check_nothing_pending()
+    draft, pending = Draft(facts, machine), f"{OPTION} {move.address}"
+    if (machine.pending, machine.stage) == (pending, _RESTARTED):
+        if draft.server is not None:
+            if facts.remote is None:
+                raise unreachable()
+            draft.change_server("let the next machine move", is_ready=True)
+        done = replace(machine, pending="", stage=0)
+        draft.add("record that the move is complete", Actions.save_machine, done)
+        return draft.steps
+    _check(draft, move)
+    begin = Step(
+        f"begin the move from {machine.address} to {move.address}",
+        Actions.save_machine,
+        replace(machine, pending=pending, stage=0),
+    )
+    if _is_only_voter(draft) and len(draft.cluster.servers) > 1:
+        name = draft.cluster.servers[1].name
+        begin = begin.confirmed(
+            f"{name}, which holds no data yet, will not find this machine. Afterwards run "
+            f"`copygate setup --reset` there and `copygate setup --remove {name}` here."
+        )
+    draft.steps.append(begin)
+    draft.machine = replace(machine, address=move.address, pending=pending, stage=_RESTARTED)
+    _change_record(draft)
+    _write_files(draft)
+    if draft.server is not None:
+        _restart_server(draft, draft.server)
+    draft.add("wait for a metadata server", services.await_leader)
+    text = f"put {move.address} into this machine's certificate"
+    draft.add(text, readdress_actions.certify_machine, machine, move.address)
+    draft.add("restart the chunkservers", services.restart_disks, machine)
+    draft.add("restart the gateways", services.reload_gateways)
+    text = f"record this machine at {move.address}"
+    return [*draft.steps, Step(text, Actions.save_machine, draft.machine).replanning()]
+
+
+def _is_only_voter(draft: Draft) -> bool:
+    """Then the cluster cannot answer once the old address is gone."""
+    cluster = draft.cluster
+    return cluster.servers[0] == draft.server and not (cluster.has_three and cluster.servers[1:])
+
+
+def _check(draft: Draft, move: Move) -> None:
+    machine, status = draft.machine, move.status
+    checks.check_address(move.address, is_usable=move.is_usable)
+    others = [one for one in draft.cluster.servers if one != draft.server]
+    owners = {one.address: one.name for one in others}
+    for disk in status.chunkservers if status else ():
+        if disk.server != machine.name:
+            owners[parse_endpoint(disk.address).host] = disk.server
+    if move.address in owners:
+        raise ExistsError(f"{move.address} is the address of {owners[move.address]}")
+    if machine.pending and (draft.server is None or not draft.server.is_ready):
+        return  # the machine is half moved, and the cluster need not be ready
+    if not machine.pending:
+        ports = [*checks.SERVER_PORTS, *(disk.port for disk in machine.disks)]
+        checks.check_ports(ports, replace(draft.facts, busy_ports=move.busy_ports))
+    for other in others:
+        if not other.is_ready:
+            raise BusyError(
+                f"the setup or move of {other.name} is unfinished",
+                hint="finish it first: run `copygate setup` there",
+            )
+    if _is_only_voter(draft):
+        return
+    if status is None or draft.facts.remote is None:
+        error = unreachable()
+        error.hint = "start the other servers, or give them their old addresses until their turn"
+        raise error
+    if draft.facts.has_address and not status.ready:  # otherwise this machine is down already
+        raise BusyError(
+            "the cluster is not ready, so restarting this machine's services could stop its IO",
+            hint="see `copygate status`, and move one machine at a time",
+        )
+
+
+def _change_record(draft: Draft) -> None:
+    """Until the server is ready again, no other server moves or joins."""
+    if (own := draft.server) is None:
+        return
+    moved = replace(own, address=draft.machine.address, is_ready=False)
+    servers = tuple(moved if one == own else one for one in draft.cluster.servers)
+    cluster = replace(draft.cluster, servers=servers)
+    if moved == own:
+        draft.keep_copy()
+    elif draft.facts.remote is not None:
+        draft.store("tell the other machines the new address", cluster)
+    else:
+        draft.cluster = replace(cluster, revision=cluster.revision + 1)
+        draft.keep_copy()
+
+
+def _write_files(draft: Draft) -> None:
+    draft.write_files()
+    for disk in draft.machine.disks:
+        path = f"{layout.ETC}/chunkserver-disk{disk.number}.env"
+        listen = {"COPYGATE_CHUNKSERVER_LISTEN": written(draft.machine.address, disk.port)}
+        before = draft.facts.files.get(path)
+        if before is not None and (text := with_variables(before, listen)) != before:
+            draft.add(f"write {path}", Actions.write, path, text)
+
+
+def _restart_server(draft: Draft, own: Server) -> None:
+    cluster = draft.cluster
+    if cluster.has_own_etcd:
+        draft.add("issue a certificate for etcd", Actions.certify, own, cluster.secrets)
+        draft.add(f"restart {layout.ETCD}", services.restart, layout.ETCD)
+        draft.add("tell etcd the new address", readdress_actions.move_member, own, cluster)
+    for unit in (layout.MDS, layout.FS):
+        draft.add(f"restart {unit}", services.restart, unit)

@@ -1,0 +1,55 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The facts and actions that only a change of address needs."""
+
+from __future__ import annotations
+
+import contextlib
+from dataclasses import dataclass
+
+from gateway.api.users import Users
+from gateway.errors import UnavailableError
+from gateway.health import health
+from gateway.health.status import Status
+from gateway.security.identity import PEM_FILE
+from gateway.setup import addresses, etcd, etcd_members, observe, state
+from gateway.setup.actions import Actions, as_admin, patiently, session
+from gateway.setup.model import Cluster, Machine, Server
+
+
+@dataclass(frozen=True, slots=True)
+class Move:
+    address: str
+    is_usable: bool = True
+    busy_ports: frozenset[int] = frozenset()
+    status: Status | None = None
+
+
+def observe_move(address: str, *, asks_cluster: bool) -> Move:
+    if not addresses.is_usable(address):
+        return Move(address, is_usable=False)
+    status = None
+    with contextlib.suppress(UnavailableError), session("machine") as mds:
+        status = health.status(mds) if asks_cluster else None
+    return Move(address, True, frozenset(observe.busy_ports(address)), status)
+
+
+def move_member(_actions: Actions, own: Server, cluster: Cluster) -> None:
+    others = [one for one in cluster.servers if one != own]
+    patiently(lambda: etcd_members.set_address(own, others))
+    patiently(lambda: etcd.probe(own))
+
+
+def certify_machine(actions: Actions, machine: Machine, address: str) -> None:
+    """Browsers, and NBD clients with TLS, look for the address in the certificate."""
+    if not (state.IDENTITIES["admin"] / PEM_FILE).exists():
+        actions.notice(
+            f"this needs an administrator; for clients with TLS, run `copygate user set "
+            f"{machine.name} --host {machine.name} --host {address}` on a server, and then "
+            f"`copygate --identity {state.IDENTITIES['machine']} user renew` here"
+        )
+        return
+    hosts = as_admin(lambda admin: Users(admin).get(machine.name)).hosts
+    wanted = [*(one for one in hosts if one not in (machine.address, address)), address]
+    as_admin(lambda admin: Users(admin).change(machine.name, hosts=wanted))
+    with session("machine") as mds:
+        patiently(Users(mds).renew)

@@ -1,0 +1,159 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Plans `setup --reset`, which undoes a cluster or a join that holds no data."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from gateway.errors import BusyError, UnavailableError
+from gateway.health.status import Status
+from gateway.setup import checks, layout, reset_actions, state
+from gateway.setup.actions import Actions
+from gateway.setup.draft import Draft
+from gateway.setup.model import Cluster, Facts, Machine
+from gateway.setup.observe import observe_despite_denial
+from gateway.setup.reset_actions import Contents
+from gateway.setup.step import Step
+
+OPTION = "--reset"
+ABANDON = Step("delete the user and the identity that the token gave", reset_actions.abandon_join)
+
+
+def steps() -> list[Step]:
+    local = state.load()
+    if local.machine is None:
+        return [ABANDON] if local.seeds else []
+    facts = observe_despite_denial()
+    return plan(facts, local.machine, reset_actions.observe_contents(local.machine))
+
+
+def plan(facts: Facts, machine: Machine, contents: Contents) -> list[Step]:
+    """Pure."""
+    # A machine whose join has failed early may have no record.
+    draft = Draft(
+        facts if facts.remote or facts.cached else replace(facts, cached=Cluster()), machine
+    )
+    cluster, own, answers = draft.cluster, draft.server, facts.remote is not None
+    others = [one for one in cluster.servers if one != own]
+    if machine.pending == OPTION and contents.held and own and _can_hold_data(draft, contents):
+        return _revert(draft)
+    _check(draft, contents)
+    is_last = not others and (machine.is_founder or own is not None)
+    if is_last:
+        loss = "The cluster will be deleted, with its users and settings. It has no volumes."
+        if not cluster.has_own_etcd:
+            loss += " Its keys stay in your etcd: delete them before the next setup."
+    else:
+        loss = f"{machine.name} will leave its cluster. It holds no data."
+        if own is not None and not answers:
+            loss += f" Afterwards run `copygate setup --remove {machine.name}` on the first server."
+    begin = Step("begin the reset", Actions.save_machine, replace(machine, pending=OPTION, stage=0))
+    draft.steps.append(begin if machine.pending == OPTION else begin.confirmed(loss))
+    draft.add("stop and disable the services", reset_actions.stop, _units(facts, machine))
+    if not is_last:
+        if own is not None and answers:
+            draft.store(f"record that {machine.name} is gone", cluster.without(machine.name))
+        else:
+            draft.keep_copy()
+        gone = next((one for one in draft.cluster.former if one.uid == machine.uid), None)
+        if gone and {layout.ETCD_CA, layout.ETCD_PEM} <= facts.files.keys():
+            draft.add(f"remove {machine.name} from etcd", reset_actions.leave_etcd, gone, others)
+        draft.add(f"delete the users of {machine.name}", reset_actions.resign, waits=answers)
+    draft.add(f"stop and disable {layout.ETCD}", reset_actions.stop, (layout.ETCD,))
+    places = ", ".join(disk.data for disk in machine.disks)
+    draft.add(f"delete the metadata, the identities and {places}", reset_actions.erase, machine)
+    draft.add("remove setup's settings and records", reset_actions.unconfigure, machine)
+    return draft.steps
+
+
+def _revert(draft: Draft) -> list[Step]:
+    """The cluster got data after an interruption. The next plan is the refusal."""
+    for unit in draft.facts.applied.units:
+        draft.add(f"enable and start {unit} again", reset_actions.resume, unit)
+    kept = replace(draft.machine, pending="")
+    return [*draft.steps, Step(f"abandon {OPTION}", Actions.save_machine, kept).replanning()]
+
+
+def _can_hold_data(draft: Draft, contents: Contents) -> bool:
+    """A server with a vote can have the only copy of some metadata, even with empty disks."""
+    machine = draft.machine
+    has_vote = machine.is_done and (machine.is_founder or draft.cluster.has_three)
+    return has_vote or bool(contents.filled)
+
+
+def _units(facts: Facts, machine: Machine) -> tuple[str, ...]:
+    """In the order in which they stop. A unit whose start has failed is not in `applied`."""
+    disks = (disk.unit for disk in machine.disks)
+    known = (layout.MDS, layout.FS, *disks, *layout.GATEWAYS, *facts.applied.units, layout.FOLLOWER)
+    return tuple(unit for unit in reversed(dict.fromkeys(known)) if unit != layout.ETCD)
+
+
+def _check(draft: Draft, contents: Contents) -> None:
+    machine, cluster, own, status = draft.machine, draft.cluster, draft.server, contents.status
+    has_begun = machine.pending == OPTION
+    if machine.adopts and not machine.is_done:
+        raise BusyError("the adoption is unfinished", hint="run: copygate setup")
+    if own is None and has_begun:
+        return
+    if own is None and not machine.is_founder:
+        # A disk that is not mounted looks empty.
+        started = (disk.data for disk in machine.disks if disk.unit in draft.facts.applied.units)
+        if used := (*contents.filled, *started):
+            raise BusyError(
+                f"{used[0]} may hold replicas",
+                hint=f"run on a server: copygate setup --remove {machine.name}",
+            )
+        return
+    if not _can_hold_data(draft, contents):
+        return
+    if status is None or draft.facts.remote is None:
+        if has_begun and len(cluster.servers) <= 1:
+            return
+        raise UnavailableError(
+            "no metadata server answers, so setup cannot tell whether the cluster holds data",
+            hint="start the servers, and see `copygate status`",
+        )
+    if contents.held:
+        raise BusyError(
+            f"the cluster holds data: {', '.join(contents.held)}",
+            hint="delete it first, volumes with --permanent; to give up only this machine, turn it "
+            f"off and run on a new one: copygate setup --join --replace {machine.name}",
+        )
+    if not has_begun:
+        _check_disks(machine, contents, status)
+        _check_others(draft, status)
+
+
+def _check_disks(machine: Machine, contents: Contents, status: Status) -> None:
+    """Metadata that was lost or restored has no volumes either, but admits no disk with data."""
+    admitted = {one.data for one in checks.disks_of(machine.name, status) if one.online}
+    for data in contents.filled:
+        if data not in admitted or status.not_fit:
+            raise BusyError(
+                f"{data} is not empty, and the cluster does not confirm that it holds no data",
+                hint="start its chunkserver, and see `copygate status`; if you are sure, empty it",
+            )
+
+
+def _check_others(draft: Draft, status: Status) -> None:
+    """The machines that remain must be able to tell that they hold no data."""
+    cluster = draft.cluster
+    if units := sorted(u for u in draft.facts.active_units if "@" in u and "chunkserver" not in u):
+        raise BusyError(f"{units[0]} uses the cluster", hint="stop and disable it first")
+    servers = {one.name for one in (*cluster.servers, *cluster.former)}
+    for name in sorted({one.server for one in status.chunkservers} - servers):
+        raise BusyError(
+            f"{name} still uses this cluster", hint=f"run first: copygate setup --remove {name}"
+        )
+    others = [one for one in cluster.servers if one != draft.server]
+    if others and draft.machine.is_founder and not cluster.has_three:
+        raise BusyError(
+            f"{others[0].name} depends on this machine",
+            hint=f"first run `copygate setup --reset` there, or `--remove {others[0].name}` here",
+        )
+    for other in others:
+        if not checks.is_up(other.address, status):
+            raise BusyError(
+                f"{other.name} does not answer, so etcd would lose its quorum",
+                hint=f"start it; if it is lost, use --replace {other.name}",
+            )
