@@ -13,6 +13,7 @@ from support.waiting import LIMIT_S, wait_until
 pytestmark = pytest.mark.timeout(30 * LIMIT_S)
 
 DISKS = 2
+BULK = 128 << 20
 SETUP = f"setup {disk_options(DISKS)}"
 JOIN = f"{SETUP} --join"
 URI = "'nbd+unix:///guest?socket=/run/copygate/nbd.sock'"
@@ -101,6 +102,7 @@ def lose_one_etcd(machine):
 def lose_system_disk(network, old, other, load):
     new_token, rejoin = manual("A system disk")
     before = disk_ids(other)
+    other.run(f"qemu-io -f raw -c 'write -P 9 1G {BULK}' {URI}")
     [new] = reinstall(network, old)
     other.copygate("volume create meanwhile 1G")
     guest(other, "write", 2)
@@ -112,6 +114,9 @@ def lose_system_disk(network, old, other, load):
     assert "another cluster" in new.refusal(f"{rejoin} --disk /mnt/d9", token)
     assert new.copygate(rejoin, other.copygate(new_token)["token"])["survives_machine_loss"]
     assert disk_ids(new) == before
+    received = int(new.run("grep eth0: /proc/net/dev").stdout.split()[1])
+    print(f"{new.name} has received {received} bytes", flush=True)
+    assert received < BULK / 2
     return new
 
 
@@ -139,6 +144,7 @@ def lose_two_servers(survivor, lost, load):
     assert not survivor.copygate(give_up)["changed"]
     load.check()
     guest(survivor, "read", 2)
+    survivor.run(f"qemu-io -f raw -r -c 'read -P 9 1G {BULK}' {URI}")
     guest(survivor, "write", 3)
     guest(survivor, "write", 3, first=2048)
 
