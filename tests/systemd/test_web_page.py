@@ -41,7 +41,8 @@ def browse(link, host):
             page.get_by_role("button", name="Download").click()
         script = download.value.path().read_text()
         for name in page.locator("header nav a").all_inner_texts():
-            follow(page, name)
+            with page.expect_navigation():
+                page.locator("header nav").get_by_role("link", name=name, exact=True).click()
             assert not overflowing_tables(page), name
             screenshot(page, f"setup-{name}")
 
