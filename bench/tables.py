@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 # SPDX-License-Identifier: BSD-3-Clause
-"""Writes the block storage tables of docs/performance.md and README.md from a benchmark's report.
+"""Writes the block storage tables of the documentation and README.md from a benchmark's report.
 
     make bench BENCH_ARGS="--only block"
     .venv/bin/python bench/tables.py build/bench.json
@@ -18,14 +18,20 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 
-from block_loads import LOADS, OURS, PEER_S, TABLES, Results, contenders, fastest, median
+import deployed_loads as deployed
+from block_loads import LOADS, OURS, PEER_S, TABLES, TGTD, Results, Run, contenders, fastest, median
 
 ROOT = Path(__file__).resolve().parents[1]
 README_LOADS = (
-    *("three-write-4k-32", "three-write-4k-1", "three-read-512k"),
-    *("nbd-write-4k-32", "python-against-nbdkit", "nbd-write-64k"),
-    *("iscsi-write-4k-1", "iscsi-read-4k"),
+    *("deployed-disk-read-1m-8", "deployed-disk-read-4k-32"),
+    *("deployed-disk-write-1m-8", "deployed-disk-write-4k-32"),
+    *("iscsi-write-4k-1", "nbd-write-4k-32", "python-against-nbdkit"),
 )
+"""The README also shows the load with the lowest ratio to another program."""
+_MANUAL = "docs/performance.md"
+_HEAD = ("Load", OURS, "Compared with", "Its rate", "Ratio", "Spread")
+_PUBLISHED = deployed.LOADS | LOADS
+_INTERNAL_TABLES = ("aged", "background", "changing")
 # No other load is compared with them.
 _OPTIONAL = ("iscsi-write-4k-32", "iscsi-write-4k-1", "three-write-4k-1")
 _LEAST_ROUNDS = 3
@@ -40,7 +46,7 @@ class RefusalError(Exception):
 
 
 def _has_disk_bytes(key: str) -> bool:
-    return LOADS[key].writes and LOADS[key].table != "neighbours"
+    return key in LOADS and LOADS[key].writes and LOADS[key].table != "neighbours"
 
 
 def _check(report: dict[str, Any], first: dict[str, Any]) -> None:
@@ -69,12 +75,12 @@ def read_reports(paths: Sequence[Path], without: Sequence[str]) -> dict[str, Any
             report = json.loads(path.read_text())
             first = first or report
             _check(report, first)
-            first["block"] = report["block"] | first["block"]
+            first["block"] = report.get("deployed", {}) | report["block"] | first["block"]
         except (OSError, RefusalError) as error:
             raise RefusalError(f"{path}: {error}") from None
         except (ValueError, KeyError, TypeError):
             raise RefusalError(f"{path}: not a report of this version of bench/run.py") from None
-    if missing := [key for key in LOADS if key not in {*first["block"], *without}]:
+    if missing := [key for key in _PUBLISHED if key not in {*first["block"], *without}]:
         raise RefusalError(f"not measured: {', '.join(missing)}; --only block measures all loads")
     return first
 
@@ -91,14 +97,18 @@ def _table(head: Sequence[str], alignment: str, rows: Iterable[Sequence[str]]) -
     return "\n".join((first, rule, *others))
 
 
+def _spread(*compared: list[Run]) -> str:
+    spread = max(abs(run["iops"] / median(side) - 1) for side in compared for run in side)
+    return f"{spread * 100:.0f} %"
+
+
 def _comparison(results: Results, key: str) -> list[str]:
     if key not in results:
         return [_MISSING, *[""] * 4]
     runs, peer = contenders(results, key), fastest(results, key)
     ours, other = median(runs[OURS]), median(runs[peer])
-    compared = (runs[OURS], runs[peer])
-    spread = max(abs(run["iops"] / median(side) - 1) for side in compared for run in side)
-    return [_number(ours), peer, _number(other), f"{ours / other:.2f}", f"{spread * 100:.0f} %"]
+    spread = _spread(runs[OURS], runs[peer])
+    return [_number(ours), peer, _number(other), f"{ours / other:.2f}", spread]
 
 
 def _row(results: Results, key: str) -> list[str]:
@@ -113,17 +123,35 @@ def _row(results: Results, key: str) -> list[str]:
     ]
 
 
+def _deployed_row(results: Results, key: str) -> list[str]:
+    title = deployed.LOADS[key].title
+    if key not in results:
+        return [title, _MISSING, *[""] * 6]
+    runs = results[key]
+    rates = [median(runs[name]) for name in (OURS, deployed.PLAIN, TGTD)]
+    cpu_us = (median(runs[OURS], figure) for figure in ("gateway_us", "chunkservers_us"))
+    ratio = f"{rates[0] / rates[2]:.2f}"
+    return [title, *map(_number, rates), ratio, _spread(*runs.values()), *map(_number, cpu_us)]
+
+
+def _deployed_table(results: Results, name: str) -> str:
+    head = ("Load", OURS, "Without TLS", TGTD, "Ratio", "Spread", "Gateway, µs", "Chunkservers, µs")
+    keys = [key for key, load in deployed.LOADS.items() if load.table == name]
+    return _table(head, "lrrrrrrr", [_deployed_row(results, key) for key in keys])
+
+
 def _method(report: dict[str, Any]) -> str:
     machine = report["machine"]
     kind = "A virtual machine" if machine["virtual"] else "A machine"
     hardware = f"{machine['cores']} cores ({machine['cpu']}), {machine['memory_gib']} GiB of memory"
     software = ", ".join((machine["system"], f"Linux {machine['kernel']}", *machine["programs"]))
     reads, writes = (
-        [load.seconds for load in LOADS.values() if load.writes == kind] for kind in (False, True)
+        [load.seconds for load in _PUBLISHED.values() if load.writes == kind]
+        for kind in (False, True)
     )
     runs = f"The median of {report['settings']['rounds']} runs. Reads take {min(reads)} to "
     runs += f"{max(reads)} s, Copygate's writes {min(writes)} to {max(writes)} s, and a peer's "
-    runs += f"writes {PEER_S} s."
+    runs += f"writes up to {PEER_S} s."
     rows = (
         ("Build", f"Commit {machine['commit']}, measured on {machine['date'][:10]}"),
         ("Hardware", f"{kind} with {hardware} and one disk with {machine['file_system']}"),
@@ -160,20 +188,39 @@ def _background(results: Results) -> str:
 
 
 def render(report: dict[str, Any]) -> dict[str, dict[str, str]]:
-    """The tables of each page, by name."""
+    """The tables of each page but the README, by name."""
     results = report["block"]
-    head = ("Load", OURS, "Compared with", "Its rate", "Ratio", "Spread")
     manual = {"method": _method(report), "memory": _memory(results)}
     manual["background"] = _background(results)
     for name in TABLES:
         rows = [_row(results, key) for key, load in LOADS.items() if load.table == name]
-        manual[name] = _table((*head, "p99", "Disk bytes"), "lrlrrrrr", rows)
-    summary = [
-        (f"{TABLES[LOADS[key].table]}: {LOADS[key].title}", *_comparison(results, key))
-        for key in README_LOADS
-    ]
-    readme = {"summary": _table(head, "lrlrrr", summary)}
-    return {"docs/performance.md": manual, "README.md": readme}
+        manual[name] = _table((*_HEAD, "p99", "Disk bytes"), "lrlrrrrr", rows)
+    manual |= {name: _deployed_table(results, name) for name in deployed.TABLES}
+    internal = {name: manual.pop(name) for name in _INTERNAL_TABLES}
+    return {_MANUAL: manual, "docs/internals/benchmarks.md": internal}
+
+
+def _summary(manual: str) -> str:
+    """The README's table. It is taken from the finished page, which also has the kept rows."""
+    rows = {}
+    for key, load in _PUBLISHED.items():
+        table = manual.partition(f"<!-- bench: {load.table} -->")[2].partition("<!-- end -->")[0]
+        if row := re.search(
+            rf"^\| ({re.escape(load.title)}(?:{_KEPT})? \| .*)", table, re.MULTILINE
+        ):
+            title, rate, peer, *figures = row[1].split(" | ")[: len(_HEAD)]
+            subject = (TABLES | deployed.TABLES)[load.table]
+            rows[key] = (
+                f"{subject}: {title}",
+                rate,
+                TGTD if key in deployed.LOADS else peer,
+                *figures,
+            )
+    ratios = {
+        key: float(row[4]) for key, row in rows.items() if row[4] and "the same" not in row[2]
+    }
+    worst = sorted(ratios, key=ratios.__getitem__)[:1]
+    return _table(_HEAD, "lrlrrr", [rows[key] for key in dict.fromkeys((*README_LOADS, *worst))])
 
 
 def _with_earlier_rows(table: str, earlier: str) -> str:
@@ -188,10 +235,16 @@ def _with_earlier_rows(table: str, earlier: str) -> str:
 
 
 def _with_earlier_builds(method: str, earlier: str) -> str:
-    """Adds a row to the method's table that names the builds of the marked rows."""
-    rows = re.findall(rf"^\| (?:Build|{_KEPT_ROW}) \|.*$", earlier, re.MULTILINE)
-    commits = [c for c in re.findall(r"\b[0-9a-f]{8,}\b", " ".join(rows)) if c not in method]
-    return f"{method}\n| {_KEPT_ROW} | Commit {' or '.join(commits)} |" if commits else method
+    """Adds a row to the method's table that names the builds and processors of the marked rows."""
+
+    def build(table: str) -> list[str]:
+        found = re.search(r"^\| Build \| Commit (\w+).*\n.*? cores \((.*)\), ", table, re.MULTILINE)
+        return [f"{found[1]} on {found[2]}"] if found else []
+
+    kept = re.search(rf"^\| {_KEPT_ROW} \| Commit (.*) \|$", earlier, re.MULTILINE)
+    builds = build(earlier) + (kept[1].split(", or ") if kept else [])
+    others = ", or ".join(one for one in builds if one not in build(method))
+    return f"{method}\n| {_KEPT_ROW} | Commit {others} |" if others else method
 
 
 def _filled(page: Path, tables: dict[str, str], *, keep: bool) -> str:
@@ -221,12 +274,15 @@ def main() -> None:
     )
     arguments = parser.parse_args()
     try:
-        report = read_reports(arguments.report, [*LOADS] if arguments.keep else arguments.without)
-        keep = arguments.keep and len(report["block"]) < len(LOADS)
+        without = [*_PUBLISHED] if arguments.keep else arguments.without
+        report = read_reports(arguments.report, without)
+        keep = arguments.keep and not report["block"].keys() >= _PUBLISHED.keys()
         texts = {
             name: _filled(arguments.root / name, tables, keep=keep)
             for name, tables in render(report).items()
         }
+        summary = {"summary": _summary(texts[_MANUAL])}
+        texts["README.md"] = _filled(arguments.root / "README.md", summary, keep=False)
         for name, text in texts.items():
             (arguments.root / name).write_text(text)
             print(f"wrote {arguments.root / name}")

@@ -9,15 +9,20 @@ from unittest import mock
 import pytest
 from support.tools import ROOT
 
-TABLES = ("method", "memory", "background", "nbd", "iscsi", "replicas", "aged", "changing")
-TABLES += ("neighbours",)
+TABLES = ("method", "memory", "nbd", "iscsi", "replicas", "neighbours")
+TABLES += ("deployed-disk", "deployed-tmpfs")
+PAGES = {
+    "docs/performance.md": TABLES,
+    "README.md": ("summary",),
+    "docs/internals/benchmarks.md": ("aged", "background", "changing"),
+}
 
 
 @pytest.fixture(scope="module")
 def bench():
     """The modules of bench/ have common names, so they do not stay imported."""
     with mock.patch.object(sys, "path", [str(ROOT / "bench"), *sys.path]):
-        modules = [importlib.import_module(name) for name in ("block_loads", "tables")]
+        modules = [importlib.import_module(n) for n in ("block_loads", "tables", "deployed_loads")]
     for file in (ROOT / "bench").glob("*.py"):
         if getattr(sys.modules.get(file.stem), "__file__", None) == str(file):
             del sys.modules[file.stem]
@@ -29,32 +34,41 @@ def loads(bench):
     return bench[0]
 
 
+@pytest.fixture
+def deployed(bench):
+    return bench[2]
+
+
 def runs(*rates, **figures):
     usual = {"p99_ms": 2, "longest_ms": 9, "tail_factor": 2, "disk_factor": 1.1, "memory_mib": 100}
-    usual |= {"background_s": 20, "background_mib": 800}
+    usual |= {"background_s": 20, "background_mib": 800, "gateway_us": 30, "chunkservers_us": 50}
     return [{"iops": rate, "disturbance": 0, **usual, **figures} for rate in rates]
 
 
 @pytest.fixture
-def report(loads):
+def report(loads, deployed):
     """Copygate has twice the rate of every other contender."""
     block = {
         key: {loads.OURS: runs(2000, 2000, 2000)}
         | {name: runs(1000, 1000, 1000) for name in load.against if not load.base}
         for key, load in loads.LOADS.items()
     }
+    clusters = {
+        key: {loads.OURS: runs(2000), deployed.PLAIN: runs(1000), loads.TGTD: runs(1000)}
+        for key in deployed.LOADS
+    }
     machine = {"commit": "0123abcd", "date": "2026-12-31T14:00:00Z", "cores": 2, "cpu": "Xeon"}
     machine |= {"memory_gib": 24, "virtual": True, "file_system": "ext4", "system": "Debian"}
     machine |= {"kernel": "6.1", "programs": ["fio 3.33"]}
     settings = {"rounds": 3, "seconds": None, "quick": False}
-    return {"machine": machine, "settings": settings, "block": block}
+    return {"machine": machine, "settings": settings, "block": block, "deployed": clusters}
 
 
 @pytest.fixture
 def publish(bench, tmp_path, monkeypatch):
     """Runs tables.py on pages in `tmp_path`, and returns the manual's page and the README."""
-    pages = {tmp_path / "docs/performance.md": TABLES, tmp_path / "README.md": ("summary",)}
-    (tmp_path / "docs").mkdir()
+    pages = {tmp_path / page: names for page, names in PAGES.items()}
+    (tmp_path / "docs/internals").mkdir(parents=True)
     for page, names in pages.items():
         page.write_text(
             "".join(f"Text.\n<!-- bench: {n} -->\n| old |\n<!-- end -->\n" for n in names)
@@ -67,7 +81,7 @@ def publish(bench, tmp_path, monkeypatch):
         words = ["tables.py", *options, "--root", str(tmp_path), *map(str, files)]
         monkeypatch.setattr(sys, "argv", words)
         bench[1].main()
-        return [page.read_text() for page in pages]
+        return [page.read_text() for page in pages][:2]
 
     return run
 
@@ -75,16 +89,15 @@ def publish(bench, tmp_path, monkeypatch):
 def test_row_has_the_median_against_the_faster_peer_also_when_copygate_loses(
     loads, report, publish
 ):
-    report["block"]["nbd-write-64k"] = {
+    report["block"]["nbd-write-4k-32"] = {
         loads.OURS: runs(3000, 1234, 1200),
         loads.QEMU: runs(1000, 1000, 9000),
         loads.NBDKIT: runs(2468, 2468, 2468),
     }
     manual, readme = publish(report)
-    row = f"64 KiB random write, depth 8 | 1,230 | {loads.NBDKIT} | 2,470 | 0.50 |"
+    row = f"4 KiB random write, depth 32 | 1,230 | {loads.NBDKIT} | 2,470 | 0.50 |"
     assert f"| {row} 143 % | 2.00 ms | 1.10 |\n" in manual
     assert f"| NBD: {row} 143 % |\n" in readme
-    assert "three replicas" in readme
     assert manual.count("0123abcd") == 1
     assert manual.count("Text.") == len(TABLES)
     assert "old" not in manual + readme
@@ -126,16 +139,19 @@ def test_load_that_is_left_out_keeps_its_row(report, publish):
 
 def test_partial_report_keeps_and_marks_the_other_rows(loads, report, publish):
     publish(report)
-    block = {"nbd-write-64k": report["block"]["nbd-write-64k"] | {loads.OURS: runs(3000)}}
-    part = report | {"block": block, "machine": report["machine"] | {"commit": "4567cdef"}}
+    block = {"nbd-write-4k-32": report["block"]["nbd-write-4k-32"] | {loads.OURS: runs(3000)}}
+    machine = report["machine"] | {"commit": "4567cdef", "cpu": "EPYC"}
+    part = report | {"block": block, "deployed": {}, "machine": machine}
     manual, readme = publish(part, options=["--keep"])
     for page in (manual, readme):
-        assert "64 KiB random write, depth 8 | 3,000 |" in page
-        assert "4 KiB random write, depth 32 † | 2,000 |" in page
+        assert "4 KiB random write, depth 32 | 3,000 |" in page
+        assert "1 MiB sequential read, depth 8 † | 2,000 |" in page
         assert "not measured" not in page
     assert "| 256 GiB † | 100 MiB |" in manual
-    assert "| Rows with † | Commit 0123abcd |" in manual
+    assert "| Rows with † | Commit 0123abcd on Xeon |" in manual
     assert publish(part, options=["--keep"]) == [manual, readme]
+    manual, _ = publish(part | {"machine": machine | {"commit": "89abcdef"}}, options=["--keep"])
+    assert "| Commit 4567cdef on EPYC, or 0123abcd on Xeon |" in manual
     assert "†" not in "".join(publish(report, options=["--keep"]))
 
 
@@ -153,9 +169,40 @@ def test_rows_of_a_table_have_different_titles(loads):
 
 
 def test_the_published_pages_have_a_place_for_each_table(report, publish, tmp_path):
-    for name in ("docs/performance.md", "README.md"):
+    for name in PAGES:
         (tmp_path / name).write_text((ROOT / name).read_text())
     assert all("| 2,000 | qemu-nbd | 1,000 | 2.00 |" in page for page in publish(report))
+
+
+def test_deployed_row_has_all_contenders_and_the_cpu_times(loads, deployed, report, publish):
+    report["deployed"]["deployed-disk-read-1m-8"] = {
+        loads.OURS: runs(400, 500, 550),
+        deployed.PLAIN: runs(1000, 1000, 1300),
+        loads.TGTD: runs(2000),
+    }
+    manual, readme = publish(report)
+    assert "depth 8 | 500 | 1,000 | 2,000 | 0.25 | 30 % | 30.0 | 50.0 |\n" in manual
+    assert f"depth 8 | 500 | {loads.TGTD} | 2,000 | 0.25 | 30 % |\n" in readme
+    missed = [t for t in deployed.judge_deployed(report["deployed"]) if not t.met]
+    assert [(target.value, target.limit) for target in missed] == [(0.25, 0.5)]
+
+
+def test_block_selects_the_published_deployed_parts(deployed):
+    assert deployed.select({"block"}) == [*deployed.TABLES]
+    assert deployed.select({"deployed"}) == deployed.select(set()) == [*deployed.PARTS[1:]]
+    assert deployed.select({"nbd"}) == []
+
+
+def test_readme_leads_with_setup_and_ends_with_the_worst_loss(loads, report, publish):
+    report["block"]["three-write-4k-1"][loads.OURS] = runs(200)
+    report["block"]["three-large"][loads.OURS] = runs(10)  # compared with Copygate itself
+    for part in (report, report | {"block": {}}):
+        _, readme = publish(part, options=["--keep"])
+        rows = [line for line in readme.splitlines() if line.endswith("% |")]
+        assert len(rows) == 8
+        assert "`setup`" in rows[0]
+        assert "three replicas: 4 KiB random write, depth 1" in rows[-1]
+        assert "| 0.20 |" in rows[-1]
 
 
 def test_no_page_changes_if_one_lacks_its_place(report, publish, tmp_path):
