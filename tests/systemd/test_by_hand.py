@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The units in a cluster that was set up by hand. With packages, the last release sets it up."""
 
-
 import pytest
 from support.machine_clients import Load, Mailbox
 from support.machines import DISKS, HOST, boot, released_packages
