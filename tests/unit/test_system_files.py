@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What the wheel and the packages install besides the program."""
 
+import hashlib
 import os
 import re
 import tomllib
@@ -90,6 +91,12 @@ def test_sample_configuration_sets_nothing_and_its_examples_are_valid(tmp_path):
     file = tmp_path / "copygate.toml"
     file.write_text(re.sub(r"(?m)^#(?=\w)", "", sample.read_text()))
     assert all(config.load(file).values())
+
+
+def test_sample_configuration_is_that_of_the_last_release():
+    """Setup edits the installed file, so dpkg would stop every upgrade with a question."""
+    digest = hashlib.sha256((ROOT / "packaging/copygate.toml").read_bytes()).hexdigest()
+    assert digest == "fb12b1ea7713124e0c4b3ee1afc4a9ea8120b13977ff1daf8f5619a481566f62"
 
 
 @pytest.mark.parametrize(
