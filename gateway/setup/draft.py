@@ -12,7 +12,7 @@ from gateway.health.status import Status
 from gateway.setup import layout
 from gateway.setup.actions import Actions
 from gateway.setup.model import Cluster, Facts, Machine, Remote, Server
-from gateway.setup.settings import with_settings
+from gateway.setup.settings import are_lost, with_settings
 from gateway.setup.step import P, Step
 
 
@@ -79,6 +79,8 @@ class Draft:
     def write_files(self, forced: Container[str] = ()) -> None:
         """The tables in `forced` are set even if the user has changed them since."""
         facts, before = self.facts, self.facts.applied.settings
+        if are_lost(before, facts.config):
+            facts, before = replace(facts, config=before), {}
         for path, text in layout.files(self.machine, self.cluster, facts).items():
             if facts.files.get(path) != text:
                 self.add(f"write {path}", Actions.write, path, text)

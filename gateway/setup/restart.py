@@ -42,6 +42,11 @@ def plan(facts: RestartFacts, *, dry_run: bool = False) -> list[Step]:
             "the clock is earlier than the installation, so outdated services cannot be told",
             hint="correct the clock, or install the packages again",
         )
+    if facts.lacks_settings:
+        raise ConfigError(
+            f"{layout.CONFIG} has lost the cluster's settings, so the services could not start",
+            hint="put your copy back, or run `copygate setup` first",
+        )
 
     def outdated(*patterns: str) -> list[str]:
         units = sorted(facts.outdated, key=lambda unit: (len(unit), unit))

@@ -18,9 +18,10 @@ from gateway.health import faults, health, switch_off
 from gateway.health.status import Status
 from gateway.health.switch_off import ServiceId, Survey
 from gateway.rpc.endpoint import host_of, written
-from gateway.setup import layout, state, systemd
+from gateway.setup import layout, settings, state, systemd
 from gateway.setup.actions import Actions, patiently, session
 from gateway.setup.model import Machine
+from gateway.setup.observe import configuration
 from gateway.setup.turn import Turn
 
 DEFERRED = state.DIRECTORY / "restart-deferred"
@@ -45,6 +46,7 @@ class RestartFacts:
     other_restarts: bool = False
     is_deferred: bool = False
     is_installed_in_future: bool = False
+    lacks_settings: bool = False
 
 
 def observe() -> RestartFacts:
@@ -73,6 +75,7 @@ def observe() -> RestartFacts:
         other_restarts,
         is_deferred(),
         is_installed_in_future=installed_s > time.time(),
+        lacks_settings=settings.are_lost(state.load().applied.settings, configuration()),
     )
 
 

@@ -22,6 +22,12 @@ def with_settings(text: str, changes: Tables) -> str:
     return text
 
 
+def are_lost(applied: Tables, found: Tables) -> bool:
+    """Whether the file was deleted or replaced, for example by the package's sample."""
+    kept = (key in found.get(table, {}) for table, values in applied.items() for key in values)
+    return bool(applied) and not any(kept)
+
+
 def _with_key(text: str, table: str, key: str, value: Any) -> str:
     """Takes the first edit that the parser confirms, so it need not understand the syntax."""
     wanted = tomllib.loads(text)

@@ -186,6 +186,13 @@ def test_editor_changes_only_the_key(text):
     assert all(line in edited for line in text.splitlines() if line.startswith(("#", "[")))
 
 
+@pytest.mark.parametrize("life", ["first", "third", "fourth"])
+def test_settings_return_after_the_file_was_replaced(life):
+    facts = finish(*LIVES[life])
+    replaced = replace(facts, config={}, files={**facts.files, layout.CONFIG: PACKAGED})
+    assert finish(Request(), replaced).config == facts.config
+
+
 def test_editor_refuses_an_inline_table():
     with pytest.raises(ConfigError):
         with_settings('fs = {lease = "1m"}\n', {"fs": {"listen": "a"}})

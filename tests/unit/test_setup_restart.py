@@ -62,6 +62,11 @@ def test_degraded_cluster_is_refused_unless_another_machine_restarts():
     assert plan([], survey(down=[51])) == []
 
 
+def test_replaced_configuration_file_is_refused():
+    with pytest.raises(ConfigError, match="lost the cluster's settings"):
+        plan([layout.MDS], lacks_settings=True)
+
+
 def test_clock_before_the_installation_is_refused():
     with pytest.raises(ConfigError, match="clock"):
         plan([], is_installed_in_future=True)
