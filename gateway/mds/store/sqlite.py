@@ -140,8 +140,8 @@ class SqliteStore:
 
     async def run(self, function: Callable[[Transaction], T]) -> T:
         """See Store.run."""
-        if self._closed:
-            raise StorageError("the metadata store is closed", context={"file": self._path})
+        if self._closed:  # the request has outlived the term, and its client must ask elsewhere
+            raise NotLeaderError(in_doubt=True)
         loop = asyncio.get_running_loop()
         future: asyncio.Future[T] = loop.create_future()
         self._jobs.put(_Job(function, future, loop))

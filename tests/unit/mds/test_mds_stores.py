@@ -14,6 +14,7 @@ from gateway.mds.config import MdsConfig
 from gateway.mds.election import EtcdElection
 from gateway.mds.store import Space
 from gateway.mds.store.journal import BYTES_MAX, KEYS_MAX
+from gateway.mds.store.refusal import NotLeaderError
 from gateway.mds.store.sqlite import SqliteStore
 from gateway.rpc.etcd import EtcdConfig
 
@@ -159,7 +160,7 @@ async def test_what_was_answered_is_there_after_a_restart(kind):
     await store.run(lambda txn: txn.delete(SPACE, b"a"))
     await store.close()
     await store.close()
-    with pytest.raises(StorageError, match="closed"):
+    with pytest.raises(NotLeaderError):
         await store.run(everything)
     async with opened(kind) as store:
         assert await store.run(everything) == {b"b": b"1"}
