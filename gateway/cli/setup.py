@@ -177,7 +177,9 @@ def setup(
         "--reset": resetting.steps if reset else None,
     }
     chosen = {option: planner for option, planner in operations.items() if planner}
-    if join + adopt + bool(remove) > 1 or (new_token and (dry_run or request != Request())):
+    if new_token and dry_run:
+        raise click.UsageError("--new-token has no --dry-run")
+    if join + adopt + bool(remove) > 1 or (new_token and request != Request()):
         raise click.UsageError("give only one of --join, --adopt, --remove and --new-token")
     if chosen and (
         len(chosen) > 1 or new_token or request != Request(check_mounts=not no_mount_check)
