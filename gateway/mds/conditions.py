@@ -177,6 +177,7 @@ class Conditions:
         return {one.gateway: {target.iqn: target for target in one.targets} for one in reports}
 
     async def _get(self, request: Any, attachment: bytes, peer: Peer) -> Reply:
+        await status.await_first_reports(self._context)
         await self._find_losses()
         describe = partial(self._describe, targets=self._targets())
         kind = co.GetConditionsResponse

@@ -81,6 +81,7 @@ class Operators:
                 load = self._context.activity.load(self._context.now_ms() * 1000)
                 response.activity.load.CopyFrom(load)
             return Reply(response)
+        await status.await_first_reports(self._context)
         response = await self.status(locate=True)
         if request.conditions:
             await self.add_conditions(response, request.scope)

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
@@ -22,6 +23,7 @@ from gateway.mds.copysets import (
 from gateway.mds.copysets.lag import Lags
 from gateway.mds.copysets.liveness import Leader, Liveness, State
 from gateway.mds.copysets.table import CopysetTable
+from gateway.mds.doors.context import Context
 from gateway.mds.store import Space, Transaction, get_record
 from gateway.mds.volumes import parents, provisioned, segments, tree
 from gateway.proto import cluster_pb2 as cl
@@ -30,6 +32,7 @@ from gateway.proto import store_pb2 as st
 
 CLONES_LISTED = 20
 """Clones and snapshots of clones that a status lists for each bad block."""
+_POLL_MS, _FIRST_REPORTS_MS = 200, 4000
 
 
 @dataclass(frozen=True, slots=True)
@@ -295,6 +298,19 @@ def summary(
     """How the copysets are."""
     servers = chunkservers.servers(txn, _responding(liveness, now_ms))
     return _count(servers, liveness, now_ms, table).summary
+
+
+async def await_first_reports(context: Context) -> None:
+    """After a failover, a copyset would seem to be down until its chunkservers have reported."""
+    liveness = context.liveness
+    left_ms = liveness.started_ms + _FIRST_REPORTS_MS - context.now_ms()
+    for _ in range(0, left_ms if context.config.etcd else 0, _POLL_MS):
+        counted = await context.store.run(
+            lambda txn: summary(txn, liveness, context.now_ms(), context.table)
+        )
+        if not (counted.leaderless or counted.degraded):
+            return
+        await asyncio.sleep(_POLL_MS / 1000)
 
 
 def status(

@@ -76,6 +76,12 @@ def test_whoever_leads_may_die_again_and_again(cluster: Cluster) -> None:
     cluster.check()
 
 
+def test_new_leader_does_not_report_an_outage_before_it_has_heard_the_chunkservers(cluster):
+    cluster.leader().kill()
+    assert cluster.stack.copygate_json("status")["copysets"]["leaderless"] == 0
+    cluster.check()
+
+
 def test_a_metadata_server_and_a_member_of_etcd_that_are_away_are_named(cluster: Cluster) -> None:
     idle = next(s for s in cluster.stack.metadata_servers if s is not cluster.leader())
     idle.kill()
