@@ -191,7 +191,7 @@ def test_install_upgrade_reboot_and_purge(system):
     over_iscsi(system, "read -P 0x5a 0 1M")
     assert system.sh("ss -Hltn 'not src 127.0.0.1'") == ""
 
-    system.sh("apt-get purge --yes 'copygate*' 'libcopygate*'")
+    system.sh("apt-get purge --yes '?name(copygate)'")
     assert system.sh("grep -ls /opt/copygate /proc/[0-9]*/maps || true") == ""
     assert not system.path("/opt/copygate").exists()
     assert system.sh("find /etc -name 'copygate*' ! -type d") == ""

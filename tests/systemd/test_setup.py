@@ -278,7 +278,7 @@ def test_life_of_a_cluster(network):
             load.check()
 
             if network.packages:
-                three.run("apt-get purge --yes 'copygate*'")
+                three.run("apt-get purge --yes '?name(copygate)'")
                 three.install(network.packages)
                 assert three.copygate("setup")["survives_machine_loss"]
                 load.check()
@@ -416,7 +416,7 @@ def test_purged_machine_returns_with_its_volumes(network):
         one.copygate(SETUP)
         with export(network, one) as load:
             load.check()
-            one.run("apt-get purge --yes 'copygate*'")
+            one.run("apt-get purge --yes '?name(copygate)'")
             assert not one.run("find /etc/systemd -name 'copygate*'").stdout
             assert not one.succeeds("pgrep -u copygate")
             one.install(network.packages)
