@@ -170,6 +170,10 @@ class Cluster:
     def named(self, name: str | None) -> Server | None:
         return next((one for one in self.servers if one.name == name), None)
 
+    def has_vote(self, server: Server) -> bool:
+        """In etcd. The second server gets it when the third joins, also after --only-server."""
+        return server == self.servers[0] or (self.has_three and len(self.servers) == SERVERS)
+
     def without(self, name: str | None) -> Cluster:
         """Moves the server of this name, if there is one, to `former`."""
         gone = tuple(one for one in self.servers if one.name == name)

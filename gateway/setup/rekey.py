@@ -74,7 +74,7 @@ def plan_first(facts: Facts, machine: Machine, status: Status | None, new: Secre
     """`new` has a new authority for etcd."""
     draft = Draft(facts, machine)
     cluster, begun = draft.cluster, replace(machine, pending=FIRST)
-    if (own := draft.server) is None or not (cluster.has_three or own == cluster.servers[0]):
+    if (own := draft.server) is None or not cluster.has_vote(own):
         raise InvalidArgumentError(
             f"run this on {cluster.servers[0].name}", hint="if you have done so, add --join"
         )

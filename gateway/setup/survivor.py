@@ -55,10 +55,10 @@ def plan(facts: Facts, found: Found) -> list[Step]:
             f"{found.running[0]} is running, so this is not the only server",
             hint="turn it off for good; for one lost server, use --join --replace",
         )
-    if own != draft.cluster.servers[0] and not draft.cluster.has_three:
+    if not draft.cluster.has_vote(own):
         raise InvalidArgumentError(
-            f"this machine has no data, because the cluster had only the disks of {names[0]}",
-            hint="with those disks, run `copygate setup --rebuild` on a new machine",
+            f"this machine cannot continue without {names[0]}, because no third one had joined",
+            hint="with the data disks, run `copygate setup --rebuild` on a new machine",
         )
     loss = _describe(names, found.damage)
     if not machine.pending:

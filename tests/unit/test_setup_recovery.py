@@ -183,7 +183,7 @@ REFUSALS = {
     "not empty": lambda: plan(JOIN, used(blank())),
     "lost its member": lambda: plan(Request(), replace(alone(), lacks_etcd_member=True)),
     "node1 is running": lambda: survivor.plan(alone(), replace(FOUND, running=("node1",))),
-    "only the disks of node1": lambda: survivor.plan(finish(JOIN, joined(2, remote(1))), FOUND),
+    "continue without node1": lambda: survivor.plan(finish(JOIN, joined(2, remote(1))), FOUND),
     "first three": lambda: survivor.plan(finish(JOIN, joined(4, remote(3))), FOUND),
     "no chunkserver's data": lambda: plan(REBUILD, blank()),
     "/mds belongs": lambda: plan(REBUILD, used(blank(backups={"/mds": "theirs"}))),

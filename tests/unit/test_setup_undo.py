@@ -198,6 +198,7 @@ def test_new_key_of_etcd_is_stored_only_after_both_authorities_are_replaced():
     [
         ("on node1", SECOND),
         ("on node1", FOURTH),
+        ("on node1", replace(SECOND, cached=replace(SECOND.cached, revision=99, has_three=True))),
         ("accepts", replace(THIRD, remote=None)),
         ("node1 is unfinished", BUSY),
         ("external", replace(THIRD, cached=replace(THIRD.cached, revision=99, has_own_etcd=False))),
