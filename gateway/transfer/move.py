@@ -278,7 +278,7 @@ class Move:
                 raise BusyError(
                     "another process is moving the volume",
                     context={"volume": self._path, "copy": self._state.copy_path},
-                    hint="wait until it has finished, or stop it; if none runs, repeat this command",
+                    hint="wait until it has finished, or stop it; if none runs, try again",
                 )
             self._monitor.sleep(POLL_S)
             self._call("GetMove")
