@@ -160,7 +160,7 @@ class Hosts:
                     sessions.pop(gateway.name, None)
                     continue
                 sessions[gateway.name] = self.sessions[target.iqn, gateway.name] = session
-                _check_inventory(session, target, where)
+                _check_inventory(session, target, where, in_outage=bool(state.down))
                 credentials = admitted(target), target.chap
                 listed = discover(self._site, gateway.machine, address, *credentials)
                 expect(target.iqn in listed or may_reject, f"discovery does not list {where}")
@@ -210,11 +210,16 @@ class Hosts:
         self._active[volume.uid, volume.epoch] = gateway.name, gateway.run
 
 
-def _check_inventory(session, target, where):
+def _check_inventory(session, target, where, *, in_outage):
     answer = execute(session, 0, scsi.report_luns(), in_length=4096)
     expect(answer.status == scsi.GOOD, f"REPORT LUNS of {where}: {answer}")
     end = 8 + int.from_bytes(answer.data[:4], "big")
     numbers = set(answer.data[9:end:8])
+    # A removed LUN stays listed until its storage has settled its last writes, but serves nothing.
+    for number in numbers - {0, *target.luns} if in_outage else ():
+        answer = execute(session, number, scsi.read_capacity16(), in_length=32)
+        expect(answer.code == NOT_SUPPORTED, f"the removed LUN {number} of {where}: {answer}")
+        numbers.remove(number)
     # Without a volume, LUN 0 is tgtd's controller.
     expect(numbers == {0, *target.luns}, f"{where} has the LUNs {sorted(numbers)}")
 

@@ -230,7 +230,10 @@ class Site:
         path = self._sockets / f"nbd{uid}"
         words = ["nbd", "serve", step.name, "--listen", f"unix:{path}"]
         self._start("admin", f"nbd{uid}", words, lambda: unix_accepts(path))
-        self.nbd_clients[uid] = libnbd.connect(libnbd.unix_uri(path, step.name))
+        uri = libnbd.unix_uri(path, step.name)
+        # A killed server remembers this process, and fences it until it has closed the volume.
+        libnbd.close(libnbd.connect(uri))
+        self.nbd_clients[uid] = libnbd.connect(uri)
 
     def disconnect(self, step, state):
         self.end_nbd(state.volume(step.name).uid, "--kill" in step)
