@@ -100,11 +100,24 @@ def _start(own: Server, *variables: str) -> None:
         ETCD_BOOTSTRAP.unlink()
 
 
+def _force_alone(own: Server) -> None:
+    """etcd can drop entries from its log that its database has applied (its issue 14009), so a new
+    member must not replay that log. After a snapshot and a restart, it gets the database."""
+
+    def check_snapshot() -> None:
+        if not any(state.STORES["etcd"].glob("snap/*.snap")):
+            raise UnavailableError("etcd has not saved a snapshot")
+
+    _start(own, "FORCE_NEW_CLUSTER=true", "SNAPSHOT_COUNT=1")
+    patiently(check_snapshot)
+    _start(own)
+
+
 def restart_alone(actions: Actions, own: Server) -> None:
     """The MDS starts last, so that an interruption leaves a server that does not answer."""
     systemd.systemctl("stop", layout.MDS, layout.FS)
     if has_log():  # the other members then stop as soon as they reach this one
-        _start(own, "FORCE_NEW_CLUSTER=true")
+        _force_alone(own)
     else:  # with another ID than the etcd that this server may once have founded
         _set_aside(actions)
         _start(own, "INITIAL_CLUSTER_STATE=new", f"INITIAL_CLUSTER_TOKEN={secrets.token_hex(8)}")

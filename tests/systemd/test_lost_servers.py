@@ -163,6 +163,7 @@ def bring_back(survivor, lost, load):
         assert "not empty" in one.refusal(JOIN, token)
         one.run("rm -r /mnt/d*/copygate")
         joined = one.copygate(JOIN, token)
+        one.run("ls /var/lib/copygate-etcd/member/snap/*.snap")  # it has not replayed the log
     assert joined["survives_machine_loss"]
     assert len(disk_ids(survivor)) == 3 * DISKS
 
